@@ -23,17 +23,17 @@
 
 /* The last message of libfuse. It goes only to the log function, but the caller of fuse_session_mount needs the reason.
  * The log function has no user data, hence the global. */
-static char fuse_said[512];
+static char fuse_last_error[512];
 
 static void on_fuse_log(enum fuse_log_level level, const char *format, va_list args)
 {
-    char line[sizeof fuse_said];
+    char line[sizeof fuse_last_error];
     vsnprintf(line, sizeof line, format, args);
     line[strcspn(line, "\n")] = '\0';
     if (level == FUSE_LOG_DEBUG)
         log_debug("%s", line);
     else
-        snprintf(fuse_said, sizeof fuse_said, "%s", line);
+        snprintf(fuse_last_error, sizeof fuse_last_error, "%s", line);
 }
 
 /* The kernel begins to use the mount. The features that we want of it, and why not the others:
@@ -62,9 +62,9 @@ static void on_init(void *user, struct fuse_conn_info *conn)
     conn->want &= ~(unsigned)(FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_HANDLE_KILLPRIV | FUSE_CAP_AUTO_INVAL_DATA |
                               FUSE_CAP_SPLICE_READ | FUSE_CAP_SPLICE_WRITE | FUSE_CAP_SPLICE_MOVE |
                               FUSE_CAP_FLOCK_LOCKS | FUSE_CAP_POSIX_LOCKS);
-    if (fs->part.len)
+    if (fs->subdir.len)
         conn->want &= ~(unsigned)FUSE_CAP_EXPORT_SUPPORT;
-    if (fs->closes)
+    if (fs->lock_release)
         conn->want |= conn->capable & (FUSE_CAP_FLOCK_LOCKS | FUSE_CAP_POSIX_LOCKS);
     unsigned caching = fs->backend->shared ? FUSE_CAP_AUTO_INVAL_DATA : FUSE_CAP_EXPLICIT_INVAL_DATA;
     conn->want |= conn->capable & (caching | FUSE_CAP_READDIRPLUS | FUSE_CAP_READDIRPLUS_AUTO);
@@ -79,12 +79,12 @@ static ssize_t on_read(int fd, void *data, size_t len, void *user)
 /* Sends the answer to INIT, completed by what libfuse does not know. */
 static ssize_t write_init(const struct fs *fs, int fd, struct iovec *iov, int count)
 {
-    struct fuse_init_out answer;
-    if (count != 2 || iov[1].iov_len < offsetof(struct fuse_init_out, max_background) || iov[1].iov_len > sizeof answer)
+    struct fuse_init_out reply;
+    if (count != 2 || iov[1].iov_len < offsetof(struct fuse_init_out, max_background) || iov[1].iov_len > sizeof reply)
         return writev(fd, iov, count); /* the answer is an error */
-    memcpy(&answer, iov[1].iov_base, iov[1].iov_len);
-    kernel_complete_init(&fs->kernel, &answer, kernel_request_timeout("default_request_timeout"));
-    struct iovec patched[2] = {iov[0], {&answer, iov[1].iov_len}};
+    memcpy(&reply, iov[1].iov_base, iov[1].iov_len);
+    kernel_complete_init(&fs->kernel, &reply, kernel_request_timeout("default_request_timeout"));
+    struct iovec patched[2] = {iov[0], {&reply, iov[1].iov_len}};
     return writev(fd, patched, 2);
 }
 
@@ -92,13 +92,13 @@ static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
 {
     struct fs *fs = user;
     struct device *device = fs->device;
-    if (device->answered) {
+    if (device->has_init_reply) {
         ssize_t len = writev(fd, iov, count);
         if (len > 0)
-            atomic_fetch_add_explicit(&fs->own.bytes_out, (size_t)len, memory_order_relaxed);
+            atomic_fetch_add_explicit(&fs->control.bytes_out, (size_t)len, memory_order_relaxed);
         return len;
     }
-    device->answered = true;
+    device->has_init_reply = true;
     return write_init(fs, fd, iov, count);
 }
 
@@ -123,13 +123,13 @@ static void end(struct device *device, int error)
 static void translate(struct fs *fs, struct fuse_in_header *header)
 {
     if (header->opcode == FUSE_INIT)
-        fs->kernel = kernel_of_init((const void *)(header + 1));
+        fs->kernel = kernel_parse_init((const void *)(header + 1));
     fs->drops_setid = kernel_drops_setid(&fs->kernel, header);
-    fs->asks_birth = header->opcode == STATX_OPCODE;
-    fs->asks_unnamed = header->opcode == FUSE_TMPFILE;
-    if (fs->asks_birth)
+    fs->wants_btime = header->opcode == STATX_OPCODE;
+    fs->is_tmpfile = header->opcode == FUSE_TMPFILE;
+    if (fs->wants_btime)
         header->opcode = FUSE_GETATTR;
-    else if (fs->asks_unnamed)
+    else if (fs->is_tmpfile)
         header->opcode = FUSE_CREATE;
 }
 
@@ -139,7 +139,7 @@ static bool serve_one(struct device *device, int *ret_error)
     int len = fuse_session_receive_buf(device->session, &device->buffer);
     if (len > 0) {
         struct fuse_in_header *header = device->buffer.mem;
-        own_count(&device->fs->own, header->opcode, (size_t)len);
+        control_files_count(&device->fs->control, header->opcode, (size_t)len);
         translate(device->fs, header);
         fuse_session_process_buf(device->session, &device->buffer);
     } else if (len != -EINTR && len != -EAGAIN) {
@@ -150,21 +150,21 @@ static bool serve_one(struct device *device, int *ret_error)
 
 /* Is it worth reading another request now? A process that waits for each answer before it asks again never has a second
  * one ready, and the vain read(2) would be a quarter of our system calls; several processes often have one. The last
- * turns show which case it is, and every DEVICE_LONELY_TURNS turns it is tried anyway. */
-static bool tries_again(struct device *device)
+ * turns show which case it is, and every DEVICE_SINGLE_BATCHES turns it is tried anyway. */
+static bool should_read_again(struct device *device)
 {
-    return device->lonely_turns < DEVICE_LONELY_TURNS || ++device->turns % DEVICE_LONELY_TURNS == 0;
+    return device->single_batches < DEVICE_SINGLE_BATCHES || ++device->batches % DEVICE_SINGLE_BATCHES == 0;
 }
 
-static void serve_turn(struct device *device, int *ret_error)
+static void serve_batch(struct device *device, int *ret_error)
 {
-    bool more = serve_one(device, ret_error) && tries_again(device);
+    bool more = serve_one(device, ret_error) && should_read_again(device);
     if (!more)
         return;
     int served = 1;
-    while (served < DEVICE_TURN_MAX && serve_one(device, ret_error))
+    while (served < DEVICE_BATCH_MAX && serve_one(device, ret_error))
         served++;
-    device->lonely_turns = served > 1 ? 0 : device->lonely_turns + 1;
+    device->single_batches = served > 1 ? 0 : device->single_batches + 1;
 }
 
 /* If the device is gone, libuv reports that by `status`; the read that follows gives the reason. */
@@ -174,17 +174,17 @@ static void on_poll(uv_poll_t *poll, int status, int events)
     (void)events;
     struct device *device = poll->data;
     int error = -EAGAIN;
-    if (device->on_turn)
-        device->on_turn(device);
-    serve_turn(device, &error);
-    fs_turn_end(device->fs);
+    if (device->on_batch)
+        device->on_batch(device);
+    serve_batch(device, &error);
+    fs_end_batch(device->fs);
     busy_poll_served(&device->fs->busy);
     if (error != -EAGAIN || fuse_session_exited(device->session)) {
         stop_polling(device);
         end(device, error == -EAGAIN ? 0 : error);
-    } else if (device->answered && !device->ready) {
+    } else if (device->has_init_reply && !device->ready) {
         device->ready = true;
-        mountpoint_read_ahead(device->fs->mountpoint, DEVICE_IO_BYTES / 1024);
+        mountpoint_set_readahead(device->fs->mountpoint, DEVICE_IO_BYTES / 1024);
         device->on_ready(device);
     }
 }
@@ -223,7 +223,7 @@ int device_mount(struct device *device, uv_loop_t *loop, struct fs *fs, const ch
     device->session = session_new(fs, name, options, debug);
     if (!device->session || fuse_session_mount(device->session, mountpoint) != 0)
         goto err;
-    (void)mounted_device(mountpoint, fs->device_number, sizeof fs->device_number);
+    (void)mountinfo_current_device(mountpoint, fs->device_number, sizeof fs->device_number);
     fs->session = device->session;
     device->poll.data = device->timer.data = device;
     if (fuse_session_custom_io(device->session, &io, fuse_session_fd(device->session)) != 0 ||
@@ -238,7 +238,7 @@ err_mount:
     fuse_session_unmount(device->session);
 err:
     errmsg_set(errmsg, -EIO, "cannot mount on %s: %s", mountpoint,
-               fuse_said[0] ? fuse_said : "fusermount3 refuses, see the line above");
+               fuse_last_error[0] ? fuse_last_error : "fusermount3 refuses, see the line above");
     if (device->session)
         fuse_session_destroy(device->session);
     device->session = NULL;
@@ -251,7 +251,7 @@ int device_unmount_main(const char *mountpoint, const char *number)
 {
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%s", mountpoint);
-    if (number[0] && !mounted_now(number, path, sizeof path))
+    if (number[0] && !mountinfo_current_path(number, path, sizeof path))
         return 0;
     if (umount2(path, MNT_DETACH) == 0)
         return 0;
@@ -281,7 +281,7 @@ void device_unmount(struct device *device)
 /* Replaces the device by a pipe whose reader is gone. That closes the device: the kernel ends every request that still
  * waits for us. And fuse_session_unmount, which is to free the rest, finds a connection that is broken already, and so
  * does not touch the mount point, where another file system may be mounted by now. */
-static void cut_off(struct device *device)
+static void disconnect_device(struct device *device)
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)
@@ -300,10 +300,10 @@ void device_close(struct device *device)
     uv_close((uv_handle_t *)&device->timer, NULL);
     int status = 1;
     if (device->unmounter > 0 && waitpid(device->unmounter, &status, WNOHANG) == 0) {
-        cut_off(device); /* the child waits for this */
+        disconnect_device(device); /* the child waits for this */
         waitpid(device->unmounter, &status, 0);
     } else if (device->unmounter > 0 && status == 0) {
-        cut_off(device);
+        disconnect_device(device);
     }
     fuse_session_exit(device->session);
     fuse_session_unmount(device->session);

@@ -1,5 +1,5 @@
 /* The FUSE device, served from the libuv loop: whenever it is readable, requests are read and run until there are none,
- * at most DEVICE_TURN_MAX at a time so that the connection to the server gets its turn.
+ * at most DEVICE_BATCH_MAX at a time so that the connection to the server gets its turn.
  *
  *   device_mount -> on_ready (the kernel has begun) -> on_end (unmounted, or broken) -> device_close
  *
@@ -14,8 +14,8 @@
 #include "kvcore/base/errmsg.h"
 
 enum {
-    DEVICE_TURN_MAX = 64,
-    DEVICE_LONELY_TURNS = 8,
+    DEVICE_BATCH_MAX = 64,
+    DEVICE_SINGLE_BATCHES = 8,
     DEVICE_UNMOUNT_MS = 2000,
     DEVICE_IO_BYTES = 1 << 20,   /* of one read or write; the kernel's own limit */
     DEVICE_BACKGROUND_MAX = 512, /* reads ahead and direct I/O under way at once */
@@ -29,14 +29,14 @@ struct device {
     uv_poll_t poll;
     uv_timer_t timer; /* limits the time that unmounting may take */
     bool polling;
-    bool ending;                  /* on_end was called */
-    bool answered;                /* the kernel's first request, INIT, has its answer */
-    bool ready;                   /* on_ready was called */
-    unsigned turns, lonely_turns; /* see tries_again in device.c */
-    pid_t unmounter;              /* the child that unmounts; 0: none yet */
+    bool ending;                      /* on_end was called */
+    bool has_init_reply;              /* the kernel's first request, INIT, has its answer */
+    bool ready;                       /* on_ready was called */
+    unsigned batches, single_batches; /* see tries_again in device.c */
+    pid_t unmounter;                  /* the child that unmounts; 0: none yet */
     void (*on_ready)(struct device *device);
     /* A turn of requests is about to be served; may be NULL. */
-    void (*on_turn)(struct device *device);
+    void (*on_batch)(struct device *device);
     /* The mount has ended: error is 0 after an unmount, else the device broke. Also 0 when unmounting has taken too
      * long; then requests are still served until device_close. */
     void (*on_end)(struct device *device, int error);

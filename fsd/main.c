@@ -35,23 +35,23 @@
 #include <syslog.h>
 #include <unistd.h>
 
-static const int end_signals[] = {SIGTERM, SIGINT, SIGHUP};
-enum { END_SIGNALS = sizeof end_signals / sizeof end_signals[0], FIRST_ATTEMPT_MS = 1000 };
+static const int shutdown_signals[] = {SIGTERM, SIGINT, SIGHUP};
+enum { SHUTDOWN_SIGNALS = sizeof shutdown_signals / sizeof shutdown_signals[0], FIRST_ATTEMPT_MS = 1000 };
 
 struct kvfs {
     struct options options;
-    struct background background;
+    struct daemonize_state daemonize;
     uv_loop_t loop;
-    uv_signal_t signals[END_SIGNALS];
-    struct local *local;   /* an embedded store, or NULL */
-    struct client *client; /* a server's client, or NULL */
+    uv_signal_t signals[SHUTDOWN_SIGNALS];
+    struct local *embedded; /* an embedded store, or NULL */
+    struct client *client;  /* a server's client, or NULL */
     struct fs fs;
     struct device device;
-    struct feed feed;
+    struct store_events events;
     struct local_watcher watcher;
-    uv_work_t opener;     /* see on_ready */
-    bool refuses;         /* the user of kvfs may not write to the mount */
-    struct closes closes; /* ends locks on a server's files */
+    uv_work_t opener;                 /* see on_ready */
+    bool denies_write;                /* the user of kvfs may not write to the mount */
+    struct lock_release lock_release; /* ends locks on a server's files */
     int exit_code;
 };
 
@@ -114,51 +114,51 @@ static void on_change(struct local_watcher *watcher, const struct kv_change *cha
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     for (size_t i = 0; i < count; i++)
-        feed_changed(&kvfs->feed, &changes[i]);
+        store_events_on_change(&kvfs->events, &changes[i]);
 }
 
 /* The store is about to remove a node that has lost its last name. Does the mount want it held? A file that programs
  * may have open outlives its name, whoever removes that: it goes when the kernel forgets it. */
-static bool wants(struct local_watcher *watcher, uint64_t id)
+static bool should_hold(struct local_watcher *watcher, uint64_t id)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
-    return inodes_hold(&kvfs->fs.inodes, id);
+    return lookup_counts_hold(&kvfs->fs.inodes, id);
 }
 
-static bool knows(struct local_watcher *watcher, uint64_t id)
+static bool has_inode(struct local_watcher *watcher, uint64_t id)
 {
-    return fs_kernel_knows(&container_of(watcher, struct kvfs, watcher)->fs, id);
+    return fs_kernel_has_inode(&container_of(watcher, struct kvfs, watcher)->fs, id);
 }
 
 static void on_late(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
-    feed_late(&kvfs->feed, op, reply);
+    store_events_on_late_reply(&kvfs->events, op, reply);
 }
 
 static void on_inuse_query(struct local_watcher *watcher)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
-    open_reporter_query(&kvfs->feed.reporter);
+    open_reporter_query(&kvfs->events.reporter);
 }
 
-static void hold_answers(void *user, bool held) { local_hold_answers(((struct kvfs *)user)->local, held); }
+static void pause_replies(void *user, bool paused) { local_hold_answers(((struct kvfs *)user)->embedded, paused); }
 
 /* --- the kernel begins --- */
 
 /* Runs in a thread of libuv's, since the loop must serve the open. */
-static void open_a_file(uv_work_t *opener)
+static void open_first_file(uv_work_t *opener)
 {
     struct kvfs *kvfs = opener->data;
     mountpoint_open(kvfs->fs.mountpoint, OWN_NAME "/config");
-    kvfs->refuses = mountpoint_refuses(kvfs->fs.mountpoint);
+    kvfs->denies_write = mountpoint_denies_write(kvfs->fs.mountpoint);
 }
 
 /* The server's host has other users than this one, and only root may become another user. */
 static void warn_of_other_owners(const struct kvfs *kvfs)
 {
     const struct options *options = &kvfs->options;
-    if (kvfs->refuses && kvfs->client && backend_connected(client_backend(kvfs->client)) && !options->view.has_uid)
+    if (kvfs->denies_write && kvfs->client && backend_connected(client_backend(kvfs->client)) && !options->view.has_uid)
         log_warning("what is in %s belongs to other users, who do not let you write there; -o uid=%u shows it as yours",
                     options->store.text, (unsigned)geteuid());
 }
@@ -170,7 +170,7 @@ static void on_opened(uv_work_t *opener, int status)
     warn_of_other_owners(kvfs);
     if (kvfs->options.foreground)
         return;
-    background_ready(&kvfs->background);
+    daemonize_ready(&kvfs->daemonize);
     log_open("kvfs", LOG_LEVEL_INFO);
     log_to_syslog();
 }
@@ -180,13 +180,13 @@ static void on_opened(uv_work_t *opener, int status)
 static void on_ready(struct device *device)
 {
     struct kvfs *kvfs = device->user;
-    feed_begin(&kvfs->feed, &kvfs->loop);
+    store_events_start(&kvfs->events, &kvfs->loop);
     kvfs->opener.data = kvfs;
-    if (uv_queue_work(&kvfs->loop, &kvfs->opener, open_a_file, on_opened) < 0)
+    if (uv_queue_work(&kvfs->loop, &kvfs->opener, open_first_file, on_opened) < 0)
         on_opened(&kvfs->opener, 0);
 }
 
-static void on_turn(struct device *device) { client_check_lease(((struct kvfs *)device->user)->client); }
+static void on_batch(struct device *device) { client_check_lease(((struct kvfs *)device->user)->client); }
 
 /* --- the end --- */
 
@@ -196,7 +196,7 @@ static void on_store_closed(void *user)
     fs_close(&kvfs->fs);
 }
 
-static void on_local_closed(void *user, int error)
+static void on_embedded_closed(void *user, int error)
 {
     struct kvfs *kvfs = user;
     if (error < 0)
@@ -205,18 +205,18 @@ static void on_local_closed(void *user, int error)
 }
 
 /* The device is closed first: requests that still wait for the store then have nobody to answer to. */
-static void on_feed_stopped(void *user)
+static void on_events_stopped(void *user)
 {
     struct kvfs *kvfs = user;
     device_close(&kvfs->device);
-    feed_end(&kvfs->feed);
-    if (kvfs->fs.closes)
-        closes_close(&kvfs->closes);
-    for (int i = 0; i < END_SIGNALS; i++)
+    store_events_close(&kvfs->events);
+    if (kvfs->fs.lock_release)
+        lock_release_close(&kvfs->lock_release);
+    for (int i = 0; i < SHUTDOWN_SIGNALS; i++)
         uv_close((uv_handle_t *)&kvfs->signals[i], NULL);
-    gone_forget(&kvfs->fs.gone); /* no nodes are held from now on */
-    if (kvfs->local)
-        local_close(kvfs->local, on_local_closed, kvfs);
+    inuse_replies_reset(&kvfs->fs.inuse); /* no nodes are held from now on */
+    if (kvfs->embedded)
+        local_close(kvfs->embedded, on_embedded_closed, kvfs);
     else
         client_free(kvfs->client, on_store_closed, kvfs);
 }
@@ -229,7 +229,7 @@ static void on_end(struct device *device, int error)
     if (error)
         log_error("%s: the FUSE device broke: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
-    feed_stop(&kvfs->feed, on_feed_stopped, kvfs);
+    store_events_stop(&kvfs->events, on_events_stopped, kvfs);
 }
 
 static void on_signal(uv_signal_t *signal, int number)
@@ -246,7 +246,7 @@ static void on_signal(uv_signal_t *signal, int number)
  * the command waits until the server answers. */
 static int await_server(const struct options *options, struct client *client)
 {
-    bool is_part = options->store.kind == ADDRESS_TCP && options->store.path[0];
+    bool is_subdir = options->store.kind == ADDRESS_TCP && options->store.path[0];
     struct errmsg errmsg;
     int rc = client_await(client, FIRST_ATTEMPT_MS, &errmsg);
     if (rc == KV_NOAUTH)
@@ -256,12 +256,12 @@ static int await_server(const struct options *options, struct client *client)
                     errmsg.text);
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT && rc != KV_LOADING)
         return fail(rc, "%s", errmsg.text);
-    if (rc < 0 && is_part)
+    if (rc < 0 && is_subdir)
         fail(rc, "warning: %s; waiting for it, to find the directory there", errmsg.text);
     else if (rc < 0)
         fail(rc, "warning: %s; requests %s", errmsg.text,
              options->timeout_ms ? "fail until it is there" : "wait for it");
-    rc = is_part ? part_find(client, &options->store, &errmsg) : 0;
+    rc = is_subdir ? subdir_resolve(client, &options->store, &errmsg) : 0;
     return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
 
@@ -277,13 +277,13 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
         fail(rc, "%s", errmsg.text);
         return rc;
     }
-    feed_from_server(&kvfs->feed, &kvfs->fs, &kvfs->loop, &client_options);
+    store_events_init_server(&kvfs->events, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {
         client_options.from_replica = true;
         client_options.on_lease = NULL; /* a replica grants none */
     }
     rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
-    feed_set_client(&kvfs->feed, client);
+    store_events_set_client(&kvfs->events, client);
     if (rc < 0)
         fail(rc, "%s: %s", options->store.text, error_text(rc));
     else
@@ -295,7 +295,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     return 0;
 
 err_feed:
-    feed_end(&kvfs->feed);
+    store_events_close(&kvfs->events);
     if (client)
         client_free(client, NULL, NULL);
     return rc;
@@ -304,14 +304,14 @@ err_feed:
 /* Reads the options that say how an embedded store keeps its data. */
 static int read_store_config(const struct options *options, struct store_config *ret_config, struct errmsg *errmsg)
 {
-    char word[64];
+    char name[64];
     int rc = 0;
     store_config_init(ret_config);
     for (size_t at = 0; rc == 0 && at < options->store_options.len;
          at += strlen(options->store_options.data + at) + 1) {
         const char *option = options->store_options.data + at, *equals = strchr(option, '=');
-        snprintf(word, sizeof word, "%.*s", (int)(equals - option), option);
-        rc = store_config_set(ret_config, word, equals + 1, errmsg);
+        snprintf(name, sizeof name, "%.*s", (int)(equals - option), option);
+        rc = store_config_set(ret_config, name, equals + 1, errmsg);
     }
     return rc;
 }
@@ -325,17 +325,17 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
         struct store_config config;
         rc = read_store_config(options, &config, &errmsg);
         if (rc == 0)
-            rc = local_open(&kvfs->loop, options->store.path, &config, &kvfs->local, &errmsg);
+            rc = local_open(&kvfs->loop, options->store.path, &config, &kvfs->embedded, &errmsg);
         if (rc == -EBUSY)
-            in_use_explain(options->store.text, &errmsg);
+            busy_datadir_explain(options->store.text, &errmsg);
         if (rc < 0) {
             fail(1, "%s", errmsg.text);
             return rc;
         }
-        feed_from_local(&kvfs->feed, &kvfs->fs, hold_answers, kvfs);
-        kvfs->watcher = (struct local_watcher){on_change, wants, knows, on_late, on_inuse_query};
-        local_watch(kvfs->local, &kvfs->watcher);
-        *ret_backend = local_backend(kvfs->local);
+        store_events_init_embedded(&kvfs->events, &kvfs->fs, pause_replies, kvfs);
+        kvfs->watcher = (struct local_watcher){on_change, should_hold, has_inode, on_late, on_inuse_query};
+        local_watch(kvfs->embedded, &kvfs->watcher);
+        *ret_backend = local_backend(kvfs->embedded);
         return 0;
     }
     return connect_store(kvfs, ret_backend);
@@ -343,10 +343,10 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
 
 static void close_store(struct kvfs *kvfs)
 {
-    if (kvfs->local)
-        local_close(kvfs->local, NULL, NULL);
+    if (kvfs->embedded)
+        local_close(kvfs->embedded, NULL, NULL);
     if (kvfs->client) {
-        feed_end(&kvfs->feed);
+        store_events_close(&kvfs->events);
         client_free(kvfs->client, NULL, NULL);
     }
 }
@@ -366,21 +366,21 @@ static int mount_store(struct kvfs *kvfs)
     kvfs->fs.submounts = options->submounts;
     kvfs->fs.from_replica = options->from_replica;
     if (options->store.kind == ADDRESS_TCP)
-        kvfs->fs.part = bytes_of(options->store.path);
-    kvfs->fs.asks_for_missing = uname(&kernel) != 0 || !kernel_drops_missing(kernel.release);
-    kvfs->fs.syncs_changes = options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC);
-    feed_attach(&kvfs->feed);
+        kvfs->fs.subdir = bytes_of(options->store.path);
+    kvfs->fs.no_negative_dentries = uname(&kernel) != 0 || !kernel_invalidates_negative(kernel.release);
+    kvfs->fs.syncs_writes = options->mount_flags & (MS_SYNCHRONOUS | MS_DIRSYNC);
+    store_events_attach(&kvfs->events);
     const struct lock_mount mount = {.backend = kvfs->fs.backend,
                                      .inodes = &kvfs->fs.inodes,
                                      .dentries = &kvfs->fs.dentries,
                                      .mountpoint = kvfs->fs.mountpoint,
                                      .on_loss = fence_invalidate,
                                      .user = &kvfs->fs};
-    if (kvfs->client && closes_init(&kvfs->closes, &kvfs->loop, &mount))
-        kvfs->fs.closes = &kvfs->closes;
-    kvfs->fs.own.config = options_text(options);
+    if (kvfs->client && lock_release_init(&kvfs->lock_release, &kvfs->loop, &mount))
+        kvfs->fs.lock_release = &kvfs->lock_release;
+    kvfs->fs.control.config = options_text(options);
     kvfs->device.on_ready = on_ready;
-    kvfs->device.on_turn = kvfs->client ? on_turn : NULL;
+    kvfs->device.on_batch = kvfs->client ? on_batch : NULL;
     kvfs->device.on_end = on_end;
     kvfs->device.user = kvfs;
     rc = device_mount(&kvfs->device, &kvfs->loop, &kvfs->fs, options->mountpoint, options->store.text,
@@ -389,17 +389,17 @@ static int mount_store(struct kvfs *kvfs)
         fail(1, "%s", errmsg.text);
         goto err_fs;
     }
-    for (int i = 0; i < END_SIGNALS; i++) {
+    for (int i = 0; i < SHUTDOWN_SIGNALS; i++) {
         uv_signal_init(&kvfs->loop, &kvfs->signals[i]);
         kvfs->signals[i].data = kvfs;
-        if (!signal_is_ignored(end_signals[i]))
-            uv_signal_start(&kvfs->signals[i], on_signal, end_signals[i]);
+        if (!signal_is_ignored(shutdown_signals[i]))
+            uv_signal_start(&kvfs->signals[i], on_signal, shutdown_signals[i]);
     }
     return 0;
 
 err_fs:
-    if (kvfs->fs.closes)
-        closes_close(&kvfs->closes);
+    if (kvfs->fs.lock_release)
+        lock_release_close(&kvfs->lock_release);
     fs_close(&kvfs->fs);
 err_store:
     close_store(kvfs);
@@ -420,7 +420,7 @@ static int run(struct kvfs *kvfs)
 }
 
 /* Would the mount lie over the data directory of its own store? */
-static bool covers_itself(const struct options *options)
+static bool hides_data_directory(const struct options *options)
 {
     struct stat dir, mountpoint;
     return options->store.kind == ADDRESS_DIRECTORY && stat(options->store.path, &dir) == 0 &&
@@ -433,12 +433,12 @@ static void warn_of_another_mount(const struct options *options)
 {
     const char *store = options->store.text;
     char path[PATH_MAX];
-    if (options->store.kind == ADDRESS_DIRECTORY || !mounted_store_now(store, path, sizeof path))
+    if (options->store.kind == ADDRESS_DIRECTORY || !mountinfo_current_store(store, path, sizeof path))
         return;
     if (options->store.login.user[0])
         log_warning("%s is mounted at %s already, wholly or in part: cp and mv of a file that both show can lose it",
                     store, path);
-    else if (mounted_root_now(store, path, sizeof path))
+    else if (mountinfo_current_root(store, path, sizeof path))
         log_warning("%s is mounted at %s already: cp and mv between the two can lose files; better unmount this one "
                     "and say: mount --bind %s %s",
                     store, path, path, options->mountpoint);
@@ -467,20 +467,20 @@ static int start(struct kvfs *kvfs)
     if (options->version)
         return printf("kvfs %s, FUSE library %s\n", KVFS_VERSION, fuse_pkgversion()) < 0;
     if (options->remount && !options->fake) {
-        int rc = mounted_remount(options->mountpoint, options->mount_flags, &errmsg);
+        int rc = mountinfo_remount(options->mountpoint, options->mount_flags, &errmsg);
         return rc < 0 ? fail(1, "%s", errmsg.text) : 0;
     }
     if (mountpoint_check(options->mountpoint, options->nonempty, options->mountpoint, sizeof options->mountpoint,
                          &errmsg) < 0)
         return fail(1, "%s", errmsg.text);
-    if (covers_itself(options))
+    if (hides_data_directory(options))
         return fail(1,
                     "%s is the data directory: mounted there, the store would hide its own files; name another place",
                     options->mountpoint);
     if (options->fake)
         return 0;
     if (!options->foreground) {
-        int rc = background_begin(&kvfs->background);
+        int rc = daemonize_begin(&kvfs->daemonize);
         if (rc < 0)
             return fail(1, "cannot go to the background: %s", error_text(rc));
     }
@@ -498,8 +498,8 @@ static int start(struct kvfs *kvfs)
 
 int main(int argc, char **argv)
 {
-    if (argc == 1 && strcmp(argv[0], GUARD_NAME) == 0)
-        return guard_main();
+    if (argc == 1 && strcmp(argv[0], WATCHDOG_NAME) == 0)
+        return watchdog_main();
     if (argc == 3 && strcmp(argv[0], DEVICE_UNMOUNT_NAME) == 0)
         return device_unmount_main(argv[1], argv[2]);
     stdio_fds_ensure_open();
@@ -507,7 +507,7 @@ int main(int argc, char **argv)
     struct errmsg errmsg;
     if (!kvfs)
         return fail(1, "out of memory");
-    kvfs->background.ready_fd = -1;
+    kvfs->daemonize.ready_fd = -1;
     int rc = options_parse(argc, argv, geteuid() == 0, &kvfs->options, &errmsg);
     int exit_code = 2;
     if (rc < 0)

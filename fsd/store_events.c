@@ -9,144 +9,154 @@
 
 /* --- an embedded store ------------------------------------------------------------------------------------------ */
 
-void feed_from_local(struct feed *feed, struct fs *fs, void (*hold_answers)(void *user, bool held), void *user)
+void store_events_init_embedded(struct store_events *events, struct fs *fs,
+                                void (*pause_replies)(void *user, bool held), void *user)
 {
-    *feed = (struct feed){.fs = fs, .hold_answers = hold_answers, .user = user};
+    *events = (struct store_events){.fs = fs, .pause_replies = pause_replies, .user = user};
 }
 
-static void hold_answers(struct feed *feed, bool held)
+static void pause_replies(struct store_events *events, bool paused)
 {
-    if (feed->answers_held != held)
-        feed->hold_answers(feed->user, held);
-    feed->answers_held = held;
+    if (events->replies_paused != paused)
+        events->pause_replies(events->user, paused);
+    events->replies_paused = paused;
 }
 
-void feed_changed(struct feed *feed, const struct kv_change *change)
+void store_events_on_change(struct store_events *events, const struct kv_change *change)
 {
-    if (change->kind == KV_CHANGE_RIGHTS && !feed->fs->kernel.expires_names)
+    if (change->kind == KV_CHANGE_RIGHTS && !events->fs->kernel.can_expire_entries)
         return; /* the attributes have a notice of their own, and the store checks the owner, too */
-    if (fs_kernel_knows(feed->fs, change->id) && notifier_change(&feed->notifier, change))
-        hold_answers(feed, true);
+    if (fs_kernel_has_inode(events->fs, change->id) && notifier_change(&events->notifier, change))
+        pause_replies(events, true);
 }
 
-void feed_late(struct feed *feed, enum kv_op op, const struct kv_reply *reply)
+void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply)
 {
     if (reply->error)
         return;
     bool removes = op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME;
     uint64_t held = op == KV_OP_TMPFILE ? reply->attr.id : removes ? reply->uint : 0;
     if (held)
-        fs_hold(feed->fs, held);
-    if (feed->client)
-        recalls_expire_soon(&feed->recalls);
+        fs_hold(events->fs, held);
+    if (events->client)
+        recalls_expire_soon(&events->recalls);
 }
 
 /* --- a server --------------------------------------------------------------------------------------------------- */
 
-static void acknowledge(void *user, uint64_t ticket) { client_recalled(((struct feed *)user)->client, ticket); }
+static void acknowledge(void *user, uint64_t recall_seq)
+{
+    client_recalled(((struct store_events *)user)->client, recall_seq);
+}
 
-static void tell(void *user, const struct kv_request *request) { client_tell(((struct feed *)user)->client, request); }
+static void send_reclaim(void *user, const struct kv_request *request)
+{
+    client_tell(((struct store_events *)user)->client, request);
+}
 
-static void claim_nodes(struct feed *feed, struct buf *nodes)
+static void reclaim_inodes(struct store_events *events, struct buf *refs)
 {
     const struct kv_request claim = {.op = KV_OP_CLAIM,
-                                     .nodes = (const struct kv_ref *)(const void *)nodes->data,
-                                     .node_count = nodes->len / sizeof(struct kv_ref)};
+                                     .nodes = (const struct kv_ref *)(const void *)refs->data,
+                                     .node_count = refs->len / sizeof(struct kv_ref)};
     if (claim.node_count)
-        client_tell(feed->client, &claim);
-    nodes->len = 0;
+        client_tell(events->client, &claim);
+    refs->len = 0;
 }
 
 /* The server was started anew: claims the nodes that it held for us, and the locks that it had given us. */
 static void on_restart(void *user)
 {
-    struct feed *feed = user;
-    const struct inodes *inodes = &feed->fs->inodes;
-    struct buf nodes = {0};
-    if (feed->fs->closes)
-        granted_tell(&feed->fs->closes->granted, tell, feed);
+    struct store_events *events = user;
+    const struct lookup_counts *inodes = &events->fs->inodes;
+    struct buf refs = {0};
+    if (events->fs->lock_release)
+        held_locks_reclaim(&events->fs->lock_release->held, send_reclaim, events);
     for (size_t i = 0; i < inodes->capacity; i++) {
-        struct kv_ref ref = kv_ref_id(inodes->slots[i].id);
-        if (!ref.id || !inodes->slots[i].held)
+        struct kv_ref ref = kv_ref_id(inodes->entries[i].id);
+        if (!ref.id || !inodes->entries[i].held)
             continue;
-        if (nodes.len == REFS_MAX * sizeof ref)
-            claim_nodes(feed, &nodes);
-        (void)buf_append(&nodes, &ref, sizeof ref); /* without memory the server lets go of this node */
+        if (refs.len == REFS_MAX * sizeof ref)
+            reclaim_inodes(events, &refs);
+        (void)buf_append(&refs, &ref, sizeof ref); /* without memory the server lets go of this node */
     }
-    claim_nodes(feed, &nodes);
-    buf_close(&nodes);
+    reclaim_inodes(events, &refs);
+    buf_close(&refs);
 }
 
-static void on_locks_checked(void *user) { client_confirm_locks(((struct feed *)user)->client); }
+static void on_locks_checked(void *user) { client_confirm_locks(((struct store_events *)user)->client); }
 
 /* Also after a slot migration: a lock that was lost at the source is missing at the target. */
 static void check_locks(void *user)
 {
-    struct feed *feed = user;
-    if (feed->fs->closes)
-        lock_check_start(&feed->fs->closes->check, on_locks_checked, feed);
-    else if (feed->client)
-        on_locks_checked(feed);
+    struct store_events *events = user;
+    if (events->fs->lock_release)
+        lock_check_start(&events->fs->lock_release->check, on_locks_checked, events);
+    else if (events->client)
+        on_locks_checked(events);
 }
 
 static void on_lease(void *user, bool held)
 {
-    struct feed *feed = user;
-    recalls_held(&feed->recalls, held);
+    struct store_events *events = user;
+    recalls_set_leased(&events->recalls, held);
     if (held)
-        releases_send(&feed->fs->releases);   /* nodes that the kernel has forgotten while the server was away */
-    else if (!client_is_routed(feed->client)) /* the other shards' questions still need an answer */
-        gone_forget(&feed->fs->gone);
+        releases_send(&events->fs->releases);   /* nodes that the kernel has forgotten while the server was away */
+    else if (!client_is_routed(events->client)) /* the other shards' questions still need an answer */
+        inuse_replies_reset(&events->fs->inuse);
 }
 
 static void on_trust(void *user, int64_t until_ms)
 {
-    struct feed *feed = user;
-    feed->trusted_until_ms = feed->fs->trusted_until_ms = until_ms;
-    guard_trust(&feed->guard, until_ms);
+    struct store_events *events = user;
+    events->lease_end_ms = events->fs->lease_end_ms = until_ms;
+    watchdog_set_deadline(&events->watchdog, until_ms);
 }
 
 static void on_recall(void *user, const struct kv_recall *recall)
 {
-    struct feed *feed = user;
-    if (feed->fs->backend)
-        recalls_take(&feed->recalls, recall);
+    struct store_events *events = user;
+    if (events->fs->backend)
+        recalls_on_recall(&events->recalls, recall);
     else
-        acknowledge(feed, recall->ticket); /* the mount is not up yet, so nothing is cached */
+        acknowledge(events, recall->ticket); /* the mount is not up yet, so nothing is cached */
 }
 
 /* Requests that wait for one shard must not keep the questions of the others without an answer. */
-static void on_gone_overdue(uv_timer_t *timer)
+static void on_overdue(uv_timer_t *timer)
 {
-    struct feed *feed = timer->data;
-    if (!feed->fs->backend || !gone_hurry(&feed->fs->gone))
+    struct store_events *events = timer->data;
+    if (!events->fs->backend || !inuse_replies_send_overdue(&events->fs->inuse))
         uv_timer_stop(timer);
 }
 
-static void on_gone(void *user, const struct kv_gone *gone)
+static void on_gone(void *user, const struct kv_gone *query)
 {
-    struct feed *feed = user;
-    if (client_is_routed(feed->client) && !uv_is_active((uv_handle_t *)&feed->gone_timer) &&
-        !uv_is_closing((uv_handle_t *)&feed->gone_timer))
-        uv_timer_start(&feed->gone_timer, on_gone_overdue, GONE_PATIENCE_MS, GONE_PATIENCE_MS);
-    if (feed->fs->backend)
-        gone_take(&feed->fs->gone, gone);
+    struct store_events *events = user;
+    if (client_is_routed(events->client) && !uv_is_active((uv_handle_t *)&events->overdue_timer) &&
+        !uv_is_closing((uv_handle_t *)&events->overdue_timer))
+        uv_timer_start(&events->overdue_timer, on_overdue, INUSE_OVERDUE_MS, INUSE_OVERDUE_MS);
+    if (events->fs->backend)
+        inuse_replies_add_query(&events->fs->inuse, query);
     else
-        feed->gone_before = gone->number; /* the mount is not up yet, so no file is open here */
+        events->early_query = query->number; /* the mount is not up yet, so no file is open here */
 }
 
-static void on_unpinned(uv_timer_t *timer) { gone_unpinned(&((struct feed *)timer->data)->fs->gone); }
+static void on_unpinned(uv_timer_t *timer)
+{
+    inuse_replies_on_unpinned(&((struct store_events *)timer->data)->fs->inuse);
+}
 
 static bool unpin(void *user, uint64_t id)
 {
-    struct feed *feed = user;
-    if (uv_is_closing((uv_handle_t *)&feed->unpin_timer) || !fs_unpin(feed->fs, id))
+    struct store_events *events = user;
+    if (uv_is_closing((uv_handle_t *)&events->unpin_timer) || !fs_unpin(events->fs, id))
         return false;
-    uv_timer_start(&feed->unpin_timer, on_unpinned, GONE_UNPIN_MS, 0);
+    uv_timer_start(&events->unpin_timer, on_unpinned, INUSE_UNPIN_MS, 0);
     return true;
 }
 
-static void on_kept(struct kv_call *call, const struct kv_reply *reply)
+static void free_call(struct kv_call *call, const struct kv_reply *reply)
 {
     (void)reply;
     free(call);
@@ -154,43 +164,47 @@ static void on_kept(struct kv_call *call, const struct kv_reply *reply)
 
 /* Sent as a request, not as a notification, so that it arrives even if the connection breaks: files that are open here
  * must stay. */
-static void keep(void *user, uint64_t number, const struct kv_ref *nodes, size_t count)
+static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, size_t count)
 {
-    struct feed *feed = user;
-    struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .nodes = nodes, .node_count = count};
+    struct store_events *events = user;
+    struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .nodes = refs, .node_count = count};
     struct kv_call *call = calloc(1, sizeof *call);
     if (!call)
         return; /* the server waits for the answer, but not for ever */
-    call->on_reply = on_kept;
-    if (backend_submit(client_backend(feed->client), &request, call))
+    call->on_reply = free_call;
+    if (backend_submit(client_backend(events->client), &request, call))
         free(call);
 }
 
-static void on_inuse_query(void *user) { open_reporter_query(&((struct feed *)user)->reporter); }
+static void on_inuse_query(void *user) { open_reporter_query(&((struct store_events *)user)->reporter); }
 
-static void on_late(void *user, enum kv_op op, const struct kv_reply *reply) { feed_late(user, op, reply); }
-
-static void on_state(void *user, bool connected, const char *why)
+static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
 {
-    const struct feed *feed = user;
-    if (!feed->fs->backend)
-        return; /* the caller that connects waits for the first attempt, and reports how it went */
-    if (connected)
-        log_info("%s", why);
-    else if (strncmp(why, CLIENT_SHUT_OUT_TEXT, strlen(CLIENT_SHUT_OUT_TEXT)) == 0)
-        log_error("%s; requests fail until it is let in again; a new password takes a new mount", why);
-    else
-        log_warning("%s; requests %s", why, feed->soft ? "fail until it is back" : "wait for it");
+    store_events_on_late_reply(user, op, reply);
 }
 
-void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct client_options *options)
+static void on_state(void *user, bool connected, const char *message)
 {
-    *feed = (struct feed){.fs = fs, .soft = options->timeout_ms};
-    recalls_init(&feed->recalls, loop, fs, &feed->notifier, acknowledge, feed);
-    feed->recalls.guard = &feed->guard;
-    uv_timer_init(loop, &feed->gone_timer);
-    uv_timer_init(loop, &feed->unpin_timer);
-    feed->gone_timer.data = feed->unpin_timer.data = feed;
+    const struct store_events *events = user;
+    if (!events->fs->backend)
+        return; /* the caller that connects waits for the first attempt, and reports how it went */
+    if (connected)
+        log_info("%s", message);
+    else if (strncmp(message, CLIENT_SHUT_OUT_TEXT, strlen(CLIENT_SHUT_OUT_TEXT)) == 0)
+        log_error("%s; requests fail until it is let in again; a new password takes a new mount", message);
+    else
+        log_warning("%s; requests %s", message, events->soft ? "fail until it is back" : "wait for it");
+}
+
+void store_events_init_server(struct store_events *events, struct fs *fs, uv_loop_t *loop,
+                              struct client_options *options)
+{
+    *events = (struct store_events){.fs = fs, .soft = options->timeout_ms};
+    recalls_init(&events->recalls, loop, fs, &events->notifier, acknowledge, events);
+    events->recalls.watchdog = &events->watchdog;
+    uv_timer_init(loop, &events->overdue_timer);
+    uv_timer_init(loop, &events->unpin_timer);
+    events->overdue_timer.data = events->unpin_timer.data = events;
     options->on_state = on_state;
     options->on_lease = on_lease;
     options->on_trust = on_trust;
@@ -200,104 +214,106 @@ void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct 
     options->on_gone = on_gone;
     options->on_inuse_query = on_inuse_query;
     options->on_late = on_late;
-    options->user = feed;
+    options->user = events;
 }
 
-void feed_set_client(struct feed *feed, struct client *client) { feed->client = client; }
+void store_events_set_client(struct store_events *events, struct client *client) { events->client = client; }
 
 /* --- life ------------------------------------------------------------------------------------------------------- */
 
-void feed_attach(struct feed *feed)
+void store_events_attach(struct store_events *events)
 {
-    struct fs *fs = feed->fs;
-    fs->trusted_until_ms = feed->trusted_until_ms;
-    fs->recalls = feed->client ? &feed->recalls : NULL;
-    fs->notifier = &feed->notifier;
-    fs->gone.keep = keep;
-    fs->gone.unpin = unpin;
-    fs->gone.user = feed;
-    if (feed->gone_before)
-        keep(feed, feed->gone_before, NULL, 0);
+    struct fs *fs = events->fs;
+    fs->lease_end_ms = events->lease_end_ms;
+    fs->recalls = events->client ? &events->recalls : NULL;
+    fs->notifier = &events->notifier;
+    fs->inuse.send_keep = send_keep;
+    fs->inuse.unpin = unpin;
+    fs->inuse.user = events;
+    if (events->early_query)
+        send_keep(events, events->early_query, NULL, 0);
 }
 
-static void on_told(void *user)
+static void on_drained(void *user)
 {
-    struct feed *feed = user;
-    fs_told(feed->fs);
-    if (feed->client) {
-        recalls_told(&feed->recalls);
-        if (uv_timer_get_due_in(&feed->unpin_timer) > GONE_FORGET_MS && uv_is_active((uv_handle_t *)&feed->unpin_timer))
-            uv_timer_start(&feed->unpin_timer, on_unpinned, GONE_FORGET_MS, 0);
+    struct store_events *events = user;
+    fs_on_notified(events->fs);
+    if (events->client) {
+        recalls_on_notified(&events->recalls);
+        if (uv_timer_get_due_in(&events->unpin_timer) > INUSE_FORGET_MS &&
+            uv_is_active((uv_handle_t *)&events->unpin_timer))
+            uv_timer_start(&events->unpin_timer, on_unpinned, INUSE_FORGET_MS, 0);
         return;
     }
-    own_watch_told(feed->fs);
-    hold_answers(feed, false);
+    control_watch_on_notified(events->fs);
+    pause_replies(events, false);
 }
 
-static bool is_known(void *user, uint64_t id) { return fs_kernel_knows(((struct feed *)user)->fs, id); }
+static bool has_inode(void *user, uint64_t id) { return fs_kernel_has_inode(((struct store_events *)user)->fs, id); }
 
 static void send_inuse(void *user, const struct kv_request *report)
 {
-    struct feed *feed = user;
-    if (feed->client) {
-        (void)client_report_inuse(feed->client, report); /* the store keeps the previous report, and queries again */
+    struct store_events *events = user;
+    if (events->client) {
+        (void)client_report_inuse(events->client, report); /* the store keeps the previous report, and queries again */
         return;
     }
     struct kv_call *call = calloc(1, sizeof *call);
     if (!call)
         return;
-    call->on_reply = on_kept;
-    if (backend_submit(feed->fs->backend, report, call))
+    call->on_reply = free_call;
+    if (backend_submit(events->fs->backend, report, call))
         free(call);
 }
 
-void feed_begin(struct feed *feed, uv_loop_t *loop)
+void store_events_start(struct store_events *events, uv_loop_t *loop)
 {
-    struct fs *fs = feed->fs;
-    open_reporter_start(&feed->reporter, loop, fs->device_number, fs->part, send_inuse, feed);
-    bool notifies = notifier_start(&feed->notifier, loop, fs->session, is_known, on_told, feed) == 0;
+    struct fs *fs = events->fs;
+    open_reporter_start(&events->reporter, loop, fs->device_number, fs->subdir, send_inuse, events);
+    bool notifies = notifier_start(&events->notifier, loop, fs->session, has_inode, on_drained, events) == 0;
     if (!notifies)
         fs->backend->shared = true; /* without the notifier's thread the kernel has to ask again each time */
-    if (feed->client)
-        recalls_start(&feed->recalls, notifies);
+    if (events->client)
+        recalls_start(&events->recalls, notifies);
     if (!notifies)
         return;
-    int rc = guard_start(&feed->guard, fuse_session_fd(fs->session), fs->mountpoint, &fs->inodes, !fs->submounts);
+    int rc =
+        watchdog_start(&events->watchdog, fuse_session_fd(fs->session), fs->mountpoint, &fs->inodes, !fs->submounts);
     if (rc < 0)
         log_warning("no guard: %s; should kvfs be stopped or killed, the mount may show what is out of date",
                     error_text(rc));
-    guard_trust(&feed->guard, feed->trusted_until_ms);
+    watchdog_set_deadline(&events->watchdog, events->lease_end_ms);
 }
 
 static void on_notifier_stopped(void *user)
 {
-    struct feed *feed = user;
-    guard_stop(&feed->guard); /* the device is closed only when no process has it open */
-    feed->on_stopped(feed->stopped_user);
+    struct store_events *events = user;
+    watchdog_stop(&events->watchdog); /* the device is closed only when no process has it open */
+    events->on_stopped(events->stopped_user);
 }
 
 /* A notice may wait in the kernel for an answer of ours, and that answer for a server that is away. So the client gives
  * up first. */
-void feed_stop(struct feed *feed, void (*on_stopped)(void *user), void *user)
+void store_events_stop(struct store_events *events, void (*on_stopped)(void *user), void *user)
 {
-    feed->on_stopped = on_stopped;
-    feed->stopped_user = user;
-    if (feed->client)
-        client_give_up(feed->client);
-    if (!notifier_stop(&feed->notifier, on_notifier_stopped))
-        on_notifier_stopped(feed);
+    events->on_stopped = on_stopped;
+    events->stopped_user = user;
+    if (events->client)
+        client_give_up(events->client);
+    if (!notifier_stop(&events->notifier, on_notifier_stopped))
+        on_notifier_stopped(events);
 }
 
-void feed_end(struct feed *feed)
+void store_events_close(struct store_events *events)
 {
-    open_reporter_stop(&feed->reporter);
-    fs_told(feed->fs);
-    refresh_end(&feed->fs->refresh);
-    if (feed->hold_answers) {
-        hold_answers(feed, false); /* no kernel is left that could show old data */
+    open_reporter_stop(&events->reporter);
+    fs_on_notified(events->fs);
+    attr_barrier_stop(&events->fs->barrier);
+    if (events->pause_replies) {
+        pause_replies(events, false); /* no kernel is left that could show old data */
         return;
     }
-    recalls_close(&feed->recalls);
-    uv_close((uv_handle_t *)&feed->gone_timer, NULL);
-    uv_close((uv_handle_t *)&feed->unpin_timer, NULL);
+    recalls_close(&events->recalls);
+    uv_close((uv_handle_t *)&events->overdue_timer, NULL);
+    uv_close((uv_handle_t *)&events->unpin_timer, NULL);
 }

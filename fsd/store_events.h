@@ -15,48 +15,50 @@
 #include "fsd/request/recalls.h"
 #include "kvcore/client/client.h"
 
-struct feed {
+struct store_events {
     struct fs *fs;
     struct notifier notifier;
-    struct guard guard;
+    struct watchdog watchdog;
     struct open_reporter reporter;
     /* Of an embedded store: */
-    void (*hold_answers)(void *user, bool held);
+    void (*pause_replies)(void *user, bool held);
     void *user;
-    bool answers_held;
+    bool replies_paused;
     /* Of a server: */
     struct client *client; /* NULL: there is no server */
     struct recalls recalls;
     bool soft;                /* requests fail while the server is away */
-    int64_t trusted_until_ms; /* when the leases end, as the server said; a time of clock_mono_ms */
-    uint64_t gone_before;     /* the number of a server's question that came before the mount was up; 0: none */
-    uv_timer_t gone_timer;    /* runs while questions of several shards wait (gone_hurry) */
-    uv_timer_t unpin_timer;   /* runs until gone_unpinned is due */
+    int64_t lease_end_ms;     /* when the leases end, as the server said; a time of clock_mono_ms */
+    uint64_t early_query;     /* the number of a server's question that came before the mount was up; 0: none */
+    uv_timer_t overdue_timer; /* runs while questions of several shards wait (inuse_replies_send_overdue) */
+    uv_timer_t unpin_timer;   /* runs until inuse_replies_on_unpinned is due */
     void (*on_stopped)(void *user);
     void *stopped_user;
 };
 
 /* Borrows everything; `fs` need not be initialized yet. While answers are held, the store's other clients get none: the
  * author of a change is answered only when the kernel has dropped the old data. */
-void feed_from_local(struct feed *feed, struct fs *fs, void (*hold_answers)(void *user, bool held), void *user);
+void store_events_init_embedded(struct store_events *events, struct fs *fs,
+                                void (*pause_replies)(void *user, bool held), void *user);
 /* Another client of the store has made this change, or expiry has. */
-void feed_changed(struct feed *feed, const struct kv_change *change);
+void store_events_on_change(struct store_events *events, const struct kv_change *change);
 /* A change has happened although its program was told that it had failed or was interrupted. The kernel still believes
  * the old state, and the store holds a node for us that has lost its last name. */
-void feed_late(struct feed *feed, enum kv_op op, const struct kv_reply *reply);
+void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply);
 /* For a server. This call puts the callbacks into `options`; the caller then makes the client, and passes it to
- * feed_set_client before the loop runs. */
-void feed_from_server(struct feed *feed, struct fs *fs, uv_loop_t *loop, struct client_options *options);
-void feed_set_client(struct feed *feed, struct client *client);
+ * store_events_set_client before the loop runs. */
+void store_events_init_server(struct store_events *events, struct fs *fs, uv_loop_t *loop,
+                              struct client_options *options);
+void store_events_set_client(struct store_events *events, struct client *client);
 
 /* `fs` is initialized: connects the feed with it. */
-void feed_attach(struct feed *feed);
+void store_events_attach(struct store_events *events);
 /* The kernel has begun to use the mount. */
-void feed_begin(struct feed *feed, uv_loop_t *loop);
+void store_events_start(struct store_events *events, uv_loop_t *loop);
 /* Calls on_stopped when the kernel is no longer being told anything: at once, or later from the loop, which must go on
  * serving until then. */
-void feed_stop(struct feed *feed, void (*on_stopped)(void *user), void *user);
+void store_events_stop(struct store_events *events, void (*on_stopped)(void *user), void *user);
 /* Call it when the device is closed, or if there never was one. The loop must run once more. */
-void feed_end(struct feed *feed);
+void store_events_close(struct store_events *events);
 
 #endif

@@ -39,16 +39,16 @@ struct stat attr_to_stat(const struct kv_attr *attr, const struct attr_view *vie
     return stat;
 }
 
-double attr_timeout(const struct kv_attr *attr, bool may_keep, int64_t now_ns)
+double attr_timeout(const struct kv_attr *attr, bool may_cache, int64_t now_ns)
 {
-    if (!may_keep)
+    if (!may_cache)
         return 0;
     if (!attr->expires_ns)
         return forever_s;
     return attr->expires_ns > now_ns ? (double)(attr->expires_ns - now_ns) / NS_PER_S : 0;
 }
 
-struct kv_attr attr_unknown_root(int64_t now_ns)
+struct kv_attr attr_placeholder_root(int64_t now_ns)
 {
     return (struct kv_attr){
         .id = 1,

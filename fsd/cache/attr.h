@@ -20,9 +20,9 @@ struct stat attr_to_stat(const struct kv_attr *attr, const struct attr_view *vie
 
 /* For how many seconds the kernel may keep a node's attributes and entry. 0 unless `may_keep`; else until the node
  * expires, or without end. */
-double attr_timeout(const struct kv_attr *attr, bool may_keep, int64_t now_ns);
+double attr_timeout(const struct kv_attr *attr, bool may_cache, int64_t now_ns);
 
 /* A directory to show as the root while no server has ever answered. */
-struct kv_attr attr_unknown_root(int64_t now_ns);
+struct kv_attr attr_placeholder_root(int64_t now_ns);
 
 #endif

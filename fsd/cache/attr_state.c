@@ -2,49 +2,49 @@
 
 #include <xxhash.h>
 
-static uint64_t rights_of(const struct kv_attr *attr)
+static uint64_t hash_perms(const struct kv_attr *attr)
 {
-    const uint32_t rights[] = {attr->mode, attr->uid, attr->gid};
-    uint64_t hash = XXH3_64bits(rights, sizeof rights) >> 6;
+    const uint32_t perms[] = {attr->mode, attr->uid, attr->gid};
+    uint64_t hash = XXH3_64bits(perms, sizeof perms) >> 6;
     return hash ? hash : 1;
 }
 
-void kernel_attr_told(struct kernel_attr *kernel, const struct kv_attr *attr, bool leased)
+void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, bool leased)
 {
-    uint64_t rights = rights_of(attr);
-    kernel->mixed |= kernel->rights && kernel->rights != rights;
-    kernel->rights = rights;
-    kernel->leased = leased;
-    kernel->behind |= !leased;
+    uint64_t perm_hash = hash_perms(attr);
+    state->perms_differ |= state->perm_hash && state->perm_hash != perm_hash;
+    state->perm_hash = perm_hash;
+    state->leased = leased;
+    state->maybe_stale |= !leased;
 }
 
-void kernel_attr_seen(struct kernel_attr *kernel, const struct kv_attr *attr, bool leased)
+void attr_state_on_verified(struct attr_state *state, const struct kv_attr *attr, bool leased)
 {
-    kernel->rights = rights_of(attr);
-    kernel->mixed = kernel->late;
-    kernel->leased = leased;
-    kernel->behind = !leased || kernel->late;
+    state->perm_hash = hash_perms(attr);
+    state->perms_differ = state->unchecked_reply;
+    state->leased = leased;
+    state->maybe_stale = !leased || state->unchecked_reply;
 }
 
-void kernel_attr_recalled(struct kernel_attr *kernel)
+void attr_state_on_recall(struct attr_state *state)
 {
-    kernel->leased = false;
-    kernel->behind = true;
+    state->leased = false;
+    state->maybe_stale = true;
 }
 
-void kernel_attr_read(struct kernel_attr *kernel, bool directory)
+void attr_state_on_read(struct attr_state *state, bool directory)
 {
-    kernel->listed |= directory;
-    kernel->loose |= !directory && !kernel->leased;
+    state->listed |= directory;
+    state->unleased_pages |= !directory && !state->leased;
 }
 
-bool kernel_attr_suffices(const struct kernel_attr *kernel, const struct kv_attr *attr, bool by_file)
+bool attr_state_can_reply(const struct attr_state *state, const struct kv_attr *attr, bool is_open_file)
 {
-    if (kernel->loose)
+    if (state->unleased_pages)
         return false;
-    if (!kernel->behind)
+    if (!state->maybe_stale)
         return true;
-    if (kernel->mixed || kernel->rights != rights_of(attr))
+    if (state->perms_differ || state->perm_hash != hash_perms(attr))
         return false;
-    return S_ISDIR(attr->mode) ? !kernel->listed : !by_file;
+    return S_ISDIR(attr->mode) ? !state->listed : !is_open_file;
 }

@@ -18,32 +18,36 @@
 #include "kvcore/rpc/request.h"
 
 /* Zeroed: the kernel is about to make the inode, from the next answer. */
-struct kernel_attr {
-    uint64_t rights : 58; /* a hash of mode, owner and group in the answers so far; 0: there was none */
-    uint64_t mixed : 1;   /* those were not the same in all answers */
-    uint64_t behind : 1;  /* others may have changed the node since the inode was up to date */
-    uint64_t leased : 1;  /* if others changed the node now, a recall would follow */
-    uint64_t listed : 1;  /* a directory of which a listing may be cached */
-    uint64_t loose : 1;   /* a file of which bytes may be cached that were read without a lease */
-    uint64_t late : 1;    /* the answer to a change may be on its way to the inode, which takes it in unchecked */
+struct attr_state {
+    uint64_t perm_hash : 58;     /* a hash of mode, owner and group in the answers so far; 0: there was none */
+    uint64_t perms_differ : 1;   /* those were not the same in all answers */
+    uint64_t maybe_stale : 1;    /* others may have changed the node since the inode was up to date */
+    uint64_t leased : 1;         /* if others changed the node now, a recall would follow */
+    uint64_t listed : 1;         /* a directory of which a listing may be cached */
+    uint64_t unleased_pages : 1; /* a file of which bytes may be cached that were read without a lease */
+    /* the answer to a change may be on its way to the inode, which takes it in unchecked */
+    uint64_t unchecked_reply : 1;
 };
 
 /* Notes an answer that is about to leave, and that the inode may take in. */
-void kernel_attr_told(struct kernel_attr *kernel, const struct kv_attr *attr, bool leased);
+void attr_state_on_reply(struct attr_state *state, const struct kv_attr *attr, bool leased);
 /* Notes that the answer was one to a change. The kernel does not check whether the inode has newer attributes by the
  * time that the program takes the answer in (fuse_do_setattr in fs/fuse). */
-static inline void kernel_attr_changes(struct kernel_attr *kernel) { kernel->late = true; }
+static inline void attr_state_on_write_reply(struct attr_state *state) { state->unchecked_reply = true; }
 /* Notes that the inode was seen to have these attributes. If it is `late`, it may yet fall back behind them. */
-void kernel_attr_seen(struct kernel_attr *kernel, const struct kv_attr *attr, bool leased);
+void attr_state_on_verified(struct attr_state *state, const struct kv_attr *attr, bool leased);
 /* Notes that the lease is over, since others change the node. */
-void kernel_attr_recalled(struct kernel_attr *kernel);
+void attr_state_on_recall(struct attr_state *state);
 /* Notes that the kernel may have cached the bytes of a write that has failed. */
-static inline void kernel_attr_unwritten(struct kernel_attr *kernel) { kernel->loose = kernel->behind = true; }
+static inline void attr_state_on_failed_write(struct attr_state *state)
+{
+    state->unleased_pages = state->maybe_stale = true;
+}
 /* Notes that the kernel is given bytes of the file, or entries of the directory. */
-void kernel_attr_read(struct kernel_attr *kernel, bool directory);
+void attr_state_on_read(struct attr_state *state, bool directory);
 
 /* May this answer leave at once, even if the inode does not take it in? `by_file`: the kernel asks about an open
  * file. */
-bool kernel_attr_suffices(const struct kernel_attr *kernel, const struct kv_attr *attr, bool by_file);
+bool attr_state_can_reply(const struct attr_state *state, const struct kv_attr *attr, bool is_open_file);
 
 #endif

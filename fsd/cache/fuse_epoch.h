@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 /* False: the kernel knows no epochs. */
-static inline bool epoch_begins(int fuse_fd)
+static inline bool fuse_epoch_increment(int fuse_fd)
 {
     enum { NOTIFY_INC_EPOCH = 8 }; /* enum fuse_notify_code */
     struct fuse_out_header header = {.len = sizeof header, .error = NOTIFY_INC_EPOCH};

@@ -3,122 +3,125 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
 
-void gone_init(struct gone *gone, struct inodes *inodes) { *gone = (struct gone){.inodes = inodes}; }
+void inuse_replies_init(struct inuse_replies *replies, struct lookup_counts *inodes)
+{
+    *replies = (struct inuse_replies){.inodes = inodes};
+}
 
-static void batch_close(struct gone_batch *batch)
+static void batch_close(struct inuse_reply_batch *batch)
 {
     buf_close(&batch->ids);
-    *batch = (struct gone_batch){0};
+    *batch = (struct inuse_reply_batch){0};
 }
 
-void gone_close(struct gone *gone)
+void inuse_replies_close(struct inuse_replies *replies)
 {
-    batch_close(&gone->asked);
-    batch_close(&gone->next);
+    batch_close(&replies->current);
+    batch_close(&replies->next);
 }
 
-void gone_forget(struct gone *gone) { gone_close(gone); }
+void inuse_replies_reset(struct inuse_replies *replies) { inuse_replies_close(replies); }
 
 /* Answers the questions in `asked`: names the nodes that the kernel knows, which are held from now on. */
-static void answer(struct gone *gone)
+static void send_reply(struct inuse_replies *replies)
 {
-    struct gone_batch asked = gone->asked;
+    struct inuse_reply_batch batch = replies->current;
     struct buf refs = {0};
     uint64_t id;
-    gone->asked = (struct gone_batch){0};
-    for (size_t at = 0; at < asked.ids.len; at += sizeof id) {
-        memcpy(&id, asked.ids.data + at, sizeof id);
+    replies->current = (struct inuse_reply_batch){0};
+    for (size_t at = 0; at < batch.ids.len; at += sizeof id) {
+        memcpy(&id, batch.ids.data + at, sizeof id);
         struct kv_ref ref = kv_ref_id(id);
-        if (!inodes_hold(gone->inodes, id))
+        if (!lookup_counts_hold(replies->inodes, id))
             continue;
         if (buf_append(&refs, &ref, sizeof ref) < 0)
-            inodes_let_go(gone->inodes, id);
+            lookup_counts_unhold(replies->inodes, id);
         if (refs.len == REFS_MAX * sizeof ref) {
-            gone->keep(gone->user, 0, (const struct kv_ref *)(const void *)refs.data, REFS_MAX);
+            replies->send_keep(replies->user, 0, (const struct kv_ref *)(const void *)refs.data, REFS_MAX);
             refs.len = 0;
         }
     }
-    gone->keep(gone->user, asked.number, (const struct kv_ref *)(const void *)refs.data,
-               refs.len / sizeof(struct kv_ref));
+    replies->send_keep(replies->user, batch.number, (const struct kv_ref *)(const void *)refs.data,
+                       refs.len / sizeof(struct kv_ref));
     buf_close(&refs);
-    batch_close(&asked);
+    batch_close(&batch);
 }
 
 /* Invalidates the dentries of the inodes in `asked`. False: they have none. */
-static bool unpin_asked(struct gone *gone)
+static bool unpin_current(struct inuse_replies *replies)
 {
     bool any = false;
     uint64_t id;
-    for (size_t at = 0; gone->unpin && at < gone->asked.ids.len; at += sizeof id) {
-        memcpy(&id, gone->asked.ids.data + at, sizeof id);
-        if (inodes_lookups(gone->inodes, id))
-            any |= gone->unpin(gone->user, id);
+    for (size_t at = 0; replies->unpin && at < replies->current.ids.len; at += sizeof id) {
+        memcpy(&id, replies->current.ids.data + at, sizeof id);
+        if (lookup_counts_get(replies->inodes, id))
+            any |= replies->unpin(replies->user, id);
     }
     return any;
 }
 
-static void unpin_or_reply(struct gone *gone)
+static void unpin_or_reply(struct inuse_replies *replies)
 {
-    gone->asked.unpinning = unpin_asked(gone);
-    if (!gone->asked.unpinning)
-        answer(gone);
+    replies->current.unpinning = unpin_current(replies);
+    if (!replies->current.unpinning)
+        send_reply(replies);
 }
 
 /* Takes up the questions that came since, as long as no request of the older era is under way. */
-static void go_on(struct gone *gone)
+static void start_next_batch(struct inuse_replies *replies)
 {
-    while (!gone->asked.number && gone->next.number && !gone->telling[!gone->era]) {
-        gone->asked = gone->next;
-        gone->next = (struct gone_batch){0};
-        gone->era = !gone->era;
-        if (gone->telling[!gone->era] == 0)
-            unpin_or_reply(gone);
+    while (!replies->current.number && replies->next.number && !replies->in_flight[!replies->generation]) {
+        replies->current = replies->next;
+        replies->next = (struct inuse_reply_batch){0};
+        replies->generation = !replies->generation;
+        if (replies->in_flight[!replies->generation] == 0)
+            unpin_or_reply(replies);
     }
 }
 
-void gone_take(struct gone *gone, const struct kv_gone *question)
+void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_gone *query)
 {
-    if (buf_append(&gone->next.ids, question->ids, question->count * sizeof *question->ids) < 0)
+    if (buf_append(&replies->next.ids, query->ids, query->count * sizeof *query->ids) < 0)
         return;
-    gone->next.number = question->number;
-    go_on(gone);
+    replies->next.number = query->number;
+    start_next_batch(replies);
 }
 
-bool gone_hurry(struct gone *gone)
+bool inuse_replies_send_overdue(struct inuse_replies *replies)
 {
-    if (gone->asked.number && gone->asked.number <= gone->overdue && !gone->asked.unpinning) {
-        unpin_asked(gone);
-        answer(gone);
+    if (replies->current.number && replies->current.number <= replies->overdue && !replies->current.unpinning) {
+        unpin_current(replies);
+        send_reply(replies);
     }
-    if (!gone->asked.number) { /* the old era goes on, so no new one can begin for these */
-        gone->asked = gone->next;
-        gone->next = (struct gone_batch){0};
+    if (!replies->current.number) { /* the old era goes on, so no new one can begin for these */
+        replies->current = replies->next;
+        replies->next = (struct inuse_reply_batch){0};
     }
-    gone->overdue = gone->asked.number;
-    return gone->asked.number;
+    replies->overdue = replies->current.number;
+    return replies->current.number;
 }
 
-unsigned gone_tells(struct gone *gone)
+unsigned inuse_replies_begin_request(struct inuse_replies *replies)
 {
-    gone->telling[gone->era]++;
-    return gone->era;
+    replies->in_flight[replies->generation]++;
+    return replies->generation;
 }
 
-void gone_told(struct gone *gone, unsigned era)
+void inuse_replies_end_request(struct inuse_replies *replies, unsigned generation)
 {
-    CHECK(gone->telling[era] > 0);
-    gone->telling[era]--;
-    if (era == gone->era || gone->telling[era])
+    CHECK(replies->in_flight[generation] > 0);
+    replies->in_flight[generation]--;
+    if (generation == replies->generation || replies->in_flight[generation])
         return;
-    if (gone->asked.number)
-        unpin_or_reply(gone);
-    go_on(gone);
+    if (replies->current.number)
+        unpin_or_reply(replies);
+    start_next_batch(replies);
 }
 
-void gone_unpinned(struct gone *gone)
+void inuse_replies_on_unpinned(struct inuse_replies *replies)
 {
-    if (!gone->asked.unpinning)
+    if (!replies->current.unpinning)
         return;
-    answer(gone);
-    go_on(gone);
+    send_reply(replies);
+    start_next_batch(replies);
 }

@@ -14,7 +14,7 @@
  * wait is bounded, since an invalidation needs the directory's lock; an inode that is forgotten later is released then.
  *
  * With several shards a request may wait long for one that is down, while the others would give up on their questions
- * and remove files that are open here. So a question then waits for about twice GONE_PATIENCE_MS at most.
+ * and remove files that are open here. So a question then waits for about twice INUSE_OVERDUE_MS at most.
  */
 #ifndef KV_FSD_CACHE_INUSE_REPLIES_H
 #define KV_FSD_CACHE_INUSE_REPLIES_H
@@ -25,51 +25,51 @@
 #include "kvcore/rpc/request.h"
 
 enum {
-    GONE_PATIENCE_MS = 250,
-    GONE_UNPIN_MS = 100, /* the longest wait for the invalidation of dentries */
-    GONE_FORGET_MS = 1,  /* after it, to read the kernel's FORGET messages */
+    INUSE_OVERDUE_MS = 250,
+    INUSE_UNPIN_MS = 100, /* the longest wait for the invalidation of dentries */
+    INUSE_FORGET_MS = 1,  /* after it, to read the kernel's FORGET messages */
 };
 
 /* Questions that are answered together. */
-struct gone_batch {
+struct inuse_reply_batch {
     uint64_t number; /* of the last question; 0: there are none */
     struct buf ids;  /* uint64_t each */
-    bool unpinning;  /* waits for gone_unpinned */
+    bool unpinning;  /* waits for inuse_replies_on_unpinned */
 };
 
-struct gone {
-    struct inodes *inodes;
+struct inuse_replies {
+    struct lookup_counts *inodes;
     /* Tells the server which nodes it holds for us from now on, and that all questions up to `number` are answered; 0:
      * none yet, more nodes follow. */
-    void (*keep)(void *user, uint64_t number, const struct kv_ref *nodes, size_t count);
-    /* Starts to invalidate the dentries that pin the inode. True: there are some, and gone_unpinned will be called.
-     * May be NULL. */
+    void (*send_keep)(void *user, uint64_t number, const struct kv_ref *refs, size_t count);
+    /* Starts to invalidate the dentries that pin the inode. True: there are some, and inuse_replies_on_unpinned will be
+     * called. May be NULL. */
     bool (*unpin)(void *user, uint64_t id);
     void *user;
-    struct gone_batch asked; /* these wait for the requests of the other era */
-    struct gone_batch next;  /* these came since */
-    uint64_t overdue;        /* asked.number at the last gone_hurry */
-    unsigned era;            /* 0 or 1 */
-    size_t telling[2];       /* requests under way, by the era in which they began */
+    struct inuse_reply_batch current; /* these wait for the requests of the other era */
+    struct inuse_reply_batch next;    /* these came since */
+    uint64_t overdue;                 /* asked.number at the last inuse_replies_send_overdue */
+    unsigned generation;              /* 0 or 1 */
+    size_t in_flight[2];              /* requests under way, by the era in which they began */
 };
 
 /* Borrows the inodes; `keep` is set by whoever has a server. */
-void gone_init(struct gone *gone, struct inodes *inodes);
-void gone_close(struct gone *gone);
+void inuse_replies_init(struct inuse_replies *replies, struct lookup_counts *inodes);
+void inuse_replies_close(struct inuse_replies *replies);
 
 /* If there is no memory for the question, it is not answered: the server goes on after a while. */
-void gone_take(struct gone *gone, const struct kv_gone *question);
-/* To be called each GONE_PATIENCE_MS: answers the questions that have waited since the last call, whatever is under
+void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_gone *query);
+/* To be called each INUSE_OVERDUE_MS: answers the questions that have waited since the last call, whatever is under
  * way. False: no question waits. */
-bool gone_hurry(struct gone *gone);
-/* The kernel has forgotten the inodes that only dentries had pinned, or GONE_UNPIN_MS have passed. */
-void gone_unpinned(struct gone *gone);
+bool inuse_replies_send_overdue(struct inuse_replies *replies);
+/* The kernel has forgotten the inodes that only dentries had pinned, or INUSE_UNPIN_MS have passed. */
+void inuse_replies_on_unpinned(struct inuse_replies *replies);
 /* The session has ended, and with it all questions. */
-void gone_forget(struct gone *gone);
+void inuse_replies_reset(struct inuse_replies *replies);
 
-/* A request begins to wait for an answer that may tell of a node. Returns its era; pass it to gone_told when the
- * request has ended. */
-unsigned gone_tells(struct gone *gone);
-void gone_told(struct gone *gone, unsigned era);
+/* A request begins to wait for an answer that may tell of a node. Returns its era; pass it to inuse_replies_end_request
+ * when the request has ended. */
+unsigned inuse_replies_begin_request(struct inuse_replies *replies);
+void inuse_replies_end_request(struct inuse_replies *replies, unsigned generation);
 
 #endif

@@ -9,134 +9,137 @@
 
 enum { CAPACITY_MIN = 64 };
 
-static_assert(sizeof(struct inode_slot) == 24, "as lookup_counts.h says");
+static_assert(sizeof(struct lookup_entry) == 24, "as lookup_counts.h says");
 
-static struct hash_table table_of(const struct inodes *inodes) { return HASH_TABLE(inodes->slots, inodes->capacity); }
+static struct hash_table table_of(const struct lookup_counts *inodes)
+{
+    return HASH_TABLE(inodes->entries, inodes->capacity);
+}
 
-static struct inode_slot *find(const struct inodes *inodes, uint64_t id)
+static struct lookup_entry *find(const struct lookup_counts *inodes, uint64_t id)
 {
     return hash_table_find(table_of(inodes), id);
 }
 
-static int resize(struct inodes *inodes, size_t capacity)
+static int resize(struct lookup_counts *inodes, size_t capacity)
 {
-    struct inodes resized = *inodes;
-    resized.slots = calloc(capacity, sizeof *resized.slots);
+    struct lookup_counts resized = *inodes;
+    resized.entries = calloc(capacity, sizeof *resized.entries);
     resized.capacity = capacity;
-    if (!resized.slots)
+    if (!resized.entries)
         return -ENOMEM;
     hash_table_rehash(table_of(&resized), table_of(inodes));
-    struct inode_slot *old = inodes->slots;
+    struct lookup_entry *old = inodes->entries;
     *inodes = resized; /* before free: if kvfs is stopped here, the guard reads this table */
     free(old);
     return 0;
 }
 
-static void take_out(struct inodes *inodes, struct inode_slot *slot)
+static void remove_entry(struct lookup_counts *inodes, struct lookup_entry *entry)
 {
-    hash_table_remove(table_of(inodes), slot);
+    hash_table_remove(table_of(inodes), entry);
     inodes->count--;
     if (inodes->capacity > CAPACITY_MIN && inodes->count < inodes->capacity / 8)
         (void)resize(inodes, inodes->capacity / 2); /* without memory the table stays as large as it is */
 }
 
-void inodes_close(struct inodes *inodes)
+void lookup_counts_close(struct lookup_counts *inodes)
 {
-    free(inodes->slots);
-    *inodes = (struct inodes){0};
+    free(inodes->entries);
+    *inodes = (struct lookup_counts){0};
 }
 
-int inodes_add(struct inodes *inodes, uint64_t id)
+int lookup_counts_add(struct lookup_counts *inodes, uint64_t id)
 {
     CHECK(id);
-    struct inode_slot *slot = find(inodes, id);
-    if (!slot) {
+    struct lookup_entry *entry = find(inodes, id);
+    if (!entry) {
         if (inodes->count + 1 > inodes->capacity / 4 * 3) {
             int rc = resize(inodes, inodes->capacity ? inodes->capacity * 2 : CAPACITY_MIN);
             if (rc < 0)
                 return rc;
         }
-        slot = hash_table_probe(table_of(inodes), id);
-        *slot = (struct inode_slot){.id = id};
+        entry = hash_table_probe(table_of(inodes), id);
+        *entry = (struct lookup_entry){.id = id};
         inodes->count++;
     }
-    slot->lookups++;
+    entry->lookups++;
     return 0;
 }
 
-bool inodes_forget(struct inodes *inodes, uint64_t id, uint64_t lookups)
+bool lookup_counts_forget(struct lookup_counts *inodes, uint64_t id, uint64_t lookups)
 {
-    struct inode_slot *slot = find(inodes, id);
-    if (!slot)
+    struct lookup_entry *entry = find(inodes, id);
+    if (!entry)
         return false;
-    if (slot->lookups > lookups) {
-        slot->lookups -= lookups; /* the kernel was told of the id again meanwhile, and has a new inode for it */
-        slot->watched = 0;
+    if (entry->lookups > lookups) {
+        entry->lookups -= lookups; /* the kernel was told of the id again meanwhile, and has a new inode for it */
+        entry->watched = 0;
         return false;
     }
-    bool held = slot->held;
-    take_out(inodes, slot);
+    bool held = entry->held;
+    remove_entry(inodes, entry);
     return held;
 }
 
-bool inodes_hold(struct inodes *inodes, uint64_t id)
+bool lookup_counts_hold(struct lookup_counts *inodes, uint64_t id)
 {
-    struct inode_slot *slot = find(inodes, id);
-    if (!slot || slot->held)
+    struct lookup_entry *entry = find(inodes, id);
+    if (!entry || entry->held)
         return false;
-    slot->held = 1;
+    entry->held = 1;
     return true;
 }
 
-bool inodes_is_held(const struct inodes *inodes, uint64_t id)
+bool lookup_counts_is_held(const struct lookup_counts *inodes, uint64_t id)
 {
-    const struct inode_slot *slot = find(inodes, id);
-    return slot && slot->held;
+    const struct lookup_entry *entry = find(inodes, id);
+    return entry && entry->held;
 }
 
-bool inodes_let_go(struct inodes *inodes, uint64_t id)
+bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id)
 {
-    struct inode_slot *slot = find(inodes, id);
-    bool held = slot && slot->held;
+    struct lookup_entry *entry = find(inodes, id);
+    bool held = entry && entry->held;
     if (held)
-        slot->held = 0;
+        entry->held = 0;
     return held;
 }
 
-void inodes_mark_watched(struct inodes *inodes, uint64_t id)
+void lookup_counts_mark_watched(struct lookup_counts *inodes, uint64_t id)
 {
-    struct inode_slot *slot = find(inodes, id);
-    if (slot)
-        slot->watched = 1;
+    struct lookup_entry *entry = find(inodes, id);
+    if (entry)
+        entry->watched = 1;
 }
 
-bool inodes_is_watched(const struct inodes *inodes, uint64_t id)
+bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id)
 {
-    const struct inode_slot *slot = find(inodes, id);
-    return slot && slot->watched;
+    const struct lookup_entry *entry = find(inodes, id);
+    return entry && entry->watched;
 }
 
-void inodes_set_paged(struct inodes *inodes, uint64_t id, uint32_t minute)
+void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute)
 {
-    struct inode_slot *slot = find(inodes, id);
-    if (slot)
-        slot->paged = minute & 0xffffff;
+    struct lookup_entry *entry = find(inodes, id);
+    if (entry)
+        entry->paged = minute & 0xffffff;
 }
 
-uint32_t inodes_paged(const struct inodes *inodes, uint64_t id)
+uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id)
 {
-    const struct inode_slot *slot = find(inodes, id);
-    return slot ? slot->paged : 0;
+    const struct lookup_entry *entry = find(inodes, id);
+    return entry ? entry->paged : 0;
 }
 
-struct kernel_attr *inodes_attr(struct inodes *inodes, uint64_t id)
+struct attr_state *lookup_counts_attr(struct lookup_counts *inodes, uint64_t id)
 {
-    struct inode_slot *slot = id == 1 ? NULL : find(inodes, id);
-    return id == 1 ? &inodes->root : slot ? &slot->attr : NULL;
+    struct lookup_entry *entry = id == 1 ? NULL : find(inodes, id);
+    return id == 1 ? &inodes->root : entry ? &entry->attr : NULL;
 }
 
-uint64_t inodes_lookups(const struct inodes *inodes, uint64_t id)
+uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id)
 {
-    const struct inode_slot *slot = find(inodes, id);
-    return slot ? slot->lookups : 0;
+    const struct lookup_entry *entry = find(inodes, id);
+    return entry ? entry->lookups : 0;
 }

@@ -36,52 +36,52 @@ static inline uint64_t id_of_ino(uint64_t ino)
     return ino == 1 ? ROOT_ID : id_make(ino & ((1u << ID_SLOT_BITS) - 1), ino >> ID_SLOT_BITS);
 }
 
-struct inode_slot {
+struct lookup_entry {
     uint64_t id; /* 0: empty */
     uint64_t lookups : 38;
     uint64_t paged : 24; /* minutes; 0: never */
     uint64_t held : 1;
     uint64_t watched : 1;
-    struct kernel_attr attr;
+    struct attr_state attr;
 };
 
-struct inodes {
-    struct inode_slot *slots;
+struct lookup_counts {
+    struct lookup_entry *entries;
     size_t capacity; /* a power of two, or 0 */
     size_t count;
-    struct kernel_attr root; /* the root's, which is not in the table */
+    struct attr_state root; /* the root's, which is not in the table */
 };
 
 /* A zeroed struct is an empty table. */
-void inodes_close(struct inodes *inodes);
+void lookup_counts_close(struct lookup_counts *inodes);
 
 /* Counts a lookup: the kernel is about to be told of this inode once more. -ENOMEM. */
-int inodes_add(struct inodes *inodes, uint64_t id);
+int lookup_counts_add(struct lookup_counts *inodes, uint64_t id);
 
 /* The kernel takes back `lookups` of its lookups. True: that was the last one, and the store holds the node for us, so
  * the node is to be released. An id that is not in the table does no harm (the root is never added). */
-bool inodes_forget(struct inodes *inodes, uint64_t id, uint64_t lookups);
+bool lookup_counts_forget(struct lookup_counts *inodes, uint64_t id, uint64_t lookups);
 
 /* Notes that the store holds this node for us. False: the hold is to be released at once, because the kernel does not
  * know the node (any more), or because it was noted before and this one is once too often. */
-bool inodes_hold(struct inodes *inodes, uint64_t id);
-bool inodes_is_held(const struct inodes *inodes, uint64_t id);
+bool lookup_counts_hold(struct lookup_counts *inodes, uint64_t id);
+bool lookup_counts_is_held(const struct lookup_counts *inodes, uint64_t id);
 
 /* The node has a name again and need not be held any more. True: it was held, so release it. */
-bool inodes_let_go(struct inodes *inodes, uint64_t id);
+bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id);
 
 /* Notes that the kernel reports closes of this file. */
-void inodes_mark_watched(struct inodes *inodes, uint64_t id);
-bool inodes_is_watched(const struct inodes *inodes, uint64_t id);
+void lookup_counts_mark_watched(struct lookup_counts *inodes, uint64_t id);
+bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id);
 
 /* The minute in which the kernel was last given bytes of the file for its page cache; 0: it has none. */
-void inodes_set_paged(struct inodes *inodes, uint64_t id, uint32_t minute);
-uint32_t inodes_paged(const struct inodes *inodes, uint64_t id);
+void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute);
+uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id);
 
 /* NULL where the kernel does not know the node. Borrowed until the next call. */
-struct kernel_attr *inodes_attr(struct inodes *inodes, uint64_t id);
+struct attr_state *lookup_counts_attr(struct lookup_counts *inodes, uint64_t id);
 
 /* The kernel's lookup count of this inode; 0: the kernel does not know it. */
-uint64_t inodes_lookups(const struct inodes *inodes, uint64_t id);
+uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id);
 
 #endif

@@ -9,7 +9,9 @@
 
 enum { COOKIE_FIRST = 3 }; /* the least that an entry has; below it a listing begins anew (ops_dir.c) */
 
-static_assert((KNOWN_ATTRS & (KNOWN_ATTRS - 1)) == 0 && (KNOWN_DENIED & (KNOWN_DENIED - 1)) == 0, "masks");
+static_assert((META_CACHE_ATTRS & (META_CACHE_ATTRS - 1)) == 0 &&
+                  (META_CACHE_NEGATIVES & (META_CACHE_NEGATIVES - 1)) == 0,
+              "masks");
 
 static uint64_t mix(uint64_t id)
 {
@@ -17,108 +19,111 @@ static uint64_t mix(uint64_t id)
     return id ^ id >> 32;
 }
 
-static uint64_t hash_of(const struct known *known, struct bytes name)
+static uint64_t hash_of(const struct meta_cache *cache, struct bytes name)
 {
-    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, known->seed);
+    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, cache->seed);
     return hash ? hash : 1;
 }
 
-static uint64_t *denied_at(struct known *known, uint64_t dir, uint64_t hash)
+static uint64_t *negative_at(struct meta_cache *cache, uint64_t dir, uint64_t hash)
 {
-    return &known->denied[mix(dir + hash) & (KNOWN_DENIED - 1)];
+    return &cache->negatives[mix(dir + hash) & (META_CACHE_NEGATIVES - 1)];
 }
 
 /* --- directories --- */
 
-static struct known_dir *dir_find(struct known *known, uint64_t id)
+static struct meta_cache_dir *dir_find(struct meta_cache *cache, uint64_t id)
 {
-    for (size_t i = 0; i < KNOWN_DIRS; i++)
-        if (known->dir_ids[i] == id) {
-            known->dirs[i].used = ++known->clock;
-            return &known->dirs[i];
+    for (size_t i = 0; i < META_CACHE_DIRS; i++)
+        if (cache->dir_ids[i] == id) {
+            cache->dirs[i].last_used = ++cache->clock;
+            return &cache->dirs[i];
         }
     return NULL;
 }
 
-static void dir_drop(struct known *known, struct known_dir *dir)
+static void dir_drop(struct meta_cache *cache, struct meta_cache_dir *dir)
 {
     if (!dir)
         return;
-    known->name_count -= dir->names ? dir->names->count : 0;
+    cache->name_count -= dir->names ? dir->names->count : 0;
     hash_set_free(&dir->names);
-    *dir = (struct known_dir){0};
-    known->dir_ids[dir - known->dirs] = 0;
+    *dir = (struct meta_cache_dir){0};
+    cache->dir_ids[dir - cache->dirs] = 0;
 }
 
-static struct known_dir *dir_unused_longest(struct known *known)
+static struct meta_cache_dir *dir_least_recent(struct meta_cache *cache)
 {
-    struct known_dir *dir = known->dirs;
-    for (size_t i = 1; i < KNOWN_DIRS; i++)
-        if (known->dirs[i].used < dir->used)
-            dir = &known->dirs[i];
+    struct meta_cache_dir *dir = cache->dirs;
+    for (size_t i = 1; i < META_CACHE_DIRS; i++)
+        if (cache->dirs[i].last_used < dir->last_used)
+            dir = &cache->dirs[i];
     return dir;
 }
 
-static struct known_dir *dir_begin(struct known *known, uint64_t id, bool whole)
+static struct meta_cache_dir *dir_begin(struct meta_cache *cache, uint64_t id, bool is_complete)
 {
-    dir_drop(known, dir_find(known, id));
-    struct known_dir *dir = dir_unused_longest(known);
-    dir_drop(known, dir);
-    known->dir_ids[dir - known->dirs] = id;
-    *dir = (struct known_dir){.used = ++known->clock, .whole = whole};
+    dir_drop(cache, dir_find(cache, id));
+    struct meta_cache_dir *dir = dir_least_recent(cache);
+    dir_drop(cache, dir);
+    cache->dir_ids[dir - cache->dirs] = id;
+    *dir = (struct meta_cache_dir){.last_used = ++cache->clock, .is_complete = is_complete};
     return dir;
 }
 
-static void drop_dirs(struct known *known)
+static void drop_dirs(struct meta_cache *cache)
 {
-    for (size_t i = 0; i < KNOWN_DIRS; i++)
-        dir_drop(known, &known->dirs[i]);
+    for (size_t i = 0; i < META_CACHE_DIRS; i++)
+        dir_drop(cache, &cache->dirs[i]);
 }
 
 /* Notes a name of the directory. False: there was no room, so all directories were dropped, which is simple and
  * seldom. */
-static bool dir_add(struct known *known, struct known_dir *dir, uint64_t hash)
+static bool dir_add(struct meta_cache *cache, struct meta_cache_dir *dir, uint64_t hash)
 {
     size_t count = dir->names ? dir->names->count : 0;
-    if (known->name_count >= KNOWN_NAMES_MAX || !hash_set_add(&dir->names, hash)) {
-        drop_dirs(known);
+    if (cache->name_count >= META_CACHE_NAMES_MAX || !hash_set_add(&dir->names, hash)) {
+        drop_dirs(cache);
         return false;
     }
-    known->name_count += dir->names->count - count;
+    cache->name_count += dir->names->count - count;
     return true;
 }
 
-static void name_made(struct known *known, uint64_t id, uint64_t hash)
+static void add_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 {
-    uint64_t *denied = denied_at(known, id, hash);
-    struct known_dir *dir = dir_find(known, id);
-    if (*denied == hash)
-        *denied = 0;
+    uint64_t *negative = negative_at(cache, id, hash);
+    struct meta_cache_dir *dir = dir_find(cache, id);
+    if (*negative == hash)
+        *negative = 0;
     if (dir)
-        dir_add(known, dir, hash);
+        dir_add(cache, dir, hash);
 }
 
-static void name_gone(struct known *known, uint64_t id, uint64_t hash)
+static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 {
-    struct known_dir *dir = dir_find(known, id);
+    struct meta_cache_dir *dir = dir_find(cache, id);
     size_t count = dir && dir->names ? dir->names->count : 0;
     if (!count)
         return;
     hash_set_remove(&dir->names, hash);
-    known->name_count -= count - (dir->names ? dir->names->count : 0);
+    cache->name_count -= count - (dir->names ? dir->names->count : 0);
 }
 
 /* --- attributes --- */
 
-static struct kv_attr *attr_at(struct known *known, uint64_t id) { return &known->attrs[mix(id) & (KNOWN_ATTRS - 1)]; }
+static struct kv_attr *attr_at(struct meta_cache *cache, uint64_t id)
+{
+    return &cache->attrs[mix(id) & (META_CACHE_ATTRS - 1)];
+}
 
 /* An answer has told a node's attributes, or that the node is gone (mode 0). `now`: nothing newer was told. A node with
  * an expiry is not kept: nobody changes it when it expires, and the server recalls it only when it comes upon it. An
  * answer that is not leased does not end an earlier lease. */
-static void learn(struct known *known, const struct kv_attr *attr, bool now)
+static void update_attr(struct meta_cache *cache, const struct kv_attr *attr, bool is_newest)
 {
-    struct kv_attr *at = attr_at(known, attr->id);
-    if (now && attr->leased && !attr->expires_ns)
+    struct kv_attr *at = attr_at(cache, attr->id);
+    if (is_newest && attr->leased && !attr->expires_ns)
         *at = *attr;
     else if (at->id == attr->id && (at->version < attr->version || attr->expires_ns || !attr->mode))
         at->id = 0;
@@ -126,91 +131,94 @@ static void learn(struct known *known, const struct kv_attr *attr, bool now)
 
 /* --- life --- */
 
-void known_init(struct known *known, uint64_t seed) { *known = (struct known){.seed = seed}; }
+void meta_cache_init(struct meta_cache *cache, uint64_t seed) { *cache = (struct meta_cache){.seed = seed}; }
 
-void known_close(struct known *known)
+void meta_cache_close(struct meta_cache *cache)
 {
-    known_trust(known, false);
-    free(known->attrs);
-    known->attrs = NULL;
+    meta_cache_set_enabled(cache, false);
+    free(cache->attrs);
+    cache->attrs = NULL;
 }
 
-static void forget_all(struct known *known)
+static void drop_all(struct meta_cache *cache)
 {
-    known->breaks++;
-    drop_dirs(known);
-    for (size_t i = 0; known->attrs && i < KNOWN_ATTRS; i++)
-        known->attrs[i].id = 0;
+    cache->invalidations++;
+    drop_dirs(cache);
+    for (size_t i = 0; cache->attrs && i < META_CACHE_ATTRS; i++)
+        cache->attrs[i].id = 0;
 }
 
-void known_trust(struct known *known, bool trusted)
+void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
 {
-    forget_all(known);
-    if (trusted && !known->attrs)
-        known->attrs = calloc(KNOWN_ATTRS, sizeof *known->attrs);
-    known->trusted = trusted && known->attrs;
+    drop_all(cache);
+    if (enabled && !cache->attrs)
+        cache->attrs = calloc(META_CACHE_ATTRS, sizeof *cache->attrs);
+    cache->enabled = enabled && cache->attrs;
 }
 
-void known_recall(struct known *known, uint64_t id)
+void meta_cache_recall(struct meta_cache *cache, uint64_t id)
 {
-    known->breaks++;
-    if (!known->trusted)
+    cache->invalidations++;
+    if (!cache->enabled)
         return;
-    if (attr_at(known, id)->id == id)
-        attr_at(known, id)->id = 0;
-    dir_drop(known, dir_find(known, id));
+    if (attr_at(cache, id)->id == id)
+        attr_at(cache, id)->id = 0;
+    dir_drop(cache, dir_find(cache, id));
 }
 
-void known_recall_listing(struct known *known, uint64_t id)
+void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id)
 {
-    struct known_missed *missed = &known->missed[mix(id) & (KNOWN_MISSED - 1)];
+    struct meta_cache_misses *misses = &cache->misses[mix(id) & (META_CACHE_MISS_COUNTERS - 1)];
     if (id != ROOT_ID)
         return;
-    known->is_root_listed = known->root_readdirs > 0;
-    if (missed->dir == id)
-        missed->count = 0;
+    cache->is_root_listed = cache->root_readdirs > 0;
+    if (misses->dir == id)
+        misses->count = 0;
 }
 
 /* --- requests and answers --- */
 
-static bool lists_root(const struct known_ask *ask) { return ask->op == KV_OP_READDIR && ask->dir == ROOT_ID; }
+static bool lists_root(const struct meta_cache_request *sent)
+{
+    return sent->op == KV_OP_READDIR && sent->dir == ROOT_ID;
+}
 
-struct known_ask known_ask(struct known *known, const struct kv_request *request)
+struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
-    struct known_ask ask = {
+    struct meta_cache_request sent = {
         .op = request->op,
-        .changes = info->flags & KV_OP_W && info->options & KV_OPT_LEASE,
-        .number = ++known->asked,
-        .breaks = known->breaks,
+        .is_write = info->flags & KV_OP_W && info->options & KV_OPT_LEASE,
+        .number = ++cache->last_sent,
+        .invalidations = cache->invalidations,
     };
     if (request->op == KV_OP_READDIR) {
-        ask.dir = request->node.id;
-        ask.cookie = request->cookie;
+        sent.dir = request->node.id;
+        sent.cookie = request->cookie;
     }
-    if (lists_root(&ask)) {
-        known->is_root_listed = true;
-        known->root_readdirs++;
+    if (lists_root(&sent)) {
+        cache->is_root_listed = true;
+        cache->root_readdirs++;
     }
     if (request->op == KV_OP_STAT && request->node.kind == KV_REF_NAME)
-        ask.dir = request->node.id;
-    if (!ask.changes || !known->trusted)
-        return ask;
-    bool goes = request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR || request->op == KV_OP_RENAME;
-    const struct kv_ref *made = goes || request->op == KV_OP_LINK ? &request->target : &request->node;
-    if (goes && request->node.kind == KV_REF_NAME && !(request->options & KV_OPT_EXCHANGE)) {
-        ask.dir = request->node.id;
-        ask.gone = hash_of(known, request->node.name);
+        sent.dir = request->node.id;
+    if (!sent.is_write || !cache->enabled)
+        return sent;
+    bool removes = request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR || request->op == KV_OP_RENAME;
+    const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->node;
+    if (removes && request->node.kind == KV_REF_NAME && !(request->options & KV_OPT_EXCHANGE)) {
+        sent.dir = request->node.id;
+        sent.removed = hash_of(cache, request->node.name);
     }
-    if (made->kind == KV_REF_NAME) {
-        ask.to_dir = made->id;
-        ask.made = hash_of(known, made->name);
+    if (created->kind == KV_REF_NAME) {
+        sent.to_dir = created->id;
+        sent.created = hash_of(cache, created->name);
     }
-    return ask;
+    return sent;
 }
 
 /* Does this error say for certain that the server has refused the change, and so changed nothing? */
-static bool is_refusal(int error)
+static bool is_rejection(int error)
 {
     return error == -ENOENT || error == -EEXIST || error == -ENOTEMPTY || error == -ENOTDIR || error == -EISDIR ||
            error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
@@ -218,133 +226,134 @@ static bool is_refusal(int error)
 
 /* Is the directory leased, and does its listing show all names? Of one with a link count of 1 the user sees a part, and
  * the other names are EACCES (docs/operating/users.md). */
-static bool is_listable(struct known *known, uint64_t dir)
+static bool is_listable(struct meta_cache *cache, uint64_t dir)
 {
-    return attr_at(known, dir)->id == dir && attr_at(known, dir)->nlink != 1;
+    return attr_at(cache, dir)->id == dir && attr_at(cache, dir)->nlink != 1;
 }
 
 /* Have names that do not exist been asked for repeatedly in this directory? The mount point takes more misses, because
  * its listing makes every new top-level key depend on this mount. */
-static bool is_missed(struct known *known, uint64_t dir)
+static bool has_many_misses(struct meta_cache *cache, uint64_t dir)
 {
-    const struct known_missed *missed = &known->missed[mix(dir) & (KNOWN_MISSED - 1)];
-    return missed->dir == dir && missed->count >= (dir == ROOT_ID ? KNOWN_ROOT_MISSES : 2);
+    const struct meta_cache_misses *misses = &cache->misses[mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
+    return misses->dir == dir && misses->count >= (dir == ROOT_ID ? META_CACHE_ROOT_MISSES : 2);
 }
 
-static void name_missed(struct known *known, uint64_t dir)
+static void count_miss(struct meta_cache *cache, uint64_t dir)
 {
-    struct known_missed *missed = &known->missed[mix(dir) & (KNOWN_MISSED - 1)];
-    if (missed->dir != dir)
-        *missed = (struct known_missed){.dir = dir};
-    missed->count++;
-    if (is_missed(known, dir))
-        known->wanted = dir;
+    struct meta_cache_misses *misses = &cache->misses[mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
+    if (misses->dir != dir)
+        *misses = (struct meta_cache_misses){.dir = dir};
+    misses->count++;
+    if (has_many_misses(cache, dir))
+        cache->prefetch_dir = dir;
 }
 
 /* Learns from one page of a listing. The names are kept only while the directory itself is leased. A page may begin
  * before the end of the last one, if the kernel had no room for all of that. */
-static void learn_names(struct known *known, const struct known_ask *ask, const struct kv_reply *reply)
+static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
-    struct known_dir *dir = dir_find(known, ask->dir);
-    if (!dir && ask->cookie < COOKIE_FIRST && is_listable(known, ask->dir))
-        dir = dir_begin(known, ask->dir, false);
-    if (!dir || dir->whole || (ask->cookie >= COOKIE_FIRST && ask->cookie > dir->listed))
+    struct meta_cache_dir *dir = dir_find(cache, sent->dir);
+    if (!dir && sent->cookie < COOKIE_FIRST && is_listable(cache, sent->dir))
+        dir = dir_begin(cache, sent->dir, false);
+    if (!dir || dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
         return;
     for (size_t i = 0; i < reply->count; i++)
-        if (!dir_add(known, dir, hash_of(known, reply->entries[i].name)))
+        if (!dir_add(cache, dir, hash_of(cache, reply->entries[i].name)))
             return;
     if (reply->count)
-        dir->listed = reply->entries[reply->count - 1].cookie;
-    dir->whole = !reply->count;
-    if (reply->count && reply->count < KNOWN_PAGE && is_missed(known, ask->dir))
-        known->wanted = ask->dir; /* only an empty page says that the listing has ended */
+        dir->cookie = reply->entries[reply->count - 1].cookie;
+    dir->is_complete = !reply->count;
+    if (reply->count && reply->count < META_CACHE_PAGE && has_many_misses(cache, sent->dir))
+        cache->prefetch_dir = sent->dir; /* only an empty page says that the listing has ended */
 }
 
-static void learn_changes(struct known *known, const struct known_ask *ask, const struct kv_reply *reply, bool now)
+static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
+                        bool is_newest)
 {
     if (!reply->tells_touched || !reply->touched) {
-        forget_all(known);
+        drop_all(cache);
         return;
     }
     for (size_t i = 0; i < reply->touched_count; i++)
-        learn(known, &reply->touched[i], now);
-    if (ask->gone && now && reply->touched_count) /* rename(2) between two names of one node does nothing */
-        name_gone(known, ask->dir, ask->gone);
-    if (ask->made)
-        name_made(known, ask->to_dir, ask->made);
-    if (ask->op == KV_OP_MKDIR && now && reply->attr.leased && reply->attr.nlink != 1)
-        dir_begin(known, reply->attr.id, true);
+        update_attr(cache, &reply->touched[i], is_newest);
+    if (sent->removed && is_newest && reply->touched_count) /* rename(2) between two names of one node does nothing */
+        remove_name(cache, sent->dir, sent->removed);
+    if (sent->created)
+        add_name(cache, sent->to_dir, sent->created);
+    if (sent->op == KV_OP_MKDIR && is_newest && reply->attr.leased && reply->attr.nlink != 1)
+        dir_begin(cache, reply->attr.id, true);
 }
 
-void known_answer(struct known *known, const struct known_ask *ask, const struct kv_reply *reply)
+void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
-    bool now = ask->breaks == known->breaks && ask->number > known->latest;
-    known->latest = ask->number > known->latest ? ask->number : known->latest;
-    if (lists_root(ask))
-        known->root_readdirs--;
-    if (!known->trusted)
+    bool is_newest = sent->invalidations == cache->invalidations && sent->number > cache->last_replied;
+    cache->last_replied = sent->number > cache->last_replied ? sent->number : cache->last_replied;
+    if (lists_root(sent))
+        cache->root_readdirs--;
+    if (!cache->enabled)
         return;
     if (reply->error) {
-        if (ask->op == KV_OP_STAT && ask->dir && reply->error == -ENOENT)
-            name_missed(known, ask->dir);
-        if (ask->changes && !is_refusal(reply->error))
-            forget_all(known); /* the change may have happened, or may happen yet */
+        if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT)
+            count_miss(cache, sent->dir);
+        if (sent->is_write && !is_rejection(reply->error))
+            drop_all(cache); /* the change may have happened, or may happen yet */
         return;
     }
-    if (ask->op == KV_OP_READDIR && now)
-        learn_names(known, ask, reply);
+    if (sent->op == KV_OP_READDIR && is_newest)
+        apply_page(cache, sent, reply);
     if (reply->kind == KV_REPLY_ATTR)
-        learn(known, &reply->attr, now);
+        update_attr(cache, &reply->attr, is_newest);
     for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape == KV_ENTRY_COOKIE_ATTR && i < reply->count; i++)
-        learn(known, &reply->entries[i].attr, now);
-    if (ask->changes)
-        learn_changes(known, ask, reply, now);
+        update_attr(cache, &reply->entries[i].attr, is_newest);
+    if (sent->is_write)
+        apply_write(cache, sent, reply, is_newest);
 }
 
-bool known_wants_page(struct known *known, struct kv_request *ret_request)
+bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request)
 {
-    uint64_t id = known->wanted;
-    known->wanted = 0;
-    if (!known->trusted || !id || !is_listable(known, id))
+    uint64_t id = cache->prefetch_dir;
+    cache->prefetch_dir = 0;
+    if (!cache->enabled || !id || !is_listable(cache, id))
         return false;
-    const struct known_dir *dir = dir_find(known, id);
-    if (dir && (dir->whole || (dir->names && dir->names->count >= KNOWN_LISTED_MAX)))
+    const struct meta_cache_dir *dir = dir_find(cache, id);
+    if (dir && (dir->is_complete || (dir->names && dir->names->count >= META_CACHE_LISTED_MAX)))
         return false;
     *ret_request = (struct kv_request){.op = KV_OP_READDIR,
                                        .options = KV_OPT_LIMIT,
                                        .node = kv_ref_id(id),
-                                       .cookie = dir ? dir->listed : 0,
-                                       .limit = KNOWN_PAGE};
+                                       .cookie = dir ? dir->cookie : 0,
+                                       .limit = META_CACHE_PAGE};
     return true;
 }
 
 /* --- what is known --- */
 
-const struct kv_attr *known_attr(struct known *known, uint64_t id)
+const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {
-    if (!known->trusted || attr_at(known, id)->id != id)
+    if (!cache->enabled || attr_at(cache, id)->id != id)
         return NULL;
-    known->answered++;
-    return attr_at(known, id);
+    cache->hits++;
+    return attr_at(cache, id);
 }
 
-bool known_plain(struct known *known, uint64_t id)
+bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 {
-    if (!known->trusted || attr_at(known, id)->id != id || !attr_at(known, id)->plain)
+    if (!cache->enabled || attr_at(cache, id)->id != id || !attr_at(cache, id)->plain)
         return false;
-    known->answered++;
+    cache->hits++;
     return true;
 }
 
-bool known_absent(struct known *known, uint64_t id, struct bytes name)
+bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes name)
 {
-    const struct known_dir *dir = known->trusted ? dir_find(known, id) : NULL;
-    if (!dir || !dir->whole)
+    const struct meta_cache_dir *dir = cache->enabled ? dir_find(cache, id) : NULL;
+    if (!dir || !dir->is_complete)
         return false;
-    uint64_t hash = hash_of(known, name), *denied = denied_at(known, id, hash);
-    if (hash_set_has(dir->names, hash) || *denied == hash)
+    uint64_t hash = hash_of(cache, name), *negative = negative_at(cache, id, hash);
+    if (hash_set_has(dir->names, hash) || *negative == hash)
         return false;
-    *denied = hash;
-    known->answered++;
+    *negative = hash;
+    cache->hits++;
     return true;
 }

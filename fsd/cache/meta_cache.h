@@ -28,44 +28,45 @@
 #include "kvcore/rpc/request.h"
 
 enum {
-    KNOWN_ATTRS = 8192,        /* a power of two */
-    KNOWN_DIRS = 64,           /* whose names are known */
-    KNOWN_NAMES_MAX = 1 << 20, /* in all of these directories: 8 to 22 MiB */
-    KNOWN_DENIED = 256,
-    KNOWN_MISSED = 64,
-    KNOWN_PAGE = 64,          /* names; the shortest page that the store gives */
-    KNOWN_LISTED_MAX = 65536, /* names: a larger directory is not listed of our own accord */
-    KNOWN_ROOT_MISSES = 16,   /* lookups of missing names in the mount point before the daemon lists it */
+    META_CACHE_ATTRS = 8192,        /* a power of two */
+    META_CACHE_DIRS = 64,           /* whose names are known */
+    META_CACHE_NAMES_MAX = 1 << 20, /* in all of these directories: 8 to 22 MiB */
+    META_CACHE_NEGATIVES = 256,
+    META_CACHE_MISS_COUNTERS = 64,
+    META_CACHE_PAGE = 64,          /* names; the shortest page that the store gives */
+    META_CACHE_LISTED_MAX = 65536, /* names: a larger directory is not listed of our own accord */
+    META_CACHE_ROOT_MISSES = 16,   /* lookups of missing names in the mount point before the daemon lists it */
 };
 
 /* A directory whose names are known, or are being listed. */
-struct known_dir {
+struct meta_cache_dir {
     struct hash_set *names;
-    uint64_t used;   /* `clock` at the last use; the directory unused for longest makes room */
-    uint64_t listed; /* the cookie up to which the names are known */
-    bool whole;
+    uint64_t last_used; /* `clock` at the last use; the directory unused for longest makes room */
+    uint64_t cookie;    /* the cookie up to which the names are known */
+    bool is_complete;
 };
 
 /* How many names that do not exist were asked for in this directory of late. */
-struct known_missed {
+struct meta_cache_misses {
     uint64_t dir, count;
 };
 
-struct known {
-    uint64_t answered; /* questions that the server did not have to answer */
+struct meta_cache {
+    uint64_t hits; /* questions that the server did not have to answer */
     /* The rest is private. */
-    bool trusted;
+    bool enabled;
     uint64_t seed;
-    uint64_t asked, latest; /* requests by number: the last sent, and the last answered */
-    uint64_t breaks;        /* recalls, and whatever else forbids to learn from older answers */
+    uint64_t last_sent, last_replied; /* requests by number: the last sent, and the last answered */
+    uint64_t invalidations;           /* recalls, and whatever else forbids to learn from older answers */
     uint64_t clock;
     struct kv_attr *attrs; /* by id; a newcomer replaces the node in its place; id 0: none */
-    uint64_t dir_ids[KNOWN_DIRS];
-    struct known_dir dirs[KNOWN_DIRS];
+    uint64_t dir_ids[META_CACHE_DIRS];
+    struct meta_cache_dir dirs[META_CACHE_DIRS];
     size_t name_count;
-    uint64_t denied[KNOWN_DENIED]; /* hashes of names that we denied; the kernel does not remember such an answer */
-    struct known_missed missed[KNOWN_MISSED];
-    uint64_t wanted; /* a directory to list further; 0: none */
+    /* hashes of names that we denied; the kernel does not remember such an answer */
+    uint64_t negatives[META_CACHE_NEGATIVES];
+    struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
+    uint64_t prefetch_dir; /* a directory to list further; 0: none */
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
      * cache a reply that arrives after the recall. */
     bool is_root_listed;
@@ -73,43 +74,43 @@ struct known {
 };
 
 /* What must be remembered of a request until its answer comes. */
-struct known_ask {
+struct meta_cache_request {
     enum kv_op op;
-    bool changes;
-    uint64_t number, breaks;
+    bool is_write;
+    uint64_t number, invalidations;
     uint64_t cookie;
-    uint64_t dir, gone; /* a name that is to go, by its hash; 0: none */
-    uint64_t to_dir, made;
+    uint64_t dir, removed; /* a name that is to go, by its hash; 0: none */
+    uint64_t to_dir, created;
 };
 
 /* Nothing is known or learned until there are leases. The seed is for the hashes of names, since others choose the
  * names. */
-void known_init(struct known *known, uint64_t seed);
-void known_close(struct known *known);
+void meta_cache_init(struct meta_cache *cache, uint64_t seed);
+void meta_cache_close(struct meta_cache *cache);
 
 /* Leases begin, or end. Either way everything known is dropped. */
-void known_trust(struct known *known, bool trusted);
+void meta_cache_set_enabled(struct meta_cache *cache, bool enabled);
 /* The server recalls something about this node, or an entry in it. */
-void known_recall(struct known *known, uint64_t id);
+void meta_cache_recall(struct meta_cache *cache, uint64_t id);
 /* The recall says that the directory's listing has changed; the kernel drops its copy. */
-void known_recall_listing(struct known *known, uint64_t id);
+void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id);
 /* May the daemon or the kernel have a listing of the mount point? If not, a traversal lease is enough (coherence.h). */
-static inline bool known_is_root_listed(const struct known *known) { return known->is_root_listed; }
+static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* known_ask must be called for every request to the server, before it is sent, and known_answer for every answer,
- * errors too. */
-struct known_ask known_ask(struct known *known, const struct kv_request *request);
-void known_answer(struct known *known, const struct known_ask *ask, const struct kv_reply *reply);
+/* meta_cache_on_request must be called for every request to the server, before it is sent, and meta_cache_on_reply for
+ * every answer, errors too. */
+struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request);
+void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply);
 
 /* Is it worth asking the server for one more page of some directory? Then send *ret_request, like any other request. */
-bool known_wants_page(struct known *known, struct kv_request *ret_request);
+bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request);
 
 /* The node's attributes, borrowed until the next call of another function here. NULL: not known, ask the server. */
-const struct kv_attr *known_attr(struct known *known, uint64_t id);
+const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
 /* Is it known that the node has no xattrs, and so no ACLs? */
-bool known_plain(struct known *known, uint64_t id);
+bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id);
 /* Is it known that the directory has no such name? False: ask the server. Also false if the same name is asked for
  * again soon: the kernel may keep the server's answer, but not ours. */
-bool known_absent(struct known *known, uint64_t dir, struct bytes name);
+bool meta_cache_is_absent(struct meta_cache *cache, uint64_t dir, struct bytes name);
 
 #endif

@@ -4,7 +4,7 @@
  *
  * The kernel may let a notice wait for a request that this daemon has yet to answer: it takes the directory's lock, or
  * waits for a page that is being read. So a separate thread writes the notices while the loop goes on serving. Notices
- * stay in order. The author of a change must have no answer before on_told says that all notices have been told.
+ * stay in order. The author of a change must have no answer before on_drained says that all notices have been told.
  *
  * A notice may be about an inode that the kernel does not know yet, but is just making from an older answer of ours.
  * Then the kernel would keep what that answer says. So the notice is repeated until the kernel knows the inode, or has
@@ -20,8 +20,8 @@
 
 enum {
     NOTIFIER_BYTES_MAX = 64 << 20, /* of waiting notices; beyond that a notice is dropped, and the log says so */
-    NOTIFIER_AGAIN_US = 200,       /* until missed notices are told again */
-    NOTIFIER_AGAIN_MAX = 5000,     /* times; then all cached names become invalid, which waits for nothing */
+    NOTIFIER_RETRY_US = 200,       /* until missed notices are told again */
+    NOTIFIER_RETRIES_MAX = 5000,   /* times; then all cached names become invalid, which waits for nothing */
 };
 
 struct fuse_session;
@@ -31,28 +31,28 @@ struct notifier {
     uv_thread_t thread;
     uv_mutex_t mutex;
     uv_cond_t work; /* there is something to tell, or it is time to end */
-    struct buf waiting;
-    bool telling;      /* the thread is writing notices */
+    struct buf queue;
+    bool is_sending;   /* the thread is writing notices */
     struct buf missed; /* notices of inodes that the kernel did not know; the thread's, while it is telling */
-    unsigned again;    /* how often the missed notices have been told again */
+    unsigned retries;  /* how often the missed notices have been told again */
     bool no_epochs;    /* begin no epochs, since no names are cached (recalls.h) */
     bool started;
     bool ended; /* the thread is about to return */
     atomic_bool stopping;
-    uv_async_t told; /* from the thread to the loop */
-    bool (*is_known)(void *user, uint64_t id);
-    void (*on_told)(void *user);
+    uv_async_t wakeup; /* from the thread to the loop */
+    bool (*has_inode)(void *user, uint64_t id);
+    void (*on_drained)(void *user);
     void (*on_stopped)(void *user);
     void *user;
 };
 
-/* Borrows the session. on_told is called in the loop whenever all notices so far have been told. is_known says whether
- * the kernel knows an inode, or is about to make it from an answer of ours. libuv's error. */
+/* Borrows the session. on_drained is called in the loop whenever all notices so far have been told. has_inode says
+ * whether the kernel knows an inode, or is about to make it from an answer of ours. libuv's error. */
 int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct fuse_session *session,
-                   bool (*is_known)(void *user, uint64_t id), void (*on_told)(void *user), void *user);
-/* Begins to stop: waiting notices are dropped, and on_told is not called any more. True: on_stopped is called from the
- * loop as soon as the kernel lets go of the notice being told. That notice may wait for an answer of this daemon, so
- * requests must be served until then. False: the notifier never started, there is nothing to stop. */
+                   bool (*has_inode)(void *user, uint64_t id), void (*on_drained)(void *user), void *user);
+/* Begins to stop: waiting notices are dropped, and on_drained is not called any more. True: on_stopped is called from
+ * the loop as soon as the kernel lets go of the notice being told. That notice may wait for an answer of this daemon,
+ * so requests must be served until then. False: the notifier never started, there is nothing to stop. */
 bool notifier_stop(struct notifier *notifier, void (*on_stopped)(void *user));
 
 /* The node's attributes have changed, and with `data` its bytes too. False: the kernel will not be told, because the

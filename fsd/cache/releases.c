@@ -7,30 +7,30 @@
 
 enum { BATCH_FIRST = 256 };
 
-static void put_back(struct releases *releases)
+static void requeue_batch(struct releases *releases)
 {
-    const struct kv_ref *nodes = (const struct kv_ref *)(const void *)releases->batch.data;
-    for (size_t i = 0; i < releases->batch.len / sizeof *nodes; i++)
-        releases_add(releases, nodes[i].id);
+    const struct kv_ref *refs = (const struct kv_ref *)(const void *)releases->batch.data;
+    for (size_t i = 0; i < releases->batch.len / sizeof *refs; i++)
+        releases_add(releases, refs[i].id);
 }
 
 /* While the server is away, the batch waits for the next request, or until the server is back. */
 static void on_timer(uv_timer_t *timer)
 {
     struct releases *releases = timer->data;
-    releases->refused = false;
+    releases->is_backing_off = false;
     if (backend_connected(releases->backend))
         releases_send(releases);
 }
 
 static void batch_end(struct releases *releases, int error)
 {
-    releases->under_way = false;
-    releases->refused =
+    releases->in_flight = false;
+    releases->is_backing_off =
         error == -ETIMEDOUT || error == KV_BUSY || error == -ENOMEM || error == -ENOSPC || error == -EIO;
-    if (releases->refused) {
-        put_back(releases);
-        uv_timer_start(&releases->timer, on_timer, RELEASES_AGAIN_MS, 0);
+    if (releases->is_backing_off) {
+        requeue_batch(releases);
+        uv_timer_start(&releases->timer, on_timer, RELEASES_RETRY_MS, 0);
     }
     if (error == -ECANCELED) /* the backend closes, and the session with it: no node is held any more */
         releases->count = 0;
@@ -51,9 +51,9 @@ int releases_init(struct releases *releases, uv_loop_t *loop, struct backend *ba
 
 void releases_close(struct releases *releases)
 {
-    CHECK(!releases->under_way);
-    free(releases->nodes);
-    releases->nodes = NULL;
+    CHECK(!releases->in_flight);
+    free(releases->refs);
+    releases->refs = NULL;
     buf_close(&releases->batch);
     uv_close((uv_handle_t *)&releases->timer, NULL);
 }
@@ -62,25 +62,25 @@ void releases_add(struct releases *releases, uint64_t id)
 {
     if (releases->count == releases->capacity) {
         size_t capacity = releases->capacity ? releases->capacity * 2 : BATCH_FIRST;
-        struct kv_ref *nodes = realloc(releases->nodes, capacity * sizeof *nodes);
-        if (!nodes)
+        struct kv_ref *refs = realloc(releases->refs, capacity * sizeof *refs);
+        if (!refs)
             return; /* the hold lasts until the session ends */
-        releases->nodes = nodes;
+        releases->refs = refs;
         releases->capacity = capacity;
     }
-    releases->nodes[releases->count++] = kv_ref_id(id);
+    releases->refs[releases->count++] = kv_ref_id(id);
 }
 
 void releases_send(struct releases *releases)
 {
-    while (releases->count && !releases->under_way && !releases->refused) {
+    while (releases->count && !releases->in_flight && !releases->is_backing_off) {
         size_t count = releases->count < REFS_MAX ? releases->count : REFS_MAX, first = releases->count - count;
-        struct kv_request request = {.op = KV_OP_RELEASE, .nodes = releases->nodes + first, .node_count = count};
+        struct kv_request request = {.op = KV_OP_RELEASE, .nodes = releases->refs + first, .node_count = count};
         releases->batch.len = 0;
         /* Without memory the batch is sent only once. */
         (void)buf_append(&releases->batch, request.nodes, count * sizeof *request.nodes);
         releases->count = first;
-        releases->under_way = true;
+        releases->in_flight = true;
         const struct kv_reply *reply = backend_submit(releases->backend, &request, &releases->call);
         if (reply)
             batch_end(releases, reply->error);

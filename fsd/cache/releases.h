@@ -14,16 +14,16 @@
 
 #include <uv.h>
 
-enum { RELEASES_DELAY_MS = 10, RELEASES_AGAIN_MS = 100, RELEASES_DELAYED_MAX = 64 };
+enum { RELEASES_DELAY_MS = 10, RELEASES_RETRY_MS = 100, RELEASES_DELAYED_MAX = 64 };
 
 struct releases {
     struct kv_call call; /* first: what the backend hands back */
     struct backend *backend;
-    struct kv_ref *nodes;
+    struct kv_ref *refs;
     size_t count, capacity;
-    bool under_way;
-    bool refused;     /* the store refused the last batch; the timer runs until the next may go */
-    struct buf batch; /* a copy of the batch under way; struct kv_ref */
+    bool in_flight;
+    bool is_backing_off; /* the store refused the last batch; the timer runs until the next may go */
+    struct buf batch;    /* a copy of the batch under way; struct kv_ref */
     uv_timer_t timer;
 };
 

@@ -25,31 +25,31 @@
 #include <unistd.h>
 
 enum {
-    LATER_MS = 50,     /* the guard acts this much later than kvfs itself would */
-    SLOTS_READ = 4096, /* of the stopped kvfs's table, at once */
-    DEVICE_FD = 3,     /* descriptors of the guard's process */
+    DELAY_MS = 50,           /* the guard acts this much later than kvfs itself would */
+    ENTRIES_PER_READ = 4096, /* of the stopped kvfs's table, at once */
+    DEVICE_FD = 3,           /* descriptors of the guard's process */
     PAGE_FD = 4,
 };
 
 /* Memory that kvfs and the guard share. */
-struct guard_page {
+struct watchdog_page {
     _Atomic int64_t until_ms; /* when the leases end; 0: never */
     pid_t kvfs;
     char mountpoint[PATH_MAX];
-    const struct inodes *inodes; /* an address in kvfs's memory */
-    atomic_bool names;           /* the kernel keeps some names */
+    const struct lookup_counts *inodes; /* an address in kvfs's memory */
+    atomic_bool caches_names;           /* the kernel keeps some names */
 };
 
 /* --- kvfs's side --- */
 
-static int page_new(struct guard_page **ret_page)
+static int page_new(struct watchdog_page **ret_page)
 {
-    int fd = memfd_create(GUARD_NAME, MFD_CLOEXEC);
+    int fd = memfd_create(WATCHDOG_NAME, MFD_CLOEXEC);
     if (fd < 0)
         return -errno;
     void *page = MAP_FAILED;
-    if (ftruncate(fd, sizeof(struct guard_page)) == 0)
-        page = mmap(NULL, sizeof(struct guard_page), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    if (ftruncate(fd, sizeof(struct watchdog_page)) == 0)
+        page = mmap(NULL, sizeof(struct watchdog_page), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (page == MAP_FAILED) {
         int rc = -errno;
         close(fd);
@@ -62,7 +62,7 @@ static int page_new(struct guard_page **ret_page)
 /* Not by fork(2), which would copy the page tables of a store. */
 static int spawn(int fuse_fd, int page_fd, pid_t *ret_pid)
 {
-    char *const argv[] = {GUARD_NAME, NULL}, *const envp[] = {NULL};
+    char *const argv[] = {WATCHDOG_NAME, NULL}, *const envp[] = {NULL};
     posix_spawn_file_actions_t actions;
     int rc = posix_spawn_file_actions_init(&actions);
     if (rc)
@@ -88,49 +88,50 @@ static int spawn(int fuse_fd, int page_fd, pid_t *ret_pid)
     return -rc;
 }
 
-int guard_start(struct guard *guard, int fuse_fd, const char *mountpoint, const struct inodes *inodes, bool names)
+int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes,
+                   bool caches_names)
 {
-    struct guard_page *page = NULL;
+    struct watchdog_page *page = NULL;
     int page_fd = page_new(&page);
     if (page_fd < 0)
         return page_fd;
     page->kvfs = getpid();
     page->inodes = inodes;
-    page->names = names;
+    page->caches_names = caches_names;
     snprintf(page->mountpoint, sizeof page->mountpoint, "%s", mountpoint);
-    int rc = spawn(fuse_fd, page_fd, &guard->pid);
+    int rc = spawn(fuse_fd, page_fd, &watchdog->pid);
     close(page_fd);
     if (rc < 0) {
         munmap(page, sizeof *page);
         return rc;
     }
     prctl(PR_SET_PTRACER,
-          guard->pid); /* where only parents may read their children; without that module it is an error */
-    guard->page = page;
+          watchdog->pid); /* where only parents may read their children; without that module it is an error */
+    watchdog->page = page;
     return 0;
 }
 
-void guard_trust(struct guard *guard, int64_t until_ms)
+void watchdog_set_deadline(struct watchdog *watchdog, int64_t until_ms)
 {
-    if (guard->page)
-        atomic_store(&guard->page->until_ms, until_ms);
+    if (watchdog->page)
+        atomic_store(&watchdog->page->until_ms, until_ms);
 }
 
-void guard_end_epochs(struct guard *guard)
+void watchdog_disable_epochs(struct watchdog *watchdog)
 {
-    if (guard->page)
-        guard->page->names = false;
+    if (watchdog->page)
+        watchdog->page->caches_names = false;
 }
 
-void guard_stop(struct guard *guard)
+void watchdog_stop(struct watchdog *watchdog)
 {
-    if (!guard->page)
+    if (!watchdog->page)
         return;
-    kill(guard->pid, SIGKILL);
-    while (waitpid(guard->pid, NULL, 0) < 0 && errno == EINTR)
+    kill(watchdog->pid, SIGKILL);
+    while (waitpid(watchdog->pid, NULL, 0) < 0 && errno == EINTR)
         continue;
-    munmap(guard->page, sizeof *guard->page);
-    *guard = (struct guard){0};
+    munmap(watchdog->page, sizeof *watchdog->page);
+    *watchdog = (struct watchdog){0};
 }
 
 /* --- the guard's --- */
@@ -141,8 +142,8 @@ static void expire_inode(uint64_t id)
     struct {
         struct fuse_out_header header;
         struct fuse_notify_inval_inode_out inode;
-    } notice = {{sizeof notice, FUSE_NOTIFY_INVAL_INODE, 0}, {ino_of_id(id), -1, 0}};
-    if (write(DEVICE_FD, &notice, sizeof notice) < 0)
+    } message = {{sizeof message, FUSE_NOTIFY_INVAL_INODE, 0}, {ino_of_id(id), -1, 0}};
+    if (write(DEVICE_FD, &message, sizeof message) < 0)
         return;
 }
 
@@ -152,41 +153,41 @@ static bool read_memory(pid_t pid, const void *from, void *to, size_t bytes)
     return process_vm_readv(pid, &local, 1, &remote, 1, 0) == (ssize_t)bytes;
 }
 
-static void expire_inodes(const struct guard_page *page)
+static void expire_inodes(const struct watchdog_page *page)
 {
-    static struct inode_slot slots[SLOTS_READ];
-    struct inodes inodes = {0};
+    static struct lookup_entry entries[ENTRIES_PER_READ];
+    struct lookup_counts inodes = {0};
     expire_inode(1);
     if (!read_memory(page->kvfs, page->inodes, &inodes, sizeof inodes))
         return;
     for (size_t at = 0, count; at < inodes.capacity; at += count) {
-        count = inodes.capacity - at < SLOTS_READ ? inodes.capacity - at : SLOTS_READ;
-        if (!read_memory(page->kvfs, inodes.slots + at, slots, count * sizeof *slots))
+        count = inodes.capacity - at < ENTRIES_PER_READ ? inodes.capacity - at : ENTRIES_PER_READ;
+        if (!read_memory(page->kvfs, inodes.entries + at, entries, count * sizeof *entries))
             return;
         for (size_t i = 0; i < count; i++)
-            if (slots[i].id)
-                expire_inode(slots[i].id);
+            if (entries[i].id)
+                expire_inode(entries[i].id);
     }
 }
 
-/* Waits until LATER_MS after `until_ms`, or until kvfs has ended, which returns true. The timer also counts time that
+/* Waits until DELAY_MS after `until_ms`, or until kvfs has ended, which returns true. The timer also counts time that
  * the machine sleeps through; poll(2) by itself does not. It returns at least every LOOK_MS, since a time that is put
  * off wakes nobody. */
-static bool waits_for_kvfs(int kvfs, int timer, int64_t until_ms, int64_t done_ms)
+static bool wait_for_exit(int kvfs, int timer, int64_t until_ms, int64_t done_ms)
 {
-    enum { LOOK_MS = 1000 };
-    int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + LATER_MS : 0; /* 0: no time */
+    enum { POLL_MS = 1000 };
+    int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + DELAY_MS : 0; /* 0: no time */
     struct itimerspec when = {.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}};
     struct pollfd fds[] = {{.fd = kvfs, .events = POLLIN}, {.fd = timer, .events = POLLIN}};
     timerfd_settime(timer, TFD_TIMER_ABSTIME, &when, NULL);
-    return poll(fds, 2, LOOK_MS) > 0 && fds[0].revents;
+    return poll(fds, 2, POLL_MS) > 0 && fds[0].revents;
 }
 
 /* The number of the FUSE connection, which is the minor number of the mount's device; 0: unknown. */
-static unsigned connection_at(const char *mountpoint) { return minor(mounted_number(mountpoint)); }
+static unsigned connection_at(const char *mountpoint) { return minor(mountinfo_stat_device(mountpoint)); }
 
 /* Has the first thread of the process ended, while others have not? */
-static bool is_half_dead(pid_t pid)
+static bool is_zombie_leader(pid_t pid)
 {
     char path[32], state = 0;
     snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
@@ -220,11 +221,11 @@ static void abort_connection(unsigned connection, const char *mountpoint)
         close(held);
 }
 
-int guard_main(void)
+int watchdog_main(void)
 {
-    prctl(PR_SET_NAME, GUARD_NAME);
+    prctl(PR_SET_NAME, WATCHDOG_NAME);
     syscall(SYS_close_range, PAGE_FD + 1, ~0u, 0);
-    const struct guard_page *page = mmap(NULL, sizeof *page, PROT_READ, MAP_SHARED, PAGE_FD, 0);
+    const struct watchdog_page *page = mmap(NULL, sizeof *page, PROT_READ, MAP_SHARED, PAGE_FD, 0);
     if (page == MAP_FAILED)
         return 1;
     int kvfs = (int)syscall(SYS_pidfd_open, page->kvfs, 0), timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC);
@@ -233,17 +234,17 @@ int guard_main(void)
     unsigned connection = connection_at(page->mountpoint);
     /* A user who stops kvfs from its terminal must not stop the guard as well. Not done earlier: see daemonize.h. */
     setsid();
-    for (int64_t done_ms = 0; !waits_for_kvfs(kvfs, timer, atomic_load(&page->until_ms), done_ms);) {
+    for (int64_t done_ms = 0; !wait_for_exit(kvfs, timer, atomic_load(&page->until_ms), done_ms);) {
         int64_t until_ms = atomic_load(&page->until_ms);
-        if (is_half_dead(page->kvfs))
+        if (is_zombie_leader(page->kvfs))
             abort_connection(connection, page->mountpoint);
-        if (!until_ms || until_ms == done_ms || clock_now_ms() < until_ms + LATER_MS)
+        if (!until_ms || until_ms == done_ms || clock_now_ms() < until_ms + DELAY_MS)
             continue;
-        if (page->names)
-            epoch_begins(DEVICE_FD);
+        if (page->caches_names)
+            fuse_epoch_increment(DEVICE_FD);
         expire_inodes(page);
         done_ms = until_ms;
     }
-    epoch_begins(DEVICE_FD);
+    fuse_epoch_increment(DEVICE_FD);
     return 0;
 }

@@ -27,29 +27,30 @@
 
 #include <sys/types.h>
 
-#define GUARD_NAME "kvguard" /* its name in ps(1), and how main knows what it is to be */
+#define WATCHDOG_NAME "kvguard" /* its name in ps(1), and how main knows what it is to be */
 
-struct guard_page;
+struct watchdog_page;
 
 /* Zeroed: there is no guard. */
-struct guard {
+struct watchdog {
     pid_t pid;
-    struct guard_page *page;
+    struct watchdog_page *page;
 };
 
 /* Borrows the device and the table of inodes. `names`: the kernel keeps some names. -errno. */
-int guard_start(struct guard *guard, int fuse_fd, const char *mountpoint, const struct inodes *inodes, bool names);
+int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes,
+                   bool caches_names);
 
 /* The kernel's caches are good until then, a time of clock_mono_ms; 0: for ever, nothing in them would have to go. */
-void guard_trust(struct guard *guard, int64_t until_ms);
+void watchdog_set_deadline(struct watchdog *watchdog, int64_t until_ms);
 
 /* The kernel keeps no names any more, so the guard must begin no epoch while kvfs lives (overlay.h). */
-void guard_end_epochs(struct guard *guard);
+void watchdog_disable_epochs(struct watchdog *watchdog);
 
 /* Ends the guard. When this returns, the guard has the device open no more. */
-void guard_stop(struct guard *guard);
+void watchdog_stop(struct watchdog *watchdog);
 
 /* The main function of the guard's process. */
-int guard_main(void);
+int watchdog_main(void);
 
 #endif

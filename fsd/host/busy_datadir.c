@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 
-static void name_of(pid_t process, char *ret_name, size_t name_bytes)
+static void read_process_name(pid_t process, char *ret_name, size_t name_bytes)
 {
     char path[32];
     ret_name[0] = '\0';
@@ -18,20 +18,20 @@ static void name_of(pid_t process, char *ret_name, size_t name_bytes)
         fclose(file);
 }
 
-void in_use_explain(const char *store, struct errmsg *errmsg)
+void busy_datadir_explain(const char *store, struct errmsg *errmsg)
 {
     char path[PATH_MAX], name[64];
-    if (mounted_store_now(store, path, sizeof path)) {
+    if (mountinfo_current_store(store, path, sizeof path)) {
         errmsg_append(errmsg, "; it is mounted at %s", path);
         return;
     }
-    pid_t keeper = mounted_elsewhere(store, path, sizeof path);
-    if (!keeper)
+    pid_t process = mountinfo_find_namespace(store, path, sizeof path);
+    if (!process)
         return;
-    name_of(keeper, name, sizeof name);
+    read_process_name(process, name, sizeof name);
     errmsg_append(
         errmsg,
         "; it is not mounted here any more, but process %d (%s) has a copy of the mount in a mount namespace of its "
         "own: end that process, or say: nsenter -t %d -m umount %s",
-        (int)keeper, name, (int)keeper, path);
+        (int)process, name, (int)process, path);
 }

@@ -12,6 +12,6 @@
 
 /* Appends to the sentence in `errmsg` where this store is mounted. If that is only in another mount namespace, appends
  * which process keeps the mount there, and what helps. */
-void in_use_explain(const char *store, struct errmsg *errmsg);
+void busy_datadir_explain(const char *store, struct errmsg *errmsg);
 
 #endif

@@ -6,12 +6,12 @@
 #include <unistd.h>
 
 /* The parent waits until the child reports that it is ready, or ends. */
-static void __attribute__((noreturn)) follow(pid_t child, int fd)
+static void __attribute__((noreturn)) wait_for_child(pid_t child, int fd)
 {
-    char word;
+    char byte;
     ssize_t got;
     do {
-        got = read(fd, &word, 1);
+        got = read(fd, &byte, 1);
     } while (got < 0 && errno == EINTR);
     if (got == 1)
         _exit(0);
@@ -21,10 +21,10 @@ static void __attribute__((noreturn)) follow(pid_t child, int fd)
     _exit(WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1);
 }
 
-int background_begin(struct background *background)
+int daemonize_begin(struct daemonize_state *state)
 {
     int ends[2];
-    background->ready_fd = -1;
+    state->ready_fd = -1;
     if (pipe2(ends, O_CLOEXEC) != 0)
         return -errno;
     pid_t child = fork();
@@ -36,16 +36,16 @@ int background_begin(struct background *background)
     }
     if (child > 0) {
         close(ends[1]);
-        follow(child, ends[0]);
+        wait_for_child(child, ends[0]);
     }
     close(ends[0]);
-    background->ready_fd = ends[1];
+    state->ready_fd = ends[1];
     return 0;
 }
 
-void background_ready(struct background *background)
+void daemonize_ready(struct daemonize_state *state)
 {
-    if (background->ready_fd < 0)
+    if (state->ready_fd < 0)
         return;
     setsid();
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
@@ -56,8 +56,8 @@ void background_ready(struct background *background)
         if (null > STDERR_FILENO)
             close(null);
     }
-    while (write(background->ready_fd, "", 1) < 0 && errno == EINTR)
+    while (write(state->ready_fd, "", 1) < 0 && errno == EINTR)
         continue;
-    close(background->ready_fd);
-    background->ready_fd = -1;
+    close(state->ready_fd);
+    state->ready_fd = -1;
 }

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
-bool kernel_drops_missing(const char *release)
+bool kernel_invalidates_negative(const char *release)
 {
     unsigned major, minor;
     if (sscanf(release, "%u.%u", &major, &minor) != 2)
@@ -14,28 +14,28 @@ bool kernel_drops_missing(const char *release)
     return version < 6019 || version > 7001;
 }
 
-struct kernel kernel_of_init(const struct fuse_init_in *init)
+struct kernel_features kernel_parse_init(const struct fuse_init_in *init)
 {
     /* This flag is for older kernels to which the fix was ported. */
     enum { MINOR_OF_EXPIRE = 38, HAS_EXPIRE_ONLY = 1 << (35 - 32) };
     bool extended = init->minor >= 36 && init->flags & FUSE_INIT_EXT;
-    return (struct kernel){
-        .expires_names = init->minor >= MINOR_OF_EXPIRE || (extended && init->flags2 & HAS_EXPIRE_ONLY),
-        .tells_setid = init->flags & FUSE_HANDLE_KILLPRIV_V2,
+    return (struct kernel_features){
+        .can_expire_entries = init->minor >= MINOR_OF_EXPIRE || (extended && init->flags2 & HAS_EXPIRE_ONLY),
+        .has_killpriv_v2 = init->flags & FUSE_HANDLE_KILLPRIV_V2,
     };
 }
 
-bool kernel_drops_setid(const struct kernel *kernel, const struct fuse_in_header *message)
+bool kernel_drops_setid(const struct kernel_features *kernel, const struct fuse_in_header *message)
 {
     const void *body = message + 1;
     if (message->opcode == FUSE_WRITE) {
         uint32_t flags = ((const struct fuse_write_in *)body)->write_flags;
-        return kernel->tells_setid ? flags & FUSE_WRITE_KILL_SUIDGID : message->uid && !(flags & FUSE_WRITE_CACHE);
+        return kernel->has_killpriv_v2 ? flags & FUSE_WRITE_KILL_SUIDGID : message->uid && !(flags & FUSE_WRITE_CACHE);
     }
     if (message->opcode != FUSE_SETATTR)
         return false;
     uint32_t valid = ((const struct fuse_setattr_in *)body)->valid;
-    if (kernel->tells_setid)
+    if (kernel->has_killpriv_v2)
         return valid & FATTR_KILL_SUIDGID;
     return valid & (FATTR_UID | FATTR_GID) || (valid & FATTR_SIZE && message->uid);
 }
@@ -65,15 +65,15 @@ unsigned kernel_background_max(unsigned wanted)
     return allowed && allowed < wanted ? allowed : wanted;
 }
 
-void kernel_complete_init(const struct kernel *kernel, struct fuse_init_out *answer, unsigned default_timeout_s)
+void kernel_complete_init(const struct kernel_features *kernel, struct fuse_init_out *reply, unsigned default_timeout_s)
 {
     /* As in the kernel's fuse.h since 6.15. Older kernels do not use the field. */
     enum { REQUEST_TIMEOUT = 1 << (42 - 32), REQUEST_TIMEOUT_AT = 40 };
     static const uint16_t longest_s = UINT16_MAX;
-    answer->flags |= kernel->tells_setid ? FUSE_HANDLE_KILLPRIV_V2 : FUSE_HANDLE_KILLPRIV;
+    reply->flags |= kernel->has_killpriv_v2 ? FUSE_HANDLE_KILLPRIV_V2 : FUSE_HANDLE_KILLPRIV;
     if (!default_timeout_s)
         return;
-    answer->flags |= FUSE_INIT_EXT;
-    answer->flags2 |= REQUEST_TIMEOUT;
-    memcpy((char *)answer + REQUEST_TIMEOUT_AT, &longest_s, sizeof longest_s);
+    reply->flags |= FUSE_INIT_EXT;
+    reply->flags2 |= REQUEST_TIMEOUT;
+    memcpy((char *)reply + REQUEST_TIMEOUT_AT, &longest_s, sizeof longest_s);
 }

@@ -34,13 +34,13 @@ static void unescape(char *text)
 }
 
 /* A line of mountinfo. */
-struct entry {
+struct mountinfo_entry {
     unsigned id, parent_id;
     char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
 };
 
 /* Takes the next valid line from the text. False: there is none. */
-static bool next_entry(const char **text, struct entry *ret_entry)
+static bool next_entry(const char **text, struct mountinfo_entry *ret_entry)
 {
     while (*text && **text) {
         const char *line = *text, *dash = strstr(line, " - "), *end = strchr(line, '\n');
@@ -58,9 +58,9 @@ static bool next_entry(const char **text, struct entry *ret_entry)
     return false;
 }
 
-bool mounted_find(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
+bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes)
 {
-    struct entry entry;
+    struct mountinfo_entry entry;
     bool found = false;
     while (next_entry(&mountinfo, &entry)) {
         if (strcmp(entry.path, path) != 0 || strcmp(entry.type, "fuse.kvfs") != 0)
@@ -71,16 +71,16 @@ bool mounted_find(const char *path, const char *mountinfo, char *ret_device, siz
     return found;
 }
 
-bool mounted_follow(const char *device, const char *mountinfo, char *path, size_t path_bytes)
+bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, size_t path_bytes)
 {
-    struct entry entry;
-    char was[PATH_MAX];
+    struct mountinfo_entry entry;
+    char old_path[PATH_MAX];
     bool found = false;
-    snprintf(was, sizeof was, "%s", path);
+    snprintf(old_path, sizeof old_path, "%s", path);
     while (next_entry(&mountinfo, &entry)) {
         if (strcmp(entry.device, device) != 0) {
             found &= strcmp(entry.path, path) != 0; /* this mount lies over ours */
-        } else if (!found || strcmp(entry.path, was) == 0) {
+        } else if (!found || strcmp(entry.path, old_path) == 0) {
             snprintf(path, path_bytes, "%s", entry.path);
             found = true;
         }
@@ -89,7 +89,7 @@ bool mounted_follow(const char *device, const char *mountinfo, char *path, size_
 }
 
 /* Do the two addresses name one store, or one of them a directory in the other (kv://h, kv://h/d)? */
-static bool overlap(const char *a, const char *b)
+static bool stores_overlap(const char *a, const char *b)
 {
     struct address first, second;
     struct errmsg errmsg;
@@ -99,24 +99,24 @@ static bool overlap(const char *a, const char *b)
            address_overlap(&first, &second);
 }
 
-bool mounted_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
+bool mountinfo_find_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
 {
-    struct entry entry;
+    struct mountinfo_entry entry;
     while (next_entry(&mountinfo, &entry))
-        if (strcmp(entry.type, "fuse.kvfs") == 0 && overlap(entry.source, store)) {
+        if (strcmp(entry.type, "fuse.kvfs") == 0 && stores_overlap(entry.source, store)) {
             snprintf(ret_path, path_bytes, "%s", entry.path);
             return true;
         }
     return false;
 }
 
-bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
+bool mountinfo_find_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes)
 {
-    struct entry entry;
+    struct mountinfo_entry entry;
     struct address wanted, shown;
     struct errmsg errmsg;
     while (next_entry(&mountinfo, &entry)) {
-        if (strcmp(entry.type, "fuse.kvfs") != 0 || !overlap(entry.source, store) ||
+        if (strcmp(entry.type, "fuse.kvfs") != 0 || !stores_overlap(entry.source, store) ||
             address_parse(store, &wanted, &errmsg) < 0 || address_parse(entry.source, &shown, &errmsg) < 0 ||
             strlen(shown.path) > strlen(wanted.path))
             continue;
@@ -128,8 +128,8 @@ bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size
 }
 
 /* Reports the directory of `parent` on which `child` is mounted. */
-static void report_mount_point(const struct entry *parent, const struct entry *child,
-                               mounted_on_directory *on_directory, void *user)
+static void report_mount_point(const struct mountinfo_entry *parent, const struct mountinfo_entry *child,
+                               mountinfo_dir_visitor *on_directory, void *user)
 {
     char path[2 * PATH_MAX];
     size_t len = strcmp(parent->path, "/") == 0 ? 0 : strlen(parent->path);
@@ -139,9 +139,9 @@ static void report_mount_point(const struct entry *parent, const struct entry *c
     on_directory(user, path);
 }
 
-void mounted_directories(const char *device, const char *mountinfo, mounted_on_directory *on_directory, void *user)
+void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_dir_visitor *on_directory, void *user)
 {
-    struct entry entry;
+    struct mountinfo_entry entry;
     struct buf found = {0};
     for (const char *text = mountinfo; next_entry(&text, &entry);) {
         if (strcmp(entry.device, device) != 0)
@@ -151,7 +151,7 @@ void mounted_directories(const char *device, const char *mountinfo, mounted_on_d
         (void)buf_append(&found, &entry, sizeof entry);
     }
     /* A second pass, since a mount may be listed before its parent. */
-    const struct entry *parents = (const struct entry *)(const void *)found.data;
+    const struct mountinfo_entry *parents = (const struct mountinfo_entry *)(const void *)found.data;
     while (found.len && next_entry(&mountinfo, &entry))
         for (size_t i = 0; i < found.len / sizeof entry; i++)
             if (parents[i].id == entry.parent_id)
@@ -178,40 +178,40 @@ static struct buf read_mountinfo(pid_t process)
     return text;
 }
 
-typedef bool search(const char *what, const char *mountinfo, char *answer, size_t answer_bytes);
+typedef bool search_fn(const char *query, const char *mountinfo, char *result, size_t result_bytes);
 
-static bool search_now(search *by, const char *what, char *answer, size_t answer_bytes)
+static bool search_current(search_fn *search, const char *query, char *result, size_t result_bytes)
 {
     struct buf text = read_mountinfo(getpid());
-    bool found = by(what, text.data, answer, answer_bytes);
+    bool found = search(query, text.data, result, result_bytes);
     buf_close(&text);
     return found;
 }
 
-bool mounted_device(const char *path, char *ret_device, size_t device_bytes)
+bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes)
 {
-    return search_now(mounted_find, path, ret_device, device_bytes);
+    return search_current(mountinfo_find_device, path, ret_device, device_bytes);
 }
 
-bool mounted_store_now(const char *store, char *ret_path, size_t path_bytes)
+bool mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes)
 {
-    return search_now(mounted_store, store, ret_path, path_bytes);
+    return search_current(mountinfo_find_store, store, ret_path, path_bytes);
 }
 
-bool mounted_root_now(const char *store, char *ret_path, size_t path_bytes)
+bool mountinfo_current_root(const char *store, char *ret_path, size_t path_bytes)
 {
-    return search_now(mounted_root, store, ret_path, path_bytes);
+    return search_current(mountinfo_find_root, store, ret_path, path_bytes);
 }
 
-bool mounted_now(const char *device, char *path, size_t path_bytes)
+bool mountinfo_current_path(const char *device, char *path, size_t path_bytes)
 {
-    return search_now(mounted_follow, device, path, path_bytes);
+    return search_current(mountinfo_find_path, device, path, path_bytes);
 }
 
-void mounted_directories_now(pid_t process, const char *device, mounted_on_directory *on_directory, void *user)
+void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_dir_visitor *on_directory, void *user)
 {
     struct buf text = read_mountinfo(process);
-    mounted_directories(device, text.data, on_directory, user);
+    mountinfo_visit_dirs(device, text.data, on_directory, user);
     buf_close(&text);
 }
 
@@ -219,12 +219,12 @@ void mounted_directories_now(pid_t process, const char *device, mounted_on_direc
 static uint64_t namespace_of(pid_t process)
 {
     char path[64];
-    struct stat of_namespace;
+    struct stat info;
     snprintf(path, sizeof path, "/proc/%d/ns/mnt", (int)process);
-    return stat(path, &of_namespace) == 0 ? of_namespace.st_ino : 0;
+    return stat(path, &info) == 0 ? info.st_ino : 0;
 }
 
-pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes)
+pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_bytes)
 {
     DIR *processes = opendir("/proc");
     const struct dirent *entry;
@@ -232,12 +232,12 @@ pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes)
     pid_t found = 0;
     while (processes && !found && (entry = readdir(processes))) {
         pid_t process = atoi(entry->d_name);
-        uint64_t its = process ? namespace_of(process) : 0;
-        if (!its || its == ours || its == last)
+        uint64_t theirs = process ? namespace_of(process) : 0;
+        if (!theirs || theirs == ours || theirs == last)
             continue;
-        last = its;
+        last = theirs;
         struct buf text = read_mountinfo(process);
-        if (text.data && mounted_store(store, text.data, ret_path, path_bytes))
+        if (text.data && mountinfo_find_store(store, text.data, ret_path, path_bytes))
             found = process;
         buf_close(&text);
     }
@@ -246,7 +246,7 @@ pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes)
     return found;
 }
 
-uint64_t mounted_number(const char *mountpoint)
+uint64_t mountinfo_stat_device(const char *mountpoint)
 {
     struct statx file;
     if (statx(AT_FDCWD, mountpoint, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
@@ -254,10 +254,10 @@ uint64_t mounted_number(const char *mountpoint)
     return makedev(file.stx_dev_major, file.stx_dev_minor);
 }
 
-int mounted_remount(const char *path, unsigned long flags, struct errmsg *errmsg)
+int mountinfo_remount(const char *path, unsigned long flags, struct errmsg *errmsg)
 {
     char real[PATH_MAX], device[32];
-    if (!realpath(path, real) || !mounted_device(real, device, sizeof device))
+    if (!realpath(path, real) || !mountinfo_current_device(real, device, sizeof device))
         return errmsg_set(errmsg, -EINVAL, "%s: there is no kvfs to remount", path);
     if (mount(NULL, real, NULL, MS_REMOUNT | MS_NOATIME | flags, NULL) == 0)
         return 0;

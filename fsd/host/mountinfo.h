@@ -12,44 +12,44 @@
 
 /* The device number, "0:39", of the file system of type fuse.kvfs at this real path. `mountinfo` is a text in the
  * format of that file. False: there is no such file system. */
-bool mounted_find(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes);
+bool mountinfo_find_device(const char *path, const char *mountinfo, char *ret_device, size_t device_bytes);
 
 /* Where the file system with this device number is mounted now. `path` says where it was mounted, and changes if the
  * mount was moved or a directory above it renamed. False: it is mounted nowhere, or something else is mounted over
  * it. */
-bool mounted_follow(const char *device, const char *mountinfo, char *path, size_t path_bytes);
+bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, size_t path_bytes);
 
 /* Where this store is mounted, or a directory in it, or a store's directory that contains it. `store` is compared with
  * what `mount` shows as the source. False: nowhere. */
-bool mounted_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes);
+bool mountinfo_find_store(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes);
 
 /* The directory below which a mount shows all of this store: what `mount --bind` takes to show it at another place.
  * False: it is mounted nowhere, or only a directory in it is. */
-bool mounted_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes);
+bool mountinfo_find_root(const char *store, const char *mountinfo, char *ret_path, size_t path_bytes);
 
 /* The same four questions, answered from the mountinfo of now. */
-bool mounted_store_now(const char *store, char *ret_path, size_t path_bytes);
-bool mounted_root_now(const char *store, char *ret_path, size_t path_bytes);
-bool mounted_device(const char *path, char *ret_device, size_t device_bytes);
-bool mounted_now(const char *device, char *path, size_t path_bytes);
+bool mountinfo_current_store(const char *store, char *ret_path, size_t path_bytes);
+bool mountinfo_current_root(const char *store, char *ret_path, size_t path_bytes);
+bool mountinfo_current_device(const char *path, char *ret_device, size_t device_bytes);
+bool mountinfo_current_path(const char *device, char *path, size_t path_bytes);
 
 /* Calls on_directory for each path of this file system that is the source of a bind mount or has something mounted on
  * it. The path begins at the file system's root, with a slash; the root itself is omitted. */
-typedef void mounted_on_directory(void *user, const char *path);
-void mounted_directories(const char *device, const char *mountinfo, mounted_on_directory *on_directory, void *user);
+typedef void mountinfo_dir_visitor(void *user, const char *path);
+void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_dir_visitor *on_directory, void *user);
 /* The same for the mounts that a process sees now. */
-void mounted_directories_now(pid_t process, const char *device, mounted_on_directory *on_directory, void *user);
+void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_dir_visitor *on_directory, void *user);
 
 /* A process in another mount namespace, such as a container's, where this store is mounted; 0: none can be seen. A copy
  * of the mount there keeps the daemon alive after an unmount here. */
-pid_t mounted_elsewhere(const char *store, char *ret_path, size_t path_bytes);
+pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_bytes);
 
 /* The device number of the file system at `mountpoint`, as stat(2) has it; 0: it cannot be found out. */
-uint64_t mounted_number(const char *mountpoint);
+uint64_t mountinfo_stat_device(const char *mountpoint);
 
 /* Gives the kvfs mounted at `path` these flags of mount(2), such as MS_RDONLY, and takes all others off. Or a negative
  * code, with a sentence in `errmsg`: -EINVAL (no kvfs is mounted there), -EBUSY (a file is open for writing),
  * -EPERM. */
-int mounted_remount(const char *path, unsigned long flags, struct errmsg *errmsg);
+int mountinfo_remount(const char *path, unsigned long flags, struct errmsg *errmsg);
 
 #endif

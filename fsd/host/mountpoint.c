@@ -22,15 +22,15 @@ void mountpoint_open(const char *path, const char *name)
         close(fd);
 }
 
-bool mountpoint_refuses(const char *path)
+bool mountpoint_denies_write(const char *path)
 {
     return faccessat(AT_FDCWD, path, W_OK | X_OK, AT_EACCESS) != 0 && errno == EACCES;
 }
 
-void mountpoint_read_ahead(const char *path, unsigned kib)
+void mountpoint_set_readahead(const char *path, unsigned kib)
 {
     char device[32], setting[128];
-    if (!mounted_device(path, device, sizeof device))
+    if (!mountinfo_current_device(path, device, sizeof device))
         return;
     snprintf(setting, sizeof setting, "/sys/class/bdi/%s/read_ahead_kb", device);
     FILE *file = fopen(setting, "we");
@@ -55,18 +55,18 @@ static bool is_empty(const char *path)
 /* Does the mount's daemon still run? stat(2) would not tell, since the kernel may answer it from its cache. */
 static bool is_alive(const char *path)
 {
-    struct statvfs of_system;
-    return statvfs(path, &of_system) == 0 || errno != ENOTCONN;
+    struct statvfs info;
+    return statvfs(path, &info) == 0 || errno != ENOTCONN;
 }
 
 int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg)
 {
     char real[PATH_MAX];
-    struct stat stat_of;
+    struct stat info;
     char device[32];
-    bool found = realpath(path, real) && stat(real, &stat_of) == 0;
+    bool found = realpath(path, real) && stat(real, &info) == 0;
     int error = found ? 0 : errno;
-    if (error == ENOTCONN || (found && mounted_device(real, device, sizeof device)))
+    if (error == ENOTCONN || (found && mountinfo_current_device(real, device, sizeof device)))
         return errmsg_set(errmsg, -EBUSY, "%s: %s; unmount it first: umount %s", path,
                           found && is_alive(real) ? "kvfs is already mounted here" : "a mount whose daemon is gone",
                           path);
@@ -75,7 +75,7 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
                           error == ENOENT ? "%s: the mount point does not exist; make the directory first"
                                           : "%s: the mount point: %s",
                           path, strerror(error));
-    if (!S_ISDIR(stat_of.st_mode))
+    if (!S_ISDIR(info.st_mode))
         return errmsg_set(errmsg, -ENOTDIR, "%s: the mount point is not a directory", path);
     if (!nonempty && !is_empty(real))
         return errmsg_set(errmsg, -ENOTEMPTY,

@@ -15,10 +15,10 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
 void mountpoint_open(const char *path, const char *name);
 
 /* Do the permissions that the mount shows forbid this user to make files in its root? */
-bool mountpoint_refuses(const char *path);
+bool mountpoint_denies_write(const char *path);
 
 /* Lets the kernel read ahead as much as one message carries, if we may set that (as root). The kernel's default is 128
  * KiB. */
-void mountpoint_read_ahead(const char *path, unsigned kib);
+void mountpoint_set_readahead(const char *path, unsigned kib);
 
 #endif

@@ -95,7 +95,7 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
         scan_link(scanner, fd, "root");
         scan_descriptors(scanner, fd);
         if (add_new(&scanner->seen_namespaces, namespace.st_ino))
-            mounted_directories_now(atoi(name), scanner->device, on_mounted_directory, scanner);
+            mountinfo_visit_process_dirs(atoi(name), scanner->device, on_mounted_directory, scanner);
     }
     close(fd);
 }

@@ -17,7 +17,7 @@
 enum { RETRIES = 20000, RETRY_US = 100, COMPARISONS_MAX = 8 };
 
 /* Reads the system call that the thread waits in. 0; 1: the thread is not asleep; or errno. */
-static int read_call(uint32_t thread, struct descriptors_call *ret_call)
+static int read_call(uint32_t thread, struct proc_fd_call *ret_call)
 {
     char path[64];
     unsigned long long fd, command;
@@ -28,50 +28,50 @@ static int read_call(uint32_t thread, struct descriptors_call *ret_call)
     int rc = fscanf(file, "%*d %llx %llx", &fd, &command) == 2 ? 0 : ferror(file) ? -errno : 1;
     fclose(file);
     if (rc == 0)
-        *ret_call = (struct descriptors_call){(int)fd, (int)command};
+        *ret_call = (struct proc_fd_call){(int)fd, (int)command};
     return rc;
 }
 
 /* Older kernels find a process only by its first thread. */
 static int open_process(uint32_t thread)
 {
-    struct status status;
+    struct proc_status status;
     int pidfd = (int)syscall(SYS_pidfd_open, thread, 0);
     if (pidfd >= 0)
         return pidfd;
-    int rc = status_read((pid_t)thread, &status, NULL);
+    int rc = proc_status_read((pid_t)thread, &status, NULL);
     if (rc < 0)
         return rc;
     pidfd = (int)syscall(SYS_pidfd_open, status.process, 0);
     return pidfd < 0 ? -errno : pidfd;
 }
 
-static int borrow(uint32_t thread, int fd)
+static int duplicate_fd(uint32_t thread, int fd)
 {
     int process = open_process(thread);
     if (process < 0)
         return process;
-    int borrowed = (int)syscall(SYS_pidfd_getfd, process, fd, 0);
-    int rc = borrowed < 0 ? -errno : borrowed;
+    int copy = (int)syscall(SYS_pidfd_getfd, process, fd, 0);
+    int rc = copy < 0 ? -errno : copy;
     close(process);
     return rc;
 }
 
 /* A child looks into this process. The other way round would prove nothing: a parent may look into its child even where
  * looking into others is forbidden. */
-bool descriptors_possible(void)
+bool proc_fd_is_available(void)
 {
     int status = 1;
     uint32_t self = (uint32_t)getpid();
     pid_t child = fork();
     if (child == 0) {
-        struct descriptors_call call;
-        _exit(read_call(self, &call) < 0 || borrow(self, STDERR_FILENO) < 0);
+        struct proc_fd_call call;
+        _exit(read_call(self, &call) < 0 || duplicate_fd(self, STDERR_FILENO) < 0);
     }
     return child > 0 && waitpid(child, &status, 0) == child && status == 0;
 }
 
-int descriptors_borrow(uint32_t thread, struct descriptors_call *ret_call)
+int proc_fd_duplicate(uint32_t thread, struct proc_fd_call *ret_call)
 {
     int rc = 1;
     for (int i = 0; rc == 1 && i < RETRIES; i++) {
@@ -79,10 +79,10 @@ int descriptors_borrow(uint32_t thread, struct descriptors_call *ret_call)
             usleep(RETRY_US); /* the thread has sent its request and is about to fall asleep */
         rc = read_call(thread, ret_call);
     }
-    return rc == 0 ? borrow(thread, ret_call->fd) : rc < 0 ? rc : -ETIMEDOUT;
+    return rc == 0 ? duplicate_fd(thread, ret_call->fd) : rc < 0 ? rc : -ETIMEDOUT;
 }
 
-bool descriptors_lead_to(uint32_t process, int fd, uint64_t device, uint64_t id)
+bool proc_fd_refers_to(uint32_t process, int fd, uint64_t device, uint64_t id)
 {
     char path[64];
     struct statx file;
@@ -91,16 +91,16 @@ bool descriptors_lead_to(uint32_t process, int fd, uint64_t device, uint64_t id)
            makedev(file.stx_dev_major, file.stx_dev_minor) == device;
 }
 
-bool descriptors_map(uint32_t process, uint64_t device, uint64_t id)
+bool proc_fd_is_mapped(uint32_t process, uint64_t device, uint64_t id)
 {
     char path[64], *line = NULL;
-    size_t room = 0;
+    size_t capacity = 0;
     unsigned major, minor;
     unsigned long long inode;
     bool maps = false;
     snprintf(path, sizeof path, "/proc/%u/maps", process);
     FILE *file = fopen(path, "re");
-    while (file && !maps && getline(&line, &room, file) > 0)
+    while (file && !maps && getline(&line, &capacity, file) > 0)
         maps = sscanf(line, "%*s %*s %*s %x:%x %llu", &major, &minor, &inode) == 3 && inode == id &&
                makedev(major, minor) == device;
     free(line);
@@ -159,7 +159,7 @@ static int has_slot(uint32_t thread, const struct kcmp_epoll_slot *slot)
 
 /* The entry's position shifts when other descriptions are added or closed, so the comparison counts only if the
  * position is the same afterwards. */
-int descriptors_share(uint32_t thread, int epoll, const void *data)
+int proc_fd_has_description(uint32_t thread, int epoll, const void *data)
 {
     struct kcmp_epoll_slot slot = {0}, after = {0};
     int found = find_slot(epoll, data, &slot);

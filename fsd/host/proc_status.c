@@ -7,7 +7,7 @@
 #include <string.h>
 
 /* Without memory a group is left out. */
-static void take_groups(struct buf *groups, const char *at)
+static void parse_groups(struct buf *groups, const char *at)
 {
     char *end;
     for (unsigned long gid = strtoul(at, &end, 10); end != at; gid = strtoul(at, &end, 10)) {
@@ -17,7 +17,7 @@ static void take_groups(struct buf *groups, const char *at)
     }
 }
 
-static void take_line(struct status *status, struct buf *groups, const char *line)
+static void parse_line(struct proc_status *status, struct buf *groups, const char *line)
 {
     const struct {
         const char *name;
@@ -30,20 +30,20 @@ static void take_line(struct status *status, struct buf *groups, const char *lin
     if (strncmp(line, "Tgid:", 5) == 0)
         status->process = (pid_t)strtol(line + 5, NULL, 10);
     if (groups && strncmp(line, "Groups:", 7) == 0)
-        take_groups(groups, line + 7);
+        parse_groups(groups, line + 7);
 }
 
-int status_read(pid_t thread, struct status *ret_status, struct buf *groups)
+int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups)
 {
-    struct status status = {0};
+    struct proc_status status = {0};
     char path[64], *line = NULL;
-    size_t room = 0;
+    size_t capacity = 0;
     snprintf(path, sizeof path, "/proc/%d/status", (int)thread);
     FILE *file = fopen(path, "re");
     if (!file)
         return -errno;
-    while (getline(&line, &room, file) > 0)
-        take_line(&status, groups, line);
+    while (getline(&line, &capacity, file) > 0)
+        parse_line(&status, groups, line);
     free(line);
     fclose(file);
     *ret_status = status;

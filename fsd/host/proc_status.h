@@ -7,7 +7,7 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-struct status {
+struct proc_status {
     pid_t process;         /* the process that the thread belongs to */
     uint64_t capabilities; /* the effective ones, a bit for each number in capabilities(7) */
     /* Signals, signal 1 in the lowest bit; pending for the thread or for its process. */
@@ -16,6 +16,6 @@ struct status {
 
 /* Appends the thread's supplementary groups to `groups`, 4 bytes each, little endian, unless `groups` is NULL. -errno,
  * for example if the process is hidden from us. */
-int status_read(pid_t thread, struct status *ret_status, struct buf *groups);
+int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups);
 
 #endif

@@ -8,7 +8,7 @@
 
 /* Those in which the kernel asks for attributes without the lock: reading, opening, and looking. Not getdents64(2),
  * which shares the lock of the directory with other readers. */
-static const long without_lock[] = {
+static const long lockless_syscalls[] = {
     SYS_read,      SYS_pread64,    SYS_readv,  SYS_preadv,     SYS_preadv2,  SYS_sendfile,
     SYS_splice,    SYS_mmap,       SYS_openat, SYS_newfstatat, SYS_fstat,    SYS_statx,
     SYS_faccessat, SYS_faccessat2, SYS_chdir,  SYS_execve,     SYS_execveat,
@@ -17,13 +17,13 @@ static const long without_lock[] = {
 #endif
 };
 
-struct call {
+struct syscall_info {
     bool running; /* the thread is not asleep, so /proc shows no system call */
     long number;
     unsigned long arguments[6], stack;
 };
 
-static bool read_call(int thread, struct call *ret_call)
+static bool read_call(int thread, struct syscall_info *ret_call)
 {
     char path[64];
     snprintf(path, sizeof path, "/proc/%d/syscall", thread);
@@ -38,7 +38,7 @@ static bool read_call(int thread, struct call *ret_call)
 }
 
 /* Whoever may create a file holds the directory's lock meanwhile; whoever truncates it, the file's. */
-static bool opens_to_change(const struct call *call)
+static bool creates_or_truncates(const struct syscall_info *call)
 {
     unsigned long flags = call->number == SYS_openat ? call->arguments[2] : 0;
 #ifdef SYS_open
@@ -48,24 +48,24 @@ static bool opens_to_change(const struct call *call)
 }
 
 /* A 32-bit program on a 64-bit kernel: its calls have other numbers. */
-static bool is_foreign(const struct call *call) { return sizeof(long) > 4 && call->stack <= UINT32_MAX; }
+static bool is_compat(const struct syscall_info *call) { return sizeof(long) > 4 && call->stack <= UINT32_MAX; }
 
-bool system_call_may_lock(int thread)
+bool proc_syscall_may_lock(int thread)
 {
-    struct call call = {0};
-    if (!read_call(thread, &call) || is_foreign(&call) || opens_to_change(&call))
+    struct syscall_info call = {0};
+    if (!read_call(thread, &call) || is_compat(&call) || creates_or_truncates(&call))
         return true;
-    for (size_t i = 0; i < sizeof without_lock / sizeof without_lock[0]; i++)
-        if (call.number == without_lock[i])
+    for (size_t i = 0; i < sizeof lockless_syscalls / sizeof lockless_syscalls[0]; i++)
+        if (call.number == lockless_syscalls[i])
             return false;
     return true;
 }
 
-enum system_call_kind system_call_classify(int thread)
+enum proc_syscall_kind proc_syscall_classify(int thread)
 {
-    struct call call = {0};
+    struct syscall_info call = {0};
     if (!read_call(thread, &call))
-        return call.running ? SYSTEM_CALL_RUNNING : SYSTEM_CALL_OTHER;
-    bool mounts = !is_foreign(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
-    return mounts ? SYSTEM_CALL_MOUNT : SYSTEM_CALL_OTHER;
+        return call.running ? PROC_SYSCALL_RUNNING : PROC_SYSCALL_OTHER;
+    bool mounts = !is_compat(&call) && (call.number == SYS_mount || call.number == SYS_fsconfig);
+    return mounts ? PROC_SYSCALL_MOUNT : PROC_SYSCALL_OTHER;
 }

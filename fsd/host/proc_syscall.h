@@ -6,15 +6,15 @@
 
 /* May this thread hold the lock of the inode that it asks about? lseek(2) to the end asks for the attributes under that
  * lock, and so do changes of attributes. True also if the system call cannot be found out. */
-bool system_call_may_lock(int thread);
+bool proc_syscall_may_lock(int thread);
 
-enum system_call_kind {
-    SYSTEM_CALL_RUNNING, /* the thread is not asleep, so /proc shows no system call yet */
-    SYSTEM_CALL_MOUNT,
-    SYSTEM_CALL_OTHER, /* also if /proc does not show the thread to this process */
+enum proc_syscall_kind {
+    PROC_SYSCALL_RUNNING, /* the thread is not asleep, so /proc shows no system call yet */
+    PROC_SYSCALL_MOUNT,
+    PROC_SYSCALL_OTHER, /* also if /proc does not show the thread to this process */
 };
 
 /* Is this thread mounting a file system? Does not wait for the thread to go to sleep. */
-enum system_call_kind system_call_classify(int thread);
+enum proc_syscall_kind proc_syscall_classify(int thread);
 
 #endif

@@ -6,14 +6,14 @@
 
 static uint64_t bit(int signal) { return UINT64_C(1) << (signal - 1); }
 
-bool signals_end(pid_t thread, bool wishes)
+bool signals_has_fatal(pid_t thread, bool include_handled)
 {
-    struct status status;
-    if (status_read(thread, &status, NULL) < 0)
+    struct proc_status status;
+    if (proc_status_read(thread, &status, NULL) < 0)
         return true;
     /* While a program is traced (strace(1), gdb(1)), the signals that it ignores are pending as well. */
     uint64_t ignored = status.ignored | bit(SIGCHLD) | bit(SIGCONT) | bit(SIGURG) | bit(SIGWINCH);
     uint64_t stops = bit(SIGSTOP) | bit(SIGTSTP) | bit(SIGTTIN) | bit(SIGTTOU);
-    uint64_t wished = wishes ? bit(SIGINT) | bit(SIGTERM) | bit(SIGHUP) | bit(SIGQUIT) : 0;
-    return status.pending & ~status.blocked & ~ignored & ~stops & (~status.caught | wished);
+    uint64_t terminating = include_handled ? bit(SIGINT) | bit(SIGTERM) | bit(SIGHUP) | bit(SIGQUIT) : 0;
+    return status.pending & ~status.blocked & ~ignored & ~stops & (~status.caught | terminating);
 }

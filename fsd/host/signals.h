@@ -8,6 +8,6 @@
 /* Is there a pending signal that ends this thread's program? With `wishes`, also a signal that the program handles but
  * by which somebody wishes it to end: SIGINT, SIGTERM, SIGHUP, SIGQUIT. Signals of timers or children and Ctrl-Z do not
  * count. True where /proc does not tell. */
-bool signals_end(pid_t thread, bool wishes);
+bool signals_has_fatal(pid_t thread, bool include_handled);
 
 #endif

@@ -40,11 +40,11 @@ void lock_calls_add(struct lock_calls *calls, struct lock_call *call, const stru
 void lock_calls_remove(struct lock_calls *calls, struct lock_call *call);
 
 /* Marks the requests that this unlock may undo. */
-void lock_calls_note_unlock(struct lock_calls *calls, const struct kv_request *unlock);
+void lock_calls_record_unlock(struct lock_calls *calls, const struct kv_request *unlock);
 /* The call was granted. Returns false if it must be sent again. */
-bool lock_calls_check_grant(struct lock_call *call, struct granted *granted);
+bool lock_calls_check_grant(struct lock_call *call, struct held_locks *held);
 /* Records the call's grant, and then the conversions of that lock which the owner has requested since. Marks the
  * earlier requests that the grant may have converted. */
-void lock_calls_note_grant(struct lock_calls *calls, const struct lock_call *call, struct granted *granted);
+void lock_calls_record_grant(struct lock_calls *calls, const struct lock_call *call, struct held_locks *held);
 
 #endif

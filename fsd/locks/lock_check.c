@@ -6,9 +6,9 @@
 static void on_reply(struct kv_call *call, const struct kv_reply *reply);
 static void on_timer(uv_timer_t *timer);
 
-void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount, struct granted *granted)
+void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount, struct held_locks *held)
 {
-    *check = (struct lock_check){.mount = mount, .granted = granted};
+    *check = (struct lock_check){.mount = mount, .held = held};
     CHECK(uv_timer_init(loop, &check->timer) == 0);
     check->timer.data = check;
 }
@@ -34,11 +34,11 @@ void lock_check_start(struct lock_check *check, void (*on_done)(void *user), voi
 /* ESTALE: the file is gone, or hidden from the mount's user. */
 bool lock_check_is_rejection(int error) { return error == KV_LOCKLOST || error == -ESTALE; }
 
-void lock_check_note_rejection(struct lock_check *check, uint64_t id, unsigned *rejections)
+void lock_check_count_rejection(struct lock_check *check, uint64_t id, unsigned *rejections)
 {
-    if (++*rejections < 2 || !locks_has(&check->granted->locks, id))
+    if (++*rejections < 2 || !locks_has(&check->held->locks, id))
         return;
-    granted_note_loss(check->granted, id);
+    held_locks_record_loss(check->held, id);
     check->mount->on_loss(check->mount->user, id);
 }
 
@@ -47,7 +47,7 @@ static void send_probe(struct lock_probe *probe)
     struct lock_check *check = probe->check;
     const struct kv_request request = {.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .node = kv_ref_id(probe->id)};
     probe->call = (struct kv_call){.on_reply = on_reply, .patient = true};
-    if (!locks_has(&check->granted->locks, probe->id)) {
+    if (!locks_has(&check->held->locks, probe->id)) {
         probe->id = 0;
     } else if (backend_submit(check->mount->backend, &request, &probe->call)) {
         probe->id = 0;
@@ -88,7 +88,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     bool counts = check->is_running && probe->round == check->round;
     /* EACCES comes from a router that searches the shards for the file: without any permission there is no lock. */
     if (counts && (lock_check_is_rejection(reply->error) || reply->error == -EACCES)) {
-        lock_check_note_rejection(check, probe->id, &probe->rejections);
+        lock_check_count_rejection(check, probe->id, &probe->rejections);
         send_probe(probe);
     } else {
         check->has_failed |= counts && reply->error;
@@ -110,6 +110,6 @@ static void on_timer(uv_timer_t *timer)
     check->round++;
     check->ids.len = 0;
     check->has_failed = false;
-    locker_each_inode(&check->granted->locker, add_file, check);
+    locker_each_inode(&check->held->locker, add_file, check);
     advance(check);
 }

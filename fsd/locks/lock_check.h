@@ -15,7 +15,7 @@ enum { LOCK_CHECK_PROBES = 64, LOCK_CHECK_RETRY_MS = 250 };
 /* The parts of the mount that the lock code uses. All are borrowed. */
 struct lock_mount {
     struct backend *backend;
-    struct inodes *inodes;
+    struct lookup_counts *inodes;
     const struct dentries *dentries;
     const char *mountpoint;                   /* read only after the mount is up */
     void (*on_loss)(void *user, uint64_t id); /* the mount has lost its locks on this file */
@@ -32,7 +32,7 @@ struct lock_probe {
 
 struct lock_check {
     const struct lock_mount *mount;
-    struct granted *granted;
+    struct held_locks *held;
     struct lock_probe probes[LOCK_CHECK_PROBES];
     struct buf ids;   /* the files that are left in this round, one uint64_t each */
     uint64_t round;   /* counts the starts */
@@ -45,7 +45,7 @@ struct lock_check {
 
 /* Borrows the loop, `mount` and `granted`. */
 void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount,
-                     struct granted *granted);
+                     struct held_locks *held);
 /* Probes in flight must stay in memory until the backend is closed. The loop must run once more. */
 void lock_check_close(struct lock_check *check);
 
@@ -55,6 +55,6 @@ void lock_check_start(struct lock_check *check, void (*on_done)(void *user), voi
 /* Does this error of a request with `locked` say that the session has no lock on the file? */
 bool lock_check_is_rejection(int error);
 /* Counts such a rejection. The second one marks the mount's locks on the file as lost. */
-void lock_check_note_rejection(struct lock_check *check, uint64_t id, unsigned *rejections);
+void lock_check_count_rejection(struct lock_check *check, uint64_t id, unsigned *rejections);
 
 #endif

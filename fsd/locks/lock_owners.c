@@ -9,116 +9,120 @@
 #include <sys/epoll.h>
 #include <unistd.h>
 
-enum { LISTED_AT_ONCE = 64 };
+enum { EPOLL_BATCH = 64 };
 
-static struct holder_set *set_of(struct holders *holders, uint64_t id) { return &holders->sets[id % HOLDER_SETS]; }
-
-int holders_init(struct holders *holders, void (*on_end)(void *user, const struct holder *holder), void *user)
+static struct lock_owner_set *set_of(struct lock_owners *owners, uint64_t id)
 {
-    *holders = (struct holders){.on_end = on_end, .user = user};
-    for (size_t i = 0; i < HOLDER_SETS; i++) {
-        holders->sets[i].epoll = epoll_create1(EPOLL_CLOEXEC);
-        if (holders->sets[i].epoll < 0) {
+    return &owners->sets[id % LOCK_OWNER_SETS];
+}
+
+int lock_owners_init(struct lock_owners *owners, void (*on_end)(void *user, const struct tracked_owner *owner),
+                     void *user)
+{
+    *owners = (struct lock_owners){.on_end = on_end, .user = user};
+    for (size_t i = 0; i < LOCK_OWNER_SETS; i++) {
+        owners->sets[i].epoll = epoll_create1(EPOLL_CLOEXEC);
+        if (owners->sets[i].epoll < 0) {
             int rc = -errno;
             while (i--)
-                close(holders->sets[i].epoll);
+                close(owners->sets[i].epoll);
             return rc;
         }
     }
     return 0;
 }
 
-static void drop(struct holders *holders, struct holder *holder)
+static void drop(struct lock_owners *owners, struct tracked_owner *owner)
 {
-    LIST_REMOVE(holder, of_set);
-    holders->count--;
-    free(holder);
+    LIST_REMOVE(owner, link);
+    owners->count--;
+    free(owner);
 }
 
-void holders_close(struct holders *holders)
+void lock_owners_close(struct lock_owners *owners)
 {
-    for (size_t i = 0; i < HOLDER_SETS; i++) {
-        struct holder_set *set = &holders->sets[i];
+    for (size_t i = 0; i < LOCK_OWNER_SETS; i++) {
+        struct lock_owner_set *set = &owners->sets[i];
         close(set->epoll);
-        while (!LIST_EMPTY(&set->holders))
-            drop(holders, LIST_FIRST(&set->holders));
+        while (!LIST_EMPTY(&set->owners))
+            drop(owners, LIST_FIRST(&set->owners));
     }
 }
 
-struct holder *holders_find(struct holders *holders, uint64_t id, uint64_t owner)
+struct tracked_owner *lock_owners_find(struct lock_owners *owners, uint64_t id, uint64_t number)
 {
-    struct holder *holder = LIST_FIRST(&set_of(holders, id)->holders);
-    while (holder && (holder->id != id || holder->owner != owner))
-        holder = LIST_NEXT(holder, of_set);
-    return holder;
+    struct tracked_owner *owner = LIST_FIRST(&set_of(owners, id)->owners);
+    while (owner && (owner->id != id || owner->number != number))
+        owner = LIST_NEXT(owner, link);
+    return owner;
 }
 
-int holders_refer(struct holders *holders, struct holder *holder, int fd)
+int lock_owners_track_fd(struct lock_owners *owners, struct tracked_owner *owner, int fd)
 {
-    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = holder};
-    return epoll_ctl(set_of(holders, holder->id)->epoll, EPOLL_CTL_ADD, fd, &event) < 0 ? -errno : 0;
+    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = owner};
+    return epoll_ctl(set_of(owners, owner->id)->epoll, EPOLL_CTL_ADD, fd, &event) < 0 ? -errno : 0;
 }
 
-void holders_add(struct holders *holders, struct holder *holder)
+void lock_owners_add(struct lock_owners *owners, struct tracked_owner *owner)
 {
-    LIST_INSERT_HEAD(&set_of(holders, holder->id)->holders, holder, of_set);
-    holders->count++;
+    LIST_INSERT_HEAD(&set_of(owners, owner->id)->owners, owner, link);
+    owners->count++;
 }
 
 /* Ends the holder's locks. True: it had some. */
-static bool end_locks(struct holders *holders, struct holder *holder)
+static bool end_locks(struct lock_owners *owners, struct tracked_owner *owner)
 {
-    bool had = holder->has[false] || holder->has[true];
+    bool had = owner->has_locks[false] || owner->has_locks[true];
     if (had)
-        holders->on_end(holders->user, holder);
-    holder->has[false] = holder->has[true] = false;
+        owners->on_end(owners->user, owner);
+    owner->has_locks[false] = owner->has_locks[true] = false;
     return had;
 }
 
-bool holder_has_open(const struct holder *holder)
+bool lock_owners_has_open(const struct tracked_owner *owner)
 {
-    return descriptors_lead_to(holder->process, holder->fd, holder->device, holder->id);
+    return proc_fd_refers_to(owner->process, owner->fd, owner->device, owner->id);
 }
 
-bool holders_includes(struct holders *holders, const struct holder *holder, uint32_t thread)
+bool lock_owners_includes(struct lock_owners *owners, const struct tracked_owner *owner, uint32_t thread)
 {
-    struct status status;
-    if (holder->process)
-        return status_read((pid_t)thread, &status, NULL) < 0 || (uint32_t)status.process == holder->process;
-    return descriptors_share(thread, set_of(holders, holder->id)->epoll, holder) != 0;
+    struct proc_status status;
+    if (owner->process)
+        return proc_status_read((pid_t)thread, &status, NULL) < 0 || (uint32_t)status.process == owner->process;
+    return proc_fd_has_description(thread, set_of(owners, owner->id)->epoll, owner) != 0;
 }
 
-/* Marks the holders that epoll lists. If there are more than LISTED_AT_ONCE, the kernel lists them in turn; so when one
+/* Marks the holders that epoll lists. If there are more than EPOLL_BATCH, the kernel lists them in turn; so when one
  * comes again, all have been seen. */
-static void list(const struct holder_set *set, unsigned look)
+static void mark_open(const struct lock_owner_set *set, unsigned check)
 {
-    struct epoll_event events[LISTED_AT_ONCE];
+    struct epoll_event events[EPOLL_BATCH];
     int count;
     bool again = false;
     do {
-        count = epoll_wait(set->epoll, events, LISTED_AT_ONCE, 0);
+        count = epoll_wait(set->epoll, events, EPOLL_BATCH, 0);
         CHECK(count >= 0);
         for (int i = 0; i < count; i++) {
-            struct holder *holder = events[i].data.ptr;
-            again |= holder->seen == look;
-            holder->seen = look;
+            struct tracked_owner *owner = events[i].data.ptr;
+            again |= owner->seen == check;
+            owner->seen = check;
         }
-    } while (count == LISTED_AT_ONCE && !again);
+    } while (count == EPOLL_BATCH && !again);
 }
 
-static bool look_at(struct holders *holders, struct holder_set *set, bool processes)
+static bool check_set(struct lock_owners *owners, struct lock_owner_set *set, bool processes)
 {
-    struct holder *holder, *next;
+    struct tracked_owner *owner, *next;
     bool ended = false;
-    if (LIST_EMPTY(&set->holders))
+    if (LIST_EMPTY(&set->owners))
         return false;
-    list(set, ++holders->looks);
-    for (holder = LIST_FIRST(&set->holders); holder; holder = next) {
-        next = LIST_NEXT(holder, of_set);
-        if (holder->process ? !processes || holder_has_open(holder) : holder->seen == holders->looks)
+    mark_open(set, ++owners->checks);
+    for (owner = LIST_FIRST(&set->owners); owner; owner = next) {
+        next = LIST_NEXT(owner, link);
+        if (owner->process ? !processes || lock_owners_has_open(owner) : owner->seen == owners->checks)
             continue;
-        ended |= end_locks(holders, holder);
-        drop(holders, holder);
+        ended |= end_locks(owners, owner);
+        drop(owners, owner);
     }
     return ended;
 }
@@ -126,46 +130,46 @@ static bool look_at(struct holders *holders, struct holder_set *set, bool proces
 /* If the process had mapped the file before it locked, the event may come from munmap(2), which ends no locks: the
  * kernel reports the last reference. For a mapping made after the lock that does not matter: the close of its
  * descriptor has ended the locks already. */
-void holders_closed(struct holders *holders, uint64_t id, uint32_t process)
+void lock_owners_on_close(struct lock_owners *owners, uint64_t id, uint32_t process)
 {
-    struct holder_set *set = set_of(holders, id);
-    struct holder *holder, *next;
-    set->due = LIST_EMPTY(&set->holders) ? 0 : 2;
-    for (holder = LIST_FIRST(&set->holders); holder; holder = next) {
-        next = LIST_NEXT(holder, of_set);
-        if (holder->id != id || !holder->process || (process && process != holder->process))
+    struct lock_owner_set *set = set_of(owners, id);
+    struct tracked_owner *owner, *next;
+    set->checks_due = LIST_EMPTY(&set->owners) ? 0 : 2;
+    for (owner = LIST_FIRST(&set->owners); owner; owner = next) {
+        next = LIST_NEXT(owner, link);
+        if (owner->id != id || !owner->process || (process && process != owner->process))
             continue;
-        bool gone = !holder_has_open(holder);
-        if (gone || (process && !holder->maps))
-            end_locks(holders, holder);
+        bool gone = !lock_owners_has_open(owner);
+        if (gone || (process && !owner->is_mapped))
+            end_locks(owners, owner);
         if (gone)
-            drop(holders, holder);
+            drop(owners, owner);
     }
 }
 
-bool holders_look_closed(struct holders *holders)
+bool lock_owners_check_closed(struct lock_owners *owners)
 {
     bool again = false;
-    for (struct holder_set *set = holders->sets; set < holders->sets + HOLDER_SETS; set++) {
-        if (!set->due)
+    for (struct lock_owner_set *set = owners->sets; set < owners->sets + LOCK_OWNER_SETS; set++) {
+        if (!set->checks_due)
             continue;
-        look_at(holders, set, false);
-        set->due--;
-        again |= set->due;
+        check_set(owners, set, false);
+        set->checks_due--;
+        again |= set->checks_due;
     }
     return again;
 }
 
-bool holders_look(struct holders *holders, uint64_t id, bool processes)
+bool lock_owners_check(struct lock_owners *owners, uint64_t id, bool processes)
 {
-    return look_at(holders, set_of(holders, id), processes);
+    return check_set(owners, set_of(owners, id), processes);
 }
 
-void holders_look_on(struct holders *holders, bool told_nothing)
+void lock_owners_check_next(struct lock_owners *owners, bool has_unwatched_files)
 {
-    size_t from = holders->part * HOLDER_SETS / HOLDER_PARTS, to = from + HOLDER_SETS / HOLDER_PARTS;
-    for (size_t i = 0; i < HOLDER_SETS; i++)
-        if (told_nothing || (i >= from && i < to))
-            look_at(holders, &holders->sets[i], i >= from && i < to);
-    holders->part = (holders->part + 1) % HOLDER_PARTS;
+    size_t from = owners->part * LOCK_OWNER_SETS / LOCK_OWNER_PARTS, to = from + LOCK_OWNER_SETS / LOCK_OWNER_PARTS;
+    for (size_t i = 0; i < LOCK_OWNER_SETS; i++)
+        if (has_unwatched_files || (i >= from && i < to))
+            check_set(owners, &owners->sets[i], i >= from && i < to);
+    owners->part = (owners->part + 1) % LOCK_OWNER_PARTS;
 }

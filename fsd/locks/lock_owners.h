@@ -25,67 +25,68 @@
 #include <stdint.h>
 #include <sys/queue.h>
 
-enum { HOLDER_SETS = 64, HOLDER_PARTS = 8 };
+enum { LOCK_OWNER_SETS = 64, LOCK_OWNER_PARTS = 8 };
 
 /* One holder of locks on one file. It stays in the table when it has unlocked: it may lock again. */
-struct holder {
-    LIST_ENTRY(holder) of_set;
-    uint64_t id;      /* the file's */
-    uint64_t owner;   /* the kernel's number for the holder, unique among those that are there */
-    bool has[2];      /* has locks: of flock(2), of fcntl(2) */
-    uint32_t process; /* 0: an open file description */
-    int fd;           /* the process's descriptor of the file */
-    bool maps;        /* the process had mapped the file before it locked */
-    uint64_t device;  /* the mount's, as stat(2) has it */
-    unsigned seen;    /* the number of the last look that found it */
+struct tracked_owner {
+    LIST_ENTRY(tracked_owner) link;
+    uint64_t id;       /* the file's */
+    uint64_t number;   /* the kernel's number for the holder, unique among those that are there */
+    bool has_locks[2]; /* has locks: of flock(2), of fcntl(2) */
+    uint32_t process;  /* 0: an open file description */
+    int fd;            /* the process's descriptor of the file */
+    bool is_mapped;    /* the process had mapped the file before it locked */
+    uint64_t device;   /* the mount's, as stat(2) has it */
+    unsigned seen;     /* the number of the last look that found it */
 };
 
-struct holder_set {
+struct lock_owner_set {
     int epoll;
-    unsigned due; /* how many looks are due since a file of this set was closed */
-    LIST_HEAD(, holder) holders;
+    unsigned checks_due; /* how many looks are due since a file of this set was closed */
+    LIST_HEAD(, tracked_owner) owners;
 };
 
-struct holders {
-    struct holder_set sets[HOLDER_SETS];
+struct lock_owners {
+    struct lock_owner_set sets[LOCK_OWNER_SETS];
     size_t count;
-    unsigned looks;
-    size_t part; /* the part of the sets that holders_look_on looks at next */
-    void (*on_end)(void *user, const struct holder *holder);
+    unsigned checks;
+    size_t part; /* the part of the sets that lock_owners_check_next looks at next */
+    void (*on_end)(void *user, const struct tracked_owner *owner);
     void *user;
 };
 
 /* `on_end` is called for each holder that is gone or has closed the file, if it had locks. Or errno. */
-int holders_init(struct holders *holders, void (*on_end)(void *user, const struct holder *holder), void *user);
+int lock_owners_init(struct lock_owners *owners, void (*on_end)(void *user, const struct tracked_owner *owner),
+                     void *user);
 /* Forgets all holders without calling on_end. */
-void holders_close(struct holders *holders);
+void lock_owners_close(struct lock_owners *owners);
 
-struct holder *holders_find(struct holders *holders, uint64_t id, uint64_t owner);
+struct tracked_owner *lock_owners_find(struct lock_owners *owners, uint64_t id, uint64_t number);
 /* For a process: does it still have the file open by the descriptor that we know? */
-bool holder_has_open(const struct holder *holder);
+bool lock_owners_has_open(const struct tracked_owner *owner);
 
 /* Does this thread belong to the holder: to its process, or to a process that has its open file description? Also true
  * if that cannot be determined. Reads /proc, so it is slow. */
-bool holders_includes(struct holders *holders, const struct holder *holder, uint32_t thread);
+bool lock_owners_includes(struct lock_owners *owners, const struct tracked_owner *owner, uint32_t thread);
 
-/* For an open file description, before holders_add: refers to the description that `fd` leads to. The caller may close
- * `fd` then. May be called from another thread. Or errno. */
-int holders_refer(struct holders *holders, struct holder *holder, int fd);
+/* For an open file description, before lock_owners_add: refers to the description that `fd` leads to. The caller may
+ * close `fd` then. May be called from another thread. Or errno. */
+int lock_owners_track_fd(struct lock_owners *owners, struct tracked_owner *owner, int fd);
 /* Adds a holder, and takes over its memory, which must come from malloc. */
-void holders_add(struct holders *holders, struct holder *holder);
+void lock_owners_add(struct lock_owners *owners, struct tracked_owner *owner);
 
 /* A process (0: it is not known which) has closed the file by some descriptor: ends the locks of processes that end by
- * that. Open file descriptions that are gone are found by holders_look_closed. */
-void holders_closed(struct holders *holders, uint64_t id, uint32_t process);
+ * that. Open file descriptions that are gone are found by lock_owners_check_closed. */
+void lock_owners_on_close(struct lock_owners *owners, uint64_t id, uint32_t process);
 /* Looks at the sets in which a file was closed. The kernel reports a close a moment before it lets go of the open file
  * description, so each set is looked at twice. True: call this again soon. */
-bool holders_look_closed(struct holders *holders);
+bool lock_owners_check_closed(struct lock_owners *owners);
 
 /* Ends the locks of those holders in the file's set that are gone. Looks at processes only if asked to, since that
  * takes longer. True: some of them had locks. */
-bool holders_look(struct holders *holders, uint64_t id, bool processes);
-/* Looks at an eighth of all sets, a different one each time, including processes. With `told_nothing` it also looks at
- * the open file descriptions in all other sets. */
-void holders_look_on(struct holders *holders, bool told_nothing);
+bool lock_owners_check(struct lock_owners *owners, uint64_t id, bool processes);
+/* Looks at an eighth of all sets, a different one each time, including processes. With `has_unwatched_files` it also
+ * looks at the open file descriptions in all other sets. */
+void lock_owners_check_next(struct lock_owners *owners, bool has_unwatched_files);
 
 #endif

@@ -16,7 +16,7 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-enum { EVENTS_BYTES = 4096, SOON_MS = 1, REGULAR_MS = 1000 / HOLDER_PARTS };
+enum { EVENTS_BYTES = 4096, RECHECK_MS = 1, PERIOD_MS = 1000 / LOCK_OWNER_PARTS };
 
 /* --- unlocking --- */
 
@@ -27,22 +27,22 @@ static void on_unlocked(struct kv_call *call, const struct kv_reply *reply)
 }
 
 /* The call has no deadline: an unlock that is sent again later might take a newer lock away. */
-void closes_unlock(struct closes *closes, const struct kv_request *unlock)
+void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock)
 {
-    struct kv_call *call = closes->closing ? NULL : malloc(sizeof *call);
-    if (closes->closing)
+    struct kv_call *call = release->closing ? NULL : malloc(sizeof *call);
+    if (release->closing)
         return; /* the session ends, and all its locks with it */
     if (!call) {
         log_error("no memory to unlock a file: it stays locked until the mount ends");
         return;
     }
-    lock_calls_note_unlock(&closes->lock_calls, unlock);
+    lock_calls_record_unlock(&release->lock_calls, unlock);
     *call = (struct kv_call){.on_reply = on_unlocked, .patient = true};
-    if (backend_submit(closes->mount.backend, unlock, call))
+    if (backend_submit(release->mount.backend, unlock, call))
         free(call);
 }
 
-struct kv_request unlock_of(const struct kv_request *lock)
+struct kv_request lock_release_make_unlock(const struct kv_request *lock)
 {
     struct kv_request unlock = *lock;
     unlock.op = KV_OP_UNLOCK;
@@ -53,19 +53,19 @@ struct kv_request unlock_of(const struct kv_request *lock)
 /* --- what has ended --- */
 
 /* The holder had locks, and is gone or has closed the file. */
-static void on_end(void *user, const struct holder *holder)
+static void on_owner_closed(void *user, const struct tracked_owner *owner)
 {
-    struct closes *closes = user;
+    struct lock_release *release = user;
     for (int record = 0; record < 2; record++) {
         struct kv_request unlock = {.op = KV_OP_UNLOCK,
                                     .options = KV_OPT_KIND | KV_OPT_OWNER,
-                                    .node = kv_ref_id(holder->id),
+                                    .node = kv_ref_id(owner->id),
                                     .name = bytes_of(record ? "posix" : "flock"),
-                                    .owner = holder->owner};
-        if (!holder->has[record])
+                                    .owner = owner->number};
+        if (!owner->has_locks[record])
             continue;
-        granted_note(&closes->granted, &unlock);
-        closes_unlock(closes, &unlock);
+        held_locks_record(&release->held, &unlock);
+        lock_release_unlock(release, &unlock);
     }
 }
 
@@ -85,36 +85,37 @@ static uint64_t id_of_event(const struct fanotify_event_metadata *event)
     return id_of_ino((uint64_t)halves[0] << 32 | halves[1]);
 }
 
-static void on_soon(uv_timer_t *timer);
+static void on_recheck(uv_timer_t *timer);
 
-static void look_closed(struct closes *closes)
+static void check_closed(struct lock_release *release)
 {
-    if (holders_look_closed(&closes->holders))
-        uv_timer_start(&closes->soon, on_soon, SOON_MS, 0);
+    if (lock_owners_check_closed(&release->owners))
+        uv_timer_start(&release->recheck_timer, on_recheck, RECHECK_MS, 0);
 }
 
-static void on_soon(uv_timer_t *timer) { look_closed(timer->data); }
+static void on_recheck(uv_timer_t *timer) { check_closed(timer->data); }
 
 /* The process that closed a file is unknown if we are not root. It is treated as unknown if it was kvfs, which had a
  * copy of the descriptor for a moment. If there are more events than the kernel keeps, the regular look finds what they
  * would have told. */
-static void read_events(struct closes *closes)
+static void read_events(struct lock_release *release)
 {
     char events[EVENTS_BYTES] __attribute__((aligned(8)));
     ssize_t len;
-    while ((len = read(closes->group, events, sizeof events)) > 0) {
+    while ((len = read(release->group, events, sizeof events)) > 0) {
         const struct fanotify_event_metadata *event = (const void *)events;
         for (; FAN_EVENT_OK(event, len); event = FAN_EVENT_NEXT(event, len))
-            holders_closed(&closes->holders, id_of_event(event), event->pid == getpid() ? 0 : (uint32_t)event->pid);
+            lock_owners_on_close(&release->owners, id_of_event(event),
+                                 event->pid == getpid() ? 0 : (uint32_t)event->pid);
     }
-    look_closed(closes);
+    check_closed(release);
 }
 
-static void on_regular(uv_timer_t *timer)
+static void on_period(uv_timer_t *timer)
 {
-    struct closes *closes = timer->data;
-    holders_look_on(&closes->holders, closes->told_nothing);
-    if (!closes->holders.count)
+    struct lock_release *release = timer->data;
+    lock_owners_check_next(&release->owners, release->has_unwatched_files);
+    if (!release->owners.count)
         uv_timer_stop(timer);
 }
 
@@ -128,245 +129,245 @@ static void on_event(uv_poll_t *poll, int status, int events)
 /* --- newcomers --- */
 
 /* An owner that has its first lock on a file, and waits for the answer. */
-struct newcomer {
+struct new_owner {
     fuse_req_t req;
     struct kv_request lock;
-    struct holder *holder;
-    struct newcomer *next;
+    struct tracked_owner *owner;
+    struct new_owner *next;
 };
 
 /* Makes fanotify report closes of the file. The kernel refuses that for files of FUSE before Linux 6.8, if the user has
  * too many marks, and if we may not read the file. */
-static void watch(struct closes *closes, int fd)
+static void watch_file(struct lock_release *release, int fd)
 {
-    closes->refused =
-        !closes->watched && fanotify_mark(closes->group, FAN_MARK_ADD | FAN_MARK_EVICTABLE, FAN_CLOSE, fd, NULL) < 0;
+    release->watch_failed =
+        !release->watched && fanotify_mark(release->group, FAN_MARK_ADD | FAN_MARK_EVICTABLE, FAN_CLOSE, fd, NULL) < 0;
 }
 
 /* Fills the first newcomer's holder. The poll(2) is for the first file of a mount: the kernel then asks us whether the
  * file is ready, and must not do so while it has the epoll instance locked, for which the loop may wait. */
-static int refer(struct closes *closes, int fd, const struct descriptors_call *call)
+static int track_owner(struct lock_release *release, int fd, const struct proc_fd_call *call)
 {
-    struct holder *holder = closes->first->holder;
-    if (!holder->process || call->command == F_OFD_SETLK || call->command == F_OFD_SETLKW) {
-        holder->process = 0;
+    struct tracked_owner *owner = release->first->owner;
+    if (!owner->process || call->command == F_OFD_SETLK || call->command == F_OFD_SETLKW) {
+        owner->process = 0;
         poll(&(struct pollfd){.fd = fd}, 1, 0);
-        return holders_refer(&closes->holders, holder, fd);
+        return lock_owners_track_fd(&release->owners, owner, fd);
     }
-    holder->fd = call->fd;
-    holder->device = closes->device;
-    holder->maps = descriptors_map(holder->process, holder->device, holder->id);
+    owner->fd = call->fd;
+    owner->device = release->device;
+    owner->is_mapped = proc_fd_is_mapped(owner->process, owner->device, owner->id);
     return 0;
 }
 
 /* Closes a file that is not on this mount. Another thread of the process may have put it in the place of the locked
  * one. Closing it may take as long as its file system likes, so a thread of its own does it. */
-static void *close_stranger(void *fd)
+static void *close_foreign_fd(void *fd)
 {
     close((int)(intptr_t)fd);
     return NULL;
 }
 
-static void let_go_of_stranger(int fd)
+static void close_in_background(int fd)
 {
     pthread_attr_t detached;
     pthread_t thread;
     pthread_attr_init(&detached);
     pthread_attr_setdetachstate(&detached, PTHREAD_CREATE_DETACHED);
-    if (pthread_create(&thread, &detached, close_stranger, (void *)(intptr_t)fd))
+    if (pthread_create(&thread, &detached, close_foreign_fd, (void *)(intptr_t)fd))
         log_error("no thread to close a file of another file system: it stays open");
     pthread_attr_destroy(&detached);
 }
 
-static bool is_ours(struct closes *closes, int fd)
+static bool is_locked_file(struct lock_release *release, int fd)
 {
     struct statx file;
     return statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &file) == 0 &&
-           makedev(file.stx_dev_major, file.stx_dev_minor) == closes->device &&
-           file.stx_ino == closes->first->holder->id;
+           makedev(file.stx_dev_major, file.stx_dev_minor) == release->device &&
+           file.stx_ino == release->first->owner->id;
 }
 
 /* Looks up the first newcomer. Runs in a thread, since the kernel sends requests to the loop meanwhile. */
 static void on_work(uv_work_t *work)
 {
-    struct closes *closes = work->data;
-    struct descriptors_call call;
-    closes->worker = gettid();
-    if (!closes->device)
-        closes->device = mounted_number(closes->mount.mountpoint);
-    int fd = descriptors_borrow(closes->thread, &call);
-    closes->error = fd < 0 ? fd : 0;
-    if (fd >= 0 && !is_ours(closes, fd)) {
-        closes->error = -EBADF;
-        let_go_of_stranger(fd);
+    struct lock_release *release = work->data;
+    struct proc_fd_call call;
+    release->worker = gettid();
+    if (!release->device)
+        release->device = mountinfo_stat_device(release->mount.mountpoint);
+    int fd = proc_fd_duplicate(release->thread, &call);
+    release->error = fd < 0 ? fd : 0;
+    if (fd >= 0 && !is_locked_file(release, fd)) {
+        release->error = -EBADF;
+        close_in_background(fd);
     } else if (fd >= 0) {
-        watch(closes, fd);
-        closes->error = refer(closes, fd, &call);
+        watch_file(release, fd);
+        release->error = track_owner(release, fd, &call);
         close(fd);
     }
 }
 
-static struct newcomer *shift(struct closes *closes)
+static struct new_owner *pop_pending(struct lock_release *release)
 {
-    struct newcomer *newcomer = closes->first;
-    closes->first = newcomer->next;
-    if (!closes->first)
-        closes->last = &closes->first;
-    return newcomer;
+    struct new_owner *pending = release->first;
+    release->first = pending->next;
+    if (!release->first)
+        release->last = &release->first;
+    return pending;
 }
 
-static void newcomer_free(struct newcomer *newcomer)
+static void new_owner_free(struct new_owner *pending)
 {
-    free(newcomer->holder);
-    free(newcomer);
+    free(pending->owner);
+    free(pending);
 }
 
 /* Is the newcomer's owner known by now? Another thread may have been faster with a lock of the same owner. */
-static bool has_come(struct closes *closes, const struct newcomer *newcomer)
+static bool merge_if_tracked(struct lock_release *release, const struct new_owner *pending)
 {
-    struct holder *same = holders_find(&closes->holders, newcomer->holder->id, newcomer->holder->owner);
+    struct tracked_owner *same = lock_owners_find(&release->owners, pending->owner->id, pending->owner->number);
     if (!same)
         return false;
-    same->has[false] |= newcomer->holder->has[false];
-    same->has[true] |= newcomer->holder->has[true];
+    same->has_locks[false] |= pending->owner->has_locks[false];
+    same->has_locks[true] |= pending->owner->has_locks[true];
     return true;
 }
 
-static void on_looked_up(uv_work_t *work, int status);
+static void on_inspected(uv_work_t *work, int status);
 
-static void look_up_next(struct closes *closes)
+static void inspect_next(struct lock_release *release)
 {
-    struct newcomer *newcomer;
-    while (!closes->looking_up && (newcomer = closes->first)) {
-        if (has_come(closes, newcomer)) {
-            fuse_reply_err(newcomer->req, 0);
-            newcomer_free(shift(closes));
+    struct new_owner *pending;
+    while (!release->is_inspecting && (pending = release->first)) {
+        if (merge_if_tracked(release, pending)) {
+            fuse_reply_err(pending->req, 0);
+            new_owner_free(pop_pending(release));
             continue;
         }
-        closes->looking_up = true;
-        closes->thread = (uint32_t)fuse_req_ctx(newcomer->req)->pid;
-        closes->watched = inodes_is_watched(closes->mount.inodes, newcomer->holder->id);
-        CHECK(uv_queue_work(closes->poll.loop, &closes->work, on_work, on_looked_up) == 0);
+        release->is_inspecting = true;
+        release->thread = (uint32_t)fuse_req_ctx(pending->req)->pid;
+        release->watched = lookup_counts_is_watched(release->mount.inodes, pending->owner->id);
+        CHECK(uv_queue_work(release->poll.loop, &release->work, on_work, on_inspected) == 0);
     }
 }
 
 /* Gives the lock back: an owner must not have a lock if we cannot see when it goes. */
-static void refuse(struct closes *closes, fuse_req_t req, const struct kv_request *lock)
+static void reject_lock(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
 {
-    struct kv_request unlock = unlock_of(lock);
-    granted_note(&closes->granted, &unlock);
-    closes_unlock(closes, &unlock);
+    struct kv_request unlock = lock_release_make_unlock(lock);
+    held_locks_record(&release->held, &unlock);
+    lock_release_unlock(release, &unlock);
     fuse_reply_err(req, ENOLCK);
 }
 
-static void welcome(struct closes *closes, struct newcomer *newcomer)
+static void accept_owner(struct lock_release *release, struct new_owner *pending)
 {
-    if (!closes->refused)
-        inodes_mark_watched(closes->mount.inodes, newcomer->holder->id);
-    closes->told_nothing |= closes->refused;
-    holders_add(&closes->holders, newcomer->holder);
-    newcomer->holder = NULL;
-    if (!uv_is_active((uv_handle_t *)&closes->regular))
-        uv_timer_start(&closes->regular, on_regular, REGULAR_MS, REGULAR_MS);
-    fuse_reply_err(newcomer->req, 0);
+    if (!release->watch_failed)
+        lookup_counts_mark_watched(release->mount.inodes, pending->owner->id);
+    release->has_unwatched_files |= release->watch_failed;
+    lock_owners_add(&release->owners, pending->owner);
+    pending->owner = NULL;
+    if (!uv_is_active((uv_handle_t *)&release->periodic_timer))
+        uv_timer_start(&release->periodic_timer, on_period, PERIOD_MS, PERIOD_MS);
+    fuse_reply_err(pending->req, 0);
 }
 
-static void free_all(struct closes *closes)
+static void free_all(struct lock_release *release)
 {
-    while (closes->first)
-        newcomer_free(shift(closes));
-    holders_close(&closes->holders);
-    close(closes->group);
+    while (release->first)
+        new_owner_free(pop_pending(release));
+    lock_owners_close(&release->owners);
+    close(release->group);
 }
 
-static void on_looked_up(uv_work_t *work, int status)
+static void on_inspected(uv_work_t *work, int status)
 {
-    struct closes *closes = work->data;
+    struct lock_release *release = work->data;
     (void)status;
-    closes->looking_up = false;
-    if (closes->closing) {
-        free_all(closes);
+    release->is_inspecting = false;
+    if (release->closing) {
+        free_all(release);
         return;
     }
-    struct newcomer *newcomer = shift(closes);
-    if (closes->error)
-        refuse(closes, newcomer->req, &newcomer->lock);
+    struct new_owner *pending = pop_pending(release);
+    if (release->error)
+        reject_lock(release, pending->req, &pending->lock);
     else
-        welcome(closes, newcomer);
-    newcomer_free(newcomer);
-    look_up_next(closes);
+        accept_owner(release, pending);
+    new_owner_free(pending);
+    inspect_next(release);
 }
 
-void closes_admit(struct closes *closes, fuse_req_t req, const struct kv_request *lock)
+void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
 {
-    bool record = lock->options & KV_OPT_OFFSET, room = closes->holders.count < HOLDERS_MAX;
-    struct newcomer *newcomer = room ? calloc(1, sizeof *newcomer) : NULL;
-    struct holder *holder = newcomer ? calloc(1, sizeof *holder) : NULL;
-    if (!holder) {
-        free(newcomer);
-        refuse(closes, req, lock);
+    bool record = lock->options & KV_OPT_OFFSET, has_space = release->owners.count < HOLDERS_MAX;
+    struct new_owner *pending = has_space ? calloc(1, sizeof *pending) : NULL;
+    struct tracked_owner *owner = pending ? calloc(1, sizeof *owner) : NULL;
+    if (!owner) {
+        free(pending);
+        reject_lock(release, req, lock);
         return;
     }
-    *holder = (struct holder){.id = lock->node.id, .owner = lock->owner, .process = record ? lock->pid : 0};
-    holder->has[record] = true;
-    *newcomer = (struct newcomer){req, *lock, holder, NULL};
-    *closes->last = newcomer;
-    closes->last = &newcomer->next;
-    look_up_next(closes);
+    *owner = (struct tracked_owner){.id = lock->node.id, .number = lock->owner, .process = record ? lock->pid : 0};
+    owner->has_locks[record] = true;
+    *pending = (struct new_owner){req, *lock, owner, NULL};
+    *release->last = pending;
+    release->last = &pending->next;
+    inspect_next(release);
 }
 
-void closes_look(struct closes *closes, const struct kv_request *lock)
+void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock)
 {
-    read_events(closes);
-    holders_look(&closes->holders, lock->node.id, false);
-    const struct holder *holder = holders_find(&closes->holders, lock->node.id, lock->owner);
+    read_events(release);
+    lock_owners_check(&release->owners, lock->node.id, false);
+    const struct tracked_owner *owner = lock_owners_find(&release->owners, lock->node.id, lock->owner);
     /* The owner's number may have belonged to a process that is gone. */
-    if (holder && holder->process && (holder->process != lock->pid || !holder_has_open(holder)))
-        holders_look(&closes->holders, lock->node.id, true);
+    if (owner && owner->process && (owner->process != lock->pid || !lock_owners_has_open(owner)))
+        lock_owners_check(&release->owners, lock->node.id, true);
 }
 
-void closes_poll(struct closes *closes, uint64_t id)
+void lock_release_poll(struct lock_release *release, uint64_t id)
 {
-    read_events(closes);
-    holders_look(&closes->holders, id, true);
+    read_events(release);
+    lock_owners_check(&release->owners, id, true);
 }
 
 /* --- life --- */
 
-bool closes_init(struct closes *closes, uv_loop_t *loop, const struct lock_mount *mount)
+bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount)
 {
-    *closes = (struct closes){.mount = *mount, .group = -1};
-    if (descriptors_possible())
-        closes->group = fanotify_init(FAN_CLASS_NOTIF | FAN_REPORT_FID | FAN_NONBLOCK | FAN_CLOEXEC, O_RDONLY);
-    if (closes->group < 0 || holders_init(&closes->holders, on_end, closes) < 0) {
+    *release = (struct lock_release){.mount = *mount, .group = -1};
+    if (proc_fd_is_available())
+        release->group = fanotify_init(FAN_CLASS_NOTIF | FAN_REPORT_FID | FAN_NONBLOCK | FAN_CLOEXEC, O_RDONLY);
+    if (release->group < 0 || lock_owners_init(&release->owners, on_owner_closed, release) < 0) {
         log_warning(
             "locks on files hold on this host alone: the system does not let this user see which processes have "
             "a file open (see kvfs(8), LOCKS)");
-        if (closes->group >= 0)
-            close(closes->group);
+        if (release->group >= 0)
+            close(release->group);
         return false;
     }
-    closes->last = &closes->first;
-    TAILQ_INIT(&closes->lock_calls);
-    granted_init(&closes->granted, mount->dentries);
-    lock_check_init(&closes->check, loop, &closes->mount, &closes->granted);
-    closes->work.data = closes->poll.data = closes->soon.data = closes->regular.data = closes;
-    CHECK(uv_timer_init(loop, &closes->soon) == 0 && uv_timer_init(loop, &closes->regular) == 0);
-    CHECK(uv_poll_init(loop, &closes->poll, closes->group) == 0);
-    CHECK(uv_poll_start(&closes->poll, UV_READABLE, on_event) == 0);
+    release->last = &release->first;
+    TAILQ_INIT(&release->lock_calls);
+    held_locks_init(&release->held, mount->dentries);
+    lock_check_init(&release->check, loop, &release->mount, &release->held);
+    release->work.data = release->poll.data = release->recheck_timer.data = release->periodic_timer.data = release;
+    CHECK(uv_timer_init(loop, &release->recheck_timer) == 0 && uv_timer_init(loop, &release->periodic_timer) == 0);
+    CHECK(uv_poll_init(loop, &release->poll, release->group) == 0);
+    CHECK(uv_poll_start(&release->poll, UV_READABLE, on_event) == 0);
     return true;
 }
 
-void closes_close(struct closes *closes)
+void lock_release_close(struct lock_release *release)
 {
-    closes->closing = true;
-    for (struct newcomer *newcomer = closes->first; newcomer; newcomer = newcomer->next)
-        fuse_reply_err(newcomer->req, ENOLCK);
-    uv_close((uv_handle_t *)&closes->poll, NULL);
-    uv_close((uv_handle_t *)&closes->soon, NULL);
-    uv_close((uv_handle_t *)&closes->regular, NULL);
-    lock_check_close(&closes->check);
-    granted_close(&closes->granted);
-    if (!closes->looking_up)
-        free_all(closes);
+    release->closing = true;
+    for (struct new_owner *pending = release->first; pending; pending = pending->next)
+        fuse_reply_err(pending->req, ENOLCK);
+    uv_close((uv_handle_t *)&release->poll, NULL);
+    uv_close((uv_handle_t *)&release->recheck_timer, NULL);
+    uv_close((uv_handle_t *)&release->periodic_timer, NULL);
+    lock_check_close(&release->check);
+    held_locks_close(&release->held);
+    if (!release->is_inspecting)
+        free_all(release);
 }

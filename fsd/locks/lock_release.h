@@ -28,23 +28,23 @@
 #include <fuse_lowlevel.h>
 #include <stdatomic.h>
 
-struct closes {
+struct lock_release {
     struct lock_mount mount;
-    struct holders holders;
-    struct granted granted;
+    struct lock_owners owners;
+    struct held_locks held;
     struct lock_calls lock_calls;
     struct lock_check check;
-    int group;         /* the fanotify(7) group that reports closes */
-    bool told_nothing; /* fanotify has refused to watch some file */
+    int group;                /* the fanotify(7) group that reports closes */
+    bool has_unwatched_files; /* fanotify has refused to watch some file */
     uv_poll_t poll;
-    uv_timer_t soon, regular; /* when to look for owners that are gone */
-    struct newcomer *first, **last;
+    uv_timer_t recheck_timer, periodic_timer; /* when to look for owners that are gone */
+    struct new_owner *first, **last;
     /* The first newcomer is being looked up. One at a time, since the loop has other work for threads: */
     uv_work_t work;
-    bool looking_up;
-    uint32_t thread;       /* the newcomer's, which waits in flock(2) or fcntl(2) */
-    uint64_t device;       /* the mount's device number */
-    bool watched, refused; /* fanotify watches the newcomer's file, or refuses to */
+    bool is_inspecting;
+    uint32_t thread;            /* the newcomer's, which waits in flock(2) or fcntl(2) */
+    uint64_t device;            /* the mount's device number */
+    bool watched, watch_failed; /* fanotify watches the newcomer's file, or refuses to */
     int error;
     bool closing;
     atomic_int worker; /* the thread that looks newcomers up; the kernel sends us requests in its name */
@@ -52,28 +52,28 @@ struct closes {
 
 /* Returns false, and logs the reason, where this system does not allow it. Then the kernel keeps the locks, for this
  * host alone. Call it before the mount, since the kernel is told at the mount who keeps them. */
-bool closes_init(struct closes *closes, uv_loop_t *loop, const struct lock_mount *mount);
+bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount);
 /* Call it when the device is closed. */
-void closes_close(struct closes *closes);
+void lock_release_close(struct lock_release *release);
 
 /* Somebody is about to ask for a lock: unlocks what may be in its way and belongs to an owner that is gone. */
-void closes_look(struct closes *closes, const struct kv_request *lock);
+void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock);
 /* Ends the locks on this file whose owners are gone or have closed it. */
-void closes_poll(struct closes *closes, uint64_t id);
+void lock_release_poll(struct lock_release *release, uint64_t id);
 /* A newcomer's grant has been recorded. Answers the request: with 0, or with ENOLCK after giving the lock back, if
  * this mount cannot see when the owner goes. */
-void closes_admit(struct closes *closes, fuse_req_t req, const struct kv_request *lock);
+void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock);
 
 /* Does the request come from our own thread that looks newcomers up? It has a file of the mount open, so the answer
  * must not take long. `closes` may be NULL. */
-static inline bool closes_asks(const struct closes *closes, fuse_req_t req)
+static inline bool lock_release_is_worker(const struct lock_release *release, fuse_req_t req)
 {
-    return closes && closes->worker && closes->worker == fuse_req_ctx(req)->pid;
+    return release && release->worker && release->worker == fuse_req_ctx(req)->pid;
 }
 
 /* The request that gives back what `lock` asks for. */
-struct kv_request unlock_of(const struct kv_request *lock);
+struct kv_request lock_release_make_unlock(const struct kv_request *lock);
 /* Sends an unlock whose answer nobody waits for. */
-void closes_unlock(struct closes *closes, const struct kv_request *unlock);
+void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
 
 #endif

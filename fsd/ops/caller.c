@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 /* Is the process in another user namespace? There everybody may have all capabilities. */
-static bool is_elsewhere(const struct fuse_ctx *context)
+static bool is_in_other_userns(const struct fuse_ctx *context)
 {
     struct stat ours, theirs;
     char path[64];
@@ -18,32 +18,32 @@ static bool is_elsewhere(const struct fuse_ctx *context)
 }
 
 /* Where /proc does not tell, for example of a process that is hidden from us, root has all capabilities. */
-void asker_look(fuse_req_t req, struct asker *ret_asker)
+void caller_identify(fuse_req_t req, struct caller_info *ret_caller)
 {
     const struct fuse_ctx *context = fuse_req_ctx(req);
     struct buf *groups = &fs_of(req)->groups;
-    struct status status = {.capabilities = context->uid ? 0 : ~0ull};
+    struct proc_status status = {.capabilities = context->uid ? 0 : ~0ull};
     uint32_t group = htole32(context->gid);
     groups->len = 0;
     (void)buf_append(groups, &group, sizeof group); /* without memory the group is left out */
-    (void)status_read(context->pid, &status, groups);
-    *ret_asker = (struct asker){
+    (void)proc_status_read(context->pid, &status, groups);
+    *ret_caller = (struct caller_info){
         .pid = context->pid,
         .uid = context->uid,
         .capabilities = status.capabilities,
-        .elsewhere = status.capabilities && is_elsewhere(context),
+        .in_other_userns = status.capabilities && is_in_other_userns(context),
         .groups = buf_bytes(groups),
     };
 }
 
 /* Does the process's user namespace have this id? `map`: "uid_map" or "gid_map" (user_namespaces(7)), where we read our
  * own ids. */
-static bool has_id(const struct asker *asker, const char *map, uint32_t id)
+static bool is_id_mapped(const struct caller_info *caller, const char *map, uint32_t id)
 {
     char path[64];
     uint32_t first, count;
     bool has = false;
-    snprintf(path, sizeof path, "/proc/%d/%s", (int)asker->pid, map);
+    snprintf(path, sizeof path, "/proc/%d/%s", (int)caller->pid, map);
     FILE *file = fopen(path, "re");
     while (file && !has && fscanf(file, "%*u %u %u", &first, &count) == 2)
         has = id >= first && id - first < count;
@@ -53,33 +53,33 @@ static bool has_id(const struct asker *asker, const char *map, uint32_t id)
 }
 
 /* The kernel's rule: CAP_FOWNER does not depend on the file's group. */
-bool asker_can_for(const struct asker *asker, unsigned capability, const struct stat *file)
+bool caller_has_cap_for(const struct caller_info *caller, unsigned capability, const struct stat *file)
 {
-    if (!asker->elsewhere || !(asker->capabilities >> capability & 1))
-        return asker_can(asker, capability);
-    return has_id(asker, "uid_map", file->st_uid) &&
-           (capability == CAP_FOWNER || has_id(asker, "gid_map", file->st_gid));
+    if (!caller->in_other_userns || !(caller->capabilities >> capability & 1))
+        return caller_has_cap(caller, capability);
+    return is_id_mapped(caller, "uid_map", file->st_uid) &&
+           (capability == CAP_FOWNER || is_id_mapped(caller, "gid_map", file->st_gid));
 }
 
-bool asker_in_group(const struct asker *asker, gid_t gid)
+bool caller_in_group(const struct caller_info *caller, gid_t gid)
 {
     uint32_t group;
-    for (size_t at = 0; at < asker->groups.len; at += sizeof group) {
-        memcpy(&group, asker->groups.data + at, sizeof group);
+    for (size_t at = 0; at < caller->groups.len; at += sizeof group) {
+        memcpy(&group, caller->groups.data + at, sizeof group);
         if (le32toh(group) == gid)
             return true;
     }
     return false;
 }
 
-bool asker_is_capable(fuse_req_t req, unsigned capability)
+bool caller_is_capable(fuse_req_t req, unsigned capability)
 {
-    struct asker asker;
-    asker_look(req, &asker);
-    return asker_can(&asker, capability);
+    struct caller_info caller;
+    caller_identify(req, &caller);
+    return caller_has_cap(&caller, capability);
 }
 
-static void must_be_of(const struct fs *fs, uid_t uid, struct kv_request *request)
+static void require_owner(const struct fs *fs, uid_t uid, struct kv_request *request)
 {
     if (fs->view.has_uid)
         return;
@@ -87,49 +87,50 @@ static void must_be_of(const struct fs *fs, uid_t uid, struct kv_request *reques
     request->if_owner = uid;
 }
 
-void asker_must_own(fuse_req_t req, struct kv_request *request)
+void caller_require_owner(fuse_req_t req, struct kv_request *request)
 {
     if (fuse_req_ctx(req)->uid)
-        must_be_of(fs_of(req), fuse_req_ctx(req)->uid, request);
+        require_owner(fs_of(req), fuse_req_ctx(req)->uid, request);
 }
 
 /* `seen`: the node's attributes, if the capability depends on its owner; the store then checks that the owner is still
  * the same. */
-static const struct kv_request *entitle(struct fs_call *call, const struct asker *asker, const struct kv_attr *seen)
+static const struct kv_request *add_conditions(struct fs_call *call, const struct caller_info *caller,
+                                               const struct kv_attr *attr)
 {
     struct kv_request *request = &call->second;
-    struct stat file = seen ? attr_to_stat(seen, &call->fs->view) : (struct stat){0};
+    struct stat file = attr ? attr_to_stat(attr, &call->fs->view) : (struct stat){0};
     bool chowns = request->options & (KV_OPT_UID | KV_OPT_GID);
-    bool capable = asker_can_for(asker, chowns ? CAP_CHOWN : CAP_FOWNER, &file);
+    bool capable = caller_has_cap_for(caller, chowns ? CAP_CHOWN : CAP_FOWNER, &file);
     request->options &= ~(uint64_t)KV_OPT_IF_OWNER;
-    if (!capable || seen)
-        must_be_of(call->fs, capable ? seen->uid : asker->uid, request);
+    if (!capable || attr)
+        require_owner(call->fs, capable ? attr->uid : caller->uid, request);
     if (kv_op_info(request->op)->options & KV_OPT_GROUPS && !call->fs->view.has_gid &&
-        !asker_can_for(asker, CAP_FSETID, &file)) {
+        !caller_has_cap_for(caller, CAP_FSETID, &file)) {
         request->options |= KV_OPT_GROUPS;
-        request->groups = asker->groups;
+        request->groups = caller->groups;
     }
     return request;
 }
 
-static const struct kv_request *finish_seen(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_stat(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct asker asker;
-    call->finish = call->finish_entitled;
+    struct caller_info caller;
+    call->finish = call->saved_finish;
     if (reply->error)
         return call->finish(call, reply);
-    asker_look(call->req, &asker);
-    return entitle(call, &asker, &reply->attr);
+    caller_identify(call->req, &caller);
+    return add_conditions(call, &caller, &reply->attr);
 }
 
-const struct kv_request *asker_entitle(struct fs_call *call)
+const struct kv_request *caller_add_conditions(struct fs_call *call)
 {
-    struct asker asker;
-    asker_look(call->req, &asker);
-    if (!asker.elsewhere)
-        return entitle(call, &asker, NULL);
-    call->finish_entitled = call->finish;
-    call->finish = finish_seen;
-    call->fs->asked = (struct kv_request){.op = KV_OP_STAT, .node = call->second.node};
-    return &call->fs->asked;
+    struct caller_info caller;
+    caller_identify(call->req, &caller);
+    if (!caller.in_other_userns)
+        return add_conditions(call, &caller, NULL);
+    call->saved_finish = call->finish;
+    call->finish = finish_stat;
+    call->fs->request = (struct kv_request){.op = KV_OP_STAT, .node = call->second.node};
+    return &call->fs->request;
 }

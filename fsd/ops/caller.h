@@ -11,35 +11,35 @@
 
 #include "fsd/request/fs.h"
 
-struct asker {
+struct caller_info {
     pid_t pid;
     uid_t uid;
     uint64_t capabilities; /* capabilities(7) that are effective in the process's user namespace */
-    bool elsewhere;        /* in another user namespace: they hold only for files whose owner and group it maps */
-    struct bytes groups;   /* as in a request; borrows fs.groups until the next asker_look */
+    bool in_other_userns;  /* in another user namespace: they hold only for files whose owner and group it maps */
+    struct bytes groups;   /* as in a request; borrows fs.groups until the next caller_identify */
 };
 
 /* Finds out who sent the request. Slow: it reads /proc. */
-void asker_look(fuse_req_t req, struct asker *ret_asker);
+void caller_identify(fuse_req_t req, struct caller_info *ret_caller);
 /* Has the asker this capability (CAP_*) for the whole system? */
-static inline bool asker_can(const struct asker *asker, unsigned capability)
+static inline bool caller_has_cap(const struct caller_info *caller, unsigned capability)
 {
-    return !asker->elsewhere && asker->capabilities >> capability & 1;
+    return !caller->in_other_userns && caller->capabilities >> capability & 1;
 }
 /* Has the asker this capability for this file? From another user namespace that depends on the file's owner and group,
  * and is slow to find out. */
-bool asker_can_for(const struct asker *asker, unsigned capability, const struct stat *file);
-bool asker_in_group(const struct asker *asker, gid_t gid);
-/* asker_look and asker_can in one, for a caller that needs no more. Slow. */
-bool asker_is_capable(fuse_req_t req, unsigned capability);
+bool caller_has_cap_for(const struct caller_info *caller, unsigned capability, const struct stat *file);
+bool caller_in_group(const struct caller_info *caller, gid_t gid);
+/* caller_identify and caller_has_cap in one, for a caller that needs no more. Slow. */
+bool caller_is_capable(fuse_req_t req, unsigned capability);
 
 /* Makes the store refuse the request (EPERM) unless the asker owns the node. Does nothing for root, or where the mount
  * shows another owner than the store's (-o uid=). */
-void asker_must_own(fuse_req_t req, struct kv_request *request);
+void caller_require_owner(fuse_req_t req, struct kv_request *request);
 /* Completes call->second, a change of a node's mode, owner or ACL, with the conditions under which the store may carry
  * it out: the asker must own the node, or have the capability for the change. S_ISGID is dropped where the asker is not
  * in the node's group, unless the asker has CAP_FSETID. Returns the request to send first: call->second, or for an
  * asker in another user namespace a stat of the node. Slow. Borrows fs.groups. */
-const struct kv_request *asker_entitle(struct fs_call *call);
+const struct kv_request *caller_add_conditions(struct fs_call *call);
 
 #endif

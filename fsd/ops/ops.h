@@ -24,7 +24,7 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
 void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, struct fuse_file_info *file);
 void op_statfs(fuse_req_t req, fuse_ino_t ino);
 void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
-              unsigned flags, const void *given, size_t given_size, size_t size);
+              unsigned flags, const void *input, size_t input_size, size_t size);
 void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file);
 void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file);
 void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file);

@@ -42,9 +42,9 @@ static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
 /* read: buf, iov, or err. The bytes go from the store's memory to the kernel's. */
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct kernel_attr *kernel = call->fs->backend->shared ? inodes_attr(&call->fs->inodes, call->id) : NULL;
-    if (kernel)
-        kernel_attr_read(kernel, false);
+    struct attr_state *state = call->fs->backend->shared ? lookup_counts_attr(&call->fs->inodes, call->id) : NULL;
+    if (state)
+        attr_state_on_read(state, false);
     if (reply->error) {
         fuse_reply_err(call->req, fs_errno(call, reply->error));
     } else if (reply->count <= 1) {
@@ -63,9 +63,9 @@ static const struct kv_request *finish_read(struct fs_call *call, const struct k
 
 void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct fuse_file_info *file)
 {
-    if (own_read(req, ino, size, offset))
+    if (control_files_read(req, ino, size, offset))
         return;
-    direct_note_others(fs_of(req), id_of_ino(ino), file);
+    direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     struct kv_request request = {
         .op = KV_OP_READ, .node = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
     fs_run(req, finish_read, id_of_ino(ino), &request);
@@ -77,11 +77,11 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
 static void drop_unwritten(const struct fs_call *call)
 {
     struct fs *fs = call->fs;
-    struct kernel_attr *kernel = fs->backend->shared ? inodes_attr(&fs->inodes, call->id) : NULL;
-    if (kernel)
-        kernel_attr_unwritten(kernel);
+    struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, call->id) : NULL;
+    if (state)
+        attr_state_on_failed_write(state);
     fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
-    if (fs->notifier && inodes_paged(&fs->inodes, call->id))
+    if (fs->notifier && lookup_counts_paged(&fs->inodes, call->id))
         notifier_range(fs->notifier, call->id, call->offset, call->size);
 }
 
@@ -97,17 +97,17 @@ static const struct kv_request *finish_write(struct fs_call *call, const struct 
     return NULL;
 }
 
-static const struct kv_request *finish_told_write(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    direct_told(call->fs);
+    direct_io_on_notified(call->fs);
     return finish_write(call, reply);
 }
 
 static const struct kv_request *finish_direct_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (reply->error || !direct_written(call->fs, call->id, call->offset, call->size))
+    if (reply->error || !direct_io_on_written(call->fs, call->id, call->offset, call->size))
         return finish_write(call, reply);
-    call->finish = finish_told_write;
+    call->finish = finish_notified_write;
     fs_await_kernel(call, false);
     return NULL;
 }
@@ -122,23 +122,23 @@ static const struct kv_request *finish_append(struct fs_call *call, const struct
     return finish_write(call, reply);
 }
 
-/* Makes the request take the file's set-id bits off, unless the asker has CAP_FSETID. Slow: see asker_look. */
+/* Makes the request take the file's set-id bits off, unless the asker has CAP_FSETID. Slow: see caller_identify. */
 static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
 {
     struct fs *fs = fs_of(req);
-    struct asker asker;
-    if (fs->setid_left == id) {
-        fs->setid_left = 0;
+    struct caller_info caller;
+    if (fs->setid_pending_id == id) {
+        fs->setid_pending_id = 0;
         /* The kernel may have asked for the mode since. Attributes only, so this cannot block. */
         fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
     }
-    asker_look(req, &asker);
-    if (asker_can(&asker, CAP_FSETID))
+    caller_identify(req, &caller);
+    if (caller_has_cap(&caller, CAP_FSETID))
         return;
     request->options |= KV_OPT_DROP_SETID;
     if (!fs->view.has_gid) {
         request->options |= KV_OPT_GROUPS;
-        request->groups = asker.groups;
+        request->groups = caller.groups;
     }
 }
 
@@ -149,10 +149,12 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
         size = (size_t)(MAX_OFFSET - offset); /* write(2): writes as much as there is room for */
-    struct fs_call *call = fs_call(req, append ? finish_append : direct_is(file) ? finish_direct_write : finish_write);
+    struct fs_call *call = fs_call(req, append                      ? finish_append
+                                        : direct_io_is_direct(file) ? finish_direct_write
+                                                                    : finish_write);
     if (!call)
         return;
-    direct_note_others(call->fs, id_of_ino(ino), file);
+    direct_io_record_buffered(call->fs, id_of_ino(ino), file);
     call->id = id_of_ino(ino);
     call->offset = (uint64_t)offset;
     call->size = size;
@@ -160,7 +162,7 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
         .op = append ? KV_OP_APPEND : KV_OP_WRITE, .node = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
     if (!append)
         request.offset = call->offset;
-    if (call->fs->setid_left == call->id)
+    if (call->fs->setid_pending_id == call->id)
         drop_setid(req, &request, call->id);
     else if (call->fs->drops_setid)
         request.options |= KV_OPT_DROP_SETID;
@@ -176,7 +178,7 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
  * changes the file without CAP_FSETID. */
 static void drop_unseen_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
 {
-    if (fuse_req_ctx(req)->uid || fs_of(req)->setid_left == id)
+    if (fuse_req_ctx(req)->uid || fs_of(req)->setid_pending_id == id)
         drop_setid(req, request, id);
 }
 
@@ -212,7 +214,7 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
 }
 
 /* lseek: lseek, or err. Only SEEK_DATA and SEEK_HOLE come here. */
-static const struct kv_request *finish_sought(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_seek(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
         fuse_reply_err(call->req, fs_errno(call, reply->error));
@@ -230,8 +232,8 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
     uint64_t offset = call->second.offset, skipped = reply->error ? 0 : reply->uint - offset;
     bool skips = reply->error ? reply->error == -ENXIO : skipped > 0;
     if (!skips || !notifier || !notifier_range(notifier, call->id, offset, skipped))
-        return finish_sought(call, reply);
-    call->finish = finish_sought;
+        return finish_seek(call, reply);
+    call->finish = finish_seek;
     fs_await_kernel(call, true);
     return NULL;
 }
@@ -239,11 +241,11 @@ static const struct kv_request *finish_seek_data(struct fs_call *call, const str
 void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct fuse_file_info *file)
 {
     (void)file;
-    if (own_is(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
+    if (control_files_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
         fuse_reply_err(req, EINVAL); /* cp(1) works without SEEK_DATA, too */
         return;
     }
-    struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_sought : finish_seek_data);
+    struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data);
     if (!call)
         return;
     call->id = id_of_ino(ino);
@@ -287,7 +289,7 @@ void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_inf
 {
     (void)datasync;
     (void)file;
-    if (own_is(ino)) {
+    if (control_files_has_ino(ino)) {
         fuse_reply_err(req, 0);
         return;
     }

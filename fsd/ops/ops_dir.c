@@ -20,7 +20,7 @@ enum {
 };
 
 /* The answer to a readdir while it is being filled. */
-struct listing {
+struct readdir_buffer {
     fuse_req_t req;
     char *data;
     size_t len, size;
@@ -28,32 +28,34 @@ struct listing {
 };
 
 /* Adds an entry. False: there was no room for it. */
-static bool add(struct listing *listing, const char *name, const struct fuse_entry_param *entry, uint64_t cookie)
+static bool add_dirent(struct readdir_buffer *listing, const char *name, const struct fuse_entry_param *entry,
+                       uint64_t cookie)
 {
     char *end = listing->data + listing->len;
-    size_t room = listing->size - listing->len;
-    size_t need = listing->plus ? fuse_add_direntry_plus(listing->req, end, room, name, entry, (off_t)cookie)
-                                : fuse_add_direntry(listing->req, end, room, name, &entry->attr, (off_t)cookie);
-    if (need > room)
+    size_t space = listing->size - listing->len;
+    size_t need = listing->plus ? fuse_add_direntry_plus(listing->req, end, space, name, entry, (off_t)cookie)
+                                : fuse_add_direntry(listing->req, end, space, name, &entry->attr, (off_t)cookie);
+    if (need > space)
         return false;
     listing->len += need;
     return true;
 }
 
 /* Adds "." and "..", which carry no inode for the kernel to remember. */
-static void add_dots(struct listing *listing, uint64_t id, uint64_t after)
+static void add_dots(struct readdir_buffer *listing, uint64_t id, uint64_t after)
 {
     struct fuse_entry_param entry = {.attr.st_ino = id, .attr.st_mode = S_IFDIR};
     if (after < COOKIE_DOT)
-        add(listing, ".", &entry, COOKIE_DOT);
+        add_dirent(listing, ".", &entry, COOKIE_DOT);
     entry.attr.st_ino = id == FUSE_ROOT_ID ? FUSE_ROOT_ID : (ino_t)(uint32_t)INO_UNKNOWN;
     if (after < COOKIE_DOT_DOT)
-        add(listing, "..", &entry, COOKIE_DOT_DOT);
+        add_dirent(listing, "..", &entry, COOKIE_DOT_DOT);
 }
 
 /* Adds as many entries as fit without parting equal cookies, and counts the kernel's lookups of these. Returns how
  * many; -ENOMEM. */
-static ssize_t add_entries(struct fs_call *call, struct listing *listing, const struct kv_entry *entries, size_t count)
+static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing, const struct kv_entry *entries,
+                           size_t count)
 {
     struct fs *fs = call->fs;
     size_t fitted = 0, whole = 0, whole_len = listing->len;
@@ -70,7 +72,7 @@ static ssize_t add_entries(struct fs_call *call, struct listing *listing, const 
         struct fuse_entry_param shown = {.attr.st_ino = entry->attr.id, .attr.st_mode = entry->attr.mode};
         if (listing->plus && fs_entry(call, &entry->attr, &shown) < 0)
             break;
-        if (!add(listing, name, &shown, entry->cookie)) {
+        if (!add_dirent(listing, name, &shown, entry->cookie)) {
             if (listing->plus)
                 fs_forget(fs, entry->attr.id, 1);
             break;
@@ -89,9 +91,9 @@ static ssize_t add_entries(struct fs_call *call, struct listing *listing, const 
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    struct kernel_attr *kernel = inodes_attr(&fs->inodes, call->id);
-    if (kernel)
-        kernel_attr_read(kernel, true);
+    struct attr_state *state = lookup_counts_attr(&fs->inodes, call->id);
+    if (state)
+        attr_state_on_read(state, true);
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
@@ -100,7 +102,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
         fuse_reply_err(call->req, fs_errno(call, rc));
         return NULL;
     }
-    struct listing listing = {call->req, fs->scratch.data, 0, call->size, call->flags};
+    struct readdir_buffer listing = {call->req, fs->scratch.data, 0, call->size, call->flags};
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
@@ -120,7 +122,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
 
 static void run_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
 {
-    if (own_readdir(req, ino, size, offset, plus))
+    if (control_files_readdir(req, ino, size, offset, plus))
         return;
     struct fs_call *call = fs_call(req, finish_readdir);
     if (!call)

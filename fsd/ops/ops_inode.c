@@ -15,7 +15,7 @@ enum { STATFS_BLOCK_BYTES = 4096 };
 /* Answers our own thread, which passes the root on its way to a node (attr_barrier.h), so that the kernel asks for the
  * root's attributes. If the server were asked, it would lease the root again, and others would have to wait for that.
  * So the answer has the last known attributes, and the kernel is kept from taking them in. */
-static void let_pass(fuse_req_t req)
+static void reply_to_traversal(fuse_req_t req)
 {
     fuse_lowlevel_notify_inval_inode(fs_of(req)->session, FUSE_ROOT_ID, -1, 0);
     fs_reply_last_known_root(req, false);
@@ -24,26 +24,27 @@ static void let_pass(fuse_req_t req)
 void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
 {
     struct fs *fs = fs_of(req);
-    struct refresh_run *run = refresh_asker(&fs->refresh, req);
-    const struct fs_question question = {.asks_birth = fs->asks_birth, .by_file = file};
-    if (own_getattr(req, ino))
+    struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
+    const struct fs_getattr_args getattr = {.wants_btime = fs->wants_btime, .is_open_file = file};
+    if (control_files_getattr(req, ino))
         return;
     if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
-        fs_reply_last_known_root(req, fs->asks_birth);
+        fs_reply_last_known_root(req, fs->wants_btime);
         return;
     }
-    const struct kv_attr *known = fs_knows(fs) ? known_attr(&fs->known, id_of_ino(ino)) : NULL;
-    if (known && !(file && fence_forbids_caching(fs, known->id))) {
-        fs_reply_known(req, &question, known);
+    const struct kv_attr *cached = fs_has_leases(fs) ? meta_cache_attr(&fs->meta_cache, id_of_ino(ino)) : NULL;
+    if (cached && !(file && fence_forbids_caching(fs, cached->id))) {
+        fs_reply_cached(req, &getattr, cached);
         return;
     }
-    if (run && !run->asks) {
-        let_pass(req);
+    if (worker && !worker->is_fetching) {
+        reply_to_traversal(req);
         return;
     }
-    if (run)
-        run->unanswered = true;
-    fs_ask_attr(req, id_of_ino(ino), &question, ino == FUSE_ROOT_ID || run || closes_asks(fs->closes, req));
+    if (worker)
+        worker->awaits_server = true;
+    fs_fetch_attr(req, id_of_ino(ino), &getattr,
+                  ino == FUSE_ROOT_ID || worker || lock_release_is_worker(fs->lock_release, req));
 }
 
 /* Has a truncate left S_ISGID on although it must go? On a file that does not run as its group, the bit goes only if
@@ -51,22 +52,22 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
  * out. */
 static bool leaves_setgid(struct fs_call *call, const struct kv_attr *attr)
 {
-    struct asker asker;
+    struct caller_info caller;
     if (!(call->second.options & KV_OPT_DROP_SETID) || call->second.options & KV_OPT_GROUPS || S_ISDIR(attr->mode) ||
         !(attr->mode & S_ISGID) || call->fs->view.has_gid)
         return false;
-    asker_look(call->req, &asker);
+    caller_identify(call->req, &caller);
     struct stat shown = attr_to_stat(attr, &call->fs->view);
-    return !asker_in_group(&asker, attr->gid) && !asker_can_for(&asker, CAP_FSETID, &shown);
+    return !caller_in_group(&caller, attr->gid) && !caller_has_cap_for(&caller, CAP_FSETID, &shown);
 }
 
 /* setattr: attr, or err. An asker who is not the owner may have a capability for the change. */
 static const struct kv_request *finish_setattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct kv_request *request = &call->second;
-    if (reply->error == -EPERM && request->options & KV_OPT_IF_OWNER && !own_concerns(request)) {
+    if (reply->error == -EPERM && request->options & KV_OPT_IF_OWNER && !control_files_has_target(request)) {
         call->finish = finish_attr;
-        return asker_entitle(call);
+        return caller_add_conditions(call);
     }
     if (reply->error || !leaves_setgid(call, &reply->attr))
         return finish_attr(call, reply);
@@ -84,7 +85,7 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
  */
 
 /* The kernel must not keep the mode, since the write is about to change it. */
-static const struct kv_request *finish_left(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_deferred_setid(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error || call->fs->backend->shared)
         return finish_attr(call, reply);
@@ -92,17 +93,18 @@ static const struct kv_request *finish_left(struct fs_call *call, const struct k
     return NULL;
 }
 
-static const struct kv_request *leave_setid(struct fs_call *call)
+static const struct kv_request *defer_setid(struct fs_call *call)
 {
-    call->fs->setid_left = call->id;
-    call->finish = finish_left;
+    call->fs->setid_pending_id = call->id;
+    call->finish = finish_deferred_setid;
     call->second = (struct kv_request){.op = KV_OP_SETATTR, .node = kv_ref_id(call->id)};
     return &call->second;
 }
 
 static const struct kv_request *finish_dropped(struct fs_call *call, const struct kv_reply *reply)
 {
-    return reply->error == -EPERM && !own_concerns(&call->second) ? leave_setid(call) : finish_attr(call, reply);
+    return reply->error == -EPERM && !control_files_has_target(&call->second) ? defer_setid(call)
+                                                                              : finish_attr(call, reply);
 }
 
 static const struct kv_request *drop_setid(struct fs_call *call)
@@ -110,10 +112,10 @@ static const struct kv_request *drop_setid(struct fs_call *call)
     const struct attr_view *view = &call->fs->view;
     uid_t uid = fuse_req_ctx(call->req)->uid;
     if (view->has_uid && uid && uid != view->uid)
-        return leave_setid(call);
+        return defer_setid(call);
     call->finish = finish_dropped;
     call->second.options = KV_OPT_DROP_SETID;
-    return asker_entitle(call);
+    return caller_add_conditions(call);
 }
 
 void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, struct fuse_file_info *file)
@@ -127,12 +129,12 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
     call->second = setattr_request(call->id, attr, valid, call->fs->drops_setid);
     if (!valid) {
         first = drop_setid(call);
-    } else if (fuse_req_ctx(req)->uid && setattr_is_for_members(attr, valid)) {
+    } else if (fuse_req_ctx(req)->uid && setattr_needs_groups(attr, valid)) {
         call->finish = finish_attr;
-        first = asker_entitle(call);
+        first = caller_add_conditions(call);
     } else {
-        if (setattr_is_for_owners(valid))
-            asker_must_own(req, &call->second);
+        if (setattr_needs_owner(valid))
+            caller_require_owner(req, &call->second);
         first = &call->second;
     }
     fs_submit(call, first);
@@ -146,7 +148,7 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         return NULL;
     }
     uint64_t free_blocks = kv_reply_number(reply, "bytes_free") / STATFS_BLOCK_BYTES;
-    uint64_t free_nodes = kv_reply_number(reply, "nodes_free");
+    uint64_t free_inodes = kv_reply_number(reply, "nodes_free");
     struct statvfs stat = {
         .f_bsize = STATFS_BLOCK_BYTES,
         .f_frsize = STATFS_BLOCK_BYTES,
@@ -154,8 +156,8 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
         .f_bfree = free_blocks,
         .f_bavail = free_blocks,
         .f_files = kv_reply_number(reply, "nodes_total"),
-        .f_ffree = free_nodes,
-        .f_favail = free_nodes,
+        .f_ffree = free_inodes,
+        .f_favail = free_inodes,
         .f_namemax = NAME_BYTES_MAX,
     };
     struct recalls *recalls = call->fs->recalls;
@@ -172,7 +174,7 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
 {
     static const struct statvfs none;
     (void)ino;
-    if (closes_asks(fs_of(req)->closes, req)) {
+    if (lock_release_is_worker(fs_of(req)->lock_release, req)) {
         fuse_reply_statfs(req, &none);
         return;
     }
@@ -186,7 +188,7 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
 
 /* ioctl: ioctl, or err. For lsattr(1) and chattr(1): no file has any of their flags, or can be given one. */
 void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
-              unsigned flags, const void *given, size_t given_size, size_t size)
+              unsigned flags, const void *input, size_t input_size, size_t size)
 {
     static const struct fsxattr none; /* longer than the other form of the answer, an int */
     (void)ino;
@@ -197,7 +199,7 @@ void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, 
     bool sets = command == FS_IOC_SETFLAGS || command == FS_IOC_FSSETXATTR;
     if (gets && size <= sizeof none)
         fuse_reply_ioctl(req, 0, &none, size);
-    else if (sets && given_size <= sizeof none && memcmp(given, &none, given_size) == 0)
+    else if (sets && input_size <= sizeof none && memcmp(input, &none, input_size) == 0)
         fuse_reply_ioctl(req, 0, NULL, 0);
     else
         fuse_reply_err(req, sets ? EOPNOTSUPP : ENOTTY);

@@ -22,80 +22,80 @@ static void add_range(struct kv_request *request, const struct flock *lock)
     request->length = (uint64_t)lock->l_len;
 }
 
-static void unlock_gap(void *closes, const struct kv_request *part, bool is_held)
+static void unlock_gap(void *release, const struct kv_request *part, bool is_held)
 {
-    struct kv_request unlock = unlock_of(part);
+    struct kv_request unlock = lock_release_make_unlock(part);
     if (!is_held)
-        closes_unlock(closes, &unlock);
+        lock_release_unlock(release, &unlock);
 }
 
-static void note_downgrade(void *granted, const struct kv_request *part, bool is_held)
+static void record_downgrade(void *held, const struct kv_request *part, bool is_held)
 {
     if (is_held)
-        granted_note(granted, part);
+        held_locks_record(held, part);
 }
 
 /* If flock(2) fails, the lock that the process had before is gone, too. Only -EAGAIN at the first attempt is a certain
  * no: otherwise the store may have granted the lock, or have left the old one. */
 static void fail_lock(struct fs_call *call, int rc)
 {
-    struct closes *closes = call->fs->closes;
+    struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     bool is_flock = !(request->options & KV_OPT_OFFSET);
     if (is_flock) {
-        struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
-        struct kv_request unlock = unlock_of(request);
-        granted_note(&closes->granted, &unlock);
-        lock_calls_note_unlock(&closes->lock_calls, &unlock);
-        if (holder)
-            holder->has[false] = false;
+        struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
+        struct kv_request unlock = lock_release_make_unlock(request);
+        held_locks_record(&release->held, &unlock);
+        lock_calls_record_unlock(&release->lock_calls, &unlock);
+        if (owner)
+            owner->has_locks[false] = false;
     }
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
-        granted_split(&closes->granted, request, unlock_gap, closes);
+        held_locks_split(&release->held, request, unlock_gap, release);
     rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many requests wait; EAGAIN would say that somebody else has the lock */
     fuse_reply_err(call->req, fs_errno(call, rc));
 }
 
 static void accept_grant(struct fs_call *call)
 {
-    struct closes *closes = call->fs->closes;
+    struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
-    struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
-    lock_calls_note_grant(&closes->lock_calls, &call->lock, &closes->granted);
-    if (holder) {
-        holder->has[(request->options & KV_OPT_OFFSET) != 0] = true;
+    struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
+    lock_calls_record_grant(&release->lock_calls, &call->lock, &release->held);
+    if (owner) {
+        owner->has_locks[(request->options & KV_OPT_OFFSET) != 0] = true;
         fuse_reply_err(call->req, 0);
     } else {
         fuse_req_interrupt_func(call->req, NULL, NULL);
-        closes_admit(closes, call->req, request);
+        lock_release_add_owner(release, call->req, request);
     }
 }
 
 /* The owner may have undone this grant (lock_calls.h). The downgrade of a range has taken effect in any case. */
 static void discard_grant(struct fs_call *call)
 {
-    struct granted *granted = &call->fs->closes->granted;
+    struct held_locks *held = &call->fs->lock_release->held;
     call->lock.has_unrecorded_grant = true;
     if (call->second.options & KV_OPT_SHARED && call->second.options & KV_OPT_OFFSET)
-        granted_split(granted, &call->second, note_downgrade, granted);
+        held_locks_split(held, &call->second, record_downgrade, held);
 }
 
 /* lock: err. */
 static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct closes *closes = call->fs->closes;
+    struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     int rc = reply->error;
-    if (granted_has_lost(&closes->granted, call->id, request->owner)) { /* only an unlock or a close ends that */
-        struct kv_request unlock = unlock_of(request);
+    if (held_locks_has_lost(&release->held, call->id, request->owner)) { /* only an unlock or a close ends that */
+        struct kv_request unlock = lock_release_make_unlock(request);
         if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
-            closes_unlock(closes, &unlock);
+            lock_release_unlock(release, &unlock);
         fuse_reply_err(call->req, EIO);
-    } else if (rc == -EAGAIN && holders_look(&closes->holders, call->id, true)) {
+    } else if (rc == -EAGAIN && lock_owners_check(&release->owners, call->id, true)) {
         return request; /* an owner of locks was gone: ask again */
     } else if (rc) {
         fail_lock(call, rc);
-    } else if (lock_calls_check_grant(&call->lock, &closes->granted)) {
+    } else if (lock_calls_check_grant(&call->lock, &release->held)) {
         accept_grant(call);
     } else {
         discard_grant(call);
@@ -103,15 +103,15 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
             return request;
         fail_lock(call, -EINTR);
     }
-    lock_calls_remove(&closes->lock_calls, &call->lock);
+    lock_calls_remove(&release->lock_calls, &call->lock);
     return NULL;
 }
 
 /* unlock: err. The unlock must happen even if its caller does not wait for it any more. */
 static const struct kv_request *finish_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
-    if (call->given_up || reply->error == -ETIMEDOUT)
-        closes_unlock(call->fs->closes, &call->second);
+    if (call->is_aborted || reply->error == -ETIMEDOUT)
+        lock_release_unlock(call->fs->lock_release, &call->second);
     bool has_ended = reply->error == -ESTALE || reply->error == -EACCES; /* with the file, or with the permission */
     fuse_reply_err(call->req, reply->error && !has_ended ? fs_errno(call, reply->error) : 0);
     return NULL;
@@ -131,21 +131,21 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     call->waits = waits;
     call->lock = (struct lock_call){0};
     call->second.options |= waits ? KV_OPT_WAIT : 0;
-    closes_look(call->fs->closes, request);
+    lock_release_before_lock(call->fs->lock_release, request);
     fs_submit(call, &call->second);
 }
 
 /* Notes the unlock on the mount, and returns its request. */
 static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct closes *closes = call->fs->closes;
+    struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
-    struct holder *holder = holders_find(&closes->holders, call->id, request->owner);
+    struct tracked_owner *owner = lock_owners_find(&release->owners, call->id, request->owner);
     (void)reply;
-    if (holder && !request->offset && !request->length)
-        holder->has[(request->options & KV_OPT_OFFSET) != 0] = false;
-    granted_note(&closes->granted, request);
-    lock_calls_note_unlock(&closes->lock_calls, request);
+    if (owner && !request->offset && !request->length)
+        owner->has_locks[(request->options & KV_OPT_OFFSET) != 0] = false;
+    held_locks_record(&release->held, request);
+    lock_calls_record_unlock(&release->lock_calls, request);
     call->finish = finish_unlock;
     return request;
 }
@@ -160,7 +160,7 @@ static void unlock(fuse_req_t req, const struct kv_request *request)
     struct fs *fs = call->fs;
     call->id = request->node.id;
     call->second = *request;
-    if (granted_has_lost(&fs->closes->granted, call->id, request->owner) &&
+    if (held_locks_has_lost(&fs->lock_release->held, call->id, request->owner) &&
         notifier_inode(fs->notifier, call->id, true))
         fs_await_kernel(call, false);
     else
@@ -173,7 +173,7 @@ void op_flock(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, int o
     request.options |= KV_OPT_PID | ((operation & LOCK_SH) ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)fuse_req_ctx(req)->pid;
     if (operation & LOCK_UN) {
-        request = unlock_of(&request);
+        request = lock_release_make_unlock(&request);
         unlock(req, &request);
     } else {
         lock(req, &request, !(operation & LOCK_NB));
@@ -187,7 +187,7 @@ void op_setlk(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, struc
     request.options |= KV_OPT_PID | (flock->l_type == F_RDLCK ? KV_OPT_SHARED : 0);
     request.pid = (uint32_t)flock->l_pid;
     if (flock->l_type == F_UNLCK) {
-        request = unlock_of(&request);
+        request = lock_release_make_unlock(&request);
         unlock(req, &request);
     } else {
         lock(req, &request, sleep);
@@ -203,7 +203,7 @@ static const struct kv_request *finish_getlk(struct fs_call *call, const struct 
         fuse_reply_err(call->req, fs_errno(call, reply->error));
         return NULL;
     }
-    if (reply->count && holders_look(&call->fs->closes->holders, call->id, true))
+    if (reply->count && lock_owners_check(&call->fs->lock_release->owners, call->id, true))
         return &call->second;
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];

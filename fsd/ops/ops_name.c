@@ -8,7 +8,7 @@
 #include <stdio.h>
 
 /* Refuses a name that is longer than the store takes: the kernel lets 1024 bytes through. */
-static bool refuse_long(fuse_req_t req, const char *name)
+static bool reject_long_name(fuse_req_t req, const char *name)
 {
     if (strnlen(name, NAME_BYTES_MAX + 1) <= NAME_BYTES_MAX)
         return false;
@@ -16,23 +16,24 @@ static bool refuse_long(fuse_req_t req, const char *name)
     return true;
 }
 
-static struct kv_ref named(fuse_ino_t parent, const char *name)
+static struct kv_ref name_ref(fuse_ino_t parent, const char *name)
 {
     return kv_ref_name(id_of_ino(parent), bytes_of(name));
 }
 
 /* A request for a new node that belongs to the user who asks. */
-static struct kv_request new_node(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name, mode_t mode)
+static struct kv_request new_inode_request(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name,
+                                           mode_t mode)
 {
-    const struct fuse_ctx *who = fuse_req_ctx(req);
+    const struct fuse_ctx *context = fuse_req_ctx(req);
     return (struct kv_request){
         .op = op,
         .options = KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID,
-        .node = named(parent, name),
+        .node = name_ref(parent, name),
         .mode = mode,
-        .umask = who->umask,
-        .uid = who->uid,
-        .gid = who->gid,
+        .umask = context->umask,
+        .uid = context->uid,
+        .gid = context->gid,
     };
 }
 
@@ -41,13 +42,13 @@ static struct kv_request new_node(fuse_req_t req, enum kv_op op, fuse_ino_t pare
  * counts as gone, even if the server has yet to hear that we released it. */
 static const struct kv_request *finish_lookup(struct fs_call *call, const struct kv_reply *reply)
 {
-    static const struct kv_reply gone = {.error = -ENOENT};
+    static const struct kv_reply not_found = {.error = -ENOENT};
     if (call->id && !reply->error && !reply->attr.nlink)
-        reply = &gone;
+        reply = &not_found;
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
-    if (reply->error != -ENOENT || call->id || !fs_may_keep(call, reply->leased) ||
-        (call->fs->backend->shared && !call->fs->keeps_entries) || call->fs->asks_for_missing)
+    if (reply->error != -ENOENT || call->id || !fs_may_cache(call, reply->leased) ||
+        (call->fs->backend->shared && !call->fs->caches_entries) || call->fs->no_negative_dentries)
         return finish_entry(call, reply);
     struct fuse_entry_param none = {.entry_timeout = fs_cache_negative(call->fs, &call->dentry)};
     fuse_reply_entry(call->req, &none);
@@ -56,29 +57,31 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
 
 void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
 {
-    if (refuse_long(req, name) || own_lookup(req, parent, name))
+    if (reject_long_name(req, name) || control_files_lookup(req, parent, name))
         return;
-    if (refresh_asker(&fs_of(req)->refresh, req)) { /* the kernel has forgotten the node: nobody waits for it */
+    /* the kernel has forgotten the node: nobody waits for it */
+    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) {
         fuse_reply_err(req, ESTALE);
         return;
     }
     /* open_by_handle_at(2) looks up "." to reach an inode that the kernel has dropped, and ".." to find the way up from
      * a directory. */
     bool up = strcmp(name, "..") == 0, by_id = up || strcmp(name, ".") == 0;
-    if (!by_id && fs_knows(fs_of(req)) && known_absent(&fs_of(req)->known, id_of_ino(parent), bytes_of(name))) {
+    if (!by_id && fs_has_leases(fs_of(req)) &&
+        meta_cache_is_absent(&fs_of(req)->meta_cache, id_of_ino(parent), bytes_of(name))) {
         fs_record_name(fs_of(req), id_of_ino(parent), bytes_of(name), 0);
         fuse_reply_err(req, ENOENT);
         return;
     }
     struct kv_request request = {.op = KV_OP_STAT,
                                  .options = up ? KV_OPT_PARENT : 0,
-                                 .node = by_id ? kv_ref_id(id_of_ino(parent)) : named(parent, name)};
+                                 .node = by_id ? kv_ref_id(id_of_ino(parent)) : name_ref(parent, name)};
     fs_run(req, finish_lookup, by_id ? id_of_ino(parent) : 0, &request);
 }
 
 static void forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
 {
-    if (!own_forget(req, ino, lookups))
+    if (!control_files_forget(req, ino, lookups))
         fs_forget(fs_of(req), id_of_ino(ino), lookups);
 }
 
@@ -118,11 +121,11 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
  * kernel looks again. */
 static const struct kv_request *finish_create(struct fs_call *call, const struct kv_reply *reply)
 {
-    static const struct kv_reply look_again = {.error = -ESTALE};
+    static const struct kv_reply stale = {.error = -ESTALE};
     if (reply->error)
-        return reply_created(call, reply->error == -EEXIST && !(call->flags & O_EXCL) ? &look_again : reply);
+        return reply_created(call, reply->error == -EEXIST && !(call->flags & O_EXCL) ? &stale : reply);
     if (reply->attr.uid != fuse_req_ctx(call->req)->uid)
-        return reply_created(call, &look_again);
+        return reply_created(call, &stale);
     if (!reply->attr.size || !(call->flags & O_TRUNC))
         return reply_created(call, reply);
     call->finish = reply_created;
@@ -132,33 +135,34 @@ static const struct kv_request *finish_create(struct fs_call *call, const struct
 
 /* create of a file without a name. The store holds it for us like a file that has lost its last name: it goes when the
  * kernel has forgotten it. */
-static const struct kv_request *finish_unnamed(struct fs_call *call, const struct kv_reply *reply)
+static const struct kv_request *finish_tmpfile(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
         return reply_created(call, reply);
     struct fs *fs = call->fs;
     uint64_t id = reply->attr.id;
-    int rc = inodes_add(&fs->inodes, id); /* a lookup of our own, so that the inode is in the table before the answer */
+    /* a lookup of our own, so that the inode is in the table before the answer */
+    int rc = lookup_counts_add(&fs->inodes, id);
     if (rc < 0) {
         releases_add(&fs->releases, id);
         fuse_reply_err(call->req, -rc);
         return NULL;
     }
-    inodes_hold(&fs->inodes, id);
+    lookup_counts_hold(&fs->inodes, id);
     reply_created(call, reply);
     fs_forget(fs, id, 1);
     return NULL;
 }
 
-static bool create_unnamed(fuse_req_t req, fuse_ino_t parent, mode_t mode, int flags)
+static bool create_tmpfile(fuse_req_t req, fuse_ino_t parent, mode_t mode, int flags)
 {
-    if (!fs_of(req)->asks_unnamed)
+    if (!fs_of(req)->is_tmpfile)
         return false;
-    struct fs_call *call = fs_call(req, finish_unnamed);
+    struct fs_call *call = fs_call(req, finish_tmpfile);
     if (!call)
         return true;
     call->flags = flags;
-    struct kv_request request = new_node(req, KV_OP_TMPFILE, parent, "", mode);
+    struct kv_request request = new_inode_request(req, KV_OP_TMPFILE, parent, "", mode);
     request.node = kv_ref_id(id_of_ino(parent));
     fs_submit(call, &request);
     return true;
@@ -166,13 +170,13 @@ static bool create_unnamed(fuse_req_t req, fuse_ino_t parent, mode_t mode, int f
 
 void op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, struct fuse_file_info *file)
 {
-    if (create_unnamed(req, parent, mode, file->flags) || refuse_long(req, name))
+    if (create_tmpfile(req, parent, mode, file->flags) || reject_long_name(req, name))
         return;
     struct fs_call *call = fs_call(req, finish_create);
     if (!call)
         return;
     call->flags = file->flags;
-    struct kv_request request = new_node(req, KV_OP_CREATE, parent, name, mode);
+    struct kv_request request = new_inode_request(req, KV_OP_CREATE, parent, name, mode);
     if (file->flags & O_EXCL)
         request.options |= KV_OPT_NX;
     fs_submit(call, &request);
@@ -181,9 +185,9 @@ void op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode,
 /* mknod, mkdir, symlink, link: entry, or err */
 void op_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, dev_t rdev)
 {
-    if (refuse_long(req, name))
+    if (reject_long_name(req, name))
         return;
-    struct kv_request request = new_node(req, KV_OP_MKNOD, parent, name, mode);
+    struct kv_request request = new_inode_request(req, KV_OP_MKNOD, parent, name, mode);
     request.options |= KV_OPT_RDEV;
     request.rdev = rdev;
     fs_run(req, finish_entry, 0, &request);
@@ -191,17 +195,17 @@ void op_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, 
 
 void op_mkdir(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode)
 {
-    if (refuse_long(req, name))
+    if (reject_long_name(req, name))
         return;
-    struct kv_request request = new_node(req, KV_OP_MKDIR, parent, name, mode);
+    struct kv_request request = new_inode_request(req, KV_OP_MKDIR, parent, name, mode);
     fs_run(req, finish_entry, 0, &request);
 }
 
 void op_symlink(fuse_req_t req, const char *target, fuse_ino_t parent, const char *name)
 {
-    if (refuse_long(req, name))
+    if (reject_long_name(req, name))
         return;
-    struct kv_request request = new_node(req, KV_OP_SYMLINK, parent, name, 0);
+    struct kv_request request = new_inode_request(req, KV_OP_SYMLINK, parent, name, 0);
     request.options &= ~(KV_OPT_MODE | KV_OPT_UMASK);
     request.value = bytes_of(target);
     fs_run(req, finish_entry, 0, &request);
@@ -211,16 +215,16 @@ void op_symlink(fuse_req_t req, const char *target, fuse_ino_t parent, const cha
 static const struct kv_request *finish_link(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
-    if (!reply->error && inodes_let_go(&fs->inodes, reply->attr.id))
+    if (!reply->error && lookup_counts_unhold(&fs->inodes, reply->attr.id))
         releases_add(&fs->releases, reply->attr.id);
     return finish_entry(call, reply);
 }
 
 void op_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name)
 {
-    if (refuse_long(req, name))
+    if (reject_long_name(req, name))
         return;
-    struct kv_request request = {.op = KV_OP_LINK, .node = kv_ref_id(id_of_ino(ino)), .target = named(parent, name)};
+    struct kv_request request = {.op = KV_OP_LINK, .node = kv_ref_id(id_of_ino(ino)), .target = name_ref(parent, name)};
     fs_run(req, finish_link, 0, &request);
 }
 
@@ -234,9 +238,9 @@ static const struct kv_request *finish_readlink(struct fs_call *call, const stru
     char target[SYMLINK_BYTES_MAX + 1];
     size_t len = 0;
     for (size_t i = 0; i < reply->count; i++) {
-        size_t room = SYMLINK_BYTES_MAX - len, more = reply->pieces[i].len;
-        memcpy(target + len, reply->pieces[i].data, more < room ? more : room);
-        len += more < room ? more : room;
+        size_t space = SYMLINK_BYTES_MAX - len, more = reply->pieces[i].len;
+        memcpy(target + len, reply->pieces[i].data, more < space ? more : space);
+        len += more < space ? more : space;
     }
     target[len] = '\0';
     fuse_reply_readlink(call->req, target);
@@ -262,7 +266,7 @@ static const struct kv_request *finish_removal(struct fs_call *call, const struc
 static const struct kv_request *finish_rename(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error && call->fs->recalls)
-        recalls_before_renamed(call->fs->recalls, call);
+        recalls_on_rename(call->fs->recalls, call);
     if (!reply->error)
         fs_record_dentry(call->fs, &call->target, call->dentry.id);
     return finish_removal(call, reply);
@@ -270,9 +274,9 @@ static const struct kv_request *finish_rename(struct fs_call *call, const struct
 
 static void run_removal(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name)
 {
-    if (refuse_long(req, name))
+    if (reject_long_name(req, name))
         return;
-    struct kv_request request = {.op = op, .options = KV_OPT_HOLD, .node = named(parent, name)};
+    struct kv_request request = {.op = op, .options = KV_OPT_HOLD, .node = name_ref(parent, name)};
     fs_run(req, finish_removal, 0, &request);
 }
 
@@ -286,7 +290,7 @@ void op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name) { run_removal
 void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
                unsigned flags)
 {
-    if (refuse_long(req, name) || refuse_long(req, new_name))
+    if (reject_long_name(req, name) || reject_long_name(req, new_name))
         return;
     if (flags & ~(unsigned)(RENAME_NOREPLACE | RENAME_EXCHANGE)) {
         fuse_reply_err(req, EINVAL);
@@ -296,8 +300,8 @@ void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t n
         .op = KV_OP_RENAME,
         .options = KV_OPT_HOLD | (flags & RENAME_NOREPLACE ? KV_OPT_NOREPLACE : 0) |
                    (flags & RENAME_EXCHANGE ? KV_OPT_EXCHANGE : 0),
-        .node = named(parent, name),
-        .target = named(new_parent, new_name),
+        .node = name_ref(parent, name),
+        .target = name_ref(new_parent, new_name),
     };
     struct fs_call *call = fs_call(req, finish_rename);
     if (!call)

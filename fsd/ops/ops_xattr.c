@@ -17,7 +17,7 @@ static const char *acl_name(const char *name)
 }
 
 /* Refuses names in namespaces that the store does not have. */
-static bool refuse_name(fuse_req_t req, const char *name)
+static bool reject_namespace(fuse_req_t req, const char *name)
 {
     static const char *const namespaces[] = {"user.", "trusted.", "security."};
     if (acl_name(name))
@@ -57,9 +57,10 @@ static bool is_virtual(const char *name) { return starts_with(name, "user.kv.");
 
 void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
 {
-    if (refuse_name(req, name) || own_getxattr(req, ino))
+    if (reject_namespace(req, name) || control_files_getxattr(req, ino))
         return;
-    if (!is_virtual(name) && fs_knows(fs_of(req)) && known_plain(&fs_of(req)->known, id_of_ino(ino))) {
+    if (!is_virtual(name) && fs_has_leases(fs_of(req)) &&
+        meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
         fuse_reply_err(req, ENODATA);
         return;
     }
@@ -107,15 +108,15 @@ static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *
         return;
     }
     call->id = request->node.id;
-    call->kept = value;
+    call->second_bytes = value;
     call->second = *request;
     call->second.value = buf_bytes(&value);
-    fs_submit(call, asker_entitle(call));
+    fs_submit(call, caller_add_conditions(call));
 }
 
 void op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags)
 {
-    if (refuse_name(req, name))
+    if (reject_namespace(req, name))
         return;
     const char *acl = acl_name(name);
     struct kv_request request = {
@@ -142,9 +143,9 @@ static const struct kv_request *finish_remove_acl(struct fs_call *call, const st
 
 void op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
 {
-    if (refuse_name(req, name))
+    if (reject_namespace(req, name))
         return;
-    if (refresh_asker(&fs_of(req)->refresh, req)) { /* the thread only wants the inode's lock */
+    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) { /* the thread only wants the inode's lock */
         fuse_reply_err(req, ENODATA);
         return;
     }
@@ -165,7 +166,7 @@ static bool bytes_start_with(struct bytes name, const char *start)
 /* Is the name hidden from this user? Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
 static bool is_hidden(fuse_req_t req, struct bytes name)
 {
-    return bytes_start_with(name, "trusted.") && !asker_is_capable(req, CAP_SYS_ADMIN);
+    return bytes_start_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
 
 /* listxattr: xattr, buf, or err. The names one after the other, each with its terminator. */
@@ -189,9 +190,9 @@ static const struct kv_request *finish_listxattr(struct fs_call *call, const str
 
 void op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
 {
-    if (own_listxattr(req, ino, size))
+    if (control_files_listxattr(req, ino, size))
         return;
-    if (fs_knows(fs_of(req)) && known_plain(&fs_of(req)->known, id_of_ino(ino))) {
+    if (fs_has_leases(fs_of(req)) && meta_cache_has_no_xattrs(&fs_of(req)->meta_cache, id_of_ino(ino))) {
         if (size)
             fuse_reply_buf(req, NULL, 0);
         else

@@ -45,14 +45,14 @@ struct kv_request setattr_request(uint64_t id, const struct stat *attr, int vali
     return request;
 }
 
-bool setattr_is_for_owners(int valid)
+bool setattr_needs_owner(int valid)
 {
     return valid & (FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID) ||
            (valid & FUSE_SET_ATTR_ATIME && !(valid & FUSE_SET_ATTR_ATIME_NOW)) ||
            (valid & FUSE_SET_ATTR_MTIME && !(valid & FUSE_SET_ATTR_MTIME_NOW));
 }
 
-bool setattr_is_for_members(const struct stat *attr, int valid)
+bool setattr_needs_groups(const struct stat *attr, int valid)
 {
     return valid & (FUSE_SET_ATTR_UID | FUSE_SET_ATTR_GID) || (valid & FUSE_SET_ATTR_MODE && attr->st_mode & S_ISGID);
 }

@@ -18,8 +18,8 @@ struct kv_request setattr_request(uint64_t id, const struct stat *attr, int vali
 
 /* Is this change only for the file's owner, or for a process with a capability? Other changes are for everybody who may
  * write to the file. */
-bool setattr_is_for_owners(int valid);
+bool setattr_needs_owner(int valid);
 /* Does it also depend on the asker's groups how the change is carried out? */
-bool setattr_is_for_members(const struct stat *attr, int valid);
+bool setattr_needs_groups(const struct stat *attr, int valid);
 
 #endif

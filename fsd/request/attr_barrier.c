@@ -15,30 +15,30 @@
 #include <unistd.h>
 
 enum {
-    TRIES_AT_ONCE = 20,
+    TRIES_WITHOUT_DELAY = 20,
     TRIES_MAX = 5000,
-    AGAIN_US = 200,     /* between further tries */
+    RETRY_US = 200,     /* between further tries */
     HANDLE_TYPE = 0x81, /* the type of FUSE's file handles: the inode's number and its generation (fuse_encode_fh) */
     HANDLE_BYTES = 12,
 };
 
-struct refresh_question {
+struct deferred_getattr {
     fuse_req_t req;
     struct kv_attr attr;
-    struct fs_question asked;
-    bool locks;        /* the program may hold the inode's lock */
-    uint64_t until_ms; /* the answer leaves then at the latest */
-    struct refresh_question *next;
+    struct fs_getattr_args getattr;
+    bool may_hold_lock; /* the program may hold the inode's lock */
+    uint64_t until_ms;  /* the answer leaves then at the latest */
+    struct deferred_getattr *next;
 };
 
 /* --- the thread ------------------------------------------------------------------------------------------------- */
 
 /* Is this folder in the mount whose device number is "0:39"? */
-static bool is_in(const char *folder, const char *device)
+static bool is_on_device(const char *path, const char *device)
 {
     char number[32];
     struct statx file;
-    if (statx(AT_FDCWD, folder, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
+    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT, STATX_INO, &file) != 0)
         return false;
     snprintf(number, sizeof number, "%u:%u", file.stx_dev_major, file.stx_dev_minor);
     return strcmp(number, device) == 0;
@@ -46,20 +46,20 @@ static bool is_in(const char *folder, const char *device)
 
 /* Makes the mount the thread's working directory, which it shares with no other thread. The mount may have been moved,
  * or something mounted over it. */
-static int enter(const struct fs *fs)
+static int enter_mount(const struct fs *fs)
 {
-    static _Thread_local bool apart;
+    static _Thread_local bool is_unshared;
     char path[sizeof fs->mountpoint];
-    if (!apart && unshare(CLONE_FS) != 0)
+    if (!is_unshared && unshare(CLONE_FS) != 0)
         return -errno;
-    apart = true;
+    is_unshared = true;
     snprintf(path, sizeof path, "%s", fs->mountpoint);
-    if (!is_in(path, fs->device_number) && !mounted_now(fs->device_number, path, sizeof path))
+    if (!is_on_device(path, fs->device_number) && !mountinfo_current_path(fs->device_number, path, sizeof path))
         return -ENOENT;
     return chdir(path) == 0 ? 0 : -errno;
 }
 
-static int open_node(uint64_t id)
+static int open_inode(uint64_t id)
 {
     struct {
         struct file_handle head;
@@ -69,280 +69,285 @@ static int open_node(uint64_t id)
     return fd < 0 ? -errno : fd;
 }
 
-static bool is_same(const struct statx *told, const struct statx *has)
+static bool is_same(const struct statx *replied, const struct statx *cached)
 {
-    return told->stx_size == has->stx_size && told->stx_mode == has->stx_mode && told->stx_uid == has->stx_uid &&
-           told->stx_gid == has->stx_gid && told->stx_mtime.tv_sec == has->stx_mtime.tv_sec &&
-           told->stx_mtime.tv_nsec == has->stx_mtime.tv_nsec;
+    return replied->stx_size == cached->stx_size && replied->stx_mode == cached->stx_mode &&
+           replied->stx_uid == cached->stx_uid && replied->stx_gid == cached->stx_gid &&
+           replied->stx_mtime.tv_sec == cached->stx_mtime.tv_sec &&
+           replied->stx_mtime.tv_nsec == cached->stx_mtime.tv_nsec;
 }
 
 /* Waits until all programs that were answered a change have taken that answer in: they hold the inode's lock until
  * then, and the removal of an extended attribute takes the same lock. The mount refuses the removal (op_removexattr).
  * A read-only mount refuses it before it takes the lock, but there nobody changes anything. */
-static void await_late_answers(struct refresh_run *run, int fd)
+static void await_unchecked_replies(struct attr_worker *worker, int fd)
 {
     char path[sizeof "/proc/self/fd/" + 12];
     snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    run->asks = true; /* the kernel may ask for the attributes to check the rights */
+    worker->is_fetching = true; /* the kernel may ask for the attributes to check the rights */
     CHECK(removexattr(path, "user.kvfs.none") != 0);
-    run->asks = false;
+    worker->is_fetching = false;
 }
 
 /* Asks for the node's attributes until the inode has them. The first statx(2) returns our answer, the second what the
  * inode has. */
-static int bring_up_to_date(struct refresh_run *run, int fd)
+static int refresh_inode(struct attr_worker *worker, int fd)
 {
-    if (run->late)
-        await_late_answers(run, fd);
+    if (worker->unchecked_reply)
+        await_unchecked_replies(worker, fd);
     for (int tries = 0; tries < TRIES_MAX; tries++) {
-        struct statx told, has;
-        if (run->drops_pages)
-            fuse_lowlevel_notify_inval_inode(run->refresh->fs->session, ino_of_id(run->id), 0, 0);
-        run->asks = true;
-        int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, &told);
-        run->asks = false;
-        if (rc != 0 || statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &has) != 0)
+        struct statx replied, cached;
+        if (worker->drops_pages)
+            fuse_lowlevel_notify_inval_inode(worker->barrier->fs->session, ino_of_id(worker->id), 0, 0);
+        worker->is_fetching = true;
+        int rc = statx(fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BASIC_STATS, &replied);
+        worker->is_fetching = false;
+        if (rc != 0 || statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_BASIC_STATS, &cached) != 0)
             return -errno;
-        if (is_same(&told, &has))
+        if (is_same(&replied, &cached))
             return 0;
-        if (tries >= TRIES_AT_ONCE)
-            usleep(AGAIN_US);
+        if (tries >= TRIES_WITHOUT_DELAY)
+            usleep(RETRY_US);
     }
     return -ETIMEDOUT;
 }
 
 static void on_work(uv_work_t *work)
 {
-    struct refresh_run *run = work->data;
-    run->thread = gettid();
-    run->error = enter(run->refresh->fs);
-    if (run->error == 0) {
-        int fd = open_node(run->id);
-        run->error = fd < 0 ? fd : bring_up_to_date(run, fd);
+    struct attr_worker *worker = work->data;
+    worker->thread = gettid();
+    worker->error = enter_mount(worker->barrier->fs);
+    if (worker->error == 0) {
+        int fd = open_inode(worker->id);
+        worker->error = fd < 0 ? fd : refresh_inode(worker, fd);
         if (fd >= 0)
             close(fd);
         CHECK(chdir("/") == 0);
     }
-    run->thread = 0;
+    worker->thread = 0;
 }
 
 /* --- the loop --------------------------------------------------------------------------------------------------- */
 
-static void answer(struct refresh_question *question)
+static void send_reply(struct deferred_getattr *deferred)
 {
-    fs_reply_stat(question->req, false, &question->attr, 0);
-    free(question);
+    fs_reply_stat(deferred->req, false, &deferred->attr, 0);
+    free(deferred);
 }
 
 /* The server has fallen silent since it gave this answer, so nobody can tell whether the inode has it. */
-static void ask_again(struct refresh_question *question)
+static void retry_getattr(struct deferred_getattr *deferred)
 {
-    struct fs_question again = question->asked;
-    if (again.again) {
-        answer(question);
+    struct fs_getattr_args retry = deferred->getattr;
+    if (retry.is_retry) {
+        send_reply(deferred);
         return;
     }
-    again.again = true;
-    fs_ask_attr(question->req, question->attr.id, &again, false);
-    free(question);
+    retry.is_retry = true;
+    fs_fetch_attr(deferred->req, deferred->attr.id, &retry, false);
+    free(deferred);
 }
 
 /* Ends the waiting of the answers about this node, up to that version of it; id 0: of all answers. */
-static void end_waiting(struct refresh *refresh, uint64_t id, uint64_t version,
-                        void (*act)(struct refresh_question *question))
+static void complete_deferred(struct attr_barrier *barrier, uint64_t id, uint64_t version,
+                              void (*act)(struct deferred_getattr *deferred))
 {
-    struct refresh_question **at = &refresh->first, *question;
-    while ((question = *at)) {
-        if (id && (question->attr.id != id || question->attr.version > version)) {
-            at = &question->next;
+    struct deferred_getattr **at = &barrier->first, *deferred;
+    while ((deferred = *at)) {
+        if (id && (deferred->attr.id != id || deferred->attr.version > version)) {
+            at = &deferred->next;
             continue;
         }
-        *at = question->next;
-        act(question);
+        *at = deferred->next;
+        act(deferred);
     }
-    refresh->last = at;
+    barrier->last = at;
 }
 
-static bool is_starved(const struct refresh *refresh, uint64_t id)
+static bool is_awaiting_server(const struct attr_barrier *barrier, uint64_t id)
 {
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        if (refresh->runs[i].id == id && refresh->runs[i].unanswered)
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->workers[i].id == id && barrier->workers[i].awaits_server)
             return true;
     return false;
 }
 
-static struct refresh_run *free_run(struct refresh *refresh)
+static struct attr_worker *find_idle_worker(struct attr_barrier *barrier)
 {
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        if (!refresh->runs[i].id)
-            return &refresh->runs[i];
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (!barrier->workers[i].id)
+            return &barrier->workers[i];
     return NULL;
 }
 
 /* Does a thread look after this question's node already? A thread that waits for the inode's lock is of no use to a
  * program that holds it. */
-static bool is_seen_to(const struct refresh *refresh, const struct refresh_question *question)
+static bool has_worker(const struct attr_barrier *barrier, const struct deferred_getattr *deferred)
 {
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        if (refresh->runs[i].id == question->attr.id && !(question->locks && refresh->runs[i].late))
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->workers[i].id == deferred->attr.id &&
+            !(deferred->may_hold_lock && barrier->workers[i].unchecked_reply))
             return true;
     return false;
 }
 
 /* Sends the answers that have waited for long enough. The first has waited longest. */
-static void on_patience(uv_timer_t *timer)
+static void on_timeout(uv_timer_t *timer)
 {
-    struct refresh *refresh = timer->data;
-    struct refresh_question *question;
-    while ((question = refresh->first) && question->until_ms <= uv_now(timer->loop)) {
-        refresh->first = question->next;
-        refresh->last = question->next ? refresh->last : &refresh->first;
-        if (is_starved(refresh, question->attr.id))
-            ask_again(question);
+    struct attr_barrier *barrier = timer->data;
+    struct deferred_getattr *deferred;
+    while ((deferred = barrier->first) && deferred->until_ms <= uv_now(timer->loop)) {
+        barrier->first = deferred->next;
+        barrier->last = deferred->next ? barrier->last : &barrier->first;
+        if (is_awaiting_server(barrier, deferred->attr.id))
+            retry_getattr(deferred);
         else
-            answer(question);
+            send_reply(deferred);
     }
-    if (question)
-        uv_timer_start(timer, on_patience, question->until_ms - uv_now(timer->loop), 0);
+    if (deferred)
+        uv_timer_start(timer, on_timeout, deferred->until_ms - uv_now(timer->loop), 0);
 }
 
 static void on_done(uv_work_t *work, int status);
 
 /* Starts a thread for each node with waiting answers, as long as there are free threads. */
-static void go_on(struct refresh *refresh)
+static void start_workers(struct attr_barrier *barrier)
 {
-    struct refresh_run *run;
-    for (const struct refresh_question *at = refresh->first; at && (run = free_run(refresh)); at = at->next) {
+    struct attr_worker *worker;
+    for (const struct deferred_getattr *at = barrier->first; at && (worker = find_idle_worker(barrier));
+         at = at->next) {
         uint64_t id = at->attr.id;
-        if (is_seen_to(refresh, at))
+        if (has_worker(barrier, at))
             continue;
-        run->id = id;
-        run->told.id = 0;
-        run->unanswered = false;
-        struct kernel_attr *kernel = inodes_attr(&refresh->fs->inodes, id);
-        run->leased = run->listed = false;
-        run->loose = kernel && kernel->loose;
-        run->late = kernel && kernel->late && !at->locks; /* whoever holds the lock has no late answer before it */
-        run->drops_pages = S_ISREG(at->attr.mode) && (run->loose || refresh->fs->pages_late);
-        if (kernel) { /* the thread does not deal with bytes that are read, or changes that are answered, from now on */
-            kernel->loose = false;
-            kernel->late &= !run->late;
+        worker->id = id;
+        worker->replied.id = 0;
+        worker->awaits_server = false;
+        struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, id);
+        worker->leased = worker->listed = false;
+        worker->unleased_pages = state && state->unleased_pages;
+        /* whoever holds the lock has no late answer before it */
+        worker->unchecked_reply = state && state->unchecked_reply && !at->may_hold_lock;
+        worker->drops_pages = S_ISREG(at->attr.mode) && (worker->unleased_pages || barrier->fs->has_stale_pages);
+        if (state) { /* the thread does not deal with bytes that are read, or changes that are answered, from now on */
+            state->unleased_pages = false;
+            state->unchecked_reply &= !worker->unchecked_reply;
         }
-        CHECK(uv_queue_work(refresh->patience.loop, &run->work, on_work, on_done) == 0);
+        CHECK(uv_queue_work(barrier->timer.loop, &worker->work, on_work, on_done) == 0);
     }
 }
 
 static void on_done(uv_work_t *work, int status)
 {
-    struct refresh_run *run = work->data;
-    struct refresh *refresh = run->refresh;
-    struct kernel_attr *kernel = inodes_attr(&refresh->fs->inodes, run->id);
-    bool succeeded = run->error == 0 && run->told.id;
-    uint64_t id = run->id;
+    struct attr_worker *worker = work->data;
+    struct attr_barrier *barrier = worker->barrier;
+    struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, worker->id);
+    bool succeeded = worker->error == 0 && worker->replied.id;
+    uint64_t id = worker->id;
     (void)status;
-    run->id = 0;
-    if (kernel && succeeded)
-        kernel_attr_seen(kernel, &run->told, run->leased);
-    else if (kernel) {
-        kernel->listed |= run->listed;
-        kernel->loose |= run->loose;
-        kernel->late |= run->late;
-        kernel->mixed = true;
+    worker->id = 0;
+    if (state && succeeded)
+        attr_state_on_verified(state, &worker->replied, worker->leased);
+    else if (state) {
+        state->listed |= worker->listed;
+        state->unleased_pages |= worker->unleased_pages;
+        state->unchecked_reply |= worker->unchecked_reply;
+        state->perms_differ = true;
     }
-    if (run->error == -EPERM)
-        refresh_end(refresh);
-    end_waiting(refresh, id, succeeded ? run->told.version : UINT64_MAX,
-                run->error == -ETIMEDOUT && run->unanswered ? ask_again : answer);
-    go_on(refresh);
+    if (worker->error == -EPERM)
+        attr_barrier_stop(barrier);
+    complete_deferred(barrier, id, succeeded ? worker->replied.version : UINT64_MAX,
+                      worker->error == -ETIMEDOUT && worker->awaits_server ? retry_getattr : send_reply);
+    start_workers(barrier);
 }
 
-void refresh_init(struct refresh *refresh, uv_loop_t *loop, struct fs *fs)
+void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs)
 {
-    *refresh = (struct refresh){.fs = fs};
-    refresh->last = &refresh->first;
-    refresh->patience.data = refresh;
-    CHECK(uv_timer_init(loop, &refresh->patience) == 0);
-    for (size_t i = 0; i < REFRESH_THREADS; i++) {
-        struct refresh_run *run = &refresh->runs[i];
-        run->refresh = refresh;
-        run->work.data = run;
+    *barrier = (struct attr_barrier){.fs = fs};
+    barrier->last = &barrier->first;
+    barrier->timer.data = barrier;
+    CHECK(uv_timer_init(loop, &barrier->timer) == 0);
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++) {
+        struct attr_worker *worker = &barrier->workers[i];
+        worker->barrier = barrier;
+        worker->work.data = worker;
     }
 }
 
-void refresh_end(struct refresh *refresh)
+void attr_barrier_stop(struct attr_barrier *barrier)
 {
-    refresh->ended = true;
-    end_waiting(refresh, 0, 0, answer);
+    barrier->is_stopped = true;
+    complete_deferred(barrier, 0, 0, send_reply);
 }
 
-void refresh_close(struct refresh *refresh)
+void attr_barrier_close(struct attr_barrier *barrier)
 {
-    CHECK(!refresh->first);
-    uv_close((uv_handle_t *)&refresh->patience, NULL);
+    CHECK(!barrier->first);
+    uv_close((uv_handle_t *)&barrier->timer, NULL);
 }
 
 /* May a thread have to wait for the node's lock? */
-static bool is_late(const struct refresh *refresh, const struct kernel_attr *kernel, uint64_t id)
+static bool may_need_lock(const struct attr_barrier *barrier, const struct attr_state *state, uint64_t id)
 {
-    bool late = kernel->late;
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        late |= refresh->runs[i].id == id && refresh->runs[i].late;
-    return late;
+    bool needs_lock = state->unchecked_reply;
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        needs_lock |= barrier->workers[i].id == id && barrier->workers[i].unchecked_reply;
+    return needs_lock;
 }
 
-bool refresh_takes(struct refresh *refresh, fuse_req_t req, const struct kv_attr *attr, const struct fs_question *asked)
+bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
+                        const struct fs_getattr_args *getattr)
 {
-    const struct kernel_attr *kernel = inodes_attr(&refresh->fs->inodes, attr->id);
-    if (refresh->ended || !kernel || kernel_attr_suffices(kernel, attr, asked->by_file))
+    const struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, attr->id);
+    if (barrier->is_stopped || !state || attr_state_can_reply(state, attr, getattr->is_open_file))
         return false;
-    struct refresh_question *question = malloc(sizeof *question);
-    if (!question)
+    struct deferred_getattr *deferred = malloc(sizeof *deferred);
+    if (!deferred)
         return false;
-    *question = (struct refresh_question){
-        .req = req, .attr = *attr, .asked = *asked, .until_ms = uv_now(refresh->patience.loop) + FS_GRACE_MS};
-    question->locks = is_late(refresh, kernel, attr->id) && system_call_may_lock(fuse_req_ctx(req)->pid);
+    *deferred = (struct deferred_getattr){
+        .req = req, .attr = *attr, .getattr = *getattr, .until_ms = uv_now(barrier->timer.loop) + FS_GRACE_MS};
+    deferred->may_hold_lock = may_need_lock(barrier, state, attr->id) && proc_syscall_may_lock(fuse_req_ctx(req)->pid);
     fuse_req_interrupt_func(req, NULL, NULL); /* no request to the server is left that could be ended */
-    *refresh->last = question;
-    refresh->last = &question->next;
-    if (!uv_is_active((uv_handle_t *)&refresh->patience))
-        uv_timer_start(&refresh->patience, on_patience, FS_GRACE_MS, 0);
-    go_on(refresh);
+    *barrier->last = deferred;
+    barrier->last = &deferred->next;
+    if (!uv_is_active((uv_handle_t *)&barrier->timer))
+        uv_timer_start(&barrier->timer, on_timeout, FS_GRACE_MS, 0);
+    start_workers(barrier);
     return true;
 }
 
-struct refresh_run *refresh_asker(struct refresh *refresh, fuse_req_t req)
+struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req)
 {
     int thread = fuse_req_ctx(req)->pid; /* 0: of another pid namespace */
-    for (size_t i = 0; thread && i < REFRESH_THREADS; i++)
-        if (refresh->runs[i].id && refresh->runs[i].thread == thread)
-            return &refresh->runs[i];
+    for (size_t i = 0; thread && i < ATTR_BARRIER_THREADS; i++)
+        if (barrier->workers[i].id && barrier->workers[i].thread == thread)
+            return &barrier->workers[i];
     return NULL;
 }
 
-void refresh_told(struct refresh_run *run, const struct kv_attr *attr, bool leased)
+void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased)
 {
-    struct kernel_attr *kernel = inodes_attr(&run->refresh->fs->inodes, run->id);
-    run->told = *attr;
-    run->unanswered = false;
-    run->leased = leased;
-    if (!kernel)
+    struct attr_state *state = lookup_counts_attr(&worker->barrier->fs->inodes, worker->id);
+    worker->replied = *attr;
+    worker->awaits_server = false;
+    worker->leased = leased;
+    if (!state)
         return;
-    run->listed |= kernel->listed;
-    kernel->listed = false;
+    worker->listed |= state->listed;
+    state->listed = false;
 }
 
-void refresh_recalled(struct refresh *refresh, uint64_t id)
+void attr_barrier_on_recall(struct attr_barrier *barrier, uint64_t id)
 {
-    struct inodes *inodes = &refresh->fs->inodes;
-    struct kernel_attr *kernel = id ? inodes_attr(inodes, id) : NULL;
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        if (!id || id == refresh->runs[i].id)
-            refresh->runs[i].leased = false;
-    if (kernel)
-        kernel_attr_recalled(kernel);
+    struct lookup_counts *inodes = &barrier->fs->inodes;
+    struct attr_state *state = id ? lookup_counts_attr(inodes, id) : NULL;
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        if (!id || id == barrier->workers[i].id)
+            barrier->workers[i].leased = false;
+    if (state)
+        attr_state_on_recall(state);
     if (id)
         return;
-    kernel_attr_recalled(&inodes->root);
+    attr_state_on_recall(&inodes->root);
     for (size_t i = 0; i < inodes->capacity; i++)
-        kernel_attr_recalled(&inodes->slots[i].attr);
+        attr_state_on_recall(&inodes->entries[i].attr);
 }

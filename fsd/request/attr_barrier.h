@@ -33,52 +33,53 @@
 #include <stdatomic.h>
 #include <uv.h>
 
-enum { REFRESH_THREADS = 3 }; /* of libuv's pool, which has four */
+enum { ATTR_BARRIER_THREADS = 3 }; /* of libuv's pool, which has four */
 
 struct fs;
-struct fs_question;
-struct refresh_question;
+struct fs_getattr_args;
+struct deferred_getattr;
 
 /* One thread, which brings one node up to date. */
-struct refresh_run {
-    struct refresh *refresh;
+struct attr_worker {
+    struct attr_barrier *barrier;
     uv_work_t work;
-    uint64_t id;              /* 0: none */
-    struct kv_attr told;      /* the last answer that the thread got; id 0: none yet */
-    bool leased;              /* that answer was leased, and the node has not been recalled since */
-    bool listed, loose, late; /* flags of the node's kernel_attr, to restore if the thread fails */
-    bool drops_pages;         /* the thread must drop cached pages: no recall has, or its notice is held up */
-    bool unanswered;          /* the server has not answered the thread's last question yet */
-    atomic_int thread;        /* the thread's number while it is in the mount */
-    atomic_bool asks;         /* the thread is asking for the attributes, not still on its way to the node */
-    int error;                /* why the thread has failed, or 0 */
+    uint64_t id;                                  /* 0: none */
+    struct kv_attr replied;                       /* the last answer that the thread got; id 0: none yet */
+    bool leased;                                  /* that answer was leased, and the node has not been recalled since */
+    bool listed, unleased_pages, unchecked_reply; /* flags of the node's attr_state, to restore if the thread fails */
+    bool drops_pages;        /* the thread must drop cached pages: no recall has, or its notice is held up */
+    bool awaits_server;      /* the server has not answered the thread's last question yet */
+    atomic_int thread;       /* the thread's number while it is in the mount */
+    atomic_bool is_fetching; /* the thread is asking for the attributes, not still on its way to the node */
+    int error;               /* why the thread has failed, or 0 */
 };
 
-struct refresh {
+struct attr_barrier {
     struct fs *fs;
-    struct refresh_run runs[REFRESH_THREADS];
-    struct refresh_question *first, **last; /* answers that wait */
-    uv_timer_t patience;                    /* until the first of them must leave */
-    bool ended;                             /* answers wait no more: this user may not do this, or the mount ends */
+    struct attr_worker workers[ATTR_BARRIER_THREADS];
+    struct deferred_getattr *first, **last; /* answers that wait */
+    uv_timer_t timer;                       /* until the first of them must leave */
+    /* answers wait no more: this user may not do this, or the mount ends */
+    bool is_stopped;
 };
 
 /* Borrows the loop and `fs`. */
-void refresh_init(struct refresh *refresh, uv_loop_t *loop, struct fs *fs);
+void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs);
 /* Sends all answers that wait. Accepts a zeroed struct. */
-void refresh_end(struct refresh *refresh);
-/* After refresh_end. The loop must run once more. */
-void refresh_close(struct refresh *refresh);
+void attr_barrier_stop(struct attr_barrier *barrier);
+/* After attr_barrier_stop. The loop must run once more. */
+void attr_barrier_close(struct attr_barrier *barrier);
 
 /* Takes the answer to this question, to send it later. False: the caller may send it at once. */
-bool refresh_takes(struct refresh *refresh, fuse_req_t req, const struct kv_attr *attr,
-                   const struct fs_question *question);
+bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
+                        const struct fs_getattr_args *deferred);
 
 /* The thread that has sent this request. NULL: a program has. */
-struct refresh_run *refresh_asker(struct refresh *refresh, fuse_req_t req);
+struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req);
 /* The thread's request is answered with these attributes. */
-void refresh_told(struct refresh_run *run, const struct kv_attr *attr, bool leased);
+void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased);
 
 /* Others have changed this node, or may change it from now on without a recall. `id` 0: that holds for every node. */
-void refresh_recalled(struct refresh *refresh, uint64_t id);
+void attr_barrier_on_recall(struct attr_barrier *barrier, uint64_t id);
 
 #endif

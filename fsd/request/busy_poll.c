@@ -2,23 +2,23 @@
 
 #include <sched.h>
 
-bool pace_served(struct pace *pace, uint64_t now_ns)
+bool poll_state_on_served(struct poll_state *state, uint64_t now_ns)
 {
-    if (!pace->awake && now_ns < pace->rests_until_ns)
+    if (!state->is_polling && now_ns < state->backoff_until_ns)
         return false;
-    pace->awake = true;
-    pace->served_ns = now_ns;
+    state->is_polling = true;
+    state->served_ns = now_ns;
     return true;
 }
 
-bool pace_waited(struct pace *pace, uint64_t now_ns)
+bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns)
 {
-    uint64_t waited_ns = now_ns - pace->served_ns;
-    if (waited_ns > PACE_AWAKE_NS) {
-        pace->awake = false;
-        pace->rests_until_ns = now_ns + waited_ns * PACE_REST;
+    uint64_t waited_ns = now_ns - state->served_ns;
+    if (waited_ns > BUSY_POLL_WAIT_NS) {
+        state->is_polling = false;
+        state->backoff_until_ns = now_ns + waited_ns * BUSY_POLL_BACKOFF;
     }
-    return pace->awake;
+    return state->is_polling;
 }
 
 /* Called once in each turn of the loop, before it polls for events. */
@@ -26,7 +26,7 @@ static void on_idle(uv_idle_t *idle)
 {
     struct busy_poll *poll = idle->data;
     sched_yield();
-    if (!pace_waited(&poll->pace, uv_hrtime()))
+    if (!poll_state_on_idle(&poll->state, uv_hrtime()))
         uv_idle_stop(idle);
 }
 
@@ -38,7 +38,7 @@ void busy_poll_init(struct busy_poll *poll, uv_loop_t *loop)
 
 void busy_poll_served(struct busy_poll *poll)
 {
-    if (pace_served(&poll->pace, uv_hrtime()))
+    if (poll_state_on_served(&poll->state, uv_hrtime()))
         uv_idle_start(&poll->idle, on_idle);
 }
 

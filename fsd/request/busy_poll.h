@@ -4,8 +4,8 @@
  * the processor in between.
  *
  * Polling must cost nothing where it gains nothing: because no request comes, or because other processes keep the
- * processor. Both show as a wait of more than PACE_AWAKE_NS. After such a wait the loop sleeps as usual for PACE_REST
- * times as long. So polling wastes at most one part in PACE_REST of any time.
+ * processor. Both show as a wait of more than BUSY_POLL_WAIT_NS. After such a wait the loop sleeps as usual for
+ * BUSY_POLL_BACKOFF times as long. So polling wastes at most one part in BUSY_POLL_BACKOFF of any time.
  *
  * kvcored does not poll: its requests come from many clients, and on two processors polling gained nothing.
  */
@@ -16,23 +16,23 @@
 #include <stdint.h>
 #include <uv.h>
 
-enum { PACE_AWAKE_NS = 50 * 1000, PACE_REST = 32 };
+enum { BUSY_POLL_WAIT_NS = 50 * 1000, BUSY_POLL_BACKOFF = 32 };
 
 /* When to poll and when to rest. Times are in nanoseconds, by a clock that never goes back. All zeros to begin with. */
-struct pace {
-    uint64_t served_ns;      /* when something was served last; valid while awake */
-    uint64_t rests_until_ns; /* no polling before this time; valid while not awake */
-    bool awake;
+struct poll_state {
+    uint64_t served_ns;        /* when something was served last; valid while awake */
+    uint64_t backoff_until_ns; /* no polling before this time; valid while not awake */
+    bool is_polling;
 };
 
 /* A request or an answer was served. Returns whether to be awake now. */
-bool pace_served(struct pace *pace, uint64_t now_ns);
+bool poll_state_on_served(struct poll_state *state, uint64_t now_ns);
 /* The loop found nothing to serve. Returns whether to stay awake. */
-bool pace_waited(struct pace *pace, uint64_t now_ns);
+bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns);
 
 struct busy_poll {
     uv_idle_t idle; /* while it is active the loop does not sleep */
-    struct pace pace;
+    struct poll_state state;
 };
 
 void busy_poll_init(struct busy_poll *poll, uv_loop_t *loop);

@@ -12,7 +12,7 @@
 
 enum { INO_DIR = 2, INO_STATS = 3, INO_CONFIG = 4, INO_WATCH_DIR = 5, INO_SNAPSHOT = 16 };
 
-static const char *const opcode_names[OWN_OPCODES] = {
+static const char *const opcode_names[CONTROL_OPCODES] = {
     [FUSE_LOOKUP] = "lookup",
     [FUSE_FORGET] = "forget",
     [FUSE_GETATTR] = "getattr",
@@ -57,70 +57,70 @@ static const char *const opcode_names[OWN_OPCODES] = {
     [STATX_OPCODE] = "statx",
 };
 
-void own_close(struct own *own)
+void control_files_close(struct control_files *control)
 {
-    for (size_t i = 0; i < OWN_SNAPSHOTS_MAX; i++)
-        free(own->snapshots[i].text);
-    free(own->config);
-    own_watch_close(&own->watches);
+    for (size_t i = 0; i < CONTROL_SNAPSHOTS_MAX; i++)
+        free(control->snapshots[i].text);
+    free(control->config);
+    control_watch_close(&control->watches);
 }
 
-void own_count(struct own *own, unsigned opcode, size_t bytes)
+void control_files_count(struct control_files *control, unsigned opcode, size_t bytes)
 {
-    own->calls[opcode < OWN_OPCODES ? opcode : 0]++;
-    own->bytes_in += bytes;
+    control->calls[opcode < CONTROL_OPCODES ? opcode : 0]++;
+    control->bytes_in += bytes;
 }
 
-static bool is_own_ref(const struct kv_ref *ref)
+static bool is_control_ref(const struct kv_ref *ref)
 {
     if (ref->kind == KV_REF_KEY)
         return false;
     if (ref->kind == KV_REF_NAME && ref->id == FUSE_ROOT_ID && bytes_equal(ref->name, bytes_of(OWN_NAME)))
         return true;
-    return own_is(ino_of_id(ref->id));
+    return control_files_has_ino(ino_of_id(ref->id));
 }
 
-bool own_concerns(const struct kv_request *request)
+bool control_files_has_target(const struct kv_request *request)
 {
-    return is_own_ref(&request->node) || is_own_ref(&request->target);
+    return is_control_ref(&request->node) || is_control_ref(&request->target);
 }
 
 /* --- the texts --- */
 
 static const char *timeout_text(const struct fs *fs)
 {
-    static_assert(FS_REPLICA_KEEP_MS == 1000, "the text says the same");
+    static_assert(FS_REPLICA_CACHE_MS == 1000, "the text says the same");
     if (fs->from_replica)
         return "1 s";
     if (!fs->backend->shared)
         return "unlimited";
-    return !fs->leased ? "none" : fs->keeps_entries ? "leased" : "leased, names not";
+    return !fs->leased ? "none" : fs->caches_entries ? "leased" : "leased, names not";
 }
 
 static int write_stats(struct fs *fs, struct buf *text)
 {
-    const struct own *own = &fs->own;
+    const struct control_files *control = &fs->control;
     uint64_t total = 0;
     int rc = 0;
-    for (unsigned i = 0; i < OWN_OPCODES; i++)
-        total += own->calls[i];
+    for (unsigned i = 0; i < CONTROL_OPCODES; i++)
+        total += control->calls[i];
     rc = buf_printf(text, "store: %s\nconnected: %s\ncalls.total: %llu\n", fs->backend->shared ? "server" : "embedded",
                     backend_connected(fs->backend) ? "yes" : "no", (unsigned long long)total);
-    for (unsigned i = 0; i < OWN_OPCODES && rc == 0; i++)
-        if (own->calls[i])
+    for (unsigned i = 0; i < CONTROL_OPCODES && rc == 0; i++)
+        if (control->calls[i])
             rc = buf_printf(text, "calls.%s: %llu\n", opcode_names[i] ? opcode_names[i] : "other",
-                            (unsigned long long)own->calls[i]);
+                            (unsigned long long)control->calls[i]);
     if (rc == 0)
         rc = buf_printf(text,
                         "bytes.from_kernel: %llu\nbytes.to_kernel: %llu\ncache.inodes: %zu\n"
                         "cache.timeout: %s\nrequests.total: %llu\nrequests.allocated: %zu\n",
-                        (unsigned long long)own->bytes_in, (unsigned long long)own->bytes_out, fs->inodes.count,
-                        timeout_text(fs), (unsigned long long)own->requests, fs->call_count);
-    if (rc == 0 && own->tells_behind && backend_connected(fs->backend))
-        rc = buf_printf(text, "replica.behind_ms: %llu\n", (unsigned long long)own->behind_ms);
+                        (unsigned long long)control->bytes_in, (unsigned long long)control->bytes_out, fs->inodes.count,
+                        timeout_text(fs), (unsigned long long)control->requests, fs->call_count);
+    if (rc == 0 && control->has_behind_ms && backend_connected(fs->backend))
+        rc = buf_printf(text, "replica.behind_ms: %llu\n", (unsigned long long)control->behind_ms);
     if (rc == 0 && fs->recalls && !fs->from_replica)
         rc = buf_printf(text, "calls.known: %llu\nrecalls.received: %llu\nrecalls.stuck: %llu\nleases.lost: %llu\n",
-                        (unsigned long long)fs->known.answered, (unsigned long long)fs->recalls->received,
+                        (unsigned long long)fs->meta_cache.hits, (unsigned long long)fs->recalls->received,
                         (unsigned long long)fs->recalls->stuck, (unsigned long long)fs->recalls->lost);
     if (rc == 0 && fs_records_dentries(fs))
         rc = buf_printf(text, "cache.dentries: %zu\n", fs->dentries.count);
@@ -129,21 +129,21 @@ static int write_stats(struct fs *fs, struct buf *text)
 
 static int snapshot_new(struct fs *fs, bool config, fuse_ino_t *ret_ino)
 {
-    struct own *own = &fs->own;
-    for (unsigned tries = 0; tries < OWN_SNAPSHOTS_MAX; tries++) {
-        unsigned at = own->next++ % OWN_SNAPSHOTS_MAX;
-        struct own_snapshot *snapshot = &own->snapshots[at];
+    struct control_files *control = &fs->control;
+    for (unsigned tries = 0; tries < CONTROL_SNAPSHOTS_MAX; tries++) {
+        unsigned at = control->next++ % CONTROL_SNAPSHOTS_MAX;
+        struct control_snapshot *snapshot = &control->snapshots[at];
         if (snapshot->text)
             continue;
         struct buf text = {0};
-        int rc = config ? buf_printf(&text, "%s", own->config ? own->config : "") : write_stats(fs, &text);
+        int rc = config ? buf_printf(&text, "%s", control->config ? control->config : "") : write_stats(fs, &text);
         if (rc == 0)
             rc = buf_append(&text, "", 1); /* so that text.data is never NULL */
         if (rc < 0) {
             buf_close(&text);
             return rc;
         }
-        *snapshot = (struct own_snapshot){text.data, text.len - 1, 0, clock_real_ns(clock_system()), config};
+        *snapshot = (struct control_snapshot){text.data, text.len - 1, 0, clock_real_ns(clock_system()), config};
         *ret_ino = INO_SNAPSHOT + at;
         return 0;
     }
@@ -151,11 +151,11 @@ static int snapshot_new(struct fs *fs, bool config, fuse_ino_t *ret_ino)
 }
 
 /* NULL: the kernel has forgotten the snapshot, or there never was one. */
-static struct own_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
+static struct control_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
 {
-    if (ino < INO_SNAPSHOT || ino >= INO_SNAPSHOT + OWN_SNAPSHOTS_MAX)
+    if (ino < INO_SNAPSHOT || ino >= INO_SNAPSHOT + CONTROL_SNAPSHOTS_MAX)
         return NULL;
-    struct own_snapshot *snapshot = &fs->own.snapshots[ino - INO_SNAPSHOT];
+    struct control_snapshot *snapshot = &fs->control.snapshots[ino - INO_SNAPSHOT];
     return snapshot->text ? snapshot : NULL;
 }
 
@@ -166,12 +166,12 @@ static bool is_dir(fuse_ino_t ino) { return ino == INO_DIR || ino == INO_WATCH_D
 /* False: the kernel has forgotten the file, or there never was one. */
 static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
 {
-    const struct own_snapshot *snapshot = snapshot_of(fs, ino);
-    struct own_watch_file watch;
-    *ret_attr = attr_unknown_root(fs->root.btime_ns);
+    const struct control_snapshot *snapshot = snapshot_of(fs, ino);
+    struct control_watch_file watch;
+    *ret_attr = attr_placeholder_root(fs->root.btime_ns);
     ret_attr->id = id_of_ino(ino);
     /* A watch tells names in directories that not everybody may list. */
-    unsigned readers = ino == INO_WATCH_DIR || ino >= OWN_INO_WATCH ? 0400 : 0444;
+    unsigned readers = ino == INO_WATCH_DIR || ino >= CONTROL_INO_WATCH ? 0400 : 0444;
     if (is_dir(ino)) {
         ret_attr->mode = S_IFDIR | readers | readers >> 2;
         return true;
@@ -181,7 +181,7 @@ static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
     if (snapshot) {
         ret_attr->id = id_of_ino(snapshot->config ? INO_CONFIG : INO_STATS);
         ret_attr->size = snapshot->len;
-    } else if (ino >= OWN_INO_WATCH && own_watch_get(fs, ino - OWN_INO_WATCH, &watch)) {
+    } else if (ino >= CONTROL_INO_WATCH && control_watch_get(fs, ino - CONTROL_INO_WATCH, &watch)) {
         ret_attr->size = watch.size;
     } else {
         return false;
@@ -202,7 +202,7 @@ static void reply_entry(fuse_req_t req, fuse_ino_t ino)
     }
     entry.attr = attr_to_stat(&attr, &fs->view);
     if (fuse_reply_entry(req, &entry) < 0)
-        own_forget(req, ino, 1);
+        control_files_forget(req, ino, 1);
 }
 
 /* --- watch --- */
@@ -215,19 +215,19 @@ static void reply_watch(fuse_req_t req, int number, const char *name)
     struct notifier *notifier = fs_of(req)->notifier;
     if (notifier)
         notifier_entry(notifier, id_of_ino(INO_WATCH_DIR), bytes_of(name));
-    reply_entry(req, OWN_INO_WATCH + (fuse_ino_t)number);
+    reply_entry(req, CONTROL_INO_WATCH + (fuse_ino_t)number);
 }
 
 static const struct kv_request *finish_watch(struct fs_call *call, const struct kv_reply *reply)
 {
     int number = (int)call->offset;
     if (reply->error) {
-        own_watch_forget(call->fs, number, 1);
+        control_watch_forget(call->fs, number, 1);
         fuse_reply_err(call->req, reply->error == -EINVAL ? ENOENT : fs_errno(call, reply->error));
         return NULL;
     }
-    own_watch_begin(call->fs, number, reply);
-    reply_watch(call->req, number, own_watch_name(call->fs, number));
+    control_watch_begin(call->fs, number, reply);
+    reply_watch(call->req, number, control_watch_name(call->fs, number));
     return NULL;
 }
 
@@ -235,20 +235,20 @@ static const struct kv_request *finish_watch(struct fs_call *call, const struct 
 static void lookup_watch(fuse_req_t req, const char *name)
 {
     struct fs *fs = fs_of(req);
-    int number = own_watch_find(fs, name);
+    int number = control_watch_find(fs, name);
     if (number >= 0) {
-        own_watch_keep(fs, number);
+        control_watch_add_lookup(fs, number);
         reply_watch(req, number, name);
         return;
     }
-    number = own_watch_new(fs, name);
+    number = control_watch_new(fs, name);
     struct fs_call *call = number >= 0 ? fs_call(req, finish_watch) : NULL;
     if (call) {
         call->offset = (uint64_t)number;
-        if (fs_submit(call, own_watch_question(fs, number)) && !backend_connected(fs->backend))
+        if (fs_submit(call, control_watch_first_request(fs, number)) && !backend_connected(fs->backend))
             fs_set_deadline(call, -ETIMEDOUT); /* the notifier may wait for this lookup's lock */
     } else if (number >= 0) {
-        own_watch_forget(fs, number, 1);
+        control_watch_forget(fs, number, 1);
     } else {
         fuse_reply_err(req, -number);
     }
@@ -258,12 +258,12 @@ static void lookup_watch(fuse_req_t req, const char *name)
 
 static const struct kv_request *finish_behind(struct fs_call *call, const struct kv_reply *reply)
 {
-    struct own *own = &call->fs->own;
+    struct control_files *control = &call->fs->control;
     fuse_ino_t ino;
     const struct kv_field *behind = reply->error ? NULL : kv_reply_field(reply, "replication.behind_ms");
-    own->tells_behind = behind != NULL;
+    control->has_behind_ms = behind != NULL;
     if (behind)
-        own->behind_ms = behind->number;
+        control->behind_ms = behind->number;
     int rc = snapshot_new(call->fs, false, &ino);
     if (rc < 0) {
         fuse_reply_err(call->req, -rc);
@@ -285,7 +285,7 @@ static void lookup_stats_of_replica(fuse_req_t req)
 
 /* --- what the kernel asks --- */
 
-bool own_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
+bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
 {
     fuse_ino_t ino = INO_DIR;
     int rc = 0;
@@ -304,13 +304,13 @@ bool own_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
         rc = snapshot_new(fs_of(req), name[0] == 'c', &ino);
     else if (parent == INO_DIR && strcmp(name, "watch") == 0)
         ino = INO_WATCH_DIR;
-    else if (own_is(parent) && strcmp(name, ".") == 0)
+    else if (control_files_has_ino(parent) && strcmp(name, ".") == 0)
         ino = parent;
-    else if (own_is(parent))
+    else if (control_files_has_ino(parent))
         rc = -ENOENT;
     else
         return false;
-    struct own_snapshot *snapshot = snapshot_of(fs_of(req), ino);
+    struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
     if (snapshot)
         snapshot->lookups++;
     if (rc < 0)
@@ -320,42 +320,42 @@ bool own_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     return true;
 }
 
-bool own_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
+bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups)
 {
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
-    struct own_snapshot *snapshot = snapshot_of(fs_of(req), ino);
-    if (ino >= OWN_INO_WATCH)
-        own_watch_forget(fs_of(req), (int)(ino - OWN_INO_WATCH), lookups);
+    struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
+    if (ino >= CONTROL_INO_WATCH)
+        control_watch_forget(fs_of(req), (int)(ino - CONTROL_INO_WATCH), lookups);
     if (!snapshot)
         return true;
     snapshot->lookups -= lookups < snapshot->lookups ? lookups : snapshot->lookups;
     if (!snapshot->lookups) {
         free(snapshot->text);
-        *snapshot = (struct own_snapshot){0};
+        *snapshot = (struct control_snapshot){0};
     }
     return true;
 }
 
-bool own_getattr(fuse_req_t req, fuse_ino_t ino)
+bool control_files_getattr(fuse_req_t req, fuse_ino_t ino)
 {
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
     struct kv_attr attr;
     if (attr_of(fs_of(req), ino, &attr))
-        fs_reply_stat(req, fs_of(req)->asks_birth, &attr, 0);
+        fs_reply_stat(req, fs_of(req)->wants_btime, &attr, 0);
     else
         fuse_reply_err(req, ESTALE);
     return true;
 }
 
-bool own_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset)
+bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset)
 {
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
-    const struct own_snapshot *snapshot = snapshot_of(fs_of(req), ino);
-    struct own_watch_file watch = {0};
-    if (!snapshot && (ino < OWN_INO_WATCH || !own_watch_get(fs_of(req), ino - OWN_INO_WATCH, &watch))) {
+    const struct control_snapshot *snapshot = snapshot_of(fs_of(req), ino);
+    struct control_watch_file watch = {0};
+    if (!snapshot && (ino < CONTROL_INO_WATCH || !control_watch_get(fs_of(req), ino - CONTROL_INO_WATCH, &watch))) {
         fuse_reply_err(req, ESTALE);
         return true;
     }
@@ -366,7 +366,7 @@ bool own_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset)
 }
 
 /* With attributes or without, the kernel looks each name up. */
-bool own_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
+bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
 {
     static const struct {
         const char *name;
@@ -377,17 +377,18 @@ bool own_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool
                    {"stats", INO_STATS, S_IFREG},
                    {"config", INO_CONFIG, S_IFREG},
                    {"watch", INO_WATCH_DIR, S_IFDIR}};
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
     char data[1024];
-    size_t len = 0, room = size < sizeof data ? size : sizeof data;
+    size_t len = 0, capacity = size < sizeof data ? size : sizeof data;
     /* A file in watch exists when it is looked up, so there is nothing to list. */
     size_t count = ino == INO_WATCH_DIR ? 2 : sizeof entries / sizeof entries[0];
     for (size_t i = (size_t)offset; i < count; i++) {
         struct fuse_entry_param entry = {.attr = {.st_ino = id_of_ino(entries[i].ino), .st_mode = entries[i].mode}};
-        size_t need = plus ? fuse_add_direntry_plus(req, data + len, room - len, entries[i].name, &entry, (off_t)i + 1)
-                           : fuse_add_direntry(req, data + len, room - len, entries[i].name, &entry.attr, (off_t)i + 1);
-        if (need > room - len)
+        size_t need =
+            plus ? fuse_add_direntry_plus(req, data + len, capacity - len, entries[i].name, &entry, (off_t)i + 1)
+                 : fuse_add_direntry(req, data + len, capacity - len, entries[i].name, &entry.attr, (off_t)i + 1);
+        if (need > capacity - len)
             break;
         len += need;
     }
@@ -395,17 +396,17 @@ bool own_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool
     return true;
 }
 
-bool own_getxattr(fuse_req_t req, fuse_ino_t ino)
+bool control_files_getxattr(fuse_req_t req, fuse_ino_t ino)
 {
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
     fuse_reply_err(req, ENODATA);
     return true;
 }
 
-bool own_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
+bool control_files_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
 {
-    if (!own_is(ino))
+    if (!control_files_has_ino(ino))
         return false;
     if (size)
         fuse_reply_buf(req, NULL, 0);

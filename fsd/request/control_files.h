@@ -23,12 +23,12 @@
 #include <stdatomic.h>
 
 enum {
-    OWN_SNAPSHOTS_MAX = 256, /* texts that the kernel has not forgotten; beyond that a lookup fails with ENFILE */
-    OWN_OPCODES = 64,        /* of FUSE, by number */
-    OWN_INO_WATCH = 1024,    /* the first of OWN_WATCHES_MAX inode numbers */
+    CONTROL_SNAPSHOTS_MAX = 256, /* texts that the kernel has not forgotten; beyond that a lookup fails with ENFILE */
+    CONTROL_OPCODES = 64,        /* of FUSE, by number */
+    CONTROL_INO_WATCH = 1024,    /* the first of CONTROL_WATCHES_MAX inode numbers */
 };
 
-struct own_snapshot {
+struct control_snapshot {
     char *text; /* NULL: free */
     size_t len;
     uint64_t lookups;
@@ -36,37 +36,37 @@ struct own_snapshot {
     bool config;
 };
 
-struct own {
+struct control_files {
     char *config; /* the text of .kvfs/config; NULL: empty */
-    uint64_t calls[OWN_OPCODES];
+    uint64_t calls[CONTROL_OPCODES];
     uint64_t requests;              /* to the store; to a server each is a round trip */
     uint64_t bytes_in;              /* from the kernel */
     atomic_uint_fast64_t bytes_out; /* to the kernel; the notifier's thread writes, too */
     uint64_t behind_ms;             /* how far the replica said it was behind ... */
-    bool tells_behind;              /* ... if it said so */
+    bool has_behind_ms;             /* ... if it said so */
     unsigned next;
-    struct own_snapshot snapshots[OWN_SNAPSHOTS_MAX];
-    struct own_watches watches;
+    struct control_snapshot snapshots[CONTROL_SNAPSHOTS_MAX];
+    struct control_watches watches;
 };
 
-void own_close(struct own *own);
+void control_files_close(struct control_files *control);
 
 /* Counts a message of the kernel. */
-void own_count(struct own *own, unsigned opcode, size_t bytes);
+void control_files_count(struct control_files *control, unsigned opcode, size_t bytes);
 
 /* Is this the inode number of a file in .kvfs, or of .kvfs itself? (1 is the root, which belongs to the store.) */
-static inline bool own_is(fuse_ino_t ino) { return ino > 1 && ino < 1 << 14; }
+static inline bool control_files_has_ino(fuse_ino_t ino) { return ino > 1 && ino < 1 << 14; }
 
 /* Does the request name .kvfs or something in it, which no store knows? */
-bool own_concerns(const struct kv_request *request);
+bool control_files_has_target(const struct kv_request *request);
 
 /* Each of these answers the request and returns true, or returns false if the inode is not one of ours. */
-bool own_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
-bool own_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups); /* answers nothing */
-bool own_getattr(fuse_req_t req, fuse_ino_t ino);
-bool own_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset);
-bool own_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus);
-bool own_getxattr(fuse_req_t req, fuse_ino_t ino);
-bool own_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);
+bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);
+bool control_files_forget(fuse_req_t req, fuse_ino_t ino, uint64_t lookups); /* answers nothing */
+bool control_files_getattr(fuse_req_t req, fuse_ino_t ino);
+bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset);
+bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus);
+bool control_files_getxattr(fuse_req_t req, fuse_ino_t ino);
+bool control_files_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size);
 
 #endif

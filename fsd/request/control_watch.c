@@ -8,12 +8,12 @@
 
 #include <stdlib.h>
 
-struct own_watch {
+struct control_watch {
     struct kv_call call; /* first: what the backend hands back */
     struct fs *fs;
     int number;
     uint64_t lookups;
-    bool asking;
+    bool in_flight;
     struct kv_request request; /* offset: the index of the last change in the file */
     struct buf cursor;
     struct kv_ref key;
@@ -47,25 +47,25 @@ static struct bytes decode_name(const char *name, char *out)
     return (struct bytes){out, len};
 }
 
-static struct own_watch *watch_of(struct fs *fs, uint64_t number)
+static struct control_watch *watch_of(struct fs *fs, uint64_t number)
 {
-    return number < OWN_WATCHES_MAX ? fs->own.watches.files[number] : NULL;
+    return number < CONTROL_WATCHES_MAX ? fs->control.watches.files[number] : NULL;
 }
 
 /* The key as this mount names it: without the directory that is mounted. */
-static struct bytes watch_key(const struct own_watch *watch)
+static struct bytes watch_key(const struct control_watch *watch)
 {
     struct event event = {.key = watch->key.name};
-    part_event(watch->fs->part, &event);
+    subdir_translate_event(watch->fs->subdir, &event);
     return event.key;
 }
 
-int own_watch_find(struct fs *fs, const char *name)
+int control_watch_find(struct fs *fs, const char *name)
 {
     char out[NAME_BYTES_MAX + 1];
     struct bytes key = decode_name(name, out);
-    for (int i = 0; i < OWN_WATCHES_MAX; i++) {
-        const struct own_watch *watch = fs->own.watches.files[i];
+    for (int i = 0; i < CONTROL_WATCHES_MAX; i++) {
+        const struct control_watch *watch = fs->control.watches.files[i];
         if (watch && watch->lookups && bytes_equal(watch_key(watch), key))
             return i;
     }
@@ -74,7 +74,7 @@ int own_watch_find(struct fs *fs, const char *name)
 
 /* --- the text --------------------------------------------------------------------------------------------------- */
 
-static void add_line(struct own_watch *watch, const struct event *event)
+static void add_line(struct control_watch *watch, const struct event *event)
 {
     char *line = NULL;
     size_t len = 0;
@@ -87,7 +87,7 @@ static void add_line(struct own_watch *watch, const struct event *event)
     free(line);
 }
 
-static void add_gone(struct own_watch *watch)
+static void add_gone_line(struct control_watch *watch)
 {
     struct event event = {.index = watch->request.offset, .what = bytes_of("gone"), .key = watch_key(watch)};
     add_line(watch, &event);
@@ -95,27 +95,27 @@ static void add_gone(struct own_watch *watch)
 
 /* Shows the file's new size to the kernel. On an embedded store it must first drop its old pages (control_watch.h,
  * SIZE). */
-static void show(struct own_watch *watch)
+static void publish_size(struct control_watch *watch)
 {
     const struct fs *fs = watch->fs;
     watch->time_ns = clock_real_ns(clock_system());
     if (fs->backend->shared || !fs->notifier ||
-        !notifier_inode(fs->notifier, id_of_ino(OWN_INO_WATCH + (fuse_ino_t)watch->number), true))
+        !notifier_inode(fs->notifier, id_of_ino(CONTROL_INO_WATCH + (fuse_ino_t)watch->number), true))
         watch->size = watch->text.len;
 }
 
-void own_watch_told(struct fs *fs)
+void control_watch_on_notified(struct fs *fs)
 {
-    for (int i = 0; i < OWN_WATCHES_MAX; i++)
-        if (fs->own.watches.files[i])
-            fs->own.watches.files[i]->size = fs->own.watches.files[i]->text.len;
+    for (int i = 0; i < CONTROL_WATCHES_MAX; i++)
+        if (fs->control.watches.files[i])
+            fs->control.watches.files[i]->size = fs->control.watches.files[i]->text.len;
 }
 
 /* --- following -------------------------------------------------------------------------------------------------- */
 
-static void watch_free(struct own_watch *watch)
+static void watch_free(struct control_watch *watch)
 {
-    watch->fs->own.watches.files[watch->number] = NULL;
+    watch->fs->control.watches.files[watch->number] = NULL;
     buf_close(&watch->text);
     buf_close(&watch->cursor);
     buf_close(&watch->bytes);
@@ -123,14 +123,14 @@ static void watch_free(struct own_watch *watch)
 }
 
 /* Adds the store's events to the file. False: do not ask again. */
-static bool take(struct own_watch *watch, const struct kv_reply *reply)
+static bool append_events(struct control_watch *watch, const struct kv_reply *reply)
 {
     struct event event;
     size_t at = 0;
     bool grown = false;
     if (reply->error) {
-        add_gone(watch);
-        show(watch);
+        add_gone_line(watch);
+        publish_size(watch);
         watch->request.options = 0; /* the next request begins at the store's present index */
         return reply->error == -ERANGE;
     }
@@ -140,64 +140,64 @@ static bool take(struct own_watch *watch, const struct kv_reply *reply)
             continue;
         }
         watch->request.offset = event.index;
-        if (!part_event(watch->fs->part, &event))
+        if (!subdir_translate_event(watch->fs->subdir, &event))
             continue;
-        if (watch->text.len >= OWN_WATCH_BYTES_MAX) {
+        if (watch->text.len >= CONTROL_WATCH_BYTES_MAX) {
             watch->text.len = 0;
-            add_gone(watch);
+            add_gone_line(watch);
         }
         add_line(watch, &event);
         grown = true;
     }
     if (grown)
-        show(watch);
+        publish_size(watch);
     return true;
 }
 
-static void ask(struct own_watch *watch)
+static void request_events(struct control_watch *watch)
 {
     const struct kv_reply *reply;
     do
         reply = backend_submit(watch->fs->backend, &watch->request, &watch->call);
-    while (reply && take(watch, reply));
-    watch->asking = !reply;
+    while (reply && append_events(watch, reply));
+    watch->in_flight = !reply;
 }
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct own_watch *watch = (struct own_watch *)call;
-    watch->asking = false;
+    struct control_watch *watch = (struct control_watch *)call;
+    watch->in_flight = false;
     if (!watch->lookups)
         watch_free(watch);
-    else if (reply->error != -ECANCELED && take(watch, reply))
-        ask(watch);
+    else if (reply->error != -ECANCELED && append_events(watch, reply))
+        request_events(watch);
 }
 
 /* --- life ------------------------------------------------------------------------------------------------------- */
 
 /* The key as the store names it: with the directory that is mounted. */
-static int whole_key(const struct fs *fs, const char *name, struct buf *ret_key)
+static int build_full_key(const struct fs *fs, const char *name, struct buf *ret_key)
 {
     char out[NAME_BYTES_MAX + 1];
     struct bytes key = decode_name(name, out);
-    int rc = buf_reserve(ret_key, fs->part.len + 1 + key.len);
+    int rc = buf_reserve(ret_key, fs->subdir.len + 1 + key.len);
     if (rc < 0)
         return rc;
-    (void)buf_append(ret_key, fs->part.data, fs->part.len);
-    if (fs->part.len && key.len)
+    (void)buf_append(ret_key, fs->subdir.data, fs->subdir.len);
+    if (fs->subdir.len && key.len)
         (void)buf_append(ret_key, "/", 1);
     return buf_append(ret_key, key.data, key.len);
 }
 
-int own_watch_new(struct fs *fs, const char *name)
+int control_watch_new(struct fs *fs, const char *name)
 {
     int number = 0;
-    while (number < OWN_WATCHES_MAX && fs->own.watches.files[number])
+    while (number < CONTROL_WATCHES_MAX && fs->control.watches.files[number])
         number++;
-    if (number == OWN_WATCHES_MAX)
+    if (number == CONTROL_WATCHES_MAX)
         return -ENFILE;
-    struct own_watch *watch = calloc(1, sizeof *watch);
-    if (!watch || whole_key(fs, name, &watch->bytes) < 0) {
+    struct control_watch *watch = calloc(1, sizeof *watch);
+    if (!watch || build_full_key(fs, name, &watch->bytes) < 0) {
         free(watch);
         return -ENOMEM;
     }
@@ -209,52 +209,52 @@ int own_watch_new(struct fs *fs, const char *name)
     watch->key = kv_ref_key(buf_bytes(&watch->bytes));
     watch->request = (struct kv_request){.op = KV_OP_WATCH, .nodes = &watch->key, .node_count = 1};
     watch->time_ns = clock_real_ns(clock_system());
-    fs->own.watches.files[number] = watch;
+    fs->control.watches.files[number] = watch;
     return number;
 }
 
-const char *own_watch_name(struct fs *fs, int number) { return watch_of(fs, (uint64_t)number)->name; }
+const char *control_watch_name(struct fs *fs, int number) { return watch_of(fs, (uint64_t)number)->name; }
 
-const struct kv_request *own_watch_question(struct fs *fs, int number)
+const struct kv_request *control_watch_first_request(struct fs *fs, int number)
 {
     return &watch_of(fs, (uint64_t)number)->request;
 }
 
-void own_watch_begin(struct fs *fs, int number, const struct kv_reply *reply)
+void control_watch_begin(struct fs *fs, int number, const struct kv_reply *reply)
 {
-    struct own_watch *watch = watch_of(fs, (uint64_t)number);
-    if (take(watch, reply))
-        ask(watch);
+    struct control_watch *watch = watch_of(fs, (uint64_t)number);
+    if (append_events(watch, reply))
+        request_events(watch);
 }
 
-void own_watch_keep(struct fs *fs, int number) { watch_of(fs, (uint64_t)number)->lookups++; }
+void control_watch_add_lookup(struct fs *fs, int number) { watch_of(fs, (uint64_t)number)->lookups++; }
 
-void own_watch_forget(struct fs *fs, int number, uint64_t lookups)
+void control_watch_forget(struct fs *fs, int number, uint64_t lookups)
 {
-    struct own_watch *watch = watch_of(fs, (uint64_t)number);
+    struct control_watch *watch = watch_of(fs, (uint64_t)number);
     if (!watch || !watch->lookups)
         return;
     watch->lookups -= lookups < watch->lookups ? lookups : watch->lookups;
     if (watch->lookups)
         return;
-    if (watch->asking)
+    if (watch->in_flight)
         backend_withdraw(fs->backend, &watch->call); /* on_reply frees the watch */
     else
         watch_free(watch);
 }
 
-bool own_watch_get(struct fs *fs, uint64_t number, struct own_watch_file *ret_file)
+bool control_watch_get(struct fs *fs, uint64_t number, struct control_watch_file *ret_file)
 {
-    const struct own_watch *watch = watch_of(fs, number);
+    const struct control_watch *watch = watch_of(fs, number);
     if (!watch || !watch->lookups)
         return false;
-    *ret_file = (struct own_watch_file){buf_bytes(&watch->text), watch->size, watch->time_ns};
+    *ret_file = (struct control_watch_file){buf_bytes(&watch->text), watch->size, watch->time_ns};
     return true;
 }
 
-void own_watch_close(struct own_watches *watches)
+void control_watch_close(struct control_watches *watches)
 {
-    for (int i = 0; i < OWN_WATCHES_MAX; i++)
+    for (int i = 0; i < CONTROL_WATCHES_MAX; i++)
         if (watches->files[i])
             watch_free(watches->files[i]);
 }

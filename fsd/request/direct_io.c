@@ -1,33 +1,33 @@
 #include "fsd/request/direct_io.h"
 
-/* Counts from 1, since 0 means never (struct inode_slot). */
+/* Counts from 1, since 0 means never (struct lookup_entry). */
 static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->timer.loop) / 60000); }
 
-void direct_note_others(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
+void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
 {
-    if (!direct_is(file))
-        inodes_set_paged(&fs->inodes, id, minute_now(fs));
+    if (!direct_io_is_direct(file))
+        lookup_counts_set_paged(&fs->inodes, id, minute_now(fs));
 }
 
 /* Makes the kernel drop what the write has made out of date. True: the notifier does it, later. */
-static bool tell(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
+static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
-    uint32_t paged = inodes_paged(&fs->inodes, id);
+    uint32_t paged = lookup_counts_paged(&fs->inodes, id);
     if (!fs->notifier || !paged) {
         fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0); /* attributes only, so this cannot block */
         return false;
     }
-    if (minute_now(fs) - paged < DIRECT_LONG_AGO_MINUTES)
+    if (minute_now(fs) - paged < DIRECT_IO_COLD_MINUTES)
         return notifier_range(fs->notifier, id, offset, size);
-    inodes_set_paged(&fs->inodes, id, 0);
+    lookup_counts_set_paged(&fs->inodes, id, 0);
     return notifier_inode(fs->notifier, id, true);
 }
 
-bool direct_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
+bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
-    bool waits = tell(fs, id, offset, size) && fs->direct_waiting < fs->direct_waiting_max;
+    bool waits = invalidate_range(fs, id, offset, size) && fs->direct_waiting < fs->direct_waiting_max;
     fs->direct_waiting += waits;
     return waits;
 }
 
-void direct_told(struct fs *fs) { fs->direct_waiting--; }
+void direct_io_on_notified(struct fs *fs) { fs->direct_waiting--; }

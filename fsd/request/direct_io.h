@@ -21,17 +21,17 @@
 
 #include "fsd/request/fs.h"
 
-enum { DIRECT_LONG_AGO_MINUTES = 2 };
+enum { DIRECT_IO_COLD_MINUTES = 2 };
 
 /* Is this read or write direct? Only then does the kernel name an owner of locks with it. */
-static inline bool direct_is(const struct fuse_file_info *file) { return file->lock_owner; }
+static inline bool direct_io_is_direct(const struct fuse_file_info *file) { return file->lock_owner; }
 
 /* Notes that the kernel's cache may get bytes of this file, unless the read or write is direct. */
-void direct_note_others(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
+void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
 
 /* Call it after each direct write. True: answer the write only when the notifier has told the kernel everything
- * (fs_await_kernel), and call direct_told then. */
-bool direct_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
-void direct_told(struct fs *fs);
+ * (fs_await_kernel), and call direct_io_on_notified then. */
+bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
+void direct_io_on_notified(struct fs *fs);
 
 #endif

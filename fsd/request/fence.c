@@ -15,7 +15,7 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
 {
     if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED))
         return 0;
-    if (request->op == KV_OP_STAT && !call->question.by_file)
+    if (request->op == KV_OP_STAT && !call->getattr.is_open_file)
         return 0;
     if (request->op == KV_OP_SETATTR && !(request->options & KV_OPT_SIZE))
         return 0;
@@ -24,39 +24,39 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
 
 /* --- who is fenced --- */
 
-struct search {
-    struct holders *holders;
+struct fence_search {
+    struct lock_owners *owners;
     uint32_t thread;
-    const struct holder *last; /* the locks of one owner are listed together */
+    const struct tracked_owner *last; /* the locks of one owner are listed together */
     bool found;
 };
 
-static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *claim, bool waits)
+static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
-    struct search *search = user;
-    const struct holder *holder = holders_find(search->holders, id, claim->owner);
+    struct fence_search *search = user;
+    const struct tracked_owner *owner = lock_owners_find(search->owners, id, spec->owner);
     (void)waits;
-    if (!holder || holder != search->last) /* an owner without a holder is still being looked up */
-        search->found = !holder || !search->thread || holders_includes(search->holders, holder, search->thread);
-    search->last = holder;
+    if (!owner || owner != search->last) /* an owner without a holder is still being looked up */
+        search->found = !owner || !search->thread || lock_owners_includes(search->owners, owner, search->thread);
+    search->last = owner;
     return !search->found;
 }
 
 static bool has_caller_lost(const struct fs_call *call, uint64_t id)
 {
-    struct closes *closes = call->fs->closes;
-    struct search search = {.holders = &closes->holders, .thread = (uint32_t)fuse_req_ctx(call->req)->pid};
-    if (!locks_has(&closes->granted.lost, id))
+    struct lock_release *release = call->fs->lock_release;
+    struct fence_search search = {.owners = &release->owners, .thread = (uint32_t)fuse_req_ctx(call->req)->pid};
+    if (!locks_has(&release->held.lost, id))
         return false;
-    closes_poll(closes, id);
-    locks_each(&closes->granted.lost, id, on_lost_lock, &search);
+    lock_release_poll(release, id);
+    locks_each(&release->held.lost, id, on_lost_lock, &search);
     return search.found;
 }
 
 static bool is_fenced(const struct fs_call *call, const struct kv_request *request, uint64_t id)
 {
     if (request->op == KV_OP_LOCK)
-        return granted_has_lost(&call->fs->closes->granted, id, request->owner);
+        return held_locks_has_lost(&call->fs->lock_release->held, id, request->owner);
     return has_caller_lost(call, id) || (request->op == KV_OP_COPY && has_caller_lost(call, request->node.id));
 }
 
@@ -82,19 +82,19 @@ const struct kv_reply *fence_prepare(struct fs_call *call, const struct kv_reque
 {
     static const struct kv_reply lost = {.error = KV_LOCKLOST}, no_memory = {.error = -ENOMEM};
     struct fence_call *fence = &call->fence;
-    struct closes *closes = call->fs->closes;
+    struct lock_release *release = call->fs->lock_release;
     bool is_retry = fence->id;
-    uint64_t id = closes ? file_of(call, request) : 0;
+    uint64_t id = release ? file_of(call, request) : 0;
     fence->id = 0;
     if (!id)
         return NULL;
     if (is_fenced(call, request, id))
         return &lost;
     if (request->op == KV_OP_LOCK) {
-        granted_note_conversion(&closes->granted, request);
-        lock_calls_add(&closes->lock_calls, &call->lock, &call->second);
+        held_locks_record_conversion(&release->held, request);
+        lock_calls_add(&release->lock_calls, &call->lock, &call->second);
     }
-    if (!locks_has(&closes->granted.locks, id))
+    if (!locks_has(&release->held.locks, id))
         return NULL;
     if (!is_retry) {
         fence->rejections = 0;
@@ -110,11 +110,11 @@ const struct kv_request *fence_retry(struct fs_call *call, const struct kv_reply
 {
     struct fence_call *fence = &call->fence;
     bool may_be_source = fence->request.op == KV_OP_COPY && reply->error == -ESTALE;
-    if (!fence->id || !lock_check_is_rejection(reply->error) || may_be_source || call->given_up) {
+    if (!fence->id || !lock_check_is_rejection(reply->error) || may_be_source || call->is_aborted) {
         fence->id = 0;
         return NULL;
     }
-    lock_check_note_rejection(&call->fs->closes->check, fence->id, &fence->rejections);
+    lock_check_count_rejection(&call->fs->lock_release->check, fence->id, &fence->rejections);
     return &fence->request;
 }
 
@@ -129,7 +129,7 @@ void fence_invalidate(void *user, uint64_t id)
 
 bool fence_forbids_caching(const struct fs *fs, uint64_t id)
 {
-    const struct closes *closes = fs->closes;
-    return closes && (locks_has(&closes->granted.lost, id) ||
-                      (closes->check.is_running && locks_has(&closes->granted.locks, id)));
+    const struct lock_release *release = fs->lock_release;
+    return release &&
+           (locks_has(&release->held.lost, id) || (release->check.is_running && locks_has(&release->held.locks, id)));
 }

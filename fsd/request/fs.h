@@ -48,12 +48,12 @@
 
 enum {
     FS_GRACE_MS = 1000,
-    FS_REPLICA_KEEP_MS = 1000,  /* how long the kernel keeps what a replica has said */
-    FS_NEGATIVE_KEEP_MS = 1000, /* the timeout of a negative dentry whose record is not retained (dentries.h) */
-    FS_CALLS_MAX = 65536,       /* requests of the kernel that wait for the store; past that they fail with EAGAIN */
+    FS_REPLICA_CACHE_MS = 1000,  /* how long the kernel keeps what a replica has said */
+    FS_NEGATIVE_CACHE_MS = 1000, /* the timeout of a negative dentry whose record is not retained (dentries.h) */
+    FS_CALLS_MAX = 65536,        /* requests of the kernel that wait for the store; past that they fail with EAGAIN */
 };
 
-struct closes;
+struct lock_release;
 struct device;
 struct recalls;
 struct fs_call;
@@ -62,10 +62,10 @@ struct fs_call;
 typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv_reply *reply);
 
 /* What a getattr of the kernel asks for. */
-struct fs_question {
-    bool asks_birth; /* see fs.asks_birth */
-    bool by_file;    /* the kernel asks about an open file */
-    bool again;      /* the server was asked once more (attr_barrier.h) */
+struct fs_getattr_args {
+    bool wants_btime;  /* see fs.wants_btime */
+    bool is_open_file; /* the kernel asks about an open file */
+    bool is_retry;     /* the server was asked once more (attr_barrier.h) */
 };
 
 /* A dentry that an operation names. The name is a copy, since the kernel's message is gone when the reply arrives. */
@@ -86,21 +86,21 @@ struct fs_call {
     uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
     size_t size;           /* of the buffer to fill, or the bytes written */
     uint64_t recall_count; /* fs.recall_count when the store was asked */
-    struct known_ask ask;
-    bool tells; /* the answer may tell of a node; counted in `era` (struct gone) */
-    unsigned era;
-    struct fs_question question;
-    int flags;                  /* create: open(2)'s; rename: renameat2(2)'s; readdir: whether with attributes */
-    bool waits;                 /* waits for a lock, for any time; a signal withdraws the request at once */
-    bool awaits_kernel;         /* waits for the notifier, not the store: see fs_await_kernel */
-    bool given_up;              /* ended without an answer: the store may still carry it out */
-    struct kv_request second;   /* what an operation of two steps asks for next */
-    bool asks_when_told;        /* after awaits_kernel: send `second`; false: only answer the kernel */
-    struct buf kept;            /* bytes that `second` borrows; the kernel's message is gone by then */
-    struct fence_call fence;    /* the request that was sent under a lock */
-    struct lock_call lock;      /* of a lock request */
-    fs_finish *finish_entitled; /* see asker_entitle */
-    int end_code;               /* the error that ends the call at its deadline */
+    struct meta_cache_request sent;
+    bool may_return_inode; /* the answer may tell of a node; counted in `era` (struct inuse_replies) */
+    unsigned generation;
+    struct fs_getattr_args getattr;
+    int flags;                /* create: open(2)'s; rename: renameat2(2)'s; readdir: whether with attributes */
+    bool waits;               /* waits for a lock, for any time; a signal withdraws the request at once */
+    bool awaits_kernel;       /* waits for the notifier, not the store: see fs_await_kernel */
+    bool is_aborted;          /* ended without an answer: the store may still carry it out */
+    struct kv_request second; /* what an operation of two steps asks for next */
+    bool sends_second;        /* after awaits_kernel: send `second`; false: only answer the kernel */
+    struct buf second_bytes;  /* bytes that `second` borrows; the kernel's message is gone by then */
+    struct fence_call fence;  /* the request that was sent under a lock */
+    struct lock_call lock;    /* of a lock request */
+    fs_finish *saved_finish;  /* see caller_add_conditions */
+    int end_code;             /* the error that ends the call at its deadline */
     int64_t deadline_ms;
     struct fs_call *next, *previous; /* in the list of deadlines, or (next) in the free list */
     struct fs_call *next_awaiting;
@@ -111,8 +111,8 @@ struct fs_call {
 struct fs_lister {
     struct kv_call call; /* first */
     struct fs *fs;
-    struct known_ask ask;
-    bool asking;
+    struct meta_cache_request sent;
+    bool in_flight;
 };
 
 struct fs {
@@ -122,37 +122,37 @@ struct fs {
     char mountpoint[4096];
     char device_number[32];    /* of the file system, "0:39"; empty: unknown */
     struct notifier *notifier; /* borrowed; NULL: the kernel is told nothing, and may show old data for a while */
-    bool leased;        /* the kernel may keep answers that the server marks as leased, until they are recalled */
-    bool keeps_entries; /* the kernel may keep directory entries as well (recalls.h) */
+    bool leased;         /* the kernel may keep answers that the server marks as leased, until they are recalled */
+    bool caches_entries; /* the kernel may keep directory entries as well (recalls.h) */
     /* The store is read from a replica, which is a little behind and recalls nothing. So the kernel keeps each answer
      * for a moment and no longer. */
     bool from_replica;
-    struct kernel kernel;
-    bool asks_for_missing;    /* the kernel may not keep that a name is missing (kernel.h) */
-    bool pages_late;          /* nor any attributes now: a recall was acknowledged before its pages were dropped */
-    struct bytes part;        /* the key of the directory that is mounted; empty: all of the store (subdir.h) */
-    bool submounts;           /* others may be mounted inside; then no entries are kept (recalls.h) */
-    int64_t trusted_until_ms; /* when the leases end, a time of clock_mono_ms */
+    struct kernel_features kernel;
+    bool no_negative_dentries; /* the kernel may not keep that a name is missing (kernel.h) */
+    bool has_stale_pages;      /* nor any attributes now: a recall was acknowledged before its pages were dropped */
+    struct bytes subdir;       /* the key of the directory that is mounted; empty: all of the store (subdir.h) */
+    bool submounts;            /* others may be mounted inside; then no entries are kept (recalls.h) */
+    int64_t lease_end_ms;      /* when the leases end, a time of clock_mono_ms */
     uint64_t recall_count; /* recalls so far, and leases lost or got: no answer is kept if one came since its request */
-    struct closes *closes; /* ends locks; NULL: the kernel keeps the locks, for this host alone */
-    struct recalls *recalls; /* for the stats; NULL: an embedded store */
-    struct known known;      /* what can be answered without asking the server */
+    struct lock_release *lock_release; /* ends locks; NULL: the kernel keeps the locks, for this host alone */
+    struct recalls *recalls;           /* for the stats; NULL: an embedded store */
+    struct meta_cache meta_cache;      /* what can be answered without asking the server */
     struct fs_lister lister;
-    struct kv_request asked; /* room for a request that gets more options before it is sent */
+    struct kv_request request; /* room for a request that gets more options before it is sent */
     struct attr_view view;
-    bool syncs_changes; /* mount options sync and dirsync: changes are answered when they are on disk */
-    struct own own;
+    bool syncs_writes; /* mount options sync and dirsync: changes are answered when they are on disk */
+    struct control_files control;
     struct busy_poll busy;
-    bool asks_birth;     /* the request being run is a getattr that wants the time of birth too (statx.h) */
-    bool drops_setid;    /* the request being run takes set-id bits off a file that has them (kernel.h) */
-    uint64_t setid_left; /* a node whose set-id bits the next write to it has to take off (ops_inode.c) */
-    bool asks_unnamed;   /* the request being run creates a file without a name (O_TMPFILE) */
-    struct inodes inodes;
+    bool wants_btime;          /* the request being run is a getattr that wants the time of birth too (statx.h) */
+    bool drops_setid;          /* the request being run takes set-id bits off a file that has them (kernel.h) */
+    uint64_t setid_pending_id; /* a node whose set-id bits the next write to it has to take off (ops_inode.c) */
+    bool is_tmpfile;           /* the request being run creates a file without a name (O_TMPFILE) */
+    struct lookup_counts inodes;
     struct dentries dentries;
-    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_KEEP_MS ends, a time of clock_mono_ms */
-    struct refresh refresh;      /* of a server */
+    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS ends, a time of clock_mono_ms */
+    struct attr_barrier barrier; /* of a server */
     struct releases releases;
-    struct gone gone;
+    struct inuse_replies inuse;
     struct kv_attr root; /* the root's attributes, as last known */
     struct buf scratch;  /* listings and xattr names */
     struct buf groups;   /* the groups of the last asker (caller.h) */
@@ -171,7 +171,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
 void fs_close(struct fs *fs);
 
 /* Call it after a batch of requests from the kernel: sends the releases that have gathered. */
-void fs_turn_end(struct fs *fs);
+void fs_end_batch(struct fs *fs);
 
 static inline struct fs *fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
 
@@ -184,11 +184,11 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish);
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
 /* For a finish function, which then returns NULL: the call goes on when the notifier has told the kernel everything.
  * With `asks` it then sends call->second; without, it calls call->finish with an empty reply. */
-void fs_await_kernel(struct fs_call *call, bool asks);
+void fs_await_kernel(struct fs_call *call, bool sends_second);
 /* The notifier has told the kernel everything, or ends. */
-void fs_told(struct fs *fs);
+void fs_on_notified(struct fs *fs);
 /* Asks for a node's attributes on behalf of a getattr. `soon`: it fails if the server does not answer soon. */
-void fs_ask_attr(fuse_req_t req, uint64_t id, const struct fs_question *question, bool soon);
+void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
 /* Ends a call that waits with `code`, unless it is answered within FS_GRACE_MS. */
 void fs_set_deadline(struct fs_call *call, int code);
 
@@ -205,16 +205,16 @@ int fs_errno(const struct fs_call *call, int error);
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
 /* Answers a getattr from `known`, without asking the server. */
-void fs_reply_known(fuse_req_t req, const struct fs_question *question, const struct kv_attr *attr);
+void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
 /* Answers a getattr, with the time of birth if the kernel asked for it. */
-void fs_reply_stat(fuse_req_t req, bool asks_birth, const struct kv_attr *attr, double timeout_s);
+void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
-void fs_reply_last_known_root(fuse_req_t req, bool asks_birth);
+void fs_reply_last_known_root(fuse_req_t req, bool wants_btime);
 /* May `known` be used? The leases may have run out while kvfs was stopped or the machine slept, and the loop may not
  * have noticed yet. */
-static inline bool fs_knows(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->trusted_until_ms; }
+static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
 /* May the kernel keep what this answer says? */
-bool fs_may_keep(const struct fs_call *call, bool leased);
+bool fs_may_cache(const struct fs_call *call, bool leased);
 /* Counts the kernel's lookup and fills *ret_entry for the answer. -ENOMEM. */
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry);
 /* Takes lookups back: the kernel has forgotten the inode, or did not get our answer. */
@@ -233,9 +233,9 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry);
  * False: there are none. */
 bool fs_unpin(struct fs *fs, uint64_t id);
 /* Does the kernel know the inode, or is it about to make it from an answer of ours? */
-static inline bool fs_kernel_knows(const struct fs *fs, uint64_t id)
+static inline bool fs_kernel_has_inode(const struct fs *fs, uint64_t id)
 {
-    return id == FUSE_ROOT_ID || inodes_lookups(&fs->inodes, id);
+    return id == FUSE_ROOT_ID || lookup_counts_get(&fs->inodes, id);
 }
 
 fs_finish finish_none;  /* answers with the error, which is 0 for success */

@@ -9,7 +9,7 @@ struct deferred_statfs {
     LIST_ENTRY(deferred_statfs) link;
     fuse_req_t req;
     struct statvfs stat;
-    enum system_call_kind caller;
+    enum proc_syscall_kind caller;
     uint64_t start_ms;
 };
 
@@ -29,7 +29,7 @@ static void expire_name(void *user, uint64_t dir, struct bytes name)
 static void abort_preparation(struct overlay *overlay)
 {
     overlay->state = OVERLAY_UNDETECTED;
-    overlay->fs->keeps_entries = true;
+    overlay->fs->caches_entries = true;
     log_warning("cannot expire the kernel's cached names for an overlay: too many names, or out of memory. The overlay "
                 "may fail with \"Stale file handle\"; to prevent that, mount kvfs with -o submounts");
 }
@@ -49,7 +49,7 @@ static void start_preparation(struct overlay *overlay)
 {
     overlay->state = OVERLAY_EXPIRING;
     overlay->has_failed = false;
-    overlay->fs->keeps_entries = false;
+    overlay->fs->caches_entries = false;
     dentries_start_scan(&overlay->fs->dentries);
     expire_batch(overlay);
 }
@@ -57,15 +57,15 @@ static void start_preparation(struct overlay *overlay)
 /* A notice may wait long for a directory's lock. Then mount(2) continues, and the preparation ends later. */
 static bool must_wait(struct overlay *overlay, struct deferred_statfs *statfs)
 {
-    if (statfs->caller == SYSTEM_CALL_RUNNING) {
-        statfs->caller = system_call_classify(fuse_req_ctx(statfs->req)->pid);
-        if (statfs->caller == SYSTEM_CALL_RUNNING)
+    if (statfs->caller == PROC_SYSCALL_RUNNING) {
+        statfs->caller = proc_syscall_classify(fuse_req_ctx(statfs->req)->pid);
+        if (statfs->caller == PROC_SYSCALL_RUNNING)
             return now_ms(overlay) - statfs->start_ms < OVERLAY_CALLER_MS;
-        if (statfs->caller == SYSTEM_CALL_MOUNT && overlay->state == OVERLAY_UNDETECTED)
+        if (statfs->caller == PROC_SYSCALL_MOUNT && overlay->state == OVERLAY_UNDETECTED)
             start_preparation(overlay);
     }
     bool is_stalled = overlay->state == OVERLAY_EXPIRING && now_ms(overlay) - overlay->batch_ms >= FS_GRACE_MS;
-    return statfs->caller == SYSTEM_CALL_MOUNT && is_preparing(overlay) && !is_stalled;
+    return statfs->caller == PROC_SYSCALL_MOUNT && is_preparing(overlay) && !is_stalled;
 }
 
 static void send_deferred(struct deferred_statfs *statfs)
@@ -116,7 +116,7 @@ void overlay_close(struct overlay *overlay)
 void overlay_reply_statfs(struct overlay *overlay, fuse_req_t req, const struct statvfs *stat)
 {
     struct deferred_statfs statfs = {
-        .req = req, .stat = *stat, .caller = SYSTEM_CALL_RUNNING, .start_ms = now_ms(overlay)};
+        .req = req, .stat = *stat, .caller = PROC_SYSCALL_RUNNING, .start_ms = now_ms(overlay)};
     struct deferred_statfs *copy = must_wait(overlay, &statfs) ? malloc(sizeof *copy) : NULL;
     if (!copy) {
         fuse_reply_statfs(req, stat);

@@ -10,30 +10,31 @@
 static void begin_epoch(const struct recalls *recalls)
 {
     if (recalls->uses_epochs)
-        epoch_begins(fuse_session_fd(recalls->fs->session));
+        fuse_epoch_increment(fuse_session_fd(recalls->fs->session));
 }
 
 /* False: a program has yet to make the inode, from an older answer. */
-static bool attributes_expire(struct fs *fs, uint64_t id)
+static bool expire_attrs(struct fs *fs, uint64_t id)
 {
-    return fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0) != -ENOENT || !fs_kernel_knows(fs, id);
+    return fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0) != -ENOENT ||
+           !fs_kernel_has_inode(fs, id);
 }
 
-static void forget_waiting(struct recalls *recalls)
+static void clear_pending(struct recalls *recalls)
 {
     uv_timer_stop(&recalls->timer);
-    recalls->nodes.len = 0;
-    recalls->entries = false;
+    recalls->ids.len = 0;
+    recalls->has_entries = false;
     recalls->waits = 0;
 }
 
 static void acknowledge(struct recalls *recalls)
 {
-    uint64_t ticket = recalls->ticket;
-    recalls->ticket = 0;
-    forget_waiting(recalls);
-    if (ticket)
-        recalls->acknowledge(recalls->user, ticket);
+    uint64_t recall_seq = recalls->recall_seq;
+    recalls->recall_seq = 0;
+    clear_pending(recalls);
+    if (recall_seq)
+        recalls->acknowledge(recalls->user, recall_seq);
 }
 
 static void end_epochs(void *user)
@@ -41,18 +42,18 @@ static void end_epochs(void *user)
     struct recalls *recalls = user;
     recalls->uses_epochs = false;
     recalls->notifier->no_epochs = true;
-    if (recalls->guard)
-        guard_end_epochs(recalls->guard);
+    if (recalls->watchdog)
+        watchdog_disable_epochs(recalls->watchdog);
     log_info("an overlay uses this mount as a layer: the kernel caches no names from now on");
 }
 
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
-                  void (*on_done)(void *user, uint64_t ticket), void *user)
+                  void (*on_done)(void *user, uint64_t recall_seq), void *user)
 {
     *recalls = (struct recalls){.fs = fs, .notifier = notifier, .acknowledge = on_done, .user = user};
     uv_timer_init(loop, &recalls->timer);
-    uv_timer_init(loop, &recalls->soon);
-    recalls->timer.data = recalls->soon.data = recalls;
+    uv_timer_init(loop, &recalls->expire_timer);
+    recalls->timer.data = recalls->expire_timer.data = recalls;
     overlay_init(&recalls->overlay, loop, fs, end_epochs, recalls);
 }
 
@@ -60,40 +61,40 @@ void recalls_start(struct recalls *recalls, bool notifies)
 {
     struct fs *fs = recalls->fs;
     recalls->started = notifies;
-    fs->keeps_entries = notifies && !fs->submounts && epoch_begins(fuse_session_fd(fs->session));
-    recalls->uses_epochs = recalls->recalls_entries = fs->keeps_entries;
-    recalls->notifier->no_epochs = !fs->keeps_entries;
-    fs->leased = notifies && recalls->held;
-    known_trust(&fs->known, fs->leased);
+    fs->caches_entries = notifies && !fs->submounts && fuse_epoch_increment(fuse_session_fd(fs->session));
+    recalls->uses_epochs = recalls->recalls_entries = fs->caches_entries;
+    recalls->notifier->no_epochs = !fs->caches_entries;
+    fs->leased = notifies && recalls->has_leases;
+    meta_cache_set_enabled(&fs->meta_cache, fs->leased);
 }
 
 void recalls_close(struct recalls *recalls)
 {
     recalls->started = false;
     acknowledge(recalls);
-    buf_close(&recalls->nodes);
+    buf_close(&recalls->ids);
     overlay_close(&recalls->overlay);
     uv_close((uv_handle_t *)&recalls->timer, NULL);
-    uv_close((uv_handle_t *)&recalls->soon, NULL);
+    uv_close((uv_handle_t *)&recalls->expire_timer, NULL);
 }
 
-static bool attributes_of_waiting_expire(struct recalls *recalls)
+static bool expire_pending_attrs(struct recalls *recalls)
 {
     bool all = true;
     uint64_t id;
-    for (size_t at = 0; at < recalls->nodes.len; at += sizeof id) {
-        memcpy(&id, recalls->nodes.data + at, sizeof id);
-        all &= attributes_expire(recalls->fs, id);
+    for (size_t at = 0; at < recalls->ids.len; at += sizeof id) {
+        memcpy(&id, recalls->ids.data + at, sizeof id);
+        all &= expire_attrs(recalls->fs, id);
     }
     return all;
 }
 
 /* Makes everything invalid that the waiting notices are about, without taking a lock. If the kernel is just making an
  * inode from an older answer, it will look it up again, since its name is of the previous epoch. */
-static void expire_waiting(struct recalls *recalls)
+static void expire_pending(struct recalls *recalls)
 {
     begin_epoch(recalls);
-    attributes_of_waiting_expire(recalls);
+    expire_pending_attrs(recalls);
     recalls->stuck++;
 }
 
@@ -103,30 +104,30 @@ static void expire_all(struct recalls *recalls)
     if (!recalls->started)
         return;
     begin_epoch(recalls);
-    attributes_expire(fs, FUSE_ROOT_ID);
+    expire_attrs(fs, FUSE_ROOT_ID);
     for (size_t i = 0; i < fs->inodes.capacity; i++)
-        if (fs->inodes.slots[i].id)
-            attributes_expire(fs, fs->inodes.slots[i].id);
+        if (fs->inodes.entries[i].id)
+            expire_attrs(fs, fs->inodes.entries[i].id);
 }
 
-static void on_soon(uv_timer_t *soon) { expire_all(soon->data); }
+static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
 
 void recalls_expire_soon(struct recalls *recalls)
 {
     if (recalls->started)
-        uv_timer_start(&recalls->soon, on_soon, 0, 0);
+        uv_timer_start(&recalls->expire_timer, on_expire_timer, 0, 0);
 }
 
-void recalls_held(struct recalls *recalls, bool held)
+void recalls_set_leased(struct recalls *recalls, bool has_leases)
 {
     struct fs *fs = recalls->fs;
-    recalls->held = held;
-    fs->leased = held && recalls->started;
+    recalls->has_leases = has_leases;
+    fs->leased = has_leases && recalls->started;
     fs->recall_count++;
-    known_trust(&fs->known, fs->leased);
+    meta_cache_set_enabled(&fs->meta_cache, fs->leased);
     if (recalls->started)
-        refresh_recalled(&fs->refresh, 0);
-    if (held)
+        attr_barrier_on_recall(&fs->barrier, 0);
+    if (has_leases)
         return;
     recalls->lost++;
     expire_all(recalls);
@@ -138,77 +139,77 @@ static void on_stuck(uv_timer_t *timer)
     struct recalls *recalls = timer->data;
     /* A recall that only waits for a batch of an overlay's notices must not cause an epoch. */
     bool is_delayed = recalls->overlay.state == OVERLAY_EXPIRING;
-    if (recalls->waits < RECALLS_UNKNOWN_MAX && (is_delayed || !attributes_of_waiting_expire(recalls))) {
+    if (recalls->waits < RECALLS_WAITS_MAX && (is_delayed || !expire_pending_attrs(recalls))) {
         recalls->waits++;
         uv_timer_start(timer, on_stuck, RECALLS_STUCK_MS, 0);
         return;
     }
-    expire_waiting(recalls);
-    recalls->fs->pages_late = true;
+    expire_pending(recalls);
+    recalls->fs->has_stale_pages = true;
     acknowledge(recalls);
 }
 
 /* False: there was no room for the notice, or for the node's id. */
-static bool give_notice(struct recalls *recalls, const struct kv_change *change)
+static bool queue_notification(struct recalls *recalls, const struct kv_change *change)
 {
     struct fs *fs = recalls->fs;
     bool named = kv_change_is_named(change);
     if (named || change->kind == KV_CHANGE_ALL)
-        recalls->entries = true;
-    if (!named && buf_append(&recalls->nodes, &change->id, sizeof change->id) < 0) {
-        attributes_expire(fs, change->id);
+        recalls->has_entries = true;
+    if (!named && buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
+        expire_attrs(fs, change->id);
         return false;
     }
     return notifier_change(recalls->notifier, change);
 }
 
-void recalls_take(struct recalls *recalls, const struct kv_recall *recall)
+void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
 {
-    bool noticed = false, queued = false, whole = false;
+    bool must_notify = false, queued = false, needs_epoch = false;
     size_t missed = 0;
     recalls->fs->recall_count++;
-    recalls->ticket = recall->ticket;
+    recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_change *change = &recall->changes[i];
         if (change->kind != KV_CHANGE_RIGHTS) /* rights leave the directory as it was */
-            known_recall(&recalls->fs->known, change->id);
+            meta_cache_recall(&recalls->fs->meta_cache, change->id);
         if (change->kind == KV_CHANGE_DATA)
-            known_recall_listing(&recalls->fs->known, change->id);
+            meta_cache_recall_listing(&recalls->fs->meta_cache, change->id);
         if (!kv_change_is_named(change))
-            refresh_recalled(&recalls->fs->refresh, change->id);
+            attr_barrier_on_recall(&recalls->fs->barrier, change->id);
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
         const struct kv_change *change = &recall->changes[i];
-        if (!fs_kernel_knows(recalls->fs, change->id) || (kv_change_is_named(change) && !recalls->recalls_entries))
+        if (!fs_kernel_has_inode(recalls->fs, change->id) || (kv_change_is_named(change) && !recalls->recalls_entries))
             continue;
-        noticed = true;
-        whole |= change->kind == KV_CHANGE_ALL;
-        bool fits = give_notice(recalls, change);
+        must_notify = true;
+        needs_epoch |= change->kind == KV_CHANGE_ALL;
+        bool fits = queue_notification(recalls, change);
         queued |= fits;
         missed += !fits;
     }
-    if (missed || whole) { /* only an epoch reaches every entry of a directory */
-        expire_waiting(recalls);
-        recalls->fs->pages_late |= queued;
+    if (missed || needs_epoch) { /* only an epoch reaches every entry of a directory */
+        expire_pending(recalls);
+        recalls->fs->has_stale_pages |= queued;
         acknowledge(recalls);
-    } else if (!noticed && !uv_is_active((uv_handle_t *)&recalls->timer)) {
+    } else if (!must_notify && !uv_is_active((uv_handle_t *)&recalls->timer)) {
         acknowledge(recalls);
     } else if (!uv_is_active((uv_handle_t *)&recalls->timer)) {
         uv_timer_start(&recalls->timer, on_stuck, RECALLS_STUCK_MS, 0);
     }
 }
 
-void recalls_told(struct recalls *recalls)
+void recalls_on_notified(struct recalls *recalls)
 {
-    recalls->fs->pages_late = false;
+    recalls->fs->has_stale_pages = false;
     acknowledge(recalls);
     overlay_on_notified(&recalls->overlay);
 }
 
-void recalls_before_renamed(struct recalls *recalls, const struct fs_call *call)
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call)
 {
-    if (recalls->entries)
+    if (recalls->has_entries)
         begin_epoch(recalls);
     overlay_on_rename(&recalls->overlay, &call->target);
     if (call->flags & RENAME_EXCHANGE)

@@ -10,8 +10,8 @@
  * entries are (an epoch: Linux 6.16). After these two the kernel shows nothing old: it looks up each entry again at its
  * next use, and checks pages against the new attributes (FUSE_CAP_AUTO_INVAL_DATA). But it drops those pages a moment
  * after it shows the new attributes. So until the notices have been told the kernel may keep no attributes, and whoever
- * reads an open file waits for its pages to be dropped (fs.pages_late, attr_barrier.h). Where the kernel has no epochs,
- * it keeps no entries at all: it looks up each one at each use, with leases or without.
+ * reads an open file waits for its pages to be dropped (fs.has_stale_pages, attr_barrier.h). Where the kernel has no
+ * epochs, it keeps no entries at all: it looks up each one at each use, with leases or without.
  *
  * UNKNOWN. A program may have got an older answer and not run since, so that the kernel has yet to make the inode. It
  * would then open the file and read what the answer said. So the acknowledgement waits a while for the inode. Not for
@@ -42,25 +42,25 @@
 
 enum {
     RECALLS_STUCK_MS = 5,
-    RECALLS_UNKNOWN_MAX = 20, /* times RECALLS_STUCK_MS, for a program to make an inode */
+    RECALLS_WAITS_MAX = 20, /* times RECALLS_STUCK_MS, for a program to make an inode */
 };
 
-struct guard;
+struct watchdog;
 
 struct recalls {
     struct fs *fs;
     struct notifier *notifier;
-    struct guard *guard; /* borrowed; may be NULL */
-    void (*acknowledge)(void *user, uint64_t ticket);
+    struct watchdog *watchdog; /* borrowed; may be NULL */
+    void (*acknowledge)(void *user, uint64_t recall_seq);
     void *user;
-    uv_timer_t timer; /* runs while notices wait to be told */
-    uv_timer_t soon;  /* runs when all caches are to be made invalid, once for all reasons at a time */
-    bool held;        /* the server has granted leases */
-    bool started;     /* notices can reach the kernel */
-    uint64_t ticket;  /* to acknowledge when the notices are told; 0: none */
-    struct buf nodes; /* ids whose attributes the waiting notices are about */
-    bool entries;     /* some waiting notices are about entries */
-    unsigned waits;   /* how often the timer was started anew for an unknown inode */
+    uv_timer_t timer;        /* runs while notices wait to be told */
+    uv_timer_t expire_timer; /* runs when all caches are to be made invalid, once for all reasons at a time */
+    bool has_leases;         /* the server has granted leases */
+    bool started;            /* notices can reach the kernel */
+    uint64_t recall_seq;     /* to acknowledge when the notices are told; 0: none */
+    struct buf ids;          /* ids whose attributes the waiting notices are about */
+    bool has_entries;        /* some waiting notices are about entries */
+    unsigned waits;          /* how often the timer was started anew for an unknown inode */
     bool uses_epochs;
     /* Recalls of entries are passed to the kernel. That continues under an overlay, since a reply that was in flight
      * may have made an entry valid again after it was expired. */
@@ -71,19 +71,19 @@ struct recalls {
 
 /* Borrows all arguments. */
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
-                  void (*acknowledge)(void *user, uint64_t ticket), void *user);
+                  void (*acknowledge)(void *user, uint64_t recall_seq), void *user);
 /* The kernel has begun to use the mount. `notifies` false: the notifier does not run, so nothing will be kept. */
 void recalls_start(struct recalls *recalls, bool notifies);
 /* The kernel uses the mount no more. The loop must run once more. */
 void recalls_close(struct recalls *recalls);
 
-void recalls_held(struct recalls *recalls, bool held);
-void recalls_take(struct recalls *recalls, const struct kv_recall *recall);
+void recalls_set_leased(struct recalls *recalls, bool has_leases);
+void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
 /* Everything that the kernel has cached may be out of date: makes it invalid in the loop's next turn. */
 void recalls_expire_soon(struct recalls *recalls);
 /* All notices have been told. */
-void recalls_told(struct recalls *recalls);
+void recalls_on_notified(struct recalls *recalls);
 /* A rename has been done, and the kernel is about to be told so. */
-void recalls_before_renamed(struct recalls *recalls, const struct fs_call *call);
+void recalls_on_rename(struct recalls *recalls, const struct fs_call *call);
 
 #endif

@@ -10,67 +10,68 @@ int fs_errno(const struct fs_call *call, int error)
     return error == -ENOENT && call->id ? ESTALE : error_to_errno(error);
 }
 
-bool fs_may_keep(const struct fs_call *call, bool leased)
+bool fs_may_cache(const struct fs_call *call, bool leased)
 {
     const struct fs *fs = call->fs;
     return !fs->backend->shared ||
-           (leased && fs_knows(fs) && !fs->pages_late && call->recall_count == fs->recall_count);
+           (leased && fs_has_leases(fs) && !fs->has_stale_pages && call->recall_count == fs->recall_count);
 }
 
 /* Would a recall follow? Only the answer to a change may be older than a recall that came before it. */
 static bool is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
-    return attr->leased && fs_knows(call->fs) && (!call->ask.changes || call->recall_count == call->fs->recall_count);
+    return attr->leased && fs_has_leases(call->fs) &&
+           (!call->sent.is_write || call->recall_count == call->fs->recall_count);
 }
 
 static double timeout_of(const struct fs_call *call, const struct kv_attr *attr)
 {
-    const double moment_s = FS_REPLICA_KEEP_MS / 1000.0;
+    const double replica_s = FS_REPLICA_CACHE_MS / 1000.0;
     bool from_replica = call->fs->from_replica;
-    double timeout_s = attr_timeout(attr, from_replica || fs_may_keep(call, attr->leased),
+    double timeout_s = attr_timeout(attr, from_replica || fs_may_cache(call, attr->leased),
                                     attr->expires_ns ? clock_real_ns(clock_system()) : 0);
-    return from_replica && timeout_s > moment_s ? moment_s : timeout_s;
+    return from_replica && timeout_s > replica_s ? replica_s : timeout_s;
 }
 
 /* What the kernel knows of an inode's attributes, if that has to be followed: a server tells what others change. */
-static struct kernel_attr *kernel_attr_of(struct fs *fs, uint64_t id)
+static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
 {
-    return fs->backend->shared && !fs->from_replica ? inodes_attr(&fs->inodes, id) : NULL;
+    return fs->backend->shared && !fs->from_replica ? lookup_counts_attr(&fs->inodes, id) : NULL;
 }
 
 /* UNCHECKED. When the kernel gets the answer to a question, it checks whether it was told of something newer meanwhile,
  * for example by a recall. It does not check the attributes that answer a change. They may be older than attributes
  * that it has dropped already, so it must not keep them: their timeout is 0. The kernel asks again at the next use, and
  * `known` answers. */
-static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->ask.changes; }
+static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->sent.is_write; }
 
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry)
 {
     struct fs *fs = call->fs;
-    int rc = inodes_add(&fs->inodes, attr->id);
+    int rc = lookup_counts_add(&fs->inodes, attr->id);
     if (rc < 0)
         return rc;
     double timeout = timeout_of(call, attr);
-    struct kernel_attr *kernel = kernel_attr_of(fs, attr->id);
-    if (kernel && kernel->rights && is_unchecked(call)) /* a link to a file whose inode is there already */
-        kernel_attr_changes(kernel);
-    if (kernel)
-        kernel_attr_told(kernel, attr, is_leased(call, attr));
+    struct attr_state *state = attr_state_of(fs, attr->id);
+    if (state && state->perm_hash && is_unchecked(call)) /* a link to a file whose inode is there already */
+        attr_state_on_write_reply(state);
+    if (state)
+        attr_state_on_reply(state, attr, is_leased(call, attr));
     *ret_entry = (struct fuse_entry_param){
         .ino = ino_of_id(attr->id),
         .attr = attr_to_stat(attr, &fs->view),
         .attr_timeout =
-            is_unchecked(call) || (kernel && kernel->loose) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
-        .entry_timeout = fs->keeps_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
+            is_unchecked(call) || (state && state->unleased_pages) || fence_forbids_caching(fs, attr->id) ? 0 : timeout,
+        .entry_timeout = fs->caches_entries || fs->from_replica || !fs->backend->shared ? timeout : 0,
     };
     return 0;
 }
 
 void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups)
 {
-    if (inodes_forget(&fs->inodes, id, lookups))
+    if (lookup_counts_forget(&fs->inodes, id, lookups))
         releases_add(&fs->releases, id);
-    if (fs->dentries.count && !fs_kernel_knows(fs, id))
+    if (fs->dentries.count && !fs_kernel_has_inode(fs, id))
         dentries_forget(&fs->dentries, id);
 }
 
@@ -85,7 +86,7 @@ static void invalidate_dentry(void *user, uint64_t dir, struct bytes name)
  * host removed earlier. */
 void fs_hold(struct fs *fs, uint64_t id)
 {
-    if (inodes_hold(&fs->inodes, id))
+    if (lookup_counts_hold(&fs->inodes, id))
         dentries_visit_aliases(&fs->dentries, id, invalidate_dentry, fs);
     else
         releases_add(&fs->releases, id);
@@ -103,7 +104,7 @@ void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
     if (!dir || !fs_records_dentries(fs))
         return;
     dentries_set(&fs->dentries, dir, name, id);
-    if (inodes_is_held(&fs->inodes, dir) || (id && inodes_is_held(&fs->inodes, id)))
+    if (lookup_counts_is_held(&fs->inodes, dir) || (id && lookup_counts_is_held(&fs->inodes, id)))
         invalidate_dentry(fs, dir, name);
 }
 
@@ -118,8 +119,8 @@ double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry)
     enum { MARGIN_MS = 100 }; /* the timeout starts when the caller has read the reply */
     if (!dentry->dir || dentries_retain(&fs->dentries, dentry->dir, bytes_make(dentry->name, dentry->name_len)))
         return attr_timeout(&no_expiry, true, 0);
-    fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_KEEP_MS + MARGIN_MS;
-    return FS_NEGATIVE_KEEP_MS / 1000.0;
+    fs->negatives_expire_ms = clock_now_ms() + FS_NEGATIVE_CACHE_MS + MARGIN_MS;
+    return FS_NEGATIVE_CACHE_MS / 1000.0;
 }
 
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
@@ -135,35 +136,35 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
 }
 
 /* The answer to a getattr; it may have to wait until the kernel's inode has it. */
-static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const struct fs_question *question, bool leased,
-                          double timeout_s)
+static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const struct fs_getattr_args *getattr,
+                          bool leased, double timeout_s)
 {
     struct fs *fs = fs_of(req);
-    struct refresh_run *run = refresh_asker(&fs->refresh, req);
-    struct kernel_attr *kernel = kernel_attr_of(fs, attr->id);
-    if (run)
-        refresh_told(run, attr, leased);
-    else if (kernel && !question->asks_birth && refresh_takes(&fs->refresh, req, attr, question))
+    struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
+    struct attr_state *state = attr_state_of(fs, attr->id);
+    if (worker)
+        attr_barrier_on_reply(worker, attr, leased);
+    else if (state && !getattr->wants_btime && attr_barrier_defer(&fs->barrier, req, attr, getattr))
         return;
-    else if (kernel)
-        kernel_attr_told(kernel, attr, leased);
-    fs_reply_stat(req, question->asks_birth, attr, timeout_s);
+    else if (state)
+        attr_state_on_reply(state, attr, leased);
+    fs_reply_stat(req, getattr->wants_btime, attr, timeout_s);
 }
 
 static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
 {
     struct fs *fs = call->fs;
-    struct kernel_attr *kernel = inodes_attr(&fs->inodes, attr->id);
-    if (kernel) {
-        kernel_attr_told(kernel, attr, is_leased(call, attr));
-        kernel_attr_changes(kernel);
+    struct attr_state *state = lookup_counts_attr(&fs->inodes, attr->id);
+    if (state) {
+        attr_state_on_reply(state, attr, is_leased(call, attr));
+        attr_state_on_write_reply(state);
     }
     /* Nor does the kernel check its cached pages against the mtime in the answer to a setattr, as it does for all other
      * answers: pages from before another mount's write would look current for good. So the answer has a wrong mtime. At
      * the next use the kernel asks, sees another mtime, and drops the pages. */
     struct kv_attr wrong = *attr;
     wrong.mtime_ns ^= 1;
-    fs_reply_stat(call->req, call->question.asks_birth, &wrong, 0);
+    fs_reply_stat(call->req, call->getattr.wants_btime, &wrong, 0);
 }
 
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
@@ -173,28 +174,28 @@ void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr)
     if (is_unchecked(call))
         reply_setattr(call, attr);
     else
-        reply_getattr(call->req, attr, &call->question, is_leased(call, attr), timeout_of(call, attr));
+        reply_getattr(call->req, attr, &call->getattr, is_leased(call, attr), timeout_of(call, attr));
 }
 
-void fs_reply_known(fuse_req_t req, const struct fs_question *question, const struct kv_attr *attr)
+void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr)
 {
     struct fs *fs = fs_of(req);
     if (attr->id == FUSE_ROOT_ID)
         fs->root = *attr;
-    reply_getattr(req, attr, question, true, attr_timeout(attr, !fs->pages_late, 0));
+    reply_getattr(req, attr, getattr, true, attr_timeout(attr, !fs->has_stale_pages, 0));
 }
 
-void fs_reply_stat(fuse_req_t req, bool asks_birth, const struct kv_attr *attr, double timeout_s)
+void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s)
 {
     struct stat stat = attr_to_stat(attr, &fs_of(req)->view);
     if (fence_forbids_caching(fs_of(req), attr->id))
         timeout_s = 0;
-    if (!asks_birth) {
+    if (!wants_btime) {
         fuse_reply_attr(req, &stat, timeout_s);
         return;
     }
-    struct statx_answer answer = statx_answer(&stat, attr_to_timespec(attr->btime_ns), timeout_s);
-    fuse_reply_buf(req, (const char *)&answer, sizeof answer);
+    struct statx_reply reply = statx_make_reply(&stat, attr_to_timespec(attr->btime_ns), timeout_s);
+    fuse_reply_buf(req, (const char *)&reply, sizeof reply);
 }
 
 const struct kv_request *finish_none(struct fs_call *call, const struct kv_reply *reply)
@@ -216,7 +217,7 @@ const struct kv_request *finish_entry(struct fs_call *call, const struct kv_repl
 static const struct kv_request *finish_refetch(struct fs_call *call, const struct kv_reply *reply)
 {
     struct kv_attr original;
-    memcpy(&original, call->kept.data, sizeof original);
+    memcpy(&original, call->second_bytes.data, sizeof original);
     original.leased = false;
     reply_setattr(call, reply->error ? &original : &reply->attr);
     return NULL;
@@ -229,8 +230,8 @@ static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const
 {
     if (!is_unchecked(call) || !S_ISREG(attr->mode) || call->recall_count == call->fs->recall_count)
         return NULL;
-    call->kept.len = 0;
-    if (buf_append(&call->kept, attr, sizeof *attr) < 0)
+    call->second_bytes.len = 0;
+    if (buf_append(&call->second_bytes, attr, sizeof *attr) < 0)
         return NULL;
     call->finish = finish_refetch;
     call->second = (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(attr->id)};
@@ -249,4 +250,7 @@ const struct kv_request *finish_attr(struct fs_call *call, const struct kv_reply
     return NULL;
 }
 
-void fs_reply_last_known_root(fuse_req_t req, bool asks_birth) { fs_reply_stat(req, asks_birth, &fs_of(req)->root, 0); }
+void fs_reply_last_known_root(fuse_req_t req, bool wants_btime)
+{
+    fs_reply_stat(req, wants_btime, &fs_of(req)->root, 0);
+}

@@ -7,10 +7,10 @@ static struct statx_time time_of(struct timespec time)
     return (struct statx_time){.s = time.tv_sec, .ns = (uint32_t)time.tv_nsec};
 }
 
-struct statx_answer statx_answer(const struct stat *stat, struct timespec birth, double timeout_s)
+struct statx_reply statx_make_reply(const struct stat *stat, struct timespec btime, double timeout_s)
 {
     uint64_t valid_s = (uint64_t)timeout_s;
-    return (struct statx_answer){
+    return (struct statx_reply){
         .valid_s = valid_s,
         .valid_ns = (uint32_t)((timeout_s - (double)valid_s) * 1e9),
         .mask = STATX_BASIC_STATS | STATX_BTIME,
@@ -23,7 +23,7 @@ struct statx_answer statx_answer(const struct stat *stat, struct timespec birth,
         .size = (uint64_t)stat->st_size,
         .blocks = (uint64_t)stat->st_blocks,
         .atime = time_of(stat->st_atim),
-        .btime = time_of(birth),
+        .btime = time_of(btime),
         .ctime = time_of(stat->st_ctim),
         .mtime = time_of(stat->st_mtim),
         .rdev_major = major(stat->st_rdev),

@@ -1,6 +1,6 @@
 /* FUSE_STATX (Linux 6.6): a getattr with the time of birth. libfuse 3.14 does not know this message, and the kernel's
  * header here may be older. But the message begins like FUSE_GETATTR, so the device passes it to libfuse as that
- * (fs.asks_birth), and the answer is sent as bytes. Layout: linux/fuse.h of 6.6, struct fuse_statx_out. */
+ * (fs.wants_btime), and the answer is sent as bytes. Layout: linux/fuse.h of 6.6, struct fuse_statx_out. */
 #ifndef KV_FSD_REQUEST_STATX_H
 #define KV_FSD_REQUEST_STATX_H
 
@@ -16,7 +16,7 @@ struct statx_time {
     int32_t reserved;
 };
 
-struct statx_answer {
+struct statx_reply {
     uint64_t valid_s;
     uint32_t valid_ns;
     uint32_t flags;
@@ -31,8 +31,8 @@ struct statx_answer {
     uint64_t spare_end[14];
 };
 
-static_assert(sizeof(struct statx_answer) == 288, "as the kernel has it");
+static_assert(sizeof(struct statx_reply) == 288, "as the kernel has it");
 
-struct statx_answer statx_answer(const struct stat *stat, struct timespec birth, double timeout_s);
+struct statx_reply statx_make_reply(const struct stat *stat, struct timespec btime, double timeout_s);
 
 #endif

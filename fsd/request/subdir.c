@@ -4,7 +4,7 @@
 
 #include <sys/stat.h>
 
-int part_find(struct client *client, const struct address *store, struct errmsg *errmsg)
+int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg)
 {
     const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(store->path))};
     const struct kv_reply *reply = client_call(client, &stat);
@@ -23,21 +23,21 @@ int part_find(struct client *client, const struct address *store, struct errmsg 
 }
 
 /* Cuts off the directory's key `part` and the slash behind it. False: the key lies elsewhere. */
-static bool cut(struct bytes part, struct bytes *key)
+static bool strip_prefix(struct bytes subdir, struct bytes *key)
 {
-    if (!key->data || !part.len) /* part.data is NULL on a mount of the whole store */
+    if (!key->data || !subdir.len) /* part.data is NULL on a mount of the whole store */
         return key->data;
-    if (key->len < part.len || memcmp(key->data, part.data, part.len) != 0 ||
-        (key->len > part.len && key->data[part.len] != '/'))
+    if (key->len < subdir.len || memcmp(key->data, subdir.data, subdir.len) != 0 ||
+        (key->len > subdir.len && key->data[subdir.len] != '/'))
         return false;
-    size_t len = key->len > part.len ? part.len + 1 : part.len;
+    size_t len = key->len > subdir.len ? subdir.len + 1 : subdir.len;
     *key = bytes_make(key->data + len, key->len - len);
     return true;
 }
 
-bool part_event(struct bytes part, struct event *event)
+bool subdir_translate_event(struct bytes subdir, struct event *event)
 {
-    bool has_key = cut(part, &event->key), has_to = cut(part, &event->to);
+    bool has_key = strip_prefix(subdir, &event->key), has_to = strip_prefix(subdir, &event->to);
     if (!event->to.data || (has_key && has_to))
         return has_key;
     bool exchanged = bytes_equal(event->what, bytes_of("exchange"));

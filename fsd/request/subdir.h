@@ -13,10 +13,10 @@
 
 /* Finds the directory that the address names, and makes it the client's root. Waits for the server, as each request
  * does. Or a negative code, with a sentence in `errmsg`. */
-int part_find(struct client *client, const struct address *store, struct errmsg *errmsg);
+int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg);
 
 /* Turns an event of the whole store into what a mount of the directory `part` sees: a rename that leads out of the
  * directory is a removal, one that leads into it makes a key. False: the event changes nothing in the directory. */
-bool part_event(struct bytes part, struct event *event);
+bool subdir_translate_event(struct bytes subdir, struct event *event);
 
 #endif

@@ -9,7 +9,7 @@
 
 #include <stdlib.h>
 
-static void forget_deadline(struct fs_call *call)
+static void clear_deadline(struct fs_call *call)
 {
     struct fs *fs = call->fs;
     if (!call->deadline_ms)
@@ -22,51 +22,51 @@ static void forget_deadline(struct fs_call *call)
 static void call_free(struct fs_call *call)
 {
     struct fs *fs = call->fs;
-    forget_deadline(call);
-    buf_close(&call->kept);
+    clear_deadline(call);
+    buf_close(&call->second_bytes);
     fence_call_close(&call->fence);
     call->next = fs->free_calls;
     fs->free_calls = call;
-    if (call->tells)
-        gone_told(&fs->gone, call->era);
-    call->tells = false;
+    if (call->may_return_inode)
+        inuse_replies_end_request(&fs->inuse, call->generation);
+    call->may_return_inode = false;
 }
 
 /* Must the store sync this change before it answers? For writes to a file the kernel says so itself (op_write). */
 static bool is_synced(const struct fs *fs, const struct kv_request *request)
 {
-    return fs->syncs_changes && kv_op_info(request->op)->flags & KV_OP_W && request->op != KV_OP_WRITE &&
+    return fs->syncs_writes && kv_op_info(request->op)->flags & KV_OP_W && request->op != KV_OP_WRITE &&
            request->op != KV_OP_APPEND;
 }
 
 /* Sends a request to the store. With leases, a server's answer is to tell more, so that less has to be asked later; a
  * listing asks for that itself. */
-static const struct kv_reply *ask(struct fs_call *call, const struct kv_request *request)
+static const struct kv_reply *send_request(struct fs_call *call, const struct kv_request *request)
 {
     struct fs *fs = call->fs;
     const struct kv_op_info *info = kv_op_info(request->op);
     call->recall_count = fs->recall_count;
-    fs->own.requests++;
+    fs->control.requests++;
     if (is_synced(fs, request)) {
-        fs->asked = *request;
-        fs->asked.options |= KV_OPT_DURABILITY;
-        fs->asked.durability = bytes_of("synced");
-        request = &fs->asked;
+        fs->request = *request;
+        fs->request.options |= KV_OPT_DURABILITY;
+        fs->request.durability = bytes_of("synced");
+        request = &fs->request;
     }
     if (!fs->backend->shared)
         return backend_submit(fs->backend, request, &call->call);
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
         releases_send(&fs->releases); /* this change may need the memory of released nodes */
-    fs->asked = *request;
+    fs->request = *request;
     if (fs->leased && request->op != KV_OP_READDIR)
-        fs->asked.options |= info->options & KV_OPT_LEASE;
-    const struct kv_reply *reply = fence_prepare(call, request, &fs->asked.options);
+        fs->request.options |= info->options & KV_OPT_LEASE;
+    const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)
         return reply;
-    call->ask = known_ask(&fs->known, &fs->asked);
-    reply = backend_submit(fs->backend, &fs->asked, &call->call);
+    call->sent = meta_cache_on_request(&fs->meta_cache, &fs->request);
+    reply = backend_submit(fs->backend, &fs->request, &call->call);
     if (reply)
-        known_answer(&fs->known, &call->ask, reply);
+        meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
     return reply;
 }
 
@@ -83,34 +83,34 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
             call_free(call);
             return false;
         }
-        reply = ask(call, next);
+        reply = send_request(call, next);
     }
     return true;
 }
 
-static void list_on(struct fs *fs);
+static void prefetch_names(struct fs *fs);
 
 static void on_page(struct kv_call *call, const struct kv_reply *reply)
 {
     struct fs_lister *lister = (struct fs_lister *)call;
-    lister->asking = false;
-    known_answer(&lister->fs->known, &lister->ask, reply);
+    lister->in_flight = false;
+    meta_cache_on_reply(&lister->fs->meta_cache, &lister->sent, reply);
     if (!reply->error)
-        list_on(lister->fs);
+        prefetch_names(lister->fs);
 }
 
-/* Asks for one more page of a directory before the kernel asks for names in it (known_wants_page). */
-static void list_on(struct fs *fs)
+/* Asks for one more page of a directory before the kernel asks for names in it (meta_cache_next_prefetch). */
+static void prefetch_names(struct fs *fs)
 {
     struct fs_lister *lister = &fs->lister;
     struct kv_request request;
-    if (lister->asking || !known_wants_page(&fs->known, &request))
+    if (lister->in_flight || !meta_cache_next_prefetch(&fs->meta_cache, &request))
         return;
-    lister->ask = known_ask(&fs->known, &request);
+    lister->sent = meta_cache_on_request(&fs->meta_cache, &request);
     const struct kv_reply *reply = backend_submit(fs->backend, &request, &lister->call);
-    lister->asking = !reply;
+    lister->in_flight = !reply;
     if (reply)
-        known_answer(&fs->known, &lister->ask, reply);
+        meta_cache_on_reply(&fs->meta_cache, &lister->sent, reply);
 }
 
 static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
@@ -119,17 +119,17 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     struct fs *fs = call->fs;
     bool missed = reply->error == -ENOENT;
     if (fs->backend->shared)
-        known_answer(&fs->known, &call->ask, reply);
+        meta_cache_on_reply(&fs->meta_cache, &call->sent, reply);
     advance(call, reply);
     busy_poll_served(&fs->busy);
     if (missed)
-        list_on(fs);
+        prefetch_names(fs);
 }
 
-void fs_await_kernel(struct fs_call *call, bool asks)
+void fs_await_kernel(struct fs_call *call, bool sends_second)
 {
     call->awaits_kernel = true;
-    call->asks_when_told = asks;
+    call->sends_second = sends_second;
     call->next_awaiting = call->fs->awaiting;
     call->fs->awaiting = call;
 }
@@ -139,25 +139,25 @@ static const struct kv_request *finish_getattr(struct fs_call *call, const struc
 {
     if (!reply->error || call->id != FUSE_ROOT_ID)
         return finish_attr(call, reply);
-    fs_reply_last_known_root(call->req, call->question.asks_birth);
+    fs_reply_last_known_root(call->req, call->getattr.wants_btime);
     return NULL;
 }
 
-void fs_ask_attr(fuse_req_t req, uint64_t id, const struct fs_question *question, bool soon)
+void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline)
 {
     struct fs_call *call = fs_call(req, finish_getattr);
     if (!call)
         return;
     call->id = id;
-    call->question = *question;
-    bool only_traverses = id == ROOT_ID && call->fs->leased && !known_is_root_listed(&call->fs->known);
+    call->getattr = *getattr;
+    bool only_traverses = id == ROOT_ID && call->fs->leased && !meta_cache_is_root_listed(&call->fs->meta_cache);
     struct kv_request request = {
         .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .node = kv_ref_id(id)};
-    if (fs_submit(call, &request) && soon)
+    if (fs_submit(call, &request) && has_deadline)
         fs_set_deadline(call, -ETIMEDOUT);
 }
 
-void fs_told(struct fs *fs)
+void fs_on_notified(struct fs *fs)
 {
     static const struct kv_reply nothing = {0};
     struct fs_call *call = fs->awaiting;
@@ -165,7 +165,7 @@ void fs_told(struct fs *fs)
     while (call) {
         struct fs_call *next = call->next_awaiting;
         call->awaits_kernel = false;
-        advance(call, call->asks_when_told ? ask(call, &call->second) : &nothing);
+        advance(call, call->sends_second ? send_request(call, &call->second) : &nothing);
         call = next;
     }
 }
@@ -180,9 +180,9 @@ static void stop_awaiting(struct fs_call *call, int code)
     advance(call, &(struct kv_reply){.error = code});
 }
 
-static void give_up(struct fs_call *call, int code)
+static void abort_call(struct fs_call *call, int code)
 {
-    call->given_up = true;
+    call->is_aborted = true;
     if (call->awaits_kernel)
         stop_awaiting(call, code);
     else
@@ -191,17 +191,17 @@ static void give_up(struct fs_call *call, int code)
 
 /* Is the interrupted call to end? A call that waits for a lock ends at every signal (fcntl(2), flock(2)). A call that
  * waits for a server also ends at signals by which somebody wishes the program to end. */
-static bool is_to_end(const struct fs_call *call)
+static bool should_abort(const struct fs_call *call)
 {
-    return call->waits || signals_end(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
+    return call->waits || signals_has_fatal(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
 }
 
 static void on_interrupt(fuse_req_t req, void *user)
 {
     (void)req;
     struct fs_call *call = user;
-    if (!backend_connected(call->fs->backend) && is_to_end(call)) {
-        give_up(call, -EINTR);
+    if (!backend_connected(call->fs->backend) && should_abort(call)) {
+        abort_call(call, -EINTR);
         return;
     }
     if (call->waits)
@@ -215,11 +215,11 @@ static void on_deadline(uv_timer_t *timer)
     int64_t now_ms = (int64_t)uv_now(timer->loop);
     while (fs->first && fs->first->deadline_ms <= now_ms) {
         struct fs_call *call = fs->first;
-        forget_deadline(call);
-        if (call->end_code == -EINTR && !is_to_end(call))
+        clear_deadline(call);
+        if (call->end_code == -EINTR && !should_abort(call))
             fs_set_deadline(call, -EINTR); /* checked again later: the kernel does not report further signals */
         else
-            give_up(call, call->end_code);
+            abort_call(call, call->end_code);
     }
     if (fs->first)
         uv_timer_start(timer, on_deadline, (uint64_t)(fs->first->deadline_ms - now_ms), 0);
@@ -245,8 +245,8 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
     call->finish = finish;
     call->id = 0;
     call->flags = 0;
-    call->waits = call->awaits_kernel = call->given_up = false;
-    call->question = (struct fs_question){.asks_birth = fs->asks_birth};
+    call->waits = call->awaits_kernel = call->is_aborted = false;
+    call->getattr = (struct fs_getattr_args){.wants_btime = fs->wants_btime};
     return call;
 }
 
@@ -265,17 +265,17 @@ static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref 
 
 bool fs_submit(struct fs_call *call, const struct kv_request *request)
 {
-    static const struct kv_reply refused = {.error = -EPERM};
+    static const struct kv_reply rejected = {.error = -EPERM};
     copy_dentry(call->fs, request->op, &request->node, &call->dentry);
     copy_dentry(call->fs, request->op, &request->target, &call->target);
-    if (own_concerns(request))
-        return advance(call, &refused);
-    if (!advance(call, ask(call, request)))
+    if (control_files_has_target(request))
+        return advance(call, &rejected);
+    if (!advance(call, send_request(call, request)))
         return false;
     enum kv_reply_kind kind = kv_op_info(request->op)->reply;
-    call->tells = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
-    if (call->tells)
-        call->era = gone_tells(&call->fs->gone);
+    call->may_return_inode = kind == KV_REPLY_ATTR || kind == KV_REPLY_ENTRIES;
+    if (call->may_return_inode)
+        call->generation = inuse_replies_begin_request(&call->fs->inuse);
     fuse_req_interrupt_func(call->req, on_interrupt, call);
     return true;
 }
@@ -308,14 +308,14 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
 {
     uint64_t seed = random_nonzero();
     *fs = (struct fs){.backend = backend, .view = *view};
-    known_init(&fs->known, seed);
+    meta_cache_init(&fs->meta_cache, seed);
     dentries_init(&fs->dentries, seed);
     fs->lister = (struct fs_lister){.call.on_reply = on_page, .fs = fs};
-    fs->root = attr_unknown_root(clock_real_ns(clock_system()));
-    gone_init(&fs->gone, &fs->inodes);
+    fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
+    inuse_replies_init(&fs->inuse, &fs->inodes);
     fs->timer.data = fs;
     busy_poll_init(&fs->busy, loop);
-    refresh_init(&fs->refresh, loop, fs);
+    attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
     return rc < 0 ? rc : uv_timer_init(loop, &fs->timer);
 }
@@ -330,12 +330,12 @@ void fs_close(struct fs *fs)
     }
     CHECK(!fs->call_count);
     releases_close(&fs->releases);
-    gone_close(&fs->gone);
-    own_close(&fs->own);
-    known_close(&fs->known);
-    refresh_end(&fs->refresh);
-    refresh_close(&fs->refresh);
-    inodes_close(&fs->inodes);
+    inuse_replies_close(&fs->inuse);
+    control_files_close(&fs->control);
+    meta_cache_close(&fs->meta_cache);
+    attr_barrier_stop(&fs->barrier);
+    attr_barrier_close(&fs->barrier);
+    lookup_counts_close(&fs->inodes);
     dentries_close(&fs->dentries);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
@@ -343,4 +343,4 @@ void fs_close(struct fs *fs)
     busy_poll_close(&fs->busy);
 }
 
-void fs_turn_end(struct fs *fs) { releases_send_soon(&fs->releases); }
+void fs_end_batch(struct fs *fs) { releases_send_soon(&fs->releases); }

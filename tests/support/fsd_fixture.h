@@ -184,7 +184,7 @@ static inline void look_up(uint64_t id, const char *name)
 static inline void forget(uint64_t id, uint64_t lookups)
 {
     send_message(FUSE_FORGET, id, &(struct fuse_forget_in){.nlookup = lookups}, sizeof(struct fuse_forget_in), NULL);
-    fs_turn_end(&fs);
+    fs_end_batch(&fs);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, begin, end)

@@ -134,12 +134,12 @@ static void only_the_owner_changes_mode_owner_and_times_other_than_to_now(void *
 {
     (void)state;
     const int both = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
-    assert_true(setattr_is_for_owners(FUSE_SET_ATTR_MODE));
-    assert_true(setattr_is_for_owners(FUSE_SET_ATTR_GID));
-    assert_true(setattr_is_for_owners(both));
-    assert_false(setattr_is_for_owners(both | FUSE_SET_ATTR_ATIME_NOW | FUSE_SET_ATTR_MTIME_NOW));
-    assert_false(setattr_is_for_owners(FUSE_SET_ATTR_SIZE | FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW));
-    assert_false(setattr_is_for_owners(0));
+    assert_true(setattr_needs_owner(FUSE_SET_ATTR_MODE));
+    assert_true(setattr_needs_owner(FUSE_SET_ATTR_GID));
+    assert_true(setattr_needs_owner(both));
+    assert_false(setattr_needs_owner(both | FUSE_SET_ATTR_ATIME_NOW | FUSE_SET_ATTR_MTIME_NOW));
+    assert_false(setattr_needs_owner(FUSE_SET_ATTR_SIZE | FUSE_SET_ATTR_MTIME | FUSE_SET_ATTR_MTIME_NOW));
+    assert_false(setattr_needs_owner(0));
 }
 
 int main(void)

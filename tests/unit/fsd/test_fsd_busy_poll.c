@@ -13,26 +13,26 @@ enum { START_NS = 1000 * 1000 * 1000 };
 static void one_stays_awake_as_long_as_each_request_soon_follows_the_last(void **state)
 {
     (void)state;
-    struct pace pace = {0};
+    struct poll_state pace = {0};
     uint64_t now_ns = START_NS;
     for (int i = 0; i < 100; i++) {
-        assert_true(pace_served(&pace, now_ns));
-        now_ns += PACE_AWAKE_NS;
-        assert_true(pace_waited(&pace, now_ns));
+        assert_true(poll_state_on_served(&pace, now_ns));
+        now_ns += BUSY_POLL_WAIT_NS;
+        assert_true(poll_state_on_idle(&pace, now_ns));
     }
 }
 
 static void a_wait_that_was_too_long_is_followed_by_a_rest_in_proportion(void **state)
 {
     (void)state;
-    for (uint64_t waited_ns = PACE_AWAKE_NS + 1; waited_ns < START_NS; waited_ns *= 7) {
-        struct pace pace = {0};
-        uint64_t until_ns = START_NS + waited_ns + PACE_REST * waited_ns;
-        assert_true(pace_served(&pace, START_NS));
-        assert_false(pace_waited(&pace, START_NS + waited_ns));
-        assert_false(pace_served(&pace, START_NS + waited_ns + 1));
-        assert_false(pace_served(&pace, until_ns - 1));
-        assert_true(pace_served(&pace, until_ns));
+    for (uint64_t waited_ns = BUSY_POLL_WAIT_NS + 1; waited_ns < START_NS; waited_ns *= 7) {
+        struct poll_state pace = {0};
+        uint64_t until_ns = START_NS + waited_ns + BUSY_POLL_BACKOFF * waited_ns;
+        assert_true(poll_state_on_served(&pace, START_NS));
+        assert_false(poll_state_on_idle(&pace, START_NS + waited_ns));
+        assert_false(poll_state_on_served(&pace, START_NS + waited_ns + 1));
+        assert_false(poll_state_on_served(&pace, until_ns - 1));
+        assert_true(poll_state_on_served(&pace, until_ns));
     }
 }
 

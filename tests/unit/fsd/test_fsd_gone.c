@@ -10,8 +10,8 @@
 #include <cmocka.h>
 
 struct fixture {
-    struct inodes inodes;
-    struct gone gone;
+    struct lookup_counts inodes;
+    struct inuse_replies gone;
     uint64_t number;  /* answered so far */
     uint64_t kept[8]; /* of the last answer */
     size_t count, total, unpinned;
@@ -32,8 +32,8 @@ static int begin(void **state)
 {
     static struct fixture fixture;
     fixture = (struct fixture){0};
-    gone_init(&fixture.gone, &fixture.inodes);
-    fixture.gone.keep = on_keep;
+    inuse_replies_init(&fixture.gone, &fixture.inodes);
+    fixture.gone.send_keep = on_keep;
     fixture.gone.user = &fixture;
     *state = &fixture;
     return 0;
@@ -42,39 +42,39 @@ static int begin(void **state)
 static int end(void **state)
 {
     struct fixture *fixture = *state;
-    gone_close(&fixture->gone);
-    inodes_close(&fixture->inodes);
+    inuse_replies_close(&fixture->gone);
+    lookup_counts_close(&fixture->inodes);
     return 0;
 }
 
 static void ask(struct fixture *fixture, uint64_t number, uint64_t id)
 {
-    gone_take(&fixture->gone, &(struct kv_gone){number, &id, 1});
+    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){number, &id, 1});
 }
 
 static void what_the_kernel_knows_is_kept_once(void **state)
 {
     struct fixture *fixture = *state;
     uint64_t ids[] = {5, 6, 7};
-    inodes_add(&fixture->inodes, 6);
-    gone_take(&fixture->gone, &(struct kv_gone){1, ids, 3});
+    lookup_counts_add(&fixture->inodes, 6);
+    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){1, ids, 3});
     assert_int_equal(fixture->number, 1);
     assert_int_equal(fixture->count, 1);
     assert_int_equal(fixture->kept[0], 6);
     ask(fixture, 2, 6);
     assert_int_equal(fixture->number, 2);
     assert_int_equal(fixture->count, 0);
-    assert_true(inodes_forget(&fixture->inodes, 6, 1)); /* and is to be released then */
+    assert_true(lookup_counts_forget(&fixture->inodes, 6, 1)); /* and is to be released then */
 }
 
 static void what_an_answer_on_its_way_tells_of_is_kept(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned era = gone_tells(&fixture->gone);
+    unsigned era = inuse_replies_begin_request(&fixture->gone);
     ask(fixture, 1, 42);
     assert_int_equal(fixture->number, 0);
-    inodes_add(&fixture->inodes, 42);
-    gone_told(&fixture->gone, era);
+    lookup_counts_add(&fixture->inodes, 42);
+    inuse_replies_end_request(&fixture->gone, era);
     assert_int_equal(fixture->number, 1);
     assert_int_equal(fixture->kept[0], 42);
 }
@@ -82,40 +82,40 @@ static void what_an_answer_on_its_way_tells_of_is_kept(void **state)
 static void requests_that_never_pause_hold_no_answer_up(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned under_way = gone_tells(&fixture->gone);
+    unsigned under_way = inuse_replies_begin_request(&fixture->gone);
     for (uint64_t number = 1; number < 100; number++) {
         ask(fixture, number, number);
-        unsigned next = gone_tells(&fixture->gone);
-        gone_told(&fixture->gone, under_way);
+        unsigned next = inuse_replies_begin_request(&fixture->gone);
+        inuse_replies_end_request(&fixture->gone, under_way);
         under_way = next;
         assert_in_range(fixture->number, number - 1, number);
     }
-    gone_told(&fixture->gone, under_way);
+    inuse_replies_end_request(&fixture->gone, under_way);
     assert_int_equal(fixture->number, 99);
 }
 
 static void questions_of_a_session_that_has_ended_are_forgotten(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned era = gone_tells(&fixture->gone);
+    unsigned era = inuse_replies_begin_request(&fixture->gone);
     ask(fixture, 1, 1);
     ask(fixture, 2, 1);
-    gone_forget(&fixture->gone);
+    inuse_replies_reset(&fixture->gone);
     ask(fixture, 1, 1); /* of the next session */
     assert_int_equal(fixture->number, 0);
-    gone_told(&fixture->gone, era);
+    inuse_replies_end_request(&fixture->gone, era);
     assert_int_equal(fixture->number, 1);
 }
 
 static void more_than_fit_one_request_are_kept_in_several(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned era = gone_tells(&fixture->gone);
+    unsigned era = inuse_replies_begin_request(&fixture->gone);
     for (uint64_t id = 2; id < REFS_MAX + 12; id++) {
-        inodes_add(&fixture->inodes, id);
+        lookup_counts_add(&fixture->inodes, id);
         ask(fixture, id, id);
     }
-    gone_told(&fixture->gone, era);
+    inuse_replies_end_request(&fixture->gone, era);
     assert_int_equal(fixture->total, REFS_MAX + 10);
     assert_true(fixture->count <= REFS_MAX);
 }
@@ -123,22 +123,22 @@ static void more_than_fit_one_request_are_kept_in_several(void **state)
 static void a_request_that_never_ends_holds_questions_up_for_two_hurries(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned era = gone_tells(&fixture->gone);
+    unsigned era = inuse_replies_begin_request(&fixture->gone);
     for (uint64_t number = 1; number <= 3; number++) {
-        inodes_add(&fixture->inodes, number + 10);
+        lookup_counts_add(&fixture->inodes, number + 10);
         ask(fixture, number, number + 10);
-        assert_true(gone_hurry(&fixture->gone));
+        assert_true(inuse_replies_send_overdue(&fixture->gone));
         assert_int_equal(fixture->number, number - 1);
     }
-    assert_false(gone_hurry(&fixture->gone));
+    assert_false(inuse_replies_send_overdue(&fixture->gone));
     assert_int_equal(fixture->total, 3);
-    gone_told(&fixture->gone, era);
+    inuse_replies_end_request(&fixture->gone, era);
 }
 
 static bool on_unpin(void *user, uint64_t id)
 {
     struct fixture *fixture = user;
-    assert_true(inodes_lookups(&fixture->inodes, id) > 0);
+    assert_true(lookup_counts_get(&fixture->inodes, id) > 0);
     fixture->unpinned++;
     return true;
 }
@@ -148,15 +148,15 @@ static void an_inode_that_only_a_dentry_pins_is_not_kept(void **state)
     struct fixture *fixture = *state;
     uint64_t ids[] = {5, 6, 7};
     fixture->gone.unpin = on_unpin;
-    inodes_add(&fixture->inodes, 5);
-    inodes_add(&fixture->inodes, 6);
-    gone_take(&fixture->gone, &(struct kv_gone){1, ids, 3});
+    lookup_counts_add(&fixture->inodes, 5);
+    lookup_counts_add(&fixture->inodes, 6);
+    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){1, ids, 3});
     ask(fixture, 2, 8);
-    assert_true(gone_hurry(&fixture->gone) && gone_hurry(&fixture->gone));
+    assert_true(inuse_replies_send_overdue(&fixture->gone) && inuse_replies_send_overdue(&fixture->gone));
     assert_int_equal(fixture->unpinned, 2);
     assert_int_equal(fixture->number, 0);
-    assert_false(inodes_forget(&fixture->inodes, 5, 1));
-    gone_unpinned(&fixture->gone);
+    assert_false(lookup_counts_forget(&fixture->inodes, 5, 1));
+    inuse_replies_on_unpinned(&fixture->gone);
     assert_int_equal(fixture->number, 2);
     assert_int_equal(fixture->total, 1);
     assert_int_equal(fixture->kept[0], 6);
@@ -165,16 +165,16 @@ static void an_inode_that_only_a_dentry_pins_is_not_kept(void **state)
 static void an_overdue_query_unpins_its_inodes_without_waiting(void **state)
 {
     struct fixture *fixture = *state;
-    unsigned era = gone_tells(&fixture->gone);
+    unsigned era = inuse_replies_begin_request(&fixture->gone);
     fixture->gone.unpin = on_unpin;
-    inodes_add(&fixture->inodes, 5);
+    lookup_counts_add(&fixture->inodes, 5);
     ask(fixture, 1, 5);
-    assert_true(gone_hurry(&fixture->gone));
-    assert_false(gone_hurry(&fixture->gone));
+    assert_true(inuse_replies_send_overdue(&fixture->gone));
+    assert_false(inuse_replies_send_overdue(&fixture->gone));
     assert_int_equal(fixture->unpinned, 1);
     assert_int_equal(fixture->number, 1);
-    gone_unpinned(&fixture->gone);
-    gone_told(&fixture->gone, era);
+    inuse_replies_on_unpinned(&fixture->gone);
+    inuse_replies_end_request(&fixture->gone, era);
     assert_int_equal(fixture->total, 1);
 }
 

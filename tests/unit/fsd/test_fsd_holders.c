@@ -16,14 +16,14 @@
 
 enum { ID = 7, DESCRIPTIONS = 200, STEPS = 20000 };
 
-static struct holders holders;
+static struct lock_owners holders;
 static uint64_t ended; /* the last owner of which it was heard, 0: none since it was asked */
 static size_t end_count;
 
-static void on_end(void *user, const struct holder *holder)
+static void on_end(void *user, const struct tracked_owner *holder)
 {
     (void)user;
-    ended = holder->owner;
+    ended = holder->number;
     end_count++;
 }
 
@@ -38,29 +38,29 @@ static int setup(void **state)
 {
     (void)state;
     ended = end_count = 0;
-    return holders_init(&holders, on_end, NULL);
+    return lock_owners_init(&holders, on_end, NULL);
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    holders_close(&holders);
+    lock_owners_close(&holders);
     return 0;
 }
 
-static struct holder *make_holder(uint64_t id, uint64_t owner)
+static struct tracked_owner *make_holder(uint64_t id, uint64_t owner)
 {
-    struct holder *holder = calloc(1, sizeof *holder);
+    struct tracked_owner *holder = calloc(1, sizeof *holder);
     assert_non_null(holder);
-    *holder = (struct holder){.id = id, .owner = owner, .has[false] = true};
+    *holder = (struct tracked_owner){.id = id, .number = owner, .has_locks[false] = true};
     return holder;
 }
 
 static void lock_by_description(uint64_t id, uint64_t owner, int fd)
 {
-    struct holder *holder = make_holder(id, owner);
-    assert_int_equal(holders_refer(&holders, holder, fd), 0);
-    holders_add(&holders, holder);
+    struct tracked_owner *holder = make_holder(id, owner);
+    assert_int_equal(lock_owners_track_fd(&holders, holder, fd), 0);
+    lock_owners_add(&holders, holder);
 }
 
 /* Returns the id of the file. */
@@ -68,11 +68,11 @@ static uint64_t lock_by_process(uint64_t owner, int fd)
 {
     struct stat file;
     assert_int_equal(fstat(fd, &file), 0);
-    struct holder *holder = make_holder(file.st_ino, owner);
+    struct tracked_owner *holder = make_holder(file.st_ino, owner);
     holder->process = (uint32_t)getpid();
     holder->fd = fd;
     holder->device = file.st_dev;
-    holders_add(&holders, holder);
+    lock_owners_add(&holders, holder);
     return file.st_ino;
 }
 
@@ -82,11 +82,11 @@ static void a_lock_of_an_open_file_lives_as_long_as_any_copy_of_its_descriptor(v
     int fd = eventfd(0, 0), copy = dup(fd), other = eventfd(0, 0);
     lock_by_description(ID, 1, fd);
     close(fd);
-    assert_false(holders_look(&holders, ID, true));
+    assert_false(lock_owners_check(&holders, ID, true));
     close(copy);
-    assert_true(holders_look(&holders, ID, false));
+    assert_true(lock_owners_check(&holders, ID, false));
     assert_int_equal(who_ended(), 1);
-    assert_null(holders_find(&holders, ID, 1));
+    assert_null(lock_owners_find(&holders, ID, 1));
     close(other);
 }
 
@@ -95,9 +95,9 @@ static void who_has_unlocked_is_forgotten_in_silence(void **state)
     (void)state;
     int fd = eventfd(0, 0);
     lock_by_description(ID, 1, fd);
-    holders_find(&holders, ID, 1)->has[false] = false;
+    lock_owners_find(&holders, ID, 1)->has_locks[false] = false;
     close(fd);
-    assert_false(holders_look(&holders, ID, false));
+    assert_false(lock_owners_check(&holders, ID, false));
     assert_int_equal(who_ended(), 0);
     assert_int_equal(holders.count, 0);
 }
@@ -107,11 +107,11 @@ static void a_close_that_was_told_too_early_is_seen_at_the_next_look(void **stat
     (void)state;
     int fd = eventfd(0, 0);
     lock_by_description(ID, 1, fd);
-    holders_closed(&holders, ID, 1);
-    assert_true(holders_look_closed(&holders));
+    lock_owners_on_close(&holders, ID, 1);
+    assert_true(lock_owners_check_closed(&holders));
     assert_int_equal(who_ended(), 0);
     close(fd);
-    assert_false(holders_look_closed(&holders));
+    assert_false(lock_owners_check_closed(&holders));
     assert_int_equal(who_ended(), 1);
 }
 
@@ -121,16 +121,16 @@ static void a_lock_of_a_process_ends_with_any_close_by_it_and_by_no_other(void *
     FILE *file = tmpfile();
     uint32_t self = (uint32_t)getpid();
     uint64_t id = lock_by_process(1, fileno(file));
-    holders_closed(&holders, id, self + 1);
-    holders_closed(&holders, id, 0);
-    holders_closed(&holders, id + HOLDER_SETS, self);
+    lock_owners_on_close(&holders, id, self + 1);
+    lock_owners_on_close(&holders, id, 0);
+    lock_owners_on_close(&holders, id + LOCK_OWNER_SETS, self);
     assert_int_equal(who_ended(), 0);
-    holders_closed(&holders, id, self);
+    lock_owners_on_close(&holders, id, self);
     assert_int_equal(who_ended(), 1);
-    assert_non_null(holders_find(&holders, id, 1)); /* it still has the file open, and may lock again */
+    assert_non_null(lock_owners_find(&holders, id, 1)); /* it still has the file open, and may lock again */
     fclose(file);
-    holders_closed(&holders, id, self);
-    assert_null(holders_find(&holders, id, 1));
+    lock_owners_on_close(&holders, id, self);
+    assert_null(lock_owners_find(&holders, id, 1));
 }
 
 /* munmap(2) of what another descriptor, long closed, had mapped, looks the same. */
@@ -139,11 +139,11 @@ static void a_lock_of_a_process_that_had_mapped_the_file_ends_with_its_descripto
     (void)state;
     FILE *file = tmpfile();
     uint64_t id = lock_by_process(1, fileno(file));
-    holders_find(&holders, id, 1)->maps = true;
-    holders_closed(&holders, id, (uint32_t)getpid());
+    lock_owners_find(&holders, id, 1)->is_mapped = true;
+    lock_owners_on_close(&holders, id, (uint32_t)getpid());
     assert_int_equal(who_ended(), 0);
     fclose(file);
-    holders_closed(&holders, id, (uint32_t)getpid());
+    lock_owners_on_close(&holders, id, (uint32_t)getpid());
     assert_int_equal(who_ended(), 1);
 }
 
@@ -156,10 +156,10 @@ static void who_is_gone_is_seen_in_time_where_nothing_is_told(void **state)
     lock_by_process(1, fileno(file));
     close(fd);
     fclose(file);
-    holders_look_on(&holders, true);
-    assert_null(holders_find(&holders, ID, 2));
-    for (int i = 1; i < HOLDER_PARTS; i++)
-        holders_look_on(&holders, false);
+    lock_owners_check_next(&holders, true);
+    assert_null(lock_owners_find(&holders, ID, 2));
+    for (int i = 1; i < LOCK_OWNER_PARTS; i++)
+        lock_owners_check_next(&holders, false);
     assert_int_equal(end_count, 2);
     assert_int_equal(holders.count, 0);
 }
@@ -170,10 +170,10 @@ static void a_lock_of_a_process_ends_with_its_descriptor_where_nobody_tells_of_t
     FILE *file = tmpfile();
     int copy = dup(fileno(file));
     uint64_t id = lock_by_process(1, fileno(file));
-    assert_false(holders_look(&holders, id, true));
+    assert_false(lock_owners_check(&holders, id, true));
     fclose(file);
-    assert_false(holders_look(&holders, id, false));
-    assert_true(holders_look(&holders, id, true));
+    assert_false(lock_owners_check(&holders, id, false));
+    assert_true(lock_owners_check(&holders, id, true));
     assert_int_equal(who_ended(), 1);
     close(copy);
 }
@@ -186,7 +186,7 @@ static void of_many_that_open_lock_copy_and_close_exactly_those_are_heard_of_tha
     int fds[DESCRIPTIONS][2] = {{0}}; /* 0: not open */
     for (int step = 0; step < STEPS; step++) {
         size_t i = chance_below(&chance, DESCRIPTIONS), count = end_count;
-        uint64_t id = ID + (i % 2 ? HOLDER_SETS : 0);
+        uint64_t id = ID + (i % 2 ? LOCK_OWNER_SETS : 0);
         int *fd = fds[i], *first = fd[0] ? &fd[0] : &fd[1];
         bool close_it = *first && chance_below(&chance, 4) == 0;
         if (close_it) {
@@ -199,7 +199,7 @@ static void of_many_that_open_lock_copy_and_close_exactly_those_are_heard_of_tha
             *(fd[0] ? &fd[1] : &fd[0]) = dup(*first);
         }
         bool gone = close_it && !fd[0] && !fd[1];
-        assert_int_equal(holders_look(&holders, ID, false), gone);
+        assert_int_equal(lock_owners_check(&holders, ID, false), gone);
         assert_int_equal(who_ended(), gone ? 1 + i : 0);
         assert_int_equal(end_count, count + gone);
     }

@@ -14,7 +14,7 @@ enum { IDS = 500, STEPS = 200000 };
 static void agrees_with_a_naive_model_under_random_operations(void **state)
 {
     (void)state;
-    struct inodes inodes = {0};
+    struct lookup_counts inodes = {0};
     uint64_t lookups[IDS] = {0};
     bool held[IDS] = {false};
     struct chance chance = chance_start("inodes");
@@ -27,36 +27,36 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
         case 0:
         case 1:
             if (filling) {
-                assert_int_equal(inodes_add(&inodes, id), 0);
+                assert_int_equal(lookup_counts_add(&inodes, id), 0);
                 lookups[i]++;
             } else {
                 bool release = lookups[i] && lookups[i] <= count && held[i];
-                assert_int_equal(inodes_forget(&inodes, id, count), release);
+                assert_int_equal(lookup_counts_forget(&inodes, id, count), release);
                 lookups[i] = lookups[i] > count ? lookups[i] - count : 0;
                 held[i] &= lookups[i] > 0;
             }
             break;
         case 2:
-            assert_int_equal(inodes_hold(&inodes, id), lookups[i] > 0 && !held[i]);
+            assert_int_equal(lookup_counts_hold(&inodes, id), lookups[i] > 0 && !held[i]);
             held[i] = lookups[i] > 0;
             break;
         default:
-            assert_int_equal(inodes_lookups(&inodes, id), lookups[i]);
+            assert_int_equal(lookup_counts_get(&inodes, id), lookups[i]);
         }
     }
     size_t known = 0;
     for (size_t i = 0; i < IDS; i++)
         known += lookups[i] > 0;
     assert_int_equal(inodes.count, known);
-    inodes_close(&inodes);
+    lookup_counts_close(&inodes);
 }
 
 /* The longest stretch of the table without a gap: what a search may have to walk. */
-static size_t longest_run(const struct inodes *inodes)
+static size_t longest_run(const struct lookup_counts *inodes)
 {
     size_t run = 0, longest = 0;
     for (size_t i = 0; i < 2 * inodes->capacity; i++) {
-        run = inodes->slots[i % inodes->capacity].id ? run + 1 : 0;
+        run = inodes->entries[i % inodes->capacity].id ? run + 1 : 0;
         longest = run > longest ? run : longest;
     }
     return longest;
@@ -66,13 +66,13 @@ static void ids_of_every_shape_spread_over_the_table(void **state)
 {
     (void)state;
     for (int shape = 0; shape < 3; shape++) {
-        struct inodes inodes = {0};
+        struct lookup_counts inodes = {0};
         for (uint64_t i = 1; i <= 8000; i++) {
             uint64_t slot = shape == 0 ? i : shape == 1 ? 7 : i % 100, sequence = shape == 0 ? 1 : i;
-            assert_int_equal(inodes_add(&inodes, id_make((unsigned)slot, sequence)), 0);
+            assert_int_equal(lookup_counts_add(&inodes, id_make((unsigned)slot, sequence)), 0);
         }
         assert_true(longest_run(&inodes) < 500);
-        inodes_close(&inodes);
+        lookup_counts_close(&inodes);
     }
 }
 
@@ -91,57 +91,57 @@ static void kernels_number_of_a_node_is_another_ids_never(void **state)
 static void held_node_is_to_be_released_by_the_last_forget_only(void **state)
 {
     (void)state;
-    struct inodes inodes = {0};
-    assert_int_equal(inodes_add(&inodes, 42), 0);
-    assert_int_equal(inodes_add(&inodes, 42), 0);
-    assert_true(inodes_hold(&inodes, 42));
-    assert_false(inodes_hold(&inodes, 42)); /* once is enough */
-    assert_false(inodes_forget(&inodes, 42, 1));
-    assert_true(inodes_forget(&inodes, 42, 1));
-    assert_false(inodes_forget(&inodes, 42, 1));
-    inodes_close(&inodes);
+    struct lookup_counts inodes = {0};
+    assert_int_equal(lookup_counts_add(&inodes, 42), 0);
+    assert_int_equal(lookup_counts_add(&inodes, 42), 0);
+    assert_true(lookup_counts_hold(&inodes, 42));
+    assert_false(lookup_counts_hold(&inodes, 42)); /* once is enough */
+    assert_false(lookup_counts_forget(&inodes, 42, 1));
+    assert_true(lookup_counts_forget(&inodes, 42, 1));
+    assert_false(lookup_counts_forget(&inodes, 42, 1));
+    lookup_counts_close(&inodes);
 }
 
 static void node_that_the_kernel_does_not_know_cannot_be_held(void **state)
 {
     (void)state;
-    struct inodes inodes = {0};
-    assert_false(inodes_hold(&inodes, 42));
-    assert_false(inodes_forget(&inodes, 1, 1));
-    inodes_close(&inodes);
+    struct lookup_counts inodes = {0};
+    assert_false(lookup_counts_hold(&inodes, 42));
+    assert_false(lookup_counts_forget(&inodes, 1, 1));
+    lookup_counts_close(&inodes);
 }
 
 static void table_shrinks_when_the_kernel_forgets(void **state)
 {
     (void)state;
-    struct inodes inodes = {0};
+    struct lookup_counts inodes = {0};
     for (uint64_t id = 2; id < 100002; id++)
-        assert_int_equal(inodes_add(&inodes, id), 0);
+        assert_int_equal(lookup_counts_add(&inodes, id), 0);
     size_t full = inodes.capacity;
     for (uint64_t id = 2; id < 100000; id++)
-        inodes_forget(&inodes, id, 1);
+        lookup_counts_forget(&inodes, id, 1);
     assert_in_range(inodes.capacity, 1, full / 100);
-    assert_int_equal(inodes_lookups(&inodes, 100000), 1);
-    assert_int_equal(inodes_lookups(&inodes, 100001), 1);
-    inodes_close(&inodes);
+    assert_int_equal(lookup_counts_get(&inodes, 100000), 1);
+    assert_int_equal(lookup_counts_get(&inodes, 100001), 1);
+    lookup_counts_close(&inodes);
 }
 
 static void minute_of_the_page_cache_moves_with_its_inode_and_goes_with_it(void **state)
 {
     (void)state;
-    struct inodes inodes = {0};
-    inodes_set_paged(&inodes, 42, 7); /* the kernel does not know it */
-    assert_int_equal(inodes_paged(&inodes, 42), 0);
-    assert_int_equal(inodes_add(&inodes, 42), 0);
-    inodes_set_paged(&inodes, 42, 7);
+    struct lookup_counts inodes = {0};
+    lookup_counts_set_paged(&inodes, 42, 7); /* the kernel does not know it */
+    assert_int_equal(lookup_counts_paged(&inodes, 42), 0);
+    assert_int_equal(lookup_counts_add(&inodes, 42), 0);
+    lookup_counts_set_paged(&inodes, 42, 7);
     for (uint64_t id = 100; id < 10000; id++)
-        assert_int_equal(inodes_add(&inodes, id), 0);
-    assert_int_equal(inodes_paged(&inodes, 42), 7);
-    assert_int_equal(inodes_lookups(&inodes, 42), 1);
-    inodes_forget(&inodes, 42, 1);
-    assert_int_equal(inodes_add(&inodes, 42), 0);
-    assert_int_equal(inodes_paged(&inodes, 42), 0);
-    inodes_close(&inodes);
+        assert_int_equal(lookup_counts_add(&inodes, id), 0);
+    assert_int_equal(lookup_counts_paged(&inodes, 42), 7);
+    assert_int_equal(lookup_counts_get(&inodes, 42), 1);
+    lookup_counts_forget(&inodes, 42, 1);
+    assert_int_equal(lookup_counts_add(&inodes, 42), 0);
+    assert_int_equal(lookup_counts_paged(&inodes, 42), 0);
+    lookup_counts_close(&inodes);
 }
 
 int main(void)

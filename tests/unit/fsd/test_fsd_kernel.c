@@ -16,16 +16,16 @@ static void missing_names_are_kept_only_where_a_notice_drops_them(void **state)
         "4.18.0-553.el8_10.x86_64", "5.10.0-32-amd64", "6.1.0-41-amd64", "6.18.44", "7.2.0-rc1", "7.10.3", "10.0"};
     static const char *const keep[] = {"6.19.0-rc1", "6.19.12-200.fc43.x86_64", "7.0.3", "7.1.9", "", "unknown"};
     for (size_t i = 0; i < sizeof drop / sizeof drop[0]; i++)
-        assert_true(kernel_drops_missing(drop[i]));
+        assert_true(kernel_invalidates_negative(drop[i]));
     for (size_t i = 0; i < sizeof keep / sizeof keep[0]; i++)
-        assert_false(kernel_drops_missing(keep[i]));
+        assert_false(kernel_invalidates_negative(keep[i]));
 }
 
 static void limit_for_answers_is_asked_for_only_to_replace_a_shorter_one(void **state)
 {
     (void)state;
     struct fuse_init_out answer = {.flags = FUSE_ASYNC_READ, .max_pages = 256};
-    const struct kernel new = {.tells_setid = true}, old = {0};
+    const struct kernel_features new = {.has_killpriv_v2 = true}, old = {0};
     uint16_t timeout_s;
     kernel_complete_init(&new, &answer, 0);
     assert_int_equal(answer.flags, FUSE_ASYNC_READ | FUSE_HANDLE_KILLPRIV_V2);
@@ -41,7 +41,7 @@ static void limit_for_answers_is_asked_for_only_to_replace_a_shorter_one(void **
     assert_int_equal(answer.flags, FUSE_HANDLE_KILLPRIV);
 }
 
-static bool drops(const struct kernel *kernel, uint32_t opcode, uint32_t uid, uint32_t flags)
+static bool drops(const struct kernel_features *kernel, uint32_t opcode, uint32_t uid, uint32_t flags)
 {
     struct {
         struct fuse_in_header header;
@@ -60,8 +60,9 @@ static bool drops(const struct kernel *kernel, uint32_t opcode, uint32_t uid, ui
 static void set_id_bits_go_as_the_kernel_says_or_by_who_asks_where_it_does_not(void **state)
 {
     (void)state;
-    const struct kernel new = kernel_of_init(&(struct fuse_init_in){.minor = 38, .flags = FUSE_HANDLE_KILLPRIV_V2});
-    const struct kernel old = kernel_of_init(&(struct fuse_init_in){.minor = 32});
+    const struct kernel_features new =
+        kernel_parse_init(&(struct fuse_init_in){.minor = 38, .flags = FUSE_HANDLE_KILLPRIV_V2});
+    const struct kernel_features old = kernel_parse_init(&(struct fuse_init_in){.minor = 32});
     assert_true(drops(&new, FUSE_WRITE, 0, FUSE_WRITE_KILL_SUIDGID));
     assert_false(drops(&new, FUSE_WRITE, 1000, 0));
     assert_true(drops(&new, FUSE_SETATTR, 0, FATTR_KILL_SUIDGID));
@@ -78,11 +79,11 @@ static void set_id_bits_go_as_the_kernel_says_or_by_who_asks_where_it_does_not(v
 static void names_are_expired_only_where_that_does_not_drop_them(void **state)
 {
     (void)state;
-    assert_true(kernel_of_init(&(struct fuse_init_in){.minor = 38}).expires_names);
-    assert_false(kernel_of_init(&(struct fuse_init_in){.minor = 32, .flags2 = ~0u}).expires_names);
-    assert_false(kernel_of_init(&(struct fuse_init_in){.minor = 37, .flags = FUSE_INIT_EXT}).expires_names);
+    assert_true(kernel_parse_init(&(struct fuse_init_in){.minor = 38}).can_expire_entries);
+    assert_false(kernel_parse_init(&(struct fuse_init_in){.minor = 32, .flags2 = ~0u}).can_expire_entries);
+    assert_false(kernel_parse_init(&(struct fuse_init_in){.minor = 37, .flags = FUSE_INIT_EXT}).can_expire_entries);
     struct fuse_init_in mended = {.minor = 37, .flags = FUSE_INIT_EXT, .flags2 = 1 << 3};
-    assert_true(kernel_of_init(&mended).expires_names);
+    assert_true(kernel_parse_init(&mended).can_expire_entries);
 }
 
 int main(void)

@@ -28,7 +28,7 @@ struct mark {
 /* One request of ours. Its change holds the kernel's locks of two directories until it is answered. */
 struct asked {
     bool open;
-    struct known_ask ask;
+    struct meta_cache_request ask;
     uint64_t index; /* of its change; 0: it changed nothing */
     uint64_t locked[2];
     uint64_t options;
@@ -41,7 +41,7 @@ static struct world {
     struct coherence coherence;
     struct session ours, theirs;
     struct wait *our_waits, *their_waits;
-    struct known known;
+    struct meta_cache known;
     struct decoder *decoder;
     struct asked asked[ASKS];
     struct buf queue[QUEUE]; /* messages on their way to us */
@@ -118,7 +118,7 @@ static bool is_outdated(uint64_t id, uint64_t version)
 
 static void check_node(const struct node *node)
 {
-    const struct kv_attr *claimed = known_attr(&world.known, node->id);
+    const struct kv_attr *claimed = meta_cache_attr(&world.known, node->id);
     const struct exec exec = exec_begin(&world.store, NULL, NULL, NULL);
     struct kv_attr attr;
     if (!claimed)
@@ -132,7 +132,7 @@ static void check_node(const struct node *node)
         assert_true(claimed->version < attr.version);
         assert_false(is_outdated(node->id, claimed->version));
     }
-    world.plain += known_plain(&world.known, node->id);
+    world.plain += meta_cache_has_no_xattrs(&world.known, node->id);
 }
 
 static void check_claims(struct chance *chance)
@@ -142,7 +142,7 @@ static void check_claims(struct chance *chance)
     if (!node)
         return;
     check_node(node);
-    if (known_absent(&world.known, node->id, name_of(name))) {
+    if (meta_cache_is_absent(&world.known, node->id, name_of(name))) {
         world.absent++;
         assert_false(world.there[dir][name] && world.returned[world.named_by[dir][name]]);
     }
@@ -187,7 +187,7 @@ static void on_response(const struct message *message)
     struct kv_reply reply;
     assert_true(asked->open);
     assert_int_equal(decode_result(world.decoder, asked->ask.op, asked->options, &reply), 0);
-    known_answer(&world.known, &asked->ask, &reply);
+    meta_cache_on_reply(&world.known, &asked->ask, &reply);
     change_returned(asked->index);
     asked->open = false;
     if (asked->ask.op == KV_OP_MKDIR && !reply.error && reply.attr.id % 2)
@@ -197,7 +197,7 @@ static void on_response(const struct message *message)
 static void on_recall(const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
-        known_recall(&world.known, recall->changes[i].id);
+        meta_cache_recall(&world.known, recall->changes[i].id);
     assert_int_equal(coherence_acknowledged(&world.coherence, &world.ours.lease_client, recall->ticket), 0);
     send_coherence();
 }
@@ -304,7 +304,7 @@ static void list_dir(struct chance *chance, struct kv_request *request)
 {
     request->op = KV_OP_READDIR;
     request->node = kv_ref_id(world.dirs[chance_below(chance, DIRS)]);
-    request->cookie = world.known.dirs[0].listed; /* some go on, most begin anew */
+    request->cookie = world.known.dirs[0].cookie; /* some go on, most begin anew */
     request->options = KV_OPT_LEASE | KV_OPT_LONG;
     if (chance_below(chance, 2))
         request->cookie = 0;
@@ -321,15 +321,17 @@ static void we_ask(struct chance *chance)
         return;
     if (chance_below(chance, 16) == 0)
         list_dir(chance, &request);
-    else if (known_wants_page(&world.known, &request))
+    else if (meta_cache_next_prefetch(&world.known, &request))
         world.pages++;
     uint64_t dir = request.node.kind == KV_REF_NAME ? request.node.id : 0;
     uint64_t to_dir = request.target.kind == KV_REF_NAME ? request.target.id : 0;
     if (is_locked(dir) || is_locked(to_dir))
         return;
     request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
-    *asked = (struct asked){
-        .open = true, .ask = known_ask(&world.known, &request), .locked = {dir, to_dir}, .options = request.options};
+    *asked = (struct asked){.open = true,
+                            .ask = meta_cache_on_request(&world.known, &request),
+                            .locked = {dir, to_dir},
+                            .options = request.options};
     struct wait *wait;
     asked->index = execute(&world.ours, &request, &reply, &wait);
     struct buf answer = {0};
@@ -348,19 +350,19 @@ static void we_ask(struct chance *chance)
 static void lose_the_session(void)
 {
     struct kv_reply uncertain = {.error = KV_UNCERTAIN};
-    known_trust(&world.known, false);
+    meta_cache_set_enabled(&world.known, false);
     coherence_leave(&world.coherence, &world.ours.lease_client);
     wait_disown_all(&world.our_waits);
     send_coherence();
     world.first = world.last;
     for (size_t i = 0; i < ASKS; i++)
         if (world.asked[i].open) {
-            known_answer(&world.known, &world.asked[i].ask, &uncertain);
+            meta_cache_on_reply(&world.known, &world.asked[i].ask, &uncertain);
             change_returned(world.asked[i].index);
             world.asked[i].open = false;
         }
     assert_int_equal(coherence_join(&world.coherence, &world.ours.lease_client), 0);
-    known_trust(&world.known, true);
+    meta_cache_set_enabled(&world.known, true);
 }
 
 static void make_top(const char *name, size_t dir)
@@ -392,8 +394,8 @@ static int begin(void **state)
     world.decoder = decoder_new();
     world.returned = calloc(STEPS + 100, sizeof *world.returned);
     world.marks = calloc(MARKS, sizeof *world.marks);
-    known_init(&world.known, 5);
-    known_trust(&world.known, true);
+    meta_cache_init(&world.known, 5);
+    meta_cache_set_enabled(&world.known, true);
     make_top("one", 0);
     make_top("two", 1);
     make_top("three", 2);
@@ -403,7 +405,7 @@ static int begin(void **state)
 static int end(void **state)
 {
     (void)state;
-    known_close(&world.known);
+    meta_cache_close(&world.known);
     store_session_end(&world.store, &world.ours);
     store_session_end(&world.store, &world.theirs);
     wait_disown_all(&world.our_waits);
@@ -452,21 +454,22 @@ static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
     (void)state;
     const struct kv_request readdir = {.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)};
     const struct kv_reply listing = {.kind = KV_REPLY_ENTRIES};
-    struct known known;
-    known_init(&known, 5);
-    known_trust(&known, true);
-    struct known_ask first = known_ask(&known, &readdir), second = known_ask(&known, &readdir);
+    struct meta_cache known;
+    meta_cache_init(&known, 5);
+    meta_cache_set_enabled(&known, true);
+    struct meta_cache_request first = meta_cache_on_request(&known, &readdir),
+                              second = meta_cache_on_request(&known, &readdir);
 
-    known_recall_listing(&known, ROOT_ID);
-    assert_true(known_is_root_listed(&known));
-    known_answer(&known, &second, &listing);
-    known_recall_listing(&known, ROOT_ID);
-    known_answer(&known, &first, &listing);
-    assert_true(known_is_root_listed(&known));
+    meta_cache_recall_listing(&known, ROOT_ID);
+    assert_true(meta_cache_is_root_listed(&known));
+    meta_cache_on_reply(&known, &second, &listing);
+    meta_cache_recall_listing(&known, ROOT_ID);
+    meta_cache_on_reply(&known, &first, &listing);
+    assert_true(meta_cache_is_root_listed(&known));
 
-    known_recall_listing(&known, ROOT_ID);
-    assert_false(known_is_root_listed(&known));
-    known_close(&known);
+    meta_cache_recall_listing(&known, ROOT_ID);
+    assert_false(meta_cache_is_root_listed(&known));
+    meta_cache_close(&known);
 }
 
 int main(void)

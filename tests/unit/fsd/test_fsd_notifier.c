@@ -199,7 +199,7 @@ static int epochs_at_the_last_try(void)
     assert_int_equal(pipe2(device, O_NONBLOCK), 0);
     assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
     misses_left = 1;
-    notifier.again = NOTIFIER_AGAIN_MAX;
+    notifier.retries = NOTIFIER_RETRIES_MAX;
     uv_sem_post(&gate);
     assert_true(notifier_inode(&notifier, 5, true));
     while (told_times == told_before)

@@ -28,7 +28,7 @@ static void kernel_keeps_that_a_name_is_not_there_where_nobody_else_can_make_it(
     const struct fuse_entry_out *entry = answered();
     assert_int_equal(entry->nodeid, 0);
     assert_true(entry->entry_valid > 1000000);
-    fs.asks_for_missing = true;
+    fs.no_negative_dentries = true;
     store.replies[1] = failure(-ENOENT);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "none");
     assert_int_equal(answered_error(), ENOENT);
@@ -58,7 +58,7 @@ static void new_node_belongs_to_who_asks(void **state)
     assert_int_equal(store.asked[0].uid, 1000);
     assert_int_equal(store.asked[0].gid, 1001);
     assert_int_equal(store.asked[0].mode & 07777, 0750);
-    assert_int_equal(inodes_lookups(&fs.inodes, 43), 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 43), 1);
 }
 
 static void exclusive_create_says_so_and_truncating_create_empties_what_was_there(void **state)
@@ -151,9 +151,9 @@ static void make_unnamed(uint64_t id)
     made.attr.nlink = 0;
     store.replies[0] = made;
     struct fuse_create_in create = {.flags = O_RDWR, .mode = S_IFREG | 0600};
-    fs.asks_unnamed = true;
+    fs.is_tmpfile = true;
     send_message(FUSE_CREATE, 5, &create, sizeof create, "/");
-    fs.asks_unnamed = false;
+    fs.is_tmpfile = false;
 }
 
 static void file_made_without_a_name_is_released_when_the_kernel_has_forgotten_it(void **state)
@@ -164,7 +164,7 @@ static void file_made_without_a_name_is_released_when_the_kernel_has_forgotten_i
     assert_int_equal(store.asked[0].op, KV_OP_TMPFILE);
     assert_int_equal(store.asked[0].node.kind, KV_REF_ID);
     assert_int_equal(store.asked[0].node.id, 5);
-    assert_int_equal(inodes_lookups(&fs.inodes, 42), 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 42), 1);
     forget(42, 1);
     assert_int_equal(store.released_count, 1);
     assert_int_equal(store.released[0], 42);
@@ -177,7 +177,7 @@ static void file_made_without_a_name_is_released_once_it_has_one(void **state)
     store.replies[1] = attr_of(42, S_IFREG | 0600);
     struct fuse_link_in link = {.oldnodeid = ino_of_id(42)};
     send_message(FUSE_LINK, 1, &link, sizeof link, "name");
-    fs_turn_end(&fs);
+    fs_end_batch(&fs);
     assert_int_equal(store.released_count, 1);
     assert_int_equal(store.released[0], 42);
     forget(42, 2);
@@ -189,7 +189,7 @@ static void unlinked_node_that_the_kernel_does_not_know_is_released_at_once(void
     (void)state;
     store.replies[0] = number(42);
     send_message(FUSE_UNLINK, 1, NULL, 0, "name");
-    fs_turn_end(&fs);
+    fs_end_batch(&fs);
     assert_int_equal(store.released_count, 1);
     assert_int_equal(store.released[0], 42);
 }
@@ -211,13 +211,13 @@ static void releases_go_together_and_one_batch_at_a_time(void **state)
         send_message(FUSE_UNLINK, 1, NULL, 0, "name");
     }
     store.later = true;
-    fs_turn_end(&fs);
+    fs_end_batch(&fs);
     assert_int_equal(store.count, 5);
     assert_int_equal(store.released_count, 4);
     store.later = false;
     store.replies[5] = number(50);
     send_message(FUSE_UNLINK, 1, NULL, 0, "name");
-    fs_turn_end(&fs);
+    fs_end_batch(&fs);
     assert_int_equal(store.released_count, 4);
     deliver(&(struct kv_reply){0});
     assert_int_equal(store.released_count, 5);
@@ -511,12 +511,12 @@ static void listing_with_attributes_counts_only_what_was_shown(void **state)
     size_t shown = list_plus(entries);
     assert_in_range(shown, 10, 59);
     assert_int_equal(fs.inodes.count, shown);
-    assert_int_equal(inodes_lookups(&fs.inodes, 100), 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100), 1);
     entries[shown].cookie = entries[shown - 1].cookie; /* so that neither is shown */
     assert_int_equal(list_plus(entries), shown - 1);
-    assert_int_equal(inodes_lookups(&fs.inodes, 100 + shown - 2), 2);
-    assert_int_equal(inodes_lookups(&fs.inodes, 100 + shown - 1), 1);
-    assert_int_equal(inodes_lookups(&fs.inodes, 100 + shown), 0);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown - 2), 2);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown - 1), 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown), 0);
 }
 
 static void xattr_that_does_not_fit_is_erange(void **state)

@@ -296,14 +296,14 @@ static void store_is_found_among_the_mounts(void **state)
 {
     (void)state;
     char path[64] = "";
-    assert_true(mounted_store("kv://h", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_store("kv://h", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/with space");
-    assert_false(mounted_store("kv://", mountinfo, path, sizeof path));
-    assert_false(mounted_store("h:", mountinfo, path, sizeof path));
-    assert_true(mounted_store("kv://h/jobs", mountinfo, path, sizeof path)); /* a part of it */
-    assert_false(mounted_store("kv://host", mountinfo, path, sizeof path));
-    assert_false(mounted_store("/data/below", mountinfo, path, sizeof path));
-    assert_true(mounted_store("kv://h:7400", mountinfo, path, sizeof path));
+    assert_false(mountinfo_find_store("kv://", mountinfo, path, sizeof path));
+    assert_false(mountinfo_find_store("h:", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_store("kv://h/jobs", mountinfo, path, sizeof path)); /* a part of it */
+    assert_false(mountinfo_find_store("kv://host", mountinfo, path, sizeof path));
+    assert_false(mountinfo_find_store("/data/below", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_store("kv://h:7400", mountinfo, path, sizeof path));
 }
 
 static void append_path(void *user, const char *path) { assert_int_equal(buf_printf(user, "%s;", path), 0); }
@@ -312,14 +312,14 @@ static void bind_mount_sources_and_mount_points_are_found(void **state)
 {
     (void)state;
     struct buf paths = {0};
-    mounted_directories("0:43",
-                        "50 42 0:50 / /mnt/a/b rw - tmpfs none rw\n"
-                        "42 22 0:43 / /mnt rw - fuse.kvfs kv://h rw\n"
-                        "43 22 0:43 /with\\040space / rw - fuse.kvfs kv://h rw\n"
-                        "51 43 0:51 / /proc rw - proc proc rw\n"
-                        "52 42 0:52 / /mnt rw - tmpfs over-the-root rw\n"
-                        "53 22 0:53 /other /mnt2 rw - tmpfs none rw\n",
-                        append_path, &paths);
+    mountinfo_visit_dirs("0:43",
+                         "50 42 0:50 / /mnt/a/b rw - tmpfs none rw\n"
+                         "42 22 0:43 / /mnt rw - fuse.kvfs kv://h rw\n"
+                         "43 22 0:43 /with\\040space / rw - fuse.kvfs kv://h rw\n"
+                         "51 43 0:51 / /proc rw - proc proc rw\n"
+                         "52 42 0:52 / /mnt rw - tmpfs over-the-root rw\n"
+                         "53 22 0:53 /other /mnt2 rw - tmpfs none rw\n",
+                         append_path, &paths);
     assert_string_equal(paths.data, "/with space;/a/b;/with space/proc;");
     buf_close(&paths);
 }
@@ -330,13 +330,13 @@ static void a_shard_is_found_by_any_node_that_both_name(void **state)
     (void)state;
     static const char shard[] = "40 22 0:41 / /mnt/shard rw - fuse.kvfs kv://a,b:7401,c/jobs rw\n";
     char path[64] = "";
-    assert_true(mounted_store("kv://x,b:7401", shard, path, sizeof path));
-    assert_true(mounted_store("kv://c/jobs/today", shard, path, sizeof path));
-    assert_false(mounted_store("kv://b", shard, path, sizeof path));
-    assert_false(mounted_store("kv://a,b:7401/other", shard, path, sizeof path));
-    assert_true(mounted_root("kv://b:7401/jobs/today", shard, path, sizeof path));
+    assert_true(mountinfo_find_store("kv://x,b:7401", shard, path, sizeof path));
+    assert_true(mountinfo_find_store("kv://c/jobs/today", shard, path, sizeof path));
+    assert_false(mountinfo_find_store("kv://b", shard, path, sizeof path));
+    assert_false(mountinfo_find_store("kv://a,b:7401/other", shard, path, sizeof path));
+    assert_true(mountinfo_find_root("kv://b:7401/jobs/today", shard, path, sizeof path));
     assert_string_equal(path, "/mnt/shard/today");
-    assert_false(mounted_root("kv://a,b:7401,c", shard, path, sizeof path));
+    assert_false(mountinfo_find_root("kv://a,b:7401,c", shard, path, sizeof path));
 }
 
 static void root_of_a_store_is_found_below_a_mount(void **state)
@@ -344,27 +344,27 @@ static void root_of_a_store_is_found_below_a_mount(void **state)
     (void)state;
     static const char part[] = "40 22 0:41 / /mnt/part rw - fuse.kvfs kv://h/a%20b rw\n";
     char path[64] = "";
-    assert_true(mounted_root("kv://h", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_root("kv://h", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/with space");
-    assert_true(mounted_root("kv://h/a%20b/c", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_root("kv://h/a%20b/c", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/with space/a b/c");
-    assert_true(mounted_root("kv://h/a%20b/c", part, path, sizeof path));
+    assert_true(mountinfo_find_root("kv://h/a%20b/c", part, path, sizeof path));
     assert_string_equal(path, "/mnt/part/c");
-    assert_false(mounted_root("kv://h", part, path, sizeof path));
-    assert_false(mounted_root("kv://other", mountinfo, path, sizeof path));
+    assert_false(mountinfo_find_root("kv://h", part, path, sizeof path));
+    assert_false(mountinfo_find_root("kv://other", mountinfo, path, sizeof path));
 }
 
 static void kvfs_is_found_among_the_mounts(void **state)
 {
     (void)state;
     char device[32] = "";
-    assert_true(mounted_find("/mnt/with space", mountinfo, device, sizeof device));
+    assert_true(mountinfo_find_device("/mnt/with space", mountinfo, device, sizeof device));
     assert_string_equal(device, "0:41");
-    assert_true(mounted_find("/mnt/plain", mountinfo, device, sizeof device));
+    assert_true(mountinfo_find_device("/mnt/plain", mountinfo, device, sizeof device));
     assert_string_equal(device, "0:43");
-    assert_false(mounted_find("/mnt/other", mountinfo, device, sizeof device));
-    assert_false(mounted_find("/mnt", mountinfo, device, sizeof device));
-    assert_false(mounted_find("/mnt", "", device, sizeof device));
+    assert_false(mountinfo_find_device("/mnt/other", mountinfo, device, sizeof device));
+    assert_false(mountinfo_find_device("/mnt", mountinfo, device, sizeof device));
+    assert_false(mountinfo_find_device("/mnt", "", device, sizeof device));
 }
 
 static void a_mount_is_found_where_it_is_now(void **state)
@@ -375,12 +375,12 @@ static void a_mount_is_found_where_it_is_now(void **state)
     static const char bound[] =
         "41 22 0:43 /d /srv rw - fuse.kvfs /data rw\n42 22 0:43 / /mnt rw - fuse.kvfs /data rw\n";
     char path[64] = "/mnt/before";
-    assert_true(mounted_follow("0:43", mountinfo, path, sizeof path));
+    assert_true(mountinfo_find_path("0:43", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/plain");
-    assert_false(mounted_follow("0:99", mountinfo, path, sizeof path));
+    assert_false(mountinfo_find_path("0:99", mountinfo, path, sizeof path));
     strcpy(path, "/mnt");
-    assert_false(mounted_follow("0:43", covered, path, sizeof path));
-    assert_true(mounted_follow("0:43", bound, path, sizeof path));
+    assert_false(mountinfo_find_path("0:43", covered, path, sizeof path));
+    assert_true(mountinfo_find_path("0:43", bound, path, sizeof path));
     assert_string_equal(path, "/mnt");
 }
 

@@ -56,7 +56,7 @@ static const char *told(const char *what, const char *key, const char *to)
     struct event event = {.what = bytes_of(what), .key = bytes_of(key)};
     if (to)
         event.to = bytes_of(to);
-    if (!part_event(bytes_of("jobs"), &event))
+    if (!subdir_translate_event(bytes_of("jobs"), &event))
         return "";
     snprintf(text, sizeof text, "%.*s %.*s%s%.*s", (int)event.what.len, event.what.data, (int)event.key.len,
              event.key.data, event.to.data ? " " : "", (int)event.to.len, event.to.data ? event.to.data : "");
@@ -82,7 +82,7 @@ static void a_mount_of_the_whole_store_gets_events_unchanged(void **state)
 {
     (void)state;
     struct event event = {.what = bytes_of("rename"), .key = bytes_of("a/b"), .to = bytes_of("c")};
-    assert_true(part_event((struct bytes){0}, &event));
+    assert_true(subdir_translate_event((struct bytes){0}, &event));
     assert_true(bytes_equal(event.key, bytes_of("a/b")) && bytes_equal(event.to, bytes_of("c")));
 }
 

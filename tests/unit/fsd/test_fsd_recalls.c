@@ -31,13 +31,13 @@ static void acknowledge(void *user, uint64_t ticket)
 static bool is_known(void *user, uint64_t id)
 {
     (void)user;
-    return fs_kernel_knows(&fs, id);
+    return fs_kernel_has_inode(&fs, id);
 }
 
 static void on_told(void *user)
 {
     (void)user;
-    recalls_told(&recalls);
+    recalls_on_notified(&recalls);
 }
 
 static void on_stopped(void *user) { (void)user; }
@@ -63,8 +63,8 @@ static int begin_recalls(void **state)
     recalls_init(&recalls, &loop, &fs, &notifier, acknowledge, NULL);
     assert_int_equal(notifier_start(&notifier, &loop, notified, is_known, on_told, NULL), 0);
     recalls_start(&recalls, true);
-    recalls_held(&recalls, true);
-    fs.trusted_until_ms = INT64_MAX;
+    recalls_set_leased(&recalls, true);
+    fs.lease_end_ms = INT64_MAX;
     return rc;
 }
 
@@ -83,7 +83,7 @@ static int end_recalls(void **state)
 static void recall(uint64_t ticket, enum kv_change_kind kind, uint64_t id, const char *name)
 {
     struct kv_change change = {.kind = kind, .id = id, .name = bytes_of(name)};
-    recalls_take(&recalls, &(struct kv_recall){.ticket = ticket, .changes = &change, .count = 1});
+    recalls_on_recall(&recalls, &(struct kv_recall){.ticket = ticket, .changes = &change, .count = 1});
 }
 
 /* A new epoch is written to the device itself. */
@@ -152,7 +152,7 @@ static void who_may_do_what_with_a_file_changes_no_name(void **state)
 {
     (void)state;
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755);
-    fs.trusted_until_ms = INT64_MAX;
+    fs.lease_end_ms = INT64_MAX;
     dir.attr.leased = dir.tells_touched = true;
     dir.touched = &dir.attr;
     store.replies[0] = dir;
@@ -171,7 +171,7 @@ static void with_submounts_no_names_are_kept_and_no_epoch_begins(void **state)
     assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
     fs.submounts = true;
     recalls_start(&recalls, true);
-    assert_false(fs.keeps_entries);
+    assert_false(fs.caches_entries);
     assert_true(notifier.no_epochs);
     look_up(7, "dir");
     recall(5, KV_CHANGE_ALL, 7, "");
@@ -192,16 +192,16 @@ static void nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases(v
 {
     (void)state;
     struct fs_call call = {.fs = &fs, .recall_count = fs.recall_count};
-    assert_true(fs_may_keep(&call, true));
-    assert_false(fs_may_keep(&call, false));
+    assert_true(fs_may_cache(&call, true));
+    assert_false(fs_may_cache(&call, false));
     recall(5, KV_CHANGE_ATTR, 77, "");
-    assert_false(fs_may_keep(&call, true));
+    assert_false(fs_may_cache(&call, true));
     look_up(7, "file");
     answers = 0;
-    recalls_held(&recalls, false);
+    recalls_set_leased(&recalls, false);
     assert_int_equal(answers, 2); /* the root and the file */
     call.recall_count = fs.recall_count;
-    assert_false(fs_may_keep(&call, true));
+    assert_false(fs_may_cache(&call, true));
 }
 
 static void reasons_that_come_together_make_all_invalid_once(void **state)

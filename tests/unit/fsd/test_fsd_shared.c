@@ -66,9 +66,9 @@ static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(vo
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
-    store.backend.shared = fs.leased = fs.keeps_entries = true;
-    fs.trusted_until_ms = INT64_MAX;
-    known_trust(&fs.known, true);
+    store.backend.shared = fs.leased = fs.caches_entries = true;
+    fs.lease_end_ms = INT64_MAX;
+    meta_cache_set_enabled(&fs.meta_cache, true);
     file.attr.leased = file.tells_touched = true;
     file.attr.mtime_ns = 5000000000;
     file.attr.uid = 1000; /* who asks */
@@ -96,8 +96,8 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
     struct fuse_getxattr_in get = {.size = 64};
     struct fuse_getattr_in stat = {0};
     store.backend.shared = fs.leased = true;
-    fs.trusted_until_ms = INT64_MAX;
-    known_trust(&fs.known, true);
+    fs.lease_end_ms = INT64_MAX;
+    meta_cache_set_enabled(&fs.meta_cache, true);
     dir.attr.leased = file.attr.leased = file.attr.plain = dir.tells_touched = file.tells_touched = true;
     dir.touched = file.touched = &dir.attr;
     file.touched_count = 1;
@@ -116,9 +116,9 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
     assert_int_equal(store.count, 2);
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "user.kv.version");
     send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
-    known_recall(&fs.known, 7);
+    meta_cache_recall(&fs.meta_cache, 7);
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
-    fs.trusted_until_ms = clock_now_ms();
+    fs.lease_end_ms = clock_now_ms();
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
     assert_int_equal(store.count, 6);
 }
@@ -130,7 +130,7 @@ static void answer_about_an_open_file_that_others_have_changed_waits_for_the_ino
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     struct kv_reply file = attr_of(8, S_IFREG | 0644);
     store.backend.shared = fs.leased = file.attr.leased = true;
-    fs.trusted_until_ms = INT64_MAX;
+    fs.lease_end_ms = INT64_MAX;
     strcpy(fs.mountpoint, "/nowhere");
     strcpy(fs.device_number, "0:0");
     for (size_t i = 0; i < ASKED_MAX; i++)
@@ -138,7 +138,7 @@ static void answer_about_an_open_file_that_others_have_changed_waits_for_the_ino
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(answers, 2);
-    refresh_recalled(&fs.refresh, 8);
+    attr_barrier_on_recall(&fs.barrier, 8);
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(answers, 2);
     loop_until(&loop, answers == 3);
@@ -153,9 +153,9 @@ static void a_program_without_a_pid_is_not_taken_for_a_thread_of_ours(void **sta
     store.backend.shared = true;
     store.replies[0] = attr_of(9, S_IFREG | 0644);
     fs.root = attr_of(ROOT_ID, S_IFDIR | 0755).attr;
-    fs.refresh.runs[0].id = 8;
+    fs.barrier.workers[0].id = 8;
     send_message(FUSE_GETATTR, 9, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
-    fs.refresh.runs[0].id = 0;
+    fs.barrier.workers[0].id = 0;
     assert_int_equal(answered_error(), 0);
     assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
 }
@@ -165,13 +165,13 @@ static void answer_waits_no_longer_than_it_may_while_all_threads_are_held_up(voi
     (void)state;
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     store.backend.shared = fs.leased = true;
-    fs.trusted_until_ms = INT64_MAX;
+    fs.lease_end_ms = INT64_MAX;
     for (size_t i = 0; i < ASKED_MAX; i++)
         store.replies[i] = attr_of(8, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
-    refresh_recalled(&fs.refresh, 8);
-    for (size_t i = 0; i < REFRESH_THREADS; i++)
-        fs.refresh.runs[i].id = 100 + i;
+    attr_barrier_on_recall(&fs.barrier, 8);
+    for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
+        fs.barrier.workers[i].id = 100 + i;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
     assert_int_equal(answers, 1);
     loop_until(&loop, answers == 2);

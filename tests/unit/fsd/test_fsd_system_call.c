@@ -32,7 +32,7 @@ static int child(int pipe_end)
 static bool becomes(int pid, bool expected)
 {
     for (int tries = 0; tries < 5000; tries++) {
-        if (system_call_may_lock(pid) == expected)
+        if (proc_syscall_may_lock(pid) == expected)
             return true;
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
@@ -51,7 +51,7 @@ static void who_reads_has_no_lock_and_who_does_something_else_may_have_one(void 
     kill(sleeper, SIGKILL);
     waitpid(reader, NULL, 0);
     waitpid(sleeper, NULL, 0);
-    assert_true(system_call_may_lock(reader)); /* nobody knows */
+    assert_true(proc_syscall_may_lock(reader)); /* nobody knows */
     close(ends[0]);
     close(ends[1]);
 }
@@ -76,7 +76,7 @@ static void who_opens_a_file_has_a_lock_only_if_that_may_create_it(void **state)
     int reader = opener("fifo", O_RDONLY), creator = opener("fifo", O_RDONLY | O_CREAT);
     assert_true(becomes(reader, false));
     for (int tries = 0; tries < 100; tries++) {
-        assert_true(system_call_may_lock(creator));
+        assert_true(proc_syscall_may_lock(creator));
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
     kill(reader, SIGKILL);
