@@ -465,7 +465,7 @@ void coherence_effect(struct coherence *coherence, const struct tree *tree, stru
         footprint_add_effect(&changed, effect);
         wait_for_unknown(coherence, &changed);
     }
-    if (!coherence->leases.holder_count && !coherence->unknown)
+    if (!coherence->leases.record_count && !coherence->unknown)
         return;
     coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
     if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING))

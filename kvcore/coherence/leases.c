@@ -8,11 +8,11 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { SLAB_HOLDERS = 1024, BUCKETS_FIRST = 1024, DAMP_SLOTS = 4096 };
+enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, DAMP_SLOTS = 4096 };
 
 /* The leases of one lessee for one node. While it has any, the holder is in the list by age; afterwards in its lessee's
  * list of ended holders. */
-struct lease_holder {
+struct lease_record {
     uint64_t node;
     uint64_t ticket;        /* ticket of the last recall from this holder */
     struct hash_set *names; /* leased entries, if the node is a directory */
@@ -28,7 +28,7 @@ struct lease_holder {
     bool is_linker;          /* see leases_mark_linker */
 };
 
-static_assert(sizeof(struct lease_holder) <= 60, "with its bucket a holder takes 64 bytes");
+static_assert(sizeof(struct lease_record) <= 60, "with its bucket a holder takes 64 bytes");
 
 struct lease_damp {
     uint64_t key;
@@ -37,14 +37,14 @@ struct lease_damp {
     uint32_t recalls;
 };
 
-static struct lease_holder *at(const struct leases *leases, uint32_t index)
+static struct lease_record *at(const struct leases *leases, uint32_t index)
 {
-    return &leases->slabs[index / SLAB_HOLDERS][index % SLAB_HOLDERS];
+    return &leases->slabs[index / SLAB_RECORDS][index % SLAB_RECORDS];
 }
 
-static bool is_abandoned(const struct leases *leases, const struct lease_holder *holder)
+static bool is_abandoned(const struct leases *leases, const struct lease_record *record)
 {
-    return leases->abandoned && leases->lessees[holder->lessee]->is_abandoned;
+    return leases->abandoned && leases->lessees[record->lessee]->is_abandoned;
 }
 
 static uint64_t mix(uint64_t id)
@@ -106,19 +106,19 @@ static bool bucket_split(struct leases *leases)
 /* Adds a slab of free holders. */
 static bool slab_new(struct leases *leases)
 {
-    struct lease_holder **slabs = realloc(leases->slabs, (leases->slab_count + 1) * sizeof *slabs);
+    struct lease_record **slabs = realloc(leases->slabs, (leases->slab_count + 1) * sizeof *slabs);
     if (!slabs)
         return false;
     leases->slabs = slabs;
-    slabs[leases->slab_count] = calloc(SLAB_HOLDERS, sizeof **slabs);
+    slabs[leases->slab_count] = calloc(SLAB_RECORDS, sizeof **slabs);
     if (!slabs[leases->slab_count])
         return false;
-    leases->memory_bytes += SLAB_HOLDERS * sizeof **slabs;
+    leases->memory_bytes += SLAB_RECORDS * sizeof **slabs;
     leases->slab_count++;
     return true;
 }
 
-static uint32_t holder_find(const struct leases *leases, const struct lessee *lessee, uint64_t node)
+static uint32_t record_find(const struct leases *leases, const struct lessee *lessee, uint64_t node)
 {
     uint32_t index = *bucket_of(leases, node);
     while (index && (at(leases, index)->node != node || at(leases, index)->lessee != lessee->index))
@@ -129,77 +129,77 @@ static uint32_t holder_find(const struct leases *leases, const struct lessee *le
 /* A holder is in one of two lists, which use the same links. */
 static void list_out(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    *(holder->older ? &at(leases, holder->older)->newer : oldest) = holder->newer;
-    *(holder->newer ? &at(leases, holder->newer)->older : newest) = holder->older;
+    struct lease_record *record = at(leases, index);
+    *(record->older ? &at(leases, record->older)->newer : oldest) = record->newer;
+    *(record->newer ? &at(leases, record->newer)->older : newest) = record->older;
 }
 
 static void list_in(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    holder->older = *newest;
-    holder->newer = 0;
-    *(holder->older ? &at(leases, holder->older)->newer : oldest) = index;
+    struct lease_record *record = at(leases, index);
+    record->older = *newest;
+    record->newer = 0;
+    *(record->older ? &at(leases, record->older)->newer : oldest) = index;
     *newest = index;
 }
 
 static void unlist(struct leases *leases, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    struct lessee *lessee = leases->lessees[holder->lessee];
-    if (holder->ended)
+    struct lease_record *record = at(leases, index);
+    struct lessee *lessee = leases->lessees[record->lessee];
+    if (record->ended)
         list_out(leases, &lessee->oldest_ended, &lessee->newest_ended, index);
     else
         list_out(leases, &leases->oldest, &leases->newest, index);
 }
 
-static uint32_t holder_new(struct leases *leases, struct lessee *lessee, uint64_t node)
+static uint32_t record_new(struct leases *leases, struct lessee *lessee, uint64_t node)
 {
-    if (leases->holder_count >= leases->buckets_used && !bucket_split(leases))
+    if (leases->record_count >= leases->buckets_used && !bucket_split(leases))
         return 0;
     uint32_t index = leases->free;
     if (index)
         leases->free = at(leases, index)->next;
-    else if (leases->holder_top + 1 < leases->slab_count * SLAB_HOLDERS || slab_new(leases))
-        index = ++leases->holder_top;
+    else if (leases->record_top + 1 < leases->slab_count * SLAB_RECORDS || slab_new(leases))
+        index = ++leases->record_top;
     else
         return 0;
     *at(leases, index) =
-        (struct lease_holder){.node = node, .lessee = lessee->index, .lessee_next = lessee->first, .ended = false};
+        (struct lease_record){.node = node, .lessee = lessee->index, .lessee_next = lessee->first, .ended = false};
     if (lessee->first)
         at(leases, lessee->first)->lessee_previous = index;
     lessee->first = index;
-    leases->holder_count++;
+    leases->record_count++;
     chain_in(leases, index);
     list_in(leases, &leases->oldest, &leases->newest, index);
     return index;
 }
 
-static void names_drop(struct leases *leases, struct lease_holder *holder)
+static void names_drop(struct leases *leases, struct lease_record *record)
 {
-    leases->memory_bytes -= hash_set_bytes(holder->names);
-    hash_set_free(&holder->names);
+    leases->memory_bytes -= hash_set_bytes(record->names);
+    hash_set_free(&record->names);
 }
 
-static void holder_free(struct leases *leases, uint32_t index)
+static void record_free(struct leases *leases, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    struct lessee *lessee = leases->lessees[holder->lessee];
+    struct lease_record *record = at(leases, index);
+    struct lessee *lessee = leases->lessees[record->lessee];
     unlist(leases, index);
-    *(holder->lessee_previous ? &at(leases, holder->lessee_previous)->lessee_next : &lessee->first) =
-        holder->lessee_next;
-    if (holder->lessee_next)
-        at(leases, holder->lessee_next)->lessee_previous = holder->lessee_previous;
-    uint32_t *link = bucket_of(leases, holder->node);
+    *(record->lessee_previous ? &at(leases, record->lessee_previous)->lessee_next : &lessee->first) =
+        record->lessee_next;
+    if (record->lessee_next)
+        at(leases, record->lessee_next)->lessee_previous = record->lessee_previous;
+    uint32_t *link = bucket_of(leases, record->node);
     while (*link != index)
         link = &at(leases, *link)->next;
-    *link = holder->next;
-    names_drop(leases, holder);
-    holder->next = leases->free;
+    *link = record->next;
+    names_drop(leases, record);
+    record->next = leases->free;
     leases->free = index;
-    leases->holder_count--;
-    leases->pending_entries -= holder->is_pending_entry;
-    holder->is_pending_entry = false; /* for pending_find */
+    leases->record_count--;
+    leases->pending_entries -= record->is_pending_entry;
+    record->is_pending_entry = false; /* for pending_find */
 }
 
 static void counted(struct leases *leases, struct lessee *lessee, int more)
@@ -226,7 +226,7 @@ int leases_init(struct leases *leases, uint64_t seed, leases_tell *tell, void *u
 
 void leases_close(struct leases *leases)
 {
-    for (uint32_t i = 1; i <= leases->holder_top; i++)
+    for (uint32_t i = 1; i <= leases->record_top; i++)
         free(at(leases, i)->names);
     for (uint32_t i = 0; i < leases->slab_count; i++)
         free(leases->slabs[i]);
@@ -260,25 +260,25 @@ int leases_join(struct leases *leases, struct lessee *lessee)
     return 0;
 }
 
-static int leases_of(const struct lease_holder *holder)
+static int leases_of(const struct lease_record *record)
 {
-    return holder->attributes + (holder->names ? (int)holder->names->count : 0);
+    return record->attributes + (record->names ? (int)record->names->count : 0);
 }
 
 /* Frees up to `max` holders of the lessee, and returns how many. */
-static size_t free_holders(struct leases *leases, struct lessee *lessee, size_t max)
+static size_t free_records(struct leases *leases, struct lessee *lessee, size_t max)
 {
     size_t freed = 0;
     for (; lessee->first && freed < max; freed++) {
         counted(leases, lessee, -leases_of(at(leases, lessee->first)));
-        holder_free(leases, lessee->first);
+        record_free(leases, lessee->first);
     }
     return freed;
 }
 
 void leases_leave(struct leases *leases, struct lessee *lessee)
 {
-    free_holders(leases, lessee, leases->leave_max);
+    free_records(leases, lessee, leases->leave_max);
     struct lessee *copy = lessee->first ? malloc(sizeof *copy) : NULL;
     if (copy) {
         *copy = *lessee;
@@ -287,7 +287,7 @@ void leases_leave(struct leases *leases, struct lessee *lessee)
         copy->next_abandoned = leases->abandoned;
         leases->abandoned = copy;
     } else {
-        free_holders(leases, lessee, SIZE_MAX);
+        free_records(leases, lessee, SIZE_MAX);
     }
     leases->lessees[lessee->index] = copy;
     lessee->count = lessee->first = 0;
@@ -296,7 +296,7 @@ void leases_leave(struct leases *leases, struct lessee *lessee)
 void leases_sweep(struct leases *leases, size_t max)
 {
     for (struct lessee *lessee; max > 0 && (lessee = leases->abandoned);) {
-        max -= free_holders(leases, lessee, max);
+        max -= free_records(leases, lessee, max);
         if (lessee->first)
             return;
         leases->abandoned = lessee->next_abandoned;
@@ -344,13 +344,13 @@ static uint64_t key_of(const struct lessee *lessee, uint64_t node, uint64_t hash
 /* Recalls everything from a holder, since LEASES_MAX is reached. */
 static void push_out(struct leases *leases, uint32_t index);
 
-static uint32_t holder_to_grant(struct leases *leases, struct lessee *lessee, uint64_t node)
+static uint32_t record_for_grant(struct leases *leases, struct lessee *lessee, uint64_t node)
 {
     for (; leases->count >= leases->max && leases->oldest; leases->pushed_out++)
         push_out(leases, leases->oldest);
-    uint32_t index = holder_find(leases, lessee, node);
+    uint32_t index = record_find(leases, lessee, node);
     if (!index)
-        return holder_new(leases, lessee, node);
+        return record_new(leases, lessee, node);
     unlist(leases, index);
     at(leases, index)->ended = false;
     list_in(leases, &leases->oldest, &leases->newest, index);
@@ -361,16 +361,16 @@ static uint32_t holder_to_grant(struct leases *leases, struct lessee *lessee, ui
  * awaited. */
 static void end_if_empty(struct leases *leases, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    struct lessee *lessee = leases->lessees[holder->lessee];
-    if (holder->attributes || holder->names || holder->ended)
+    struct lease_record *record = at(leases, index);
+    struct lessee *lessee = leases->lessees[record->lessee];
+    if (record->attributes || record->names || record->ended)
         return;
-    if (holder->ticket <= lessee->acknowledged) {
-        holder_free(leases, index);
+    if (record->ticket <= lessee->acknowledged) {
+        record_free(leases, index);
         return;
     }
     unlist(leases, index);
-    holder->ended = true;
+    record->ended = true;
     list_in(leases, &lessee->oldest_ended, &lessee->newest_ended, index);
 }
 
@@ -378,20 +378,20 @@ bool leases_grant(struct leases *leases, struct lessee *lessee, uint64_t id, boo
 {
     if (!always && is_damped(leases, key_of(lessee, id, 0), now_ms))
         return false;
-    uint32_t index = holder_to_grant(leases, lessee, id);
+    uint32_t index = record_for_grant(leases, lessee, id);
     if (!index)
         return false;
-    struct lease_holder *holder = at(leases, index);
-    counted(leases, lessee, !holder->attributes);
-    leases->granted += !holder->attributes;
-    holder->is_traversal &= holder->attributes;
-    holder->attributes = true;
+    struct lease_record *record = at(leases, index);
+    counted(leases, lessee, !record->attributes);
+    leases->granted += !record->attributes;
+    record->is_traversal &= record->attributes;
+    record->attributes = true;
     return true;
 }
 
 void leases_set_traversal(struct leases *leases, const struct lessee *lessee, uint64_t dir, bool is_traversal)
 {
-    uint32_t index = holder_find(leases, lessee, dir);
+    uint32_t index = record_find(leases, lessee, dir);
     if (index)
         at(leases, index)->is_traversal = is_traversal;
 }
@@ -402,15 +402,15 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
     uint64_t hash = hash_of(leases, name);
     if (!always && is_damped(leases, key_of(lessee, dir, hash), now_ms))
         return false;
-    uint32_t index = holder_to_grant(leases, lessee, dir);
+    uint32_t index = record_for_grant(leases, lessee, dir);
     if (!index)
         return false;
-    struct lease_holder *holder = at(leases, index);
-    if (hash_set_has(holder->names, hash))
+    struct lease_record *record = at(leases, index);
+    if (hash_set_has(record->names, hash))
         return true;
-    leases->memory_bytes -= hash_set_bytes(holder->names);
-    bool added = hash_set_add(&holder->names, hash);
-    leases->memory_bytes += hash_set_bytes(holder->names);
+    leases->memory_bytes -= hash_set_bytes(record->names);
+    bool added = hash_set_add(&record->names, hash);
+    leases->memory_bytes += hash_set_bytes(record->names);
     counted(leases, lessee, added);
     leases->granted += added;
     end_if_empty(leases, index);
@@ -425,20 +425,20 @@ bool leases_has(const struct leases *leases, uint64_t id)
     return index;
 }
 
-bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, uint64_t id)
+bool leases_has_record(const struct leases *leases, const struct lessee *lessee, uint64_t id)
 {
-    return holder_find(leases, lessee, id);
+    return record_find(leases, lessee, id);
 }
 
 bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name)
 {
-    uint32_t index = holder_find(leases, lessee, dir);
+    uint32_t index = record_find(leases, lessee, dir);
     return index && hash_set_has(at(leases, index)->names, hash_of(leases, name));
 }
 
 /* --- entries that a lessee may still show in their old state --- */
 
-/* As holder_find. One change makes an entry pending for many lessees in a row, so their chain is walked only once. */
+/* As record_find. One change makes an entry pending for many lessees in a row, so their chain is walked only once. */
 static uint32_t pending_find(struct leases *leases, const struct lessee *lessee, uint64_t key)
 {
     for (uint32_t index = leases->hinted_key == key ? 0 : *bucket_of(leases, key); index;
@@ -446,8 +446,8 @@ static uint32_t pending_find(struct leases *leases, const struct lessee *lessee,
         if (at(leases, index)->node == key)
             leases->lessees[at(leases, index)->lessee]->pending_hint = index;
     leases->hinted_key = key;
-    const struct lease_holder *holder = lessee->pending_hint ? at(leases, lessee->pending_hint) : NULL;
-    bool is_valid = holder && holder->is_pending_entry && holder->node == key && holder->lessee == lessee->index;
+    const struct lease_record *record = lessee->pending_hint ? at(leases, lessee->pending_hint) : NULL;
+    bool is_valid = record && record->is_pending_entry && record->node == key && record->lessee == lessee->index;
     return is_valid ? lessee->pending_hint : 0;
 }
 
@@ -455,13 +455,13 @@ bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t d
 {
     uint64_t key = entry_key(leases, dir, name);
     uint32_t index = pending_find(leases, lessee, key);
-    if (!index && !(index = holder_new(leases, lessee, key)))
+    if (!index && !(index = record_new(leases, lessee, key)))
         return false;
     lessee->pending_hint = index;
-    struct lease_holder *holder = at(leases, index);
-    leases->pending_entries += !holder->is_pending_entry;
-    holder->is_pending_entry = true;
-    holder->ticket = ticket > holder->ticket ? ticket : holder->ticket;
+    struct lease_record *record = at(leases, index);
+    leases->pending_entries += !record->is_pending_entry;
+    record->is_pending_entry = true;
+    record->ticket = ticket > record->ticket ? ticket : record->ticket;
     end_if_empty(leases, index);
     return true;
 }
@@ -473,11 +473,11 @@ void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes
         return;
     uint64_t key = entry_key(leases, dir, name);
     for (uint32_t index = *bucket_of(leases, key); index;) {
-        const struct lease_holder *holder = at(leases, index);
-        struct lessee *lessee = leases->lessees[holder->lessee];
-        if (holder->node == key && holder->ticket > lessee->acknowledged)
-            on_pending(leases->user, lessee, holder->ticket);
-        index = holder->next;
+        const struct lease_record *record = at(leases, index);
+        struct lessee *lessee = leases->lessees[record->lessee];
+        if (record->node == key && record->ticket > lessee->acknowledged)
+            on_pending(leases->user, lessee, record->ticket);
+        index = record->next;
     }
 }
 
@@ -485,20 +485,20 @@ bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t i
 {
     if (!leases_grant(leases, lessee, id, true, 0))
         return false;
-    at(leases, holder_find(leases, lessee, id))->is_linker = true;
+    at(leases, record_find(leases, lessee, id))->is_linker = true;
     return true;
 }
 
 struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except)
 {
     for (uint32_t index = *bucket_of(leases, id); index;) {
-        struct lease_holder *holder = at(leases, index);
-        if (holder->node == id && holder->is_linker && leases->lessees[holder->lessee] != except &&
-            !is_abandoned(leases, holder)) {
-            holder->is_linker = false;
-            return leases->lessees[holder->lessee];
+        struct lease_record *record = at(leases, index);
+        if (record->node == id && record->is_linker && leases->lessees[record->lessee] != except &&
+            !is_abandoned(leases, record)) {
+            record->is_linker = false;
+            return leases->lessees[record->lessee];
         }
-        index = holder->next;
+        index = record->next;
     }
     return NULL;
 }
@@ -506,44 +506,44 @@ struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const stru
 /* --- recalls --- */
 
 /* Does the change outdate nothing but the times and link count of a directory that the lessee only traverses? */
-static bool is_advisory(const struct lease_holder *holder, const struct kv_change *change)
+static bool is_advisory(const struct lease_record *record, const struct kv_change *change)
 {
-    return holder->is_traversal && change->kind == KV_CHANGE_DATA;
+    return record->is_traversal && change->kind == KV_CHANGE_DATA;
 }
 
-static void told(struct leases *leases, struct lease_holder *holder, const struct kv_change *change)
+static void told(struct leases *leases, struct lease_record *record, const struct kv_change *change)
 {
-    struct lessee *lessee = leases->lessees[holder->lessee];
-    holder->was_recalled_fully &= holder->ticket > lessee->acknowledged;
-    holder->was_recalled_fully |= !is_advisory(holder, change) && !kv_change_is_named(change);
-    holder->ticket = lessee->ticket;
+    struct lessee *lessee = leases->lessees[record->lessee];
+    record->was_recalled_fully &= record->ticket > lessee->acknowledged;
+    record->was_recalled_fully |= !is_advisory(record, change) && !kv_change_is_named(change);
+    record->ticket = lessee->ticket;
     leases->recalled++;
-    (is_advisory(holder, change) ? leases->advise : leases->tell)(leases->user, lessee, change, holder->ticket);
+    (is_advisory(record, change) ? leases->advise : leases->tell)(leases->user, lessee, change, record->ticket);
 }
 
 /* Reports the holder's unacknowledged recall for a change that found no lease to end. For a traversal lease a change of
  * an entry reports nothing: if that very entry was recalled, it is pending. */
-static void report_unacknowledged(struct leases *leases, const struct lease_holder *holder,
+static void report_unacknowledged(struct leases *leases, const struct lease_record *record,
                                   const struct kv_change *change)
 {
-    struct lessee *lessee = leases->lessees[holder->lessee];
-    if (holder->ticket <= lessee->acknowledged)
+    struct lessee *lessee = leases->lessees[record->lessee];
+    if (record->ticket <= lessee->acknowledged)
         return;
-    if (!holder->is_traversal || holder->was_recalled_fully || change->kind == KV_CHANGE_ATTR)
-        leases->tell(leases->user, lessee, NULL, holder->ticket);
-    else if (is_advisory(holder, change))
-        leases->advise(leases->user, lessee, NULL, holder->ticket);
+    if (!record->is_traversal || record->was_recalled_fully || change->kind == KV_CHANGE_ATTR)
+        leases->tell(leases->user, lessee, NULL, record->ticket);
+    else if (is_advisory(record, change))
+        leases->advise(leases->user, lessee, NULL, record->ticket);
 }
 
 static void push_out(struct leases *leases, uint32_t index)
 {
-    struct lease_holder *holder = at(leases, index);
-    struct kv_change all = {.id = holder->node, .kind = KV_CHANGE_ALL};
-    counted(leases, leases->lessees[holder->lessee], -leases_of(holder));
-    holder->attributes = false;
-    names_drop(leases, holder);
-    if (!is_abandoned(leases, holder))
-        told(leases, holder, &all);
+    struct lease_record *record = at(leases, index);
+    struct kv_change all = {.id = record->node, .kind = KV_CHANGE_ALL};
+    counted(leases, leases->lessees[record->lessee], -leases_of(record));
+    record->attributes = false;
+    names_drop(leases, record);
+    if (!is_abandoned(leases, record))
+        told(leases, record, &all);
     end_if_empty(leases, index);
 }
 
@@ -577,22 +577,22 @@ void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_re
 
 /* Ends the leases that the change touches. False: the holder had none of them. The lease of a name goes on when only
  * the rights of its node have changed (coherence.h). */
-static bool holder_recall(struct leases *leases, struct lease_holder *holder, const struct kv_change *change,
+static bool record_recall(struct leases *leases, struct lease_record *record, const struct kv_change *change,
                           uint64_t hash)
 {
-    struct lessee *lessee = leases->lessees[holder->lessee];
+    struct lessee *lessee = leases->lessees[record->lessee];
     if (kv_change_is_named(change)) {
-        if (!hash_set_has(holder->names, hash))
+        if (!hash_set_has(record->names, hash))
             return false;
         if (change->kind == KV_CHANGE_RIGHTS)
             return true;
-        leases->memory_bytes -= hash_set_bytes(holder->names);
-        hash_set_remove(&holder->names, hash);
-        leases->memory_bytes += hash_set_bytes(holder->names);
+        leases->memory_bytes -= hash_set_bytes(record->names);
+        hash_set_remove(&record->names, hash);
+        leases->memory_bytes += hash_set_bytes(record->names);
     } else {
-        if (!holder->attributes)
+        if (!record->attributes)
             return false;
-        holder->attributes = false;
+        record->attributes = false;
     }
     counted(leases, lessee, -1);
     return true;
@@ -609,19 +609,19 @@ void leases_recall_except(struct leases *leases, const struct kv_change *change,
     uint64_t hash = kv_change_is_named(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_CHANGE_ALL);
     for (uint32_t index = *bucket_of(leases, change->id), next; index; index = next) {
-        struct lease_holder *holder = at(leases, index);
-        next = holder->next;
-        leases->steps += holder->node == change->id;
-        if (holder->node != change->id || (by && holder->lessee == by->index) || is_abandoned(leases, holder) ||
-            (is_spared && is_spared(leases->user, leases->lessees[holder->lessee])))
+        struct lease_record *record = at(leases, index);
+        next = record->next;
+        leases->steps += record->node == change->id;
+        if (record->node != change->id || (by && record->lessee == by->index) || is_abandoned(leases, record) ||
+            (is_spared && is_spared(leases->user, leases->lessees[record->lessee])))
             continue;
-        if (holder_recall(leases, holder, change, hash)) {
+        if (record_recall(leases, record, change, hash)) {
             if (change->kind != KV_CHANGE_RIGHTS)
-                damp_count(leases, key_of(leases->lessees[holder->lessee], change->id, hash), now_ms);
-            told(leases, holder, change);
+                damp_count(leases, key_of(leases->lessees[record->lessee], change->id, hash), now_ms);
+            told(leases, record, change);
             end_if_empty(leases, index);
         } else {
-            report_unacknowledged(leases, holder, change);
+            report_unacknowledged(leases, record, change);
         }
     }
 }
@@ -635,6 +635,6 @@ bool leases_acknowledged(struct leases *leases, struct lessee *lessee, uint64_t 
     if (ticket > lessee->acknowledged)
         lessee->acknowledged = ticket;
     while (lessee->oldest_ended && at(leases, lessee->oldest_ended)->ticket <= lessee->acknowledged)
-        holder_free(leases, lessee->oldest_ended);
+        record_free(leases, lessee->oldest_ended);
     return true;
 }

@@ -40,7 +40,7 @@
 #include "kvcore/rpc/recall.h"
 
 struct lease_damp;
-struct lease_holder;
+struct lease_record;
 
 /* Embedded by its owner. */
 struct lessee {
@@ -72,8 +72,8 @@ struct leases {
     /* The fields below are private. */
     void *user;
     uint64_t seed;
-    struct lease_holder **slabs; /* all holders, by index; index 0 means none */
-    uint32_t slab_count, holder_count, holder_top, free;
+    struct lease_record **slabs; /* all holders, by index; index 0 means none */
+    uint32_t slab_count, record_count, record_top, free;
     uint32_t pending_entries; /* how many of the holders are pending entries */
     uint32_t *buckets;
     /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of holders at once
@@ -110,7 +110,7 @@ void leases_set_traversal(struct leases *leases, const struct lessee *lessee, ui
 /* Does any lessee have a lease of this node's attributes? */
 bool leases_has(const struct leases *leases, uint64_t id);
 /* Is the node among those of leases_each_node? */
-bool leases_is_holder(const struct leases *leases, const struct lessee *lessee, uint64_t id);
+bool leases_has_record(const struct leases *leases, const struct lessee *lessee, uint64_t id);
 bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name);
 
 /* Records that the lessee may show the entry's old state until it acknowledges `ticket`. False: no memory. */

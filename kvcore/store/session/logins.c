@@ -106,7 +106,7 @@ static void after_move(struct store *store, const struct node *inode, uint64_t f
             continue;
         if (node_is_dir(inode))
             recall(store, session, inode);
-        else if (leases_is_holder(&store->coherence->leases, &client->lessee, inode->id)) /* the effect recalls it */
+        else if (leases_has_record(&store->coherence->leases, &client->lessee, inode->id)) /* the effect recalls it */
             note_if_lost(&(struct loss){store, session, NULL}, inode->id);
     }
 }

@@ -54,7 +54,7 @@ static int teardown(void **state)
     store_session_end(&f.store, &f.client);
     store_session_end(&f.store, &f.mount);
     store_session_end(&f.store, &f.other_mount);
-    assert_int_equal(f.coherence.leases.holder_count, 0);
+    assert_int_equal(f.coherence.leases.record_count, 0);
     assert_int_equal(f.coherence.leases.pending_entries, 0);
     store_close(&f.store);
     coherence_close(&f.coherence);

@@ -140,7 +140,7 @@ static void table_does_what_the_naive_model_does(void **state)
     for (int i = 0; i < LESSEES; i++)
         leases_leave(&leases, &lessees[i]);
     assert_int_equal(leases.count, 0);
-    assert_int_equal(leases.holder_count, 0);
+    assert_int_equal(leases.record_count, 0);
     leases_close(&leases);
 }
 
