@@ -1,7 +1,7 @@
 /* How `kv cluster` asks nodes and sentinels: one call at a time, each to one address (peers.h). */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"

@@ -5,7 +5,7 @@
  * stand still for a lease term more, since its source waits out a mount that is silent.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"

@@ -7,7 +7,7 @@
  * the map, and then remove what may be the last copy of the data.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/address_match.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"

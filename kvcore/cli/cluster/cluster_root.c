@@ -1,7 +1,7 @@
 /* The root is on every shard, and has to look the same on all: the attributes of the owner of slot 0 count. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 
 /* Names and values of xattrs are kept as JSON strings of any bytes, which are never printed. */
 static int read_xattrs(struct cluster *cluster, const char *address, json_t *xattrs)

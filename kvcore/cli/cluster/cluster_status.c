@@ -1,6 +1,6 @@
 /* kv cluster status: asks every node once, makes one JSON object of the answers, and prints that, or tables of it. */
 #include "kvcore/base/check.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/sentinels.h"

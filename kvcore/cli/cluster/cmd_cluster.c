@@ -1,9 +1,9 @@
-/* kv cluster: reads the command line, and says how it has ended. cluster.h has the parts. */
+/* kv cluster: reads the command line, and says how it has ended. cluster_admin.h has the parts. */
 #include "kvcore/cli/cluster/cmd_cluster.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/containers/key.h"

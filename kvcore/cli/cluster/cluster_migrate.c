@@ -5,7 +5,7 @@
  * cancelled the plan is made anew, since a new hard link may have been the reason.
  */
 #include "kvcore/base/check.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/os/clock.h"
 

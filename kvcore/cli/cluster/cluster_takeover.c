@@ -1,7 +1,7 @@
 /* A new shard gets the slots of a lost one, without a move. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/cluster/cluster.h"
+#include "kvcore/cli/cluster/cluster_admin.h"
 
 /* Finds a slot of a shard that serves. *ret_slot is negative if only lost shards have slots. */
 static int find_loan(struct cluster *cluster, uint32_t lost, uint32_t heir, int *ret_slot)

@@ -2,18 +2,18 @@
  *
  *   cmd_cluster.c       the command line
  *   cluster_shards.c    create, add, remove, dissolve      cluster_status.c, cluster_check.c
- *   cluster_moves.c     carries a plan out                 cluster_sentinels.c   starts and ends sentinels in nodes
+ *   cluster_migrate.c     carries a plan out                 cluster_sentinels.c   starts and ends sentinels in nodes
  *   cluster_plan.h      decides                            cluster_root.c        the root's attributes
  *   cluster_calls.c     asks nodes, and the register       cluster_fence.c       shuts a lost shard's members out
- *   cluster_inherit.c   gives a lost shard's slots to a new one
+ *   cluster_takeover.c   gives a lost shard's slots to a new one
  *
  * THE TOOL KEEPS NO STATE. Each step looks at what is so, and does what is missing. So a command that was killed at any
  * point is simply repeated, and a swap of the map needs no answer to the question whose swap has won.
  *
  * Functions that return an int return 0, or a negative error with a sentence in cluster->why.
  */
-#ifndef KV_CLI_CLUSTER_CLUSTER_H
-#define KV_CLI_CLUSTER_CLUSTER_H
+#ifndef KV_CLI_CLUSTER_CLUSTER_ADMIN_H
+#define KV_CLI_CLUSTER_CLUSTER_ADMIN_H
 
 #include "kvcore/cli/cluster/cluster_plan.h"
 #include "kvcore/cli/common/tool.h"
@@ -129,7 +129,7 @@ int cluster_swap(struct cluster *cluster, struct slot_map *next);
 /* The next version of the map, to be changed and swapped. */
 struct slot_map *cluster_next(const struct cluster *cluster);
 
-/* --- cluster_moves.c --- */
+/* --- cluster_migrate.c --- */
 
 struct goal {
     enum { GOAL_REBALANCE, GOAL_DRAIN, GOAL_MOVE } kind;
@@ -163,7 +163,7 @@ int cluster_end_sentinels(struct cluster *cluster, const char *addresses);
  * cannot be shut out. */
 int cluster_fence(struct cluster *cluster, uint32_t shard, const struct node_view *heir);
 
-/* --- cluster_inherit.c --- */
+/* --- cluster_takeover.c --- */
 
 /* Gives all slots of a lost shard to `heir`, a shard without data, and takes the lost one out of the map. */
 int cluster_inherit(struct cluster *cluster, uint32_t lost, uint32_t heir);
