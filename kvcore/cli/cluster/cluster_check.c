@@ -1,8 +1,9 @@
-/* kv cluster check: compares the register's map with what the primaries go by, and says what is wrong.
+/* kv cluster check: compares the map in the register with the maps that the primaries use, and reports problems.
  *
- * A FAULT is something wrong now; a WARNING is a failure that would not be survived. The nodes are asked one after the
- * other while slots may move, so a difference counts only if it is still there after SETTLE_MS. A move may
- * stand still for a lease term more, since its source waits out a mount that is silent.
+ * A fault is something that is wrong now. A warning means that the cluster would not survive a further failure. The
+ * nodes are queried one by one while slots may be migrating, so a difference counts only if it persists for
+ * CONVERGE_MS. A migration may stall for one lease duration longer, because its source waits for the leases of an
+ * unresponsive mount to expire.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
@@ -16,249 +17,259 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SETTLE_MS = 6000 /* a primary reads the register each 5 s */, AGAIN_MS = 100, RANGES_SHOWN = 6 };
+enum { CONVERGE_MS = 6000 /* a primary reads the register every 5 s */, RECHECK_MS = 100, RANGES_SHOWN = 6 };
 
-struct inspection {
-    struct cluster *cluster;
+struct check_state {
+    struct cluster_admin *admin;
     json_t *findings;
-    json_t *first_signs; /* by the number of a move: how far it was when it was first seen; null: it has got on */
+    json_t *first_progress; /* by migration number: its progress when first seen, or null once it has advanced */
     bool has_fault;
-    bool may_pass;           /* a fault may be over at the next look */
-    int64_t lease_ms;        /* the longest term at the source of a move that stands still */
-    uint8_t servers[SLOTS];  /* how many primaries take each slot for theirs */
-    struct slot_set unasked; /* slots of shards that do not answer */
-    struct node_view first;  /* the first primary that has answered */
-    json_t *root;            /* of the owner of slot 0 */
+    bool may_be_transient;       /* a fault may be gone at the next check */
+    int64_t lease_ms;            /* longest lease duration at the source of a stalled migration */
+    uint8_t owner_counts[SLOTS]; /* number of primaries that claim each slot */
+    struct slot_set unreachable; /* slots of unreachable shards */
+    struct node_view first;      /* the first primary that replied */
+    json_t *root;                /* root attributes of the owner of slot 0 */
 };
 
-__attribute__((format(printf, 3, 4))) static void find(struct inspection *inspection, const char *level,
-                                                       const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void add_finding(struct check_state *state, const char *level,
+                                                              const char *format, ...)
 {
-    char text[2 * CLUSTER_WHY_BYTES];
+    char text[2 * CLUSTER_ERROR_BYTES];
     va_list args;
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    json_array_append_new(inspection->findings,
+    json_array_append_new(state->findings,
                           json_pack("{ssso}", "level", level, "text", output_json_bytes(bytes_of(text))));
-    inspection->has_fault |= strcmp(level, "fault") == 0;
+    state->has_fault |= strcmp(level, "fault") == 0;
 }
 
 /* --- owners ------------------------------------------------------------------------------------------------------- */
 
-static void find_slots(struct inspection *inspection, const struct slot_set *slots, const char *what)
+static void report_slots(struct check_state *state, const struct slot_set *slots, const char *problem)
 {
     struct buf text = {0};
     CHECK(slots_text(&text, slots, RANGES_SHOWN) == 0);
     if (text.len)
-        find(inspection, "fault",
-             "the slots %.*s %s: `kv cluster rebalance` tells the primaries the map; see that they reach the sentinels",
-             (int)text.len, text.data, what);
-    inspection->may_pass |= text.len != 0;
+        add_finding(state, "fault",
+                    "the slots %.*s %s: `kv cluster rebalance` sends the map to the primaries; check that they can "
+                    "reach the sentinels",
+                    (int)text.len, text.data, problem);
+    state->may_be_transient |= text.len != 0;
     buf_close(&text);
 }
 
-/* A source that has frozen its slots serves them no more, whatever its map says. */
-static void count_served(struct inspection *inspection, const struct node_view *primary, const struct slot_map *own)
+/* A migration source no longer serves the slots that it has frozen, even if its map still assigns them to it. */
+static void count_served(struct check_state *state, const struct node_view *primary, const struct slot_map *node_map)
 {
-    const struct slot_map *map = inspection->cluster->map;
-    const struct map_migration *move =
-        strcmp(primary->stage, "frozen") == 0 ? slot_map_migration_of(own, (uint32_t)primary->number) : NULL;
+    const struct slot_map *map = state->admin->map;
+    const struct map_migration *migration =
+        strcmp(primary->stage, "frozen") == 0 ? slot_map_migration_of(node_map, (uint32_t)primary->number) : NULL;
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        bool is_given = move && slot_set_has(&move->slots, slot) && map->owners[slot] != primary->number;
-        inspection->servers[slot] += own->owners[slot] == primary->number && !is_given && inspection->servers[slot] < 2;
+        bool is_migrated = migration && slot_set_has(&migration->slots, slot) && map->owners[slot] != primary->number;
+        state->owner_counts[slot] +=
+            node_map->owners[slot] == primary->number && !is_migrated && state->owner_counts[slot] < 2;
     }
 }
 
-static void check_owners(struct inspection *inspection)
+static void check_owners(struct check_state *state)
 {
     struct slot_set none = {0}, several = {0};
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        if (inspection->servers[slot] > 1)
+        if (state->owner_counts[slot] > 1)
             slot_set_add(&several, slot);
-        else if (!inspection->servers[slot] && !slot_set_has(&inspection->unasked, slot))
+        else if (!state->owner_counts[slot] && !slot_set_has(&state->unreachable, slot))
             slot_set_add(&none, slot);
     }
-    find_slots(inspection, &none, "are served by no shard");
-    find_slots(inspection, &several, "are claimed by more than one shard");
+    report_slots(state, &none, "are not served by any shard");
+    report_slots(state, &several, "are claimed by more than one shard");
 }
 
 /* --- shards ------------------------------------------------------------------------------------------------------- */
 
-/* `source`: NULL where it does not answer. */
-static void check_move(struct inspection *inspection, const struct map_migration *move, const struct node_view *source)
+/* `source` is NULL if the source shard is unreachable. */
+static void check_migration(struct check_state *state, const struct map_migration *migration,
+                            const struct node_view *source)
 {
     char name[24];
-    snprintf(name, sizeof name, "%llu", (unsigned long long)move->number);
-    json_t *sign = source ? json_pack("[IIs]", (json_int_t)source->move, (json_int_t)source->sent_bytes, source->stage)
-                          : json_false();
-    const json_t *first = json_object_get(inspection->first_signs, name);
-    if (!first || !json_equal(first, sign))
-        json_object_set(inspection->first_signs, name, first ? json_null() : sign);
-    json_decref(sign);
-    if (source && json_is_null(json_object_get(inspection->first_signs, name))) {
-        find(inspection, "ok", "%u slots are moving from shard %u to shard %u", slot_set_count(&move->slots),
-             move->from, move->to);
+    snprintf(name, sizeof name, "%llu", (unsigned long long)migration->number);
+    json_t *progress =
+        source ? json_pack("[IIs]", (json_int_t)source->migration, (json_int_t)source->sent_bytes, source->stage)
+               : json_false();
+    const json_t *first = json_object_get(state->first_progress, name);
+    if (!first || !json_equal(first, progress))
+        json_object_set(state->first_progress, name, first ? json_null() : progress);
+    json_decref(progress);
+    if (source && json_is_null(json_object_get(state->first_progress, name))) {
+        add_finding(state, "ok", "%u slots are moving from shard %u to shard %u", slot_set_count(&migration->slots),
+                    migration->from, migration->to);
         return;
     }
-    find(inspection, "fault",
-         "the move from shard %u to shard %u is stuck, since its source %s: `kv cluster cancel %u` ends it", move->from,
-         move->to, source ? "does not get on" : "does not serve", move->from);
-    inspection->may_pass |= source != NULL;
-    if (source && (int64_t)source->lease_ms > inspection->lease_ms)
-        inspection->lease_ms = (int64_t)source->lease_ms;
+    add_finding(
+        state, "fault",
+        "the migration from shard %u to shard %u is stuck because its source %s: `kv cluster cancel %u` cancels it",
+        migration->from, migration->to, source ? "makes no progress" : "is not serving", migration->from);
+    state->may_be_transient |= source != NULL;
+    if (source && (int64_t)source->lease_ms > state->lease_ms)
+        state->lease_ms = (int64_t)source->lease_ms;
 }
 
-static void check_root(struct inspection *inspection, const struct node_view *primary)
+static void check_root(struct check_state *state, const struct node_view *primary)
 {
     json_t *root = NULL;
-    if (!inspection->root || cluster_read_root(inspection->cluster, primary->address, &root) < 0)
+    if (!state->root || cluster_read_root(state->admin, primary->address, &root) < 0)
         return;
-    if (!json_equal(root, inspection->root))
-        find(inspection, "fault",
-             "the root has another mode, owner or xattrs on shard %u than on shard %u, which counts: `kv cluster "
-             "rebalance` copies them",
-             (unsigned)primary->number, inspection->cluster->map->owners[0]);
+    if (!json_equal(root, state->root))
+        add_finding(state, "fault",
+                    "the root's mode, owner or xattrs on shard %u differ from those on shard %u, which is "
+                    "authoritative: `kv cluster rebalance` copies them",
+                    (unsigned)primary->number, state->admin->map->owners[0]);
     json_decref(root);
 }
 
-static void check_copy(struct inspection *inspection, const struct node_view *primary, const struct slot_map *own)
+static void check_node_map(struct check_state *state, const struct node_view *primary, const struct slot_map *node_map)
 {
-    count_served(inspection, primary, own);
-    if (own->version > inspection->cluster->map->version && inspection->cluster->version) {
-        find(inspection, "fault",
-             "shard %u goes by map %llu, and the sentinels have only %llu: was their state put back from a backup?",
-             (unsigned)primary->number, (unsigned long long)own->version,
-             (unsigned long long)inspection->cluster->version);
-        inspection->may_pass = true;
+    count_served(state, primary, node_map);
+    if (node_map->version > state->admin->map->version && state->admin->version) {
+        add_finding(
+            state, "fault",
+            "shard %u uses map %llu, but the sentinels have only map %llu: was their state restored from a backup?",
+            (unsigned)primary->number, (unsigned long long)node_map->version,
+            (unsigned long long)state->admin->version);
+        state->may_be_transient = true;
     }
 }
 
-static void check_users(struct inspection *inspection, const struct node_view *node)
+static void check_users(struct check_state *state, const struct node_view *node)
 {
-    const struct node_view *first = &inspection->first;
+    const struct node_view *first = &state->first;
     if (!first->address[0])
-        inspection->first = *node;
-    if (node->users_trouble[0])
-        find(inspection, "fault", "%s goes on with its former users: %s", node->address, node->users_trouble);
-    else if (node->users_mark != first->users_mark)
-        find(inspection, "fault",
-             "%s and %s differ in their users (%u and %u) or their rights: give all the same users-file",
-             first->address, node->address, (unsigned)first->users, (unsigned)node->users);
+        state->first = *node;
+    if (node->users_error[0])
+        add_finding(state, "fault", "%s still uses its previous users: %s", node->address, node->users_error);
+    else if (node->users_fingerprint != first->users_fingerprint)
+        add_finding(state, "fault",
+                    "%s and %s differ in their users (%u and %u) or permissions: give all nodes the same users-file",
+                    first->address, node->address, (unsigned)first->users, (unsigned)node->users);
 }
 
-/* A failover between two looks shows two primaries as well, so the fault may pass. */
-static void check_members(struct inspection *inspection, const struct map_shard *shard, const struct node_view *primary)
+/* A failover between two queries also shows two primaries, so this fault may be transient. */
+static void check_members(struct check_state *state, const struct map_shard *shard, const struct node_view *primary)
 {
     char address[ROSTER_ADDRESS_BYTES];
     struct node_view view;
     for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
-        if (member_address_equal(address, primary->address) || cluster_look(inspection->cluster, address, &view) < 0)
+        if (member_address_equal(address, primary->address) || cluster_query_node(state->admin, address, &view) < 0)
             continue;
-        check_users(inspection, &view);
-        if (!view.serves || view.node_id == primary->node_id || view.cluster != primary->cluster ||
+        check_users(state, &view);
+        if (!view.is_serving || view.node_id == primary->node_id || view.cluster != primary->cluster ||
             view.number != primary->number)
             continue;
-        find(inspection, "fault",
-             "%s and %s both serve shard %u, each with its own data: stop one, and start it with an empty directory",
-             primary->address, address, shard->number);
-        inspection->may_pass = true;
+        add_finding(
+            state, "fault",
+            "%s and %s both serve shard %u, each with its own data: stop one, and start it with an empty directory",
+            primary->address, address, shard->number);
+        state->may_be_transient = true;
     }
 }
 
-static void check_shard(struct inspection *inspection, const struct map_shard *shard)
+static void check_shard(struct check_state *state, const struct map_shard *shard)
 {
-    struct cluster *cluster = inspection->cluster;
-    const struct map_migration *move = slot_map_migration_of(cluster->map, shard->number);
-    const struct membership *roster;
-    struct slot_map *own = NULL;
+    struct cluster_admin *admin = state->admin;
+    const struct map_migration *migration = slot_map_migration_of(admin->map, shard->number);
+    const struct membership *membership;
+    struct slot_map *node_map = NULL;
     struct node_view view;
     struct slot_set slots;
-    slot_map_slots_of(cluster->map, shard->number, &slots);
-    int rc = cluster_primary(cluster, shard->number, 0, &view);
+    slot_map_slots_of(admin->map, shard->number, &slots);
+    int rc = cluster_primary(admin, shard->number, 0, &view);
     if (rc == 0)
-        rc = cluster_map_of(cluster, view.address, &own);
+        rc = cluster_fetch_map(admin, view.address, &node_map);
     if (rc < 0)
-        find(inspection, "fault", "%s, and has %u slots: %s", cluster->why, slot_set_count(&slots),
-             rc != -ENXIO             ? "start its nodes; `kv sentinel status` tells what a failover waits for"
-             : slot_set_count(&slots) ? "start it with its data, or give those up by `kv cluster add --force ADDRESS`"
-                                      : "repeat `kv cluster add`");
+        add_finding(state, "fault", "%s, and has %u slots: %s", admin->last_error, slot_set_count(&slots),
+                    rc != -ENXIO ? "start its nodes; `kv sentinel status` shows what a failover is waiting for"
+                    : slot_set_count(&slots)
+                        ? "start it with its data, or abandon the data with `kv cluster add --force ADDRESS`"
+                        : "repeat `kv cluster add`");
     for (size_t i = 0; rc < 0 && i < sizeof slots.words / sizeof slots.words[0]; i++)
-        inspection->unasked.words[i] |= slots.words[i];
-    if (move && move->from == shard->number)
-        check_move(inspection, move, rc < 0 ? NULL : &view);
+        state->unreachable.words[i] |= slots.words[i];
+    if (migration && migration->from == shard->number)
+        check_migration(state, migration, rc < 0 ? NULL : &view);
     if (rc < 0)
         return;
-    check_copy(inspection, &view, own);
-    slot_map_free(own);
-    check_users(inspection, &view);
-    check_members(inspection, shard, &view);
-    check_root(inspection, &view);
-    if (view.trouble[0])
-        find(inspection, "fault", "shard %u cannot end a rename to another shard: %s", shard->number, view.trouble);
-    inspection->may_pass |= view.trouble[0] != '\0';
-    roster = &view.standing.membership;
-    if (!roster->shard)
-        find(inspection, "warning",
-             "shard %u is one node, whose loss would not be survived: `kv cluster add %s,REPLICA` gives it a replica",
-             shard->number, view.address);
-    else if (!roster->group.registers_id)
-        find(inspection, "warning",
-             "no sentinels watch shard %u, so it would not fail over: `kv sentinel status` says why", shard->number);
+    check_node_map(state, &view, node_map);
+    slot_map_free(node_map);
+    check_users(state, &view);
+    check_members(state, shard, &view);
+    check_root(state, &view);
+    if (view.rename_error[0])
+        add_finding(state, "fault", "shard %u cannot complete a cross-shard rename: %s", shard->number,
+                    view.rename_error);
+    state->may_be_transient |= view.rename_error[0] != '\0';
+    membership = &view.status.membership;
+    if (!membership->shard)
+        add_finding(
+            state, "warning",
+            "shard %u has a single node and would not survive its loss: `kv cluster add %s,REPLICA` adds a replica",
+            shard->number, view.address);
+    else if (!membership->group.registers_id)
+        add_finding(state, "warning",
+                    "no sentinels monitor shard %u, so it would not fail over: `kv sentinel status` shows why",
+                    shard->number);
 }
 
-static void inspect(struct inspection *inspection)
+static void run_checks(struct check_state *state)
 {
-    struct cluster *cluster = inspection->cluster;
+    struct cluster_admin *admin = state->admin;
     struct node_view view;
-    json_array_clear(inspection->findings);
-    json_decref(inspection->root);
-    *inspection = (struct inspection){
-        .cluster = cluster, .findings = inspection->findings, .first_signs = inspection->first_signs};
-    if (cluster_primary(cluster, cluster->map->owners[0], 0, &view) == 0)
-        (void)cluster_read_root(cluster, view.address, &inspection->root);
-    for (uint32_t i = 0; i < cluster->map->shard_count; i++)
-        check_shard(inspection, &cluster->map->shards[i]);
-    check_owners(inspection);
+    json_array_clear(state->findings);
+    json_decref(state->root);
+    *state = (struct check_state){.admin = admin, .findings = state->findings, .first_progress = state->first_progress};
+    if (cluster_primary(admin, admin->map->owners[0], 0, &view) == 0)
+        (void)cluster_read_root(admin, view.address, &state->root);
+    for (uint32_t i = 0; i < admin->map->shard_count; i++)
+        check_shard(state, &admin->map->shards[i]);
+    check_owners(state);
 }
 
-/* --- the whole ---------------------------------------------------------------------------------------------------- */
+/* --- the command --- */
 
-static void add_advice(struct inspection *inspection)
+static void add_sentinel_findings(struct check_state *state)
 {
-    const struct kv_reply *reply =
-        cluster_ask_sentinels(inspection->cluster, &(struct kv_request){.op = KV_OP_ADVICE}, 0);
+    const struct kv_reply *reply = cluster_call_sentinels(state->admin, &(struct kv_request){.op = KV_OP_ADVICE}, 0);
     json_t *rows = reply->error ? NULL : rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
         const char *name = sentinels_text(row, "name");
-        find(inspection, strcmp(sentinels_text(row, "level"), "ok") == 0 ? "ok" : "warning", "%s%s%s", name,
-             name[0] ? ": " : "", sentinels_text(row, "text"));
+        add_finding(state, strcmp(sentinels_text(row, "level"), "ok") == 0 ? "ok" : "warning", "%s%s%s", name,
+                    name[0] ? ": " : "", sentinels_text(row, "text"));
     }
     json_decref(rows);
 }
 
-int cluster_check(struct cluster *cluster, const char *unread)
+int cluster_check(struct cluster_admin *admin, const char *read_error)
 {
-    struct inspection inspection = {.cluster = cluster, .findings = json_array(), .first_signs = json_object()};
-    int64_t deadline_ms = clock_now_ms() + SETTLE_MS;
-    inspect(&inspection);
-    while (inspection.may_pass && !unread[0] && cluster_pause(cluster, AGAIN_MS, deadline_ms + inspection.lease_ms) &&
-           cluster_read(cluster, deadline_ms + inspection.lease_ms) == 0)
-        inspect(&inspection);
-    if (unread[0])
-        find(&inspection, "fault", "the map cannot be read, so no slot can move and no shard fail over: %s", unread);
-    if (!inspection.has_fault)
-        find(&inspection, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
-    add_advice(&inspection);
-    for (size_t i = 0; !cluster->tool->json && i < json_array_size(inspection.findings); i++) {
-        const json_t *row = json_array_get(inspection.findings, i);
+    struct check_state state = {.admin = admin, .findings = json_array(), .first_progress = json_object()};
+    int64_t deadline_ms = clock_now_ms() + CONVERGE_MS;
+    run_checks(&state);
+    while (state.may_be_transient && !read_error[0] && cluster_pause(admin, RECHECK_MS, deadline_ms + state.lease_ms) &&
+           cluster_read_map(admin, deadline_ms + state.lease_ms) == 0)
+        run_checks(&state);
+    if (read_error[0])
+        add_finding(&state, "fault", "cannot read the slot map, so no slot can migrate and no shard can fail over: %s",
+                    read_error);
+    if (!state.has_fault)
+        add_finding(&state, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
+    add_sentinel_findings(&state);
+    for (size_t i = 0; !admin->tool->json && i < json_array_size(state.findings); i++) {
+        const json_t *row = json_array_get(state.findings, i);
         printf("%-7s  %s\n", sentinels_text(row, "level"), sentinels_text(row, "text"));
     }
-    if (cluster->tool->json)
-        output_json(json_incref(inspection.findings));
-    json_decref(inspection.findings);
-    json_decref(inspection.first_signs);
-    json_decref(inspection.root);
-    return inspection.has_fault ? EXIT_NO : EXIT_OK;
+    if (admin->tool->json)
+        output_json(json_incref(state.findings));
+    json_decref(state.findings);
+    json_decref(state.first_progress);
+    json_decref(state.root);
+    return state.has_fault ? EXIT_NO : EXIT_OK;
 }

@@ -1,8 +1,8 @@
-/* Carries a plan out: begins its moves, as many side by side as the shards allow, and follows them to their end.
+/* Executes a plan: starts its slot migrations, as many in parallel as the shards allow, and waits for them to finish.
  *
- * A move's source drives it and ends it (replica/migrate/migrator.h). The tool asks the source how it gets on, and
- * reads the register only when that has a newer map, so as not to get in the way of its swap. After a move that was
- * cancelled the plan is made anew, since a new hard link may have been the reason.
+ * The source shard drives and commits each migration. This command polls the source, and reads the register mainly when
+ * the source reports a newer map, so that it does not contend with the source's compare-and-swap. After a cancelled
+ * migration the plan is recomputed, because a new hard link may have been the cause.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
@@ -13,35 +13,35 @@
 #include <stdlib.h>
 
 enum {
-    ATTEMPTS = 5,      /* moves of one source that may be cancelled in a row */
-    BACKOFF_MS = 200,  /* after the first of them; doubles */
-    POLL_FIRST_MS = 2, /* between two looks at the sources; grows with the time since the map has changed ... */
+    ATTEMPTS = 5,      /* limit on consecutive cancelled migrations from one source */
+    BACKOFF_MS = 200,  /* delay after the first cancellation; doubles each time */
+    POLL_FIRST_MS = 2, /* the poll interval grows with the time since the last map change */
     POLL_LAST_MS = 100,
     READ_MS = 1000,
 };
 
-/* What the tool knows of a shard as a source. */
-struct source {
-    uint64_t move; /* the number of the one that is followed; 0: none */
+/* The state of one shard as a migration source. */
+struct migration_source {
+    uint64_t migration; /* number of the tracked migration, or 0 */
     uint32_t to;
-    unsigned slot, slot_count; /* one of its slots, and how many there are */
-    int64_t deadline_ms;       /* for a sign of life */
+    unsigned slot, slot_count; /* one of the migration's slots, and their count */
+    int64_t deadline_ms;       /* the source must reply by this time */
     unsigned cancelled;
 };
 
-struct drive {
-    struct cluster *cluster;
-    const struct goal *goal;
-    struct ties ties;
+struct migration_run {
+    struct cluster_admin *admin;
+    const struct migration_goal *goal;
+    struct link_groups links;
     struct plan plan;
-    uint16_t origins[SLOTS]; /* the owners at the start */
-    struct source sources[SHARD_NUMBER_MAX + 1];
-    uint32_t source_end; /* no source has this number, or a higher one */
+    uint16_t initial_owners[SLOTS];
+    struct migration_source sources[SHARD_NUMBER_MAX + 1];
+    uint32_t source_end; /* one more than the highest shard number in `sources` */
 };
 
 /* --- planning ----------------------------------------------------------------------------------------------------- */
 
-static uint64_t take_ties(const struct kv_reply *reply, struct ties *ties, json_t *keys)
+static uint64_t parse_link_groups(const struct kv_reply *reply, struct link_groups *links, json_t *keys)
 {
     for (size_t first = 0, end; first < reply->count; first = end) {
         struct bytes key = {0};
@@ -49,288 +49,293 @@ static uint64_t take_ties(const struct kv_reply *reply, struct ties *ties, json_
             key = strcmp(reply->fields[end].name, "key") == 0 ? reply->fields[end].text : key;
         const struct kv_reply row = {.fields = reply->fields + first, .count = end - first};
         unsigned slot = (unsigned)(kv_reply_number(&row, "slot") % SLOTS);
-        ties_join(ties, slot, (unsigned)(kv_reply_number(&row, "other") % SLOTS));
+        link_groups_union(links, slot, (unsigned)(kv_reply_number(&row, "other") % SLOTS));
         if (keys && key.data)
             json_array_append_new(keys, json_pack("[io]", (int)slot, output_json_bytes(key)));
     }
     return kv_reply_number(reply, "cookie");
 }
 
-int cluster_read_ties(struct cluster *cluster, const char *address, struct ties *ties, json_t *keys)
+int cluster_read_link_groups(struct cluster_admin *admin, const char *address, struct link_groups *links, json_t *keys)
 {
     struct kv_request request = {.op = KV_OP_TIES};
     do {
-        const struct kv_reply *reply = cluster_call(cluster, address, &request, CLUSTER_ORDER_MS);
+        const struct kv_reply *reply = cluster_call(admin, address, &request, CLUSTER_COMMAND_MS);
         if (reply->error)
             return reply->error;
-        request.cookie = take_ties(reply, ties, keys);
+        request.cookie = parse_link_groups(reply, links, keys);
     } while (request.cookie);
     return 0;
 }
 
-static int read_ties_of(struct drive *drive, uint32_t shard)
+static int read_shard_links(struct migration_run *run, uint32_t shard)
 {
-    struct cluster *cluster = drive->cluster;
-    int64_t deadline_ms = cluster_deadline(cluster);
+    struct cluster_admin *admin = run->admin;
+    int64_t deadline_ms = cluster_deadline(admin);
     struct node_view view;
     int rc;
-    while ((rc = cluster_primary(cluster, shard, deadline_ms, &view)) == 0 &&
-           (rc = cluster_read_ties(cluster, view.address, &drive->ties, NULL)) < 0 &&
-           cluster_pause(cluster, CLUSTER_PAUSE_MS, deadline_ms))
+    while ((rc = cluster_primary(admin, shard, deadline_ms, &view)) == 0 &&
+           (rc = cluster_read_link_groups(admin, view.address, &run->links, NULL)) < 0 &&
+           cluster_pause(admin, CLUSTER_POLL_MS, deadline_ms))
         continue;
     return rc;
 }
 
-static void decide(struct drive *drive)
+static void compute_plan(struct migration_run *run)
 {
-    const struct slot_map *map = drive->cluster->map;
-    const struct goal *goal = drive->goal;
+    const struct slot_map *map = run->admin->map;
+    const struct migration_goal *goal = run->goal;
     if (goal->kind == GOAL_REBALANCE)
-        plan_rebalance(map, &drive->ties, &drive->plan);
+        plan_rebalance(map, &run->links, &run->plan);
     else if (goal->kind == GOAL_DRAIN)
-        plan_drain(map, &drive->ties, goal->shard, &drive->plan);
+        plan_drain(map, &run->links, goal->shard, &run->plan);
     else
-        plan_move(map, &drive->ties, &goal->slots, goal->shard, &drive->plan);
+        plan_move(map, &run->links, &goal->slots, goal->shard, &run->plan);
 }
 
-/* Only shards that would give slots away are asked for their ties, since that takes a walk over all their nodes. */
-static int make_plan(struct drive *drive)
+/* Reads hard-link groups only from shards that would lose slots, because that makes a shard walk all its inodes. */
+static int make_plan(struct migration_run *run)
 {
-    const struct slot_map *map = drive->cluster->map;
-    bool is_asked[SHARDS_MAX] = {0};
-    if (drive->goal->kind != GOAL_REBALANCE && !slot_map_shard(map, drive->goal->shard))
-        return cluster_fail(drive->cluster, -ENOENT, "there is no shard %u; `kv cluster status` lists them",
-                            drive->goal->shard);
-    if (drive->goal->kind == GOAL_DRAIN && map->shard_count == 1)
-        return cluster_fail(drive->cluster, -EBUSY,
-                            "shard %u is the last one; `kv cluster dissolve` makes it a store of its own",
-                            drive->goal->shard);
-    ties_init(&drive->ties);
-    decide(drive);
+    const struct slot_map *map = run->admin->map;
+    bool is_queried[SHARDS_MAX] = {0};
+    if (run->goal->kind != GOAL_REBALANCE && !slot_map_shard(map, run->goal->shard))
+        return cluster_fail(run->admin, -ENOENT, "there is no shard %u; `kv cluster status` lists them",
+                            run->goal->shard);
+    if (run->goal->kind == GOAL_DRAIN && map->shard_count == 1)
+        return cluster_fail(run->admin, -EBUSY,
+                            "shard %u is the last one; `kv cluster dissolve` turns it into a standalone store",
+                            run->goal->shard);
+    link_groups_init(&run->links);
+    compute_plan(run);
     for (int slot = 0; slot < SLOTS; slot++) {
-        size_t place = (size_t)(slot_map_shard(map, map->owners[slot]) - map->shards);
-        if (!drive->plan.targets[slot] || is_asked[place])
+        size_t index = (size_t)(slot_map_shard(map, map->owners[slot]) - map->shards);
+        if (!run->plan.targets[slot] || is_queried[index])
             continue;
-        is_asked[place] = true;
-        int rc = read_ties_of(drive, map->owners[slot]);
+        is_queried[index] = true;
+        int rc = read_shard_links(run, map->owners[slot]);
         if (rc < 0)
             return rc;
-        decide(drive);
+        compute_plan(run);
         slot = -1;
     }
     return 0;
 }
 
-/* --- single moves ------------------------------------------------------------------------------------------------- */
+/* --- single migrations --- */
 
-static int cancel_one(struct cluster *cluster, struct map_migration move)
+static int cancel_one(struct cluster_admin *admin, struct map_migration migration)
 {
     const struct map_migration *now;
     unsigned first, last;
     int rc = 0;
-    while (rc == 0 && (now = slot_map_migration_of(cluster->map, move.from)) && now->number == move.number) {
-        struct slot_map *next = cluster_next(cluster);
-        slot_map_end_migration(next, move.from, false);
-        rc = cluster_swap(cluster, next);
+    while (rc == 0 && (now = slot_map_migration_of(admin->map, migration.from)) && now->number == migration.number) {
+        struct slot_map *next = cluster_next_map(admin);
+        slot_map_end_migration(next, migration.from, false);
+        rc = cluster_cas_map(admin, next);
     }
     if (rc < 0)
         return rc;
-    cluster_tell(cluster, move.from);
-    cluster_tell(cluster, move.to);
-    CHECK(slot_set_next_range(&move.slots, 0, &first, &last));
-    cluster_say(cluster, "the move from shard %u to shard %u %s", move.from, move.to,
-                cluster->map->owners[first] == move.from ? "is cancelled" : "was done before it could be cancelled");
+    cluster_push_map(admin, migration.from);
+    cluster_push_map(admin, migration.to);
+    CHECK(slot_set_next_range(&migration.slots, 0, &first, &last));
+    cluster_report(admin, "the migration from shard %u to shard %u %s", migration.from, migration.to,
+                   admin->map->owners[first] == migration.from ? "is cancelled"
+                                                               : "completed before it could be cancelled");
     return 0;
 }
 
-int cluster_cancel(struct cluster *cluster, uint32_t shard)
+int cluster_cancel(struct cluster_admin *admin, uint32_t shard)
 {
-    struct slot_map *before = cluster_next(cluster);
+    struct slot_map *before = cluster_next_map(admin);
     int rc = 0;
-    for (const struct map_migration *move = before->migrations;
-         rc == 0 && move < before->migrations + before->migration_count; move++)
-        if (!shard || move->from == shard || move->to == shard)
-            rc = cancel_one(cluster, *move);
+    for (const struct map_migration *migration = before->migrations;
+         rc == 0 && migration < before->migrations + before->migration_count; migration++)
+        if (!shard || migration->from == shard || migration->to == shard)
+            rc = cancel_one(admin, *migration);
     slot_map_free(before);
     return rc;
 }
 
-static void follow(struct drive *drive, const struct map_migration *move, uint64_t number)
+static void track_migration(struct migration_run *run, const struct map_migration *migration, uint64_t number)
 {
-    struct source *source = &drive->sources[move->from];
+    struct migration_source *source = &run->sources[migration->from];
     unsigned last;
-    source->move = number;
-    source->to = move->to;
-    source->slot_count = slot_set_count(&move->slots);
-    source->deadline_ms = cluster_deadline(drive->cluster);
-    CHECK(slot_set_next_range(&move->slots, 0, &source->slot, &last));
-    drive->source_end = move->from < drive->source_end ? drive->source_end : move->from + 1;
+    source->migration = number;
+    source->to = migration->to;
+    source->slot_count = slot_set_count(&migration->slots);
+    source->deadline_ms = cluster_deadline(run->admin);
+    CHECK(slot_set_next_range(&migration->slots, 0, &source->slot, &last));
+    run->source_end = migration->from < run->source_end ? run->source_end : migration->from + 1;
 }
 
-static int begin_move(struct drive *drive, const struct map_migration *move)
+static int start_migration(struct migration_run *run, const struct map_migration *migration)
 {
-    struct cluster *cluster = drive->cluster;
+    struct cluster_admin *admin = run->admin;
     struct node_view view;
-    int rc = cluster_primary(cluster, move->from, cluster_deadline(cluster), &view);
+    int rc = cluster_primary(admin, migration->from, cluster_deadline(admin), &view);
     if (rc == 0)
-        rc = cluster_primary(cluster, move->to, cluster_deadline(cluster), &view);
+        rc = cluster_primary(admin, migration->to, cluster_deadline(admin), &view);
     if (rc < 0)
         return rc;
-    struct slot_map *next = cluster_next(cluster);
-    CHECK(slot_map_begin_migration(next, move->from, move->to, &move->slots) == 0);
-    return cluster_swap(cluster, next);
+    struct slot_map *next = cluster_next_map(admin);
+    CHECK(slot_map_begin_migration(next, migration->from, migration->to, &migration->slots) == 0);
+    return cluster_cas_map(admin, next);
 }
 
-/* Does the move have slots of the plan, or keep the shard of one busy? */
-static bool matters(const struct drive *drive, const struct map_migration *move)
+/* Returns whether the migration occupies a shard that the plan needs as a source or target. */
+static bool affects_plan(const struct migration_run *run, const struct map_migration *migration)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        uint32_t from = drive->cluster->map->owners[slot], to = drive->plan.targets[slot];
-        if (to && (from == move->from || from == move->to || to == move->from || to == move->to))
+        uint32_t from = run->admin->map->owners[slot], to = run->plan.targets[slot];
+        if (to && (from == migration->from || from == migration->to || to == migration->from || to == migration->to))
             return true;
     }
     return false;
 }
 
-/* Follows the moves of the map that are new to the tool, whoever has begun them. */
-static void follow_new_moves(struct drive *drive)
+/* Starts tracking the relevant migrations in the map, including those that another command has started. */
+static void track_new_migrations(struct migration_run *run)
 {
-    const struct slot_map *map = drive->cluster->map;
-    for (const struct map_migration *move = map->migrations; move < map->migrations + map->migration_count; move++) {
-        if (drive->sources[move->from].move || !matters(drive, move))
+    const struct slot_map *map = run->admin->map;
+    for (const struct map_migration *migration = map->migrations; migration < map->migrations + map->migration_count;
+         migration++) {
+        if (run->sources[migration->from].migration || !affects_plan(run, migration))
             continue;
-        follow(drive, move, move->number);
-        cluster_tell(drive->cluster, move->to);
-        cluster_tell(drive->cluster, move->from);
+        track_migration(run, migration, migration->number);
+        cluster_push_map(run->admin, migration->to);
+        cluster_push_map(run->admin, migration->from);
     }
 }
 
-static int on_cancelled(struct drive *drive, uint32_t from, uint64_t move)
+static int on_cancelled(struct migration_run *run, uint32_t from, uint64_t migration)
 {
-    struct cluster *cluster = drive->cluster;
-    struct source *source = &drive->sources[from];
+    struct cluster_admin *admin = run->admin;
+    struct migration_source *source = &run->sources[from];
     struct node_view view;
-    int rc = cluster_primary(cluster, from, cluster_deadline(cluster), &view);
+    int rc = cluster_primary(admin, from, cluster_deadline(admin), &view);
     if (rc < 0)
         return rc;
-    const char *why = view.failed_move == move ? view.failure : "a failover or `kv cluster cancel` has ended it";
+    const char *reason =
+        view.failed_migration == migration ? view.failure : "a failover or `kv cluster cancel` ended it";
     if (++source->cancelled == ATTEMPTS)
-        return cluster_fail(cluster, -EBUSY,
-                            "the move of %u slots from shard %u to shard %u was cancelled %d times, last because: %s. "
-                            "The slots stay where they are; repeat the command when that is put right",
-                            source->slot_count, from, source->to, ATTEMPTS, why);
-    cluster_say(cluster, "a move from shard %u to shard %u was cancelled, and begins again: %s", from, source->to, why);
-    cluster_pause(cluster, BACKOFF_MS << (source->cancelled - 1), INT64_MAX);
-    return make_plan(drive);
+        return cluster_fail(admin, -EBUSY,
+                            "the migration of %u slots from shard %u to shard %u was cancelled %d times, most recently "
+                            "because: %s. The slots stay where they are; fix the cause and repeat the command",
+                            source->slot_count, from, source->to, ATTEMPTS, reason);
+    cluster_report(admin, "a migration from shard %u to shard %u was cancelled, retrying: %s", from, source->to,
+                   reason);
+    cluster_pause(admin, BACKOFF_MS << (source->cancelled - 1), INT64_MAX);
+    return make_plan(run);
 }
 
-/* Deals with the followed moves that the map does not have any more. */
-static int note_ended_moves(struct drive *drive)
+/* Handles the tracked migrations that are no longer in the map. */
+static int reap_migrations(struct migration_run *run)
 {
     int rc = 0;
-    for (uint32_t from = 1; rc == 0 && from < drive->source_end; from++) {
-        struct source *source = &drive->sources[from];
-        const struct map_migration *now = slot_map_migration_of(drive->cluster->map, from);
-        uint64_t move = source->move;
-        if (!move || (now && now->number == move))
+    for (uint32_t from = 1; rc == 0 && from < run->source_end; from++) {
+        struct migration_source *source = &run->sources[from];
+        const struct map_migration *now = slot_map_migration_of(run->admin->map, from);
+        uint64_t migration = source->migration;
+        if (!migration || (now && now->number == migration))
             continue;
-        source->move = 0;
-        cluster_tell(drive->cluster, source->to);
-        if (drive->cluster->map->owners[source->slot] == from)
-            rc = on_cancelled(drive, from, move);
+        source->migration = 0;
+        cluster_push_map(run->admin, source->to);
+        if (run->admin->map->owners[source->slot] == from)
+            rc = on_cancelled(run, from, migration);
         else
             source->cancelled = 0;
     }
     return rc;
 }
 
-/* Asks a source. *is_newer: it knows a later map. A move whose source stays away is cancelled, to free its target. */
-static int poll_source(struct drive *drive, uint32_t from, bool *is_newer)
+/* Polls a source, and sets *is_newer if it has a newer map. If the source stays unreachable, cancels its migration to
+ * free the target. */
+static int poll_source(struct migration_run *run, uint32_t from, bool *is_newer)
 {
-    struct cluster *cluster = drive->cluster;
-    struct source *source = &drive->sources[from];
+    struct cluster_admin *admin = run->admin;
+    struct migration_source *source = &run->sources[from];
     struct node_view view;
-    char why[CLUSTER_WHY_BYTES];
-    int rc = cluster_primary(cluster, from, 0, &view);
+    char reason[CLUSTER_ERROR_BYTES];
+    int rc = cluster_primary(admin, from, 0, &view);
     if (rc == 0) {
-        source->deadline_ms = cluster_deadline(cluster);
-        *is_newer |= view.map > cluster->map->version;
+        source->deadline_ms = cluster_deadline(admin);
+        *is_newer |= view.map > admin->map->version;
     }
     if (rc == 0 || clock_now_ms() < source->deadline_ms)
         return 0;
-    memcpy(why, cluster->why, sizeof why);
-    (void)cluster_cancel(cluster, from);
-    return cluster_fail(cluster, rc, "%s; repeat the command when it is back", why);
+    memcpy(reason, admin->last_error, sizeof reason);
+    (void)cluster_cancel(admin, from);
+    return cluster_fail(admin, rc, "%s; repeat the command when the shard is back", reason);
 }
 
-static int await_change(struct drive *drive, unsigned done, unsigned total)
+static int await_change(struct migration_run *run, unsigned done, unsigned total)
 {
-    struct cluster *cluster = drive->cluster;
-    int64_t began_ms = clock_now_ms();
+    struct cluster_admin *admin = run->admin;
+    int64_t started_ms = clock_now_ms();
     bool is_newer = false;
     int rc = 0;
-    while (rc == 0 && !is_newer && clock_now_ms() - began_ms < READ_MS) {
-        int64_t pause_ms = POLL_FIRST_MS + (clock_now_ms() - began_ms) / 4;
-        progress_show_part(&cluster->progress, done, total);
-        cluster_pause(cluster, (uint32_t)(pause_ms < POLL_LAST_MS ? pause_ms : POLL_LAST_MS), INT64_MAX);
-        for (uint32_t from = 1; rc == 0 && from < drive->source_end; from++)
-            if (drive->sources[from].move)
-                rc = poll_source(drive, from, &is_newer);
+    while (rc == 0 && !is_newer && clock_now_ms() - started_ms < READ_MS) {
+        int64_t pause_ms = POLL_FIRST_MS + (clock_now_ms() - started_ms) / 4;
+        progress_show_part(&admin->progress, done, total);
+        cluster_pause(admin, (uint32_t)(pause_ms < POLL_LAST_MS ? pause_ms : POLL_LAST_MS), INT64_MAX);
+        for (uint32_t from = 1; rc == 0 && from < run->source_end; from++)
+            if (run->sources[from].migration)
+                rc = poll_source(run, from, &is_newer);
     }
-    return rc < 0 ? rc : cluster_read(cluster, cluster_deadline(cluster));
+    return rc < 0 ? rc : cluster_read_map(admin, cluster_deadline(admin));
 }
 
-/* --- the whole ---------------------------------------------------------------------------------------------------- */
+/* --- the whole plan --- */
 
-static int carry_out(struct drive *drive)
+static int execute_plan(struct migration_run *run)
 {
-    struct cluster *cluster = drive->cluster;
-    struct map_migration move;
+    struct cluster_admin *admin = run->admin;
+    struct map_migration migration;
     unsigned total = 0, left;
-    int rc = make_plan(drive);
-    while (rc == 0 && (rc = note_ended_moves(drive)) == 0 && (left = plan_update(&drive->plan, cluster->map))) {
+    int rc = make_plan(run);
+    while (rc == 0 && (rc = reap_migrations(run)) == 0 && (left = plan_update(&run->plan, admin->map))) {
         total = left > total ? left : total;
-        follow_new_moves(drive);
-        if (plan_next(&drive->plan, cluster->map, &drive->ties, &move))
-            rc = begin_move(drive, &move);
+        track_new_migrations(run);
+        if (plan_next(&run->plan, admin->map, &run->links, &migration))
+            rc = start_migration(run, &migration);
         else
-            rc = await_change(drive, total - left, total);
+            rc = await_change(run, total - left, total);
     }
     return rc;
 }
 
-static void say_moved(struct drive *drive)
+static void report_moved(struct migration_run *run)
 {
-    const uint16_t *owners = drive->cluster->map->owners;
+    const uint16_t *owners = run->admin->map->owners;
     for (unsigned first = 0; first < SLOTS; first++) {
-        uint16_t from = drive->origins[first], to = owners[first];
+        uint16_t from = run->initial_owners[first], to = owners[first];
         unsigned count = 0;
         for (unsigned slot = first; from != to && slot < SLOTS; slot++) {
-            if (drive->origins[slot] != from || owners[slot] != to)
+            if (run->initial_owners[slot] != from || owners[slot] != to)
                 continue;
-            drive->origins[slot] = to;
+            run->initial_owners[slot] = to;
             count++;
         }
-        drive->cluster->moved_slots += count;
+        run->admin->moved_slots += count;
         if (count)
-            cluster_say(drive->cluster, "moved %u slot%s from shard %u to shard %u", count, count == 1 ? "" : "s", from,
-                        to);
+            cluster_report(run->admin, "moved %u slot%s from shard %u to shard %u", count, count == 1 ? "" : "s", from,
+                           to);
     }
 }
 
-int cluster_reach(struct cluster *cluster, const struct goal *goal)
+int cluster_migrate(struct cluster_admin *admin, const struct migration_goal *goal)
 {
-    struct drive *drive = calloc(1, sizeof *drive);
-    CHECK(drive);
-    drive->cluster = cluster;
-    drive->goal = goal;
-    memcpy(drive->origins, cluster->map->owners, sizeof drive->origins);
-    progress_begin(&cluster->progress, "moving slots", cluster->quiet);
-    int rc = carry_out(drive);
-    progress_clear(&cluster->progress);
-    say_moved(drive);
-    free(drive);
-    for (uint32_t i = 0; rc == 0 && i < cluster->map->shard_count; i++)
-        cluster_tell(cluster, cluster->map->shards[i].number);
+    struct migration_run *run = calloc(1, sizeof *run);
+    CHECK(run);
+    run->admin = admin;
+    run->goal = goal;
+    memcpy(run->initial_owners, admin->map->owners, sizeof run->initial_owners);
+    progress_begin(&admin->progress, "moving slots", admin->quiet);
+    int rc = execute_plan(run);
+    progress_clear(&admin->progress);
+    report_moved(run);
+    free(run);
+    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
+        cluster_push_map(admin, admin->map->shards[i].number);
     return rc;
 }

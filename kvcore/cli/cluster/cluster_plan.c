@@ -5,220 +5,225 @@
 #include <ctype.h>
 #include <stdlib.h>
 
-/* --- ties --------------------------------------------------------------------------------------------------------- */
+/* --- hard-link groups --- */
 
-void ties_init(struct ties *ties)
+void link_groups_init(struct link_groups *links)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        ties->parents[slot] = (uint16_t)slot;
+        links->parents[slot] = (uint16_t)slot;
 }
 
-unsigned ties_group(struct ties *ties, unsigned slot)
+unsigned link_groups_find(struct link_groups *links, unsigned slot)
 {
-    while (ties->parents[slot] != slot)
-        slot = ties->parents[slot] = ties->parents[ties->parents[slot]];
+    while (links->parents[slot] != slot)
+        slot = links->parents[slot] = links->parents[links->parents[slot]];
     return slot;
 }
 
-void ties_join(struct ties *ties, unsigned slot, unsigned other)
+void link_groups_union(struct link_groups *links, unsigned slot, unsigned other)
 {
-    unsigned a = ties_group(ties, slot), b = ties_group(ties, other);
-    ties->parents[a > b ? a : b] = (uint16_t)(a > b ? b : a);
+    unsigned a = link_groups_find(links, slot), b = link_groups_find(links, other);
+    links->parents[a > b ? a : b] = (uint16_t)(a > b ? b : a);
 }
 
 /* --- shares ------------------------------------------------------------------------------------------------------- */
 
-/* A plan in the making. Shards are named by their places in the map. */
-struct draft {
+/* A plan under construction. Shards are identified by their index in the map. */
+struct plan_builder {
     const struct slot_map *map;
-    struct ties *ties;
-    uint16_t places[SLOTS]; /* of each slot's owner */
-    uint16_t sizes[SLOTS];  /* of each group, at its lowest slot */
+    struct link_groups *links;
+    uint16_t owners[SLOTS];      /* index of each slot's planned owner */
+    uint16_t group_sizes[SLOTS]; /* size of each group, stored at its lowest slot */
     int counts[SHARDS_MAX], shares[SHARDS_MAX];
-    bool is_stuck[SHARDS_MAX]; /* above its share, with nothing but groups that fit nowhere else */
+    bool is_stuck[SHARDS_MAX]; /* above its share, but has only groups that fit nowhere else */
 };
 
-static unsigned place_of(const struct slot_map *map, uint32_t shard)
+static unsigned index_of(const struct slot_map *map, uint32_t shard)
 {
     return (unsigned)(slot_map_shard(map, shard) - map->shards);
 }
 
-/* The move that carries the slot now; NULL: none does. */
-static const struct map_migration *move_with(const struct slot_map *map, unsigned slot)
+/* Returns the migration that is moving `slot`, or NULL. */
+static const struct map_migration *migration_of_slot(const struct slot_map *map, unsigned slot)
 {
-    const struct map_migration *move = slot_map_migration_of(map, map->owners[slot]);
-    return move && slot_set_has(&move->slots, slot) ? move : NULL;
+    const struct map_migration *migration = slot_map_migration_of(map, map->owners[slot]);
+    return migration && slot_set_has(&migration->slots, slot) ? migration : NULL;
 }
 
-static void draft_begin(struct draft *draft, const struct slot_map *map, struct ties *ties)
+static void builder_begin(struct plan_builder *builder, const struct slot_map *map, struct link_groups *links)
 {
-    *draft = (struct draft){.map = map, .ties = ties};
+    *builder = (struct plan_builder){.map = map, .links = links};
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        const struct map_migration *move = move_with(map, slot);
-        draft->places[slot] = (uint16_t)place_of(map, move ? move->to : map->owners[slot]);
-        draft->counts[draft->places[slot]]++;
-        draft->sizes[ties_group(ties, slot)]++;
+        const struct map_migration *migration = migration_of_slot(map, slot);
+        builder->owners[slot] = (uint16_t)index_of(map, migration ? migration->to : map->owners[slot]);
+        builder->counts[builder->owners[slot]]++;
+        builder->group_sizes[link_groups_find(links, slot)]++;
     }
 }
 
-static void draft_end(const struct draft *draft, struct plan *ret_plan)
+static void builder_end(const struct plan_builder *builder, struct plan *ret_plan)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        uint32_t target = draft->map->shards[draft->places[slot]].number;
+        uint32_t target = builder->map->shards[builder->owners[slot]].number;
         ret_plan->targets[slot] =
-            target != draft->map->owners[slot] || move_with(draft->map, slot) ? (uint16_t)target : 0;
+            target != builder->map->owners[slot] || migration_of_slot(builder->map, slot) ? (uint16_t)target : 0;
     }
 }
 
-static int lack_of(const struct draft *draft, unsigned place) { return draft->shares[place] - draft->counts[place]; }
-
-static void give(struct draft *draft, unsigned slot, unsigned place)
+static int deficit_of(const struct plan_builder *builder, unsigned index)
 {
-    draft->counts[draft->places[slot]]--;
-    draft->counts[place]++;
-    draft->places[slot] = (uint16_t)place;
+    return builder->shares[index] - builder->counts[index];
 }
 
-static void give_group(struct draft *draft, unsigned group, unsigned place)
+static void assign_slot(struct plan_builder *builder, unsigned slot, unsigned index)
+{
+    builder->counts[builder->owners[slot]]--;
+    builder->counts[index]++;
+    builder->owners[slot] = (uint16_t)index;
+}
+
+static void assign_group(struct plan_builder *builder, unsigned group, unsigned index)
 {
     for (unsigned slot = group; slot < SLOTS; slot++)
-        if (ties_group(draft->ties, slot) == group)
-            give(draft, slot, place);
+        if (link_groups_find(builder->links, slot) == group)
+            assign_slot(builder, slot, index);
 }
 
-/* The shard with the fewest slots, beside one. */
-static unsigned poorest(const struct draft *draft, const int *counts, unsigned beside)
+/* Returns the shard with the fewest slots, other than `excluded`. */
+static unsigned smallest_shard(const struct plan_builder *builder, const int *counts, unsigned excluded)
 {
-    unsigned best = beside == 0;
-    for (unsigned place = 0; place < draft->map->shard_count; place++)
-        if (place != beside && counts[place] < counts[best])
-            best = place;
+    unsigned best = excluded == 0;
+    for (unsigned index = 0; index < builder->map->shard_count; index++)
+        if (index != excluded && counts[index] < counts[best])
+            best = index;
     return best;
 }
 
-/* Slots without ties go from shards above their share to those below it. Both are taken from the end, so that a shard
- * gets few ranges. */
-static void give_singles(struct draft *draft)
+/* Moves ungrouped slots from shards above their share to shards below it. Slots and shards are both taken from the end,
+ * so that each shard gets few ranges. */
+static void assign_single_slots(struct plan_builder *builder)
 {
-    int place = (int)draft->map->shard_count - 1;
+    int index = (int)builder->map->shard_count - 1;
     for (int slot = SLOTS - 1; slot >= 0; slot--) {
-        while (place >= 0 && lack_of(draft, (unsigned)place) <= 0)
-            place--;
-        if (place >= 0 && draft->sizes[slot] == 1 && lack_of(draft, draft->places[slot]) < 0)
-            give(draft, (unsigned)slot, (unsigned)place);
+        while (index >= 0 && deficit_of(builder, (unsigned)index) <= 0)
+            index--;
+        if (index >= 0 && builder->group_sizes[slot] == 1 && deficit_of(builder, builder->owners[slot]) < 0)
+            assign_slot(builder, (unsigned)slot, (unsigned)index);
     }
 }
 
-/* The slots that do not divide evenly stay with the shards that have the most. */
-static void share_evenly(struct draft *draft)
+/* The remainder of the division stays with the shards that have the most slots. */
+static void share_evenly(struct plan_builder *builder)
 {
-    unsigned count = draft->map->shard_count, sharers = count, slots = SLOTS;
-    for (unsigned place = 0; place < count; place++) {
-        sharers -= draft->is_stuck[place];
-        slots -= draft->is_stuck[place] ? (unsigned)draft->counts[place] : 0;
+    unsigned count = builder->map->shard_count, sharers = count, slots = SLOTS;
+    for (unsigned index = 0; index < count; index++) {
+        sharers -= builder->is_stuck[index];
+        slots -= builder->is_stuck[index] ? (unsigned)builder->counts[index] : 0;
     }
-    CHECK(sharers); /* not all can be above their shares */
-    for (unsigned place = 0; place < count; place++) {
-        unsigned richer = 0;
+    CHECK(sharers); /* the shards cannot all be above their shares */
+    for (unsigned index = 0; index < count; index++) {
+        unsigned larger = 0;
         for (unsigned other = 0; other < count; other++)
-            richer += !draft->is_stuck[other] && (draft->counts[other] > draft->counts[place] ||
-                                                  (other < place && draft->counts[other] == draft->counts[place]));
-        draft->shares[place] =
-            draft->is_stuck[place] ? draft->counts[place] : (int)(slots / sharers + (richer < slots % sharers));
+            larger +=
+                !builder->is_stuck[other] && (builder->counts[other] > builder->counts[index] ||
+                                              (other < index && builder->counts[other] == builder->counts[index]));
+        builder->shares[index] =
+            builder->is_stuck[index] ? builder->counts[index] : (int)(slots / sharers + (larger < slots % sharers));
     }
 }
 
-static bool mark_stuck(struct draft *draft)
+static bool mark_stuck(struct plan_builder *builder)
 {
     bool has_marked = false;
-    for (unsigned place = 0; place < draft->map->shard_count; place++)
-        if (lack_of(draft, place) < 0)
-            has_marked = draft->is_stuck[place] = true;
+    for (unsigned index = 0; index < builder->map->shard_count; index++)
+        if (deficit_of(builder, index) < 0)
+            has_marked = builder->is_stuck[index] = true;
     return has_marked;
 }
 
-/* A group goes only where that leaves the two shards closer to each other. */
-static bool give_groups_that_help(struct draft *draft)
+/* Moves a group only if that reduces the imbalance between the two shards. */
+static bool assign_groups(struct plan_builder *builder)
 {
-    bool has_given = false;
+    bool has_assigned = false;
     for (unsigned group = 0; group < SLOTS; group++) {
-        unsigned from = draft->places[group];
-        if (draft->sizes[group] < 2 || lack_of(draft, from) >= 0)
+        unsigned from = builder->owners[group];
+        if (builder->group_sizes[group] < 2 || deficit_of(builder, from) >= 0)
             continue;
-        unsigned to = poorest(draft, draft->counts, from);
-        if (draft->counts[from] - draft->counts[to] <= draft->sizes[group])
+        unsigned to = smallest_shard(builder, builder->counts, from);
+        if (builder->counts[from] - builder->counts[to] <= builder->group_sizes[group])
             continue;
-        give_group(draft, group, to);
-        has_given = true;
+        assign_group(builder, group, to);
+        has_assigned = true;
     }
-    return has_given;
+    return has_assigned;
 }
 
-void plan_rebalance(const struct slot_map *map, struct ties *ties, struct plan *ret_plan)
+void plan_rebalance(const struct slot_map *map, struct link_groups *links, struct plan *ret_plan)
 {
-    struct draft draft;
-    draft_begin(&draft, map, ties);
-    do { /* each round makes the sum of the squares of the counts smaller, or leaves a shard out */
-        share_evenly(&draft);
-        give_singles(&draft);
-    } while (give_groups_that_help(&draft) || mark_stuck(&draft));
-    draft_end(&draft, ret_plan);
+    struct plan_builder builder;
+    builder_begin(&builder, map, links);
+    do { /* each iteration reduces the sum of the squared counts, or excludes a shard */
+        share_evenly(&builder);
+        assign_single_slots(&builder);
+    } while (assign_groups(&builder) || mark_stuck(&builder));
+    builder_end(&builder, ret_plan);
 }
 
-void plan_drain(const struct slot_map *map, struct ties *ties, uint32_t shard, struct plan *ret_plan)
+void plan_drain(const struct slot_map *map, struct link_groups *links, uint32_t shard, struct plan *ret_plan)
 {
-    struct draft draft;
-    unsigned leaving = place_of(map, shard);
+    struct plan_builder builder;
+    unsigned leaving = index_of(map, shard);
     CHECK(map->shard_count > 1);
-    draft_begin(&draft, map, ties);
+    builder_begin(&builder, map, links);
     for (unsigned group = 0; group < SLOTS; group++)
-        if (draft.sizes[group] > 1 && draft.places[group] == leaving)
-            give_group(&draft, group, poorest(&draft, draft.counts, leaving));
-    memcpy(draft.shares, draft.counts, sizeof draft.shares);
-    for (; draft.shares[leaving]; draft.shares[leaving]--)
-        draft.shares[poorest(&draft, draft.shares, leaving)]++;
-    give_singles(&draft);
-    for (unsigned slot = 0; slot < SLOTS; slot++) /* a move under way may have split a group */
-        if (draft.places[slot] == leaving)
-            give(&draft, slot, draft.places[ties_group(ties, slot)]);
-    draft_end(&draft, ret_plan);
+        if (builder.group_sizes[group] > 1 && builder.owners[group] == leaving)
+            assign_group(&builder, group, smallest_shard(&builder, builder.counts, leaving));
+    memcpy(builder.shares, builder.counts, sizeof builder.shares);
+    for (; builder.shares[leaving]; builder.shares[leaving]--)
+        builder.shares[smallest_shard(&builder, builder.shares, leaving)]++;
+    assign_single_slots(&builder);
+    for (unsigned slot = 0; slot < SLOTS; slot++) /* a migration in progress may have split a group */
+        if (builder.owners[slot] == leaving)
+            assign_slot(&builder, slot, builder.owners[link_groups_find(links, slot)]);
+    builder_end(&builder, ret_plan);
 }
 
-/* Adds the slots that are tied to those of the set. */
-static void add_tied(struct ties *ties, struct slot_set *slots)
+/* Extends `slots` to whole hard-link groups. */
+static void add_linked_slots(struct link_groups *links, struct slot_set *slots)
 {
     for (unsigned slot = 0; slot < SLOTS; slot++)
         if (slot_set_has(slots, slot))
-            slot_set_add(slots, ties_group(ties, slot));
+            slot_set_add(slots, link_groups_find(links, slot));
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        if (slot_set_has(slots, ties_group(ties, slot)))
+        if (slot_set_has(slots, link_groups_find(links, slot)))
             slot_set_add(slots, slot);
 }
 
-void plan_move(const struct slot_map *map, struct ties *ties, const struct slot_set *slots, uint32_t to,
+void plan_move(const struct slot_map *map, struct link_groups *links, const struct slot_set *slots, uint32_t to,
                struct plan *ret_plan)
 {
     struct slot_set all = *slots;
-    add_tied(ties, &all);
+    add_linked_slots(links, &all);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         ret_plan->targets[slot] =
-            slot_set_has(&all, slot) && (map->owners[slot] != to || move_with(map, slot)) ? (uint16_t)to : 0;
+            slot_set_has(&all, slot) && (map->owners[slot] != to || migration_of_slot(map, slot)) ? (uint16_t)to : 0;
 }
 
-/* --- pieces ------------------------------------------------------------------------------------------------------- */
+/* --- batches --- */
 
 unsigned plan_update(struct plan *plan, const struct slot_map *map)
 {
     unsigned left = 0;
     for (unsigned slot = 0; slot < SLOTS; slot++) {
-        if (plan->targets[slot] == map->owners[slot] && !move_with(map, slot))
+        if (plan->targets[slot] == map->owners[slot] && !migration_of_slot(map, slot))
             plan->targets[slot] = 0;
         left += plan->targets[slot] != 0;
     }
     return left;
 }
 
-bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_migration *ret_move)
+bool plan_next(const struct plan *plan, const struct slot_map *map, struct link_groups *links,
+               struct map_migration *ret_migration)
 {
     int slot = SLOTS - 1;
     while (slot >= 0 &&
@@ -227,24 +232,25 @@ bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties 
         slot--;
     if (slot < 0)
         return false;
-    *ret_move = (struct map_migration){.from = map->owners[slot], .to = plan->targets[slot]};
-    for (unsigned count = 0; slot >= 0 && count < PLAN_PIECE_SLOTS; slot--) {
-        if (map->owners[slot] != ret_move->from || plan->targets[slot] != ret_move->to)
+    *ret_migration = (struct map_migration){.from = map->owners[slot], .to = plan->targets[slot]};
+    for (unsigned count = 0; slot >= 0 && count < PLAN_BATCH_SLOTS; slot--) {
+        if (map->owners[slot] != ret_migration->from || plan->targets[slot] != ret_migration->to)
             continue;
-        slot_set_add(&ret_move->slots, (unsigned)slot);
+        slot_set_add(&ret_migration->slots, (unsigned)slot);
         count++;
     }
-    add_tied(ties, &ret_move->slots);
-    for (unsigned other = 0; other < SLOTS; other++) /* a tie may be gone by now, and its slots apart */
-        if (map->owners[other] != ret_move->from)
-            slot_set_remove(&ret_move->slots, other);
+    add_linked_slots(links, &ret_migration->slots);
+    /* the link may be gone by now, and its slots on different shards */
+    for (unsigned other = 0; other < SLOTS; other++)
+        if (map->owners[other] != ret_migration->from)
+            slot_set_remove(&ret_migration->slots, other);
     return true;
 }
 
 /* --- sentinels ---------------------------------------------------------------------------------------------------- */
 
-/* Lower is better. */
-static unsigned crowding_of(const struct plan_node *node, const struct plan_node *const *chosen, size_t count)
+/* Rates how close a node is to the nodes already chosen. Lower is better. */
+static unsigned colocation_score(const struct plan_node *node, const struct plan_node *const *chosen, size_t count)
 {
     unsigned machine = 0, host = 0, shard = 0;
     for (size_t i = 0; i < count; i++) {
@@ -276,7 +282,8 @@ void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others)
     for (size_t taken = 0; taken + others < wanted && taken < count; taken++) {
         struct plan_node *best = NULL;
         for (struct plan_node *node = nodes; node < nodes + count; node++)
-            if (!node->is_chosen && (!best || crowding_of(node, chosen, taken) < crowding_of(best, chosen, taken)))
+            if (!node->is_chosen &&
+                (!best || colocation_score(node, chosen, taken) < colocation_score(best, chosen, taken)))
                 best = node;
         CHECK(best);
         best->is_chosen = true;
@@ -286,7 +293,7 @@ void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others)
 
 /* --- slots as text ------------------------------------------------------------------------------------------------ */
 
-/* SLOTS: there is no slot. */
+/* Returns SLOTS if the text is not a valid slot. */
 static unsigned read_slot(const char **text)
 {
     char *end;

@@ -1,54 +1,61 @@
-/* What `kv cluster` decides: which slots go where, in which pieces, and which nodes run a sentinel. Pure. */
+/* The planning functions of `kv cluster`: which slots migrate to which shard, in which batches, and which nodes host a
+ * sentinel. They do no I/O.
+ */
 #ifndef KV_CLI_CLUSTER_CLUSTER_PLAN_H
 #define KV_CLI_CLUSTER_CLUSTER_PLAN_H
 
 #include "kvcore/topology/slot_map.h"
 
-enum { PLAN_PIECE_SLOTS = 1024 }; /* of one move; slots that are tied to those come on top */
+enum { PLAN_BATCH_SLOTS = 1024 }; /* slots per migration, not counting slots added for hard links */
 
-/* Groups of slots that hard links tie together (union-find). */
-struct ties {
+/* Hard-link groups, as a union-find structure. Slots that hold names of the same inode must stay on one shard, so they
+ * migrate together. */
+struct link_groups {
     uint16_t parents[SLOTS];
 };
 
-void ties_init(struct ties *ties);
-void ties_join(struct ties *ties, unsigned slot, unsigned other);
-/* The lowest slot of this one's group. */
-unsigned ties_group(struct ties *ties, unsigned slot);
+void link_groups_init(struct link_groups *links);
+void link_groups_union(struct link_groups *links, unsigned slot, unsigned other);
+/* Returns the lowest slot of the group that contains `slot`. */
+unsigned link_groups_find(struct link_groups *links, unsigned slot);
 
-/* Where each slot is to go; 0: it stays. A move that is under way counts as done. */
+/* The target shard of each slot, or 0 if the slot stays. Planning treats a migration in progress as complete. */
 struct plan {
     uint16_t targets[SLOTS];
 };
 
-/* Even shares, as far as the ties allow, with the fewest slots moved. */
-void plan_rebalance(const struct slot_map *map, struct ties *ties, struct plan *ret_plan);
-/* All slots of this shard go to those that have the fewest. There must be another shard. */
-void plan_drain(const struct slot_map *map, struct ties *ties, uint32_t shard, struct plan *ret_plan);
-/* These slots, and those that are tied to them, go to one shard. */
-void plan_move(const struct slot_map *map, struct ties *ties, const struct slot_set *slots, uint32_t to,
+/* Plans equal shares of slots, as far as hard-link groups allow, while moving as few slots as possible. */
+void plan_rebalance(const struct slot_map *map, struct link_groups *links, struct plan *ret_plan);
+/* Plans to move all slots of `shard` to the shards with the fewest slots. The map must have another shard. */
+void plan_drain(const struct slot_map *map, struct link_groups *links, uint32_t shard, struct plan *ret_plan);
+/* Plans to move `slots`, and the rest of their hard-link groups, to the shard `to`. */
+void plan_move(const struct slot_map *map, struct link_groups *links, const struct slot_set *slots, uint32_t to,
                struct plan *ret_plan);
 
-/* Forgets the slots that have arrived, and returns how many are left. */
+/* Drops the slots that have reached their targets, and returns how many remain. */
 unsigned plan_update(struct plan *plan, const struct slot_map *map);
-/* A move that can begin now, beside those of the map; its number is not set. False: there is none. */
-bool plan_next(const struct plan *plan, const struct slot_map *map, struct ties *ties, struct map_migration *ret_move);
+/* Finds a migration that can start now, in parallel with those in the map. Its number is left unset. Returns false if
+ * there is none. */
+bool plan_next(const struct plan *plan, const struct slot_map *map, struct link_groups *links,
+               struct map_migration *ret_migration);
 
-/* A node that could run a sentinel. */
+/* A candidate node for hosting a sentinel. */
 struct plan_node {
-    uint64_t machine; /* the same for nodes on one kernel */
-    uint64_t host;    /* the same for nodes whose addresses have one host */
+    uint64_t machine; /* equal for nodes that run on the same kernel */
+    uint64_t host;    /* equal for nodes whose addresses have the same host */
     uint32_t shard;
     bool is_sentinel, is_chosen;
 };
 
-/* Sets is_chosen: 3 nodes, or 5 where there are so many machines, less the `others` that run elsewhere. They are spread
- * over machines, then over hosts; of equal ones who runs a sentinel keeps it, and the rest is spread over shards. */
+/* Sets is_chosen on the nodes that should host a sentinel. The target is 3 sentinels, or 5 if there are that many
+ * machines, including the `others` that run elsewhere. In order of priority, the choice spreads sentinels over
+ * machines, spreads them over hosts, keeps existing sentinels, and spreads them over shards. */
 void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others);
 
-/* Reads "7" or "0-99", or several with commas between them, and adds them. False: the text is something else. */
+/* Parses a comma-separated list of slots and ranges, such as "7,10-99", and adds them to `slots`. Returns false if the
+ * text is invalid. */
 bool slots_parse(const char *text, struct slot_set *slots);
-/* Appends "0-99,200"; beyond `ranges_max` ranges "...". -ENOMEM. */
+/* Appends the slots as "0-99,200", with "..." after `ranges_max` ranges. Returns -ENOMEM on failure. */
 int slots_text(struct buf *out, const struct slot_set *slots, unsigned ranges_max);
 
 #endif

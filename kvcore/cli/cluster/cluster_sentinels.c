@@ -1,7 +1,7 @@
-/* The sentinels that nodes run for their cluster (sentinel/duty.h).
+/* Starts, stops and places the sentinels that nodes host for their cluster (the `duty` operation).
  *
- * One node founds the registers alone, and the others are enrolled one at a time, as later ones are. So no list has to
- * be agreed on beforehand, and each node chooses its port by itself. New ones come before old ones go.
+ * One node bootstraps the registers alone, and all other sentinels are added one at a time. No list has to be agreed on
+ * in advance, so each node can choose its own port. New sentinels are added before old ones are removed.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -13,31 +13,32 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { CHANGE_MS = 32000 }; /* a sentinel tries for 30 s, and then says what is missing */
+enum { RECONFIG_TIMEOUT_MS = 32000 }; /* a sentinel retries for 30 s before it reports the cause */
 
-struct duty_view {
+struct hosted_view {
     char node[ROSTER_ADDRESS_BYTES];
-    char sentinel[ROSTER_ADDRESS_BYTES]; /* "": it runs none as its duty */
-    bool is_configured;                  /* it runs one by its own settings */
+    char sentinel[ROSTER_ADDRESS_BYTES]; /* address of the hosted sentinel; "" if there is none */
+    bool is_configured;                  /* the node runs a sentinel from its own configuration */
     bool has_failed;
 };
 
-/* `order`: "" only asks. */
-static int call_duty(struct cluster *cluster, const char *node, const char *order, const char *others,
-                     struct duty_view *ret_duty)
+/* Sends a `duty` request. An empty `command` only queries the state. */
+static int call_hosted(struct cluster_admin *admin, const char *node, const char *command, const char *others,
+                       struct hosted_view *ret_hosted)
 {
-    const struct kv_request request = {.op = KV_OP_DUTY, .name = bytes_of(order), .value = bytes_of(others)};
-    const struct kv_reply *reply = cluster_call(cluster, node, &request, order[0] ? CLUSTER_ORDER_MS : CLUSTER_ASK_MS);
-    struct duty_view duty = {0};
+    const struct kv_request request = {.op = KV_OP_DUTY, .name = bytes_of(command), .value = bytes_of(others)};
+    const struct kv_reply *reply =
+        cluster_call(admin, node, &request, command[0] ? CLUSTER_COMMAND_MS : CLUSTER_QUERY_MS);
+    struct hosted_view hosted = {0};
     char state[16];
     if (reply->error)
         return reply->error;
-    snprintf(duty.node, sizeof duty.node, "%s", node);
-    reply_text(reply, "address", duty.sentinel, sizeof duty.sentinel);
+    snprintf(hosted.node, sizeof hosted.node, "%s", node);
+    reply_text(reply, "address", hosted.sentinel, sizeof hosted.sentinel);
     reply_text(reply, "state", state, sizeof state);
-    duty.is_configured = strcmp(state, "configured") == 0;
-    duty.has_failed = strcmp(state, "failed") == 0;
-    *ret_duty = duty;
+    hosted.is_configured = strcmp(state, "configured") == 0;
+    hosted.has_failed = strcmp(state, "failed") == 0;
+    *ret_hosted = hosted;
     return 0;
 }
 
@@ -49,19 +50,19 @@ static bool is_listed(const struct sentinel_list *list, const char *address)
     return false;
 }
 
-/* A node reports the address with which its sentinel was started. If the node has moved since, that address may even
- * belong to another sentinel, so this requests the listed address from the sentinel itself. */
-static void update_address(struct cluster *cluster, struct duty_view *duty)
+/* A node reports the address with which its sentinel was started. If the node's address has changed since, the old one
+ * may even belong to another sentinel, so this function requests the listed address from the sentinel itself. */
+static void update_address(struct cluster_admin *admin, struct hosted_view *hosted)
 {
     char address[ROSTER_ADDRESS_BYTES];
-    const char *port = strrchr(duty->sentinel, ':');
+    const char *port = strrchr(hosted->sentinel, ':');
     if (!port)
         return;
-    snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(duty->node, ':') - duty->node), duty->node, port);
-    if (strcmp(address, duty->sentinel) == 0 && is_listed(&cluster->home.sentinels, address))
+    snprintf(address, sizeof address, "%.*s%s", (int)(strrchr(hosted->node, ':') - hosted->node), hosted->node, port);
+    if (strcmp(address, hosted->sentinel) == 0 && is_listed(&admin->sentinel_group.sentinels, address))
         return;
     const struct kv_reply *reply =
-        cluster_call(cluster, address, &(struct kv_request){.op = KV_OP_SENTINELS}, CLUSTER_ASK_MS);
+        cluster_call(admin, address, &(struct kv_request){.op = KV_OP_SENTINELS}, CLUSTER_QUERY_MS);
     if (reply->error)
         return;
     json_t *rows = rows_json(reply);
@@ -71,23 +72,24 @@ static void update_address(struct cluster *cluster, struct duty_view *duty)
             snprintf(address, sizeof address, "%s", sentinels_text(row, "address"));
     }
     json_decref(rows);
-    memcpy(duty->sentinel, address, sizeof address);
+    memcpy(hosted->sentinel, address, sizeof address);
 }
 
-/* --- finding them ------------------------------------------------------------------------------------------------- */
+/* --- discovery --- */
 
-int cluster_meet_sentinels(struct cluster *cluster)
+int cluster_refresh_sentinels(struct cluster_admin *admin)
 {
     struct sentinel_list list = {0};
     uint64_t version, id = 0;
-    int rc = cluster_peek(cluster, CLUSTER_REGISTER, &version); /* it is answered once the registers are founded */
+    /* succeeds once the registers are bootstrapped */
+    int rc = cluster_register_version(admin, CLUSTER_REGISTER, &version);
     if (rc < 0)
         return rc;
     const struct kv_reply *reply =
-        cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_HELLO}, cluster_deadline(cluster));
+        cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_HELLO}, cluster_deadline(admin));
     if (!reply->error) {
         id = kv_reply_number(reply, "registers");
-        reply = cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_SENTINELS}, cluster_deadline(cluster));
+        reply = cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_SENTINELS}, cluster_deadline(admin));
     }
     if (reply->error)
         return reply->error;
@@ -99,199 +101,206 @@ int cluster_meet_sentinels(struct cluster *cluster)
     }
     json_decref(rows);
     if (!id || !list.count)
-        return cluster_fail(cluster, -EPROTO, "the sentinels are too old to keep a cluster: upgrade them");
-    cluster->home =
+        return cluster_fail(admin, -EPROTO, "the sentinels are too old to store a cluster's map: upgrade them");
+    admin->sentinel_group =
         (struct sentinel_group){.registers_id = id, .since = 1, .name = CLUSTER_REGISTER, .sentinels = list};
     return 0;
 }
 
-int cluster_found_sentinels(struct cluster *cluster, const struct map_shard *shards, uint32_t count)
+int cluster_bootstrap_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count)
 {
-    struct sentinel_list *list = &cluster->home.sentinels;
-    struct duty_view duty;
-    char node[ROSTER_ADDRESS_BYTES], founder[ROSTER_ADDRESS_BYTES] = "";
+    struct sentinel_list *list = &admin->sentinel_group.sentinels;
+    struct hosted_view hosted;
+    char node[ROSTER_ADDRESS_BYTES], first_node[ROSTER_ADDRESS_BYTES] = "";
     for (uint32_t i = 0; i < count && !list->count; i++) {
         for (const char *rest = shards[i].addresses; !list->count && addresses_next(&rest, node);) {
-            int rc = call_duty(cluster, node, "", "", &duty);
+            int rc = call_hosted(admin, node, "", "", &hosted);
             if (rc < 0)
                 return rc;
-            if (duty.is_configured)
-                return cluster_fail(cluster, -EEXIST,
-                                    "%s runs a sentinel by its configuration: name that one by --sentinels", node);
-            if (duty.sentinel[0])
-                memcpy(list->addresses[list->count++], duty.sentinel, sizeof duty.sentinel);
-            if (!founder[0])
-                memcpy(founder, node, sizeof node);
+            if (hosted.is_configured)
+                return cluster_fail(
+                    admin, -EEXIST,
+                    "%s runs a sentinel from its own configuration: name that sentinel with --sentinels", node);
+            if (hosted.sentinel[0])
+                memcpy(list->addresses[list->count++], hosted.sentinel, sizeof hosted.sentinel);
+            if (!first_node[0])
+                memcpy(first_node, node, sizeof node);
         }
     }
-    int rc = list->count ? 0 : call_duty(cluster, founder, founder, "", &duty);
+    int rc = list->count ? 0 : call_hosted(admin, first_node, first_node, "", &hosted);
     if (rc == 0 && !list->count) {
-        memcpy(list->addresses[list->count++], duty.sentinel, sizeof duty.sentinel);
-        cluster_say(cluster, "%s runs a sentinel, at %s", founder, duty.sentinel);
+        memcpy(list->addresses[list->count++], hosted.sentinel, sizeof hosted.sentinel);
+        cluster_report(admin, "%s runs a sentinel, at %s", first_node, hosted.sentinel);
     }
-    return rc < 0 ? rc : cluster_meet_sentinels(cluster);
+    return rc < 0 ? rc : cluster_refresh_sentinels(admin);
 }
 
-/* --- changing them ------------------------------------------------------------------------------------------------ */
+/* --- reconfiguration --- */
 
-/* Another sentinel is asked than the one in question, which has no say yet, or soon none any more. */
-static int change_list(struct cluster *cluster, enum kv_op op, const char *address)
+/* Adds or removes a sentinel. The request goes to another sentinel, because the affected one is not yet a voter or is
+ * about to stop being one. */
+static int change_list(struct cluster_admin *admin, enum kv_op op, const char *address)
 {
     const struct kv_request request = {.op = op, .name = bytes_of(address)};
-    struct sentinel_list *list = &cluster->home.sentinels;
-    int64_t deadline_ms = cluster_deadline(cluster);
+    struct sentinel_list *list = &admin->sentinel_group.sentinels;
+    int64_t deadline_ms = cluster_deadline(admin);
     for (uint32_t i = 0;; i++) {
-        char asked[ROSTER_ADDRESS_BYTES];
-        memcpy(asked, list->addresses[i % list->count], sizeof asked);
-        if (strcmp(asked, address) == 0 && list->count > 1)
+        char target[ROSTER_ADDRESS_BYTES];
+        memcpy(target, list->addresses[i % list->count], sizeof target);
+        if (strcmp(target, address) == 0 && list->count > 1)
             continue;
-        int rc = cluster_call(cluster, asked, &request, CHANGE_MS)->error;
+        int rc = cluster_call(admin, target, &request, RECONFIG_TIMEOUT_MS)->error;
         if (rc == 0 || rc == -ENOENT) {
-            *list = (struct sentinel_list){.count = 1}; /* this one knows the new list */
-            memcpy(list->addresses[0], asked, sizeof asked);
-            return cluster_meet_sentinels(cluster);
+            *list = (struct sentinel_list){.count = 1}; /* this sentinel has the new list */
+            memcpy(list->addresses[0], target, sizeof target);
+            return cluster_refresh_sentinels(admin);
         }
-        if (rc == -EINVAL || !cluster_pause(cluster, 5 * CLUSTER_PAUSE_MS, deadline_ms))
-            return cluster_fail(cluster, rc, "the sentinel %s cannot be %s: %s", address,
-                                op == KV_OP_ENROLL ? "added" : "removed", cluster->why);
+        if (rc == -EINVAL || !cluster_pause(admin, 5 * CLUSTER_POLL_MS, deadline_ms))
+            return cluster_fail(admin, rc, "the sentinel %s cannot be %s: %s", address,
+                                op == KV_OP_ENROLL ? "added" : "removed", admin->last_error);
     }
 }
 
-static int enlist(struct cluster *cluster, struct duty_view *duty)
+static int start_hosted(struct cluster_admin *admin, struct hosted_view *hosted)
 {
-    const struct sentinel_list *list = &cluster->home.sentinels;
+    const struct sentinel_list *list = &admin->sentinel_group.sentinels;
     struct buf others = {0};
     for (uint32_t i = 0; i < list->count; i++)
         CHECK(buf_printf(&others, "%s ", list->addresses[i]) == 0);
     CHECK(others.len);
     others.data[others.len - 1] = '\0';
-    int rc = call_duty(cluster, duty->node, duty->node, others.data, duty);
+    int rc = call_hosted(admin, hosted->node, hosted->node, others.data, hosted);
     buf_close(&others);
     if (rc == 0) {
-        update_address(cluster, duty);
-        rc = change_list(cluster, KV_OP_ENROLL, duty->sentinel);
+        update_address(admin, hosted);
+        rc = change_list(admin, KV_OP_ENROLL, hosted->sentinel);
     }
     if (rc == 0)
-        cluster_say(cluster, "%s runs a sentinel, at %s", duty->node, duty->sentinel);
+        cluster_report(admin, "%s runs a sentinel, at %s", hosted->node, hosted->sentinel);
     return rc;
 }
 
-static int end_duty(struct cluster *cluster, struct duty_view *duty)
+static int stop_hosted(struct cluster_admin *admin, struct hosted_view *hosted)
 {
-    int rc = call_duty(cluster, duty->node, "none", "", duty);
+    int rc = call_hosted(admin, hosted->node, "none", "", hosted);
     if (rc == 0)
-        cluster_say(cluster, "%s runs no sentinel any more", duty->node);
+        cluster_report(admin, "%s no longer runs a sentinel", hosted->node);
     return rc;
 }
 
-/* The shards hear of the new list before a sentinel ends: it may be the only one that they know. */
-static int publish_list(struct cluster *cluster)
+/* Publishes the new sentinel list in the map. This must precede stopping a sentinel, which may be the only one in a
+ * shard's old list. */
+static int publish_list(struct cluster_admin *admin)
 {
-    const struct sentinel_list list = cluster->home.sentinels;
-    if (!cluster->map || sentinel_list_equal(&cluster->map->group.sentinels, &list))
+    const struct sentinel_list list = admin->sentinel_group.sentinels;
+    if (!admin->map || sentinel_list_equal(&admin->map->group.sentinels, &list))
         return 0;
     int rc = 0;
-    while (rc == 0 && !sentinel_list_equal(&cluster->map->group.sentinels, &list)) {
-        struct slot_map *next = cluster_next(cluster);
-        next->group.sentinels = cluster->home.sentinels = list;
-        rc = cluster_swap(cluster, next);
+    while (rc == 0 && !sentinel_list_equal(&admin->map->group.sentinels, &list)) {
+        struct slot_map *next = cluster_next_map(admin);
+        next->group.sentinels = admin->sentinel_group.sentinels = list;
+        rc = cluster_cas_map(admin, next);
     }
-    for (uint32_t i = 0; rc == 0 && i < cluster->map->shard_count; i++)
-        cluster_tell(cluster, cluster->map->shards[i].number);
+    for (uint32_t i = 0; rc == 0 && i < admin->map->shard_count; i++)
+        cluster_push_map(admin, admin->map->shards[i].number);
     return rc;
 }
 
-/* The nodes that answer, each with its duty. */
-struct muster {
-    struct duty_view *duties; /* of those that may run a sentinel, then of those that may not */
-    struct plan_node *nodes;  /* of the first */
-    size_t fit_count, count;
-    uint32_t listed; /* sentinels of the list that are the duty of one of them */
+/* The reachable nodes, each with the state of its hosted sentinel. */
+struct sentinel_candidates {
+    struct hosted_view *hosted; /* eligible nodes first, then the others */
+    struct plan_node *nodes;    /* one for each eligible node */
+    size_t eligible_count, count;
+    uint32_t listed; /* number of listed sentinels that these nodes host */
 };
 
-static void muster_node(struct cluster *cluster, struct muster *muster, const char *address, uint32_t shard, bool stays)
+static void add_candidate(struct cluster_admin *admin, struct sentinel_candidates *candidates, const char *address,
+                          uint32_t shard, bool stays)
 {
-    struct duty_view duty;
+    struct hosted_view hosted;
     struct node_view view;
-    if (call_duty(cluster, address, "", "", &duty) < 0 || cluster_look(cluster, address, &view) < 0)
+    if (call_hosted(admin, address, "", "", &hosted) < 0 || cluster_query_node(admin, address, &view) < 0)
         return;
-    update_address(cluster, &duty);
-    bool is_sentinel = is_listed(&cluster->home.sentinels, duty.sentinel);
-    muster->listed += is_sentinel;
-    muster->duties[muster->count++] = duty;
-    if (!stays || duty.is_configured || duty.has_failed)
+    update_address(admin, &hosted);
+    bool is_sentinel = is_listed(&admin->sentinel_group.sentinels, hosted.sentinel);
+    candidates->listed += is_sentinel;
+    candidates->hosted[candidates->count++] = hosted;
+    if (!stays || hosted.is_configured || hosted.has_failed)
         return;
-    muster->duties[muster->count - 1] = muster->duties[muster->fit_count];
-    muster->duties[muster->fit_count] = duty;
-    muster->nodes[muster->fit_count++] = (struct plan_node){
-        view.standing.host, XXH64(address, (size_t)(strrchr(address, ':') - address), 0), shard, is_sentinel, false};
+    candidates->hosted[candidates->count - 1] = candidates->hosted[candidates->eligible_count];
+    candidates->hosted[candidates->eligible_count] = hosted;
+    candidates->nodes[candidates->eligible_count++] = (struct plan_node){
+        view.status.host, XXH64(address, (size_t)(strrchr(address, ':') - address), 0), shard, is_sentinel, false};
 }
 
-static int rearrange(struct cluster *cluster, struct muster *muster)
+static int apply_placement(struct cluster_admin *admin, struct sentinel_candidates *candidates)
 {
-    const struct sentinel_list *list = &cluster->home.sentinels;
+    const struct sentinel_list *list = &admin->sentinel_group.sentinels;
     int rc = 0;
-    plan_sentinels(muster->nodes, muster->fit_count, list->count - muster->listed);
-    for (size_t i = 0; rc == 0 && i < muster->fit_count; i++)
-        if (muster->nodes[i].is_chosen && !muster->nodes[i].is_sentinel && list->count < SENTINELS_MAX)
-            rc = enlist(cluster, &muster->duties[i]);
+    plan_sentinels(candidates->nodes, candidates->eligible_count, list->count - candidates->listed);
+    for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++)
+        if (candidates->nodes[i].is_chosen && !candidates->nodes[i].is_sentinel && list->count < SENTINELS_MAX)
+            rc = start_hosted(admin, &candidates->hosted[i]);
     if (rc == 0)
-        rc = publish_list(cluster);
-    for (size_t i = 0; rc == 0 && i < muster->count; i++) {
-        struct duty_view *duty = &muster->duties[i];
-        if (!duty->sentinel[0] || (i < muster->fit_count && muster->nodes[i].is_chosen))
+        rc = publish_list(admin);
+    for (size_t i = 0; rc == 0 && i < candidates->count; i++) {
+        struct hosted_view *hosted = &candidates->hosted[i];
+        if (!hosted->sentinel[0] || (i < candidates->eligible_count && candidates->nodes[i].is_chosen))
             continue;
-        if (is_listed(list, duty->sentinel) && (rc = change_list(cluster, KV_OP_DISMISS, duty->sentinel)) == 0)
-            rc = publish_list(cluster);
+        if (is_listed(list, hosted->sentinel) && (rc = change_list(admin, KV_OP_DISMISS, hosted->sentinel)) == 0)
+            rc = publish_list(admin);
         if (rc == 0)
-            rc = end_duty(cluster, duty);
+            rc = stop_hosted(admin, hosted);
     }
-    for (size_t i = 0; rc == 0 && i < muster->fit_count; i++) /* those for whom the list had no room */
-        if (muster->nodes[i].is_chosen && !is_listed(list, muster->duties[i].sentinel))
-            rc = enlist(cluster, &muster->duties[i]);
-    return rc < 0 ? rc : publish_list(cluster);
+    /* add those that did not fit into the list before */
+    for (size_t i = 0; rc == 0 && i < candidates->eligible_count; i++)
+        if (candidates->nodes[i].is_chosen && !is_listed(list, candidates->hosted[i].sentinel))
+            rc = start_hosted(admin, &candidates->hosted[i]);
+    return rc < 0 ? rc : publish_list(admin);
 }
 
-int cluster_arrange_sentinels(struct cluster *cluster, const struct map_shard *shards, uint32_t count, uint32_t leaving)
+int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
+                            uint32_t leaving)
 {
-    struct muster muster = {calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *muster.duties),
-                            calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *muster.nodes), 0, 0, 0};
+    struct sentinel_candidates candidates = {calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.hosted),
+                                             calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.nodes), 0, 0,
+                                             0};
     char address[ROSTER_ADDRESS_BYTES];
-    CHECK(muster.duties && muster.nodes);
-    int rc = cluster_meet_sentinels(cluster);
+    CHECK(candidates.hosted && candidates.nodes);
+    int rc = cluster_refresh_sentinels(admin);
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
         const char *rest = shards[i].addresses;
         for (int member = 0; member < SHARD_MEMBERS_MAX && addresses_next(&rest, address); member++)
             if (strchr(address, ':'))
-                muster_node(cluster, &muster, address, shards[i].number, shards[i].number != leaving);
+                add_candidate(admin, &candidates, address, shards[i].number, shards[i].number != leaving);
     }
-    if (rc == 0 && muster.listed)
-        rc = rearrange(cluster, &muster);
-    free(muster.duties);
-    free(muster.nodes);
+    if (rc == 0 && candidates.listed)
+        rc = apply_placement(admin, &candidates);
+    free(candidates.hosted);
+    free(candidates.nodes);
     return rc;
 }
 
-int cluster_end_sentinels(struct cluster *cluster, const char *addresses)
+int cluster_stop_sentinels(struct cluster_admin *admin, const char *addresses)
 {
-    struct duty_view duty;
-    char primary[ROSTER_ADDRESS_BYTES], address[ROSTER_ADDRESS_BYTES], why[CLUSTER_WHY_BYTES];
+    struct hosted_view hosted;
+    char primary[ROSTER_ADDRESS_BYTES], address[ROSTER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
     int failure = 0;
     addresses_next(&(const char *){addresses}, primary);
     while (addresses_next(&addresses, address)) {
-        int rc = call_duty(cluster, address, "", "", &duty);
-        if (rc == 0 && duty.sentinel[0])
-            rc = end_duty(cluster, &duty);
+        int rc = call_hosted(admin, address, "", "", &hosted);
+        if (rc == 0 && hosted.sentinel[0])
+            rc = stop_hosted(admin, &hosted);
         if (rc == 0 || failure)
             continue;
         failure = rc;
         if (strcmp(address, primary) != 0)
             cluster_fail(
-                cluster, rc,
-                "the store kv://%s is in no cluster any more, but its replica %s may still have a sentinel to "
-                "end (%s): start it and repeat this command; if it is gone for good, `kv -s kv://%s forget %s`",
-                primary, address, cluster->why, primary, address);
-        memcpy(why, cluster->why, sizeof why);
+                admin, rc,
+                "the store kv://%s has left the cluster, but its replica %s may still host a sentinel (%s): start the "
+                "replica and repeat this command; if it is permanently lost, run `kv -s kv://%s forget %s`",
+                primary, address, admin->last_error, primary, address);
+        memcpy(reason, admin->last_error, sizeof reason);
     }
-    return failure ? cluster_fail(cluster, failure, "%s", why) : 0;
+    return failure ? cluster_fail(admin, failure, "%s", reason) : 0;
 }

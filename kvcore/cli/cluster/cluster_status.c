@@ -1,4 +1,6 @@
-/* kv cluster status: asks every node once, makes one JSON object of the answers, and prints that, or tables of it. */
+/* kv cluster status: queries every node once, collects the replies in one JSON object, and prints it as JSON or as
+ * tables.
+ */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/cluster/cluster_admin.h"
 #include "kvcore/cli/common/output.h"
@@ -11,7 +13,7 @@
 
 enum { RANGES_SHOWN = 4, KEYS_SHOWN = 3 };
 
-/* --- asking ------------------------------------------------------------------------------------------------------- */
+/* --- queries --- */
 
 static json_t *ranges_json(const struct slot_set *slots)
 {
@@ -28,11 +30,11 @@ static void add_member(json_t *members, const char *address, const char *role, c
         members, json_pack("{sssssssb}", "address", address, "role", role, "state", state, "in_sync", in_sync));
 }
 
-/* As the primary sees them. */
-static void add_members(struct cluster *cluster, const struct node_view *primary, json_t *members)
+/* Adds the members as the primary reports them. */
+static void add_members(struct cluster_admin *admin, const struct node_view *primary, json_t *members)
 {
     const struct kv_reply *reply =
-        cluster_call(cluster, primary->address, &(struct kv_request){.op = KV_OP_REPLICAS}, CLUSTER_ASK_MS);
+        cluster_call(admin, primary->address, &(struct kv_request){.op = KV_OP_REPLICAS}, CLUSTER_QUERY_MS);
     json_t *rows = reply->error ? NULL : rows_json(reply);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
@@ -44,34 +46,34 @@ static void add_members(struct cluster *cluster, const struct node_view *primary
     json_decref(rows);
 }
 
-static void add_unled_members(struct cluster *cluster, const char *addresses, json_t *members)
+static void add_members_without_primary(struct cluster_admin *admin, const char *addresses, json_t *members)
 {
     char address[ROSTER_ADDRESS_BYTES];
     struct node_view view;
     while (addresses_next(&addresses, address))
         add_member(members, address, "unknown",
-                   cluster_look(cluster, address, &view) < 0 ? "silent"
-                   : view.serves                             ? "foreign"
-                                                             : "waiting",
+                   cluster_query_node(admin, address, &view) < 0 ? "silent"
+                   : view.is_serving                             ? "foreign"
+                                                                 : "waiting",
                    false);
 }
 
-/* One object for each group of slots, with some of the files that tie it. */
-static void add_ties(struct cluster *cluster, const struct node_view *primary, json_t *groups)
+/* Adds one object per hard-link group, with the keys of the files that link its slots. */
+static void add_link_groups(struct cluster_admin *admin, const struct node_view *primary, json_t *groups)
 {
-    struct ties ties;
+    struct link_groups links;
     json_t *keys = json_array(), *by_group = json_object(), *seen = json_object();
     char name[16];
-    ties_init(&ties);
-    (void)cluster_read_ties(cluster, primary->address, &ties, keys);
+    link_groups_init(&links);
+    (void)cluster_read_link_groups(admin, primary->address, &links, keys);
     for (size_t i = 0; i < json_array_size(keys); i++) {
         const json_t *pair = json_array_get(keys, i);
-        unsigned group = ties_group(&ties, (unsigned)json_integer_value(json_array_get(pair, 0)));
+        unsigned group = link_groups_find(&links, (unsigned)json_integer_value(json_array_get(pair, 0)));
         snprintf(name, sizeof name, "%u", group);
         if (!json_object_get(by_group, name)) {
             struct slot_set slots = {0};
             for (unsigned slot = group; slot < SLOTS; slot++)
-                if (ties_group(&ties, slot) == group)
+                if (link_groups_find(&links, slot) == group)
                     slot_set_add(&slots, slot);
             json_t *row = json_pack("{sisos[]}", "shard", (int)primary->number, "slots", ranges_json(&slots), "keys");
             json_object_set(by_group, name, json_object_get(row, "keys"));
@@ -79,7 +81,7 @@ static void add_ties(struct cluster *cluster, const struct node_view *primary, j
         }
         char *key = json_dumps(json_array_get(pair, 1), JSON_ENCODE_ANY);
         CHECK(key);
-        if (!json_object_get(seen, key)) /* a file is told once for each of its slots */
+        if (!json_object_get(seen, key)) /* the reply lists a file once for each of its slots */
             json_array_append(json_object_get(by_group, name), json_array_get(pair, 1));
         json_object_set_new(seen, key, json_true());
         free(key);
@@ -102,56 +104,56 @@ static void set_number(json_t *row, const char *name, uint64_t number)
     json_object_set_new(row, name, json_integer((json_int_t)number));
 }
 
-/* `source`: NULL where it does not answer. */
-static json_t *move_json(const struct map_migration *move, const struct node_view *source)
+/* `source` is NULL if the source shard is unreachable. */
+static json_t *migration_json(const struct map_migration *migration, const struct node_view *source)
 {
-    bool knows = source && source->move == move->number;
-    json_t *row =
-        json_pack("{sIsisisisoss}", "number", (json_int_t)move->number, "from", (int)move->from, "to", (int)move->to,
-                  "slot_count", (int)slot_set_count(&move->slots), "slots", ranges_json(&move->slots), "stage",
-                  knows    ? source->stage
-                  : source ? "waiting"
-                           : "stuck");
-    set_number(row, "sent_nodes", knows ? source->sent_nodes : 0);
-    set_number(row, "sent_bytes", knows ? source->sent_bytes : 0);
+    bool is_current = source && source->migration == migration->number;
+    json_t *row = json_pack("{sIsisisisoss}", "number", (json_int_t)migration->number, "from", (int)migration->from,
+                            "to", (int)migration->to, "slot_count", (int)slot_set_count(&migration->slots), "slots",
+                            ranges_json(&migration->slots), "stage",
+                            is_current ? source->stage
+                            : source   ? "waiting"
+                                       : "stuck");
+    set_number(row, "sent_nodes", is_current ? source->sent_inodes : 0);
+    set_number(row, "sent_bytes", is_current ? source->sent_bytes : 0);
     return row;
 }
 
-static void add_shard(struct cluster *cluster, const struct map_shard *shard, json_t *status)
+static void add_shard(struct cluster_admin *admin, const struct map_shard *shard, json_t *status)
 {
-    const struct map_migration *move = slot_map_migration_of(cluster->map, shard->number);
+    const struct map_migration *migration = slot_map_migration_of(admin->map, shard->number);
     struct node_view view;
     struct slot_set slots;
     json_t *members = json_array();
-    slot_map_slots_of(cluster->map, shard->number, &slots);
-    bool serves = cluster_primary(cluster, shard->number, 0, &view) == 0;
-    json_t *note = output_json_bytes(bytes_of(serves ? "" : cluster->why));
-    if (serves)
-        add_members(cluster, &view, members);
+    slot_map_slots_of(admin->map, shard->number, &slots);
+    bool is_serving = cluster_primary(admin, shard->number, 0, &view) == 0;
+    json_t *note = output_json_bytes(bytes_of(is_serving ? "" : admin->last_error));
+    if (is_serving)
+        add_members(admin, &view, members);
     else
-        add_unled_members(cluster, shard->addresses, members);
+        add_members_without_primary(admin, shard->addresses, members);
     json_t *row =
-        json_pack("{sisssssisososo}", "shard", (int)shard->number, "state", serves ? state_of(members) : "down",
-                  "primary", serves ? view.address : "", "slot_count", (int)slot_set_count(&slots), "slots",
+        json_pack("{sisssssisososo}", "shard", (int)shard->number, "state", is_serving ? state_of(members) : "down",
+                  "primary", is_serving ? view.address : "", "slot_count", (int)slot_set_count(&slots), "slots",
                   ranges_json(&slots), "members", members, "note", note);
     json_array_append_new(json_object_get(status, "shards"), row);
-    if (move && move->from == shard->number)
-        json_array_append_new(json_object_get(status, "moves"), move_json(move, serves ? &view : NULL));
-    if (!serves)
+    if (migration && migration->from == shard->number)
+        json_array_append_new(json_object_get(status, "moves"), migration_json(migration, is_serving ? &view : NULL));
+    if (!is_serving)
         return;
-    set_number(row, "nodes", view.nodes - 1); /* without the root, which all have */
+    set_number(row, "nodes", view.inodes - 1); /* excludes the root, which every shard has */
     set_number(row, "used_bytes", view.used_bytes);
     set_number(row, "max_bytes", view.max_bytes);
-    add_ties(cluster, &view, json_object_get(status, "ties"));
+    add_link_groups(admin, &view, json_object_get(status, "ties"));
 }
 
-static json_t *sentinels_json(struct cluster *cluster)
+static json_t *sentinels_json(struct cluster_admin *admin)
 {
-    const struct kv_reply *reply = cluster_ask_sentinels(cluster, &(struct kv_request){.op = KV_OP_SENTINELS}, 0);
+    const struct kv_reply *reply = cluster_call_sentinels(admin, &(struct kv_request){.op = KV_OP_SENTINELS}, 0);
     json_t *rows = reply->error ? json_array() : rows_json(reply);
-    for (uint32_t i = 0; reply->error && i < cluster->home.sentinels.count; i++)
-        json_array_append_new(rows, json_pack("{ssssss}", "address", cluster->home.sentinels.addresses[i], "state",
-                                              "silent", "note", ""));
+    for (uint32_t i = 0; reply->error && i < admin->sentinel_group.sentinels.count; i++)
+        json_array_append_new(rows, json_pack("{ssssss}", "address", admin->sentinel_group.sentinels.addresses[i],
+                                              "state", "silent", "note", ""));
     for (size_t i = 0; i < json_array_size(rows); i++)
         if (strcmp(sentinels_text(json_array_get(rows, i), "state"), "this") == 0)
             json_object_set_new(json_array_get(rows, i), "state", json_string("up"));
@@ -160,7 +162,7 @@ static json_t *sentinels_json(struct cluster *cluster)
 
 /* --- printing ----------------------------------------------------------------------------------------------------- */
 
-/* "1.4MiB": a cell is one word. */
+/* Formats a size such as "1.4MiB", without a space so that the cell stays one word. */
 static void format_size(struct buf *out, const json_t *value, const json_t *row)
 {
     (void)row;
@@ -203,7 +205,7 @@ static void print_members(const json_t *shards)
     json_decref(all);
 }
 
-static void print_ties(const json_t *groups)
+static void print_link_groups(const json_t *groups)
 {
     for (size_t i = 0; i < json_array_size(groups); i++) {
         const json_t *group = json_array_get(groups, i), *keys = json_object_get(group, "keys");
@@ -220,7 +222,7 @@ static void print_ties(const json_t *groups)
     }
 }
 
-static void print_status(const struct cluster *cluster, const json_t *status)
+static void print_status(const struct cluster_admin *admin, const json_t *status)
 {
     static const struct column shard_columns[] = {
         {"shard", "shard", NULL},
@@ -251,32 +253,32 @@ static void print_status(const struct cluster *cluster, const json_t *status)
     };
     const json_t *shards = json_object_get(status, "shards"), *sentinels = json_object_get(status, "sentinels");
     unsigned notes = 0;
-    printf("cluster %llu, map %llu\n", (unsigned long long)cluster->map->cluster,
-           (unsigned long long)cluster->map->version);
+    printf("cluster %llu, map %llu\n", (unsigned long long)admin->map->cluster,
+           (unsigned long long)admin->map->version);
     print_table(shards, shard_columns);
     print_members(shards);
     print_table(json_object_get(status, "moves"), move_columns);
     print_table(sentinels, sentinel_columns);
-    print_ties(json_object_get(status, "ties"));
+    print_link_groups(json_object_get(status, "ties"));
     rows_print_note(status, "address", &notes);
     rows_print_notes(shards, "address", &notes);
     rows_print_notes(sentinels, "address", &notes);
 }
 
-int cluster_status(struct cluster *cluster, const char *unread)
+int cluster_status(struct cluster_admin *admin, const char *read_error)
 {
-    const struct slot_map *map = cluster->map;
+    const struct slot_map *map = admin->map;
     json_t *status = json_pack("{sIsIs[]s[]s[]}", "cluster", (json_int_t)map->cluster, "map", (json_int_t)map->version,
                                "shards", "moves", "ties");
     for (uint32_t i = 0; i < map->shard_count; i++)
-        add_shard(cluster, &map->shards[i], status);
-    json_object_set_new(status, "sentinels", sentinels_json(cluster));
+        add_shard(admin, &map->shards[i], status);
+    json_object_set_new(status, "sentinels", sentinels_json(admin));
     json_object_set_new(status, "note",
-                        json_sprintf("%s%s", unread[0] ? "this is a node's copy of the map: " : "", unread));
-    if (cluster->tool->json)
+                        json_sprintf("%s%s", read_error[0] ? "this is a node's copy of the map: " : "", read_error));
+    if (admin->tool->json)
         output_json(json_incref(status));
     else
-        print_status(cluster, status);
+        print_status(admin, status);
     json_decref(status);
     return EXIT_OK;
 }

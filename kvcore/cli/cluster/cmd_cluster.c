@@ -1,4 +1,6 @@
-/* kv cluster: reads the command line, and says how it has ended. cluster_admin.h has the parts. */
+/* kv cluster: parses the command line, runs the subcommand (verb) and reports the result. cluster_admin.h describes the
+ * other files.
+ */
 #include "kvcore/cli/cluster/cmd_cluster.h"
 
 #include "kvcore/base/check.h"
@@ -14,32 +16,32 @@
 
 enum { WITH_QUIET = 1, WITH_FORCE = 2, WITH_EMPTY = 4, WITH_SENTINELS = 8, WITH_TO = 16, WITH_KEY = 32 };
 
-/* The command line behind the verb. */
-struct line {
+/* The parsed command line, without the verb. */
+struct cluster_args {
     struct args args;
-    char **words;
+    char **operands;
     int count;
-    unsigned given; /* WITH_* */
+    unsigned options; /* WITH_* */
     struct sentinel_list sentinels;
     const char *to;
-    struct slot_set slots; /* of --key */
+    struct slot_set slots; /* slots of the keys given with --key */
 };
 
 /* --- arguments ---------------------------------------------------------------------------------------------------- */
 
-/* Appends the addresses of a list with commas to `out`, with spaces between them, and returns how many they are. */
+/* Appends a comma-separated address list to `out` as a space-separated one, and returns the number of addresses. */
 static unsigned parse_addresses(const struct args *args, const char *list, int default_port, struct buf *out)
 {
-    char given[MEMBER_ADDRESS_BYTES + 8], address[MEMBER_ADDRESS_BYTES];
+    char text[MEMBER_ADDRESS_BYTES + 8], address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
     const char *at = strncmp(list, "kv://", 5) == 0 ? list + 5 : list;
     unsigned count = 0;
     if (strncmp(list, "kvs://", 6) == 0)
-        args_fail(args, "'%s': write HOST:PORT here, and ask for TLS before the command: kv --tls cluster ...", list);
+        args_fail(args, "'%s': use HOST:PORT here, and enable TLS before the command: kv --tls cluster ...", list);
     do {
         int len = (int)strcspn(at, ",");
-        snprintf(given, sizeof given, "%.*s", len, at);
-        if (!len || member_address_with_port(given, default_port, address, &errmsg) < 0)
+        snprintf(text, sizeof text, "%.*s", len, at);
+        if (!len || member_address_with_port(text, default_port, address, &errmsg) < 0)
             args_fail(args, "'%s': %s", list, len ? errmsg.text : "an address is missing");
         CHECK(buf_printf(out, "%s%s", count++ ? " " : "", address) == 0);
         at += len;
@@ -48,78 +50,80 @@ static unsigned parse_addresses(const struct args *args, const char *list, int d
     return count;
 }
 
-/* The empty key is the root. Only the first component counts, so only that is judged. */
+/* Returns the hash slot of a key; the empty key is the root. Only the first path component determines the slot, so only
+ * that is validated. */
 static unsigned parse_slot_of(const struct args *args, const char *key)
 {
-    const char *why;
+    const char *reason;
     size_t len = strcspn(key, "/");
-    if (*key && key_check(bytes_make(key, len ? len : strlen(key)), &why) < 0)
-        args_fail(args, "the key '%s' %s", key, why);
+    if (*key && key_check(bytes_make(key, len ? len : strlen(key)), &reason) < 0)
+        args_fail(args, "the key '%s' %s", key, reason);
     return key_slot(bytes_of(key));
 }
 
-static void parse_sentinels(struct line *line, const char *list)
+static void parse_sentinels(struct cluster_args *cmdline, const char *list)
 {
     struct buf all = {0};
-    line->sentinels.count = parse_addresses(&line->args, list, KV_SENTINEL_PORT_DEFAULT, &all);
-    if (line->sentinels.count > SENTINELS_MAX)
-        args_fail(&line->args, "there are at most %d sentinels", SENTINELS_MAX);
+    cmdline->sentinels.count = parse_addresses(&cmdline->args, list, KV_SENTINEL_PORT_DEFAULT, &all);
+    if (cmdline->sentinels.count > SENTINELS_MAX)
+        args_fail(&cmdline->args, "at most %d sentinels are allowed", SENTINELS_MAX);
     const char *rest = all.data;
-    for (uint32_t i = 0; i < line->sentinels.count; i++)
-        addresses_next(&rest, line->sentinels.addresses[i]);
+    for (uint32_t i = 0; i < cmdline->sentinels.count; i++)
+        addresses_next(&rest, cmdline->sentinels.addresses[i]);
     buf_close(&all);
 }
 
-static void refuse_repeated(const struct line *line, const struct slot_map *named, const char *addresses)
+static void reject_duplicates(const struct cluster_args *cmdline, const struct slot_map *named, const char *addresses)
 {
     char address[MEMBER_ADDRESS_BYTES];
     while (addresses_next(&addresses, address))
         for (uint32_t i = 0; i < named->shard_count; i++)
-            if (addresses_have(named->shards[i].addresses, address))
-                args_fail(&line->args, "%s is named for two shards", address);
+            if (addresses_contain(named->shards[i].addresses, address))
+                args_fail(&cmdline->args, "%s is named for two shards", address);
 }
 
-/* The shards that the words name, as a map that the caller frees. */
-static struct slot_map *parse_shards(const struct line *line)
+/* Returns the shards that the operands name, as a map that the caller frees. */
+static struct slot_map *parse_shards(const struct cluster_args *cmdline)
 {
     struct slot_map *named = slot_map_new(0);
     CHECK(named);
-    for (int i = 0; i < line->count; i++) {
+    for (int i = 0; i < cmdline->count; i++) {
         struct buf all = {0};
-        if (parse_addresses(&line->args, line->words[i], KV_PORT_DEFAULT, &all) > SHARD_MEMBERS_MAX)
-            args_fail(&line->args, "a shard has at most %d members", SHARD_MEMBERS_MAX);
-        refuse_repeated(line, named, all.data);
+        if (parse_addresses(&cmdline->args, cmdline->operands[i], KV_PORT_DEFAULT, &all) > SHARD_MEMBERS_MAX)
+            args_fail(&cmdline->args, "a shard has at most %d members", SHARD_MEMBERS_MAX);
+        reject_duplicates(cmdline, named, all.data);
         if (slot_map_add(named, all.data) < 0)
-            args_fail(&line->args, "a cluster has at most %d shards", SHARDS_MAX);
+            args_fail(&cmdline->args, "a cluster has at most %d shards", SHARDS_MAX);
         buf_close(&all);
     }
     return named;
 }
 
-/* A shard's number, also as shard-2, or the address of one of its members. The shard may have been removed. */
-static int find_shard(struct cluster *cluster, const struct line *line, const char *word, uint32_t *ret_shard)
+/* Resolves a shard number ("2" or "shard-2") or a member's address. The shard may already have been removed. */
+static int find_shard(struct cluster_admin *admin, const struct cluster_args *cmdline, const char *operand,
+                      uint32_t *ret_shard)
 {
-    const struct slot_map *map = cluster->map;
+    const struct slot_map *map = admin->map;
     char address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
     struct node_view view;
-    if (strncmp(word, "shard-", 6) == 0 && word[6] && !word[6 + strspn(word + 6, "0123456789")])
-        word += 6;
-    if (!word[strspn(word, "0123456789")]) {
-        *ret_shard = (uint32_t)args_integer(&line->args, "the shard", word, 1, SHARD_NUMBER_MAX);
+    if (strncmp(operand, "shard-", 6) == 0 && operand[6] && !operand[6 + strspn(operand + 6, "0123456789")])
+        operand += 6;
+    if (!operand[strspn(operand, "0123456789")]) {
+        *ret_shard = (uint32_t)args_integer(&cmdline->args, "the shard", operand, 1, SHARD_NUMBER_MAX);
         return *ret_shard < map->next_number
                    ? 0
-                   : cluster_fail(cluster, -ENOENT, "there is no shard %s; `kv cluster status` lists them", word);
+                   : cluster_fail(admin, -ENOENT, "there is no shard %s; `kv cluster status` lists them", operand);
     }
-    if (member_address_parse(word, address, &errmsg) < 0)
-        args_fail(&line->args, "'%s' is neither a shard's number nor an address: %s", word, errmsg.text);
+    if (member_address_parse(operand, address, &errmsg) < 0)
+        args_fail(&cmdline->args, "'%s' is neither a shard number nor an address: %s", operand, errmsg.text);
     for (uint32_t i = 0; i < map->shard_count; i++) {
         *ret_shard = map->shards[i].number;
-        if (addresses_have(map->shards[i].addresses, address))
+        if (addresses_contain(map->shards[i].addresses, address))
             return 0;
     }
-    if (cluster_look(cluster, address, &view) < 0 || view.cluster != map->cluster)
-        return cluster_fail(cluster, -ENOENT, "%s is in no shard of this cluster; `kv cluster status` lists them",
+    if (cluster_query_node(admin, address, &view) < 0 || view.cluster != map->cluster)
+        return cluster_fail(admin, -ENOENT, "%s is not in any shard of this cluster; `kv cluster status` lists them",
                             address);
     *ret_shard = (uint32_t)view.number;
     return 0;
@@ -127,162 +131,163 @@ static int find_shard(struct cluster *cluster, const struct line *line, const ch
 
 /* --- verbs; each returns an exit code, or a negative error ------------------------------------------------------- */
 
-static int open_cluster(struct cluster *cluster)
+static int open_cluster(struct cluster_admin *admin)
 {
-    int rc = cluster_locate(cluster);
-    return rc < 0 ? rc : cluster_read(cluster, cluster_deadline(cluster));
+    int rc = cluster_locate(admin);
+    return rc < 0 ? rc : cluster_read_map(admin, cluster_deadline(admin));
 }
 
-static int spread(struct cluster *cluster, const struct line *line)
+static int rebalance_unless_empty(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    return line->given & WITH_EMPTY ? 0 : cluster_reach(cluster, &(struct goal){.kind = GOAL_REBALANCE});
+    return cmdline->options & WITH_EMPTY ? 0 : cluster_migrate(admin, &(struct migration_goal){.kind = GOAL_REBALANCE});
 }
 
-static int verb_create(struct cluster *cluster, const struct line *line)
+static int verb_create(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    struct slot_map *named = parse_shards(line);
-    int rc = cluster_create(cluster, named->shards, named->shard_count, &line->sentinels);
+    struct slot_map *named = parse_shards(cmdline);
+    int rc = cluster_create(admin, named->shards, named->shard_count, &cmdline->sentinels);
     slot_map_free(named);
-    if (rc == 0 && (rc = spread(cluster, line)) == 0) {
+    if (rc == 0 && (rc = rebalance_unless_empty(admin, cmdline)) == 0) {
         struct buf store = {0};
-        for (uint32_t i = 0; i < cluster->home.sentinels.count; i++)
-            CHECK(buf_printf(&store, "%s%s", i ? "," : "", cluster->home.sentinels.addresses[i]) == 0);
-        cluster_say(cluster,
-                    "the cluster is ready: name any of its nodes as the store, or %s+sentinel://%.*s/" CLUSTER_REGISTER,
-                    cluster->tool->address.is_secure ? "kvs" : "kv", (int)store.len, store.data);
+        for (uint32_t i = 0; i < admin->sentinel_group.sentinels.count; i++)
+            CHECK(buf_printf(&store, "%s%s", i ? "," : "", admin->sentinel_group.sentinels.addresses[i]) == 0);
+        cluster_report(
+            admin, "the cluster is ready: name any of its nodes as the store, or %s+sentinel://%.*s/" CLUSTER_REGISTER,
+            admin->tool->address.is_secure ? "kvs" : "kv", (int)store.len, store.data);
         buf_close(&store);
     }
     return rc;
 }
 
-static int verb_add(struct cluster *cluster, const struct line *line)
+static int verb_add(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    struct slot_map *named = parse_shards(line);
-    int rc = open_cluster(cluster);
+    struct slot_map *named = parse_shards(cmdline);
+    int rc = open_cluster(admin);
     if (rc == 0)
-        rc = cluster_add(cluster, named->shards, named->shard_count);
+        rc = cluster_add(admin, named->shards, named->shard_count);
     slot_map_free(named);
-    return rc < 0 ? rc : spread(cluster, line);
+    return rc < 0 ? rc : rebalance_unless_empty(admin, cmdline);
 }
 
-static int verb_remove(struct cluster *cluster, const struct line *line)
+static int verb_remove(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
     uint32_t shard = 0;
-    int rc = open_cluster(cluster);
+    int rc = open_cluster(admin);
     if (rc == 0)
-        rc = find_shard(cluster, line, line->words[0], &shard);
-    return rc < 0 ? rc : cluster_remove(cluster, shard);
+        rc = find_shard(admin, cmdline, cmdline->operands[0], &shard);
+    return rc < 0 ? rc : cluster_remove(admin, shard);
 }
 
-static int verb_move(struct cluster *cluster, const struct line *line)
+static int verb_move(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    struct goal goal = {.kind = GOAL_MOVE, .slots = line->slots};
-    for (int i = 0; i < line->count; i++)
-        if (!slots_parse(line->words[i], &goal.slots))
-            args_fail(&line->args, "'%s' is no slot or range of slots, 0 to %d; a key is named by --key",
-                      line->words[i], SLOTS - 1);
-    if (!line->to || !slot_set_count(&goal.slots))
-        args_fail(&line->args, "name what is to move, and where: move --to SHARD SLOTS, or move --to SHARD --key KEY");
-    int rc = open_cluster(cluster);
+    struct migration_goal goal = {.kind = GOAL_MOVE, .slots = cmdline->slots};
+    for (int i = 0; i < cmdline->count; i++)
+        if (!slots_parse(cmdline->operands[i], &goal.slots))
+            args_fail(&cmdline->args, "'%s' is not a slot or a range of slots from 0 to %d; use --key to name a key",
+                      cmdline->operands[i], SLOTS - 1);
+    if (!cmdline->to || !slot_set_count(&goal.slots))
+        args_fail(&cmdline->args,
+                  "name the slots and their target: move --to SHARD SLOTS, or move --to SHARD --key KEY");
+    int rc = open_cluster(admin);
     if (rc == 0)
-        rc = find_shard(cluster, line, line->to, &goal.shard);
+        rc = find_shard(admin, cmdline, cmdline->to, &goal.shard);
     if (rc == 0)
-        rc = cluster_reach(cluster, &goal);
-    if (rc == 0 && cluster->moved_slots > slot_set_count(&goal.slots))
-        cluster_say(cluster,
-                    "slots that hard links tie to those named have gone along; `kv cluster status` names them");
+        rc = cluster_migrate(admin, &goal);
+    if (rc == 0 && admin->moved_slots > slot_set_count(&goal.slots))
+        cluster_report(
+            admin, "slots that share hard links with the named slots were moved too; `kv cluster status` lists them");
     return rc;
 }
 
-static int verb_rebalance(struct cluster *cluster, const struct line *line)
+static int verb_rebalance(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    int rc = open_cluster(cluster);
+    int rc = open_cluster(admin);
     if (rc == 0)
-        rc = cluster_mend(cluster);
-    return rc < 0 ? rc : spread(cluster, line);
+        rc = cluster_repair(admin);
+    return rc < 0 ? rc : rebalance_unless_empty(admin, cmdline);
 }
 
-static int verb_cancel(struct cluster *cluster, const struct line *line)
+static int verb_cancel(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
     uint32_t shard = 0;
-    int rc = open_cluster(cluster);
-    if (rc == 0 && line->count)
-        rc = find_shard(cluster, line, line->words[0], &shard);
-    return rc < 0 ? rc : cluster_cancel(cluster, shard);
+    int rc = open_cluster(admin);
+    if (rc == 0 && cmdline->count)
+        rc = find_shard(admin, cmdline, cmdline->operands[0], &shard);
+    return rc < 0 ? rc : cluster_cancel(admin, shard);
 }
 
-/* Only a node that the user names alone, by TCP, is freed if it has been removed. */
-static int verb_dissolve(struct cluster *cluster, const struct line *line)
+/* A removed node is detached only if the user names it explicitly, alone and by its TCP address. */
+static int verb_dissolve(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    const struct tool *tool = cluster->tool;
+    const struct tool *tool = admin->tool;
     bool names_nodes = tool->address.kind == ADDRESS_TCP && !tool->address.by_sentinels;
     bool is_default = strcmp(tool->store_source, TOOL_SOURCE_DEFAULT) == 0;
     struct buf named = {0};
     int rc = 0;
-    (void)line;
+    (void)cmdline;
     if (names_nodes) {
-        cluster_list_named(&tool->address, &named);
-    } else if ((rc = open_cluster(cluster)) == 0) {
-        const char *first = cluster->map->shards[0].addresses;
+        cluster_format_addresses(&tool->address, &named);
+    } else if ((rc = open_cluster(admin)) == 0) {
+        const char *first = admin->map->shards[0].addresses;
         CHECK(buf_append(&named, first, strlen(first) + 1) == 0);
-        slot_map_free(cluster->map);
-        cluster->map = NULL;
+        slot_map_free(admin->map);
+        admin->map = NULL;
     }
     if (rc == 0)
-        rc = cluster_dissolve(cluster, named.data, names_nodes && !tool->address.other_count && !is_default);
+        rc = cluster_dissolve(admin, named.data, names_nodes && !tool->address.other_count && !is_default);
     buf_close(&named);
     return rc;
 }
 
-/* For verbs that only look: without the register a node's copy of the map will do. */
-static int open_to_look(struct cluster *cluster, char ret_unread[CLUSTER_WHY_BYTES])
+/* Opens the cluster for a read-only verb. Falls back to a node's copy of the map if the register cannot be read. */
+static int open_read_only(struct cluster_admin *admin, char ret_read_error[CLUSTER_ERROR_BYTES])
 {
-    int rc = cluster_locate(cluster);
+    int rc = cluster_locate(admin);
     if (rc < 0)
         return rc;
-    rc = cluster_read(cluster, clock_now_ms() + CLUSTER_ASK_MS / 2);
-    snprintf(ret_unread, CLUSTER_WHY_BYTES, "%s", rc < 0 ? cluster->why : "");
-    if (rc < 0 && cluster->map && cluster_is_dissolved(cluster))
+    rc = cluster_read_map(admin, clock_now_ms() + CLUSTER_QUERY_MS / 2);
+    snprintf(ret_read_error, CLUSTER_ERROR_BYTES, "%s", rc < 0 ? admin->last_error : "");
+    if (rc < 0 && admin->map && cluster_is_dissolved(admin))
         return -ENOENT;
-    return cluster->map ? 0 : rc;
+    return admin->map ? 0 : rc;
 }
 
-static int verb_status(struct cluster *cluster, const struct line *line)
+static int verb_status(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    char unread[CLUSTER_WHY_BYTES];
-    int rc = open_to_look(cluster, unread);
-    (void)line;
-    return rc < 0 ? rc : cluster_status(cluster, unread);
+    char read_error[CLUSTER_ERROR_BYTES];
+    int rc = open_read_only(admin, read_error);
+    (void)cmdline;
+    return rc < 0 ? rc : cluster_status(admin, read_error);
 }
 
-static int verb_check(struct cluster *cluster, const struct line *line)
+static int verb_check(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    char unread[CLUSTER_WHY_BYTES];
-    int rc = open_to_look(cluster, unread);
-    (void)line;
-    return rc < 0 ? rc : cluster_check(cluster, unread);
+    char read_error[CLUSTER_ERROR_BYTES];
+    int rc = open_read_only(admin, read_error);
+    (void)cmdline;
+    return rc < 0 ? rc : cluster_check(admin, read_error);
 }
 
-static int verb_locate(struct cluster *cluster, const struct line *line)
+static int verb_locate(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    char unread[CLUSTER_WHY_BYTES];
-    int rc = open_to_look(cluster, unread);
+    char read_error[CLUSTER_ERROR_BYTES];
+    int rc = open_read_only(admin, read_error);
     if (rc < 0)
         return rc;
     json_t *rows = json_array();
-    for (int i = 0; i < line->count; i++) {
-        struct bytes key = bytes_of(line->words[i]);
-        unsigned slot = parse_slot_of(&line->args, line->words[i]), shard = cluster->map->owners[slot];
-        struct bytes primary = map_shard_primary(slot_map_shard(cluster->map, shard));
+    for (int i = 0; i < cmdline->count; i++) {
+        struct bytes key = bytes_of(cmdline->operands[i]);
+        unsigned slot = parse_slot_of(&cmdline->args, cmdline->operands[i]), shard = admin->map->owners[slot];
+        struct bytes primary = map_shard_primary(slot_map_shard(admin->map, shard));
         json_array_append_new(rows, json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard",
                                               (int)shard, "primary", output_json_bytes(primary)));
-        if (cluster->tool->json)
+        if (admin->tool->json)
             continue;
         printf("slot %-5u  shard %u  %.*s  ", slot, shard, (int)primary.len, primary.data);
         output_name(stdout, key, true);
         putchar('\n');
     }
-    if (cluster->tool->json)
+    if (admin->tool->json)
         output_json(json_incref(rows));
     json_decref(rows);
     return EXIT_OK;
@@ -290,12 +295,12 @@ static int verb_locate(struct cluster *cluster, const struct line *line)
 
 /* --- the command -------------------------------------------------------------------------------------------------- */
 
-/* Those that take WITH_QUIET change something. */
+/* The verbs that accept WITH_QUIET are those that modify the cluster. */
 static const struct verb {
     const char *name;
-    int (*run)(struct cluster *cluster, const struct line *line);
-    int min, max; /* of its words */
-    unsigned takes;
+    int (*run)(struct cluster_admin *admin, const struct cluster_args *cmdline);
+    int min, max; /* number of operands */
+    unsigned allowed_options;
 } verbs[] = {
     {"status", verb_status, 0, 0, 0},
     {"check", verb_check, 0, 0, 0},
@@ -309,7 +314,7 @@ static const struct verb {
     {"dissolve", verb_dissolve, 0, 0, WITH_QUIET},
 };
 
-enum { OPTION_FIRST = 256 }; /* a long option's value is this plus its WITH_* */
+enum { OPTION_FIRST = 256 }; /* a long option's value is this plus its WITH_* flag */
 
 static const struct option options[] = {{"quiet", no_argument, NULL, OPTION_FIRST + WITH_QUIET},
                                         {"force", no_argument, NULL, OPTION_FIRST + WITH_FORCE},
@@ -319,21 +324,21 @@ static const struct option options[] = {{"quiet", no_argument, NULL, OPTION_FIRS
                                         {"key", required_argument, NULL, OPTION_FIRST + WITH_KEY},
                                         ARGS_COMMON};
 
-static void parse_options(struct line *line)
+static void parse_options(struct cluster_args *cmdline)
 {
-    for (int option; (option = args_next(&line->args)) != ARGS_END;) {
+    for (int option; (option = args_next(&cmdline->args)) != ARGS_END;) {
         unsigned with = option == 'q' ? WITH_QUIET : (unsigned)(option - OPTION_FIRST);
-        line->given |= with;
+        cmdline->options |= with;
         if (with == WITH_SENTINELS)
-            parse_sentinels(line, optarg);
+            parse_sentinels(cmdline, optarg);
         else if (with == WITH_TO)
-            line->to = optarg;
+            cmdline->to = optarg;
         else if (with == WITH_KEY)
-            slot_set_add(&line->slots, parse_slot_of(&line->args, optarg));
+            slot_set_add(&cmdline->slots, parse_slot_of(&cmdline->args, optarg));
     }
 }
 
-static _Noreturn void refuse_verb(const struct args *args, const char *word)
+static _Noreturn void reject_verb(const struct args *args, const char *word)
 {
     static const struct {
         const char *redis, *here;
@@ -341,44 +346,44 @@ static _Noreturn void refuse_verb(const struct args *args, const char *word)
                        {"nodes", "`kv cluster status`"},
                        {"slots", "`kv cluster status`"},
                        {"reshard", "`kv cluster move`, or `kv cluster rebalance`"},
-                       {"fix", "`kv cluster check`, which tells what to do about each fault"},
+                       {"fix", "`kv cluster check`, which shows what to do about each fault"},
                        {"keyslot", "`kv cluster locate KEY`"},
                        {"add-node", "`kv cluster add`"},
                        {"del-node", "`kv cluster remove`"}};
     for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
         if (strcmp(word, equivalents[i].redis) == 0)
-            args_fail(args, "there is no '%s'; use %s", word, equivalents[i].here);
-    args_fail(args, "there is no '%s'; `kv help cluster` tells what there is", word);
+            args_fail(args, "unknown subcommand '%s'; use %s", word, equivalents[i].here);
+    args_fail(args, "unknown subcommand '%s'; see `kv help cluster`", word);
 }
 
-static const struct verb *parse_verb(struct line *line)
+static const struct verb *parse_verb(struct cluster_args *cmdline)
 {
-    struct args *args = &line->args;
+    struct args *args = &cmdline->args;
     const struct verb *verb = verbs, *end = verbs + sizeof verbs / sizeof verbs[0];
     if (args->count) {
         while (verb < end && strcmp(verb->name, args->operands[0]) != 0)
             verb++;
         if (verb == end)
-            refuse_verb(args, args->operands[0]);
+            reject_verb(args, args->operands[0]);
         args->operands++;
         args->count--;
     }
     args_expect(args, verb->min, verb->max);
     for (const struct option *option = options; option->val != ARGS_JSON; option++)
-        if (line->given & ~verb->takes & (unsigned)(option->val - OPTION_FIRST))
-            args_fail(args, "%s takes no --%s", verb->name, option->name);
-    line->words = args->operands;
-    line->count = args->count;
+        if (cmdline->options & ~verb->allowed_options & (unsigned)(option->val - OPTION_FIRST))
+            args_fail(args, "%s does not accept --%s", verb->name, option->name);
+    cmdline->operands = args->operands;
+    cmdline->count = args->count;
     return verb;
 }
 
-static void print_done(const struct cluster *cluster)
+static void print_done(const struct cluster_admin *admin)
 {
-    if (cluster->tool->json)
-        output_json(json_pack("{sOsisI}", "done", cluster->done, "moved_slots", (int)cluster->moved_slots, "map",
-                              (json_int_t)cluster->version));
-    else if (!json_array_size(cluster->done) && !cluster->quiet)
-        puts("nothing was to be done");
+    if (admin->tool->json)
+        output_json(json_pack("{sOsisI}", "done", admin->steps, "moved_slots", (int)admin->moved_slots, "map",
+                              (json_int_t)admin->version));
+    else if (!json_array_size(admin->steps) && !admin->quiet)
+        puts("nothing to do");
 }
 
 static int exit_for(int rc)
@@ -390,20 +395,20 @@ static int exit_for(int rc)
 
 int run_cluster(struct tool *tool, int argc, char **argv)
 {
-    struct line line = {0};
-    struct cluster cluster;
-    args_begin(&line.args, tool, argc, argv, "q", options);
-    parse_options(&line);
-    const struct verb *verb = parse_verb(&line);
-    cluster_init(&cluster, tool);
-    cluster.quiet = line.given & WITH_QUIET;
-    cluster.force = line.given & WITH_FORCE;
-    int rc = verb->run(&cluster, &line);
-    progress_clear(&cluster.progress);
+    struct cluster_args cmdline = {0};
+    struct cluster_admin admin;
+    args_begin(&cmdline.args, tool, argc, argv, "q", options);
+    parse_options(&cmdline);
+    const struct verb *verb = parse_verb(&cmdline);
+    cluster_init(&admin, tool);
+    admin.quiet = cmdline.options & WITH_QUIET;
+    admin.force = cmdline.options & WITH_FORCE;
+    int rc = verb->run(&admin, &cmdline);
+    progress_clear(&admin.progress);
     if (rc < 0)
-        tool_complain(tool, "%s: %s", verb->name, cluster.why);
-    else if (verb->takes & WITH_QUIET)
-        print_done(&cluster);
-    cluster_close(&cluster);
+        tool_complain(tool, "%s: %s", verb->name, admin.last_error);
+    else if (verb->allowed_options & WITH_QUIET)
+        print_done(&admin);
+    cluster_close(&admin);
     return rc < 0 ? exit_for(rc) : rc;
 }

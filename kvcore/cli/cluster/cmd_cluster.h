@@ -1,4 +1,4 @@
-/* The command `kv cluster`. */
+/* Entry point of `kv cluster`. */
 #ifndef KV_CLI_CLUSTER_CMD_CLUSTER_H
 #define KV_CLI_CLUSTER_CMD_CLUSTER_H
 

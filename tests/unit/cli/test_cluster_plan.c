@@ -9,14 +9,14 @@
 #include <cmocka.h>
 
 static struct slot_map *map;
-static struct ties ties;
+static struct link_groups ties;
 static struct plan plan;
 
 static int set_up(void **state)
 {
     (void)state;
     map = slot_map_new(1);
-    ties_init(&ties);
+    link_groups_init(&ties);
     return 0;
 }
 
@@ -65,7 +65,8 @@ static struct outcome carry_out(void)
             unsigned count = slot_set_count(&move.slots);
             assert_int_equal(slot_map_begin_migration(map, move.from, move.to, &move.slots), 0);
             for (unsigned slot = 0; slot < SLOTS; slot++)
-                assert_true(slot_set_has(&move.slots, slot) == slot_set_has(&move.slots, ties_group(&ties, slot)));
+                assert_true(slot_set_has(&move.slots, slot) ==
+                            slot_set_has(&move.slots, link_groups_find(&ties, slot)));
             outcome.moved += count;
             outcome.longest = count > outcome.longest ? count : outcome.longest;
         }
@@ -87,7 +88,7 @@ static void new_shards_get_one_range_each_in_pieces(void **state)
 {
     (void)state;
     add_shards(3);
-    assert_int_equal(rebalance().longest, PLAN_PIECE_SLOTS);
+    assert_int_equal(rebalance().longest, PLAN_BATCH_SLOTS);
     assert_slots(1, "0-5461");
     assert_slots(2, "5462-10922");
     assert_slots(3, "10923-16383");
@@ -156,8 +157,8 @@ static void tied_slots_go_along(void **state)
     struct slot_set slots = {0};
     (void)state;
     add_shards(2);
-    ties_join(&ties, 9000, 7);
-    ties_join(&ties, 9000, 12000);
+    link_groups_union(&ties, 9000, 7);
+    link_groups_union(&ties, 9000, 12000);
     slot_set_add(&slots, 12000);
     plan_move(map, &ties, &slots, 2, &plan);
     carry_out();
@@ -169,7 +170,7 @@ static void shares_are_even_although_every_slot_is_tied(void **state)
     (void)state;
     add_shards(4);
     for (unsigned slot = 0; slot < SLOTS / 2; slot++)
-        ties_join(&ties, slot, SLOTS - 1 - slot);
+        link_groups_union(&ties, slot, SLOTS - 1 - slot);
     assert_int_equal(rebalance().moved, SLOTS / 4 * 3);
     assert_int_equal(count_of(4), SLOTS / 4);
 }
@@ -179,7 +180,7 @@ static void a_group_beyond_any_share_stays_and_the_rest_is_even(void **state)
     (void)state;
     add_shards(3);
     for (unsigned slot = 1; slot < 12384; slot++)
-        ties_join(&ties, 0, slot);
+        link_groups_union(&ties, 0, slot);
     assert_int_equal(rebalance().moved, 4000);
     assert_int_equal(count_of(2), 2000);
     assert_int_equal(count_of(3), 2000);
@@ -194,7 +195,7 @@ static void random_ties_are_never_split_and_a_second_plan_is_empty(void **state)
         for (uint64_t left = chance_below(&chance, 6000); left; left--) {
             unsigned a = (unsigned)chance_below(&chance, SLOTS), b = (unsigned)chance_below(&chance, SLOTS);
             if (map->owners[a] == map->owners[b])
-                ties_join(&ties, a, b);
+                link_groups_union(&ties, a, b);
         }
         if (map->shard_count > 1 && chance_below(&chance, 3) == 0) {
             uint32_t shard = map->shards[chance_below(&chance, map->shard_count)].number;
