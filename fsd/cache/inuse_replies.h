@@ -1,5 +1,5 @@
 /* Answers the server's question about nodes that have lost their last name: which of them does our kernel still know,
- * and so may have open? The server then holds for us the nodes that we name (kvcore/coherence/farewells.h).
+ * and so may have open? The server then holds for us the nodes that we name (kvcore/coherence/inuse_queries.h).
  *
  * The kernel may be about to learn of a node that it does not know yet: an answer that tells of the node may have
  * waited at the server while the question came. So a question is answered only when every earlier request has been

@@ -57,8 +57,8 @@
 #ifndef KV_COHERENCE_COHERENCE_H
 #define KV_COHERENCE_COHERENCE_H
 
-#include "kvcore/coherence/cover.h"
-#include "kvcore/coherence/farewells.h"
+#include "kvcore/coherence/inuse_queries.h"
+#include "kvcore/coherence/lease_scope.h"
 #include "kvcore/coherence/leases.h"
 #include "kvcore/coherence/waits.h"
 #include "kvcore/rpc/request.h"

@@ -10,7 +10,7 @@
 #define KV_SERVER_LOCAL_H
 
 #include "kvcore/base/errmsg.h"
-#include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/invalidations.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/rpc/backend.h"
 

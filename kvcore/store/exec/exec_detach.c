@@ -106,7 +106,7 @@ static int reap_one(struct exec *exec)
     return !up;
 }
 
-/* Are there enough open questions? The mounts are asked about each removed node (farewells.h). */
+/* Are there enough open questions? The mounts are asked about each removed node (inuse_queries.h). */
 static bool is_crowded(const struct store *store)
 {
     return store->coherence && store->coherence->farewells.bytes >= FAREWELL_BYTES_MAX / 2;

@@ -2,7 +2,7 @@
  *
  * In the tree and in the log such a node has holds (EFFECT_HOLD, EFFECT_RELEASE), which say only that somebody uses it.
  * Who that is, only the store's memory knows. `keepers` counts for each id its keepers: the sessions that hold the
- * node, and the store itself while it asks the mounts whether they use the node (farewells.h). When the last keeper
+ * node, and the store itself while it asks the mounts whether they use the node (inuse_queries.h). When the last keeper
  * lets go, all holds in the tree are released. So an additional keeper is no change of the tree.
  *
  * After a restart a client cannot claim a node that it holds by an answer which it has not received. The store cannot

@@ -4,7 +4,7 @@
 #include "kvcore/store/state/effective_perm.h"
 
 /* The server is not told of an open. A mount may have the node open until it has answered the question about it
- * (farewells.h), or after a restart until it has claimed what it had. */
+ * (inuse_queries.h), or after a restart until it has claimed what it had. */
 static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
 {
     const struct farewell_party *party = &session->lease_client.farewell;

@@ -1,6 +1,6 @@
 #include "kvcore/store/exec/touched.h"
 
-#include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/invalidations.h"
 #include "kvcore/store/exec/exec.h"
 
 static bool has(const struct touched *touched, uint64_t id)

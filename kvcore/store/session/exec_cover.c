@@ -1,7 +1,7 @@
 /* Tells the replicas where each lasting session may have leases and locks. So a new primary holds back only the changes
  * and locks that concern a session which is not back yet, and a mount that died with the primary stops nobody else.
  *
- * STATE. A session has two covers (kvcore/coherence/cover.h): `cached` and `locked`. They are in the log and in
+ * STATE. A session has two covers (kvcore/coherence/lease_scope.h): `cached` and `locked`. They are in the log and in
  * snapshots, so a replica that has restarted knows them too.
  *
  * INVARIANT. When an answer that grants a lease or a lock leaves, the node is in the session's cover, and the record

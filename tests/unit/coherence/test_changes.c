@@ -1,5 +1,5 @@
 /* Tests which things a cache must forget after each kind of effect. */
-#include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/invalidations.h"
 #include "kvcore/tree/node.h"
 
 #include <setjmp.h>

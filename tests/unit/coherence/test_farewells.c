@@ -1,6 +1,6 @@
 /* Tests farewells against a naive model with random operations: a batch is done when every party that was asked has
  * answered or left. */
-#include "kvcore/coherence/farewells.h"
+#include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
 #include "tests/support/seed.h"

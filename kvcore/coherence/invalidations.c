@@ -1,4 +1,4 @@
-#include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/invalidations.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/tree/node.h"

@@ -1,6 +1,6 @@
 /* What a cache must forget after a change of the store: a pure function from an effect to notices. */
-#ifndef KV_COHERENCE_CHANGES_H
-#define KV_COHERENCE_CHANGES_H
+#ifndef KV_COHERENCE_INVALIDATIONS_H
+#define KV_COHERENCE_INVALIDATIONS_H
 
 #include "kvcore/rpc/recall.h"
 #include "kvcore/tree/effect.h"

@@ -1,6 +1,6 @@
-#include "kvcore/coherence/cover.h"
+#include "kvcore/coherence/lease_scope.h"
 
-#include "kvcore/coherence/changes.h"
+#include "kvcore/coherence/invalidations.h"
 
 #include <stdlib.h>
 

@@ -1,4 +1,4 @@
-#include "kvcore/coherence/farewells.h"
+#include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
 

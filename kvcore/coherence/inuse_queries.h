@@ -15,8 +15,8 @@
  * know a node that already had no name. A party whose connection broke is asked again when it is back
  * (farewells_unanswered).
  */
-#ifndef KV_COHERENCE_FAREWELLS_H
-#define KV_COHERENCE_FAREWELLS_H
+#ifndef KV_COHERENCE_INUSE_QUERIES_H
+#define KV_COHERENCE_INUSE_QUERIES_H
 
 #include "kvcore/base/buf.h"
 

@@ -12,8 +12,8 @@
  * Rejected: areas by a node's present top-level name. A rename would move a whole subtree into another area, a file
  * with hard links would be in many, and one without a name in none.
  */
-#ifndef KV_COHERENCE_COVER_H
-#define KV_COHERENCE_COVER_H
+#ifndef KV_COHERENCE_LEASE_SCOPE_H
+#define KV_COHERENCE_LEASE_SCOPE_H
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/id.h"
