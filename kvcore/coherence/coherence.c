@@ -10,176 +10,177 @@
 #include "kvcore/tree/node.h"
 #include "kvcore/tree/tree.h"
 
-/* As the name of a pending entry: any entry of the directory. No real entry has this name. */
+/* The name of a pending entry that stands for all entries of its directory. No real entry has this name. */
 #define ANY_NAME bytes_of("/")
 
 enum {
-    /* After so many steps a request recalls whole directories. A single mount takes two steps for each key. */
+    /* After this many steps a request recalls whole directories. Each mount costs two steps per key. */
     BULK_STEPS = 2 * REFS_MAX,
-    ASK_AT_ONCE_BYTES = 1 << 20,
-    PATHS_MAX = 64,  /* hard links of an inode whose paths a write checks one by one */
-    ANY_SYMLINK = 0, /* as the directory of a pending entry: a symlink has changed, which may be on any path */
+    INUSE_FLUSH_BYTES = 1 << 20,
+    PATHS_MAX = 64,  /* maximum number of hard links whose paths a write checks individually */
+    ANY_SYMLINK = 0, /* the directory of a pending entry for a changed symlink, which may be on any path */
 };
 
-static struct lease_client *member_of(struct lessee *lessee)
+static struct lease_client *client_of(struct lease_holder *holder)
 {
-    return container_of(lessee, struct lease_client, lessee);
+    return container_of(holder, struct lease_client, holder);
 }
 
 static int64_t now_of(const struct coherence *coherence) { return clock_mono_ms(coherence->clock); }
 
-static void enqueue(struct coherence *coherence, struct lease_client *member)
+static void queue_output(struct coherence *coherence, struct lease_client *client)
 {
-    if (!member->to_tell)
-        TAILQ_INSERT_TAIL(&coherence->to_tell, member, tell_list);
-    member->to_tell = true;
-    if (!coherence->gathering && coherence->on_news)
-        coherence->on_news(coherence);
+    if (!client->has_output)
+        TAILQ_INSERT_TAIL(&coherence->output_clients, client, output_list);
+    client->has_output = true;
+    if (!coherence->in_request && coherence->on_output)
+        coherence->on_output(coherence);
 }
 
-/* Makes a message of the changes under the open ticket. */
-static void seal(struct coherence *coherence, struct lease_client *member)
+/* Encodes the accumulated recalls as one message, with the current sequence number. */
+static void seal_recalls(struct coherence *coherence, struct lease_client *client)
 {
-    if (!member->change_count)
+    if (!client->change_count)
         return;
-    if (recall_encode(&member->messages, member->lessee.ticket, &member->changes, member->change_count) < 0)
-        member->broken = true;
-    leases_sent(&member->lessee);
-    member->changes.len = member->change_count = 0;
+    if (recall_encode(&client->messages, client->holder.recall_seq, &client->changes, client->change_count) < 0)
+        client->must_close = true;
+    leases_advance_seq(&client->holder);
+    client->changes.len = client->change_count = 0;
     coherence->messages++;
 }
 
-static void add_recall(struct coherence *coherence, struct lease_client *member, const struct kv_change *change)
+static void add_recall(struct coherence *coherence, struct lease_client *client, const struct kv_change *change)
 {
-    if (recall_add(&member->changes, change) < 0)
-        member->broken = true;
-    else if (++member->change_count == RECALL_CHANGES_MAX)
-        seal(coherence, member);
-    enqueue(coherence, member);
+    if (recall_add(&client->changes, change) < 0)
+        client->must_close = true;
+    else if (++client->change_count == RECALL_CHANGES_MAX)
+        seal_recalls(coherence, client);
+    queue_output(coherence, client);
 }
 
-/* Makes the reply to the running request wait for the lessee's acknowledgement. */
-static void await_ticket(void *user, struct lessee *lessee, uint64_t ticket)
+/* Makes the current request's reply wait for the holder's acknowledgement. */
+static void await_ack(void *user, struct lease_holder *holder, uint64_t recall_seq)
 {
     struct coherence *coherence = user;
-    waits_for(&coherence->waits, &member_of(lessee)->party, ticket, now_of(coherence));
+    waits_add(&coherence->waits, &client_of(holder)->wait_queue, recall_seq, now_of(coherence));
 }
 
-/* The same, unless no request is running or the lessee has sent it. */
-static void await_ticket_of_other(void *user, struct lessee *lessee, uint64_t ticket)
+/* Like await_ack, but does nothing outside a request, or if the holder sent the request. */
+static void await_ack_of_other(void *user, struct lease_holder *holder, uint64_t recall_seq)
 {
     struct coherence *coherence = user;
-    if (coherence->gathering && member_of(lessee) != coherence->current)
-        await_ticket(coherence, lessee, ticket);
+    if (coherence->in_request && client_of(holder) != coherence->current)
+        await_ack(coherence, holder, recall_seq);
 }
 
-/* Lists the member as one that may show the old state of the entry being recalled, until it acknowledges `ticket`. */
-static void add_stale_member(struct coherence *coherence, struct lease_client *member, uint64_t ticket)
+/* Records that the client may serve the old state of the entry being recalled until it acknowledges recall_seq. */
+static void add_stale_client(struct coherence *coherence, struct lease_client *client, uint64_t recall_seq)
 {
-    if (!member->stale_ticket)
-        SLIST_INSERT_HEAD(&coherence->stale_members, member, stale_list);
-    member->stale_ticket = ticket > member->stale_ticket ? ticket : member->stale_ticket;
+    if (!client->stale_seq)
+        SLIST_INSERT_HEAD(&coherence->stale_clients, client, stale_list);
+    client->stale_seq = recall_seq > client->stale_seq ? recall_seq : client->stale_seq;
 }
 
-static void on_tell(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+static void on_recall(void *user, struct lease_holder *holder, const struct kv_change *change, uint64_t recall_seq)
 {
     struct coherence *coherence = user;
-    await_ticket_of_other(coherence, lessee, ticket);
+    await_ack_of_other(coherence, holder, recall_seq);
     if (coherence->is_recalling_entry)
-        add_stale_member(coherence, member_of(lessee), ticket);
+        add_stale_client(coherence, client_of(holder), recall_seq);
     if (!change)
         return;
-    member_of(lessee)->required_ticket = ticket;
-    add_recall(coherence, member_of(lessee), change);
+    client_of(holder)->required_seq = recall_seq;
+    add_recall(coherence, client_of(holder), change);
 }
 
-static void on_advise(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+static void on_advisory_recall(void *user, struct lease_holder *holder, const struct kv_change *change,
+                               uint64_t recall_seq)
 {
     struct coherence *coherence = user;
-    struct lease_client *member = member_of(lessee);
-    if (coherence->gathering && member != coherence->current && !member->is_unresponsive)
-        waits_for(&coherence->waits, &member->advisory_party, ticket, now_of(coherence));
+    struct lease_client *client = client_of(holder);
+    if (coherence->in_request && client != coherence->current && !client->is_unresponsive)
+        waits_add(&coherence->waits, &client->advisory_queue, recall_seq, now_of(coherence));
     if (change)
-        add_recall(coherence, member, change);
+        add_recall(coherence, client, change);
 }
 
 static int init_leases(struct coherence *coherence, struct leases *leases, uint64_t seed)
 {
-    int rc = leases_init(leases, seed, on_tell, coherence);
-    leases->advise = on_advise;
+    int rc = leases_init(leases, seed, on_recall, coherence);
+    leases->on_advisory_recall = on_advisory_recall;
     return rc;
 }
 
-int coherence_init(struct coherence *coherence, int64_t term_ms, uint64_t seed, struct clock *clock)
+int coherence_init(struct coherence *coherence, int64_t lease_ms, uint64_t seed, struct clock *clock)
 {
-    *coherence = (struct coherence){.term_ms = term_ms, .clock = clock};
-    TAILQ_INIT(&coherence->members);
-    TAILQ_INIT(&coherence->to_tell);
+    *coherence = (struct coherence){.lease_ms = lease_ms, .clock = clock};
+    TAILQ_INIT(&coherence->clients);
+    TAILQ_INIT(&coherence->output_clients);
     waits_init(&coherence->waits);
-    farewells_init(&coherence->farewells);
+    inuse_queries_init(&coherence->inuse_queries);
     return init_leases(coherence, &coherence->leases, seed);
 }
 
 void coherence_close(struct coherence *coherence)
 {
-    CHECK(TAILQ_EMPTY(&coherence->members));
+    CHECK(TAILQ_EMPTY(&coherence->clients));
     waits_close(&coherence->waits);
-    farewells_close(&coherence->farewells);
+    inuse_queries_close(&coherence->inuse_queries);
     leases_close(&coherence->leases);
-    buf_close(&coherence->grants.uncovered);
+    buf_close(&coherence->grants.out_of_scope);
 }
 
-int coherence_join(struct coherence *coherence, struct lease_client *member)
+int coherence_join(struct coherence *coherence, struct lease_client *client)
 {
-    if (member->joined)
+    if (client->joined)
         return 0;
-    int rc = leases_join(&coherence->leases, &member->lessee);
+    int rc = leases_join(&coherence->leases, &client->holder);
     if (rc < 0)
         return rc;
-    waits_party_init(&member->party);
-    waits_party_init(&member->advisory_party);
-    member->joined = true;
-    member->heard_ms = now_of(coherence);
-    TAILQ_INSERT_TAIL(&coherence->members, member, list);
-    coherence->member_count++;
+    wait_queue_init(&client->wait_queue);
+    wait_queue_init(&client->advisory_queue);
+    client->joined = true;
+    client->last_recv_ms = now_of(coherence);
+    TAILQ_INSERT_TAIL(&coherence->clients, client, list);
+    coherence->client_count++;
     return 0;
 }
 
-int coherence_expect(struct coherence *coherence, struct lease_client *member, const struct cover *cover,
-                     int64_t within_ms)
+int coherence_await_reclaim(struct coherence *coherence, struct lease_client *client, const struct lease_scope *scope,
+                            int64_t within_ms)
 {
-    int rc = coherence_join(coherence, member);
+    int rc = coherence_join(coherence, client);
     if (rc < 0)
         return rc;
-    farewells_join(&coherence->farewells, &member->farewell);
-    member->heard_ms = now_of(coherence) + within_ms - coherence->term_ms;
-    member->unknown = member->party.apart = true;
-    member->cover = cover;
-    coherence->unknown++;
+    inuse_queries_join(&coherence->inuse_queries, &client->inuse);
+    client->last_recv_ms = now_of(coherence) + within_ms - coherence->lease_ms;
+    client->awaits_reclaim = client->wait_queue.is_excluded = true;
+    client->scope = scope;
+    coherence->reclaim_count++;
     return 0;
 }
 
-/* Takes out a member that has no leases any more. */
-static void take_out(struct coherence *coherence, struct lease_client *member)
+/* Removes a client whose leases have already ended. */
+static void remove_client(struct coherence *coherence, struct lease_client *client)
 {
-    coherence->unknown -= member->unknown;
-    waits_party_gone(&coherence->waits, &member->party);
-    waits_party_gone(&coherence->waits, &member->advisory_party);
-    if (member->to_tell)
-        TAILQ_REMOVE(&coherence->to_tell, member, tell_list);
-    TAILQ_REMOVE(&coherence->members, member, list);
-    coherence->member_count--;
-    buf_close(&member->changes);
-    buf_close(&member->messages);
-    *member = (struct lease_client){.farewell = member->farewell};
+    coherence->reclaim_count -= client->awaits_reclaim;
+    waits_drain(&coherence->waits, &client->wait_queue);
+    waits_drain(&coherence->waits, &client->advisory_queue);
+    if (client->has_output)
+        TAILQ_REMOVE(&coherence->output_clients, client, output_list);
+    TAILQ_REMOVE(&coherence->clients, client, list);
+    coherence->client_count--;
+    buf_close(&client->changes);
+    buf_close(&client->messages);
+    *client = (struct lease_client){.inuse = client->inuse};
 }
 
-void coherence_leave(struct coherence *coherence, struct lease_client *member)
+void coherence_leave(struct coherence *coherence, struct lease_client *client)
 {
-    if (!member->joined)
+    if (!client->joined)
         return;
-    leases_leave(&coherence->leases, &member->lessee);
-    take_out(coherence, member);
+    leases_leave(&coherence->leases, &client->holder);
+    remove_client(coherence, client);
 }
 
 int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases)
@@ -193,122 +194,124 @@ int coherence_leave_all(struct coherence *coherence, struct leases *ret_leases)
     leases.leave_max = old->leave_max;
     leases.granted = old->granted;
     leases.recalled = old->recalled;
-    leases.damped = old->damped;
-    leases.pushed_out = old->pushed_out;
+    leases.throttled = old->throttled;
+    leases.evicted = old->evicted;
     *ret_leases = *old;
     coherence->leases = leases;
-    while (!TAILQ_EMPTY(&coherence->members))
-        take_out(coherence, TAILQ_FIRST(&coherence->members));
+    while (!TAILQ_EMPTY(&coherence->clients))
+        remove_client(coherence, TAILQ_FIRST(&coherence->clients));
     return 0;
 }
 
-void coherence_end_session(struct coherence *coherence, struct lease_client *member)
+void coherence_end_session(struct coherence *coherence, struct lease_client *client)
 {
-    coherence_leave(coherence, member);
-    farewells_leave(&coherence->farewells, &member->farewell);
+    coherence_leave(coherence, client);
+    inuse_queries_leave(&coherence->inuse_queries, &client->inuse);
 }
 
-/* Writes the ids that the member may know of. False: no memory. */
-static bool select_visible(const struct member_sight *sight, const struct lease_client *member, const struct buf *ids,
-                           struct buf *visible)
+/* Appends the ids that are visible to the client. Returns false if out of memory. */
+static bool select_visible(const struct lease_visibility *visibility, const struct lease_client *client,
+                           const struct buf *ids, struct buf *visible)
 {
     uint64_t id;
     for (size_t at = 0; at < ids->len; at += sizeof id) {
         memcpy(&id, ids->data + at, sizeof id);
-        if (!sight->hides_node(sight->owner, member, id) && buf_append(visible, &id, sizeof id) < 0)
+        if (!visibility->hides_inode(visibility->owner, client, id) && buf_append(visible, &id, sizeof id) < 0)
             return false;
     }
     return true;
 }
 
-/* A question about hidden nodes alone counts as answered, unless the member still owes an earlier answer. */
-static void ask(struct coherence *coherence, struct lease_client *member, const struct farewell *farewell)
+/* A query with only hidden inodes is not sent and counts as replied to, unless an earlier reply is outstanding. */
+static void send_inuse_query(struct coherence *coherence, struct lease_client *client, const struct inuse_batch *batch)
 {
-    const struct member_sight *sight = &coherence->sight;
+    const struct lease_visibility *visibility = &coherence->visibility;
     struct buf visible = {0};
-    const struct buf *ids = sight->hides_node ? &visible : &farewell->ids;
-    bool has_ids = !sight->hides_node || select_visible(sight, member, &farewell->ids, &visible);
-    if (sight->hides_node && has_ids && !ids->len && member->farewell.answered + 1 == farewell->number) {
-        (void)farewells_answered(&coherence->farewells, &member->farewell, farewell->number);
+    const struct buf *ids = visibility->hides_inode ? &visible : &batch->ids;
+    bool has_ids = !visibility->hides_inode || select_visible(visibility, client, &batch->ids, &visible);
+    if (visibility->hides_inode && has_ids && !ids->len && client->inuse.last_replied + 1 == batch->number) {
+        (void)inuse_queries_record_reply(&coherence->inuse_queries, &client->inuse, batch->number);
         return;
     }
-    if (!has_ids || gone_encode(&member->messages, farewell->number, ids) < 0)
-        member->broken = true;
+    if (!has_ids || gone_encode(&client->messages, batch->number, ids) < 0)
+        client->must_close = true;
     buf_close(&visible);
-    enqueue(coherence, member);
+    queue_output(coherence, client);
 }
 
-void coherence_heard(struct coherence *coherence, struct lease_client *member)
+void coherence_renew(struct coherence *coherence, struct lease_client *client)
 {
-    const struct farewell *farewell = NULL;
-    member->heard_ms = now_of(coherence);
-    if (member->listens)
+    const struct inuse_batch *batch = NULL;
+    client->last_recv_ms = now_of(coherence);
+    if (client->is_active)
         return;
-    member->listens = true;
-    if (member->missed_root)
-        on_tell(coherence, &member->lessee, &(struct kv_change){.id = ROOT_ID, .kind = KV_CHANGE_ALL},
-                member->lessee.ticket);
-    while (member->farewell.joined &&
-           (farewell = farewells_unanswered(&coherence->farewells, &member->farewell, farewell)))
-        ask(coherence, member, farewell);
+    client->is_active = true;
+    if (client->missed_root_recall)
+        on_recall(coherence, &client->holder, &(struct kv_change){.id = ROOT_ID, .kind = KV_CHANGE_ALL},
+                  client->holder.recall_seq);
+    while (client->inuse.joined &&
+           (batch = inuse_queries_next_pending(&coherence->inuse_queries, &client->inuse, batch)))
+        send_inuse_query(coherence, client, batch);
 }
 
-void coherence_hasten(struct coherence *coherence, struct lease_client *member, int64_t within_ms)
+void coherence_shorten_lease(struct coherence *coherence, struct lease_client *client, int64_t within_ms)
 {
-    int64_t heard_ms = now_of(coherence) + within_ms - coherence->term_ms;
-    member->heard_ms = heard_ms < member->heard_ms ? heard_ms : member->heard_ms;
+    int64_t last_recv_ms = now_of(coherence) + within_ms - coherence->lease_ms;
+    client->last_recv_ms = last_recv_ms < client->last_recv_ms ? last_recv_ms : client->last_recv_ms;
 }
 
 /* --- during a request --- */
 
-int coherence_begin(struct coherence *coherence, struct lease_client *member)
+int coherence_begin(struct coherence *coherence, struct lease_client *client)
 {
     int rc = waits_prepare(&coherence->waits);
     if (rc < 0)
         return rc;
-    coherence->current = member && member->joined ? member : NULL;
-    coherence->gathering = true;
+    coherence->current = client && client->joined ? client : NULL;
+    coherence->in_request = true;
     coherence->request++;
     coherence->request_steps = coherence->leases.steps;
     coherence->grants.any = false;
     return 0;
 }
 
-/* Waits for the members whose leases are unknown, and who may have cached what was changed. They never acknowledge
- * anything: the wait ends when they leave. */
-static void wait_for_unknown(struct coherence *coherence, const struct footprint *changed)
+/* Makes the reply wait for the clients awaiting reclaim that may have cached something in `changed`. These clients
+ * never acknowledge; the wait ends when they leave. */
+static void await_reclaims(struct coherence *coherence, const struct write_set *changed)
 {
-    struct lease_client *member;
-    TAILQ_FOREACH(member, &coherence->members, list)
-        if (member->unknown && member != coherence->current && cover_meets(member->cover, changed))
-            waits_for(&coherence->waits, &member->party, 0, now_of(coherence));
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &coherence->clients, list)
+        if (client->awaits_reclaim && client != coherence->current && lease_scope_intersects(client->scope, changed))
+            waits_add(&coherence->waits, &client->wait_queue, 0, now_of(coherence));
 }
 
-static bool is_entry_hidden(void *user, const struct lessee *lessee)
+static bool is_entry_hidden(void *user, const struct lease_holder *holder)
 {
     const struct coherence *coherence = user;
-    const struct member_sight *sight = &coherence->sight;
-    const struct lease_client *member = container_of(lessee, struct lease_client, lessee);
-    return sight->hides_name && sight->hides_name(sight->owner, member, coherence->entry.id, coherence->entry.name);
+    const struct lease_visibility *visibility = &coherence->visibility;
+    const struct lease_client *client = container_of(holder, struct lease_client, holder);
+    return visibility->hides_name &&
+           visibility->hides_name(visibility->owner, client, coherence->entry.id, coherence->entry.name);
 }
 
-/* Recalls everything below a directory. The leases do not say which nodes lie below it. So every member is told, and
- * drops all entries. Unless it is the root, coherence->entry is the directory's name.
+/* Recalls everything in a subtree. The lease table does not record which inodes are in it, so every client is notified
+ * and drops all its entries. Unless `dir` is the root, coherence->entry must be the directory's name.
  *
- * A member that has only said hello has nothing to drop, and a recall could overtake the answer, which waits for the
- * log. It hears of the root with its next message, since that recall also announces a new slot map. */
-static void recall_below(struct coherence *coherence, uint64_t dir)
+ * A client that has sent only hello has nothing to drop, and a recall could overtake the hello reply, which waits for
+ * the AOF. A recall of the root also announces a new slot map, so it is sent after that client's next message.
+ */
+static void recall_subtree(struct coherence *coherence, uint64_t dir)
 {
     struct kv_change all = {.id = dir, .kind = KV_CHANGE_ALL};
-    struct lease_client *member;
-    TAILQ_FOREACH(member, &coherence->members, list)
-        if (!member->listens && !member->unknown && !member->lessee.count)
-            member->missed_root |= dir == ROOT_ID;
-        else if (dir == ROOT_ID || !is_entry_hidden(coherence, &member->lessee))
-            on_tell(coherence, &member->lessee, &all, member->lessee.ticket);
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &coherence->clients, list)
+        if (!client->is_active && !client->awaits_reclaim && !client->holder.count)
+            client->missed_root_recall |= dir == ROOT_ID;
+        else if (dir == ROOT_ID || !is_entry_hidden(coherence, &client->holder))
+            on_recall(coherence, &client->holder, &all, client->holder.recall_seq);
 }
 
-/* The inode that the effect has linked under this one of its entries. NULL: the effect has removed the entry. */
+/* Returns the inode that the effect linked under `entry`, or NULL if the effect removed the entry. */
 static const struct node *linked_inode(const struct tree *tree, const struct effect *effect,
                                        const struct kv_change *entry)
 {
@@ -319,11 +322,11 @@ static const struct node *linked_inode(const struct tree *tree, const struct eff
     return effect->flags & EFFECT_EXCHANGE ? tree_find(tree, effect->ret_other) : NULL;
 }
 
-static void add_pending(struct coherence *coherence, struct lease_client *member, uint64_t dir, struct bytes name,
-                        uint64_t ticket)
+static void add_pending(struct coherence *coherence, struct lease_client *client, uint64_t dir, struct bytes name,
+                        uint64_t recall_seq)
 {
-    if (!leases_add_pending(&coherence->leases, &member->lessee, dir, name, ticket))
-        member->broken = true;
+    if (!leases_add_pending(&coherence->leases, &client->holder, dir, name, recall_seq))
+        client->must_close = true;
 }
 
 static struct dir_memo *memo_of(struct coherence *coherence, uint64_t dir)
@@ -334,21 +337,21 @@ static struct dir_memo *memo_of(struct coherence *coherence, uint64_t dir)
     return memo;
 }
 
-/* Recalls a changed entry and its directory's listing, and records the entry as pending for each member that may still
- * show its old state. `linked`: the entry's new inode, or NULL. */
+/* Recalls a changed entry and its directory's listing, and records the entry as pending for each client that may still
+ * serve its old state. `linked` is the entry's new inode, or NULL. */
 static void recall_entry(struct coherence *coherence, const struct kv_change *entry, const struct kv_change *listing,
-                         const struct node *linked, struct lessee *by)
+                         const struct node *linked, struct lease_holder *by)
 {
     struct leases *leases = &coherence->leases;
-    struct lease_client *member;
-    /* Otherwise an mset would cost its keys times the mounts that have leased their directory. */
-    bool is_bulk = coherence->gathering && !by && leases->steps - coherence->request_steps > BULK_STEPS &&
+    struct lease_client *client;
+    /* Without bulk mode, an mset would cost its key count times the number of mounts that lease the directory. */
+    bool is_bulk = coherence->in_request && !by && leases->steps - coherence->request_steps > BULK_STEPS &&
                    !(linked && S_ISLNK(linked->mode));
     coherence->entry = *entry;
-    leases_each_pending(leases, entry->id, entry->name, await_ticket_of_other);
+    leases_each_pending(leases, entry->id, entry->name, await_ack_of_other);
     if (is_bulk && memo_of(coherence, entry->id)->are_entries_recalled)
         return;
-    leases_each_pending(leases, entry->id, ANY_NAME, await_ticket_of_other);
+    leases_each_pending(leases, entry->id, ANY_NAME, await_ack_of_other);
     coherence->is_recalling_entry = true;
     if (is_bulk) {
         memo_of(coherence, entry->id)->are_entries_recalled = true;
@@ -358,39 +361,39 @@ static void recall_entry(struct coherence *coherence, const struct kv_change *en
     }
     leases_recall_except(leases, listing, by, is_bulk ? NULL : is_entry_hidden, now_of(coherence));
     coherence->is_recalling_entry = false;
-    if (coherence->unknown)
-        TAILQ_FOREACH(member, &coherence->members, list)
-            if (member->unknown && (!member->cover || cover_has(member->cover, entry->id)))
-                add_stale_member(coherence, member, member->lessee.ticket); /* never acknowledged: it leaves instead */
+    if (coherence->reclaim_count)
+        TAILQ_FOREACH(client, &coherence->clients, list)
+            if (client->awaits_reclaim && (!client->scope || lease_scope_has(client->scope, entry->id)))
+                add_stale_client(coherence, client, client->holder.recall_seq); /* ends when the client leaves */
     if (linked && S_ISLNK(linked->mode))
-        SLIST_FOREACH(member, &coherence->stale_members, stale_list)
-            add_pending(coherence, member, ANY_SYMLINK, bytes_of(""), member->stale_ticket);
-    while ((member = SLIST_FIRST(&coherence->stale_members))) {
-        SLIST_REMOVE_HEAD(&coherence->stale_members, stale_list);
-        add_pending(coherence, member, entry->id, is_bulk ? ANY_NAME : entry->name, member->stale_ticket);
-        member->stale_ticket = 0;
+        SLIST_FOREACH(client, &coherence->stale_clients, stale_list)
+            add_pending(coherence, client, ANY_SYMLINK, bytes_of(""), client->stale_seq);
+    while ((client = SLIST_FIRST(&coherence->stale_clients))) {
+        SLIST_REMOVE_HEAD(&coherence->stale_clients, stale_list);
+        add_pending(coherence, client, entry->id, is_bulk ? ANY_NAME : entry->name, client->stale_seq);
+        client->stale_seq = 0;
     }
     if (linked && by && leases_has_entry(leases, by, entry->id, entry->name) &&
         !leases_mark_linker(leases, by, linked->id))
-        member_of(by)->broken = true;
+        client_of(by)->must_close = true;
 }
 
-/* A kernel updates the dentry of its own rename or create only when the calling process runs again, and the mount
- * cannot observe that. So the mount is told to revalidate the name: it acknowledges that only when the kernel has
- * released the directory's lock, or has invalidated all dentries (fsd/request/recalls.h). */
-static void revalidate_at_linkers(struct coherence *coherence, const struct node *node, const struct lessee *by)
+/* The kernel updates the dentry for its own rename or create only when the calling process runs again, which the mount
+ * cannot observe. The mount is therefore made to revalidate the name. It acknowledges only after the kernel has
+ * released the directory's lock or has invalidated all dentries (fsd/request/recalls.h). */
+static void revalidate_at_linkers(struct coherence *coherence, const struct node *inode, const struct lease_holder *by)
 {
-    for (struct lessee *linker; (linker = leases_take_linker(&coherence->leases, node->id, by));)
-        for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
+    for (struct lease_holder *linker; (linker = leases_take_linker(&coherence->leases, inode->id, by));)
+        for (const struct dentry *name = node_first_dentry(inode); name && name->dir; name = node_next_dentry(name)) {
             struct kv_change change = {.id = name->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(name)};
             if (!leases_has_entry(&coherence->leases, linker, change.id, change.name))
                 continue;
-            add_pending(coherence, member_of(linker), change.id, change.name, linker->ticket);
-            on_tell(coherence, linker, &change, linker->ticket);
+            add_pending(coherence, client_of(linker), change.id, change.name, linker->recall_seq);
+            on_recall(coherence, linker, &change, linker->recall_seq);
         }
 }
 
-/* Is this the name that a link or rename has just given its inode? */
+/* Returns whether `name` is the dentry that this link or rename has just created. */
 static bool is_new_name(const struct effect *effect, const struct dentry *name)
 {
     if (effect->kind == EFFECT_RENAME)
@@ -398,9 +401,9 @@ static bool is_new_name(const struct effect *effect, const struct dentry *name)
     return effect->kind == EFFECT_LINK && name->dir->id == effect->dir && bytes_equal(dentry_name(name), effect->name);
 }
 
-/* One directory of await_paths. False: the request has passed it, and all above it, before. */
+/* Handles one directory for await_paths. Returns false if the request has already handled it and its ancestors. */
 static bool await_dir(struct coherence *coherence, const struct effect *effect, const struct node *dir,
-                      const struct lessee *by)
+                      const struct lease_holder *by)
 {
     struct dir_memo *memo = memo_of(coherence, dir->id);
     bool changes_paths = effect->kind == EFFECT_RENAME;
@@ -408,129 +411,130 @@ static bool await_dir(struct coherence *coherence, const struct effect *effect, 
         return false;
     memo->is_path_awaited = !changes_paths;
     revalidate_at_linkers(coherence, dir, by);
-    leases_each_pending(&coherence->leases, dir->id, ANY_NAME, await_ticket);
+    leases_each_pending(&coherence->leases, dir->id, ANY_NAME, await_ack);
     return true;
 }
 
-/* Waits for the pending entries on every path from the root to a changed inode. The writer's own pending entries count
- * too: its kernel may have looked up the new name and still have the old listing. */
-static void await_paths(struct coherence *coherence, const struct effect *effect, const struct node *node,
-                        const struct lessee *by)
+/* Makes the reply wait for the pending entries on every path from the root to a modified inode. This includes the
+ * writer's own pending entries, because its kernel may have looked up the new name and still have the old listing. */
+static void await_paths(struct coherence *coherence, const struct effect *effect, const struct node *inode,
+                        const struct lease_holder *by)
 {
     unsigned paths = 0;
-    /* The request waits for all earlier recalls already. */
-    if (!node_is_dir(node) && node_nlink(node) > PATHS_MAX && memo_of(coherence, node->id)->is_path_awaited)
+    /* The request is already waiting for all earlier recalls. */
+    if (!node_is_dir(inode) && node_nlink(inode) > PATHS_MAX && memo_of(coherence, inode->id)->is_path_awaited)
         return;
-    if (!node_is_dir(node))
-        revalidate_at_linkers(coherence, node, by);
-    else if (!await_dir(coherence, effect, node, by))
+    if (!node_is_dir(inode))
+        revalidate_at_linkers(coherence, inode, by);
+    else if (!await_dir(coherence, effect, inode, by))
         return;
-    for (const struct dentry *name = node_first_dentry(node); name && name->dir; name = node_next_dentry(name)) {
+    for (const struct dentry *name = node_first_dentry(inode); name && name->dir; name = node_next_dentry(name)) {
         if (++paths > PATHS_MAX) {
             coherence_await_visible(coherence);
-            memo_of(coherence, node->id)->is_path_awaited = true;
+            memo_of(coherence, inode->id)->is_path_awaited = true;
             return;
         }
-        if (is_new_name(effect, name)) /* recall_entry waits for that one */
+        if (is_new_name(effect, name)) /* recall_entry waits for the new name */
             continue;
         for (const struct dentry *step = name; step && step->dir; step = node_first_dentry(step->dir)) {
-            leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ticket);
+            leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ack);
             if (!await_dir(coherence, effect, step->dir, by))
                 break;
         }
     }
 }
 
-/* Makes the reply wait until every member resolves the keys of the changed inodes to these inodes (coherence.h). */
+/* Makes the reply wait until every client resolves the modified inodes' keys correctly (coherence.h, "Writes by
+ * key"). */
 static void await_keys(struct coherence *coherence, const struct tree *tree, const struct effect *effect,
-                       const struct kv_change *changes, size_t count, const struct lessee *by)
+                       const struct kv_change *changes, size_t count, const struct lease_holder *by)
 {
-    leases_each_pending(&coherence->leases, ANY_SYMLINK, bytes_of(""), await_ticket_of_other);
+    leases_each_pending(&coherence->leases, ANY_SYMLINK, bytes_of(""), await_ack_of_other);
     for (size_t i = 0; i < count; i++) {
         if (kv_change_is_named(&changes[i]))
             continue;
         bool is_result = effect->ret_inode && effect->ret_inode->id == changes[i].id;
-        const struct node *node = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
-        if (node)
-            await_paths(coherence, effect, node, by);
+        const struct node *inode = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
+        if (inode)
+            await_paths(coherence, effect, inode, by);
     }
 }
 
-void coherence_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
-                      const struct effect *effect)
+void coherence_recall_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
+                             const struct effect *effect)
 {
-    struct kv_change changes[CHANGES_MAX];
-    if (coherence->unknown && coherence->gathering) {
-        struct footprint changed = FOOTPRINT_NOTHING;
-        footprint_add_effect(&changed, effect);
-        wait_for_unknown(coherence, &changed);
+    struct kv_change changes[INVALIDATIONS_MAX];
+    if (coherence->reclaim_count && coherence->in_request) {
+        struct write_set changed = WRITE_SET_EMPTY;
+        write_set_add_effect(&changed, effect);
+        await_reclaims(coherence, &changed);
     }
-    if (!coherence->leases.record_count && !coherence->unknown)
+    if (!coherence->leases.record_count && !coherence->reclaim_count)
         return;
     coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
     if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING))
-        recall_below(coherence, effect->ret_other);
-    struct lessee *lessee = by && by->joined ? &by->lessee : NULL;
-    size_t count = changes_of(effect, changes);
-    if (count && coherence->gathering && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))
-        await_keys(coherence, tree, effect, changes, count, lessee);
+        recall_subtree(coherence, effect->ret_other);
+    struct lease_holder *holder = by && by->joined ? &by->holder : NULL;
+    size_t count = invalidations_for_effect(effect, changes);
+    if (count && coherence->in_request && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))
+        await_keys(coherence, tree, effect, changes, count, holder);
     for (size_t i = 0; i < count; i++) {
         const struct kv_change *change = &changes[i];
         if (change->kind == KV_CHANGE_ENTRY) /* each entry is followed by its directory */
-            recall_entry(coherence, change, &changes[++i], linked_inode(tree, effect, change), lessee);
+            recall_entry(coherence, change, &changes[++i], linked_inode(tree, effect, change), holder);
         else
-            leases_recall(&coherence->leases, change, lessee, now_of(coherence));
+            leases_recall(&coherence->leases, change, holder, now_of(coherence));
     }
 }
 
 struct wait *coherence_end(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
-    CHECK(coherence->gathering);
-    coherence->gathering = false;
+    CHECK(coherence->in_request);
+    coherence->in_request = false;
     if (coherence->current && request)
         grants_add(coherence, request, reply);
     coherence->current = NULL;
     return waits_take(&coherence->waits);
 }
 
-struct wait *coherence_fence(struct coherence *coherence, const struct footprint *changed)
+struct wait *coherence_end_replay(struct coherence *coherence, const struct write_set *changed)
 {
-    CHECK(coherence->gathering);
-    waits_for_all(&coherence->waits, coherence->current ? &coherence->current->party : NULL, now_of(coherence));
-    wait_for_unknown(coherence, changed);
-    coherence->gathering = false;
+    CHECK(coherence->in_request);
+    waits_add_all(&coherence->waits, coherence->current ? &coherence->current->wait_queue : NULL, now_of(coherence));
+    await_reclaims(coherence, changed);
+    coherence->in_request = false;
     coherence->current = NULL;
     return waits_take(&coherence->waits);
 }
 
-static uint64_t newest_ticket(const struct lease_client *member)
+static uint64_t newest_seq(const struct lease_client *client)
 {
-    return member->lessee.ticket - (member->change_count == 0);
+    return client->holder.recall_seq - (client->change_count == 0);
 }
 
 void coherence_await_all(struct coherence *coherence)
 {
-    struct lease_client *member;
-    TAILQ_FOREACH(member, &coherence->members, list)
-        if (newest_ticket(member) > member->lessee.acknowledged)
-            await_ticket(coherence, &member->lessee, newest_ticket(member));
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &coherence->clients, list)
+        if (newest_seq(client) > client->holder.acknowledged)
+            await_ack(coherence, &client->holder, newest_seq(client));
 }
 
 void coherence_await_visible(struct coherence *coherence)
 {
-    struct lease_client *member;
-    TAILQ_FOREACH(member, &coherence->members, list) {
-        if (member->required_ticket > member->lessee.acknowledged)
-            await_ticket(coherence, &member->lessee, member->required_ticket);
-        if (newest_ticket(member) > member->lessee.acknowledged && !member->is_unresponsive)
-            waits_for(&coherence->waits, &member->advisory_party, newest_ticket(member), now_of(coherence));
+    struct lease_client *client;
+    TAILQ_FOREACH(client, &coherence->clients, list) {
+        if (client->required_seq > client->holder.acknowledged)
+            await_ack(coherence, &client->holder, client->required_seq);
+        if (newest_seq(client) > client->holder.acknowledged && !client->is_unresponsive)
+            waits_add(&coherence->waits, &client->advisory_queue, newest_seq(client), now_of(coherence));
     }
 }
 
-void coherence_await_everybody(struct coherence *coherence)
+void coherence_await_all_and_reclaims(struct coherence *coherence)
 {
     coherence_await_all(coherence);
-    wait_for_unknown(coherence, &(struct footprint){0});
+    await_reclaims(coherence, &(struct write_set){0});
 }
 
 static bool is_root(void *user, uint64_t id)
@@ -541,105 +545,105 @@ static bool is_root(void *user, uint64_t id)
 
 void coherence_recall_root(struct coherence *coherence)
 {
-    bool gathering = coherence->gathering;
-    coherence->gathering = false;
+    bool in_request = coherence->in_request;
+    coherence->in_request = false;
     leases_recall_where(&coherence->leases, is_root, NULL);
-    recall_below(coherence, ROOT_ID);
-    coherence->gathering = gathering;
+    recall_subtree(coherence, ROOT_ID);
+    coherence->in_request = in_request;
 }
 
 bool coherence_recall_attributes(struct coherence *coherence, uint64_t id)
 {
-    bool gathering = coherence->gathering;
+    bool in_request = coherence->in_request;
     if (!leases_has(&coherence->leases, id))
         return false;
-    coherence->gathering = false;
+    coherence->in_request = false;
     leases_recall(&coherence->leases, &(struct kv_change){.id = id, .kind = KV_CHANGE_ATTR}, NULL, now_of(coherence));
-    coherence->gathering = gathering;
+    coherence->in_request = in_request;
     return true;
 }
 
-struct wait *coherence_outstanding(struct coherence *coherence)
+struct wait *coherence_deferred_wait(struct coherence *coherence)
 {
     if (waits_prepare(&coherence->waits) < 0)
-        return NULL; /* without memory to wait, the answer leaves too early */
+        return NULL; /* out of memory: the reply is sent too early */
     coherence_await_visible(coherence);
     return waits_take(&coherence->waits);
 }
 
-/* --- messages, acknowledgements, lost sessions --- */
+/* --- messages, acknowledgements, expired sessions --- */
 
-struct lease_client *coherence_next_to_tell(struct coherence *coherence, struct buf *ret_messages)
+struct lease_client *coherence_next_output(struct coherence *coherence, struct buf *ret_messages)
 {
-    struct lease_client *member = TAILQ_FIRST(&coherence->to_tell);
-    if (!member)
+    struct lease_client *client = TAILQ_FIRST(&coherence->output_clients);
+    if (!client)
         return NULL;
-    TAILQ_REMOVE(&coherence->to_tell, member, tell_list);
-    member->to_tell = false;
-    seal(coherence, member);
-    *ret_messages = member->messages;
-    member->messages = (struct buf){0};
-    return member;
+    TAILQ_REMOVE(&coherence->output_clients, client, output_list);
+    client->has_output = false;
+    seal_recalls(coherence, client);
+    *ret_messages = client->messages;
+    client->messages = (struct buf){0};
+    return client;
 }
 
-int coherence_part(struct coherence *coherence, uint64_t id, uint64_t bytes)
+int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t bytes)
 {
-    int rc = farewells_add(&coherence->farewells, id, bytes, now_of(coherence));
-    const struct farewell *open = coherence->farewells.open;
-    if (rc == 0 && (farewell_count(open) == FAREWELL_NODES_MAX || open->bytes >= ASK_AT_ONCE_BYTES))
-        coherence_ask(coherence);
+    int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes, now_of(coherence));
+    const struct inuse_batch *open = coherence->inuse_queries.open;
+    if (rc == 0 && (inuse_batch_count(open) == FAREWELL_NODES_MAX || open->bytes >= INUSE_FLUSH_BYTES))
+        coherence_send_inuse_queries(coherence);
     return rc;
 }
 
-void coherence_ask(struct coherence *coherence)
+void coherence_send_inuse_queries(struct coherence *coherence)
 {
-    const struct farewell *farewell = farewells_seal(&coherence->farewells);
-    struct lease_client *member;
-    if (!farewell)
+    const struct inuse_batch *batch = inuse_queries_seal(&coherence->inuse_queries);
+    struct lease_client *client;
+    if (!batch)
         return;
-    TAILQ_FOREACH(member, &coherence->members, list) {
-        if (member->listens && member->farewell.joined)
-            ask(coherence, member, farewell);
+    TAILQ_FOREACH(client, &coherence->clients, list) {
+        if (client->is_active && client->inuse.joined)
+            send_inuse_query(coherence, client, batch);
     }
 }
 
-void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *member)
+void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *client)
 {
-    if (member->listens && inuse_query_encode(&member->messages) == 0)
-        enqueue(coherence, member);
+    if (client->is_active && inuse_query_encode(&client->messages) == 0)
+        queue_output(coherence, client);
 }
 
-struct farewell *coherence_next_parted(struct coherence *coherence)
+struct inuse_batch *coherence_next_inuse_batch(struct coherence *coherence)
 {
-    return farewells_next_done(&coherence->farewells, now_of(coherence), coherence->term_ms);
+    return inuse_queries_next_done(&coherence->inuse_queries, now_of(coherence), coherence->lease_ms);
 }
 
-int coherence_acknowledged(struct coherence *coherence, struct lease_client *member, uint64_t ticket)
+int coherence_acknowledge(struct coherence *coherence, struct lease_client *client, uint64_t recall_seq)
 {
-    if (!leases_acknowledged(&coherence->leases, &member->lessee, ticket))
+    if (!leases_acknowledge(&coherence->leases, &client->holder, recall_seq))
         return -EINVAL;
-    waits_acknowledged(&coherence->waits, &member->party, ticket);
-    waits_acknowledged(&coherence->waits, &member->advisory_party, ticket);
-    member->is_unresponsive = false;
+    waits_acknowledge(&coherence->waits, &client->wait_queue, recall_seq);
+    waits_acknowledge(&coherence->waits, &client->advisory_queue, recall_seq);
+    client->is_unresponsive = false;
     return 0;
 }
 
-struct lease_client *coherence_next_lost(struct coherence *coherence)
+struct lease_client *coherence_next_expired(struct coherence *coherence)
 {
     int64_t now_ms = now_of(coherence), since_ms;
-    struct lease_client *member;
-    waits_tick(&coherence->waits, now_ms, coherence->term_ms);
-    TAILQ_FOREACH(member, &coherence->members, list) {
-        if (waits_since(&member->advisory_party, &since_ms) && now_ms - since_ms >= ADVISORY_TIMEOUT_MS) {
-            waits_party_gone(&coherence->waits, &member->advisory_party);
-            member->is_unresponsive = true;
+    struct lease_client *client;
+    waits_tick(&coherence->waits, now_ms, coherence->lease_ms);
+    TAILQ_FOREACH(client, &coherence->clients, list) {
+        if (waits_since(&client->advisory_queue, &since_ms) && now_ms - since_ms >= ADVISORY_TIMEOUT_MS) {
+            waits_drain(&coherence->waits, &client->advisory_queue);
+            client->is_unresponsive = true;
         }
-        bool keeps_waiting =
-            !member->unknown && waits_since(&member->party, &since_ms) && now_ms - since_ms >= coherence->term_ms;
-        if (!member->broken && !keeps_waiting && now_ms - member->heard_ms < coherence->term_ms)
+        bool is_ack_overdue = !client->awaits_reclaim && waits_since(&client->wait_queue, &since_ms) &&
+                              now_ms - since_ms >= coherence->lease_ms;
+        if (!client->must_close && !is_ack_overdue && now_ms - client->last_recv_ms < coherence->lease_ms)
             continue;
-        coherence->lapsed++;
-        return member;
+        coherence->expired++;
+        return client;
     }
     return NULL;
 }
@@ -647,18 +651,18 @@ struct lease_client *coherence_next_lost(struct coherence *coherence)
 void coherence_info(const struct coherence *coherence, struct kv_fields *fields)
 {
     const struct leases *leases = &coherence->leases;
-    fields_number(fields, "leases.term_ms", (uint64_t)coherence->term_ms);
-    fields_number(fields, "leases.sessions", coherence->member_count);
+    fields_number(fields, "leases.term_ms", (uint64_t)coherence->lease_ms);
+    fields_number(fields, "leases.sessions", coherence->client_count);
     fields_number(fields, "leases.count", leases->count);
     fields_number(fields, "leases.max", leases->max);
     fields_number(fields, "leases.memory_bytes", leases->memory_bytes);
     fields_number(fields, "leases.granted", leases->granted);
     fields_number(fields, "leases.recalled", leases->recalled);
     fields_number(fields, "leases.recall_messages", coherence->messages);
-    fields_number(fields, "leases.pushed_out", leases->pushed_out);
-    fields_number(fields, "leases.damped", leases->damped);
-    fields_number(fields, "leases.lapsed", coherence->lapsed);
-    fields_number(fields, "leases.farewell_bytes", coherence->farewells.bytes);
+    fields_number(fields, "leases.pushed_out", leases->evicted);
+    fields_number(fields, "leases.damped", leases->throttled);
+    fields_number(fields, "leases.lapsed", coherence->expired);
+    fields_number(fields, "leases.farewell_bytes", coherence->inuse_queries.bytes);
     fields_number(fields, "leases.answers_waiting", coherence->waits.count);
     fields_number(fields, "leases.answers_waited", coherence->waits.total);
 }

@@ -5,73 +5,73 @@
 
 #include <sys/stat.h>
 
-/* Call it for each node whose attributes or entries the answer may grant. */
-static void note_grant(struct coherence *coherence, uint64_t id)
+/* Records in coherence->grants an inode whose attributes or entries the reply may lease. */
+static void record_grant(struct coherence *coherence, uint64_t id)
 {
-    const struct cover *cover = coherence->current->cover;
+    const struct lease_scope *scope = coherence->current->scope;
     struct grants *grants = &coherence->grants;
-    if (!cover)
+    if (!scope)
         return;
     if (!grants->any) {
-        grants->uncovered.len = 0;
+        grants->out_of_scope.len = 0;
         grants->incomplete = false;
     }
     grants->any = true;
-    if (!cover_has(cover, id) && buf_append(&grants->uncovered, &id, sizeof id) < 0)
+    if (!lease_scope_has(scope, id) && buf_append(&grants->out_of_scope, &id, sizeof id) < 0)
         grants->incomplete = true;
 }
 
 static bool grant_entry(struct coherence *coherence, const struct kv_ref *ref, bool always)
 {
-    note_grant(coherence, ref->id);
-    return leases_grant_entry(&coherence->leases, &coherence->current->lessee, ref->id, ref->name, always,
+    record_grant(coherence, ref->id);
+    return leases_grant_entry(&coherence->leases, &coherence->current->holder, ref->id, ref->name, always,
                               clock_mono_ms(coherence->clock));
 }
 
 static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, uint64_t id, bool always)
 {
-    note_grant(coherence, id);
-    return leases_grant(&coherence->leases, &coherence->current->lessee, id, always, clock_mono_ms(coherence->clock)) &&
+    record_grant(coherence, id);
+    return leases_grant(&coherence->leases, &coherence->current->holder, id, always, clock_mono_ms(coherence->clock)) &&
            (ref->kind != KV_REF_NAME || grant_entry(coherence, ref, false));
 }
 
-static void take_back_entry(struct coherence *coherence, struct lessee *lessee, const struct kv_ref *ref)
+static void recall_granted_entry(struct coherence *coherence, struct lease_holder *holder, const struct kv_ref *ref)
 {
     struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
     if (ref->kind == KV_REF_NAME)
-        coherence->leases.tell(coherence, lessee, &entry, lessee->ticket);
+        coherence->leases.on_recall(coherence, holder, &entry, holder->recall_seq);
 }
 
-/* Grants the entry of a renamed node, which the client's kernel keeps whatever the answer says. If there is no memory
- * for the lease, the client is told to forget the entry again. */
-static void grant_moved(struct coherence *coherence, const struct kv_ref *ref)
+/* Leases the entry of a renamed inode, which the client's kernel caches regardless of the reply. If out of memory,
+ * recalls the entry instead. */
+static void grant_renamed(struct coherence *coherence, const struct kv_ref *ref)
 {
     if (ref->kind == KV_REF_NAME && !grant_entry(coherence, ref, true))
-        take_back_entry(coherence, &coherence->current->lessee, ref);
+        recall_granted_entry(coherence, &coherence->current->holder, ref);
 }
 
-/* Grants a node's attributes. A file is always leased, since a kernel caches its bytes by these attributes. `plain` is
- * sent only to clients that ask for it, since others do not expect that field. */
-static void grant_attr(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr, bool tells_plain)
+/* Leases an inode's attributes. A file is never throttled, because the kernel validates its cached contents against
+ * these attributes. `plain` is sent only on request, because other clients do not expect the field. */
+static void grant_attr(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr, bool sends_plain)
 {
     attr->leased = grant_named(coherence, ref, attr->id, !S_ISDIR(attr->mode));
-    attr->plain &= tells_plain;
+    attr->plain &= sends_plain;
 }
 
-static void grant_touched(struct coherence *coherence, struct kv_reply *reply)
+static void grant_post_op_attrs(struct coherence *coherence, struct kv_reply *reply)
 {
-    /* Points to the store's memory, which may be changed. */
-    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
+    /* The array is in the store's memory, which is writable. */
+    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->touched;
     for (size_t i = 0; i < reply->touched_count; i++) {
-        struct kv_ref ref = kv_ref_id(touched[i].id);
-        if (touched[i].mode)
-            touched[i].leased = grant_named(coherence, &ref, touched[i].id, false);
+        struct kv_ref ref = kv_ref_id(post_op_attrs[i].id);
+        if (post_op_attrs[i].mode)
+            post_op_attrs[i].leased = grant_named(coherence, &ref, post_op_attrs[i].id, false);
     }
 }
 
 static void grant_listing(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
-    /* Points to the store's scratch memory, which may be changed. */
+    /* The array is in the store's scratch memory, which is writable. */
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
     for (size_t i = 0; i < reply->count; i++) {
         struct kv_ref ref = kv_ref_name(request->node.id, entries[i].name);
@@ -79,24 +79,24 @@ static void grant_listing(struct coherence *coherence, const struct kv_request *
     }
 }
 
-/* A stat with the option `traverse` makes a directory's lease a traversal lease, and a listing ends that. */
+/* A stat with the option `traverse` turns a directory's lease into a traversal lease, and a listing reverts that. */
 static void update_traversal(struct coherence *coherence, const struct kv_request *request,
                              const struct kv_reply *reply)
 {
-    const struct lessee *lessee = &coherence->current->lessee;
+    const struct lease_holder *holder = &coherence->current->holder;
     if (reply->error || request->node.kind != KV_REF_ID)
         return;
     if (request->op == KV_OP_READDIR || request->op == KV_OP_LS)
-        leases_set_traversal(&coherence->leases, lessee, request->node.id, false);
+        leases_set_traversal(&coherence->leases, holder, request->node.id, false);
     else if (request->op == KV_OP_STAT && request->options & KV_OPT_TRAVERSE && S_ISDIR(reply->attr.mode))
-        leases_set_traversal(&coherence->leases, lessee, reply->attr.id, true);
+        leases_set_traversal(&coherence->leases, holder, reply->attr.id, true);
 }
 
 static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
-    bool asks = request->options & KV_OPT_LEASE;
+    bool has_lease_option = request->options & KV_OPT_LEASE;
     if (!reply->error && reply->tells_touched && reply->touched)
-        grant_touched(coherence, reply);
+        grant_post_op_attrs(coherence, reply);
     switch (request->op) {
     case KV_OP_STAT:
         if (reply->error == -ENOENT && request->node.kind == KV_REF_NAME)
@@ -108,11 +108,11 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
     case KV_OP_SYMLINK:
     case KV_OP_SETATTR:
         if (!reply->error && request->node.kind != KV_REF_KEY)
-            grant_attr(coherence, &request->node, &reply->attr, asks);
+            grant_attr(coherence, &request->node, &reply->attr, has_lease_option);
         return;
     case KV_OP_LINK:
         if (!reply->error && request->target.kind == KV_REF_NAME)
-            grant_attr(coherence, &request->target, &reply->attr, asks);
+            grant_attr(coherence, &request->target, &reply->attr, has_lease_option);
         return;
     case KV_OP_READDIR:
         if (!reply->error && request->options & KV_OPT_LEASE && request->node.kind == KV_REF_ID)
@@ -120,9 +120,9 @@ static void grant(struct coherence *coherence, const struct kv_request *request,
         return;
     case KV_OP_RENAME:
         if (!reply->error)
-            grant_moved(coherence, &request->target);
+            grant_renamed(coherence, &request->target);
         if (!reply->error && request->options & KV_OPT_EXCHANGE)
-            grant_moved(coherence, &request->node);
+            grant_renamed(coherence, &request->node);
         return;
     default:
         return;
@@ -138,10 +138,10 @@ void grants_add(struct coherence *coherence, const struct kv_request *request, s
 void coherence_hide_leases(struct kv_reply *reply)
 {
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
-    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
+    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->touched;
     reply->leased = false;
-    for (size_t i = 0; !reply->error && reply->tells_touched && touched && i < reply->touched_count; i++)
-        touched[i].leased = false;
+    for (size_t i = 0; !reply->error && reply->tells_touched && post_op_attrs && i < reply->touched_count; i++)
+        post_op_attrs[i].leased = false;
     if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
         return;
     if (reply->kind == KV_REPLY_ATTR)
@@ -151,10 +151,9 @@ void coherence_hide_leases(struct kv_reply *reply)
             entries[i].attr.leased = false;
 }
 
-void coherence_take_back_moved(struct coherence *coherence, struct lease_client *member,
-                               const struct kv_request *rename)
+void coherence_recall_renamed(struct coherence *coherence, struct lease_client *client, const struct kv_request *rename)
 {
-    take_back_entry(coherence, &member->lessee, &rename->target);
+    recall_granted_entry(coherence, &client->holder, &rename->target);
     if (rename->options & KV_OPT_EXCHANGE)
-        take_back_entry(coherence, &member->lessee, &rename->node);
+        recall_granted_entry(coherence, &client->holder, &rename->node);
 }

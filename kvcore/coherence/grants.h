@@ -1,10 +1,10 @@
-/* Decides which leases a reply grants; coherence.h has the list. Internal to coherence/. */
+/* Decides which leases a reply grants, as listed in coherence.h. Internal to coherence/. */
 #ifndef KV_COHERENCE_GRANTS_H
 #define KV_COHERENCE_GRANTS_H
 
 #include "kvcore/coherence/coherence.h"
 
-/* Grants leases to coherence->current, and marks them in the reply. */
+/* Grants leases to coherence->current, and flags them in the reply. */
 void grants_add(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply);
 
 #endif

@@ -4,103 +4,104 @@
 
 #include <stdlib.h>
 
-void farewells_init(struct farewells *farewells)
+void inuse_queries_init(struct inuse_queries *queries)
 {
-    *farewells = (struct farewells){0};
-    STAILQ_INIT(&farewells->sealed);
+    *queries = (struct inuse_queries){0};
+    STAILQ_INIT(&queries->sealed);
 }
 
-void farewells_close(struct farewells *farewells)
+void inuse_queries_close(struct inuse_queries *queries)
 {
-    struct farewell *farewell;
-    if (farewells->open)
-        farewell_free(farewells->open);
-    while ((farewell = STAILQ_FIRST(&farewells->sealed))) {
-        STAILQ_REMOVE_HEAD(&farewells->sealed, list);
-        farewell_free(farewell);
+    struct inuse_batch *batch;
+    if (queries->open)
+        inuse_batch_free(queries->open);
+    while ((batch = STAILQ_FIRST(&queries->sealed))) {
+        STAILQ_REMOVE_HEAD(&queries->sealed, list);
+        inuse_batch_free(batch);
     }
-    farewells_init(farewells);
+    inuse_queries_init(queries);
 }
 
-void farewell_free(struct farewell *farewell)
+void inuse_batch_free(struct inuse_batch *batch)
 {
-    buf_close(&farewell->ids);
-    free(farewell);
+    buf_close(&batch->ids);
+    free(batch);
 }
 
-void farewells_join(struct farewells *farewells, struct farewell_party *party)
+void inuse_queries_join(struct inuse_queries *queries, struct inuse_client *client)
 {
-    if (party->joined)
+    if (client->joined)
         return;
-    *party = (struct farewell_party){true, farewells->asked};
-    farewells->parties++;
+    *client = (struct inuse_client){true, queries->last_sealed};
+    queries->client_count++;
 }
 
-void farewells_leave(struct farewells *farewells, struct farewell_party *party)
+void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *client)
 {
-    if (!party->joined)
+    if (!client->joined)
         return;
-    farewells_answered(farewells, party, farewells->asked);
-    party->joined = false;
-    farewells->parties--;
+    inuse_queries_record_reply(queries, client, queries->last_sealed);
+    client->joined = false;
+    queries->client_count--;
 }
 
-int farewells_add(struct farewells *farewells, uint64_t id, uint64_t bytes, int64_t now_ms)
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, int64_t now_ms)
 {
-    struct farewell *open = farewells->open ? farewells->open : calloc(1, sizeof *open);
+    struct inuse_batch *open = queries->open ? queries->open : calloc(1, sizeof *open);
     if (!open)
         return -ENOMEM;
-    if (!farewells->open)
+    if (!queries->open)
         open->since_ms = now_ms;
-    farewells->open = open;
+    queries->open = open;
     int rc = buf_append(&open->ids, &id, sizeof id);
     if (rc < 0)
         return rc;
     open->bytes += bytes;
-    farewells->bytes += bytes;
+    queries->bytes += bytes;
     return 0;
 }
 
-const struct farewell *farewells_seal(struct farewells *farewells)
+const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries)
 {
-    struct farewell *sealed = farewells->open;
+    struct inuse_batch *sealed = queries->open;
     if (!sealed)
         return NULL;
-    farewells->open = NULL;
-    sealed->number = ++farewells->asked;
-    sealed->left = farewells->parties;
-    STAILQ_INSERT_TAIL(&farewells->sealed, sealed, list);
+    queries->open = NULL;
+    sealed->number = ++queries->last_sealed;
+    sealed->replies_left = queries->client_count;
+    STAILQ_INSERT_TAIL(&queries->sealed, sealed, list);
     return sealed;
 }
 
-const struct farewell *farewells_unanswered(const struct farewells *farewells, const struct farewell_party *party,
-                                            const struct farewell *previous)
+const struct inuse_batch *inuse_queries_next_pending(const struct inuse_queries *queries,
+                                                     const struct inuse_client *client,
+                                                     const struct inuse_batch *previous)
 {
-    const struct farewell *next = previous ? STAILQ_NEXT(previous, list) : STAILQ_FIRST(&farewells->sealed);
-    while (next && next->number <= party->answered)
+    const struct inuse_batch *next = previous ? STAILQ_NEXT(previous, list) : STAILQ_FIRST(&queries->sealed);
+    while (next && next->number <= client->last_replied)
         next = STAILQ_NEXT(next, list);
     return next;
 }
 
-int farewells_answered(struct farewells *farewells, struct farewell_party *party, uint64_t number)
+int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_client *client, uint64_t number)
 {
-    struct farewell *farewell;
-    if (number > farewells->asked)
+    struct inuse_batch *batch;
+    if (number > queries->last_sealed)
         return -EINVAL;
-    STAILQ_FOREACH(farewell, &farewells->sealed, list) {
-        if (farewell->number > party->answered && farewell->number <= number)
-            farewell->left--;
+    STAILQ_FOREACH(batch, &queries->sealed, list) {
+        if (batch->number > client->last_replied && batch->number <= number)
+            batch->replies_left--;
     }
-    party->answered = number > party->answered ? number : party->answered;
+    client->last_replied = number > client->last_replied ? number : client->last_replied;
     return 0;
 }
 
-struct farewell *farewells_next_done(struct farewells *farewells, int64_t now_ms, int64_t term_ms)
+struct inuse_batch *inuse_queries_next_done(struct inuse_queries *queries, int64_t now_ms, int64_t lease_ms)
 {
-    struct farewell *oldest = STAILQ_FIRST(&farewells->sealed);
-    if (!oldest || (oldest->left && now_ms - oldest->since_ms < FAREWELL_TERMS * term_ms))
+    struct inuse_batch *oldest = STAILQ_FIRST(&queries->sealed);
+    if (!oldest || (oldest->replies_left && now_ms - oldest->since_ms < INUSE_TIMEOUT_LEASES * lease_ms))
         return NULL;
-    STAILQ_REMOVE_HEAD(&farewells->sealed, list);
-    farewells->bytes -= oldest->bytes;
+    STAILQ_REMOVE_HEAD(&queries->sealed, list);
+    queries->bytes -= oldest->bytes;
     return oldest;
 }

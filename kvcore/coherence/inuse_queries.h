@@ -1,19 +1,18 @@
-/* A farewell is the question to all mounts whether they still use a node that has lost its last name. If none does, the
- * node goes. Pure: events and times in, questions and decisions out.
+/* In-use queries: before an unlinked inode is freed, all mounts are queried whether they still use it. No I/O: the
+ * caller passes in events and the time, and sends the queries.
  *
- * The server does not know what is open: a mount's kernel opens a file without a word. But the kernel knows its inodes,
- * and the mount knows what the kernel knows. So before such a node goes, every mount is asked, many nodes at a time:
+ * The server has no record of open files, because a mount's kernel opens a file without sending a request. Each mount
+ * does track which inodes its kernel references, so the server queries the mounts, in batches:
  *
- *   unlink x ──> add ──> ... ──> seal ──> gone [7, x, ...] ──> every mount ──> keep [7, those it still knows] ──> done
- *                                                                                                         the rest goes
+ *   unlink x ──> add ──> ... ──> seal ──> gone [7, x, ...] ──> every mount ──> keep [7, inodes in use] ──> done
+ *                                                                                                the rest are freed
  *
- * So the server stores nothing about open files, and no open file is lost. The client that has removed the name does
- * not wait for the answers. A mount that does not answer within FAREWELL_TERMS terms of a lease is not waited for any
- * longer.
+ * An open file is thus never lost, although the server stores nothing about it. The client that removed the name does
+ * not wait for the replies. The wait for a mount's reply times out after INUSE_TIMEOUT_LEASES lease durations.
  *
- * A party answers batches in order. A party that joins after a batch was sealed is not asked about it, since it cannot
- * know a node that already had no name. A party whose connection broke is asked again when it is back
- * (farewells_unanswered).
+ * A client replies to batches in order. A client that joins after a batch was sealed is not queried about it, because
+ * it cannot have looked up an inode that was already unlinked. A client that was disconnected is queried again when it
+ * reconnects (inuse_queries_next_pending).
  */
 #ifndef KV_COHERENCE_INUSE_QUERIES_H
 #define KV_COHERENCE_INUSE_QUERIES_H
@@ -22,62 +21,63 @@
 
 #include <sys/queue.h>
 
-enum { FAREWELL_TERMS = 2 };
+enum { INUSE_TIMEOUT_LEASES = 2 };
 
-/* A batch of nodes to ask about. */
-struct farewell {
-    uint64_t number; /* from 1 on */
-    struct buf ids;  /* one uint64_t for each node */
-    uint64_t bytes;  /* memory of the nodes */
-    size_t left;     /* number of parties that have not answered */
+/* The inodes of one query. */
+struct inuse_batch {
+    uint64_t number;     /* starts at 1 */
+    struct buf ids;      /* uint64_t inode ids */
+    uint64_t bytes;      /* total memory of the inodes */
+    size_t replies_left; /* number of clients that have not replied */
     int64_t since_ms;
-    STAILQ_ENTRY(farewell) list;
+    STAILQ_ENTRY(inuse_batch) list;
 };
 
-STAILQ_HEAD(farewell_list, farewell);
+STAILQ_HEAD(inuse_batch_list, inuse_batch);
 
-/* A mount that is asked. Embedded by its owner. */
-struct farewell_party {
+/* A mount that receives queries. Embedded in the caller's struct. */
+struct inuse_client {
     bool joined;
-    uint64_t answered; /* the last batch that it has answered */
+    uint64_t last_replied; /* number of the last batch that it replied to */
 };
 
-struct farewells {
-    uint64_t bytes; /* memory of all nodes that are not decided yet */
-    uint64_t asked; /* number of the last batch that was sealed */
-    size_t parties;
+struct inuse_queries {
+    uint64_t bytes;       /* memory of the inodes in all unfinished batches */
+    uint64_t last_sealed; /* number of the last sealed batch */
+    size_t client_count;
     /* The fields below are private. */
-    struct farewell *open;
-    struct farewell_list sealed; /* the oldest first */
+    struct inuse_batch *open;
+    struct inuse_batch_list sealed; /* oldest first */
 };
 
-void farewells_init(struct farewells *farewells);
-void farewells_close(struct farewells *farewells);
+void inuse_queries_init(struct inuse_queries *queries);
+void inuse_queries_close(struct inuse_queries *queries);
 
-/* Both accept a party in either state. */
-void farewells_join(struct farewells *farewells, struct farewell_party *party);
-void farewells_leave(struct farewells *farewells, struct farewell_party *party);
+/* Add and remove a client. Both are idempotent. */
+void inuse_queries_join(struct inuse_queries *queries, struct inuse_client *client);
+void inuse_queries_leave(struct inuse_queries *queries, struct inuse_client *client);
 
-/* Adds a node to the open batch. -ENOMEM. */
-int farewells_add(struct farewells *farewells, uint64_t id, uint64_t bytes, int64_t now_ms);
+/* Adds an inode to the open batch. Returns -ENOMEM on failure. */
+int inuse_queries_add(struct inuse_queries *queries, uint64_t id, uint64_t bytes, int64_t now_ms);
 
-static inline bool farewells_waiting(const struct farewells *farewells) { return farewells->open; }
-static inline size_t farewell_count(const struct farewell *farewell) { return farewell->ids.len / sizeof(uint64_t); }
+static inline bool inuse_queries_has_unsent(const struct inuse_queries *queries) { return queries->open; }
+static inline size_t inuse_batch_count(const struct inuse_batch *batch) { return batch->ids.len / sizeof(uint64_t); }
 
-/* Closes the open batch; the caller must now ask all parties about it. NULL: there is none. */
-const struct farewell *farewells_seal(struct farewells *farewells);
+/* Seals and returns the open batch, which the caller must send to all clients. Returns NULL if no batch is open. */
+const struct inuse_batch *inuse_queries_seal(struct inuse_queries *queries);
 
-/* The first batch behind `previous` (NULL: of all) that this party must answer and has not answered. NULL: there is
- * none. */
-const struct farewell *farewells_unanswered(const struct farewells *farewells, const struct farewell_party *party,
-                                            const struct farewell *previous);
+/* Returns the first batch after `previous` (or from the start, if NULL) to which the client has yet to reply, or NULL
+ * if there is none. */
+const struct inuse_batch *inuse_queries_next_pending(const struct inuse_queries *queries,
+                                                     const struct inuse_client *client,
+                                                     const struct inuse_batch *previous);
 
-/* The party has answered batch `number`. -EINVAL: it was not asked that. */
-int farewells_answered(struct farewells *farewells, struct farewell_party *party, uint64_t number);
+/* Records the client's reply to all batches up to `number`. Returns -EINVAL if that batch has not been sealed. */
+int inuse_queries_record_reply(struct inuse_queries *queries, struct inuse_client *client, uint64_t number);
 
-/* The next batch, oldest first, for which no answer is awaited any more. The caller frees it by farewell_free. NULL:
- * there is none. */
-struct farewell *farewells_next_done(struct farewells *farewells, int64_t now_ms, int64_t term_ms);
-void farewell_free(struct farewell *farewell);
+/* Removes and returns the oldest batch if it has all its replies or has timed out, and otherwise returns NULL. The
+ * caller frees it with inuse_batch_free. */
+struct inuse_batch *inuse_queries_next_done(struct inuse_queries *queries, int64_t now_ms, int64_t lease_ms);
+void inuse_batch_free(struct inuse_batch *batch);
 
 #endif

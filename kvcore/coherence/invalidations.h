@@ -1,14 +1,14 @@
-/* What a cache must forget after a change of the store: a pure function from an effect to notices. */
+/* Translates an effect into the invalidations that client caches need. A pure function. */
 #ifndef KV_COHERENCE_INVALIDATIONS_H
 #define KV_COHERENCE_INVALIDATIONS_H
 
 #include "kvcore/rpc/recall.h"
 #include "kvcore/tree/effect.h"
 
-enum { CHANGES_MAX = 6 };
+enum { INVALIDATIONS_MAX = 6 };
 
-/* Writes the notices for an applied effect to `changes`, which needs room for CHANGES_MAX, and returns their number.
- * Their order matters. Their names are borrowed from the effect and its node. */
-size_t changes_of(const struct effect *effect, struct kv_change *changes);
+/* Stores the invalidations for an applied effect in `changes`, which needs INVALIDATIONS_MAX elements, and returns
+ * their number. Their order is significant. Their names are borrowed from the effect and its inode. */
+size_t invalidations_for_effect(const struct effect *effect, struct kv_change *changes);
 
 #endif

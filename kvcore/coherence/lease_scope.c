@@ -4,21 +4,21 @@
 
 #include <stdlib.h>
 
-enum { CODE_GROWS = 0, CODE_REPLACED = 1, CODE_EVERYTHING = 2 };
+enum { CODE_ADD = 0, CODE_REPLACE = 1, CODE_UNBOUNDED = 2 };
 
-void cover_close(struct cover *cover)
+void lease_scope_close(struct lease_scope *scope)
 {
-    free(cover->areas);
-    *cover = (struct cover){0};
+    free(scope->entries);
+    *scope = (struct lease_scope){0};
 }
 
-/* The place of the first area that is not less than this one. */
-static uint32_t place_of(const struct cover *cover, uint64_t area)
+/* Returns the index of the first element that is not less than `entry`. */
+static uint32_t lower_bound(const struct lease_scope *scope, uint64_t entry)
 {
-    uint32_t low = 0, high = cover->count;
+    uint32_t low = 0, high = scope->count;
     while (low < high) {
         uint32_t middle = (low + high) / 2;
-        if (cover->areas[middle] < area)
+        if (scope->entries[middle] < entry)
             low = middle + 1;
         else
             high = middle;
@@ -26,123 +26,125 @@ static uint32_t place_of(const struct cover *cover, uint64_t area)
     return low;
 }
 
-static bool has_area(const struct cover *cover, uint64_t area)
+static bool has_entry(const struct lease_scope *scope, uint64_t entry)
 {
-    uint32_t at = place_of(cover, area);
-    return at < cover->count && cover->areas[at] == area;
+    uint32_t at = lower_bound(scope, entry);
+    return at < scope->count && scope->entries[at] == entry;
 }
 
-void cover_add(struct cover *cover, uint64_t area)
+void lease_scope_add(struct lease_scope *scope, uint64_t entry)
 {
-    if (!cover->bounded || has_area(cover, area))
+    if (!scope->bounded || has_entry(scope, entry))
         return;
-    uint32_t at = place_of(cover, area);
-    uint64_t *areas = cover->count < COVER_AREAS_MAX ? realloc(cover->areas, (cover->count + 1) * sizeof *areas) : NULL;
-    if (!areas) {
-        cover_close(cover);
+    uint32_t at = lower_bound(scope, entry);
+    uint64_t *entries =
+        scope->count < COVER_AREAS_MAX ? realloc(scope->entries, (scope->count + 1) * sizeof *entries) : NULL;
+    if (!entries) {
+        lease_scope_close(scope);
         return;
     }
-    memmove(areas + at + 1, areas + at, (cover->count - at) * sizeof *areas);
-    areas[at] = area;
-    cover->areas = areas;
-    cover->count++;
+    memmove(entries + at + 1, entries + at, (scope->count - at) * sizeof *entries);
+    entries[at] = entry;
+    scope->entries = entries;
+    scope->count++;
 }
 
-void cover_add_all(struct cover *cover, const struct cover *more)
+void lease_scope_add_all(struct lease_scope *scope, const struct lease_scope *more)
 {
     if (!more->bounded)
-        cover_close(cover);
+        lease_scope_close(scope);
     for (uint32_t i = 0; i < more->count; i++)
-        cover_add(cover, more->areas[i]);
+        lease_scope_add(scope, more->entries[i]);
 }
 
-bool cover_has(const struct cover *cover, uint64_t id)
+bool lease_scope_has(const struct lease_scope *scope, uint64_t id)
 {
-    return !cover->bounded || has_area(cover, cover_slot_area(id)) || has_area(cover, id);
+    return !scope->bounded || has_entry(scope, lease_scope_slot_entry(id)) || has_entry(scope, id);
 }
 
-bool cover_equal(const struct cover *a, const struct cover *b)
+bool lease_scope_equal(const struct lease_scope *a, const struct lease_scope *b)
 {
     return a->bounded == b->bounded && a->count == b->count &&
-           (a->count == 0 || memcmp(a->areas, b->areas, a->count * sizeof *a->areas) == 0);
+           (a->count == 0 || memcmp(a->entries, b->entries, a->count * sizeof *a->entries) == 0);
 }
 
-/* --- in the log --- */
+/* --- AOF encoding --- */
 
-char *cover_encode(char *at, const struct cover *areas, bool replaces)
+char *lease_scope_encode(char *at, const struct lease_scope *scope, bool replaces)
 {
-    at = put_varint(at, !areas->bounded ? CODE_EVERYTHING : replaces ? CODE_REPLACED : CODE_GROWS);
-    at = put_varint(at, areas->count);
-    for (uint32_t i = 0; i < areas->count; i++)
-        at = put_varint(put_varint(at, id_slot(areas->areas[i])), id_sequence(areas->areas[i]));
+    at = put_varint(at, !scope->bounded ? CODE_UNBOUNDED : replaces ? CODE_REPLACE : CODE_ADD);
+    at = put_varint(at, scope->count);
+    for (uint32_t i = 0; i < scope->count; i++)
+        at = put_varint(put_varint(at, id_slot(scope->entries[i])), id_sequence(scope->entries[i]));
     return at;
 }
 
-void cover_decode(struct cover *cover, struct decode *decode)
+void lease_scope_decode(struct lease_scope *scope, struct decode *decode)
 {
-    uint64_t code = decode_varint_to(decode, CODE_EVERYTHING);
+    uint64_t code = decode_varint_to(decode, CODE_UNBOUNDED);
     uint64_t count = decode_varint_to(decode, COVER_AREAS_MAX);
-    if (code != CODE_GROWS)
-        cover_close(cover);
-    if (code == CODE_REPLACED)
-        *cover = COVER_NOTHING;
+    if (code != CODE_ADD)
+        lease_scope_close(scope);
+    if (code == CODE_REPLACE)
+        *scope = LEASE_SCOPE_EMPTY;
     for (; count > 0 && !decode->bad; count--) {
         unsigned slot = (unsigned)decode_varint_to(decode, SLOTS - 1);
-        cover_add(cover, id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX)));
+        lease_scope_add(scope, id_make(slot, decode_varint_to(decode, ID_SEQUENCE_MAX)));
     }
     if (decode->bad)
-        cover_close(cover);
+        lease_scope_close(scope);
 }
 
-/* --- footprints --- */
+/* --- write sets --- */
 
-/* False: there is no room for the area. */
-static bool put(struct footprint *footprint, uint64_t area)
+/* Adds an entry unless it is already covered. Returns false if the write set is full. */
+static bool write_set_put(struct write_set *write_set, uint64_t entry)
 {
-    for (unsigned i = 0; i < footprint->count; i++)
-        if (footprint->areas[i] == area || footprint->areas[i] == cover_slot_area(area))
+    for (unsigned i = 0; i < write_set->count; i++)
+        if (write_set->entries[i] == entry || write_set->entries[i] == lease_scope_slot_entry(entry))
             return true;
-    if (footprint->count == FOOTPRINT_AREAS)
+    if (write_set->count == WRITE_SET_ENTRIES_MAX)
         return false;
-    footprint->areas[footprint->count++] = area;
+    write_set->entries[write_set->count++] = entry;
     return true;
 }
 
-void footprint_add(struct footprint *footprint, uint64_t id)
+void write_set_add(struct write_set *write_set, uint64_t id)
 {
-    if (!footprint->bounded || put(footprint, id))
+    if (!write_set->bounded || write_set_put(write_set, id))
         return;
-    struct footprint slots = FOOTPRINT_NOTHING;
-    for (unsigned i = 0; i < footprint->count; i++)
-        (void)put(&slots, cover_slot_area(footprint->areas[i]));
-    *footprint = put(&slots, cover_slot_area(id)) ? slots : (struct footprint){0};
+    struct write_set slots = WRITE_SET_EMPTY;
+    for (unsigned i = 0; i < write_set->count; i++)
+        (void)write_set_put(&slots, lease_scope_slot_entry(write_set->entries[i]));
+    *write_set = write_set_put(&slots, lease_scope_slot_entry(id)) ? slots : (struct write_set){0};
 }
 
-void footprint_add_effect(struct footprint *footprint, const struct effect *effect)
+void write_set_add_effect(struct write_set *write_set, const struct effect *effect)
 {
-    struct kv_change changes[CHANGES_MAX];
-    if (effect->kind == EFFECT_DETACH) /* the nodes below it may have been created anywhere */
-        *footprint = (struct footprint){0};
-    size_t count = changes_of(effect, changes);
+    struct kv_change changes[INVALIDATIONS_MAX];
+    if (effect->kind == EFFECT_DETACH) /* its descendants may have any origin slot */
+        *write_set = (struct write_set){0};
+    size_t count = invalidations_for_effect(effect, changes);
     for (size_t i = 0; i < count; i++)
-        footprint_add(footprint, changes[i].id);
+        write_set_add(write_set, changes[i].id);
 }
 
-static bool has_any_of_slot(const struct cover *cover, unsigned slot)
+static bool has_any_of_slot(const struct lease_scope *scope, unsigned slot)
 {
-    for (uint32_t i = 0; i < cover->count; i++)
-        if (id_slot(cover->areas[i]) == slot)
+    for (uint32_t i = 0; i < scope->count; i++)
+        if (id_slot(scope->entries[i]) == slot)
             return true;
     return false;
 }
 
-bool cover_meets(const struct cover *cover, const struct footprint *footprint)
+bool lease_scope_intersects(const struct lease_scope *scope, const struct write_set *write_set)
 {
-    if (!cover->bounded || !footprint->bounded)
-        return !cover->bounded || cover->count > 0;
-    for (unsigned i = 0; i < footprint->count; i++) {
-        uint64_t area = footprint->areas[i];
-        if (area == cover_slot_area(area) ? has_any_of_slot(cover, id_slot(area)) : cover_has(cover, area))
+    if (!scope->bounded || !write_set->bounded)
+        return !scope->bounded || scope->count > 0;
+    for (unsigned i = 0; i < write_set->count; i++) {
+        uint64_t entry = write_set->entries[i];
+        if (entry == lease_scope_slot_entry(entry) ? has_any_of_slot(scope, id_slot(entry))
+                                                   : lease_scope_has(scope, entry))
             return true;
     }
     return false;

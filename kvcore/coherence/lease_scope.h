@@ -1,16 +1,17 @@
-/* A cover: a small set of areas that contains every node which a session may have cached, or locked. Pure.
- * kvcore/store/session/exec_cover.c tells what covers are for, and keeps them true.
+/* A lease scope: a compact superset of the inodes that a session may have cached or locked. Scopes are replicated,
+ * while the leases and locks themselves are not, so after a restart or failover only requests within a session's scope
+ * have to wait for that session. kvcore/store/session/exec_cover.c maintains the scopes. No I/O.
  *
- * An AREA is one of two things, and both are written as an id:
+ * A scope is a set of entries, each encoded as an id:
  *
- *   a slot     all nodes that were created below one top-level name: id_make(slot, 0), which no node has
- *   one node   its id; for the root and what is directly in it, so that `ls /` does not cover the whole store
+ *   a hash slot   all inodes created under the slot's top-level names: id_make(slot, 0), which is no inode's id
+ *   one inode     its id; used for the root and its direct children, so that `ls /` does not cover the whole store
  *
- * A node's id has the slot of its creation, and never changes. So a node stays in its areas whatever happens to its
- * names: rename, link, unlink. An entry counts as its directory, which changes with it.
+ * An id contains the inode's origin slot and never changes, so rename, link and unlink cannot move an inode out of a
+ * scope. A directory entry is represented by its directory, which is modified along with it.
  *
- * Rejected: areas by a node's present top-level name. A rename would move a whole subtree into another area, a file
- * with hard links would be in many, and one without a name in none.
+ * Rejected: scopes by an inode's current top-level name. A rename would move a whole subtree to another scope entry, a
+ * file with hard links would be in many, and an unlinked file in none.
  */
 #ifndef KV_COHERENCE_LEASE_SCOPE_H
 #define KV_COHERENCE_LEASE_SCOPE_H
@@ -21,51 +22,53 @@
 
 struct effect;
 
-/* Zeroed: it covers everything. */
-struct cover {
-    uint64_t *areas; /* ascending */
+/* A zeroed scope is unbounded. */
+struct lease_scope {
+    uint64_t *entries; /* in ascending order */
     uint32_t count;
-    bool bounded; /* false: it covers everything */
+    bool bounded; /* if false, the scope contains every inode */
 };
 
-#define COVER_NOTHING ((struct cover){.bounded = true})
+#define LEASE_SCOPE_EMPTY ((struct lease_scope){.bounded = true})
 
-static inline uint64_t cover_slot_area(uint64_t id) { return id_make(id_slot(id), 0); }
+static inline uint64_t lease_scope_slot_entry(uint64_t id) { return id_make(id_slot(id), 0); }
 
-/* Frees the cover's memory. It then covers everything. */
-void cover_close(struct cover *cover);
-/* Beyond COVER_AREAS_MAX, or without memory, the cover grows to everything. */
-void cover_add(struct cover *cover, uint64_t area);
-void cover_add_all(struct cover *cover, const struct cover *more);
+/* Frees the scope's memory, and leaves it unbounded. */
+void lease_scope_close(struct lease_scope *scope);
+/* Adds an entry. The scope becomes unbounded if it would exceed COVER_AREAS_MAX entries, or if out of memory. */
+void lease_scope_add(struct lease_scope *scope, uint64_t entry);
+void lease_scope_add_all(struct lease_scope *scope, const struct lease_scope *more);
 
-bool cover_has(const struct cover *cover, uint64_t id);
-bool cover_equal(const struct cover *a, const struct cover *b);
+bool lease_scope_has(const struct lease_scope *scope, uint64_t id);
+bool lease_scope_equal(const struct lease_scope *a, const struct lease_scope *b);
 
-/* A change of a cover, as the log has it (docs/reference/formats.md). */
-enum { COVER_CODE_BYTES_MAX = 1 + VARINT_BYTES_MAX + COVER_AREAS_MAX * (2 + VARINT_BYTES_MAX) };
+/* The maximum size of a scope update in the AOF (docs/reference/formats.md). */
+enum { LEASE_SCOPE_ENCODED_BYTES_MAX = 1 + VARINT_BYTES_MAX + COVER_AREAS_MAX * (2 + VARINT_BYTES_MAX) };
 
-/* Writes that a cover is replaced by `areas`, or grows by them. Returns the end of what it has written. */
-char *cover_encode(char *at, const struct cover *areas, bool replaces);
-/* Reads such a change and applies it. If it is invalid, the cover grows to everything. */
-void cover_decode(struct cover *cover, struct decode *decode);
+/* Encodes an update that adds the entries of `scope`, or replaces all entries with them. Returns the end of the
+ * output. */
+char *lease_scope_encode(char *at, const struct lease_scope *scope, bool replaces);
+/* Decodes an update and applies it. An invalid update makes the scope unbounded. */
+void lease_scope_decode(struct lease_scope *scope, struct decode *decode);
 
-enum { FOOTPRINT_AREAS = 4 }; /* a rename changes two directories and two nodes */
+enum { WRITE_SET_ENTRIES_MAX = 4 }; /* a rename modifies two directories and two inodes */
 
-/* The areas that one request has changed. Zeroed: unknown, so all. */
-struct footprint {
-    uint64_t areas[FOOTPRINT_AREAS];
+/* The scope entries that one request has modified. A zeroed write set is unbounded: anything may have changed. */
+struct write_set {
+    uint64_t entries[WRITE_SET_ENTRIES_MAX];
     uint8_t count;
     bool bounded;
 };
 
-#define FOOTPRINT_NOTHING ((struct footprint){.bounded = true})
+#define WRITE_SET_EMPTY ((struct write_set){.bounded = true})
 
-/* Adds a node. Too many nodes become their slots, and too many slots everything. */
-void footprint_add(struct footprint *footprint, uint64_t id);
-/* Adds the nodes of which a cache must forget something after this applied effect. */
-void footprint_add_effect(struct footprint *footprint, const struct effect *effect);
+/* Adds an inode. On overflow the inodes are widened to their slots, and if these overflow too, the set becomes
+ * unbounded. */
+void write_set_add(struct write_set *write_set, uint64_t id);
+/* Adds the inodes that an applied effect invalidates. */
+void write_set_add_effect(struct write_set *write_set, const struct effect *effect);
 
-/* May a node be in both? */
-bool cover_meets(const struct cover *cover, const struct footprint *footprint);
+/* Returns whether an inode may be in both the scope and the write set. */
+bool lease_scope_intersects(const struct lease_scope *scope, const struct write_set *write_set);
 
 #endif

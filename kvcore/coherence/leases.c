@@ -8,29 +8,29 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, DAMP_SLOTS = 4096 };
+enum { SLAB_RECORDS = 1024, BUCKETS_FIRST = 1024, THROTTLE_ENTRIES = 4096 };
 
-/* The leases of one lessee for one node. While it has any, the holder is in the list by age; afterwards in its lessee's
- * list of ended holders. */
+/* One holder's leases on one inode and its entries. The record is in the table's LRU list while it has leases, and then
+ * in its holder's list of ended records. */
 struct lease_record {
-    uint64_t node;
-    uint64_t ticket;        /* ticket of the last recall from this holder */
-    struct hash_set *names; /* leased entries, if the node is a directory */
-    uint32_t lessee;
-    uint32_t next;         /* in the hash table's bucket, or in the list of free holders */
-    uint32_t newer, older; /* in the list by age, or in that of ended holders */
-    uint32_t lessee_next, lessee_previous;
+    uint64_t inode;
+    uint64_t recall_seq;    /* sequence number of this record's last recall */
+    struct hash_set *names; /* hashes of the leased entries, if the inode is a directory */
+    uint32_t holder;
+    uint32_t next;         /* next record in the hash chain or the free list */
+    uint32_t newer, older; /* links in the LRU list or the list of ended records */
+    uint32_t holder_next, holder_previous;
     bool attributes;
     bool ended;
-    bool is_pending_entry;   /* holds no leases: `node` is the entry_key of an entry that the lessee may still show */
-    bool is_traversal;       /* the current or last lease of the attributes is a traversal lease */
-    bool was_recalled_fully; /* an unacknowledged recall is about more than an entry or a traversal lease's times */
+    bool is_pending_entry;   /* has no leases; `inode` is the entry_key of a pending entry */
+    bool is_traversal;       /* the current or last attribute lease is a traversal lease */
+    bool was_recalled_fully; /* an unacknowledged recall covers more than an entry or a traversal lease's times */
     bool is_linker;          /* see leases_mark_linker */
 };
 
-static_assert(sizeof(struct lease_record) <= 60, "with its bucket a holder takes 64 bytes");
+static_assert(sizeof(struct lease_record) <= 60, "a record and its bucket take 64 bytes");
 
-struct lease_damp {
+struct lease_throttle {
     uint64_t key;
     int64_t since_ms;
     int64_t until_ms;
@@ -44,7 +44,7 @@ static struct lease_record *at(const struct leases *leases, uint32_t index)
 
 static bool is_abandoned(const struct leases *leases, const struct lease_record *record)
 {
-    return leases->abandoned && leases->lessees[record->lessee]->is_abandoned;
+    return leases->abandoned && leases->holders[record->holder]->is_abandoned;
 }
 
 static uint64_t mix(uint64_t id)
@@ -64,17 +64,17 @@ static uint64_t entry_key(const struct leases *leases, uint64_t dir, struct byte
     return hash_of(leases, name) + mix(dir);
 }
 
-/* --- holders --- */
+/* --- records --- */
 
-static uint32_t *bucket_of(const struct leases *leases, uint64_t node)
+static uint32_t *bucket_of(const struct leases *leases, uint64_t inode)
 {
-    uint32_t bucket = (uint32_t)mix(node) & (leases->bucket_count - 1);
+    uint32_t bucket = (uint32_t)mix(inode) & (leases->bucket_count - 1);
     return &leases->buckets[bucket < leases->buckets_used ? bucket : bucket - leases->bucket_count / 2];
 }
 
-static void chain_in(struct leases *leases, uint32_t index)
+static void bucket_insert(struct leases *leases, uint32_t index)
 {
-    uint32_t *bucket = bucket_of(leases, at(leases, index)->node);
+    uint32_t *bucket = bucket_of(leases, at(leases, index)->inode);
     at(leases, index)->next = *bucket;
     *bucket = index;
 }
@@ -98,12 +98,12 @@ static bool bucket_split(struct leases *leases)
     *old = leases->buckets[leases->buckets_used++] = 0;
     for (uint32_t next; index; index = next) {
         next = at(leases, index)->next;
-        chain_in(leases, index);
+        bucket_insert(leases, index);
     }
     return true;
 }
 
-/* Adds a slab of free holders. */
+/* Adds a slab of free records. */
 static bool slab_new(struct leases *leases)
 {
     struct lease_record **slabs = realloc(leases->slabs, (leases->slab_count + 1) * sizeof *slabs);
@@ -118,23 +118,23 @@ static bool slab_new(struct leases *leases)
     return true;
 }
 
-static uint32_t record_find(const struct leases *leases, const struct lessee *lessee, uint64_t node)
+static uint32_t record_find(const struct leases *leases, const struct lease_holder *holder, uint64_t inode)
 {
-    uint32_t index = *bucket_of(leases, node);
-    while (index && (at(leases, index)->node != node || at(leases, index)->lessee != lessee->index))
+    uint32_t index = *bucket_of(leases, inode);
+    while (index && (at(leases, index)->inode != inode || at(leases, index)->holder != holder->index))
         index = at(leases, index)->next;
     return index;
 }
 
-/* A holder is in one of two lists, which use the same links. */
-static void list_out(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
+/* A record is in either the LRU list or a list of ended records, so both lists use the same links. */
+static void list_remove(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
     *(record->older ? &at(leases, record->older)->newer : oldest) = record->newer;
     *(record->newer ? &at(leases, record->newer)->older : newest) = record->older;
 }
 
-static void list_in(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
+static void list_append(struct leases *leases, uint32_t *oldest, uint32_t *newest, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
     record->older = *newest;
@@ -146,14 +146,14 @@ static void list_in(struct leases *leases, uint32_t *oldest, uint32_t *newest, u
 static void unlist(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
-    struct lessee *lessee = leases->lessees[record->lessee];
+    struct lease_holder *holder = leases->holders[record->holder];
     if (record->ended)
-        list_out(leases, &lessee->oldest_ended, &lessee->newest_ended, index);
+        list_remove(leases, &holder->oldest_ended, &holder->newest_ended, index);
     else
-        list_out(leases, &leases->oldest, &leases->newest, index);
+        list_remove(leases, &leases->oldest, &leases->newest, index);
 }
 
-static uint32_t record_new(struct leases *leases, struct lessee *lessee, uint64_t node)
+static uint32_t record_new(struct leases *leases, struct lease_holder *holder, uint64_t inode)
 {
     if (leases->record_count >= leases->buckets_used && !bucket_split(leases))
         return 0;
@@ -165,13 +165,13 @@ static uint32_t record_new(struct leases *leases, struct lessee *lessee, uint64_
     else
         return 0;
     *at(leases, index) =
-        (struct lease_record){.node = node, .lessee = lessee->index, .lessee_next = lessee->first, .ended = false};
-    if (lessee->first)
-        at(leases, lessee->first)->lessee_previous = index;
-    lessee->first = index;
+        (struct lease_record){.inode = inode, .holder = holder->index, .holder_next = holder->first, .ended = false};
+    if (holder->first)
+        at(leases, holder->first)->holder_previous = index;
+    holder->first = index;
     leases->record_count++;
-    chain_in(leases, index);
-    list_in(leases, &leases->oldest, &leases->newest, index);
+    bucket_insert(leases, index);
+    list_append(leases, &leases->oldest, &leases->newest, index);
     return index;
 }
 
@@ -184,13 +184,13 @@ static void names_drop(struct leases *leases, struct lease_record *record)
 static void record_free(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
-    struct lessee *lessee = leases->lessees[record->lessee];
+    struct lease_holder *holder = leases->holders[record->holder];
     unlist(leases, index);
-    *(record->lessee_previous ? &at(leases, record->lessee_previous)->lessee_next : &lessee->first) =
-        record->lessee_next;
-    if (record->lessee_next)
-        at(leases, record->lessee_next)->lessee_previous = record->lessee_previous;
-    uint32_t *link = bucket_of(leases, record->node);
+    *(record->holder_previous ? &at(leases, record->holder_previous)->holder_next : &holder->first) =
+        record->holder_next;
+    if (record->holder_next)
+        at(leases, record->holder_next)->holder_previous = record->holder_previous;
+    uint32_t *link = bucket_of(leases, record->inode);
     while (*link != index)
         link = &at(leases, *link)->next;
     *link = record->next;
@@ -199,23 +199,27 @@ static void record_free(struct leases *leases, uint32_t index)
     leases->free = index;
     leases->record_count--;
     leases->pending_entries -= record->is_pending_entry;
-    record->is_pending_entry = false; /* for pending_find */
+    record->is_pending_entry = false; /* invalidates the hints of pending_find */
 }
 
-static void counted(struct leases *leases, struct lessee *lessee, int more)
+static void adjust_count(struct leases *leases, struct lease_holder *holder, int delta)
 {
-    leases->count += (size_t)more;
-    lessee->count += (size_t)more;
+    leases->count += (size_t)delta;
+    holder->count += (size_t)delta;
 }
 
-/* --- life --- */
+/* --- setup and teardown --- */
 
-int leases_init(struct leases *leases, uint64_t seed, leases_tell *tell, void *user)
+int leases_init(struct leases *leases, uint64_t seed, leases_recall_fn *on_recall, void *user)
 {
-    *leases = (struct leases){
-        .max = LEASES_MAX, .leave_max = SIZE_MAX, .seed = seed, .tell = tell, .advise = tell, .user = user};
-    leases->damp = calloc(DAMP_SLOTS, sizeof *leases->damp);
-    if (leases->damp && buckets_resize(leases, BUCKETS_FIRST)) {
+    *leases = (struct leases){.max = LEASES_MAX,
+                              .leave_max = SIZE_MAX,
+                              .seed = seed,
+                              .on_recall = on_recall,
+                              .on_advisory_recall = on_recall,
+                              .user = user};
+    leases->throttle = calloc(THROTTLE_ENTRIES, sizeof *leases->throttle);
+    if (leases->throttle && buckets_resize(leases, BUCKETS_FIRST)) {
         leases->buckets_used = BUCKETS_FIRST;
         memset(leases->buckets, 0, BUCKETS_FIRST * sizeof *leases->buckets);
         return 0;
@@ -230,179 +234,182 @@ void leases_close(struct leases *leases)
         free(at(leases, i)->names);
     for (uint32_t i = 0; i < leases->slab_count; i++)
         free(leases->slabs[i]);
-    for (struct lessee *lessee = leases->abandoned, *next; lessee; lessee = next) {
-        next = lessee->next_abandoned;
-        free(lessee);
+    for (struct lease_holder *holder = leases->abandoned, *next; holder; holder = next) {
+        next = holder->next_abandoned;
+        free(holder);
     }
     free(leases->slabs);
     free(leases->buckets);
-    free(leases->lessees);
-    free(leases->damp);
+    free(leases->holders);
+    free(leases->throttle);
     *leases = (struct leases){0};
 }
 
-int leases_join(struct leases *leases, struct lessee *lessee)
+int leases_join(struct leases *leases, struct lease_holder *holder)
 {
     uint32_t index = 0;
-    while (index < leases->lessee_count && leases->lessees[index])
+    while (index < leases->holder_count && leases->holders[index])
         index++;
-    if (index == leases->lessee_count) {
+    if (index == leases->holder_count) {
         uint32_t count = index ? index * 2 : 16;
-        struct lessee **lessees = realloc(leases->lessees, count * sizeof(struct lessee *));
-        if (!lessees)
+        struct lease_holder **holders = realloc(leases->holders, count * sizeof(struct lease_holder *));
+        if (!holders)
             return -ENOMEM;
-        memset(lessees + index, 0, (count - index) * sizeof(struct lessee *));
-        leases->lessees = lessees;
-        leases->lessee_count = count;
+        memset(holders + index, 0, (count - index) * sizeof(struct lease_holder *));
+        leases->holders = holders;
+        leases->holder_count = count;
     }
-    *lessee = (struct lessee){.ticket = 1, .index = index};
-    leases->lessees[index] = lessee;
+    *holder = (struct lease_holder){.recall_seq = 1, .index = index};
+    leases->holders[index] = holder;
     return 0;
 }
 
-static int leases_of(const struct lease_record *record)
+static int count_leases(const struct lease_record *record)
 {
     return record->attributes + (record->names ? (int)record->names->count : 0);
 }
 
-/* Frees up to `max` holders of the lessee, and returns how many. */
-static size_t free_records(struct leases *leases, struct lessee *lessee, size_t max)
+/* Frees up to `max` of the holder's records, and returns their number. */
+static size_t free_records(struct leases *leases, struct lease_holder *holder, size_t max)
 {
     size_t freed = 0;
-    for (; lessee->first && freed < max; freed++) {
-        counted(leases, lessee, -leases_of(at(leases, lessee->first)));
-        record_free(leases, lessee->first);
+    for (; holder->first && freed < max; freed++) {
+        adjust_count(leases, holder, -count_leases(at(leases, holder->first)));
+        record_free(leases, holder->first);
     }
     return freed;
 }
 
-void leases_leave(struct leases *leases, struct lessee *lessee)
+void leases_leave(struct leases *leases, struct lease_holder *holder)
 {
-    free_records(leases, lessee, leases->leave_max);
-    struct lessee *copy = lessee->first ? malloc(sizeof *copy) : NULL;
+    free_records(leases, holder, leases->leave_max);
+    struct lease_holder *copy = holder->first ? malloc(sizeof *copy) : NULL;
     if (copy) {
-        *copy = *lessee;
-        copy->acknowledged = UINT64_MAX; /* so that no change waits for it */
+        *copy = *holder;
+        copy->acknowledged = UINT64_MAX; /* so that no write waits for the copy */
         copy->is_abandoned = true;
         copy->next_abandoned = leases->abandoned;
         leases->abandoned = copy;
     } else {
-        free_records(leases, lessee, SIZE_MAX);
+        free_records(leases, holder, SIZE_MAX);
     }
-    leases->lessees[lessee->index] = copy;
-    lessee->count = lessee->first = 0;
+    leases->holders[holder->index] = copy;
+    holder->count = holder->first = 0;
 }
 
-void leases_sweep(struct leases *leases, size_t max)
+void leases_purge(struct leases *leases, size_t max)
 {
-    for (struct lessee *lessee; max > 0 && (lessee = leases->abandoned);) {
-        max -= free_records(leases, lessee, max);
-        if (lessee->first)
+    for (struct lease_holder *holder; max > 0 && (holder = leases->abandoned);) {
+        max -= free_records(leases, holder, max);
+        if (holder->first)
             return;
-        leases->abandoned = lessee->next_abandoned;
-        leases->lessees[lessee->index] = NULL;
-        free(lessee);
+        leases->abandoned = holder->next_abandoned;
+        leases->holders[holder->index] = NULL;
+        free(holder);
     }
 }
 
-void leases_each_node(const struct leases *leases, const struct lessee *lessee,
-                      void (*on_node)(void *user, uint64_t id), void *user)
+void leases_each_inode(const struct leases *leases, const struct lease_holder *holder,
+                       void (*on_inode)(void *user, uint64_t id), void *user)
 {
-    for (uint32_t index = lessee->first; index; index = at(leases, index)->lessee_next)
+    for (uint32_t index = holder->first; index; index = at(leases, index)->holder_next)
         if (!at(leases, index)->is_pending_entry)
-            on_node(user, at(leases, index)->node);
+            on_inode(user, at(leases, index)->inode);
 }
 
-/* --- damping --- */
+/* --- throttling --- */
 
-static struct lease_damp *damp_of(struct leases *leases, uint64_t key) { return &leases->damp[key % DAMP_SLOTS]; }
-
-static bool is_damped(struct leases *leases, uint64_t key, int64_t now_ms)
+static struct lease_throttle *throttle_of(struct leases *leases, uint64_t key)
 {
-    const struct lease_damp *damp = damp_of(leases, key);
-    bool damped = damp->key == key && now_ms < damp->until_ms;
-    leases->damped += damped;
-    return damped;
+    return &leases->throttle[key % THROTTLE_ENTRIES];
 }
 
-static void damp_count(struct leases *leases, uint64_t key, int64_t now_ms)
+static bool is_throttled(struct leases *leases, uint64_t key, int64_t now_ms)
 {
-    struct lease_damp *damp = damp_of(leases, key);
-    if (damp->key != key || now_ms - damp->since_ms >= LEASE_DAMP_MS)
-        *damp = (struct lease_damp){.key = key, .since_ms = now_ms};
-    if (++damp->recalls >= LEASE_DAMP_RECALLS)
-        damp->until_ms = now_ms + LEASE_DAMP_MS;
+    const struct lease_throttle *throttle = throttle_of(leases, key);
+    bool throttled = throttle->key == key && now_ms < throttle->until_ms;
+    leases->throttled += throttled;
+    return throttled;
 }
 
-static uint64_t key_of(const struct lessee *lessee, uint64_t node, uint64_t hash)
+static void count_recall(struct leases *leases, uint64_t key, int64_t now_ms)
 {
-    return mix(node + hash + mix(lessee->index + 1));
+    struct lease_throttle *throttle = throttle_of(leases, key);
+    if (throttle->key != key || now_ms - throttle->since_ms >= LEASE_DAMP_MS)
+        *throttle = (struct lease_throttle){.key = key, .since_ms = now_ms};
+    if (++throttle->recalls >= LEASE_DAMP_RECALLS)
+        throttle->until_ms = now_ms + LEASE_DAMP_MS;
+}
+
+static uint64_t throttle_key(const struct lease_holder *holder, uint64_t inode, uint64_t hash)
+{
+    return mix(inode + hash + mix(holder->index + 1));
 }
 
 /* --- grants --- */
 
-/* Recalls everything from a holder, since LEASES_MAX is reached. */
-static void push_out(struct leases *leases, uint32_t index);
+/* Recalls all leases of a record, for example because LEASES_MAX is reached. */
+static void recall_all(struct leases *leases, uint32_t index);
 
-static uint32_t record_for_grant(struct leases *leases, struct lessee *lessee, uint64_t node)
+static uint32_t record_for_grant(struct leases *leases, struct lease_holder *holder, uint64_t inode)
 {
-    for (; leases->count >= leases->max && leases->oldest; leases->pushed_out++)
-        push_out(leases, leases->oldest);
-    uint32_t index = record_find(leases, lessee, node);
+    for (; leases->count >= leases->max && leases->oldest; leases->evicted++)
+        recall_all(leases, leases->oldest);
+    uint32_t index = record_find(leases, holder, inode);
     if (!index)
-        return record_new(leases, lessee, node);
+        return record_new(leases, holder, inode);
     unlist(leases, index);
     at(leases, index)->ended = false;
-    list_in(leases, &leases->oldest, &leases->newest, index);
+    list_append(leases, &leases->oldest, &leases->newest, index);
     return index;
 }
 
-/* Ends a holder without leases. It is freed when its last recall is acknowledged, or at once if no acknowledgement is
- * awaited. */
+/* Ends the record if it has no leases. It is freed when its last recall is acknowledged, or immediately if no
+ * acknowledgement is outstanding. */
 static void end_if_empty(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
-    struct lessee *lessee = leases->lessees[record->lessee];
+    struct lease_holder *holder = leases->holders[record->holder];
     if (record->attributes || record->names || record->ended)
         return;
-    if (record->ticket <= lessee->acknowledged) {
+    if (record->recall_seq <= holder->acknowledged) {
         record_free(leases, index);
         return;
     }
     unlist(leases, index);
     record->ended = true;
-    list_in(leases, &lessee->oldest_ended, &lessee->newest_ended, index);
+    list_append(leases, &holder->oldest_ended, &holder->newest_ended, index);
 }
 
-bool leases_grant(struct leases *leases, struct lessee *lessee, uint64_t id, bool always, int64_t now_ms)
+bool leases_grant(struct leases *leases, struct lease_holder *holder, uint64_t id, bool always, int64_t now_ms)
 {
-    if (!always && is_damped(leases, key_of(lessee, id, 0), now_ms))
+    if (!always && is_throttled(leases, throttle_key(holder, id, 0), now_ms))
         return false;
-    uint32_t index = record_for_grant(leases, lessee, id);
+    uint32_t index = record_for_grant(leases, holder, id);
     if (!index)
         return false;
     struct lease_record *record = at(leases, index);
-    counted(leases, lessee, !record->attributes);
+    adjust_count(leases, holder, !record->attributes);
     leases->granted += !record->attributes;
     record->is_traversal &= record->attributes;
     record->attributes = true;
     return true;
 }
 
-void leases_set_traversal(struct leases *leases, const struct lessee *lessee, uint64_t dir, bool is_traversal)
+void leases_set_traversal(struct leases *leases, const struct lease_holder *holder, uint64_t dir, bool is_traversal)
 {
-    uint32_t index = record_find(leases, lessee, dir);
+    uint32_t index = record_find(leases, holder, dir);
     if (index)
         at(leases, index)->is_traversal = is_traversal;
 }
 
-bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, bool always,
-                        int64_t now_ms)
+bool leases_grant_entry(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
+                        bool always, int64_t now_ms)
 {
     uint64_t hash = hash_of(leases, name);
-    if (!always && is_damped(leases, key_of(lessee, dir, hash), now_ms))
+    if (!always && is_throttled(leases, throttle_key(holder, dir, hash), now_ms))
         return false;
-    uint32_t index = record_for_grant(leases, lessee, dir);
+    uint32_t index = record_for_grant(leases, holder, dir);
     if (!index)
         return false;
     struct lease_record *record = at(leases, index);
@@ -411,7 +418,7 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
     leases->memory_bytes -= hash_set_bytes(record->names);
     bool added = hash_set_add(&record->names, hash);
     leases->memory_bytes += hash_set_bytes(record->names);
-    counted(leases, lessee, added);
+    adjust_count(leases, holder, added);
     leases->granted += added;
     end_if_empty(leases, index);
     return added;
@@ -420,83 +427,85 @@ bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t d
 bool leases_has(const struct leases *leases, uint64_t id)
 {
     uint32_t index = *bucket_of(leases, id);
-    while (index && (at(leases, index)->node != id || !at(leases, index)->attributes))
+    while (index && (at(leases, index)->inode != id || !at(leases, index)->attributes))
         index = at(leases, index)->next;
     return index;
 }
 
-bool leases_has_record(const struct leases *leases, const struct lessee *lessee, uint64_t id)
+bool leases_has_record(const struct leases *leases, const struct lease_holder *holder, uint64_t id)
 {
-    return record_find(leases, lessee, id);
+    return record_find(leases, holder, id);
 }
 
-bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name)
+bool leases_has_entry(const struct leases *leases, const struct lease_holder *holder, uint64_t dir, struct bytes name)
 {
-    uint32_t index = record_find(leases, lessee, dir);
+    uint32_t index = record_find(leases, holder, dir);
     return index && hash_set_has(at(leases, index)->names, hash_of(leases, name));
 }
 
-/* --- entries that a lessee may still show in their old state --- */
+/* --- pending entries --- */
 
-/* As record_find. One change makes an entry pending for many lessees in a row, so their chain is walked only once. */
-static uint32_t pending_find(struct leases *leases, const struct lessee *lessee, uint64_t key)
+/* Like record_find. One write makes an entry pending for many holders in a row, so the hash chain is walked only once
+ * and the results are cached in the holders. */
+static uint32_t pending_find(struct leases *leases, const struct lease_holder *holder, uint64_t key)
 {
     for (uint32_t index = leases->hinted_key == key ? 0 : *bucket_of(leases, key); index;
          index = at(leases, index)->next)
-        if (at(leases, index)->node == key)
-            leases->lessees[at(leases, index)->lessee]->pending_hint = index;
+        if (at(leases, index)->inode == key)
+            leases->holders[at(leases, index)->holder]->pending_hint = index;
     leases->hinted_key = key;
-    const struct lease_record *record = lessee->pending_hint ? at(leases, lessee->pending_hint) : NULL;
-    bool is_valid = record && record->is_pending_entry && record->node == key && record->lessee == lessee->index;
-    return is_valid ? lessee->pending_hint : 0;
+    const struct lease_record *record = holder->pending_hint ? at(leases, holder->pending_hint) : NULL;
+    bool is_valid = record && record->is_pending_entry && record->inode == key && record->holder == holder->index;
+    return is_valid ? holder->pending_hint : 0;
 }
 
-bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, uint64_t ticket)
+bool leases_add_pending(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
+                        uint64_t recall_seq)
 {
     uint64_t key = entry_key(leases, dir, name);
-    uint32_t index = pending_find(leases, lessee, key);
-    if (!index && !(index = record_new(leases, lessee, key)))
+    uint32_t index = pending_find(leases, holder, key);
+    if (!index && !(index = record_new(leases, holder, key)))
         return false;
-    lessee->pending_hint = index;
+    holder->pending_hint = index;
     struct lease_record *record = at(leases, index);
     leases->pending_entries += !record->is_pending_entry;
     record->is_pending_entry = true;
-    record->ticket = ticket > record->ticket ? ticket : record->ticket;
+    record->recall_seq = recall_seq > record->recall_seq ? recall_seq : record->recall_seq;
     end_if_empty(leases, index);
     return true;
 }
 
 void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes name,
-                         void (*on_pending)(void *user, struct lessee *lessee, uint64_t ticket))
+                         void (*on_pending)(void *user, struct lease_holder *holder, uint64_t recall_seq))
 {
     if (!leases->pending_entries)
         return;
     uint64_t key = entry_key(leases, dir, name);
     for (uint32_t index = *bucket_of(leases, key); index;) {
         const struct lease_record *record = at(leases, index);
-        struct lessee *lessee = leases->lessees[record->lessee];
-        if (record->node == key && record->ticket > lessee->acknowledged)
-            on_pending(leases->user, lessee, record->ticket);
+        struct lease_holder *holder = leases->holders[record->holder];
+        if (record->inode == key && record->recall_seq > holder->acknowledged)
+            on_pending(leases->user, holder, record->recall_seq);
         index = record->next;
     }
 }
 
-bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t id)
+bool leases_mark_linker(struct leases *leases, struct lease_holder *holder, uint64_t id)
 {
-    if (!leases_grant(leases, lessee, id, true, 0))
+    if (!leases_grant(leases, holder, id, true, 0))
         return false;
-    at(leases, record_find(leases, lessee, id))->is_linker = true;
+    at(leases, record_find(leases, holder, id))->is_linker = true;
     return true;
 }
 
-struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except)
+struct lease_holder *leases_take_linker(struct leases *leases, uint64_t id, const struct lease_holder *except)
 {
     for (uint32_t index = *bucket_of(leases, id); index;) {
         struct lease_record *record = at(leases, index);
-        if (record->node == id && record->is_linker && leases->lessees[record->lessee] != except &&
+        if (record->inode == id && record->is_linker && leases->holders[record->holder] != except &&
             !is_abandoned(leases, record)) {
             record->is_linker = false;
-            return leases->lessees[record->lessee];
+            return leases->holders[record->holder];
         }
         index = record->next;
     }
@@ -505,45 +514,46 @@ struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const stru
 
 /* --- recalls --- */
 
-/* Does the change outdate nothing but the times and link count of a directory that the lessee only traverses? */
+/* Returns whether the change affects only the times and link count of a directory under a traversal lease. */
 static bool is_advisory(const struct lease_record *record, const struct kv_change *change)
 {
     return record->is_traversal && change->kind == KV_CHANGE_DATA;
 }
 
-static void told(struct leases *leases, struct lease_record *record, const struct kv_change *change)
+static void report_recall(struct leases *leases, struct lease_record *record, const struct kv_change *change)
 {
-    struct lessee *lessee = leases->lessees[record->lessee];
-    record->was_recalled_fully &= record->ticket > lessee->acknowledged;
+    struct lease_holder *holder = leases->holders[record->holder];
+    record->was_recalled_fully &= record->recall_seq > holder->acknowledged;
     record->was_recalled_fully |= !is_advisory(record, change) && !kv_change_is_named(change);
-    record->ticket = lessee->ticket;
+    record->recall_seq = holder->recall_seq;
     leases->recalled++;
-    (is_advisory(record, change) ? leases->advise : leases->tell)(leases->user, lessee, change, record->ticket);
+    (is_advisory(record, change) ? leases->on_advisory_recall : leases->on_recall)(leases->user, holder, change,
+                                                                                   record->recall_seq);
 }
 
-/* Reports the holder's unacknowledged recall for a change that found no lease to end. For a traversal lease a change of
- * an entry reports nothing: if that very entry was recalled, it is pending. */
+/* Reports the record's unacknowledged recall for a change that found no lease to end. Under a traversal lease, nothing
+ * is reported for a changed entry: if that same entry was recalled, it is tracked as pending. */
 static void report_unacknowledged(struct leases *leases, const struct lease_record *record,
                                   const struct kv_change *change)
 {
-    struct lessee *lessee = leases->lessees[record->lessee];
-    if (record->ticket <= lessee->acknowledged)
+    struct lease_holder *holder = leases->holders[record->holder];
+    if (record->recall_seq <= holder->acknowledged)
         return;
     if (!record->is_traversal || record->was_recalled_fully || change->kind == KV_CHANGE_ATTR)
-        leases->tell(leases->user, lessee, NULL, record->ticket);
+        leases->on_recall(leases->user, holder, NULL, record->recall_seq);
     else if (is_advisory(record, change))
-        leases->advise(leases->user, lessee, NULL, record->ticket);
+        leases->on_advisory_recall(leases->user, holder, NULL, record->recall_seq);
 }
 
-static void push_out(struct leases *leases, uint32_t index)
+static void recall_all(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
-    struct kv_change all = {.id = record->node, .kind = KV_CHANGE_ALL};
-    counted(leases, leases->lessees[record->lessee], -leases_of(record));
+    struct kv_change all = {.id = record->inode, .kind = KV_CHANGE_ALL};
+    adjust_count(leases, leases->holders[record->holder], -count_leases(record));
     record->attributes = false;
     names_drop(leases, record);
     if (!is_abandoned(leases, record))
-        told(leases, record, &all);
+        report_recall(leases, record, &all);
     end_if_empty(leases, index);
 }
 
@@ -551,8 +561,8 @@ void leases_recall_entries(struct leases *leases, uint64_t dir)
 {
     for (uint32_t index = *bucket_of(leases, dir), next; index; index = next) {
         next = at(leases, index)->next;
-        if (at(leases, index)->node == dir && at(leases, index)->names)
-            push_out(leases, index);
+        if (at(leases, index)->inode == dir && at(leases, index)->names)
+            recall_all(leases, index);
     }
 }
 
@@ -560,27 +570,27 @@ void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, 
 {
     for (uint32_t index = leases->oldest, next; index; index = next) {
         next = at(leases, index)->newer;
-        if (is_recalled(user, at(leases, index)->node))
-            push_out(leases, index);
+        if (is_recalled(user, at(leases, index)->inode))
+            recall_all(leases, index);
     }
 }
 
-void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_recalled)(void *user, uint64_t id),
-                      void *user)
+void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
+                          bool (*is_recalled)(void *user, uint64_t id), void *user)
 {
-    for (uint32_t index = lessee->first, next; index; index = next) {
-        next = at(leases, index)->lessee_next;
-        if (!at(leases, index)->ended && is_recalled(user, at(leases, index)->node))
-            push_out(leases, index);
+    for (uint32_t index = holder->first, next; index; index = next) {
+        next = at(leases, index)->holder_next;
+        if (!at(leases, index)->ended && is_recalled(user, at(leases, index)->inode))
+            recall_all(leases, index);
     }
 }
 
-/* Ends the leases that the change touches. False: the holder had none of them. The lease of a name goes on when only
- * the rights of its node have changed (coherence.h). */
+/* Ends the lease that the change affects. Returns false if the record has no such lease. An entry lease survives if
+ * only the permissions of its inode have changed (coherence.h). */
 static bool record_recall(struct leases *leases, struct lease_record *record, const struct kv_change *change,
                           uint64_t hash)
 {
-    struct lessee *lessee = leases->lessees[record->lessee];
+    struct lease_holder *holder = leases->holders[record->holder];
     if (kv_change_is_named(change)) {
         if (!hash_set_has(record->names, hash))
             return false;
@@ -594,31 +604,31 @@ static bool record_recall(struct leases *leases, struct lease_record *record, co
             return false;
         record->attributes = false;
     }
-    counted(leases, lessee, -1);
+    adjust_count(leases, holder, -1);
     return true;
 }
 
-void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms)
+void leases_recall(struct leases *leases, const struct kv_change *change, const struct lease_holder *by, int64_t now_ms)
 {
     leases_recall_except(leases, change, by, NULL, now_ms);
 }
 
-void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lessee *by,
-                          bool (*is_spared)(void *user, const struct lessee *lessee), int64_t now_ms)
+void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+                          bool (*is_exempt)(void *user, const struct lease_holder *holder), int64_t now_ms)
 {
     uint64_t hash = kv_change_is_named(change) ? hash_of(leases, change->name) : 0;
     CHECK(change->kind != KV_CHANGE_ALL);
     for (uint32_t index = *bucket_of(leases, change->id), next; index; index = next) {
         struct lease_record *record = at(leases, index);
         next = record->next;
-        leases->steps += record->node == change->id;
-        if (record->node != change->id || (by && record->lessee == by->index) || is_abandoned(leases, record) ||
-            (is_spared && is_spared(leases->user, leases->lessees[record->lessee])))
+        leases->steps += record->inode == change->id;
+        if (record->inode != change->id || (by && record->holder == by->index) || is_abandoned(leases, record) ||
+            (is_exempt && is_exempt(leases->user, leases->holders[record->holder])))
             continue;
         if (record_recall(leases, record, change, hash)) {
             if (change->kind != KV_CHANGE_RIGHTS)
-                damp_count(leases, key_of(leases->lessees[record->lessee], change->id, hash), now_ms);
-            told(leases, record, change);
+                count_recall(leases, throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
+            report_recall(leases, record, change);
             end_if_empty(leases, index);
         } else {
             report_unacknowledged(leases, record, change);
@@ -626,15 +636,15 @@ void leases_recall_except(struct leases *leases, const struct kv_change *change,
     }
 }
 
-void leases_sent(struct lessee *lessee) { lessee->ticket++; }
+void leases_advance_seq(struct lease_holder *holder) { holder->recall_seq++; }
 
-bool leases_acknowledged(struct leases *leases, struct lessee *lessee, uint64_t ticket)
+bool leases_acknowledge(struct leases *leases, struct lease_holder *holder, uint64_t recall_seq)
 {
-    if (ticket >= lessee->ticket)
+    if (recall_seq >= holder->recall_seq)
         return false;
-    if (ticket > lessee->acknowledged)
-        lessee->acknowledged = ticket;
-    while (lessee->oldest_ended && at(leases, lessee->oldest_ended)->ticket <= lessee->acknowledged)
-        record_free(leases, lessee->oldest_ended);
+    if (recall_seq > holder->acknowledged)
+        holder->acknowledged = recall_seq;
+    while (holder->oldest_ended && at(leases, holder->oldest_ended)->recall_seq <= holder->acknowledged)
+        record_free(leases, holder->oldest_ended);
     return true;
 }

@@ -1,154 +1,160 @@
-/* Leases: what each session may cache until it is recalled. A pure table: no loop, no sockets, no clock.
+/* The lease table, which records what each session may cache until it is recalled. No I/O and no clock.
  *
- * A session (a `lessee` here) has two kinds:
- *   node    (id)              the node's attributes, and what a cache checks against them: bytes, listing, ACLs
- *   entry   (directory, name) the node that the name leads to, or that there is none
+ * A session, called a holder here, has two kinds of leases:
+ *   inode   (id)               the attributes, and whatever a cache validates against them: contents, listing, ACLs
+ *   entry   (directory, name)  the inode that the name refers to, or the fact that the name does not exist
  *
- * RECALL. A change ends the leases that it touches, except those of the lessee that made the change. Each end is
- * reported once (leases_tell), with the ticket of the message that will carry the recall. A lessee acknowledges tickets
- * in order. Until then it may still show the old state. So if another change touches the same thing meanwhile, the
- * ticket is reported for that change too, without a new recall: its answer must wait for the same acknowledgement. The
- * lessee may get the lease again at once; the next recall then has a new ticket.
+ * Recalls: a write ends the leases that it affects, except those of the writer. Each ended lease is reported once
+ * (on_recall), with the sequence number of the message that will carry the recall. A holder acknowledges these messages
+ * in order, and may serve the old state until then. If a second write affects the same inode or entry in that interval,
+ * the same sequence number is reported again without a new recall, because the second reply must wait for the same
+ * acknowledgement. The holder may reacquire the lease immediately; the next recall then has a new sequence number.
  *
- *      lessee --+-- holder (node 7) -- attributes? ticket, hashes of the names leased in it
- *               +-- holder (node 9) ...                    ^ all holders of one node in one chain of the hash table
+ *      holder --+-- record (inode 7) -- attributes leased?, recall_seq, hashes of the leased names
+ *               +-- record (inode 9) ...        ^ all records of one inode are in one hash chain
  *
- * One holder is one (lessee, node). Only the seeded 64-bit hash of a name is stored, in a set of the directory's
- * holder. So 1 million files cached by one session take 1 million holders and as many hashes, which is less than 64
- * bytes for each lease. If two names in a directory had the same hash (a chance of 2^-64 for a pair), the recall of one
- * would end the lease of the other unnoticed.
+ * There is one record per holder and inode. A leased name is stored only as its seeded 64-bit hash, in a set in the
+ * directory's record. A million files cached by one session thus take a million records and a million hashes, or less
+ * than 64 bytes per lease. If two names in a directory had the same hash (probability 2^-64 per pair), recalling one
+ * would silently end the lease on the other.
  *
- * PENDING ENTRIES. Until a lessee has acknowledged the recall of a changed entry, it may resolve that name to the old
- * inode. The table records such an entry as a holder without leases, under a hash of directory and name, and frees it
- * with the acknowledgement. coherence.h explains which writes wait for it.
+ * Pending entries: until a holder acknowledges the recall of a changed entry, it may resolve that name to the old
+ * inode. The table stores such an entry as a record without leases, keyed by a hash of directory and name, and frees it
+ * on acknowledgement. coherence.h explains which writes wait for it.
  *
- * TRAVERSAL. A lessee may declare that it has a directory's attributes only to check the permissions of paths through
- * it, and caches no listing. A new or removed name then outdates only the times and the link count, and that recall is
- * reported to `advise` instead of `tell`.
+ * Traversal leases: a holder may declare that it caches a directory's attributes only for permission checks during path
+ * walks, and caches no listing. Adding or removing a name then makes only the times and the link count stale, so that
+ * recall is reported through on_advisory_recall instead of on_recall.
  *
- * BOUND. At LEASES_MAX everything is recalled from the holder whose last grant is the oldest (KV_CHANGE_ALL).
+ * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_CHANGE_ALL).
  *
- * DAMPING. If a node or entry was recalled from a lessee LEASE_DAMP_RECALLS times within LEASE_DAMP_MS, the lessee gets
- * no lease of it for LEASE_DAMP_MS, unless the caller says `always`. So a client that looks into a directory which
- * another keeps changing asks the server each time, which costs it one round trip, and the writer no longer waits for
- * the reader's kernel. The writer keeps its leases, since nothing is recalled from it. Recalls are counted in a small
- * table in which a new entry replaces an old one; the old entry's node or name is then damped later.
+ * Throttling: after an inode or entry was recalled from a holder LEASE_DAMP_RECALLS times within LEASE_DAMP_MS, that
+ * holder gets no lease on it for LEASE_DAMP_MS, unless the caller passes `always`. A client that reads a directory
+ * which another keeps modifying then pays one round trip per access, and the writer no longer waits for the reader's
+ * kernel. The writer keeps its leases, because nothing is recalled from it. Recalls are counted in a small
+ * direct-mapped table, so a collision resets a count and only delays throttling.
  */
 #ifndef KV_COHERENCE_LEASES_H
 #define KV_COHERENCE_LEASES_H
 
 #include "kvcore/rpc/recall.h"
 
-struct lease_damp;
+struct lease_throttle;
 struct lease_record;
 
-/* Embedded by its owner. */
-struct lessee {
-    uint64_t ticket;                     /* ticket of the message that will carry the next recall; from 1 on */
-    uint64_t acknowledged;               /* the last acknowledged ticket */
-    size_t count;                        /* number of its leases */
+/* A session's state in the lease table. Embedded in the caller's struct. */
+struct lease_holder {
+    /* sequence number of the message that will carry the next recall; starts at 1 */
+    uint64_t recall_seq;
+    uint64_t acknowledged;               /* highest acknowledged sequence number */
+    size_t count;                        /* number of leases held */
     uint32_t index;                      /* this and the fields below are private */
-    uint32_t first;                      /* first of its holders */
-    uint32_t oldest_ended, newest_ended; /* holders that only wait for an acknowledgement */
-    uint32_t pending_hint;               /* its holder of leases.hinted_key, unless that holder has been freed */
-    bool is_abandoned;                   /* a copy that outlives its owner until leases_sweep has freed its holders */
-    struct lessee *next_abandoned;
+    uint32_t first;                      /* head of the list of its records */
+    uint32_t oldest_ended, newest_ended; /* list of its records that only await an acknowledgement */
+    uint32_t pending_hint;               /* its record for leases.hinted_key; may refer to a freed record */
+    bool is_abandoned;                   /* a copy that outlives the session until leases_purge has freed its records */
+    struct lease_holder *next_abandoned;
 };
 
-/* Called for each recall: the lessee must be told of `change` under `ticket`. NULL: it was told before, and has not
- * acknowledged that yet. */
-typedef void leases_tell(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket);
+/* Reports a recall: the caller must send `change` to the holder in the message with this sequence number. `change` is
+ * NULL if the recall was issued earlier and is still unacknowledged. */
+typedef void leases_recall_fn(void *user, struct lease_holder *holder, const struct kv_change *change,
+                              uint64_t recall_seq);
 
 struct leases {
-    size_t max;   /* LEASES_MAX; less in a test */
+    size_t max;   /* LEASES_MAX, or less in tests */
     size_t count; /* number of leases */
-    uint64_t granted, recalled, damped, pushed_out;
+    uint64_t granted, recalled, throttled, evicted;
     uint64_t memory_bytes;
-    uint64_t steps;           /* holders visited by recalls so far */
-    size_t leave_max;         /* holders that leases_leave frees; leases_init sets it to SIZE_MAX */
-    struct lessee *abandoned; /* a list; NULL: leases_sweep has no work */
-    leases_tell *advise;      /* reports the advisory recalls of traversal leases; leases_init sets it to `tell` */
-    leases_tell *tell;
+    uint64_t steps;                       /* total number of records visited by recalls */
+    size_t leave_max;                     /* maximum number of records that leases_leave frees; SIZE_MAX by default */
+    struct lease_holder *abandoned;       /* list of holders for leases_purge; NULL if there are none */
+    leases_recall_fn *on_advisory_recall; /* reports advisory recalls of traversal leases; on_recall by default */
+    leases_recall_fn *on_recall;
     /* The fields below are private. */
     void *user;
     uint64_t seed;
-    struct lease_record **slabs; /* all holders, by index; index 0 means none */
+    struct lease_record **slabs; /* all records, addressed by index; index 0 means none */
     uint32_t slab_count, record_count, record_top, free;
-    uint32_t pending_entries; /* how many of the holders are pending entries */
+    uint32_t pending_entries; /* number of records that are pending entries */
     uint32_t *buckets;
     /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of holders at once
      * would stall all clients. */
-    uint32_t bucket_count; /* allocated; a power of two */
-    uint32_t buckets_used; /* more than half of them */
-    uint64_t hinted_key;   /* the pending entry whose holders are in lessee.pending_hint */
+    uint32_t bucket_count; /* allocated buckets; a power of two */
+    uint32_t buckets_used; /* buckets in use; more than half of bucket_count */
+    uint64_t hinted_key;   /* the pending entry whose records are cached in each holder's pending_hint */
     uint32_t oldest, newest;
-    struct lessee **lessees;
-    uint32_t lessee_count;
-    struct lease_damp *damp;
+    struct lease_holder **holders;
+    uint32_t holder_count;
+    struct lease_throttle *throttle;
 };
 
-/* -ENOMEM. */
-int leases_init(struct leases *leases, uint64_t seed, leases_tell *tell, void *user);
+/* Returns -ENOMEM on failure. */
+int leases_init(struct leases *leases, uint64_t seed, leases_recall_fn *on_recall, void *user);
 void leases_close(struct leases *leases);
 
-/* -ENOMEM. The lessee need not be cleared. */
-int leases_join(struct leases *leases, struct lessee *lessee);
-/* Ends all leases of the lessee without a recall. Beyond leave_max they are abandoned: they have no effect, but are
- * counted and take memory until leases_sweep frees them. */
-void leases_leave(struct leases *leases, struct lessee *lessee);
-/* Frees up to `max` abandoned holders. */
-void leases_sweep(struct leases *leases, size_t max);
+/* Initializes and registers a holder. Returns -ENOMEM on failure. */
+int leases_join(struct leases *leases, struct lease_holder *holder);
+/* Ends all of the holder's leases without recalling them. Records beyond leave_max are abandoned: they have no effect,
+ * but are counted and occupy memory until leases_purge frees them. */
+void leases_leave(struct leases *leases, struct lease_holder *holder);
+/* Frees up to `max` abandoned records. */
+void leases_purge(struct leases *leases, size_t max);
 
-/* False: no lease was granted (damped, or no memory). With `always` damping does not count, and only a lack of memory
- * prevents the lease. */
-bool leases_grant(struct leases *leases, struct lessee *lessee, uint64_t id, bool always, int64_t now_ms);
-bool leases_grant_entry(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, bool always,
-                        int64_t now_ms);
-/* Makes the lessee's lease of the directory a traversal lease, or an ordinary one again. */
-void leases_set_traversal(struct leases *leases, const struct lessee *lessee, uint64_t dir, bool is_traversal);
+/* Grant an inode lease or an entry lease. Both return false if the lease is throttled or memory is exhausted. `always`
+ * bypasses throttling. */
+bool leases_grant(struct leases *leases, struct lease_holder *holder, uint64_t id, bool always, int64_t now_ms);
+bool leases_grant_entry(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
+                        bool always, int64_t now_ms);
+/* Turns the holder's lease on the directory into a traversal lease, or back into an ordinary lease. */
+void leases_set_traversal(struct leases *leases, const struct lease_holder *holder, uint64_t dir, bool is_traversal);
 
-/* Does any lessee have a lease of this node's attributes? */
+/* Returns whether any holder has a lease on the inode's attributes. */
 bool leases_has(const struct leases *leases, uint64_t id);
-/* Is the node among those of leases_each_node? */
-bool leases_has_record(const struct leases *leases, const struct lessee *lessee, uint64_t id);
-bool leases_has_entry(const struct leases *leases, const struct lessee *lessee, uint64_t dir, struct bytes name);
+/* Returns whether leases_each_inode would report the inode for this holder. */
+bool leases_has_record(const struct leases *leases, const struct lease_holder *holder, uint64_t id);
+bool leases_has_entry(const struct leases *leases, const struct lease_holder *holder, uint64_t dir, struct bytes name);
 
-/* Records that the lessee may show the entry's old state until it acknowledges `ticket`. False: no memory. */
-bool leases_add_pending(struct leases *leases, struct lessee *lessee, uint64_t dir, struct bytes name, uint64_t ticket);
-/* Calls on_pending, with the table's `user`, for each lessee that has yet to acknowledge a change of the entry. */
+/* Records that the holder may serve the entry's old state until it acknowledges recall_seq. Returns false if out of
+ * memory. */
+bool leases_add_pending(struct leases *leases, struct lease_holder *holder, uint64_t dir, struct bytes name,
+                        uint64_t recall_seq);
+/* Calls on_pending, with the table's `user`, for each holder that has yet to acknowledge a change to the entry. */
 void leases_each_pending(const struct leases *leases, uint64_t dir, struct bytes name,
-                         void (*on_pending)(void *user, struct lessee *lessee, uint64_t ticket));
+                         void (*on_pending)(void *user, struct lease_holder *holder, uint64_t recall_seq));
 
-/* Records that the lessee itself has linked the inode under a name that it had cached. The mark is stored with a lease
- * of the inode, which this grants. False: no memory. */
-bool leases_mark_linker(struct leases *leases, struct lessee *lessee, uint64_t id);
-/* Clears one such mark of the inode and returns its lessee. NULL: only `except`, which may be NULL, has one. */
-struct lessee *leases_take_linker(struct leases *leases, uint64_t id, const struct lessee *except);
+/* Flags the holder as a linker of the inode: it has itself linked the inode under a name that it had cached. Also
+ * grants an inode lease, in which the flag is stored. Returns false if out of memory. */
+bool leases_mark_linker(struct leases *leases, struct lease_holder *holder, uint64_t id);
+/* Finds a linker of the inode other than `except`, which may be NULL, clears its flag and returns it. Returns NULL if
+ * there is none. */
+struct lease_holder *leases_take_linker(struct leases *leases, uint64_t id, const struct lease_holder *except);
 
-/* Calls on_node for each node of which the lessee may still show attributes or entries: it has a lease, or has not
- * acknowledged the recall. */
-void leases_each_node(const struct leases *leases, const struct lessee *lessee,
-                      void (*on_node)(void *user, uint64_t id), void *user);
+/* Calls on_inode for each inode whose attributes or entries the holder may still serve, because it has a lease or an
+ * unacknowledged recall. */
+void leases_each_inode(const struct leases *leases, const struct lease_holder *holder,
+                       void (*on_inode)(void *user, uint64_t id), void *user);
 
-/* Recalls the leases that a change touches. `by`: the lessee that made the change; NULL: none. */
-void leases_recall(struct leases *leases, const struct kv_change *change, const struct lessee *by, int64_t now_ms);
+/* Recalls the leases that a change affects. `by` is the holder that made the change, or NULL. */
+void leases_recall(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+                   int64_t now_ms);
 
-/* The same, but passes over each lessee for which `is_spared` says so; it gets the table's `user`. */
-void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lessee *by,
-                          bool (*is_spared)(void *user, const struct lessee *lessee), int64_t now_ms);
+/* Like leases_recall, but skips each holder for which is_exempt, called with the table's `user`, returns true. */
+void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+                          bool (*is_exempt)(void *user, const struct lease_holder *holder), int64_t now_ms);
 
-/* Recalls everything about a directory from the lessees that have leased entries in it. */
+/* Recalls all leases on a directory and its entries from the holders that have entry leases in it. */
 void leases_recall_entries(struct leases *leases, uint64_t dir);
 
-/* Recalls everything about each node for which `is_recalled` says so. Looks at all leases. */
+/* Recalls all leases on each inode for which is_recalled returns true. Scans the whole table. */
 void leases_recall_where(struct leases *leases, bool (*is_recalled)(void *user, uint64_t id), void *user);
-/* The same for the leases of one lessee. */
-void leases_recall_of(struct leases *leases, struct lessee *lessee, bool (*is_recalled)(void *user, uint64_t id),
-                      void *user);
+/* Like leases_recall_where, for a single holder. */
+void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
+                          bool (*is_recalled)(void *user, uint64_t id), void *user);
 
-/* The message with the open ticket has been sent. */
-void leases_sent(struct lessee *lessee);
-/* The lessee has forgotten everything that tickets up to this one named. False: there was no such ticket. */
-bool leases_acknowledged(struct leases *leases, struct lessee *lessee, uint64_t ticket);
+/* Advances the holder's sequence number. Must be called after each recall message is completed. */
+void leases_advance_seq(struct lease_holder *holder);
+/* Processes the holder's acknowledgement of all recalls up to recall_seq. Returns false if that was never sent. */
+bool leases_acknowledge(struct leases *leases, struct lease_holder *holder, uint64_t recall_seq);
 
 #endif

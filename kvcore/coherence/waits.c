@@ -5,10 +5,10 @@
 
 #include <stdlib.h>
 
-/* An answer that waits for a party. */
+/* Links a reply into one wait queue. */
 struct wait_edge {
     struct wait *wait;
-    uint64_t ticket;
+    uint64_t recall_seq;
     TAILQ_ENTRY(wait_edge) list;
 };
 
@@ -16,8 +16,8 @@ void waits_init(struct waits *waits)
 {
     *waits = (struct waits){0};
     TAILQ_INIT(&waits->ready);
-    TAILQ_INIT(&waits->blind);
-    TAILQ_INIT(&waits->parties);
+    TAILQ_INIT(&waits->untracked);
+    TAILQ_INIT(&waits->queues);
 }
 
 static void drop_all(struct wait_list *list)
@@ -31,17 +31,17 @@ static void drop_all(struct wait_list *list)
 
 void waits_close(struct waits *waits)
 {
-    CHECK(TAILQ_EMPTY(&waits->parties));
+    CHECK(TAILQ_EMPTY(&waits->queues));
     drop_all(&waits->ready);
-    drop_all(&waits->blind);
+    drop_all(&waits->untracked);
     free(waits->next);
     *waits = (struct waits){0};
 }
 
-void waits_party_init(struct wait_party *party)
+void wait_queue_init(struct wait_queue *queue)
 {
-    *party = (struct wait_party){0};
-    TAILQ_INIT(&party->edges);
+    *queue = (struct wait_queue){0};
+    TAILQ_INIT(&queue->edges);
 }
 
 int waits_prepare(struct waits *waits)
@@ -51,92 +51,92 @@ int waits_prepare(struct waits *waits)
     return waits->next ? 0 : -ENOMEM;
 }
 
-void waits_for(struct waits *waits, struct wait_party *party, uint64_t ticket, int64_t now_ms)
+void waits_add(struct waits *waits, struct wait_queue *queue, uint64_t recall_seq, int64_t now_ms)
 {
     struct wait *wait = waits->next;
     CHECK(wait);
     wait->since_ms = now_ms;
-    party->ticket_max = party->listed && party->ticket_max > ticket ? party->ticket_max : ticket;
-    if (party->last && party->last->wait == wait) {
-        party->last->ticket = ticket > party->last->ticket ? ticket : party->last->ticket;
+    queue->recall_seq_max = queue->listed && queue->recall_seq_max > recall_seq ? queue->recall_seq_max : recall_seq;
+    if (queue->last && queue->last->wait == wait) {
+        queue->last->recall_seq = recall_seq > queue->last->recall_seq ? recall_seq : queue->last->recall_seq;
         return;
     }
     struct wait_edge *edge = calloc(1, sizeof *edge);
     if (!edge) {
-        wait->blind = true;
+        wait->is_untracked = true;
         return;
     }
-    *edge = (struct wait_edge){.wait = wait, .ticket = ticket};
-    TAILQ_INSERT_TAIL(&party->edges, edge, list);
-    party->last = edge;
-    wait->left++;
-    if (!party->listed)
-        TAILQ_INSERT_TAIL(&waits->parties, party, list);
-    party->listed = true;
+    *edge = (struct wait_edge){.wait = wait, .recall_seq = recall_seq};
+    TAILQ_INSERT_TAIL(&queue->edges, edge, list);
+    queue->last = edge;
+    wait->acks_left++;
+    if (!queue->listed)
+        TAILQ_INSERT_TAIL(&waits->queues, queue, list);
+    queue->listed = true;
 }
 
-void waits_for_all(struct waits *waits, const struct wait_party *but, int64_t now_ms)
+void waits_add_all(struct waits *waits, const struct wait_queue *except, int64_t now_ms)
 {
-    struct wait_party *party;
-    TAILQ_FOREACH(party, &waits->parties, list)
-        if (party != but && !party->apart)
-            waits_for(waits, party, party->ticket_max, now_ms);
+    struct wait_queue *queue;
+    TAILQ_FOREACH(queue, &waits->queues, list)
+        if (queue != except && !queue->is_excluded)
+            waits_add(waits, queue, queue->recall_seq_max, now_ms);
 }
 
 struct wait *waits_take(struct waits *waits)
 {
     struct wait *wait = waits->next;
-    if (!wait || (!wait->left && !wait->blind))
+    if (!wait || (!wait->acks_left && !wait->is_untracked))
         return NULL;
     waits->next = NULL;
     waits->count++;
     waits->total++;
-    if (wait->blind)
-        TAILQ_INSERT_TAIL(&waits->blind, wait, list);
+    if (wait->is_untracked)
+        TAILQ_INSERT_TAIL(&waits->untracked, wait, list);
     return wait;
 }
 
-static void edge_done(struct waits *waits, struct wait_party *party, struct wait_edge *edge)
+static void edge_done(struct waits *waits, struct wait_queue *queue, struct wait_edge *edge)
 {
     struct wait *wait = edge->wait;
-    TAILQ_REMOVE(&party->edges, edge, list);
-    if (party->last == edge)
-        party->last = NULL;
+    TAILQ_REMOVE(&queue->edges, edge, list);
+    if (queue->last == edge)
+        queue->last = NULL;
     free(edge);
-    if (--wait->left == 0 && !wait->blind && wait != waits->next)
+    if (--wait->acks_left == 0 && !wait->is_untracked && wait != waits->next)
         TAILQ_INSERT_TAIL(&waits->ready, wait, list);
-    if (TAILQ_EMPTY(&party->edges)) {
-        TAILQ_REMOVE(&waits->parties, party, list);
-        party->listed = false;
+    if (TAILQ_EMPTY(&queue->edges)) {
+        TAILQ_REMOVE(&waits->queues, queue, list);
+        queue->listed = false;
     }
 }
 
-void waits_acknowledged(struct waits *waits, struct wait_party *party, uint64_t ticket)
+void waits_acknowledge(struct waits *waits, struct wait_queue *queue, uint64_t recall_seq)
 {
-    for (struct wait_edge *edge = TAILQ_FIRST(&party->edges), *next; edge; edge = next) {
+    for (struct wait_edge *edge = TAILQ_FIRST(&queue->edges), *next; edge; edge = next) {
         next = TAILQ_NEXT(edge, list);
-        if (edge->ticket <= ticket)
-            edge_done(waits, party, edge);
+        if (edge->recall_seq <= recall_seq)
+            edge_done(waits, queue, edge);
     }
 }
 
-void waits_party_gone(struct waits *waits, struct wait_party *party) { waits_acknowledged(waits, party, UINT64_MAX); }
+void waits_drain(struct waits *waits, struct wait_queue *queue) { waits_acknowledge(waits, queue, UINT64_MAX); }
 
-bool waits_since(const struct wait_party *party, int64_t *ret_ms)
+bool waits_since(const struct wait_queue *queue, int64_t *ret_ms)
 {
-    const struct wait_edge *first = party->listed ? TAILQ_FIRST(&party->edges) : NULL;
+    const struct wait_edge *first = queue->listed ? TAILQ_FIRST(&queue->edges) : NULL;
     if (first)
         *ret_ms = first->wait->since_ms;
     return first;
 }
 
-void waits_tick(struct waits *waits, int64_t now_ms, int64_t term_ms)
+void waits_tick(struct waits *waits, int64_t now_ms, int64_t lease_ms)
 {
     struct wait *wait;
-    while ((wait = TAILQ_FIRST(&waits->blind)) && now_ms - wait->since_ms >= term_ms) {
-        TAILQ_REMOVE(&waits->blind, wait, list);
-        wait->blind = false;
-        if (wait->left == 0)
+    while ((wait = TAILQ_FIRST(&waits->untracked)) && now_ms - wait->since_ms >= lease_ms) {
+        TAILQ_REMOVE(&waits->untracked, wait, list);
+        wait->is_untracked = false;
+        if (wait->acks_left == 0)
             TAILQ_INSERT_TAIL(&waits->ready, wait, list);
     }
 }
@@ -158,11 +158,11 @@ struct wait *waits_next_ready(struct waits *waits)
 
 void wait_free(struct wait *wait)
 {
-    buf_close(&wait->answer);
+    buf_close(&wait->reply);
     free(wait);
 }
 
-void wait_own(struct wait *wait, void *owner, struct wait **list)
+void wait_set_owner(struct wait *wait, void *owner, struct wait **list)
 {
     wait->owner = owner;
     wait->owner_next = *list;
@@ -179,7 +179,7 @@ void wait_disown_all(struct wait **list)
         wait->owner = NULL;
         wait->owner_next = NULL;
         wait->owner_link = NULL;
-        buf_close(&wait->answer);
+        buf_close(&wait->reply);
     }
     *list = NULL;
 }

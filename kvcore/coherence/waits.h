@@ -1,12 +1,13 @@
-/* Answers that wait for recalls to be acknowledged. Pure: events and times in, ready answers and overdue parties out.
+/* Tracks replies that are delayed until recalls are acknowledged. Each lease holder has a wait queue, and a reply may
+ * be in several queues. No I/O: the caller passes in events and the time, and sends the replies.
  *
- *   waits_prepare   before a request runs: from here on nothing can fail
- *   waits_for       its answer must wait until this party has acknowledged this ticket; for any number of parties
- *   waits_take      the request has run: returns the wait to park its answer with; NULL: nothing to wait for
- *   waits_acknowledged, waits_party_gone      -> waits_next_ready says whose answers may leave
+ *   waits_prepare       before a request executes; preallocates, so that the calls below cannot fail
+ *   waits_add           makes its reply wait until a queue's holder acknowledges a recall; may be repeated
+ *   waits_take          after the request; returns the wait on which to park the reply, or NULL if none is needed
+ *   waits_acknowledge   when a holder acknowledges; waits_next_ready then returns the replies that can be sent
  *
- * If an answer has waited for a party for a whole term (waits_since), the owner ends the party's session and calls
- * waits_party_gone. So no answer waits longer than a term.
+ * If a reply has been in a queue for a full lease duration (waits_since), the caller ends the holder's session and
+ * calls waits_drain. No reply therefore waits longer than one lease duration.
  */
 #ifndef KV_COHERENCE_WAITS_H
 #define KV_COHERENCE_WAITS_H
@@ -19,71 +20,73 @@
 struct wait_edge;
 TAILQ_HEAD(wait_edges, wait_edge);
 
-/* A party that answers wait for. Embedded by its owner. Zeroed: no answer waits for it. */
-struct wait_party {
-    struct wait_edges edges; /* waiting answers, the oldest first */
-    struct wait_edge *last;  /* that of the running request */
-    uint64_t ticket_max;     /* the highest in `edges`; a later reply may wait for an earlier ticket */
-    TAILQ_ENTRY(wait_party) list;
-    bool listed; /* an answer waits for this party */
-    bool apart;  /* waits_for_all leaves it out */
+/* The replies that wait for one lease holder. Embedded in the caller's struct. A zeroed queue is empty. */
+struct wait_queue {
+    struct wait_edges edges; /* the waiting replies, oldest first */
+    struct wait_edge *last;  /* the most recently added edge, which the current request reuses */
+    uint64_t recall_seq_max; /* the highest in `edges`, which are not sorted by sequence number */
+    TAILQ_ENTRY(wait_queue) list;
+    bool listed;      /* the queue is non-empty, and is in waits.queues */
+    bool is_excluded; /* waits_add_all skips this queue */
 };
 
-/* A waiting answer. */
+/* A delayed reply. */
 struct wait {
-    struct buf answer;
+    struct buf reply;
     uint32_t id;            /* the request's message id */
-    struct store_wait safe; /* the durability that the answer must wait for afterwards */
-    void *owner;            /* NULL: the answer is no longer wanted */
-    uint64_t owed_bytes;    /* for the owner */
+    struct store_wait safe; /* the durability that the reply must wait for next */
+    void *owner;            /* NULL if the reply should be discarded */
+    uint64_t output_bytes;  /* for the owner's accounting of pending output */
     /* The fields below are private. */
-    size_t left;
+    size_t acks_left;
     int64_t since_ms;
-    bool blind;             /* there was no memory to note a party, so the answer waits for a whole term */
-    TAILQ_ENTRY(wait) list; /* in the list `ready` or `blind` */
+    bool is_untracked;      /* an edge could not be allocated, so the reply waits a full lease duration */
+    TAILQ_ENTRY(wait) list; /* in the list `ready` or `untracked` */
     struct wait *owner_next, **owner_link; /* links in the owner's list */
 };
 
 TAILQ_HEAD(wait_list, wait);
-TAILQ_HEAD(wait_parties, wait_party);
+TAILQ_HEAD(wait_queue_list, wait_queue);
 
 struct waits {
-    size_t count; /* number of waiting answers */
+    size_t count; /* number of waiting replies */
     uint64_t total;
-    struct wait *next; /* for the running request */
-    struct wait_list ready, blind;
-    struct wait_parties parties;
+    struct wait *next; /* preallocated for the current request */
+    struct wait_list ready, untracked;
+    struct wait_queue_list queues;
 };
 
 void waits_init(struct waits *waits);
-/* No answer may be waiting for any party. */
+/* All queues must be empty. */
 void waits_close(struct waits *waits);
 
-void waits_party_init(struct wait_party *party);
-/* The party will acknowledge nothing more: no answer waits for it any longer. */
-void waits_party_gone(struct waits *waits, struct wait_party *party);
+void wait_queue_init(struct wait_queue *queue);
+/* Empties the queue of a holder that will send no more acknowledgements, so that no reply waits for it any longer. */
+void waits_drain(struct waits *waits, struct wait_queue *queue);
 
-/* -ENOMEM. */
+/* Returns -ENOMEM on failure. */
 int waits_prepare(struct waits *waits);
-void waits_for(struct waits *waits, struct wait_party *party, uint64_t ticket, int64_t now_ms);
-/* The same for all acknowledgements that any answer waits for now, except those of `but` (may be NULL). */
-void waits_for_all(struct waits *waits, const struct wait_party *but, int64_t now_ms);
+void waits_add(struct waits *waits, struct wait_queue *queue, uint64_t recall_seq, int64_t now_ms);
+/* Makes the current reply wait for every acknowledgement that any reply is waiting for, except in the queue `except`,
+ * which may be NULL. */
+void waits_add_all(struct waits *waits, const struct wait_queue *except, int64_t now_ms);
 struct wait *waits_take(struct waits *waits);
 
-void waits_acknowledged(struct waits *waits, struct wait_party *party, uint64_t ticket);
+void waits_acknowledge(struct waits *waits, struct wait_queue *queue, uint64_t recall_seq);
 
-/* When the oldest answer that waits for this party began to wait. False: none does. */
-bool waits_since(const struct wait_party *party, int64_t *ret_ms);
+/* Stores in *ret_ms the time at which the queue's oldest reply started to wait. Returns false if the queue is empty. */
+bool waits_since(const struct wait_queue *queue, int64_t *ret_ms);
 
-/* Makes the blind waits ready that are older than a term. */
-void waits_tick(struct waits *waits, int64_t now_ms, int64_t term_ms);
+/* Ends the wait of the untracked replies that have waited for a full lease duration. */
+void waits_tick(struct waits *waits, int64_t now_ms, int64_t lease_ms);
 
-/* The next answer that may leave, in the order in which they became ready. The caller sends it and calls wait_free. */
+/* Returns the next reply that can be sent, in the order in which they became ready, or NULL. The caller sends it and
+ * calls wait_free. */
 struct wait *waits_next_ready(struct waits *waits);
 void wait_free(struct wait *wait);
 
-/* wait_own adds an answer to its owner's list. wait_disown_all: the owner is gone, and its answers are not wanted. */
-void wait_own(struct wait *wait, void *owner, struct wait **list);
+/* wait_set_owner adds a reply to its owner's list. wait_disown_all discards the replies of an owner that has closed. */
+void wait_set_owner(struct wait *wait, void *owner, struct wait **list);
 void wait_disown_all(struct wait **list);
 
 #endif

@@ -30,7 +30,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
 {
     struct effect effect;
     uint64_t held = 0; /* the node that has lost its last name by this request, for the session that it answers */
-    struct footprint changed = {.bounded = record->head.message != 0};
+    struct write_set changed = {.bounded = record->head.message != 0};
     size_t at = 0;
     int rc;
     while ((rc = record_next(record, &at, &effect)) > 0) {
@@ -40,7 +40,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         held = effect.ret_held ? effect.ret_held : held;
         effect.cached_inode = NULL; /* the effect may have moved or freed the node */
         if (changed.bounded)
-            footprint_add_effect(&changed, &effect);
+            write_set_add_effect(&changed, &effect);
         tell(sinks, &effect);
     }
     uint64_t before;

@@ -243,10 +243,10 @@ static void keep_changes(struct buf *kept, const struct kv_change *changes, size
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     struct local *local = container_of(sink, struct local, sink);
-    struct kv_change changes[CHANGES_MAX];
+    struct kv_change changes[INVALIDATIONS_MAX];
     if (!local->watcher)
         return;
-    size_t count = changes_of(effect, changes);
+    size_t count = invalidations_for_effect(effect, changes);
     if (from == &local->session)
         keep_changes(&local->changes, changes, count);
     else if (count)

@@ -21,21 +21,21 @@ void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply 
 {
     wait->id = id;
     wait->safe = *safe;
-    wait_own(wait, peer, &peer->waits);
+    wait_set_owner(wait, peer, &peer->waits);
     int rc =
-        repeated.len ? buf_append(&wait->answer, repeated.data, repeated.len) : outbox_encode(&wait->answer, id, reply);
+        repeated.len ? buf_append(&wait->reply, repeated.data, repeated.len) : outbox_encode(&wait->reply, id, reply);
     if (rc < 0)
         conn_close(&peer->conn, rc);
-    wait->owed_bytes = peer->session->lease_client.joined ? 0 : wait->answer.len + HELD_ANSWER_BYTES;
-    peer->conn.parked_bytes += wait->owed_bytes;
+    wait->output_bytes = peer->session->lease_client.joined ? 0 : wait->reply.len + HELD_ANSWER_BYTES;
+    peer->conn.parked_bytes += wait->output_bytes;
 }
 
 static void answer_recalled(const struct wait *wait)
 {
     struct peer *peer = wait->owner;
     peer->conn.apart = false;
-    peer->conn.parked_bytes -= wait->owed_bytes;
-    int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->answer), &wait->safe);
+    peer->conn.parked_bytes -= wait->output_bytes;
+    int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->reply), &wait->safe);
     if (rc < 0)
         conn_close(&peer->conn, rc);
     else
@@ -47,7 +47,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
 {
     struct peer *peer = deferred->owner;
     struct coherence *coherence = peer->server->store->coherence;
-    struct wait *wait = deferred->reports_writes && coherence ? coherence_outstanding(coherence) : NULL;
+    struct wait *wait = deferred->reports_writes && coherence ? coherence_deferred_wait(coherence) : NULL;
     struct store_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
     peer->conn.apart = false;
     if (wait)
@@ -108,10 +108,10 @@ void replies_send_recalls(struct server *server)
     if (!coherence)
         return;
     store_part(server->store);
-    if (farewells_waiting(&coherence->farewells) && !server->closing &&
+    if (inuse_queries_has_unsent(&coherence->inuse_queries) && !server->closing &&
         !uv_is_active((uv_handle_t *)&server->ask_timer))
         uv_timer_start(&server->ask_timer, on_ask_timer, FAREWELL_GATHER_MS, 0);
-    while ((member = coherence_next_to_tell(coherence, &messages))) {
+    while ((member = coherence_next_output(coherence, &messages))) {
         if (peer_of_member(member))
             append(peer_of_member(member), &messages);
         buf_close(&messages);
@@ -126,6 +126,6 @@ void replies_send_recalls(struct server *server)
 static void on_ask_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
-    coherence_ask(server->store->coherence);
+    coherence_send_inuse_queries(server->store->coherence);
     replies_send_recalls(server);
 }

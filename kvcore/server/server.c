@@ -141,7 +141,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     store->deferred.on_ready = on_deferred_ready;
     store->deferred.owner = server;
     if (store->coherence) {
-        store->coherence->on_news = on_news;
+        store->coherence->on_output = on_news;
         store->coherence->owner = server;
     }
     store_add_info_source(store, &server->info);
@@ -203,7 +203,7 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
     free_lingering_peers(server);
     server->store->deferred.on_ready = NULL;
     if (server->store->coherence)
-        server->store->coherence->on_news = NULL;
+        server->store->coherence->on_output = NULL;
     uv_close((uv_handle_t *)&server->late_answers, on_handle_closed);
     uv_close((uv_handle_t *)&server->session_timer, on_handle_closed);
     uv_close((uv_handle_t *)&server->ask_timer, on_handle_closed);
@@ -503,7 +503,7 @@ static int64_t note_activity(struct peer *peer)
 {
     struct store *store = peer->server->store;
     if (peer->session->lease_client.joined)
-        coherence_heard(store->coherence, &peer->session->lease_client);
+        coherence_renew(store->coherence, &peer->session->lease_client);
     return peer->session->last_recv_ms = clock_mono_ms(store->options.clock);
 }
 

@@ -214,7 +214,7 @@ static void try_freeze(struct migrator *migrator, const struct migrating_set *mi
                "session %llu holds a lock in these slots and is not resumable, so the lock cannot migrate; `kv locks` "
                "shows it",
                (unsigned long long)locker->id);
-    else if (reason && waited_ms >= MIGRATOR_TIMEOUT_MS + (coherence ? RECALLING_LEASES * coherence->term_ms : 0))
+    else if (reason && waited_ms >= MIGRATOR_TIMEOUT_MS + (coherence ? RECALLING_LEASES * coherence->lease_ms : 0))
         cancel(migrator, "%s", reason);
     else
         migrator_wake_in(migrator, locker ? MIGRATOR_RETRY_MS : MIGRATOR_POLL_MS);

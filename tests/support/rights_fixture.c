@@ -68,7 +68,7 @@ struct session *site_mount(struct site *site, const char *name, uint64_t key)
     const struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION | KV_OPT_LEASE, .session = key};
     assert_int_equal(site_run(site, site_login(site, name), hello), 0);
     struct session *session = &site->outcome.session->session;
-    coherence_heard(&site->coherence, &session->lease_client);
+    coherence_renew(&site->coherence, &session->lease_client);
     return session;
 }
 
@@ -82,11 +82,11 @@ int site_run(struct site *site, struct session *session, struct kv_request reque
 void site_deliver(struct site *site, const struct session *session, struct buf *out)
 {
     struct buf messages;
-    for (struct lease_client *member; (member = coherence_next_to_tell(&site->coherence, &messages));
+    for (struct lease_client *member; (member = coherence_next_output(&site->coherence, &messages));
          buf_close(&messages)) {
         if (session && member == &session->lease_client)
             assert_int_equal(buf_append(out, messages.data, messages.len), 0);
-        assert_int_equal(coherence_acknowledged(&site->coherence, member, member->lessee.ticket - 1), 0);
+        assert_int_equal(coherence_acknowledge(&site->coherence, member, member->holder.recall_seq - 1), 0);
     }
     for (struct wait *wait; (wait = waits_next_ready(&site->coherence.waits));)
         wait_free(wait);

@@ -3,7 +3,7 @@
  *   begins, or is now as said here   1, flags, varint: term of its leases in ms, 8 bytes: key, client's name
  *   lapses                           2
  *   ends                             3
- *   its covers change                4, what it has cached, what it has locked (cover_encode)
+ *   its covers change                4, what it has cached, what it has locked (lease_scope_encode)
  *
  * Flags: 1 the client runs on the store's own host; 2 (in a snapshot) it has lapsed; 4 its covers stay as they
  * are, and are empty if it is new or had lapsed. Without that flag they have everything. 8, 16: was_expired,
@@ -129,7 +129,7 @@ static int begins(struct sessions *sessions, uint64_t id, struct bytes event, st
 }
 
 static int put_answer(struct sessions *sessions, struct resumable_session *lasting, uint64_t message, uint64_t index,
-                      struct bytes answer, uint64_t held, const struct footprint *changed)
+                      struct bytes answer, uint64_t held, const struct write_set *changed)
 {
     /* also of the same number: the log does not show reads in between */
     session_clear_reply(sessions, lasting, message);
@@ -150,8 +150,8 @@ static void change_covers(struct sessions *sessions, struct resumable_session *l
 {
     struct decode decode = {event.data + 1, event.data + event.len, false};
     sessions_before_change(sessions, lasting);
-    cover_decode(&lasting->lease_scope, &decode);
-    cover_decode(&lasting->lock_scope, &decode);
+    lease_scope_decode(&lasting->lease_scope, &decode);
+    lease_scope_decode(&lasting->lock_scope, &decode);
 }
 
 static int happens(struct sessions *sessions, uint64_t id, struct bytes event)
@@ -172,7 +172,7 @@ static int happens(struct sessions *sessions, uint64_t id, struct bytes event)
 }
 
 int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
-                    const struct footprint *changed)
+                    const struct write_set *changed)
 {
     const struct record_header *head = &record->head;
     if (head->session == 0 || record->result.len == 0)

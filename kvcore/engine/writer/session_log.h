@@ -25,6 +25,6 @@ int sessions_decode(struct sessions *sessions, struct bytes bytes);
 /* `held`: the node that has lost its last name by the record's effects; 0: none. `changed`: what they have changed;
  * NULL: unknown. */
 int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
-                    const struct footprint *changed);
+                    const struct write_set *changed);
 
 #endif

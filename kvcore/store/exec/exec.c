@@ -96,10 +96,10 @@ int exec_apply(struct exec *exec, struct effect *effect)
     if (exec->tells_touched && exec->session)
         touched_effect(&exec->store->touched, effect);
     if (exec->footprint.bounded)
-        footprint_add_effect(&exec->footprint, effect);
+        write_set_add_effect(&exec->footprint, effect);
     if (exec->store->coherence)
-        coherence_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->lease_client : NULL,
-                         effect);
+        coherence_recall_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->lease_client : NULL,
+                                effect);
     if (exec->store->users)
         exec->store->hooks.revoke_access(exec->store, effect);
     for (struct store_sink *sink = exec->store->sinks; sink; sink = sink->next)

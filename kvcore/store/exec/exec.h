@@ -39,7 +39,7 @@ struct exec {
     uint64_t seen;                 /* version of the newest change that the request has read, or a later one */
     uint64_t held;                 /* the node that has lost its last name by this request; 0: none */
     uint64_t effect_bytes;         /* about what its effects take in the record */
-    struct footprint footprint;    /* in a shard, if the answer is remembered: what the request has changed */
+    struct write_set footprint;    /* in a shard, if the answer is remembered: what the request has changed */
     struct room_need need;         /* for eviction, if exec_admit fails */
     uint64_t granted_bytes;        /* eviction has made room for so much */
     bool is_admitted;              /* exec_admit has succeeded */
@@ -118,7 +118,7 @@ void exec_end(struct exec *exec);
 /* How long a session may be silent before it loses what it holds. */
 static inline int64_t store_term_ms(const struct store *store)
 {
-    return store->coherence ? store->coherence->term_ms : LEASE_TERM_MS_DEFAULT;
+    return store->coherence ? store->coherence->lease_ms : LEASE_TERM_MS_DEFAULT;
 }
 
 /* May the store make a change of its own now? False: the log has no room; the change is made later. */

@@ -109,7 +109,7 @@ static int reap_one(struct exec *exec)
 /* Are there enough open questions? The mounts are asked about each removed node (inuse_queries.h). */
 static bool is_crowded(const struct store *store)
 {
-    return store->coherence && store->coherence->farewells.bytes >= FAREWELL_BYTES_MAX / 2;
+    return store->coherence && store->coherence->inuse_queries.bytes >= FAREWELL_BYTES_MAX / 2;
 }
 
 /* A file on its way to another shard must keep its name, also in a directory that has gone. */

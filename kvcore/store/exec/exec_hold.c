@@ -204,10 +204,10 @@ static bool concerns_mounts(const struct exec *exec, const struct effect *effect
     const struct coherence *coherence = exec->store->coherence;
     if (!coherence || effect->flags & EFFECT_EXCHANGE)
         return false;
-    if (!exec->session && coherence->farewells.bytes >= FAREWELL_BYTES_MAX)
+    if (!exec->session && coherence->inuse_queries.bytes >= FAREWELL_BYTES_MAX)
         return false;
-    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.farewell.joined;
-    return coherence->farewells.parties > knows_itself;
+    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
+    return coherence->inuse_queries.client_count > knows_itself;
 }
 
 /* Makes the store itself keep the node until every mount has said whether it uses it. */
@@ -215,10 +215,10 @@ static void ask_mounts(struct exec *exec, uint64_t id)
 {
     const struct node *inode = tree_find(exec->tree, id);
     struct store *store = exec->store;
-    uintptr_t question = store->coherence->farewells.asked + 1;
+    uintptr_t question = store->coherence->inuse_queries.last_sealed + 1;
     if (exec_hold(exec, NULL, id) < 0)
         return;
-    if (coherence_part(store->coherence, id, node_stored_bytes(inode) + NODE_BYTES) < 0)
+    if (coherence_add_unlinked(store->coherence, id, node_stored_bytes(inode) + NODE_BYTES) < 0)
         exec_let_go(exec, id);
     else if (store->users) /* without memory for this, restricted users lose the node */
         (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
@@ -240,13 +240,13 @@ int exec_remove(struct exec *exec, struct effect *effect)
 
 void store_part(struct store *store)
 {
-    struct farewell *farewell;
-    if (!store->coherence || !coherence_parts(store->coherence) || !store_may_log(store))
+    struct inuse_batch *farewell;
+    if (!store->coherence || !coherence_has_inuse_batch(store->coherence) || !store_may_log(store))
         return;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_stamp(&exec);
-    while ((farewell = coherence_next_parted(store->coherence))) {
-        size_t count = farewell_count(farewell);
+    while ((farewell = coherence_next_inuse_batch(store->coherence))) {
+        size_t count = inuse_batch_count(farewell);
         bool may = store_may_shrink(store, count * RELEASE_RECORD_BYTES);
         for (size_t i = 0; i < count; i++) {
             uint64_t id;
@@ -255,7 +255,7 @@ void store_part(struct store *store)
             if (count_down(&exec, &store->keepers, id) && may)
                 exec_release(&exec, id);
         }
-        farewell_free(farewell);
+        inuse_batch_free(farewell);
     }
     exec_end(&exec);
 }
@@ -267,7 +267,7 @@ int exec_KEEP(struct exec *exec)
     struct coherence *coherence = exec->store->coherence;
     const struct kv_request *request = exec->request;
     struct session *session = exec->session;
-    if (!coherence || !session->lease_client.farewell.joined)
+    if (!coherence || !session->lease_client.inuse.joined)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: only a lasting session with leases is asked; see hello");
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
@@ -278,7 +278,7 @@ int exec_KEEP(struct exec *exec)
         if (rc < 0)
             return rc;
     }
-    if (farewells_answered(&coherence->farewells, &session->lease_client.farewell, request->ticket) < 0)
+    if (inuse_queries_record_reply(&coherence->inuse_queries, &session->lease_client.inuse, request->ticket) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: nothing was asked under number %llu",
                              (unsigned long long)request->ticket);
     return 0;

@@ -7,9 +7,9 @@
  * (inuse_queries.h), or after a restart until it has claimed what it had. */
 static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
 {
-    const struct farewell_party *party = &session->lease_client.farewell;
+    const struct inuse_client *party = &session->lease_client.inuse;
     return radix_find(&session->held, id) || (session->resumable && session->resumable->awaiting_reclaim) ||
-           (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->answered);
+           (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->last_replied);
 }
 
 enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *inode,

@@ -13,8 +13,8 @@ static bool has(const struct touched *touched, uint64_t id)
 
 void touched_effect(struct touched *touched, const struct effect *effect)
 {
-    struct kv_change changes[CHANGES_MAX];
-    size_t count = changes_of(effect, changes);
+    struct kv_change changes[INVALIDATIONS_MAX];
+    size_t count = invalidations_for_effect(effect, changes);
     for (size_t i = 0; i < count && touched->count <= KV_TOUCHED_MAX; i++) {
         if (kv_change_is_named(&changes[i]) || has(touched, changes[i].id))
             continue;

@@ -28,7 +28,7 @@ static bool is_recalled(void *user, uint64_t id)
 int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
 {
     struct recalling recalling = {store, migrating};
-    struct footprint changed = {.bounded = !migrating->slots};
+    struct write_set changed = {.bounded = !migrating->slots};
     struct coherence *coherence = store->coherence;
     if (!coherence)
         return 0;
@@ -43,15 +43,15 @@ int store_recall(struct store *store, const struct migrating_set *migrating, str
         leases_recall_where(&coherence->leases, is_recalled, &recalling);
     } else { /* to a cache it is as if the file were removed */
         unlink.name = name ? dentry_name(name) : bytes_of("-");
-        footprint_add_effect(&changed, &unlink);
-        coherence_effect(coherence, store->state.tree, NULL, &unlink);
+        write_set_add_effect(&changed, &unlink);
+        coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);
     }
     coherence_await_all(coherence);
-    struct wait *wait = coherence_fence(coherence, &changed);
+    struct wait *wait = coherence_end_replay(coherence, &changed);
     if (wait)
-        wait_own(wait, NULL, ret_wait);
-    if (coherence->on_news)
-        coherence->on_news(coherence);
+        wait_set_owner(wait, NULL, ret_wait);
+    if (coherence->on_output)
+        coherence->on_output(coherence);
     return 0;
 }
 

@@ -201,7 +201,7 @@ static void remember(struct exec *exec, const struct rename_intent *intent, cons
     cached->message = intent->message;
     cached->index = exec->index;
     cached->held = 0;
-    cached->write_set = FOOTPRINT_NOTHING;
+    cached->write_set = WRITE_SET_EMPTY;
     exec->store->note.result = buf_bytes(&cached->encoded);
 }
 

@@ -21,7 +21,7 @@ int exec_RECALLED(struct exec *exec)
     uint64_t ticket = exec->request->ticket;
     if (!coherence || !exec->session->lease_client.joined)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: this session has no leases; hello asks for them");
-    if (coherence_acknowledged(coherence, &exec->session->lease_client, ticket) < 0)
+    if (coherence_acknowledge(coherence, &exec->session->lease_client, ticket) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: there was no recall with ticket %llu",
                              (unsigned long long)ticket);
     return 0;

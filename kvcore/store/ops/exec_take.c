@@ -250,7 +250,7 @@ int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_
         return -EPROTO;
     /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
     if (commit && !commit->error && coherence)
-        coherence_await_everybody(coherence);
+        coherence_await_all_and_reclaims(coherence);
     int error = commit ? commit->error : decide(exec, carry, ret_carried);
     if (error == CARRY_LATER)
         return 0;

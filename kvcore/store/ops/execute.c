@@ -116,7 +116,7 @@ static void repeat(struct store *store, const struct cached_reply *cached, enum 
     if (store->backing)
         outcome->safe = store_wait_least(store, (struct store_wait){cached->index, level, false});
     if (store->coherence)
-        outcome->recalls = coherence_fence(store->coherence, &cached->write_set);
+        outcome->recalls = coherence_end_replay(store->coherence, &cached->write_set);
 }
 
 /* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a

@@ -31,7 +31,7 @@ bool cleanup_step(struct store *store)
     if (!LIST_EMPTY(&store->expiring_sessions))
         fencing_expire_locks(store, LIST_FIRST(&store->expiring_sessions), CLEANUP_SLICE);
     if (store->coherence)
-        leases_sweep(&store->coherence->leases, CLEANUP_SLICE);
+        leases_purge(&store->coherence->leases, CLEANUP_SLICE);
     store_end_postponed(store);
     return has_work(store);
 }

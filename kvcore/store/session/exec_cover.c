@@ -39,13 +39,13 @@ static uint64_t lease_area(const struct tree *tree, uint64_t id)
 {
     const struct node *inode = tree_find(tree, id);
     const struct dentry *dentry = inode ? node_first_dentry(inode) : NULL;
-    return id == ROOT_ID || (dentry && dentry->dir->id == ROOT_ID) ? id : cover_slot_area(id);
+    return id == ROOT_ID || (dentry && dentry->dir->id == ROOT_ID) ? id : lease_scope_slot_entry(id);
 }
 
-static void add_lease(struct cover *cover, const struct tree *tree, uint64_t id)
+static void add_lease(struct lease_scope *cover, const struct tree *tree, uint64_t id)
 {
-    if (!cover_has(cover, id))
-        cover_add(cover, lease_area(tree, id));
+    if (!lease_scope_has(cover, id))
+        lease_scope_add(cover, lease_area(tree, id));
 }
 
 uint64_t store_minor_end(const struct store *store)
@@ -66,8 +66,8 @@ static bool may_record(struct store *store)
 }
 
 /* Records that the session's covers have grown by these, or were replaced by them. */
-static uint64_t record(struct store *store, const struct resumable_session *resumable, const struct cover *cached,
-                       const struct cover *locked, bool replaces)
+static uint64_t record(struct store *store, const struct resumable_session *resumable, const struct lease_scope *cached,
+                       const struct lease_scope *locked, bool replaces)
 {
     char event[SESSION_SCOPES_BYTES_MAX];
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
@@ -82,15 +82,15 @@ static uint64_t record(struct store *store, const struct resumable_session *resu
 /* Adds to one of the session's covers. False: that cannot be recorded now, and nothing has changed.
  * It does not ask for store->shared: without replicas hello has reset the covers to everything, so they lack nothing.
  * A session from a time with replicas still records, which does no harm. */
-static bool grow(struct store *store, struct resumable_session *resumable, struct cover *cover,
-                 const struct cover *more)
+static bool grow(struct store *store, struct resumable_session *resumable, struct lease_scope *cover,
+                 const struct lease_scope *more)
 {
-    const struct cover nothing = COVER_NOTHING;
+    const struct lease_scope nothing = LEASE_SCOPE_EMPTY;
     if (!may_record(store))
         return false;
     sessions_before_change(&store->state.sessions, resumable);
-    cover_add_all(cover, more);
-    const struct cover *told = cover->bounded ? more : cover;
+    lease_scope_add_all(cover, more);
+    const struct lease_scope *told = cover->bounded ? more : cover;
     bool is_cached = cover == &resumable->lease_scope;
     resumable->scope_index = record(store, resumable, is_cached ? told : &nothing, is_cached ? &nothing : told, false);
     return true;
@@ -109,32 +109,32 @@ void store_cover_leases(struct store *store, struct resumable_session *resumable
     const struct grants *grants = &store->coherence->grants;
     if (!resumable->lease_scope.bounded && !resumable->scope_index)
         return;
-    struct cover more = grants->incomplete ? (struct cover){0} : COVER_NOTHING;
-    for (size_t at = 0; at < grants->uncovered.len; at += sizeof(uint64_t)) {
+    struct lease_scope more = grants->incomplete ? (struct lease_scope){0} : LEASE_SCOPE_EMPTY;
+    for (size_t at = 0; at < grants->out_of_scope.len; at += sizeof(uint64_t)) {
         uint64_t id;
-        memcpy(&id, grants->uncovered.data + at, sizeof id);
+        memcpy(&id, grants->out_of_scope.data + at, sizeof id);
         add_lease(&more, store->state.tree, id);
     }
     bool is_covered = (more.bounded && more.count == 0) || grow(store, resumable, &resumable->lease_scope, &more);
-    cover_close(&more);
+    lease_scope_close(&more);
     if (is_covered && !is_stalled(store, resumable->scope_index)) {
         await_covers(store, resumable, wait);
         return;
     }
     coherence_hide_leases(reply);
     if (request->op == KV_OP_RENAME && !reply->error)
-        coherence_take_back_moved(store->coherence, &resumable->session.lease_client, request);
+        coherence_recall_renamed(store->coherence, &resumable->session.lease_client, request);
 }
 
 int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
 {
     struct store *store = exec->store;
     struct resumable_session *resumable = exec->session->resumable;
-    uint64_t area = cover_slot_area(id);
-    const struct cover more = {.areas = &area, .count = 1, .bounded = true};
+    uint64_t area = lease_scope_slot_entry(id);
+    const struct lease_scope more = {.entries = &area, .count = 1, .bounded = true};
     if (!resumable)
         return 0;
-    if (!cover_has(&resumable->lock_scope, id) && !grow(store, resumable, &resumable->lock_scope, &more))
+    if (!lease_scope_has(&resumable->lock_scope, id) && !grow(store, resumable, &resumable->lock_scope, &more))
         return kv_reply_fail(exec->reply, -ENOLCK, "lock: the replicas cannot be told of it: %s",
                              store->refusal ? store->refusal : "the log takes no record; see `kv info persistence`");
     if (resumable->scope_index)
@@ -146,7 +146,7 @@ int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
 
 struct review {
     const struct tree *tree;
-    struct cover cached, locked;
+    struct lease_scope cached, locked;
 };
 
 static void on_leased(void *user, uint64_t id)
@@ -155,11 +155,14 @@ static void on_leased(void *user, uint64_t id)
     add_lease(&review->cached, review->tree, id);
 }
 
-static void on_locked(void *user, uint64_t id) { cover_add(&((struct review *)user)->locked, cover_slot_area(id)); }
-
-static void swap(struct cover *a, struct cover *b)
+static void on_locked(void *user, uint64_t id)
 {
-    struct cover kept = *a;
+    lease_scope_add(&((struct review *)user)->locked, lease_scope_slot_entry(id));
+}
+
+static void swap(struct lease_scope *a, struct lease_scope *b)
+{
+    struct lease_scope kept = *a;
     *a = *b;
     *b = kept;
 }
@@ -168,20 +171,20 @@ static void swap(struct cover *a, struct cover *b)
 static size_t review_covers(struct store *store, struct resumable_session *resumable)
 {
     const struct session *session = &resumable->session;
-    struct review review = {store->state.tree, COVER_NOTHING, COVER_NOTHING};
-    size_t leases = session->lease_client.joined ? session->lease_client.lessee.count : 0,
+    struct review review = {store->state.tree, LEASE_SCOPE_EMPTY, LEASE_SCOPE_EMPTY};
+    size_t leases = session->lease_client.joined ? session->lease_client.holder.count : 0,
            locks = session->locker.count;
     if (leases > COVER_REVIEW_MAX)
-        cover_add_all(&review.cached, &resumable->lease_scope);
+        lease_scope_add_all(&review.cached, &resumable->lease_scope);
     else if (session->lease_client.joined)
-        leases_each_node(&store->coherence->leases, &session->lease_client.lessee, on_leased, &review);
+        leases_each_inode(&store->coherence->leases, &session->lease_client.holder, on_leased, &review);
     /* Early locks are not in the table of locks yet. */
     if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
-        cover_add_all(&review.locked, &resumable->lock_scope);
+        lease_scope_add_all(&review.locked, &resumable->lock_scope);
     else
         locker_each_inode(&session->locker, on_locked, &review);
-    bool differs =
-        !cover_equal(&review.cached, &resumable->lease_scope) || !cover_equal(&review.locked, &resumable->lock_scope);
+    bool differs = !lease_scope_equal(&review.cached, &resumable->lease_scope) ||
+                   !lease_scope_equal(&review.locked, &resumable->lock_scope);
     if (differs && may_record(store)) {
         sessions_before_change(&store->state.sessions, resumable);
         swap(&review.cached, &resumable->lease_scope);
@@ -189,8 +192,8 @@ static size_t review_covers(struct store *store, struct resumable_session *resum
         /* A lease that was hidden may bring a new area, which later answers rely on. */
         resumable->scope_index = record(store, resumable, &resumable->lease_scope, &resumable->lock_scope, true);
     }
-    cover_close(&review.cached);
-    cover_close(&review.locked);
+    lease_scope_close(&review.cached);
+    lease_scope_close(&review.locked);
     return (leases > COVER_REVIEW_MAX ? 0 : leases) + (locks > COVER_REVIEW_MAX ? 0 : locks);
 }
 

@@ -210,7 +210,7 @@ void store_session_leave(struct store *store, struct session *session)
         store->has_postponed_ends |= resumable->is_closing;
         sessions_disconnect(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
         if (session->lease_client.joined && resumable->same_host)
-            coherence_hasten(store->coherence, &session->lease_client, SESSION_NEARBY_MS);
+            coherence_shorten_lease(store->coherence, &session->lease_client, SESSION_NEARBY_MS);
     }
 }
 
@@ -232,7 +232,7 @@ static struct session *lapse(struct store *store, struct session *session)
 static struct session *next_silent(struct store *store)
 {
     struct lease_client *client;
-    while (store->coherence && (client = coherence_next_lost(store->coherence))) {
+    while (store->coherence && (client = coherence_next_expired(store->coherence))) {
         struct session *session = container_of(client, struct session, lease_client);
         if (!session->resumable || !session->resumable->disconnected)
             return session;
@@ -357,7 +357,7 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     resumable->expired = resumable->same_host = false;
     resumable->lease_ms = lease_ms;
     if (lease_ms && store->coherence)
-        farewells_join(&store->coherence->farewells, &resumable->session.lease_client.farewell);
+        inuse_queries_join(&store->coherence->inuse_queries, &resumable->session.lease_client.inuse);
     store_log_session(store, resumable);
     return 0;
 }
@@ -445,21 +445,21 @@ int exec_HELLO(struct exec *exec)
         return rc;
     /* An older client does not know the question `gone`, and would break the connection. */
     if (leases && session->resumable)
-        farewells_join(&coherence->farewells, &session->lease_client.farewell);
+        inuse_queries_join(&coherence->inuse_queries, &session->lease_client.inuse);
     if (resumable && (!resumed || lapsed)) {
         resumable->locks_unchecked = lapsed;
         session_reset_scopes(resumable, store->shared);
         resumable->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
     }
     if (resumable && leases)
-        session->lease_client.cover = &resumable->lease_scope;
+        session->lease_client.scope = &resumable->lease_scope;
     if (resumable && (resumable->was_expired || resumable->was_unknown)) {
         resumed = !resumable->was_unknown;
         lapsed |= resumable->was_expired;
         resumable->was_expired = resumable->was_unknown = false;
     }
     if (resumable)
-        describe(exec, resumable, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->term_ms : 0);
+        describe(exec, resumable, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->lease_ms : 0);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_text(&fields, "server", "kvcored");
     fields_text(&fields, "version", "%s", KVFS_VERSION);
@@ -476,7 +476,7 @@ int exec_HELLO(struct exec *exec)
     if (store->loading)
         fields_number(&fields, "loading", store->loaded_percent);
     if (leases)
-        fields_number(&fields, "lease_ms", (uint64_t)coherence->term_ms);
+        fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
     if (leases)
         fields_number(&fields, "traverse", 1);
     add_shard(&fields, store);
@@ -539,7 +539,7 @@ int exec_CLIENTS(struct exec *exec)
         fields_text(&fields, "state", "%s", resumable && resumable->disconnected ? "away" : "connected");
         fields_number(&fields, "age_s", (uint64_t)(now_ms - session->started_ms) / 1000);
         fields_number(&fields, "idle_s", (uint64_t)(now_ms - session->last_recv_ms) / 1000);
-        fields_number(&fields, "leases", session->lease_client.joined ? session->lease_client.lessee.count : 0);
+        fields_number(&fields, "leases", session->lease_client.joined ? session->lease_client.holder.count : 0);
         fields_number(&fields, "locks", session->locker.count);
         fields_number(&fields, "held", session->held.count);
         fields_text(&fields, "user", "%s", session->user ? session->user->name : "");

@@ -89,7 +89,7 @@ static void recall(struct store *store, struct session *session, const struct no
 {
     struct loss loss = {store, session, below};
     if (session->lease_client.joined)
-        leases_recall_of(&store->coherence->leases, &session->lease_client.lessee, is_recalled, &loss);
+        leases_recall_holder(&store->coherence->leases, &session->lease_client.holder, is_recalled, &loss);
 }
 
 /* A node has got another key. */
@@ -97,7 +97,7 @@ static void after_move(struct store *store, const struct node *inode, uint64_t f
 {
     const struct node *from_dir = tree_find(store->state.tree, from_id);
     struct lease_client *client;
-    TAILQ_FOREACH(client, &store->coherence->members, list) {
+    TAILQ_FOREACH(client, &store->coherence->clients, list) {
         struct session *session = session_of(client);
         enum right before =
             session->non_admin ? effective_perm_of_name(session->non_admin, from_dir, from) : RIGHT_NONE;
@@ -106,7 +106,7 @@ static void after_move(struct store *store, const struct node *inode, uint64_t f
             continue;
         if (node_is_dir(inode))
             recall(store, session, inode);
-        else if (leases_has_record(&store->coherence->leases, &client->lessee, inode->id)) /* the effect recalls it */
+        else if (leases_has_record(&store->coherence->leases, &client->holder, inode->id)) /* the effect recalls it */
             note_if_lost(&(struct loss){store, session, NULL}, inode->id);
     }
 }
@@ -198,7 +198,7 @@ void store_session_login(struct store *store, struct session *session, const str
 {
     session->authenticated = session->user_is_known = true;
     if (user && store->coherence)
-        store->coherence->sight = (struct member_sight){hides_name, hides_node, store};
+        store->coherence->visibility = (struct lease_visibility){hides_name, hides_node, store};
     if (!set_user(session, user))
         return;
     take_back(store, session);

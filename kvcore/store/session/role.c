@@ -42,8 +42,8 @@ static void expect(struct store *store, struct resumable_session *resumable)
         open_inodes_await(store, session);
     /* Without memory for this, changes do not wait for the client's kernel. */
     if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
-        (void)coherence_expect(store->coherence, &session->lease_client, &resumable->lease_scope,
-                               resumable->same_host ? SESSION_NEARBY_MS : lease_ms);
+        (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope,
+                                      resumable->same_host ? SESSION_NEARBY_MS : lease_ms);
 }
 
 static void expect_all(struct store *store)
@@ -123,7 +123,7 @@ void store_follow(struct store *store, const char *primary)
             take_everything(store, session);
     }
     if (store->coherence)
-        farewells_close(&store->coherence->farewells);
+        inuse_queries_close(&store->coherence->inuse_queries);
     store_drop_ended_holds(store);
     cleanup_schedule(store);
     radix_close(&store->keepers, &store->state.tree->mem);

@@ -162,8 +162,8 @@ struct resumable_session *sessions_next_timed_out(struct sessions *sessions, int
 
 void session_reset_scopes(struct resumable_session *resumable, bool bounded)
 {
-    cover_close(&resumable->lease_scope);
-    cover_close(&resumable->lock_scope);
+    lease_scope_close(&resumable->lease_scope);
+    lease_scope_close(&resumable->lock_scope);
     resumable->lease_scope.bounded = resumable->lock_scope.bounded = bounded;
 }
 
@@ -189,7 +189,7 @@ static bool any_may_reclaim_lock(const struct resumable_list *list, uint64_t id)
 {
     const struct resumable_session *resumable;
     TAILQ_FOREACH(resumable, list, list)
-        if (resumable->awaiting_reclaim && cover_has(&resumable->lock_scope, id))
+        if (resumable->awaiting_reclaim && lease_scope_has(&resumable->lock_scope, id))
             return true;
     return false;
 }
@@ -216,11 +216,11 @@ bool sessions_may_reclaim_any(const struct sessions *sessions)
            (any_may_reclaim(&sessions->disconnected) || any_may_reclaim(&sessions->connected));
 }
 
-struct bytes session_scopes_encode(char *out, const struct cover *lease_scope, const struct cover *lock_scope,
-                                   bool replaces)
+struct bytes session_scopes_encode(char *out, const struct lease_scope *lease_scope,
+                                   const struct lease_scope *lock_scope, bool replaces)
 {
     out[0] = SESSION_SCOPES;
-    const char *end = cover_encode(cover_encode(out + 1, lease_scope, replaces), lock_scope, replaces);
+    const char *end = lease_scope_encode(lease_scope_encode(out + 1, lease_scope, replaces), lock_scope, replaces);
     return bytes_make(out, (size_t)(end - out));
 }
 
@@ -292,7 +292,7 @@ int session_reserve_reply(struct sessions *sessions, struct resumable_session *r
         return -ENOMEM;
     cached->encoded.len = 0;
     cached->held = 0;
-    cached->write_set = (struct footprint){0};
+    cached->write_set = (struct write_set){0};
     return buf_reserve(&cached->encoded, CACHED_REPLY_BYTES);
 }
 

@@ -99,7 +99,7 @@ static inline uint64_t session_revoked_hash(uint64_t id)
 /* The logged events of a resumable session. These values are stored on disk (docs/reference/formats.md). */
 enum session_event { SESSION_STARTED = 1, SESSION_EXPIRED = 2, SESSION_ENDED = 3, SESSION_SCOPES = 4 };
 
-enum { SESSION_SCOPES_BYTES_MAX = 1 + 2 * COVER_CODE_BYTES_MAX };
+enum { SESSION_SCOPES_BYTES_MAX = 1 + 2 * LEASE_SCOPE_ENCODED_BYTES_MAX };
 
 /* The reply to the last write in a reply slot. */
 struct cached_reply {
@@ -107,7 +107,7 @@ struct cached_reply {
     uint64_t index;     /* log index of the write */
     struct buf encoded; /* the whole encoded message */
     uint64_t held;      /* inode that the write left unlinked; 0 if none, or if the reply was loaded from a snapshot */
-    struct footprint write_set; /* a replay waits for disconnected sessions whose scopes intersect this set */
+    struct write_set write_set; /* a replay waits for disconnected sessions whose scopes intersect this set */
 };
 
 TAILQ_HEAD(session_list, session);
@@ -130,7 +130,7 @@ struct resumable_session {
     bool rejects_reclaims;    /* in the grace period: there was no memory to extend `failed_reclaims` */
     uint32_t lease_ms;        /* lease duration; 0 if the client requested no leases */
     int64_t since_ms;         /* when the session last connected or disconnected */
-    struct cover lease_scope, lock_scope; /* where the session may have leases and locks (exec_scope.c) */
+    struct lease_scope lease_scope, lock_scope; /* where the session may have leases and locks (exec_scope.c) */
     uint64_t scope_index;         /* the scopes are committed with this record; 0 if no record has changed them */
     int64_t review_ms;            /* when to check whether the scopes can shrink */
     struct radix failed_reclaims; /* in the grace period: the inodes on which a reclaim has failed */
@@ -206,15 +206,15 @@ bool sessions_may_reclaim_lock(const struct sessions *sessions, uint64_t id);
  * have exited long ago. */
 bool sessions_may_reclaim_any(const struct sessions *sessions);
 /* Encodes a SESSION_SCOPES event into `out`, which must hold SESSION_SCOPES_BYTES_MAX bytes. */
-struct bytes session_scopes_encode(char *out, const struct cover *lease_scope, const struct cover *lock_scope,
-                                   bool replaces);
+struct bytes session_scopes_encode(char *out, const struct lease_scope *lease_scope,
+                                   const struct lease_scope *lock_scope, bool replaces);
 
 /* Frees the session, which must hold nothing but cached replies. */
 void sessions_remove(struct sessions *sessions, struct resumable_session *resumable);
 
 /* Returns the next session that has been disconnected for `lease_ms`, or for SESSION_KEPT_MS if it has already expired.
  * Returns NULL if there is none. The caller must expire the session, or remove it if it has expired. Sessions with
- * leases are skipped, because coherence_next_lost reports them. */
+ * leases are skipped, because coherence_next_expired reports them. */
 struct resumable_session *sessions_next_timed_out(struct sessions *sessions, int64_t now_ms, int64_t lease_ms);
 
 /* Returns the cached reply if the request is a retransmission. Otherwise clears the reply slot and returns NULL. */

@@ -63,9 +63,9 @@ static void answer(struct line *line, uint32_t id, struct kv_reply *reply, const
     else
         CHECK(encode_reply(&message, id, reply) == 0);
     if (wait) {
-        wait->answer = message;
+        wait->reply = message;
         wait->safe = outcome->safe;
-        wait_own(wait, line, &line->waits);
+        wait_set_owner(wait, line, &line->waits);
         return;
     }
     send_when_safe(line, outcome->safe, buf_bytes(&message));
@@ -97,7 +97,7 @@ static void send_coherence(struct primary *primary)
 {
     struct buf messages;
     store_part(&primary->store);
-    for (struct lease_client *member; (member = coherence_next_to_tell(&primary->coherence, &messages));) {
+    for (struct lease_client *member; (member = coherence_next_output(&primary->coherence, &messages));) {
         struct line *line = container_of(member, struct session, lease_client)->connection;
         if (line)
             send_each(line, buf_bytes(&messages));
@@ -105,7 +105,7 @@ static void send_coherence(struct primary *primary)
     }
     for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits)); wait_free(wait))
         if (wait->owner)
-            send_when_safe(wait->owner, wait->safe, buf_bytes(&wait->answer));
+            send_when_safe(wait->owner, wait->safe, buf_bytes(&wait->reply));
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -242,7 +242,7 @@ void primary_receive(struct line *line, struct bytes message)
     }
     line->session->last_recv_ms = universe.now_ms;
     if (line->session->lease_client.joined)
-        coherence_heard(&primary->coherence, &line->session->lease_client);
+        coherence_renew(&primary->coherence, &line->session->lease_client);
     if (message.len)
         execute(line, false, message);
     else
@@ -302,7 +302,7 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     store_review_covers(store);
     store_expire(store, SLICE);
     store_reap(store, SLICE);
-    coherence_ask(&primary->coherence);
+    coherence_send_inuse_queries(&primary->coherence);
     primary_settle(primary);
     sim_later(TICK_MS, on_tick, primary);
 }

@@ -14,9 +14,9 @@ static void expect_changes(const struct effect *effect, const char *expected)
 {
     static const char kinds[] = {
         [KV_CHANGE_ATTR] = 'i', [KV_CHANGE_DATA] = 'd', [KV_CHANGE_ENTRY] = 'e', [KV_CHANGE_RIGHTS] = 'r'};
-    struct kv_change changes[CHANGES_MAX];
+    struct kv_change changes[INVALIDATIONS_MAX];
     char text[200] = "";
-    size_t count = changes_of(effect, changes), at = 0;
+    size_t count = invalidations_for_effect(effect, changes), at = 0;
     for (size_t i = 0; i < count; i++) {
         const struct kv_change *change = &changes[i];
         at += (size_t)snprintf(text + at, sizeof text - at, "%s%c%llu", i ? " " : "", kinds[change->kind],

@@ -113,7 +113,7 @@ static unsigned take_replies(void)
 
 static void send_recalls(void)
 {
-    for (struct buf messages; coherence_next_to_tell(&f.coherence, &messages);)
+    for (struct buf messages; coherence_next_output(&f.coherence, &messages);)
         buf_close(&messages);
 }
 
@@ -121,8 +121,8 @@ static void send_recalls(void)
 static unsigned acknowledge(struct session *mount)
 {
     send_recalls();
-    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->lease_client, mount->lease_client.lessee.ticket - 1),
-                     0);
+    assert_int_equal(
+        coherence_acknowledge(&f.coherence, &mount->lease_client, mount->lease_client.holder.recall_seq - 1), 0);
     return take_replies();
 }
 
@@ -232,17 +232,17 @@ TEST(a_write_waits_for_the_writers_own_outdated_listing)
 
 TEST(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_it)
 {
-    struct cover cover = COVER_NOTHING;
+    struct lease_scope cover = LEASE_SCOPE_EMPTY;
     assert_false(set_waits("old/file"));
-    cover_add(&cover, ROOT_ID);
+    lease_scope_add(&cover, ROOT_ID);
     coherence_leave(&f.coherence, &f.mount.lease_client);
-    assert_int_equal(coherence_expect(&f.coherence, &f.mount.lease_client, &cover, TERM_MS), 0);
+    assert_int_equal(coherence_await_reclaim(&f.coherence, &f.mount.lease_client, &cover, TERM_MS), 0);
     assert_true(set_waits("new/file"));
     assert_true(set_waits("new/file"));
     assert_false(set_waits("old/file"));
     coherence_leave(&f.coherence, &f.mount.lease_client);
     assert_int_equal(take_replies(), 2);
-    cover_close(&cover);
+    lease_scope_close(&cover);
 }
 
 TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_last_write)
@@ -256,8 +256,8 @@ TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_l
     send_recalls();
     assert_true(set_waits("first"));
     assert_int_equal(coherence_begin(&f.coherence, NULL), 0);
-    assert_non_null(coherence_fence(&f.coherence, &FOOTPRINT_NOTHING));
-    assert_int_equal(coherence_acknowledged(&f.coherence, &f.mount.lease_client, 1), 0);
+    assert_non_null(coherence_end_replay(&f.coherence, &WRITE_SET_EMPTY));
+    assert_int_equal(coherence_acknowledge(&f.coherence, &f.mount.lease_client, 1), 0);
     assert_int_equal(take_replies(), 2);
     assert_int_equal(acknowledge(&f.mount), 2);
 }
@@ -276,7 +276,7 @@ static unsigned pass(int64_t ms)
 {
     send_recalls();
     f.now_ms += ms;
-    assert_null(coherence_next_lost(&f.coherence));
+    assert_null(coherence_next_expired(&f.coherence));
     return take_replies();
 }
 
@@ -285,13 +285,13 @@ TEST(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root)
     traverse_root();
     assert_true(set_waits("first"));
     assert_true(set_waits("second"));
-    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_non_null(coherence_deferred_wait(&f.coherence));
     assert_false(set_waits("first"));
     assert_int_equal(pass(ADVISORY_TIMEOUT_MS - 1), 0);
     assert_int_equal(pass(1), 3);
     assert_false(set_waits("third/file"));
     assert_false(rename_waits(&f.client, key("first"), key("moved"), 0));
-    assert_null(coherence_outstanding(&f.coherence));
+    assert_null(coherence_deferred_wait(&f.coherence));
 }
 
 TEST(a_mount_that_responds_again_is_waited_for_again)
@@ -315,7 +315,7 @@ TEST(a_traversal_lease_still_protects_names_and_permissions)
     assert_true(set_waits("missing"));
     assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("missing")}));
     assert_true(waits(&f.client, chmod));
-    assert_non_null(coherence_outstanding(&f.coherence));
+    assert_non_null(coherence_deferred_wait(&f.coherence));
     assert_false(set_waits("second"));
     assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 4);

@@ -39,47 +39,47 @@ static void a_cover_has_what_a_list_has_and_meets_each_footprint_with_such_a_nod
 {
     (void)state;
     for (int round = 0; round < 2000; round++) {
-        struct cover cover = COVER_NOTHING;
-        struct footprint footprint = FOOTPRINT_NOTHING;
+        struct lease_scope cover = LEASE_SCOPE_EMPTY;
+        struct write_set footprint = WRITE_SET_EMPTY;
         uint64_t areas[16];
         size_t count = (size_t)random() % 16, changes = (size_t)random() % 9;
         bool meets = false;
         for (size_t i = 0; i < count; i++) {
-            areas[i] = random() % 2 ? any_id() : cover_slot_area(any_id());
-            cover_add(&cover, areas[i]);
+            areas[i] = random() % 2 ? any_id() : lease_scope_slot_entry(any_id());
+            lease_scope_add(&cover, areas[i]);
         }
         for (size_t i = 0; i < changes; i++) {
             uint64_t id = any_id();
-            assert_int_equal(cover_has(&cover, id), naive_has(areas, count, id));
+            assert_int_equal(lease_scope_has(&cover, id), naive_has(areas, count, id));
             meets |= naive_has(areas, count, id);
-            footprint_add(&footprint, id);
+            write_set_add(&footprint, id);
         }
-        if (meets || changes <= FOOTPRINT_AREAS)
-            assert_int_equal(cover_meets(&cover, &footprint), meets);
-        cover_close(&cover);
+        if (meets || changes <= WRITE_SET_ENTRIES_MAX)
+            assert_int_equal(lease_scope_intersects(&cover, &footprint), meets);
+        lease_scope_close(&cover);
     }
 }
 
 static void a_cover_that_is_too_large_or_cut_short_has_everything(void **state)
 {
-    struct cover cover = COVER_NOTHING;
-    char code[COVER_CODE_BYTES_MAX];
+    struct lease_scope cover = LEASE_SCOPE_EMPTY;
+    char code[LEASE_SCOPE_ENCODED_BYTES_MAX];
     (void)state;
     for (unsigned i = 0; i < COVER_AREAS_MAX; i++)
-        cover_add(&cover, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
-    const char *end = cover_encode(code, &cover, true);
+        lease_scope_add(&cover, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
+    const char *end = lease_scope_encode(code, &cover, true);
     for (const char *cut = end; cut >= code; cut -= cut > end - 30 || cut < code + 200 ? 1 : 97) {
-        struct cover read = COVER_NOTHING;
+        struct lease_scope read = LEASE_SCOPE_EMPTY;
         struct decode decode = {code, cut, false};
-        cover_decode(&read, &decode);
-        assert_true(cut == end ? cover_equal(&read, &cover) : !read.bounded);
-        cover_close(&read);
+        lease_scope_decode(&read, &decode);
+        assert_true(cut == end ? lease_scope_equal(&read, &cover) : !read.bounded);
+        lease_scope_close(&read);
         if (cut == code)
             break;
     }
-    assert_false(cover_has(&cover, ROOT_ID));
-    cover_add(&cover, cover_slot_area(ROOT_ID));
-    assert_true(cover_has(&cover, id_make(5, 5)));
+    assert_false(lease_scope_has(&cover, ROOT_ID));
+    lease_scope_add(&cover, lease_scope_slot_entry(ROOT_ID));
+    assert_true(lease_scope_has(&cover, id_make(5, 5)));
 }
 
 /* --- a shard --- */
@@ -473,16 +473,16 @@ static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks
     const struct resumable_session *known = sessions_any(&f.nodes[1].store.state.sessions);
     assert_int_equal(lock(mount, "b/sub/x"), 0);
     assert_true(set_waits(NULL, "a/x"));
-    assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
+    assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
     buf_close(&messages);
     f.now_ms += TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_true(cover_has(&known->lease_scope, id_of("a/x")));
-    assert_int_equal(coherence_acknowledged(&f.primary->coherence, &mount->lease_client, 1), 0);
+    assert_true(lease_scope_has(&known->lease_scope, id_of("a/x")));
+    assert_int_equal(coherence_acknowledge(&f.primary->coherence, &mount->lease_client, 1), 0);
     f.now_ms += TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_false(cover_has(&known->lease_scope, id_of("a/x")));
-    assert_true(cover_has(&known->lock_scope, id_of("b/sub/x")));
+    assert_false(lease_scope_has(&known->lease_scope, id_of("a/x")));
+    assert_true(lease_scope_has(&known->lock_scope, id_of("b/sub/x")));
 }
 
 static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **state)
@@ -509,7 +509,7 @@ static void a_lock_cover_outlasts_idle_terms(void **state)
     assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
     f.now_ms += 2 * TERM_MS;
     store_review_covers(&f.primary->store);
-    assert_true(cover_has(&mount->resumable->lock_scope, id_of("a/x")));
+    assert_true(lease_scope_has(&mount->resumable->lock_scope, id_of("a/x")));
 }
 
 static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked(void **state)
@@ -543,7 +543,7 @@ static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
         .op = KV_OP_RENAME, .node = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
     f.backing.admit = admit_requests_only;
     assert_int_equal(run(mount, rename), 0);
-    assert_non_null(coherence_next_to_tell(&f.primary->coherence, &messages));
+    assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
     assert_non_null(memmem(messages.data, messages.len, "moved", 5));
     buf_close(&messages);
 }

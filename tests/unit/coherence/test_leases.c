@@ -29,9 +29,9 @@ static struct {
     uint64_t id;
 } heard;
 
-static struct lessee lessees[LESSEES];
+static struct lease_holder lessees[LESSEES];
 
-static void on_tell(void *user, struct lessee *lessee, const struct kv_change *change, uint64_t ticket)
+static void on_tell(void *user, struct lease_holder *lessee, const struct kv_change *change, uint64_t ticket)
 {
     (void)user;
     size_t i = (size_t)(lessee - lessees);
@@ -124,15 +124,15 @@ static void table_does_what_the_naive_model_does(void **state)
             expect_recall(&model, &leases, node, name, (int)(chance_next(&rng) % (LESSEES + 1)) - 1, now_ms);
             break;
         case 6:
-            leases_sent(&lessees[i]);
+            leases_advance_seq(&lessees[i]);
             model.open[i]++;
             break;
         case 7:
             if (chance_next(&rng) % 50 == 0)
                 rejoin(&model, &leases, i);
             model.acknowledged[i] += chance_next(&rng) % (model.open[i] - model.acknowledged[i]);
-            assert_true(leases_acknowledged(&leases, &lessees[i], model.acknowledged[i]));
-            assert_false(leases_acknowledged(&leases, &lessees[i], model.open[i]));
+            assert_true(leases_acknowledge(&leases, &lessees[i], model.acknowledged[i]));
+            assert_false(leases_acknowledge(&leases, &lessees[i], model.open[i]));
             break;
         }
         assert_int_equal(leases.count, model_count(&model));
@@ -232,33 +232,33 @@ static void an_answer_leaves_when_all_have_acknowledged_or_are_gone(void **state
 {
     (void)state;
     struct waits waits;
-    struct wait_party a, b;
+    struct wait_queue a, b;
     int64_t since_ms;
     waits_init(&waits);
-    waits_party_init(&a);
-    waits_party_init(&b);
+    wait_queue_init(&a);
+    wait_queue_init(&b);
     assert_int_equal(waits_prepare(&waits), 0);
     assert_null(waits_take(&waits));
-    waits_for(&waits, &a, 3, 100);
-    waits_for(&waits, &a, 5, 100);
-    waits_for(&waits, &b, 1, 100);
+    waits_add(&waits, &a, 3, 100);
+    waits_add(&waits, &a, 5, 100);
+    waits_add(&waits, &b, 1, 100);
     struct wait *first = waits_take(&waits);
     assert_non_null(first);
     assert_int_equal(waits_prepare(&waits), 0);
-    waits_for(&waits, &b, 2, 200);
+    waits_add(&waits, &b, 2, 200);
     struct wait *second = waits_take(&waits);
     assert_true(waits_since(&b, &since_ms));
     assert_int_equal(since_ms, 100);
-    waits_acknowledged(&waits, &a, 4);
-    waits_acknowledged(&waits, &b, 1);
+    waits_acknowledge(&waits, &a, 4);
+    waits_acknowledge(&waits, &b, 1);
     assert_null(waits_next_ready(&waits));
-    waits_acknowledged(&waits, &a, 5);
+    waits_acknowledge(&waits, &a, 5);
     assert_ptr_equal(waits_next_ready(&waits), first);
     assert_null(waits_next_ready(&waits));
     assert_false(waits_since(&a, &since_ms));
     assert_true(waits_since(&b, &since_ms));
     assert_int_equal(since_ms, 200);
-    waits_party_gone(&waits, &b);
+    waits_drain(&waits, &b);
     assert_ptr_equal(waits_next_ready(&waits), second);
     wait_free(first);
     wait_free(second);
@@ -269,21 +269,21 @@ static void an_answer_whose_owner_is_gone_is_not_sent(void **state)
 {
     (void)state;
     struct waits waits;
-    struct wait_party a;
+    struct wait_queue a;
     struct wait *list = NULL;
     waits_init(&waits);
-    waits_party_init(&a);
+    wait_queue_init(&a);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(waits_prepare(&waits), 0);
-        waits_for(&waits, &a, (uint64_t)i + 1, 0);
-        wait_own(waits_take(&waits), &list, &list);
+        waits_add(&waits, &a, (uint64_t)i + 1, 0);
+        wait_set_owner(waits_take(&waits), &list, &list);
     }
-    waits_acknowledged(&waits, &a, 1);
+    waits_acknowledge(&waits, &a, 1);
     struct wait *ready = waits_next_ready(&waits);
     assert_ptr_equal(ready->owner, &list);
     wait_free(ready);
     wait_disown_all(&list);
-    waits_acknowledged(&waits, &a, 2);
+    waits_acknowledge(&waits, &a, 2);
     ready = waits_next_ready(&waits);
     assert_null(ready->owner);
     wait_free(ready);

@@ -129,12 +129,12 @@ static void only_who_lasts_is_asked_what_is_open(void **state)
     struct session client;
     store_session_begin(&f->store, &client);
     assert_int_equal(run(f, &client, &old), 0);
-    assert_int_equal(f->coherence.farewells.parties, 0);
+    assert_int_equal(f->coherence.inuse_queries.client_count, 0);
     assert_int_equal(run(f, &client, &keep), -EINVAL);
     hello(f, 0, "elsewhere");
-    assert_int_equal(f->coherence.farewells.parties, 1);
+    assert_int_equal(f->coherence.inuse_queries.client_count, 1);
     store_session_end(&f->store, &client);
-    assert_int_equal(f->coherence.farewells.parties, 1);
+    assert_int_equal(f->coherence.inuse_queries.client_count, 1);
 }
 
 static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **state)
@@ -143,10 +143,10 @@ static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **st
     struct lease_client *mount = &hello(f, 0, "elsewhere")->lease_client;
     struct buf messages;
     coherence_recall_root(&f->coherence);
-    assert_null(coherence_next_to_tell(&f->coherence, &messages));
-    assert_null(coherence_outstanding(&f->coherence));
-    coherence_heard(&f->coherence, mount);
-    assert_ptr_equal(coherence_next_to_tell(&f->coherence, &messages), mount);
+    assert_null(coherence_next_output(&f->coherence, &messages));
+    assert_null(coherence_deferred_wait(&f->coherence));
+    coherence_renew(&f->coherence, mount);
+    assert_ptr_equal(coherence_next_output(&f->coherence, &messages), mount);
     assert_true(messages.len);
     buf_close(&messages);
 }
@@ -406,7 +406,7 @@ static void stay_for_a_term(struct fixture *f, struct session *mount)
 {
     for (int half = 0; half < 2; half++) {
         f->now_ms += TERM_MS / 2;
-        coherence_heard(&f->coherence, &mount->lease_client);
+        coherence_renew(&f->coherence, &mount->lease_client);
         assert_null(store_next_lost(&f->store));
     }
 }

@@ -167,14 +167,14 @@ static void send_coherence(void)
     struct lease_client *member;
     struct wait *wait;
     struct buf messages;
-    while ((member = coherence_next_to_tell(&world.coherence, &messages))) {
+    while ((member = coherence_next_output(&world.coherence, &messages))) {
         if (member == &world.ours.lease_client)
             send_to_us(&messages);
         buf_close(&messages);
     }
     while ((wait = waits_next_ready(&world.coherence.waits))) {
         if (wait->owner == &world.ours)
-            send_to_us(&wait->answer);
+            send_to_us(&wait->reply);
         else if (wait->owner)
             change_returned(wait->id);
         wait_free(wait);
@@ -198,7 +198,7 @@ static void on_recall(const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
         meta_cache_recall(&world.known, recall->changes[i].id);
-    assert_int_equal(coherence_acknowledged(&world.coherence, &world.ours.lease_client, recall->ticket), 0);
+    assert_int_equal(coherence_acknowledge(&world.coherence, &world.ours.lease_client, recall->ticket), 0);
     send_coherence();
 }
 
@@ -222,9 +222,9 @@ static void receive(void)
 
 static void they_acknowledge(void)
 {
-    const struct lessee *lessee = &world.theirs.lease_client.lessee;
-    if (lessee->ticket > 1)
-        coherence_acknowledged(&world.coherence, &world.theirs.lease_client, lessee->ticket - 1);
+    const struct lease_holder *lessee = &world.theirs.lease_client.holder;
+    if (lessee->recall_seq > 1)
+        coherence_acknowledge(&world.coherence, &world.theirs.lease_client, lessee->recall_seq - 1);
     send_coherence();
 }
 
@@ -285,7 +285,7 @@ static void they_ask(struct chance *chance)
     uint64_t index = execute(&world.theirs, &request, &reply, &wait);
     if (wait) {
         wait->id = (uint32_t)index;
-        wait_own(wait, &world.theirs, &world.their_waits);
+        wait_set_owner(wait, &world.theirs, &world.their_waits);
     } else {
         change_returned(index);
     }
@@ -337,8 +337,8 @@ static void we_ask(struct chance *chance)
     struct buf answer = {0};
     assert_int_equal(encode_reply(&answer, (uint32_t)(asked - world.asked), &reply), 0);
     if (wait) {
-        wait->answer = answer;
-        wait_own(wait, &world.ours, &world.our_waits);
+        wait->reply = answer;
+        wait_set_owner(wait, &world.ours, &world.our_waits);
     } else {
         send_to_us(&answer);
         buf_close(&answer);

@@ -387,10 +387,10 @@ TEST(long_replies_to_watchers_are_queued_behind_short_ones)
 static unsigned acknowledge(struct session *mount)
 {
     unsigned count = 0;
-    for (struct buf messages; coherence_next_to_tell(&f.coherence, &messages);)
+    for (struct buf messages; coherence_next_output(&f.coherence, &messages);)
         buf_close(&messages);
-    assert_int_equal(coherence_acknowledged(&f.coherence, &mount->lease_client, mount->lease_client.lessee.ticket - 1),
-                     0);
+    assert_int_equal(
+        coherence_acknowledge(&f.coherence, &mount->lease_client, mount->lease_client.holder.recall_seq - 1), 0);
     for (struct wait *wait; (wait = waits_next_ready(&f.coherence.waits)); count++)
         wait_free(wait);
     return count;
@@ -409,7 +409,7 @@ TEST(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait)
     }
     assert_non_null(mset(KEYS).recalls);
     assert_in_range(f.coherence.leases.steps, MOUNTS, 3 * REFS_MAX);
-    assert_false(leases_has_entry(&f.coherence.leases, &f.sessions[0].lease_client.lessee, dir, name));
+    assert_false(leases_has_entry(&f.coherence.leases, &f.sessions[0].lease_client.holder, dir, name));
     for (size_t i = 0; i < MOUNTS - 1; i++)
         assert_int_equal(acknowledge(&f.sessions[i]), 0);
     assert_non_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .node = last}).recalls);

@@ -262,11 +262,11 @@ static void hear(struct side *side)
 {
     struct site *site = side->site;
     struct buf messages = {0};
-    coherence_ask(&site->coherence);
+    coherence_send_inuse_queries(&site->coherence);
     site_deliver(site, side->user, &messages);
     buf_printf(&side->seen, "%s", messages.len ? " recalled" : "");
     buf_close(&messages);
-    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.farewells.asked};
+    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.inuse_queries.last_sealed};
     store_execute(&site->store, side->user, &keep, &site->reply);
     store_part(&site->store);
     struct deferred *deferred = deferred_queue_next(&site->store.deferred);

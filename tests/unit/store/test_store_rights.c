@@ -60,7 +60,7 @@ static const char *told(void)
 static size_t bytes_for(const struct session *session)
 {
     struct buf messages = {0};
-    coherence_ask(&site.coherence);
+    coherence_send_inuse_queries(&site.coherence);
     site_deliver(&site, session, &messages);
     size_t len = messages.len;
     buf_close(&messages);
@@ -300,7 +300,7 @@ static void a_new_table_counts_at_once(void **state)
     EXPECT(0, al, WATCH, .nodes = &watched, .node_count = 1, .options = KV_OPT_SINCE, .offset = site.store.state.index);
     EXPECT(0, al, LOCK, KEY("rw/f"), .options = KV_OPT_WAIT);
     site_use(&site, "al read=rw\nbo write=rw");
-    assert_false(other->lease_client.to_tell);
+    assert_false(other->lease_client.has_output);
     assert_true(bytes_for(mount));
     assert_int_equal(late_answer(), -EACCES);
     assert_int_equal(late_answer(), -EACCES);

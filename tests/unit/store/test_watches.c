@@ -241,21 +241,21 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
     store_execute(store, &fixture->session, &set, &fixture->reply);
     store_execute(store, &mount, &look, &fixture->reply);
     assert_true(fixture->reply.attr.leased);
-    assert_null(coherence_outstanding(&coherence));
+    assert_null(coherence_deferred_wait(&coherence));
 
     struct wait *writer = store_execute(store, &fixture->session, &set, &fixture->reply).recalls;
-    struct wait *watcher = coherence_outstanding(&coherence);
+    struct wait *watcher = coherence_deferred_wait(&coherence);
     assert_non_null(writer);
     assert_non_null(watcher);
-    assert_ptr_equal(coherence_next_to_tell(&coherence, &messages), &mount.lease_client);
+    assert_ptr_equal(coherence_next_output(&coherence, &messages), &mount.lease_client);
     buf_close(&messages);
     assert_null(waits_next_ready(&coherence.waits));
-    assert_int_equal(coherence_acknowledged(&coherence, &mount.lease_client, 1), 0);
+    assert_int_equal(coherence_acknowledge(&coherence, &mount.lease_client, 1), 0);
     assert_ptr_equal(waits_next_ready(&coherence.waits), writer);
     assert_ptr_equal(waits_next_ready(&coherence.waits), watcher);
     wait_free(writer);
     wait_free(watcher);
-    assert_null(coherence_outstanding(&coherence));
+    assert_null(coherence_deferred_wait(&coherence));
 
     store_session_end(store, &mount);
     store->coherence = NULL;
