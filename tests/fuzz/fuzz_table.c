@@ -1,7 +1,7 @@
 /* Reads any text as a table. It must be refused with its line, or be the same after it was written and read again. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/copy/table.h"
+#include "kvcore/cli/copy/text_format.h"
 
 #include <stdlib.h>
 

@@ -16,7 +16,7 @@
 #define KV_CLI_COPY_COPY_H
 
 #include "kvcore/cli/common/tool.h"
-#include "kvcore/cli/copy/table.h"
+#include "kvcore/cli/copy/text_format.h"
 #include "kvcore/text/progress.h"
 
 struct item_xattr {
@@ -111,7 +111,7 @@ struct sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool
 struct source *source_disk_new(struct tool *tool, const char *path, const char *into);
 struct sink *sink_disk_new(const char *path);
 
-/* Tables of keys and values as text (table.h), below a directory's key; "" is the root. */
+/* Tables of keys and values as text (text_format.h), below a directory's key; "" is the root. */
 
 /* Sets all keys in `file` ("-": standard input). If a line is wrong, names it and changes nothing. Returns an exit
  * code; copy counts the keys. */

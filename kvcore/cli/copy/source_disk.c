@@ -6,7 +6,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/id_paths.h"
-#include "kvcore/cli/copy/own_mount.h"
+#include "kvcore/cli/copy/self_copy.h"
 #include "kvcore/tree/dir_policy.h"
 
 #include <fcntl.h>

@@ -12,7 +12,7 @@
 #include "kvcore/cli/common/batch.h"
 #include "kvcore/cli/common/listing.h"
 #include "kvcore/cli/copy/id_paths.h"
-#include "kvcore/cli/copy/own_mount.h"
+#include "kvcore/cli/copy/self_copy.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>

@@ -1,7 +1,7 @@
 /* Tests tables of keys and values as text: valid text is understood, invalid text is refused with its line, and writing
  * and reading a table gives the same table. */
 #include "kvcore/base/error.h"
-#include "kvcore/cli/copy/table.h"
+#include "kvcore/cli/copy/text_format.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

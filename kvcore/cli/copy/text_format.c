@@ -1,8 +1,8 @@
-#include "kvcore/cli/copy/table.h"
+#include "kvcore/cli/copy/text_format.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/copy/table_formats.h"
+#include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/text/quote.h"
 #include "kvcore/text/text.h"

@@ -2,7 +2,7 @@
  * built and each has its line. What is decoded is no longer than its text, and takes its place. */
 #include "kvcore/base/check.h"
 #include "kvcore/cli/common/output.h"
-#include "kvcore/cli/copy/table_formats.h"
+#include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/base64.h"
 #include "kvcore/text/quote.h"
 #include "kvcore/text/utf8.h"

@@ -1,10 +1,10 @@
-/* Shared by the readers and writers of the formats in table.h. */
-#ifndef KV_CLI_COPY_TABLE_FORMATS_H
-#define KV_CLI_COPY_TABLE_FORMATS_H
+/* Shared by the readers and writers of the formats in text_format.h. */
+#ifndef KV_CLI_COPY_TEXT_FORMAT_INTERNAL_H
+#define KV_CLI_COPY_TEXT_FORMAT_INTERNAL_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
-#include "kvcore/cli/copy/table.h"
+#include "kvcore/cli/copy/text_format.h"
 
 struct table_reader {
     struct table *table;
@@ -32,13 +32,13 @@ int table_add_plain(struct table_reader *reader, size_t line, struct bytes key, 
 /* The text as $'...', for the caller to free. */
 char *table_escape(struct bytes text, size_t *ret_len);
 
-/* table_lines.c */
+/* text_format_lines.c */
 int table_read_lines(struct table_reader *reader);
 void table_write_line(FILE *out, struct bytes key, struct bytes value);
-/* table_json.c */
+/* text_format_json.c */
 int table_read_json(struct table_reader *reader);
 void table_write_json(FILE *out, bool first, struct bytes key, struct bytes value);
-/* table_csv.c */
+/* text_format_csv.c */
 int table_read_csv(struct table_reader *reader);
 void table_write_csv(FILE *out, struct bytes key, struct bytes value);
 

@@ -1,6 +1,6 @@
 /* A directory is on a mount of this store if the store has a node with its inode number as id and with the same btime.
  * The mount is recognized by an xattr that only kvfs has. */
-#include "kvcore/cli/copy/own_mount.h"
+#include "kvcore/cli/copy/self_copy.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>

@@ -5,7 +5,7 @@
  * whether there is another sign between the fields, and whether a blank follows that. Without a head there are two
  * columns. Rejected: libcsv, which does not tell in which line a field began.
  */
-#include "kvcore/cli/copy/table_formats.h"
+#include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/quote.h"
 #include "kvcore/text/utf8.h"
 

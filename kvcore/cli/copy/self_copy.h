@@ -1,7 +1,7 @@
 /* Recognizes a copy between a store and a mount of the same store. Without this check, the copy would find itself, copy
  * that too, and so on. */
-#ifndef KV_CLI_COPY_OWN_MOUNT_H
-#define KV_CLI_COPY_OWN_MOUNT_H
+#ifndef KV_CLI_COPY_SELF_COPY_H
+#define KV_CLI_COPY_SELF_COPY_H
 
 #include "kvcore/cli/common/tool.h"
 

@@ -1,4 +1,4 @@
-/* Tables of keys and values (table.h) into a store and out of it.
+/* Tables of keys and values (text_format.h) into a store and out of it.
  *
  * INTO IT. The whole text is read, and each of its keys is looked up: so all that can be wrong with a line, or with the
  * place that it names, is found before anything is changed. Then the keys go by mset, those of one slot together, which

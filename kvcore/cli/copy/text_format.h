@@ -12,8 +12,8 @@
  *
  * A table is read completely before it is used. Its rows lie in the text itself, decoded in place.
  */
-#ifndef KV_CLI_COPY_TABLE_H
-#define KV_CLI_COPY_TABLE_H
+#ifndef KV_CLI_COPY_TEXT_FORMAT_H
+#define KV_CLI_COPY_TEXT_FORMAT_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/errmsg.h"

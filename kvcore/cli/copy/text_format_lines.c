@@ -1,5 +1,5 @@
 /* The format KEY, a tab, VALUE. */
-#include "kvcore/cli/copy/table_formats.h"
+#include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/quote.h"
 #include "kvcore/text/text.h"
 
