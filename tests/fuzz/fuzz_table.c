@@ -7,12 +7,12 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static int read_table(struct table *table, enum table_format format, const void *text, size_t len)
+static int read_table(struct text_table *table, enum text_format format, const void *text, size_t len)
 {
     struct errmsg errmsg = {0};
     CHECK(buf_append(&table->text, text, len) == 0);
-    int rc = table_parse(table, format, &errmsg);
-    rc = rc < 0 ? rc : table_place(table, (struct bytes){"", 0}, &errmsg);
+    int rc = text_format_parse(table, format, &errmsg);
+    rc = rc < 0 ? rc : text_table_prepare(table, (struct bytes){"", 0}, &errmsg);
     CHECK(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
     return rc;
 }
@@ -20,27 +20,28 @@ static int read_table(struct table *table, enum table_format format, const void 
 /* The first byte says in which format. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    struct table table = {0}, again = {0};
+    struct text_table table = {0}, again = {0};
     if (size == 0)
         return 0;
-    enum table_format format = TABLE_LINES + data[0] % 3;
+    enum text_format format = TEXT_FORMAT_LINES + data[0] % 3;
     if (read_table(&table, format, data + 1, size - 1) == 0) {
         char *text;
-        size_t len, count = table_count(&table);
+        size_t len, count = text_table_count(&table);
         FILE *out = open_memstream(&text, &len);
         CHECK(out);
-        table_write_begin(out, format);
+        text_format_write_begin(out, format);
         for (size_t i = 0; i < count; i++)
-            table_write_row(out, format, i == 0, table_rows(&table)[i].key, table_rows(&table)[i].value);
-        table_write_end(out, format);
+            text_format_write_row(out, format, i == 0, text_table_rows(&table)[i].key,
+                                  text_table_rows(&table)[i].value);
+        text_format_write_end(out, format);
         fclose(out);
-        CHECK(read_table(&again, format, text, len) == 0 && table_count(&again) == count);
+        CHECK(read_table(&again, format, text, len) == 0 && text_table_count(&again) == count);
         for (size_t i = 0; i < count; i++)
-            CHECK(bytes_equal(table_rows(&table)[i].key, table_rows(&again)[i].key) &&
-                  bytes_equal(table_rows(&table)[i].value, table_rows(&again)[i].value));
+            CHECK(bytes_equal(text_table_rows(&table)[i].key, text_table_rows(&again)[i].key) &&
+                  bytes_equal(text_table_rows(&table)[i].value, text_table_rows(&again)[i].value));
         free(text);
     }
-    table_close(&table);
-    table_close(&again);
+    text_table_close(&table);
+    text_table_close(&again);
     return 0;
 }

@@ -77,7 +77,7 @@ static int encode_all(const struct bench_test *test, const struct bench_options 
     return 0;
 }
 
-/* Finds the digits: the places where the two encodings differ. */
+/* Finds the digits, which are the only bytes in which the two encodings differ. */
 static void digits_find(struct bench_batch *batch, const struct buf *other)
 {
     size_t found = 0, wanted = (size_t)batch->count * batch->keys;
@@ -164,12 +164,12 @@ int bench_batch_build_listing(const struct bench_options *options, struct bench_
 }
 
 /* xorshift64* (Vigna 2016) */
-static uint64_t chance_next(uint64_t *chance)
+static uint64_t next_random(uint64_t *random_state)
 {
-    *chance ^= *chance >> 12;
-    *chance ^= *chance << 25;
-    *chance ^= *chance >> 27;
-    return *chance * 2685821657736338717ull;
+    *random_state ^= *random_state >> 12;
+    *random_state ^= *random_state << 25;
+    *random_state ^= *random_state >> 27;
+    return *random_state * 2685821657736338717ull;
 }
 
 static void digits_write(char *at, uint64_t number)
@@ -178,7 +178,7 @@ static void digits_write(char *at, uint64_t number)
         at[i] = (char)('0' + number % 10);
 }
 
-int bench_batch_append(const struct bench_batch *batch, unsigned count, uint64_t keyspace, uint64_t *chance,
+int bench_batch_append(const struct bench_batch *batch, unsigned count, uint64_t keyspace, uint64_t *random_state,
                        struct buf *out)
 {
     size_t start = out->len;
@@ -187,7 +187,7 @@ int bench_batch_append(const struct bench_batch *batch, unsigned count, uint64_t
     if (rc < 0 || keyspace == 0)
         return rc;
     for (size_t i = 0; i < (size_t)count * batch->keys; i++)
-        digits_write(out->data + start + batch->digits[i], chance_next(chance) % keyspace);
+        digits_write(out->data + start + batch->digits[i], next_random(random_state) % keyspace);
     return 0;
 }
 

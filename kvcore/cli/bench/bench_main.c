@@ -1,4 +1,4 @@
-/* The command `kv bench`: parses its options, runs the tests one after the other, and prints the results. */
+/* kv bench: parses the options, runs the tests in order, and prints the results. */
 
 #include "kvcore/cli/bench/bench_main.h"
 
@@ -21,7 +21,7 @@ struct bench_command {
     const struct bench_test *tests[TESTS_MAX];
     int test_count;
     bool quiet;
-    json_t *list; /* with --json */
+    json_t *list; /* results for --json */
 };
 
 static const struct option bench_longs[] = {
@@ -34,19 +34,19 @@ static void tests_parse(const struct args *args, const char *text, struct bench_
         size_t len = strcspn(text, ",");
         const struct bench_test *test = bench_test_find(text, len);
         if (!test)
-            args_fail(args, "there is no test '%.*s'", (int)len, text);
+            args_fail(args, "unknown test '%.*s'", (int)len, text);
         if (command->test_count == TESTS_MAX)
             args_fail(args, "more than %d tests", TESTS_MAX);
         command->tests[command->test_count++] = test;
         text += len + (text[len] == ',');
     }
     if (command->test_count == 0)
-        args_fail(args, "no tests are named");
+        args_fail(args, "no tests given");
 }
 
-static uint64_t number_parse(const struct args *args, const char *what, int64_t min, int64_t max)
+static uint64_t number_parse(const struct args *args, const char *name, int64_t min, int64_t max)
 {
-    return (uint64_t)args_integer(args, what, optarg, min, max);
+    return (uint64_t)args_integer(args, name, optarg, min, max);
 }
 
 static void option_parse(const struct args *args, int option, struct bench_command *command)
@@ -80,26 +80,26 @@ static void option_parse(const struct args *args, int option, struct bench_comma
         command->quiet = true;
         break;
     case 'p':
-        args_fail(args, "the server is named by -s, before the command: kv -s kv://HOST:%s bench", optarg);
+        args_fail(args, "name the server with -s, before the command: kv -s kv://HOST:%s bench", optarg);
     case 'S':
         options->seed = number_parse(args, "--seed", 1, INT64_MAX);
         break;
     }
 }
 
-/* Refuses -h HOST, which redis-benchmark has: here -h prints the help, as for every command. */
-static void host_refuse(const struct args *args)
+/* Rejects redis-benchmark's -h HOST. Here -h prints the help, as for every command. */
+static void reject_host_option(const struct args *args)
 {
     for (int i = 1; i + 1 < args->argc; i++)
         if (strcmp(args->argv[i], "-h") == 0 && args->argv[i + 1][0] != '-')
-            args_fail(args, "the server is named by -s, before the command: kv -s kv://%s bench", args->argv[i + 1]);
+            args_fail(args, "name the server with -s, before the command: kv -s kv://%s bench", args->argv[i + 1]);
 }
 
 static void arguments_parse(struct tool *tool, int argc, char **argv, struct bench_command *command)
 {
     struct args args;
     args_begin(&args, tool, argc, argv, "t:c:P:d:n:r:k:qp:", bench_longs);
-    host_refuse(&args);
+    reject_host_option(&args);
     tests_parse(&args, "set,get", command);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         option_parse(&args, option, command);
@@ -114,7 +114,7 @@ static void arguments_parse(struct tool *tool, int argc, char **argv, struct ben
 
 static double ops_per_s(const struct bench_result *result)
 {
-    return (double)result->answered / ((double)result->elapsed_ns / 1e9);
+    return (double)result->replied / ((double)result->elapsed_ns / 1e9);
 }
 
 static double percentile_us(const struct bench_result *result, double percent)
@@ -134,7 +134,7 @@ static void report_json(struct bench_command *command, const struct bench_test *
         const char *name;
         uint64_t number;
     } counts[] = {
-        {"requests", result->answered},  {"errors", result->errors},      {"misses", result->misses},
+        {"requests", result->replied},   {"errors", result->errors},      {"misses", result->misses},
         {"clients", options->clients},   {"pipeline", options->pipeline}, {"value_bytes", options->value_bytes},
         {"keyspace", options->keyspace},
     };
@@ -154,13 +154,13 @@ static void report_full(const struct bench_options *options, const struct bench_
 {
     const struct histogram *latency = &result->latency_ns;
     printf("====== %s ======\n", test->name);
-    printf("  %" PRIu64 " requests completed in %.2f seconds\n", result->answered, (double)result->elapsed_ns / 1e9);
+    printf("  %" PRIu64 " requests completed in %.2f seconds\n", result->replied, (double)result->elapsed_ns / 1e9);
     printf("  %u parallel clients, %u request%s per write\n", options->clients, options->pipeline,
            options->pipeline == 1 ? "" : "s");
     if (test->value)
         printf("  %zu bytes payload\n", options->value_bytes);
     if (result->misses)
-        printf("  %" PRIu64 " keys were not there\n", result->misses);
+        printf("  %" PRIu64 " keys not found\n", result->misses);
     printf("\n  throughput: %.2f requests per second\n", ops_per_s(result));
     printf("  latency (msec):\n  %9s %9s %9s %9s %9s %9s %9s\n", "avg", "min", "p50", "p95", "p99", "p99.9", "max");
     printf("  %9.3f %9.3f %9.3f %9.3f %9.3f %9.3f %9.3f\n\n", histogram_mean(latency) / 1e6, (double)latency->min / 1e6,
@@ -182,31 +182,30 @@ static void report(struct bench_command *command, const struct bench_test *test,
 /* --- tests ------------------------------------------------------------------------------------------------------ */
 
 /* Reports a run that could not be completed. */
-static int run_failed(struct tool *tool, int code, const char *why)
+static int run_failed(struct tool *tool, int code, const char *message)
 {
     bool unreachable = code == -ECONNREFUSED || code == -ECONNRESET || code == -ETIMEDOUT;
     fflush(stdout);
     if (code == -ECONNREFUSED)
-        diagnose_connect_failure(tool, why);
+        diagnose_connect_failure(tool, message);
     else
-        tool_complain(tool, "%s (%s)", why, error_name(code));
+        tool_complain(tool, "%s (%s)", message, error_name(code));
     return unreachable ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
 static int batch_failed(struct tool *tool, int code)
 {
-    tool_complain(tool, "the requests of one batch take more memory than there is or may be (%s); lower -d or -P",
-                  error_name(code));
+    tool_complain(tool, "one batch of requests needs too much memory (%s); lower -d or -P", error_name(code));
     return EXIT_FAILED;
 }
 
-/* Refused requests make the test fail, and so the exit code, but do not end the run. */
+/* Failed requests fail the test and set the exit code, but the remaining tests still run. */
 static int result_check(struct tool *tool, const char *name, const struct bench_result *result)
 {
     if (result->errors == 0)
         return EXIT_OK;
     tool_complain(tool, "%s: %" PRIu64 " of %" PRIu64 " requests failed, the first with: %s (%s)", name, result->errors,
-                  result->answered, result->first_text[0] ? result->first_text : error_text(result->first_error),
+                  result->replied, result->first_text[0] ? result->first_text : error_text(result->first_error),
                   error_name(result->first_error));
     return EXIT_FAILED;
 }
@@ -241,7 +240,7 @@ static int test_run(struct bench_command *command, struct bench *bench, const st
     if (rc < 0)
         return batch_failed(command->tool, rc);
     exit_code = batch_run(command, bench, test->name, &batch, command->options.requests, result);
-    if (result->answered == command->options.requests)
+    if (result->replied == command->options.requests)
         report(command, test, result);
     bench_batch_close(&batch);
     return exit_code;
@@ -259,7 +258,7 @@ static int tests_run(struct bench_command *command)
     for (int i = 0; i < command->test_count; i++) {
         int exit_code = test_run(command, bench, command->tests[i], &result);
         worst = exit_code ? exit_code : worst;
-        if (exit_code && result.answered < command->options.requests)
+        if (exit_code && result.replied < command->options.requests)
             break; /* without a connection the other tests would fail too */
     }
     bench_close(bench);

@@ -1,4 +1,4 @@
-/* The command `kv bench`. */
+/* Entry point of `kv bench`. */
 #ifndef KV_CLI_BENCH_BENCH_MAIN_H
 #define KV_CLI_BENCH_BENCH_MAIN_H
 

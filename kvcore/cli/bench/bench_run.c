@@ -11,11 +11,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* At most CONNECTING_MAX connections are being made at a time: more would overflow the listener's backlog, and then
- * wait a second each. The first one is made alone, to find out which address works. */
+/* Runs the load of `kv bench` (bench.h): opens the connections, sends batches and measures the replies.
+ *
+ * At most CONNECTING_MAX connection attempts are in progress at a time; more would overflow the listener's backlog and
+ * then wait a second each. The first connection is made alone, to find out which address works.
+ */
 enum { CONNECTING_MAX = 128, PROGRESS_MS = 250 };
 
-enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_GREETING, CLIENT_READY, CLIENT_GONE };
+enum client_state { CLIENT_NEW, CLIENT_CONNECTING, CLIENT_HANDSHAKE, CLIENT_READY, CLIENT_CLOSED };
 
 struct bench_call {
     struct kv_call call;
@@ -23,7 +26,7 @@ struct bench_call {
 };
 
 struct bench_client {
-    struct client *routed; /* not NULL: this has the requests, and not `conn` */
+    struct client *routed; /* if not NULL, sends the requests instead of `conn` */
     struct bench_call *calls;
     struct conn conn;
     struct dialer dialer;
@@ -31,15 +34,15 @@ struct bench_client {
     enum client_state state;
     unsigned outstanding;
     uint64_t sent_ns;
-    uint64_t now_ns; /* time of the current batch of answers; 0: not read yet */
+    uint64_t now_ns; /* arrival time of the current batch of replies; 0 if not yet read */
 };
 
 struct bench {
     struct bench_options options;
     uv_loop_t loop;
     struct conn_hub hub;
-    uv_timer_t timer;             /* shows progress, and notices silence */
-    union socket_address address; /* the one that the first connection has reached */
+    uv_timer_t timer;             /* shows progress and detects timeouts */
+    union socket_address address; /* the address that the first connection reached */
     struct bench_client *clients;
     unsigned started, ready;
     bool has_shards;
@@ -48,29 +51,29 @@ struct bench {
     struct client *tracker;
     struct kv_call probe; /* the tracker's request while the run makes no progress */
     bool is_probing, primary_changed;
-    struct address_node target; /* of the plain connections */
+    struct address_node target; /* the node for the plain connections */
     bool needs_tracker;
-    struct buf encoded;      /* with shards: the batch that is being submitted ... */
-    struct decoder *decoder; /* ... and what takes it apart */
-    uint64_t chance;
+    struct buf encoded;      /* routed mode: the batch being submitted */
+    struct decoder *decoder; /* routed mode: decodes that batch into requests */
+    uint64_t random_state;
     int error; /* the error that ends the run */
-    char why[ERROR_TEXT_BYTES];
-    /* The fields below are about the current run. */
+    char error_text[ERROR_TEXT_BYTES];
+    /* The fields below describe the current run. */
     const char *name;
     const struct bench_batch *batch;
     struct bench_result *result;
     uint64_t requests, issued;
     uint64_t start_ns, end_ns;
-    uint64_t seen_answered, silent_since_ns;
+    uint64_t last_activity, idle_since_ns;
     bool shown;
 };
 
-__attribute__((format(printf, 3, 4))) static void give_up(struct bench *bench, int code, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void abort_run(struct bench *bench, int code, const char *format, ...)
 {
     if (!bench->error) {
         va_list args;
         va_start(args, format);
-        vsnprintf(bench->why, sizeof bench->why, format, args);
+        vsnprintf(bench->error_text, sizeof bench->error_text, format, args);
         va_end(args);
         bench->error = code;
     }
@@ -79,7 +82,7 @@ __attribute__((format(printf, 3, 4))) static void give_up(struct bench *bench, i
 
 /* --- a run ------------------------------------------------------------------------------------------------------ */
 
-static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply);
+static void on_routed_reply(struct kv_call *call, const struct kv_reply *reply);
 
 static int batch_submit(struct bench_client *client, unsigned count)
 {
@@ -91,11 +94,11 @@ static int batch_submit(struct bench_client *client, unsigned count)
         int rc = message_decode(bench->decoder, bytes_make(bench->encoded.data + start, ends[i] - start), &message);
         if (rc < 0 || message.error)
             return rc < 0 ? rc : message.error;
-        client->calls[i] = (struct bench_call){.call.on_reply = on_routed_answer, .client = client};
-        const struct kv_reply *refusal =
+        client->calls[i] = (struct bench_call){.call.on_reply = on_routed_reply, .client = client};
+        const struct kv_reply *rejection =
             backend_submit(client_backend(client->routed), &message.request, &client->calls[i].call);
-        if (refusal)
-            return refusal->error;
+        if (rejection)
+            return rejection->error;
     }
     return 0;
 }
@@ -108,12 +111,12 @@ static void batch_send(struct bench_client *client, uint64_t now_ns)
     if (count == 0)
         return;
     bench->encoded.len = 0;
-    int rc = bench_batch_append(bench->batch, count, bench->options.keyspace, &bench->chance,
+    int rc = bench_batch_append(bench->batch, count, bench->options.keyspace, &bench->random_state,
                                 client->routed ? &bench->encoded : &client->conn.out);
     if (rc == 0 && client->routed)
         rc = batch_submit(client, count);
     if (rc < 0) {
-        give_up(bench, rc, "a batch cannot be sent: %s", error_text(rc));
+        abort_run(bench, rc, "cannot send a batch: %s", error_text(rc));
         return;
     }
     bench->issued += count;
@@ -121,7 +124,7 @@ static void batch_send(struct bench_client *client, uint64_t now_ns)
     client->sent_ns = now_ns;
 }
 
-static void error_count(struct bench_result *result, enum kv_op op, const struct kv_reply *reply)
+static void count_error(struct bench_result *result, enum kv_op op, const struct kv_reply *reply)
 {
     if (op == KV_OP_GET && reply->error == -ENOENT) {
         result->misses++;
@@ -133,50 +136,50 @@ static void error_count(struct bench_result *result, enum kv_op op, const struct
     }
 }
 
-static void answer_count(struct bench_client *client, const struct kv_reply *reply, uint64_t now_ns)
+static void count_reply(struct bench_client *client, const struct kv_reply *reply, uint64_t now_ns)
 {
     struct bench *bench = client->bench;
     struct bench_result *result = bench->result;
     histogram_add(&result->latency_ns, now_ns - client->sent_ns);
     if (reply->error)
-        error_count(result, bench->batch->op, reply);
-    result->answered++;
+        count_error(result, bench->batch->op, reply);
+    result->replied++;
     if (--client->outstanding > 0)
         return;
     batch_send(client, now_ns);
-    if (result->answered == bench->requests) {
+    if (result->replied == bench->requests) {
         bench->end_ns = now_ns;
         uv_stop(&bench->loop);
     }
 }
 
-static void on_answer(struct bench_client *client, const struct message *message)
+static void on_reply(struct bench_client *client, const struct message *message)
 {
     struct bench *bench = client->bench;
     struct kv_reply reply;
     if (client->outstanding == 0 || message->type != MESSAGE_RESPONSE || message->id >= bench->batch->count ||
         decode_result(bench->hub.decoder, bench->batch->op, 0, &reply) < 0) {
-        give_up(bench, -EPROTO, "%s: an answer makes no sense", bench->options.address.text);
+        abort_run(bench, -EPROTO, "%s: invalid reply", bench->options.address.text);
         return;
     }
     if (!client->now_ns)
         client->now_ns = uv_hrtime();
-    answer_count(client, &reply, client->now_ns);
+    count_reply(client, &reply, client->now_ns);
 }
 
-static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
+static void on_routed_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct bench_client *client = ((struct bench_call *)call)->client;
-    if (reply->error == KV_UNCERTAIN && !client->bench->error) { /* a failover: another request takes its place */
+    if (reply->error == KV_UNCERTAIN && !client->bench->error) { /* failover: another request replaces this one */
         client->bench->issued--;
         if (--client->outstanding == 0)
             batch_send(client, uv_hrtime());
         return;
     }
     if (reply->error == -ECONNREFUSED)
-        give_up(client->bench, reply->error, "%s", reply->text);
+        abort_run(client->bench, reply->error, "%s", reply->text);
     if (!client->bench->error)
-        answer_count(client, reply, uv_hrtime());
+        count_reply(client, reply, uv_hrtime());
 }
 
 /* --- connections ------------------------------------------------------------------------------------------------ */
@@ -184,12 +187,12 @@ static void on_routed_answer(struct kv_call *call, const struct kv_reply *reply)
 static void connect_more(struct bench *bench);
 static void follow_failover(struct bench *bench);
 
-static void on_hello_answer(struct bench_client *client, const struct message *message)
+static void on_hello_reply(struct bench_client *client, const struct message *message)
 {
     struct bench *bench = client->bench;
     struct kv_reply reply;
     if (message->type != MESSAGE_RESPONSE || decode_result(bench->hub.decoder, KV_OP_HELLO, 0, &reply) < 0) {
-        give_up(bench, -EPROTO, "%s: what answers there is no kvfs store", bench->options.address.text);
+        abort_run(bench, -EPROTO, "%s: the server is not a kvfs store", bench->options.address.text);
         return;
     }
     if (reply.error == KV_MOVED && bench->ready == 0) { /* routed clients follow the redirect */
@@ -198,8 +201,8 @@ static void on_hello_answer(struct bench_client *client, const struct message *m
         return;
     }
     if (reply.error) {
-        give_up(bench, reply.error, "%s: %s", bench->options.address.text,
-                reply.text[0] ? reply.text : error_text(reply.error));
+        abort_run(bench, reply.error, "%s: %s", bench->options.address.text,
+                  reply.text[0] ? reply.text : error_text(reply.error));
         return;
     }
     client->state = CLIENT_READY;
@@ -217,9 +220,9 @@ static void on_message(struct conn *conn, const struct message *message)
     if (client->bench->error)
         return;
     if (client->state == CLIENT_READY)
-        on_answer(client, message);
+        on_reply(client, message);
     else
-        on_hello_answer(client, message);
+        on_hello_reply(client, message);
 }
 
 static void on_batch_end(struct conn *conn)
@@ -232,34 +235,34 @@ static void on_close(struct conn *conn, int error)
 {
     struct bench_client *client = conn->owner;
     struct bench *bench = client->bench;
-    if (bench->has_shards) { /* it has only told us so */
-        client->state = CLIENT_GONE;
+    if (bench->has_shards) { /* routed clients have replaced this connection */
+        client->state = CLIENT_CLOSED;
         return;
     }
-    bool nonsense = error == -EPROTO || error == -E2BIG;
-    client->state = CLIENT_GONE;
-    if (bench->tracker && bench->result && !bench->error && !nonsense) {
+    bool is_protocol_error = error == -EPROTO || error == -E2BIG;
+    client->state = CLIENT_CLOSED;
+    if (bench->tracker && bench->result && !bench->error && !is_protocol_error) {
         follow_failover(bench);
         return;
     }
-    give_up(bench, nonsense ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
-            nonsense          ? "what answers there is no kvfs store"
-            : error == KV_TLS ? conn_why(conn, error)
-            : error           ? uv_strerror(error)
-                              : "the server closed a connection");
+    abort_run(bench, is_protocol_error ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
+              is_protocol_error ? "the server is not a kvfs store"
+              : error == KV_TLS ? conn_why(conn, error)
+              : error           ? uv_strerror(error)
+                                : "the server closed a connection");
 }
 
 static const struct conn_handler handler = {
     .on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
 
-static int greet(struct bench_client *client)
+static int send_hello(struct bench_client *client)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_CLIENT, .name = bytes_of("kv bench")};
     const struct address *address = &client->bench->options.address;
     login_fill_hello(&address->login, &hello);
     if (client->bench->options.replica)
         hello.options |= KV_OPT_REPLICA;
-    client->state = CLIENT_GREETING;
+    client->state = CLIENT_HANDSHAKE;
     int rc = encode_request(&client->conn.out, 0, &hello);
     conn_flush(&client->conn);
     return rc;
@@ -272,9 +275,9 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
     if (status == 0 && bench->ready == 0 && conn->handle.type == UV_TCP)
         status = socket_address_of_peer(&conn->handle, &bench->address);
     if (status == 0)
-        status = greet(client);
+        status = send_hello(client);
     if (status < 0)
-        give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, errmsg ? errmsg : uv_strerror(status));
+        abort_run(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, errmsg ? errmsg : uv_strerror(status));
 }
 
 static int client_start(struct bench *bench, struct bench_client *client)
@@ -300,7 +303,7 @@ static void connect_more(struct bench *bench)
            bench->started - bench->ready < (bench->ready ? CONNECTING_MAX : 1)) {
         int rc = client_start(bench, &bench->clients[bench->started++]);
         if (rc < 0) {
-            give_up(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, uv_strerror(rc));
+            abort_run(bench, -ECONNREFUSED, "%s: %s", bench->options.address.text, uv_strerror(rc));
             return;
         }
     }
@@ -319,15 +322,15 @@ static void routed_start(struct bench *bench, const struct client_options *optio
 {
     int rc = client_new(&bench->loop, &bench->options.address, options, ret_client);
     if (rc < 0)
-        give_up(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
+        abort_run(bench, rc, "%s: %s", bench->options.address.text, error_text(rc));
 }
 
-/* `statfs` makes the client connect to all shards before the clock runs. */
+/* `statfs` makes the client connect to all shards before the measurement starts. */
 static void routed_await(struct bench *bench, struct client *routed)
 {
     const struct kv_reply *reply = bench->error ? NULL : client_call(routed, &(struct kv_request){.op = KV_OP_STATFS});
     if (reply && reply->error)
-        give_up(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
+        abort_run(bench, reply->error, "%s", reply->text[0] ? reply->text : error_text(reply->error));
 }
 
 /* Replaces the plain connections by routed clients. */
@@ -352,7 +355,7 @@ static void connect_routed(struct bench *bench)
 
 /* --- failovers -------------------------------------------------------------------------------------------------- */
 
-/* The requests that the old primary has not replied to are replaced by new ones. */
+/* Switches to routed clients. Requests that the old primary has not replied to are replaced by new ones. */
 static void follow_failover(struct bench *bench)
 {
     connect_routed(bench);
@@ -380,7 +383,8 @@ static void on_probe_reply(struct kv_call *call, const struct kv_reply *reply)
     container_of(call, struct bench, probe)->is_probing = false;
 }
 
-/* A client looks for a new primary only while it waits for a reply. */
+/* Keeps a request in flight on the tracker, because a client searches for a new primary only while it waits for a
+ * reply. */
 static void tracker_probe(struct bench *bench)
 {
     if (bench->is_probing)
@@ -390,42 +394,43 @@ static void tracker_probe(struct bench *bench)
         !backend_submit(client_backend(bench->tracker), &(struct kv_request){.op = KV_OP_STATFS}, &bench->probe);
 }
 
-/* --- noticing silence --------------------------------------------------------------------------------------------- */
+/* --- progress and timeouts --- */
 
 static void progress_show(struct bench *bench, uint64_t now_ns)
 {
     double seconds = (double)(now_ns - bench->start_ns) / 1e9;
-    fprintf(stderr, "\r%s: %.0f requests per second, %d%%\033[K", bench->name,
-            (double)bench->result->answered / seconds, (int)(bench->result->answered * 100 / bench->requests));
+    fprintf(stderr, "\r%s: %.0f requests per second, %d%%\033[K", bench->name, (double)bench->result->replied / seconds,
+            (int)(bench->result->replied * 100 / bench->requests));
     bench->shown = true;
 }
 
-/* Ends the run after too long a silence. At first every new connection counts as a sign of life, then every answer. */
+/* Aborts the run after timeout_ms without activity. While connecting, each new connection counts as activity;
+ * afterwards each reply does. */
 static void on_tick(uv_timer_t *timer)
 {
     struct bench *bench = timer->data;
     uint64_t now_ns = uv_hrtime(),
-             answered = bench->has_shards && bench->result ? bench->result->answered : bench->hub.bytes_in;
+             activity = bench->has_shards && bench->result ? bench->result->replied : bench->hub.bytes_in;
     if (bench->options.progress && bench->result)
         progress_show(bench, now_ns);
     if (bench->tracker && bench->result && !bench->has_shards && bench->primary_changed)
         follow_failover(bench);
-    else if (bench->tracker && !bench->has_shards && answered == bench->seen_answered)
+    else if (bench->tracker && !bench->has_shards && activity == bench->last_activity)
         tracker_probe(bench);
-    if (answered != bench->seen_answered) {
-        bench->seen_answered = answered;
-        bench->silent_since_ns = now_ns;
-    } else if (bench->options.timeout_ms && (now_ns - bench->silent_since_ns) / 1000000 >= bench->options.timeout_ms) {
-        give_up(bench, -ETIMEDOUT, "%s: no answer%s within %g s", bench->options.address.text,
-                dialer_is_resolving(&bench->clients[0].dialer) ? " from the name service" : "",
-                bench->options.timeout_ms / 1000.0);
+    if (activity != bench->last_activity) {
+        bench->last_activity = activity;
+        bench->idle_since_ns = now_ns;
+    } else if (bench->options.timeout_ms && (now_ns - bench->idle_since_ns) / 1000000 >= bench->options.timeout_ms) {
+        abort_run(bench, -ETIMEDOUT, "%s: no reply%s within %g s", bench->options.address.text,
+                  dialer_is_resolving(&bench->clients[0].dialer) ? " from the name service" : "",
+                  bench->options.timeout_ms / 1000.0);
     }
 }
 
 /* Runs the loop until an error, or until the work is done. */
-static int watch(struct bench *bench)
+static int run_loop(struct bench *bench)
 {
-    bench->silent_since_ns = uv_hrtime();
+    bench->idle_since_ns = uv_hrtime();
     uv_timer_start(&bench->timer, on_tick, PROGRESS_MS, PROGRESS_MS);
     uv_run(&bench->loop, UV_RUN_DEFAULT);
     uv_timer_stop(&bench->timer);
@@ -442,7 +447,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, st
     struct bench *bench = calloc(1, sizeof *bench);
     CHECK(bench);
     bench->options = *options;
-    bench->chance = options->seed ? options->seed : 1;
+    bench->random_state = options->seed ? options->seed : 1;
     bench->clients = calloc(options->clients, sizeof *bench->clients);
     CHECK(bench->clients);
     CHECK(uv_loop_init(&bench->loop) == 0);
@@ -460,14 +465,14 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, st
     if (!bench->has_shards && !bench->error)
         connect_more(bench);
     if (!bench->has_shards && !bench->error)
-        watch(bench);
+        run_loop(bench);
     if (bench->has_shards)
         connect_routed(bench);
     else if (bench->needs_tracker && !bench->tracker && !bench->error)
         tracker_start(bench);
     if (bench->error) {
         int code = bench->error;
-        errmsg_set(errmsg, code, "%s", bench->why);
+        errmsg_set(errmsg, code, "%s", bench->error_text);
         bench_close(bench);
         return code;
     }
@@ -491,10 +496,10 @@ int bench_run(struct bench *bench, const char *name, const struct bench_batch *b
         if (!bench->has_shards)
             conn_flush(&bench->clients[i].conn);
     }
-    int rc = watch(bench);
+    int rc = run_loop(bench);
     ret_result->elapsed_ns = bench->end_ns - bench->start_ns;
     bench->result = NULL;
-    return rc < 0 ? errmsg_set(errmsg, rc, "%s", bench->why) : rc;
+    return rc < 0 ? errmsg_set(errmsg, rc, "%s", bench->error_text) : rc;
 }
 
 void bench_close(struct bench *bench)
@@ -506,7 +511,7 @@ void bench_close(struct bench *bench)
     if (bench->tracker)
         client_free(bench->tracker, NULL, NULL);
     for (unsigned i = 0; i < bench->started && !bench->has_shards; i++)
-        if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_GONE) {
+        if (bench->clients[i].state != CLIENT_NEW && bench->clients[i].state != CLIENT_CLOSED) {
             dialer_cancel(&bench->clients[i].dialer);
             conn_close(&bench->clients[i].conn, -ECANCELED);
         }

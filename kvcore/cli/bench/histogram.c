@@ -4,8 +4,8 @@
 
 enum { SPAN = 1 << HISTOGRAM_BITS };
 
-/* A value of at most HISTOGRAM_BITS bits has its own bucket. For a longer one the top HISTOGRAM_BITS + 1 bits count;
- * the first of them is always 1 and is left out. */
+/* A value of at most HISTOGRAM_BITS bits has its own bucket. Larger values are grouped by their top HISTOGRAM_BITS + 1
+ * bits, of which the first is always 1 and is dropped. */
 static unsigned bucket_of(uint64_t value)
 {
     unsigned bits = 64 - (unsigned)__builtin_clzll(value | 1);
@@ -16,7 +16,7 @@ static unsigned bucket_of(uint64_t value)
     return bucket < HISTOGRAM_BUCKETS ? bucket : HISTOGRAM_BUCKETS - 1;
 }
 
-/* The largest value in a bucket. */
+/* Returns the largest value in a bucket. */
 static uint64_t bucket_end(unsigned bucket)
 {
     if (bucket < SPAN)

@@ -1,5 +1,5 @@
-/* Counts latencies in buckets. After HdrHistogram (Tene), with 2^HISTOGRAM_BITS buckets for each power of two, so a
- * percentile is off by less than 1/2^HISTOGRAM_BITS of its value (0.8 %), whether it is a microsecond or an hour.
+/* A latency histogram in the style of HdrHistogram (Tene). Each power of two has 2^HISTOGRAM_BITS buckets, so the
+ * relative error of a percentile is below 1/2^HISTOGRAM_BITS (0.8 %) at any magnitude.
  *
  *   value         0 .. 127 | 128 .. 255 | 256 .. 511 | ...
  *   bucket width         1 |          1 |          2 | ...
@@ -11,7 +11,7 @@
 
 enum {
     HISTOGRAM_BITS = 7,
-    HISTOGRAM_SHIFTS = 40, /* values up to 2^47, about 39 hours in ns; larger ones count as that */
+    HISTOGRAM_SHIFTS = 40, /* values up to 2^47 (39 hours in ns); larger ones are clamped */
     HISTOGRAM_BUCKETS = (HISTOGRAM_SHIFTS + 1) << HISTOGRAM_BITS,
 };
 
@@ -26,8 +26,8 @@ struct histogram {
 
 void histogram_add(struct histogram *histogram, uint64_t value);
 
-/* The smallest value that at least `percent` % of the added ones do not exceed, rounded up to the end of its bucket,
- * but never above max. 0: the histogram is empty. */
+/* Returns the smallest value that at least `percent` % of the samples do not exceed, rounded up to the end of its
+ * bucket but at most `max`. Returns 0 if the histogram is empty. */
 uint64_t histogram_percentile(const struct histogram *histogram, double percent);
 
 double histogram_mean(const struct histogram *histogram);

@@ -1,14 +1,15 @@
-/* A whole store in one file: what `kv dump` writes and `kv load` reads. docs/reference/formats.md, "Dump", has the details.
+/* The dump format, which `kv dump` writes and `kv load` reads: a whole store in one file. See "Dump" in
+ * docs/reference/formats.md.
  *
- * It is a tar archive in pax format (POSIX.1-2001), compressed by lz4 with a checksum for each block and for the
- * stream. libarchive reads and writes it. So tar and bsdtar can list, unpack and make a dump. Whatever tar does not
- * know is in xattrs (`user.kv.expires`), and in two entries under a name that no key can have:
+ * A dump is a tar archive in pax format (POSIX.1-2001), compressed with lz4, with a checksum for each block and for the
+ * stream. libarchive reads and writes it, so tar and bsdtar can list, unpack and create dumps. Data that tar cannot
+ * represent is stored in xattrs (`user.kv.expires`) and in two entries whose names no key can have:
  *
- *   .kvfs/dump   first: "kvfs dump 1", the format's version
- *   .kvfs/end    last: how many entries and bytes there are, so that a dump that ends too early is known as one
+ *  .kvfs/dump   first entry: "kvfs dump 1", the format version
+ *  .kvfs/end    last entry: the numbers of entries and bytes, so that a truncated dump is detected
  *
- * Only one piece is in memory at a time, and no file needs to be seekable. Damage is found by the checksums, and
- * reported with the offset up to which the file is good.
+ * Only one chunk is in memory at a time, and the file need not be seekable. The checksums detect corruption, which is
+ * reported with the offset up to which the file is valid.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -29,20 +30,21 @@
 #define ENTRY_LAST    OWN_NAME "/end"
 #define XATTR_EXPIRES "user.kv.expires"
 
-enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, OWN_TEXT_BYTES = 128 };
+enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
 
 /* --- writing --- */
 
 struct sink_archive {
-    struct sink sink; /* first */
+    struct copy_sink sink; /* must be first */
     struct tool *tool;
     const char *path;
     struct archive *archive;
     uint64_t items, bytes;
-    uint64_t at; /* offset in the current file */
+    uint64_t offset; /* offset in the current file */
 };
 
-/* Returns the errno, since libarchive's own text ("Write error") does not tell the reason. */
+/* Reports a write error and returns -EIO. Prints the errno if there is one, because libarchive's own text ("Write
+ * error") omits the cause. */
 static int write_failed(struct sink_archive *sink)
 {
     int code = archive_errno(sink->archive);
@@ -50,10 +52,11 @@ static int write_failed(struct sink_archive *sink)
     return -EIO;
 }
 
-/* A warning is not an error: libarchive warns of a name that is not text in the present locale, but keeps its bytes. */
-static bool is_bad(la_ssize_t rc) { return rc < ARCHIVE_WARN; }
+/* A warning is not an error: libarchive warns about a name that is not valid in the current locale, but preserves its
+ * bytes. */
+static bool is_error(la_ssize_t rc) { return rc < ARCHIVE_WARN; }
 
-static int write_own(struct sink_archive *sink, const char *name, const char *text)
+static int write_meta_entry(struct sink_archive *sink, const char *name, const char *text)
 {
     struct archive_entry *entry = archive_entry_new();
     if (!entry)
@@ -62,22 +65,22 @@ static int write_own(struct sink_archive *sink, const char *name, const char *te
     archive_entry_set_filetype(entry, AE_IFREG);
     archive_entry_set_perm(entry, 0400);
     archive_entry_set_size(entry, (la_int64_t)strlen(text));
-    bool bad = is_bad(archive_write_header(sink->archive, entry)) ||
-               is_bad(archive_write_data(sink->archive, text, strlen(text)));
+    bool bad = is_error(archive_write_header(sink->archive, entry)) ||
+               is_error(archive_write_data(sink->archive, text, strlen(text)));
     archive_entry_free(entry);
     return bad ? write_failed(sink) : 0;
 }
 
 static int64_t floor_seconds(int64_t ns) { return ns / 1000000000 - (ns % 1000000000 < 0); }
 
-static void set_times(struct archive_entry *entry, const struct item *item)
+static void set_times(struct archive_entry *entry, const struct copy_item *item)
 {
     int64_t mtime_s = floor_seconds(item->mtime_ns), atime_s = floor_seconds(item->atime_ns);
     archive_entry_set_mtime(entry, mtime_s, (long)(item->mtime_ns - mtime_s * 1000000000));
     archive_entry_set_atime(entry, atime_s, (long)(item->atime_ns - atime_s * 1000000000));
 }
 
-static void set_xattrs(struct archive_entry *entry, const struct item *item)
+static void set_xattrs(struct archive_entry *entry, const struct copy_item *item)
 {
     char text[XATTR_NAME_BYTES_MAX + 1];
     for (size_t i = 0; i < item->xattr_count; i++) {
@@ -91,7 +94,7 @@ static void set_xattrs(struct archive_entry *entry, const struct item *item)
     }
 }
 
-static void set_holes(struct archive_entry *entry, const struct item *item)
+static void set_holes(struct archive_entry *entry, const struct copy_item *item)
 {
     bool whole = item->extent_count == 1 && item->extents[0].length == item->size;
     for (size_t i = 0; !whole && i < item->extent_count; i++)
@@ -100,7 +103,7 @@ static void set_holes(struct archive_entry *entry, const struct item *item)
         archive_entry_sparse_add_entry(entry, 0, 0);
 }
 
-static int archive_make(struct sink *sink, struct copy *copy, const struct item *item)
+static int archive_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     struct archive_entry *entry = archive_entry_new();
@@ -111,77 +114,77 @@ static int archive_make(struct sink *sink, struct copy *copy, const struct item 
     archive_entry_set_mode(entry, (__LA_MODE_T)item->mode);
     archive_entry_set_uid(entry, item->uid);
     archive_entry_set_gid(entry, item->gid);
-    archive_entry_set_size(entry, item->link ? 0 : (la_int64_t)item->size);
+    archive_entry_set_size(entry, item->hard_link ? 0 : (la_int64_t)item->size);
     archive_entry_set_rdev(entry, item->rdev);
     set_times(entry, item);
-    if (item->link)
-        archive_entry_set_hardlink(entry, item->link);
+    if (item->hard_link)
+        archive_entry_set_hardlink(entry, item->hard_link);
     else if (item->target)
         archive_entry_set_symlink(entry, item->target);
     set_xattrs(entry, item);
     set_holes(entry, item);
-    int rc = is_bad(archive_write_header(to->archive, entry)) ? write_failed(to) : 0;
+    int rc = is_error(archive_write_header(to->archive, entry)) ? write_failed(to) : 0;
     archive_entry_free(entry);
-    to->at = 0;
+    to->offset = 0;
     to->items += rc == 0;
     return rc;
 }
 
-/* Writes zeros for a hole. libarchive requires the bytes of holes, and leaves them out of the archive. */
+/* Writes zeros for a hole. libarchive expects the bytes of holes but omits them from the archive. */
 static int write_zeros(struct sink_archive *sink, uint64_t until)
 {
     static const char zeros[1 << 20];
-    while (sink->at < until) {
-        uint64_t left = until - sink->at;
+    while (sink->offset < until) {
+        uint64_t left = until - sink->offset;
         size_t length = left < sizeof zeros ? (size_t)left : sizeof zeros;
-        if (is_bad(archive_write_data(sink->archive, zeros, length)))
+        if (is_error(archive_write_data(sink->archive, zeros, length)))
             return write_failed(sink);
-        sink->at += length;
+        sink->offset += length;
     }
     return 0;
 }
 
-static int archive_write_piece(struct sink *sink, struct copy *copy, const struct item *item, uint64_t offset,
-                               struct bytes piece)
+static int archive_write_chunk(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+                               struct bytes chunk)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     (void)copy, (void)item;
     int rc = write_zeros(to, offset);
     if (rc < 0)
         return rc;
-    if (is_bad(archive_write_data(to->archive, piece.data, piece.len)))
+    if (is_error(archive_write_data(to->archive, chunk.data, chunk.len)))
         return write_failed(to);
-    to->at += piece.len;
-    to->bytes += piece.len;
+    to->offset += chunk.len;
+    to->bytes += chunk.len;
     return 0;
 }
 
-/* Ends a file. One that could not be read completely is padded with zeros, since its length is already in the archive.
- * The error is counted, so that the dump is known to be incomplete. */
-static int archive_end(struct sink *sink, struct copy *copy, const struct item *item, int rc)
+/* Ends a file. A file that could not be read completely is padded with zeros, because its length is already in the
+ * archive. The error is still counted, so the dump is reported as incomplete. */
+static int archive_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     (void)copy;
     int filled = write_zeros((struct sink_archive *)sink, item->size);
     return rc < 0 && rc != -ESTALE ? rc : filled;
 }
 
-static int archive_leave(struct sink *sink, struct copy *copy, const struct item *item)
+static int archive_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     (void)sink, (void)copy, (void)item;
     return 0;
 }
 
-static int archive_finish(struct sink *sink, struct copy *copy)
+static int archive_finish(struct copy_sink *sink, struct copy *copy)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
-    char text[OWN_TEXT_BYTES];
+    char text[META_TEXT_BYTES];
     (void)copy;
     snprintf(text, sizeof text, "entries %" PRIu64 "\nbytes %" PRIu64 "\n", to->items, to->bytes);
-    int rc = write_own(to, ENTRY_LAST, text);
-    return rc == 0 && is_bad(archive_write_close(to->archive)) ? write_failed(to) : rc;
+    int rc = write_meta_entry(to, ENTRY_LAST, text);
+    return rc == 0 && is_error(archive_write_close(to->archive)) ? write_failed(to) : rc;
 }
 
-static void archive_sink_close(struct sink *sink)
+static void archive_sink_close(struct copy_sink *sink)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     if (to->archive)
@@ -192,31 +195,31 @@ static void archive_sink_close(struct sink *sink)
 static int begin_writing(struct sink_archive *sink)
 {
     struct archive *archive = sink->archive = archive_write_new();
-    char text[OWN_TEXT_BYTES];
+    char text[META_TEXT_BYTES];
     if (!archive)
         return -ENOMEM;
     bool to_stdout = strcmp(sink->path, "-") == 0;
     archive_write_set_bytes_in_last_block(archive, 1);
-    if (is_bad(archive_write_set_format_pax(archive)) || is_bad(archive_write_add_filter_lz4(archive)) ||
-        is_bad(archive_write_set_options(archive, "lz4:stream-checksum=1,lz4:block-checksum=1")) ||
-        is_bad(to_stdout ? archive_write_open_fd(archive, STDOUT_FILENO)
-                         : archive_write_open_filename(archive, sink->path)))
+    if (is_error(archive_write_set_format_pax(archive)) || is_error(archive_write_add_filter_lz4(archive)) ||
+        is_error(archive_write_set_options(archive, "lz4:stream-checksum=1,lz4:block-checksum=1")) ||
+        is_error(to_stdout ? archive_write_open_fd(archive, STDOUT_FILENO)
+                           : archive_write_open_filename(archive, sink->path)))
         return write_failed(sink);
     snprintf(text, sizeof text, "kvfs dump %d\n", FORMAT_VERSION);
-    return write_own(sink, ENTRY_FIRST, text);
+    return write_meta_entry(sink, ENTRY_FIRST, text);
 }
 
-struct sink *sink_archive_new(struct tool *tool, const char *path)
+struct copy_sink *sink_archive_new(struct tool *tool, const char *path)
 {
     struct sink_archive *sink = calloc(1, sizeof *sink);
     if (!sink)
         return NULL;
-    sink->sink = (struct sink){.make = archive_make,
-                               .write = archive_write_piece,
-                               .end = archive_end,
-                               .leave = archive_leave,
-                               .finish = archive_finish,
-                               .close = archive_sink_close};
+    sink->sink = (struct copy_sink){.make = archive_make,
+                                    .write = archive_write_chunk,
+                                    .end = archive_end,
+                                    .leave = archive_leave,
+                                    .finish = archive_finish,
+                                    .close = archive_sink_close};
     sink->tool = tool;
     sink->path = path;
     if (begin_writing(sink) < 0) {
@@ -229,56 +232,55 @@ struct sink *sink_archive_new(struct tool *tool, const char *path)
 /* --- reading --- */
 
 struct source_archive {
-    struct source source; /* first */
+    struct source source; /* must be first */
     struct tool *tool;
     const char *path;
     struct archive *archive;
-    struct archive_entry *entry; /* of the current item; belongs to libarchive */
+    struct archive_entry *entry; /* the current item's entry; owned by libarchive */
     struct buf xattrs;           /* array of struct item_xattr, for the current item */
     char name[KEY_BYTES_MAX + 2];
     char link[KEY_BYTES_MAX + 2];
     uint64_t items, bytes;
-    uint64_t length; /* length of the archive file; 0: unknown */
+    uint64_t length; /* size of the archive file, or 0 if unknown */
     bool ended;      /* ENTRY_LAST was seen */
 };
 
-static int read_failed(struct source_archive *from, const char *what)
+static int read_failed(struct source_archive *from, const char *reason)
 {
-    tool_complain(from->tool, "%s: damaged behind byte %lld: %s; nothing behind it can be trusted", from->path,
-                  (long long)archive_filter_bytes(from->archive, -1), what);
+    tool_complain(from->tool, "%s: damaged after byte %lld: %s; the rest of the file cannot be trusted", from->path,
+                  (long long)archive_filter_bytes(from->archive, -1), reason);
     return -EBADMSG;
 }
 
-static int read_own(struct source_archive *from, char *text)
+static int read_meta_entry(struct source_archive *from, char *text)
 {
-    la_ssize_t len = archive_read_data(from->archive, text, OWN_TEXT_BYTES - 1);
+    la_ssize_t len = archive_read_data(from->archive, text, META_TEXT_BYTES - 1);
     if (len < 0)
         return read_failed(from, archive_error_string(from->archive));
     text[len] = '\0';
     return 0;
 }
 
-static int no_dump(struct source_archive *from)
+static int report_not_a_dump(struct source_archive *from)
 {
-    const char *why = archive_error_string(from->archive);
-    tool_complain(
-        from->tool,
-        "%s: this is no dump of kvfs, or one damaged at its start%s%s; a tar archive is unpacked by tar(1), into "
-        "a mount or into a directory for `kv import`",
-        from->path, why ? ": " : "", why ? why : "");
+    const char *reason = archive_error_string(from->archive);
+    tool_complain(from->tool,
+                  "%s: not a kvfs dump, or damaged at its start%s%s; unpack a plain tar archive with tar(1), into a "
+                  "mount or into a directory for `kv import`",
+                  from->path, reason ? ": " : "", reason ? reason : "");
     return -EINVAL;
 }
 
 static int check_first(struct source_archive *from)
 {
-    char text[OWN_TEXT_BYTES];
+    char text[META_TEXT_BYTES];
     unsigned version;
     int rc = archive_read_next_header(from->archive, &from->entry);
-    if (rc == ARCHIVE_EOF || is_bad(rc) || strcmp(archive_entry_pathname(from->entry), ENTRY_FIRST) != 0)
-        return no_dump(from);
-    rc = read_own(from, text);
+    if (rc == ARCHIVE_EOF || is_error(rc) || strcmp(archive_entry_pathname(from->entry), ENTRY_FIRST) != 0)
+        return report_not_a_dump(from);
+    rc = read_meta_entry(from, text);
     if (rc == 0 && (sscanf(text, "kvfs dump %u", &version) != 1 || version > FORMAT_VERSION)) {
-        tool_complain(from->tool, "%s: a dump of format '%.*s', newer than this program (%d) can read: take a newer kv",
+        tool_complain(from->tool, "%s: the dump format '%.*s' is newer than this program supports (%d): use a newer kv",
                       from->path, (int)strcspn(text, "\n"), text, FORMAT_VERSION);
         return KV_VERSION;
     }
@@ -287,19 +289,19 @@ static int check_first(struct source_archive *from)
 
 static int check_last(struct source_archive *from)
 {
-    char text[OWN_TEXT_BYTES];
+    char text[META_TEXT_BYTES];
     uint64_t items, bytes;
-    int rc = read_own(from, text);
+    int rc = read_meta_entry(from, text);
     if (rc < 0)
         return rc;
     if (sscanf(text, "entries %" SCNu64 "\nbytes %" SCNu64, &items, &bytes) != 2 || items != from->items)
-        return read_failed(from, "not all entries are there");
+        return read_failed(from, "entries are missing");
     from->ended = true;
     return 0;
 }
 
-/* Normalizes a path: "./a/b/" is "a/b", and "." is the top. NULL: the path is too long. */
-static const char *plain_path(char *out, const char *path)
+/* Normalizes a path: "./a/b/" becomes "a/b", and "." becomes "". Returns NULL if the path is too long. */
+static const char *normalize_path(char *out, const char *path)
 {
     while (path[0] == '.' && path[1] == '/')
         path += 2;
@@ -315,7 +317,7 @@ static const char *plain_path(char *out, const char *path)
     return out;
 }
 
-static int take_xattrs(struct source_archive *from, struct item *item)
+static int parse_xattrs(struct source_archive *from, struct copy_item *item)
 {
     const char *name;
     const void *value;
@@ -335,16 +337,16 @@ static int take_xattrs(struct source_archive *from, struct item *item)
     }
     struct item_xattr *xattrs = (struct item_xattr *)(void *)from->xattrs.data;
     item->xattrs = xattrs;
-    item->xattr_count = from->xattrs.len ? archive_xattrs_single(xattrs, from->xattrs.len / sizeof *xattrs) : 0;
+    item->xattr_count = from->xattrs.len ? archive_xattrs_dedup(xattrs, from->xattrs.len / sizeof *xattrs) : 0;
     return rc;
 }
 
-static int take_entry(struct source_archive *from, struct item *item)
+static int parse_entry(struct source_archive *from, struct copy_item *item)
 {
     struct archive_entry *entry = from->entry;
     const char *link = archive_entry_hardlink(entry);
-    *item = (struct item){
-        .path = plain_path(from->name, archive_entry_pathname(entry)),
+    *item = (struct copy_item){
+        .path = normalize_path(from->name, archive_entry_pathname(entry)),
         .mode = archive_entry_mode(entry),
         .uid = (uint32_t)archive_entry_uid(entry),
         .gid = (uint32_t)archive_entry_gid(entry),
@@ -353,44 +355,44 @@ static int take_entry(struct source_archive *from, struct item *item)
         .atime_ns = archive_entry_atime(entry) * 1000000000 + archive_entry_atime_nsec(entry),
         .mtime_ns = archive_entry_mtime(entry) * 1000000000 + archive_entry_mtime_nsec(entry),
         .target = archive_entry_symlink(entry),
-        .link = link ? plain_path(from->link, link) : NULL,
+        .hard_link = link ? normalize_path(from->link, link) : NULL,
     };
-    if (!item->path || (link && !item->link))
-        return read_failed(from, "a path is longer than keys may be");
+    if (!item->path || (link && !item->hard_link))
+        return read_failed(from, "a path exceeds the maximum key length");
     if (S_ISLNK(item->mode) && !item->target && !link)
-        return read_failed(from, "a symbolic link leads nowhere");
-    return take_xattrs(from, item);
+        return read_failed(from, "a symbolic link has no target");
+    return parse_xattrs(from, item);
 }
 
-static int archive_next(struct source *source, struct copy *copy, struct item *ret_item)
+static int archive_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_archive *from = (struct source_archive *)source;
     int rc = archive_read_next_header(from->archive, &from->entry);
-    if (is_bad(rc))
+    if (is_error(rc))
         progress_clear(&copy->progress);
     if (rc == ARCHIVE_EOF)
-        return from->ended ? 0 : read_failed(from, "it ends too early");
-    if (is_bad(rc))
+        return from->ended ? 0 : read_failed(from, "unexpected end of file");
+    if (is_error(rc))
         return read_failed(from, archive_error_string(from->archive));
     if (strcmp(archive_entry_pathname(from->entry), ENTRY_LAST) == 0) {
         rc = check_last(from);
         return rc < 0 ? rc : archive_next(source, copy, ret_item);
     }
     if (from->ended)
-        return read_failed(from, "something stands behind the end");
+        return read_failed(from, "there are entries after the end marker");
     from->items++;
-    rc = take_entry(from, ret_item);
+    rc = parse_entry(from, ret_item);
     return rc < 0 ? rc : 1;
 }
 
-static int archive_open(struct source *source, struct copy *copy, struct item *item)
+static int archive_open(struct source *source, struct copy *copy, struct copy_item *item)
 {
     (void)source, (void)copy, (void)item;
     return 0;
 }
 
-static int archive_read_piece(struct source *source, const struct item *item, uint64_t *ret_offset,
-                              struct bytes *ret_piece)
+static int archive_read_chunk(struct source *source, const struct copy_item *item, uint64_t *ret_offset,
+                              struct bytes *ret_chunk)
 {
     struct source_archive *from = (struct source_archive *)source;
     const void *data;
@@ -401,12 +403,12 @@ static int archive_read_piece(struct source *source, const struct item *item, ui
         int rc = archive_read_data_block(from->archive, &data, &len, &offset);
         if (rc == ARCHIVE_EOF)
             return 0;
-        if (is_bad(rc))
-            return -EBADMSG; /* archive_next meets the same error again, and reports it */
+        if (is_error(rc))
+            return -EBADMSG; /* archive_next gets the same error and reports it */
     } while (len == 0);
     from->bytes += len;
     *ret_offset = (uint64_t)offset;
-    *ret_piece = bytes_make(data, len);
+    *ret_chunk = bytes_make(data, len);
     return 1;
 }
 
@@ -443,8 +445,8 @@ static int begin_reading(struct source_archive *from)
     archive_read_support_filter_all(archive);
     int rc = is_stdin ? archive_read_open_fd(archive, STDIN_FILENO, BLOCK_BYTES)
                       : archive_read_open_filename(archive, from->path, BLOCK_BYTES);
-    if (is_bad(rc))
-        return no_dump(from);
+    if (is_error(rc))
+        return report_not_a_dump(from);
     return check_first(from);
 }
 
@@ -455,7 +457,7 @@ struct source *source_archive_new(struct tool *tool, const char *path)
         return NULL;
     from->source = (struct source){.next = archive_next,
                                    .open = archive_open,
-                                   .read = archive_read_piece,
+                                   .read = archive_read_chunk,
                                    .close = archive_source_close,
                                    .position = archive_position_of};
     from->tool = tool;
@@ -470,13 +472,13 @@ struct source *source_archive_new(struct tool *tool, const char *path)
 int archive_verify(struct copy *copy, const char *path)
 {
     struct source *source = source_archive_new(copy->tool, path);
-    struct item item;
+    struct copy_item item;
     uint64_t offset, total;
-    struct bytes piece;
+    struct bytes chunk;
     int rc = source ? 1 : -EIO;
     while (rc > 0 && (rc = source->next(source, copy, &item)) > 0) {
-        while ((rc = source->read(source, &item, &offset, &piece)) > 0)
-            copy->bytes += piece.len;
+        while ((rc = source->read(source, &item, &offset, &chunk)) > 0)
+            copy->bytes += chunk.len;
         copy->items++;
         uint64_t done = source->position(source, &total);
         progress_show(&copy->progress, copy->items, done, total);

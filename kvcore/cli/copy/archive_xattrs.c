@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-/* Sorts by length, since a twin is at least as long as its attribute's name. */
+/* Sorts by length first, because a duplicate's name is at least as long as the original's. */
 static int compare(const void *a, const void *b)
 {
     struct bytes one = ((const struct item_xattr *)a)->name, other = ((const struct item_xattr *)b)->name;
@@ -29,8 +29,8 @@ static struct bytes encode(struct bytes name, char *to)
     return bytes_make(to, len);
 }
 
-/* Marks one unmarked attribute of this name behind `from`, if there is one. */
-static bool mark(const struct item_xattr *xattrs, bool *marks, size_t from, size_t count, struct bytes name)
+/* Marks one unmarked attribute with this name, at index `from` or later. Returns false if there is none. */
+static bool mark_duplicate(const struct item_xattr *xattrs, bool *marks, size_t from, size_t count, struct bytes name)
 {
     const struct item_xattr wanted = {.name = name};
     size_t low = from, high = count;
@@ -49,22 +49,22 @@ static bool mark(const struct item_xattr *xattrs, bool *marks, size_t from, size
     return true;
 }
 
-size_t archive_xattrs_single(struct item_xattr *xattrs, size_t count)
+size_t archive_xattrs_dedup(struct item_xattr *xattrs, size_t count)
 {
     char encoded[3 * XATTR_NAME_BYTES_MAX];
-    bool *twins = calloc(count + 1, sizeof *twins);
+    bool *duplicates = calloc(count + 1, sizeof *duplicates);
     size_t left = 0;
-    CHECK(twins);
+    CHECK(duplicates);
     qsort(xattrs, count, sizeof *xattrs, compare);
-    /* The shortest name without a mark cannot be a twin. */
+    /* The shortest unmarked name cannot be a duplicate. */
     for (size_t i = 0; i < count; i++) {
         struct bytes name = xattrs[i].name;
-        if (twins[i])
+        if (duplicates[i])
             continue;
-        if (!mark(xattrs, twins, i + 1, count, name) && name.len <= XATTR_NAME_BYTES_MAX)
-            mark(xattrs, twins, i + 1, count, encode(name, encoded));
+        if (!mark_duplicate(xattrs, duplicates, i + 1, count, name) && name.len <= XATTR_NAME_BYTES_MAX)
+            mark_duplicate(xattrs, duplicates, i + 1, count, encode(name, encoded));
         xattrs[left++] = xattrs[i];
     }
-    free(twins);
+    free(duplicates);
     return left;
 }

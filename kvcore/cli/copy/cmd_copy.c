@@ -1,4 +1,4 @@
-/* The commands import, export, dump and load: four ways to run copy.h. */
+/* The commands import, export, dump and load. Each connects a source to a sink (copy.h). */
 
 #include "kvcore/cli/copy/cmd_copy.h"
 
@@ -16,20 +16,22 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Options of import and export, which copy either a directory or a table as text. */
+/* Options of import and export, which copy either a directory tree or a table of keys and values. */
 static const struct option tree_options[] = {
     {"quiet", no_argument, NULL, 'q'}, {"lines", no_argument, NULL, 'l'}, {"csv", no_argument, NULL, 'c'}, ARGS_COMMON};
 
-static enum table_format parse_tree(struct args *args, struct tool *tool, int argc, char **argv, bool *ret_quiet)
+static enum text_format parse_tree(struct args *args, struct tool *tool, int argc, char **argv, bool *ret_quiet)
 {
-    enum table_format format = TABLE_NONE;
+    enum text_format format = TEXT_FORMAT_NONE;
     args_begin(args, tool, argc, argv, "q", tree_options);
     for (int option; (option = args_next(args)) != ARGS_END;) {
-        enum table_format given = option == 'l' ? TABLE_LINES : option == 'c' ? TABLE_CSV : TABLE_NONE;
-        if (format && given && given != format)
-            args_fail(args, "--lines or --csv, not both");
+        enum text_format requested = option == 'l'   ? TEXT_FORMAT_LINES
+                                     : option == 'c' ? TEXT_FORMAT_CSV
+                                                     : TEXT_FORMAT_NONE;
+        if (format && requested && requested != format)
+            args_fail(args, "--lines and --csv are mutually exclusive");
         *ret_quiet |= option == 'q';
-        format = given ? given : format;
+        format = requested ? requested : format;
     }
     args_expect(args, 0, 2);
     return format;
@@ -43,7 +45,7 @@ static bool is_directory(const char *path)
 
 static const struct option quiet_options[] = {{"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
 
-/* Parses --quiet and the words. */
+/* Parses the operands and returns whether --quiet was given. */
 static bool parse_quiet(struct args *args, struct tool *tool, int argc, char **argv, int min, int max)
 {
     bool quiet = false;
@@ -54,43 +56,43 @@ static bool parse_quiet(struct args *args, struct tool *tool, int argc, char **a
     return quiet;
 }
 
-/* Prints what was copied: to stdout, or to stderr if the dump itself goes to stdout. */
+/* Prints the totals. `out` is stderr if the dump itself goes to stdout. */
 static void print_summary(const struct copy *copy, FILE *out)
 {
     if (copy->tool->json) {
-        json_t *object =
-            json_pack("{s:I, s:I, s:I, s:I}", "copied", (json_int_t)copy->items, "unchanged", (json_int_t)copy->same,
-                      "failed", (json_int_t)copy->failed, "bytes", (json_int_t)copy->bytes);
+        json_t *object = json_pack("{s:I, s:I, s:I, s:I}", "copied", (json_int_t)copy->items, "unchanged",
+                                   (json_int_t)copy->unchanged, "failed", (json_int_t)copy->failed, "bytes",
+                                   (json_int_t)copy->bytes);
         json_dumpf(object, out, 0);
         fputc('\n', out);
         json_decref(object);
         return;
     }
     fprintf(out, "%" PRIu64 " copied (%s)", copy->items, progress_size(copy->bytes).text);
-    if (copy->same)
-        fprintf(out, ", %" PRIu64 " there already", copy->same);
+    if (copy->unchanged)
+        fprintf(out, ", %" PRIu64 " unchanged", copy->unchanged);
     if (copy->failed)
         fprintf(out, ", %" PRIu64 " failed", copy->failed);
     fputc('\n', out);
 }
 
-/* Runs the copy and frees source and sink. `summary`: where to print the summary; NULL: nowhere. */
-static int copy_all(struct copy *copy, struct source *source, struct sink *sink, FILE *summary)
+/* Runs the copy and frees the source and the sink. Prints the totals to `summary` unless that is NULL. */
+static int copy_all(struct copy *copy, struct source *source, struct copy_sink *sink, FILE *summary)
 {
     int rc = source && sink ? copy_run(copy, source, sink) : -ENOMEM;
     if (source)
         source->close(source);
     if (sink)
         sink->close(sink);
-    if (summary && (rc == 0 || copy->items || copy->same))
+    if (summary && (rc == 0 || copy->items || copy->unchanged))
         print_summary(copy, summary);
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT || rc == -ECONNRESET)
         return EXIT_UNREACHABLE;
     return rc < 0 || copy->failed ? EXIT_FAILED : EXIT_OK;
 }
 
-/* Is the store not empty? 1, 0, or negative after a message. */
-static int store_has_anything(struct tool *tool)
+/* Returns 1 if the store has any key, 0 if it is empty, or a negative error after printing a message. */
+static int store_has_keys(struct tool *tool)
 {
     struct kv_request list = {.op = KV_OP_LS, .options = KV_OPT_LIMIT, .limit = 1};
     const struct kv_reply *reply = tool_call(tool, &list);
@@ -107,19 +109,19 @@ int run_import(struct tool *tool, int argc, char **argv)
     struct args args;
     struct copy copy = {.tool = tool};
     bool quiet = false;
-    enum table_format format = parse_tree(&args, tool, argc, argv, &quiet);
+    enum text_format format = parse_tree(&args, tool, argc, argv, &quiet);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
     if (!format && tool->json && (args.count == 0 || !is_directory(args.operands[0])))
-        format = TABLE_JSON; /* for a directory, --json only concerns the summary */
+        format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
     progress_begin(&copy.progress, "import", quiet);
     if (format) {
-        int exit_code = table_import(&copy, format, args.count ? args.operands[0] : "-", key);
+        int exit_code = text_format_import(&copy, format, args.count ? args.operands[0] : "-", key);
         if (exit_code == EXIT_OK)
             print_summary(&copy, stdout);
         return exit_code;
     }
-    if (store_has_anything(tool) < 0)
+    if (store_has_keys(tool) < 0)
         return EXIT_UNREACHABLE;
     return copy_all(&copy, source_disk_new(tool, args.operands[0], key), sink_store_new(tool, key, false, true),
                     stdout);
@@ -130,36 +132,37 @@ int run_export(struct tool *tool, int argc, char **argv)
     struct args args;
     struct copy copy = {.tool = tool};
     bool quiet = false;
-    enum table_format format = parse_tree(&args, tool, argc, argv, &quiet);
+    enum text_format format = parse_tree(&args, tool, argc, argv, &quiet);
     bool to_stdout = args.count == 0 || strcmp(args.operands[args.count - 1], "-") == 0;
     char *key = args.count > 1 ? args_directory(args.operands[0]) : "";
     if (!format && tool->json && to_stdout)
-        format = TABLE_JSON; /* for a directory, --json only concerns the summary */
+        format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
     if (format && !to_stdout)
-        args_fail(&args, "a table goes to standard output: [KEY] - > FILE");
+        args_fail(&args, "a table is written to standard output: use [KEY] - > FILE");
     progress_begin(&copy.progress, "export", quiet);
     if (format)
-        return copy_all(&copy, source_store_new(tool, key, NULL), sink_table_new(format, key), NULL);
+        return copy_all(&copy, source_store_new(tool, key, NULL), sink_text_new(format, key), NULL);
     char *dir = args.operands[args.count - 1];
     for (size_t len = strlen(dir); len > 1 && dir[len - 1] == '/'; len--)
         dir[len - 1] = '\0';
     return copy_all(&copy, source_store_new(tool, key, dir), sink_disk_new(dir), stdout);
 }
 
-/* Is this standard output, a device or a pipe? Such a target is written to, not replaced. */
+/* Returns whether `file` is standard output, a device or a pipe. Such a target is written in place instead of being
+ * replaced. */
 static bool is_stream(const char *file)
 {
-    struct stat there;
-    return strcmp(file, "-") == 0 || (stat(file, &there) == 0 && !S_ISREG(there.st_mode));
+    struct stat existing;
+    return strcmp(file, "-") == 0 || (stat(file, &existing) == 0 && !S_ISREG(existing.st_mode));
 }
 
-/* Chooses the names for a dump: it is written to `part` and renamed when complete. If the target is a symbolic link,
- * the file that it leads to is replaced. */
-static int dump_name(char *file, const char *word, char *part, bool in_place)
+/* Chooses the file names for a dump, which is written to `part` and renamed to `file` when complete. If the target is a
+ * symbolic link, the file that it points to is replaced. */
+static int dump_name(char *file, const char *operand, char *part, bool in_place)
 {
-    if (in_place || !realpath(word, file))
-        snprintf(file, PATH_MAX, "%s", word);
+    if (in_place || !realpath(operand, file))
+        snprintf(file, PATH_MAX, "%s", operand);
     return snprintf(part, PATH_MAX, "%s%s", file, in_place ? "" : ".part") < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
@@ -171,11 +174,11 @@ int run_dump(struct tool *tool, int argc, char **argv)
     bool quiet = parse_quiet(&args, tool, argc, argv, 1, 1);
     bool to_stdout = strcmp(args.operands[0], "-") == 0, in_place = is_stream(args.operands[0]);
     if (to_stdout && isatty(STDOUT_FILENO))
-        args_fail(&args, "a dump is no text for a terminal: name a file, or redirect standard output");
+        args_fail(&args, "refusing to write a dump to a terminal: name a file, or redirect standard output");
     if (dump_name(file, args.operands[0], part, in_place) < 0)
-        args_fail(&args, "the file's name is too long");
+        args_fail(&args, "the file name is too long");
     progress_begin(&copy.progress, "dump", quiet);
-    struct sink *sink = sink_archive_new(tool, part);
+    struct copy_sink *sink = sink_archive_new(tool, part);
     if (!sink)
         return EXIT_FAILED;
     int exit_code = copy_all(&copy, source_store_new(tool, "", NULL), sink, to_stdout ? stderr : stdout);
@@ -184,7 +187,7 @@ int run_dump(struct tool *tool, int argc, char **argv)
         exit_code = EXIT_FAILED;
     }
     if (exit_code != EXIT_OK && !in_place)
-        tool_complain(tool, "%s: not written; what there is of it is in %s", file, part);
+        tool_complain(tool, "%s: not written; the partial dump is in %s", file, part);
     return exit_code;
 }
 
@@ -193,15 +196,15 @@ static const struct option load_options[] = {{"merge", no_argument, NULL, 'm'},
                                              {"quiet", no_argument, NULL, 'q'},
                                              ARGS_COMMON};
 
-/* Reads the whole dump once before anything is changed, if it can be read twice. */
-static int verify(struct tool *tool, const char *file, bool quiet, bool alone)
+/* Reads and verifies the whole dump. `kv load` does this before it writes anything, if the file can be read twice. */
+static int verify(struct tool *tool, const char *file, bool quiet, bool only_check)
 {
     struct copy copy = {.tool = tool};
     progress_begin(&copy.progress, "check", quiet);
     int rc = archive_verify(&copy, file);
-    if (rc == 0 && alone && tool->json)
+    if (rc == 0 && only_check && tool->json)
         print_summary(&copy, stdout);
-    else if (rc == 0 && alone)
+    else if (rc == 0 && only_check)
         printf("%s: sound: %" PRIu64 " entries (%s)\n", file, copy.items, progress_size(copy.bytes).text);
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
@@ -220,20 +223,20 @@ int run_load(struct tool *tool, int argc, char **argv)
     }
     args_expect(&args, 1, 1);
     const char *file = args.operands[0];
-    bool twice = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
-    if (check || twice) {
+    bool can_reread = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
+    if (check || can_reread) {
         int exit_code = verify(tool, file, quiet, check);
         if (check || exit_code != EXIT_OK)
             return exit_code;
     }
-    int anything = store_has_anything(tool);
-    if (anything < 0)
+    int has_keys = store_has_keys(tool);
+    if (has_keys < 0)
         return EXIT_UNREACHABLE;
-    if (anything && !merge) {
-        tool_complain(tool, "the store is not empty; with --merge files of the dump replace those of the same name");
+    if (has_keys && !merge) {
+        tool_complain(tool, "the store is not empty; with --merge, files from the dump replace those of the same name");
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
     struct source *source = source_archive_new(tool, file);
-    return source ? copy_all(&copy, source, sink_store_new(tool, "", !anything, false), stdout) : EXIT_FAILED;
+    return source ? copy_all(&copy, source, sink_store_new(tool, "", !has_keys, false), stdout) : EXIT_FAILED;
 }

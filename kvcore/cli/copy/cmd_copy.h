@@ -1,4 +1,4 @@
-/* The commands that copy trees. In kv itself, elsewhere.c defines them to run kv-copy. */
+/* Entry points of the commands that copy trees. kv-copy implements them; in kv, they are stubs that exec kv-copy. */
 #ifndef KV_CLI_COPY_CMD_COPY_H
 #define KV_CLI_COPY_CMD_COPY_H
 

@@ -10,14 +10,14 @@
 
 /* A directory whose contents are being copied. */
 struct open_dir {
-    struct open_dir *outer;
-    bool blocked; /* something else is in the directory's place, so all its contents are skipped */
-    struct item item;
+    struct open_dir *parent;
+    bool is_blocked; /* a non-directory is in the way, so the contents are skipped */
+    struct copy_item item;
     struct item_xattr *xattrs;
-    char text[]; /* the texts that item and xattrs point to */
+    char text[]; /* storage for the strings of `item` and `xattrs` */
 };
 
-void copy_complain(struct copy *copy, const char *path, int rc, const char *text)
+void copy_report_error(struct copy *copy, const char *path, int rc, const char *text)
 {
     progress_clear(&copy->progress);
     fprintf(stderr, "kv: %s ", copy->tool->command->name);
@@ -25,7 +25,7 @@ void copy_complain(struct copy *copy, const char *path, int rc, const char *text
     fprintf(stderr, ": %s (%s)\n", text && *text ? text : error_text(rc), error_name(rc));
     copy->failed++;
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT || rc == -ECONNRESET)
-        copy->unreachable = rc;
+        copy->fatal_error = rc;
 }
 
 static bool is_below(const char *path, const char *dir)
@@ -34,7 +34,7 @@ static bool is_below(const char *path, const char *dir)
     return len == 0 || (strncmp(path, dir, len) == 0 && path[len] == '/');
 }
 
-static char *keep(char **at, const void *data, size_t len)
+static char *store_bytes(char **at, const void *data, size_t len)
 {
     char *kept = *at;
     if (len)
@@ -43,8 +43,8 @@ static char *keep(char **at, const void *data, size_t len)
     return kept;
 }
 
-/* Remembers a directory with its attributes, which are set when it is complete. NULL: out of memory. */
-static struct open_dir *dir_enter(struct open_dir *outer, const struct item *item)
+/* Saves a directory with its attributes, which are applied when it is complete. Returns NULL if out of memory. */
+static struct open_dir *dir_enter(struct open_dir *parent, const struct copy_item *item)
 {
     size_t bytes = strlen(item->path) + 1;
     for (size_t i = 0; i < item->xattr_count; i++)
@@ -57,13 +57,13 @@ static struct open_dir *dir_enter(struct open_dir *outer, const struct item *ite
         return NULL;
     }
     char *at = dir->text;
-    dir->outer = outer;
+    dir->parent = parent;
     dir->item = *item;
-    dir->item.path = keep(&at, item->path, strlen(item->path) + 1);
+    dir->item.path = store_bytes(&at, item->path, strlen(item->path) + 1);
     for (size_t i = 0; i < item->xattr_count; i++) {
         const struct item_xattr *xattr = &item->xattrs[i];
-        xattrs[i].name = bytes_make(keep(&at, xattr->name.data, xattr->name.len), xattr->name.len);
-        xattrs[i].value = bytes_make(keep(&at, xattr->value.data, xattr->value.len), xattr->value.len);
+        xattrs[i].name = bytes_make(store_bytes(&at, xattr->name.data, xattr->name.len), xattr->name.len);
+        xattrs[i].value = bytes_make(store_bytes(&at, xattr->value.data, xattr->value.len), xattr->value.len);
     }
     dir->item.xattrs = dir->xattrs = xattrs;
     return dir;
@@ -75,83 +75,84 @@ static void dir_free(struct open_dir *dir)
     free(dir);
 }
 
-/* Completes the directories that do not contain `path` (NULL: all). */
-static void leave_dirs(struct copy *copy, struct sink *sink, struct open_dir **dirs, const char *path)
+/* Finishes the open directories that do not contain `path`, or all of them if `path` is NULL. */
+static void leave_dirs(struct copy *copy, struct copy_sink *sink, struct open_dir **dirs, const char *path)
 {
     while (*dirs && (!path || !is_below(path, (*dirs)->item.path))) {
         struct open_dir *dir = *dirs;
-        *dirs = dir->outer;
-        int rc = dir->blocked ? 0 : sink->leave(sink, copy, &dir->item);
+        *dirs = dir->parent;
+        int rc = dir->is_blocked ? 0 : sink->leave(sink, copy, &dir->item);
         if (rc < 0)
-            copy_complain(copy, dir->item.path, rc, NULL);
+            copy_report_error(copy, dir->item.path, rc, NULL);
         dir_free(dir);
     }
 }
 
-static int copy_data(struct copy *copy, struct source *source, struct sink *sink, const struct item *item)
+static int copy_data(struct copy *copy, struct source *source, struct copy_sink *sink, const struct copy_item *item)
 {
     uint64_t offset;
-    struct bytes piece;
+    struct bytes chunk;
     int rc;
-    while ((rc = source->read(source, item, &offset, &piece)) > 0) {
-        rc = sink->write(sink, copy, item, offset, piece);
+    while ((rc = source->read(source, item, &offset, &chunk)) > 0) {
+        rc = sink->write(sink, copy, item, offset, chunk);
         if (rc < 0)
             break;
-        copy->bytes += piece.len;
+        copy->bytes += chunk.len;
     }
     return sink->end(sink, copy, item, rc);
 }
 
-int copy_item(struct copy *copy, struct source *source, struct sink *sink, struct item *item)
+int copy_one(struct copy *copy, struct source *source, struct copy_sink *sink, struct copy_item *item)
 {
-    int rc = item->link ? 0 : source->open(source, copy, item);
+    int rc = item->hard_link ? 0 : source->open(source, copy, item);
     if (rc == 0)
         rc = sink->make(sink, copy, item);
-    if (rc == 0 && S_ISREG(item->mode) && !item->link)
+    if (rc == 0 && S_ISREG(item->mode) && !item->hard_link)
         rc = copy_data(copy, source, sink, item);
     return rc;
 }
 
-/* Copies one item. An existing directory is entered all the same, since its contents may be missing. */
-static int take(struct copy *copy, struct source *source, struct sink *sink, struct item *item, struct open_dir **dirs)
+/* Copies one item. An existing directory is still entered, because some of its contents may be missing. */
+static int process_item(struct copy *copy, struct source *source, struct copy_sink *sink, struct copy_item *item,
+                        struct open_dir **dirs)
 {
     bool is_dir = S_ISDIR(item->mode);
     if (!is_dir && sink->has && sink->has(sink, copy, item)) {
-        copy->same++;
+        copy->unchanged++;
         return 0;
     }
-    int rc = copy_item(copy, source, sink, item);
-    if (rc == -ESTALE) /* removed meanwhile: as if it had never been there */
+    int rc = copy_one(copy, source, sink, item);
+    if (rc == -ESTALE) /* removed concurrently: skip it silently */
         return 0;
     bool blocked = is_dir && (rc == -EEXIST || rc == -ENOTDIR);
     if (rc < 0)
-        copy_complain(copy, item->path, rc, blocked ? "something that is no directory is in its place" : NULL);
+        copy_report_error(copy, item->path, rc, blocked ? "the target exists and is not a directory" : NULL);
     else
         copy->items++;
     if (is_dir && (rc == 0 || blocked)) {
         struct open_dir *dir = dir_enter(*dirs, item);
         if (!dir)
             return -ENOMEM;
-        dir->blocked = blocked;
+        dir->is_blocked = blocked;
         *dirs = dir;
     }
     return 0;
 }
 
-int copy_run(struct copy *copy, struct source *source, struct sink *sink)
+int copy_run(struct copy *copy, struct source *source, struct copy_sink *sink)
 {
     struct open_dir *dirs = NULL;
-    struct item item;
+    struct copy_item item;
     int rc;
     while ((rc = source->next(source, copy, &item)) > 0) {
         leave_dirs(copy, sink, &dirs, item.path);
-        if (dirs && dirs->blocked)
+        if (dirs && dirs->is_blocked)
             continue;
-        rc = copy->unreachable ? copy->unreachable : take(copy, source, sink, &item, &dirs);
+        rc = copy->fatal_error ? copy->fatal_error : process_item(copy, source, sink, &item, &dirs);
         if (rc < 0)
             break;
         uint64_t total = 0, done = source->position ? source->position(source, &total) : copy->bytes;
-        progress_show(&copy->progress, copy->items + copy->same, done, total);
+        progress_show(&copy->progress, copy->items + copy->unchanged, done, total);
     }
     leave_dirs(copy, sink, &dirs, NULL);
     int finished = sink->finish(sink, copy);

@@ -4,32 +4,32 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct met {
+struct seen_link {
     uint64_t device, id;
     char path[];
 };
 
 static int compare(const void *a, const void *b)
 {
-    const struct met *left = a, *right = b;
+    const struct seen_link *left = a, *right = b;
     if (left->device != right->device)
         return left->device < right->device ? -1 : 1;
     return (left->id > right->id) - (left->id < right->id);
 }
 
-const char *id_paths_meet(struct id_paths *paths, uint64_t device, uint64_t id, const char *path)
+const char *id_paths_find_or_add(struct id_paths *paths, uint64_t device, uint64_t id, const char *path)
 {
     size_t len = strlen(path) + 1;
-    struct met *met = malloc(sizeof *met + len);
-    if (!met)
+    struct seen_link *seen = malloc(sizeof *seen + len);
+    if (!seen)
         return NULL;
-    met->device = device;
-    met->id = id;
-    memcpy(met->path, path, len);
-    struct met **found = tsearch(met, &paths->root, compare);
-    if (found && *found == met)
+    seen->device = device;
+    seen->id = id;
+    memcpy(seen->path, path, len);
+    struct seen_link **found = tsearch(seen, &paths->root, compare);
+    if (found && *found == seen)
         return NULL;
-    free(met);
+    free(seen);
     return found ? (*found)->path : NULL;
 }
 

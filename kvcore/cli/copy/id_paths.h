@@ -1,4 +1,4 @@
-/* Remembers under which path each node with several names was met first. */
+/* Detects hard links during a copy, by recording the first path under which each inode with several links was seen. */
 #ifndef KV_CLI_COPY_ID_PATHS_H
 #define KV_CLI_COPY_ID_PATHS_H
 
@@ -8,9 +8,9 @@ struct id_paths {
     void *root; /* tsearch(3) */
 };
 
-/* Returns the path under which this node (of this device) was met first. NULL: it is new, and a copy of `path` is
- * remembered. Without memory for that, the node's names become separate files. */
-const char *id_paths_meet(struct id_paths *paths, uint64_t device, uint64_t id, const char *path);
+/* Returns the first path recorded for this device and inode id. If there is none, records a copy of `path` and returns
+ * NULL. If memory runs out, nothing is recorded, and the inode's links become separate files. */
+const char *id_paths_find_or_add(struct id_paths *paths, uint64_t device, uint64_t id, const char *path);
 void id_paths_close(struct id_paths *paths);
 
 #endif

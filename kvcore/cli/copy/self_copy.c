@@ -1,18 +1,20 @@
-/* A directory is on a mount of this store if the store has a node with its inode number as id and with the same btime.
- * The mount is recognized by an xattr that only kvfs has. */
+/* A kvfs mount is recognized by an xattr that only kvfs provides. It is a mount of this store if the store has an inode
+ * with the directory's inode number and the same btime.
+ */
 #include "kvcore/cli/copy/self_copy.h"
 
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <sys/xattr.h>
 
-uint64_t own_mount_id(struct tool *tool, const char *path)
+uint64_t self_copy_inode_id(struct tool *tool, const char *path)
 {
-    struct statx there;
-    if (getxattr(path, "user.kv.version", NULL, 0) < 0 || statx(AT_FDCWD, path, 0, STATX_INO | STATX_BTIME, &there) < 0)
+    struct statx existing;
+    if (getxattr(path, "user.kv.version", NULL, 0) < 0 ||
+        statx(AT_FDCWD, path, 0, STATX_INO | STATX_BTIME, &existing) < 0)
         return 0;
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(there.stx_ino)};
+    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(existing.stx_ino)};
     const struct kv_reply *reply = tool_call(tool, &stat);
-    int64_t born_ns = there.stx_btime.tv_sec * 1000000000 + there.stx_btime.tv_nsec;
-    return reply->error == 0 && reply->attr.btime_ns == born_ns ? there.stx_ino : 0;
+    int64_t btime_ns = existing.stx_btime.tv_sec * 1000000000 + existing.stx_btime.tv_nsec;
+    return reply->error == 0 && reply->attr.btime_ns == btime_ns ? existing.stx_ino : 0;
 }

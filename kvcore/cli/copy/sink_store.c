@@ -1,19 +1,19 @@
-/* Writes a copy into a store.
+/* The sink that writes into a store.
  *
- * Requests go by key and are pipelined on one connection. The server executes them in order, so a directory exists
- * before its contents arrive, and no answer has to be awaited in between. The requests in flight are bounded by
- * PUTS_MAX, and by PUT_BYTES_MAX of values.
+ * Requests address keys and are pipelined on one connection. The server executes them in order, so a directory exists
+ * before its contents arrive, and the sink need not wait for replies in between. At most PUTS_MAX requests and
+ * PUT_BYTES_MAX bytes of values are in flight.
  *
- * A short file is one `set`. A longer one, or one with holes, is written under a temporary name in its directory, and
- * renamed when all answers say that it is complete. So nobody ever reads an incomplete file. Times are set last, so
- * that a file with the right mtime is complete.
+ * A small file takes one `set`. A larger or sparse file is written under a temporary name in its directory, and renamed
+ * once all replies have confirmed it, so readers never see an incomplete file. Times are set last, so a file with the
+ * right mtime is complete.
  *
- * SHARDS. A temporary name lies in the slot of the final one, so the rename stays on one shard. A further name of a
- * file that lies on another shard becomes a copy of it, as with cp(1) between two file systems.
+ * Shards: a temporary name is in the same hash slot as the final name, so the rename stays on one shard. A hard link to
+ * a file on another shard becomes a copy, as with cp(1) between two file systems.
  *
- * EXISTING ITEMS. If items come in the order of their names, as from a directory of the machine, they are compared with
- * the store's own listings in the same order. That takes one request for each page, and none below a directory that was
- * just made. Items in any other order are looked up one by one.
+ * Existing items: if items arrive in name order, as they do from a local directory, they are merged against the store's
+ * listings. That takes one request per page, and none below a newly created directory. Items in any other order are
+ * looked up one by one.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -32,55 +32,56 @@
 
 enum {
     PUTS_MAX = 512,
-    /* The deadline of each answer counts from its request, including the time for earlier ones. */
+    /* Kept small because a request's timeout includes the time spent on the requests queued before it. */
     PUT_BYTES_MAX = 4 << 20,
     TEMPORARY_BYTES = 64,
 };
 
 /* A request in flight. */
 struct put {
-    struct kv_call call; /* first */
+    struct kv_call call; /* must be first */
     struct sink_store *store;
     size_t bytes;
     enum kv_op op;
     uint64_t item;
-    int forgiven; /* an error that does not count here; 0: none */
+    int ignored_error; /* an error to treat as success, or 0 */
     char path[];
 };
 
 /* A directory that is being filled, and the store's listing of it. */
-struct there {
-    struct there *outer;
+struct target_dir {
+    struct target_dir *parent;
     struct listing listing;
-    bool fresh; /* we have just made the directory, so it is empty */
+    bool is_new; /* this copy created the directory, so it was empty */
     char *key;
     size_t path_len;
 };
 
 struct sink_store {
-    struct sink sink; /* first */
+    struct copy_sink sink; /* must be first */
     struct tool *tool;
     struct copy *copy;
     const char *top; /* the key that receives the copy */
     bool empty, sorted;
-    unsigned temporary;   /* number of temporary names used */
-    uint64_t item;        /* number of the current item */
-    bool has_failed;      /* a request for the current item has failed */
-    bool is_temporary;    /* the current file is being written under the temporary `name` */
-    bool is_set;          /* the current file was written completely by one `set` */
-    bool is_there;        /* a node with the current item's key exists, ... */
-    struct kv_attr there; /* ... with these attributes */
-    struct there *dirs;
+    unsigned temp_count;     /* number of temporary names used */
+    uint64_t item;           /* number of the current item */
+    bool has_failed;         /* a request for the current item has failed */
+    bool is_temporary;       /* the current file is being written under `temp_key` */
+    bool is_set;             /* the current file was written completely by one `set` */
+    bool exists;             /* the current item's key already exists */
+    struct kv_attr existing; /* attributes of that key, if it exists */
+    struct target_dir *dirs;
     struct id_paths copies; /* keys that became copies instead of links, by their slot and the original's id */
     size_t puts, put_bytes;
-    char key[KEY_BYTES_MAX + 1];                /* key of the current item */
-    char name[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
+    char key[KEY_BYTES_MAX + 1];                    /* key of the current item */
+    char temp_key[KEY_BYTES_MAX + TEMPORARY_BYTES]; /* temporary key of the current file */
 };
 
 /* --- requests in flight --- */
 
-/* Is this the request that gives an item its name? Each item has exactly one, by which items are counted. */
-static bool gives_name(enum kv_op op)
+/* Returns whether `op` creates an item's name. Each item has exactly one such request, so these requests determine the
+ * item count. */
+static bool creates_name(enum kv_op op)
 {
     return op == KV_OP_SET || op == KV_OP_MKDIR || op == KV_OP_RENAME || op == KV_OP_LINK || op == KV_OP_MKNOD ||
            op == KV_OP_SYMLINK;
@@ -93,10 +94,10 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
     tool_wake(put->store->tool);
     put->store->puts--;
     put->store->put_bytes -= put->bytes;
-    if (reply->error && reply->error != put->forgiven) {
-        copy_complain(copy, put->path, reply->error, reply->text);
+    if (reply->error && reply->error != put->ignored_error) {
+        copy_report_error(copy, put->path, reply->error, reply->text);
         put->store->has_failed |= put->item == put->store->item;
-        copy->items -= gives_name(put->op); /* the item was counted when the request was sent */
+        copy->items -= creates_name(put->op); /* the item was counted when the request was sent */
     }
     free(put);
 }
@@ -107,8 +108,8 @@ static void wait_for(struct sink_store *store, size_t puts, size_t bytes)
         tool_wait(store->tool);
 }
 
-/* Sends a request for the item with this path. `forgiven`: an error that does not count, or 0. */
-static int put(struct sink_store *store, const char *path, const struct kv_request *request, int forgiven)
+/* Sends a request for the item at `path`. `ignored_error` is an error to treat as success, or 0. */
+static int put(struct sink_store *store, const char *path, const struct kv_request *request, int ignored_error)
 {
     struct put *put = calloc(1, sizeof *put + strlen(path) + 1);
     if (!put)
@@ -118,7 +119,7 @@ static int put(struct sink_store *store, const char *path, const struct kv_reque
     put->bytes = request->value.len;
     put->op = request->op;
     put->item = store->item;
-    put->forgiven = forgiven;
+    put->ignored_error = ignored_error;
     strcpy(put->path, path);
     wait_for(store, PUTS_MAX - 1, PUT_BYTES_MAX);
     store->puts++;
@@ -144,11 +145,11 @@ static const char *last_name(const char *path)
     return slash ? slash + 1 : path;
 }
 
-/* Looks for a name in the current directory's listing, and advances the listing to it. */
-static bool find_in_listing(struct there *dir, const char *name, struct kv_attr *ret_attr)
+/* Advances the current directory's listing to `name`, and returns whether the name exists. */
+static bool find_in_listing(struct target_dir *dir, const char *name, struct kv_attr *ret_attr)
 {
     const struct kv_entry *entry;
-    if (dir->fresh)
+    if (dir->is_new)
         return false;
     while (listing_peek(&dir->listing, &entry) > 0) {
         int order = bytes_compare(entry->name, bytes_of(name));
@@ -163,20 +164,20 @@ static bool find_in_listing(struct there *dir, const char *name, struct kv_attr 
     return false;
 }
 
-static void find_there(struct sink_store *store, const struct item *item)
+static void find_existing(struct sink_store *store, const struct copy_item *item)
 {
-    store->is_there = false;
+    store->exists = false;
     if (store->empty && *item->path)
         return;
     if (store->sorted && store->dirs)
-        store->is_there = find_in_listing(store->dirs, last_name(item->path), &store->there);
+        store->exists = find_in_listing(store->dirs, last_name(item->path), &store->existing);
     else
-        store->is_there = tool_stat(store->tool, store->key, 0, &store->there) == 0;
+        store->exists = tool_stat(store->tool, store->key, 0, &store->existing) == 0;
 }
 
-static int dir_enter(struct sink_store *store, const struct item *item, bool fresh)
+static int dir_enter(struct sink_store *store, const struct copy_item *item, bool is_new)
 {
-    struct there *dir = calloc(1, sizeof *dir);
+    struct target_dir *dir = calloc(1, sizeof *dir);
     char *key = strdup(store->key);
     if (!dir || !key) {
         free(dir);
@@ -184,18 +185,18 @@ static int dir_enter(struct sink_store *store, const struct item *item, bool fre
         return -ENOMEM;
     }
     dir->key = key;
-    dir->fresh = fresh;
+    dir->is_new = is_new;
     dir->path_len = strlen(item->path);
     listing_begin(&dir->listing, store->tool, tool_ref(key), true);
-    dir->outer = store->dirs;
+    dir->parent = store->dirs;
     store->dirs = dir;
     return 0;
 }
 
 static void dir_leave(struct sink_store *store)
 {
-    struct there *dir = store->dirs;
-    store->dirs = dir->outer;
+    struct target_dir *dir = store->dirs;
+    store->dirs = dir->parent;
     listing_end(&dir->listing);
     free(dir->key);
     free(dir);
@@ -203,22 +204,22 @@ static void dir_leave(struct sink_store *store)
 
 /* --- the sink --- */
 
-static bool store_has(struct sink *sink, struct copy *copy, const struct item *item)
+static bool store_has(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
-    const struct kv_attr *attr = &store->there;
+    const struct kv_attr *attr = &store->existing;
     store->copy = copy;
     if (set_key(store, item->path) < 0)
-        return false; /* sink_store's `make` reports the error */
-    find_there(store, item);
-    if (!store->is_there || (attr->mode ^ item->mode) & S_IFMT || attr->mtime_ns != item->mtime_ns)
+        return false; /* store_make reports the error */
+    find_existing(store, item);
+    if (!store->exists || (attr->mode ^ item->mode) & S_IFMT || attr->mtime_ns != item->mtime_ns)
         return false;
-    if (item->link && attr->nlink < 2)
+    if (item->hard_link && attr->nlink < 2)
         return false;
     return !S_ISREG(item->mode) || attr->size == item->size;
 }
 
-/* The remaining time to live; at least 1 ms. */
+/* Returns the remaining time to live, at least 1 ms. */
 static int64_t left_ms(int64_t expires_ns)
 {
     struct timespec now;
@@ -227,8 +228,8 @@ static int64_t left_ms(int64_t expires_ns)
     return left > 0 ? left : 1;
 }
 
-/* Sets xattrs, owner, mode, times and expiry of the node with this key. */
-static int put_attributes(struct sink_store *store, const struct item *item, const char *key)
+/* Sets the xattrs, owner, mode, times and expiry of `key`. */
+static int put_attributes(struct sink_store *store, const struct copy_item *item, const char *key)
 {
     struct kv_request request = {.op = KV_OP_SETATTR,
                                  .node = tool_ref(key),
@@ -255,78 +256,80 @@ static int put_attributes(struct sink_store *store, const struct item *item, con
     return rc;
 }
 
-static int put_unlink(struct sink_store *store, const struct item *item, const char *key)
+static int put_unlink(struct sink_store *store, const struct copy_item *item, const char *key)
 {
     struct kv_request unlink = {.op = KV_OP_UNLINK, .node = tool_ref(key)};
     return put(store, item->path, &unlink, -ENOENT);
 }
 
-static int make_dir(struct sink_store *store, const struct item *item)
+static int make_dir(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = tool_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
-    bool fresh = !store->is_there;
-    if (store->is_there && !S_ISDIR(store->there.mode))
+    bool is_new = !store->exists;
+    if (store->exists && !S_ISDIR(store->existing.mode))
         return -EEXIST;
     int rc = 0;
-    if (fresh && *item->path) {
+    if (is_new && *item->path) {
         rc = put(store, item->path, &mkdir, 0);
-    } else if (fresh && *store->key) { /* the top, which everything else depends on */
+    } else if (is_new && *store->key) { /* the top directory, on which everything else depends */
         mkdir.options |= KV_OPT_PARENTS;
         rc = tool_call(store->tool, &mkdir)->error;
     }
-    /* The other xattrs follow the contents, but this one must protect them while the store fills. */
+    /* Other xattrs are set after the contents, but the eviction policy must protect the contents while the store
+     * fills. */
     for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
         struct kv_request set = {
             .op = KV_OP_SETXATTR, .node = mkdir.node, .name = item->xattrs[i].name, .value = item->xattrs[i].value};
         if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
             rc = put(store, item->path, &set, -EPERM);
     }
-    return rc < 0 ? rc : dir_enter(store, item, fresh);
+    return rc < 0 ? rc : dir_enter(store, item, is_new);
 }
 
 /* Makes the current key a copy of `first`. */
-static int make_copy(struct sink_store *store, const struct item *item, const char *first)
+static int make_copy(struct sink_store *store, const struct copy_item *item, const char *first)
 {
     struct source *source = source_store_new(store->tool, first, NULL);
-    struct item original;
+    struct copy_item original;
     if (!source)
         return -ENOMEM;
     int rc = source_store_single(source, &original);
     original.path = item->path;
     if (rc == 0)
-        rc = copy_item(store->copy, source, &store->sink, &original);
+        rc = copy_one(store->copy, source, &store->sink, &original);
     source->close(source);
     if (rc < 0)
         return rc;
     progress_clear(&store->copy->progress);
     fprintf(stderr, "kv: %s ", store->tool->command->name);
     output_name(stderr, bytes_of(store->key), true);
-    fputs(": is a copy, and no hard link, since ", stderr);
+    fputs(": copied instead of hard-linked, because ", stderr);
     output_name(stderr, bytes_of(first), true);
-    fputs(" lies on another shard\n", stderr);
+    fputs(" is on another shard\n", stderr);
     return 0;
 }
 
-/* Links two keys that may lie on different shards. */
-static int link_across(struct sink_store *store, const struct item *item, const char *first, struct kv_request *link)
+/* Links two keys that may be on different shards. */
+static int link_across(struct sink_store *store, const struct copy_item *item, const char *first,
+                       struct kv_request *link)
 {
     struct kv_attr attr;
     wait_for(store, 0, 0);
     int rc = tool_call(store->tool, link)->error;
     if (rc != -EXDEV || (rc = tool_stat(store->tool, first, 0, &attr)) < 0)
         return rc;
-    const char *copy = id_paths_meet(&store->copies, key_slot(link->target.name), attr.id, store->key);
+    const char *copy = id_paths_find_or_add(&store->copies, key_slot(link->target.name), attr.id, store->key);
     if (!copy)
         return make_copy(store, item, first);
     link->node = tool_ref(copy);
     return put(store, item->path, link, 0);
 }
 
-static int make_link(struct sink_store *store, const struct item *item)
+static int make_link(struct sink_store *store, const struct copy_item *item)
 {
     char first[KEY_BYTES_MAX + 1];
     const char *slash = *store->top ? "/" : "";
-    int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->link);
+    int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->hard_link);
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
     struct kv_request link = {.op = KV_OP_LINK, .node = tool_ref(first), .target = tool_ref(store->key)};
@@ -335,7 +338,7 @@ static int make_link(struct sink_store *store, const struct item *item)
     return put(store, item->path, &link, 0);
 }
 
-static int make_other(struct sink_store *store, const struct item *item)
+static int make_other(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request make = {.op = KV_OP_MKNOD,
                               .node = tool_ref(store->key),
@@ -349,7 +352,7 @@ static int make_other(struct sink_store *store, const struct item *item)
     return rc < 0 ? rc : put_attributes(store, item, store->key);
 }
 
-static int store_make(struct sink *sink, struct copy *copy, const struct item *item)
+static int store_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     store->copy = copy;
@@ -358,76 +361,77 @@ static int store_make(struct sink *sink, struct copy *copy, const struct item *i
     int rc = set_key(store, item->path);
     if (rc < 0)
         return rc;
-    if (S_ISDIR(item->mode)) { /* directories were not looked up before */
-        find_there(store, item);
+    if (S_ISDIR(item->mode)) { /* store_has is not called for directories */
+        find_existing(store, item);
         return make_dir(store, item);
     }
-    if (store->is_there && S_ISDIR(store->there.mode))
+    if (store->exists && S_ISDIR(store->existing.mode))
         return -EISDIR;
-    if (store->is_there && (item->link || !S_ISREG(item->mode) || !S_ISREG(store->there.mode)))
+    if (store->exists && (item->hard_link || !S_ISREG(item->mode) || !S_ISREG(store->existing.mode)))
         rc = put_unlink(store, item, store->key);
     if (rc < 0)
         return rc;
-    if (item->link)
+    if (item->hard_link)
         return make_link(store, item);
     return S_ISREG(item->mode) ? 0 : make_other(store, item);
 }
 
-/* Begins to write the current file under a temporary name in the same directory. */
-static int begin_temporary(struct sink_store *store, const struct item *item)
+/* Starts writing the current file under a temporary name in the same directory. */
+static int begin_temporary(struct sink_store *store, const struct copy_item *item)
 {
     size_t dir_len = (size_t)(last_name(store->key) - store->key);
     unsigned slot = key_slot(bytes_of(store->key));
     long pid = getpid();
-    do /* in the root, one of about 16384 numbers fits */
-        snprintf(store->name, sizeof store->name, "%.*s.kv-%ld-%u", (int)dir_len, store->key, pid, store->temporary++);
-    while (key_slot(bytes_of(store->name)) != slot);
+    do /* in the root, about one name in 16384 has the right slot */
+        snprintf(store->temp_key, sizeof store->temp_key, "%.*s.kv-%ld-%u", (int)dir_len, store->key, pid,
+                 store->temp_count++);
+    while (key_slot(bytes_of(store->temp_key)) != slot);
     struct kv_request create = {
-        .op = KV_OP_CREATE, .node = tool_ref(store->name), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
+        .op = KV_OP_CREATE, .node = tool_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
     int rc = put(store, item->path, &create, 0);
     store->is_temporary = rc == 0;
     return rc;
 }
 
-static int store_write(struct sink *sink, struct copy *copy, const struct item *item, uint64_t offset,
-                       struct bytes piece)
+static int store_write(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+                       struct bytes chunk)
 {
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
-    if (offset == 0 && piece.len == item->size) {
-        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = piece};
+    if (offset == 0 && chunk.len == item->size) {
+        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = chunk};
         store->is_set = true;
         return put(store, item->path, &set, 0);
     }
     int rc = store->is_temporary ? 0 : begin_temporary(store, item);
-    struct kv_request write = {.op = KV_OP_WRITE, .node = tool_ref(store->name), .offset = offset, .value = piece};
+    struct kv_request write = {.op = KV_OP_WRITE, .node = tool_ref(store->temp_key), .offset = offset, .value = chunk};
     return rc < 0 ? rc : put(store, item->path, &write, 0);
 }
 
-static int end_temporary(struct sink_store *store, const struct item *item)
+static int end_temporary(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request size = {
-        .op = KV_OP_SETATTR, .node = tool_ref(store->name), .options = KV_OPT_SIZE, .size = item->size};
-    struct kv_request rename = {.op = KV_OP_RENAME, .node = tool_ref(store->name), .target = tool_ref(store->key)};
+        .op = KV_OP_SETATTR, .node = tool_ref(store->temp_key), .options = KV_OPT_SIZE, .size = item->size};
+    struct kv_request rename = {.op = KV_OP_RENAME, .node = tool_ref(store->temp_key), .target = tool_ref(store->key)};
     int rc = put(store, item->path, &size, 0);
     if (rc == 0)
-        rc = put_attributes(store, item, store->name);
+        rc = put_attributes(store, item, store->temp_key);
     if (rc < 0)
         return rc;
     wait_for(store, 0, 0);
     if (!store->has_failed)
         return put(store, item->path, &rename, 0);
-    store->copy->items--; /* the item will be counted again */
-    return put_unlink(store, item, store->name);
+    store->copy->items--; /* the caller counts the item, which has failed */
+    return put_unlink(store, item, store->temp_key);
 }
 
-static int store_end(struct sink *sink, struct copy *copy, const struct item *item, int rc)
+static int store_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
     if (rc < 0) {
         if (store->is_temporary)
-            put_unlink(store, item, store->name);
+            put_unlink(store, item, store->temp_key);
         return rc;
     }
     if (!store->is_set && !store->is_temporary && item->size == 0) {
@@ -436,16 +440,16 @@ static int store_end(struct sink *sink, struct copy *copy, const struct item *it
         store->is_set = true;
     }
     if (rc == 0 && store->is_set) {
-        if (store->is_there) /* the old file must not get the mtime of the one that could not replace it */
+        if (store->exists) /* if the `set` fails, the old file must not get the new mtime */
             wait_for(store, 0, 0);
         return store->has_failed ? 0 : put_attributes(store, item, store->key);
     }
-    if (rc == 0 && !store->is_temporary) /* the file is only a hole */
+    if (rc == 0 && !store->is_temporary) /* the whole file is a hole */
         rc = begin_temporary(store, item);
     return rc < 0 ? rc : end_temporary(store, item);
 }
 
-static int store_leave(struct sink *sink, struct copy *copy, const struct item *item)
+static int store_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
@@ -455,14 +459,14 @@ static int store_leave(struct sink *sink, struct copy *copy, const struct item *
     return rc;
 }
 
-static int store_finish(struct sink *sink, struct copy *copy)
+static int store_finish(struct copy_sink *sink, struct copy *copy)
 {
     (void)copy;
     wait_for((struct sink_store *)sink, 0, 0);
     return 0;
 }
 
-static void store_close(struct sink *sink)
+static void store_close(struct copy_sink *sink)
 {
     struct sink_store *store = (struct sink_store *)sink;
     wait_for(store, 0, 0);
@@ -472,18 +476,18 @@ static void store_close(struct sink *sink)
     free(store);
 }
 
-struct sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
+struct copy_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
 {
     struct sink_store *store = calloc(1, sizeof *store);
     if (!store)
         return NULL;
-    store->sink = (struct sink){.has = store_has,
-                                .make = store_make,
-                                .write = store_write,
-                                .end = store_end,
-                                .leave = store_leave,
-                                .finish = store_finish,
-                                .close = store_close};
+    store->sink = (struct copy_sink){.has = store_has,
+                                     .make = store_make,
+                                     .write = store_write,
+                                     .end = store_end,
+                                     .leave = store_leave,
+                                     .finish = store_finish,
+                                     .close = store_close};
     store->tool = tool;
     store->top = key;
     store->empty = empty;

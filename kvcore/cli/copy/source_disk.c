@@ -1,6 +1,6 @@
-/* Reads a directory of the machine, in the order of names, by fts(3). Finds holes by lseek(2) SEEK_DATA, and xattrs by
- * llistxattr(2), including POSIX ACLs in the kernel's own format. Also copies other file systems that are mounted
- * below.
+/* The source that reads a local directory, in name order, with fts(3). It finds holes with lseek(2) SEEK_DATA, and
+ * xattrs with llistxattr(2), including POSIX ACLs in the kernel's format. It also descends into other file systems
+ * mounted below the directory.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -17,24 +17,24 @@
 #include <sys/xattr.h>
 #include <unistd.h>
 
-enum { PIECE_BYTES = 1 << 20, XATTRS_MAX = 1024 };
+enum { READ_CHUNK_BYTES = 1 << 20, XATTRS_MAX = 1024 };
 
 struct source_disk {
-    struct source source; /* first */
+    struct source source; /* must be first */
     struct tool *tool;
     const char *top;
-    const char *into; /* NULL: nothing to skip, or `skipped` is set */
-    dev_t mount;      /* the device of the store's mount */
-    uint64_t skipped; /* id of the directory to skip on that mount; 0: none */
+    const char *destination; /* key to skip; NULL once `skipped` is set, or if there is none */
+    dev_t mount;             /* the device of the store's mount */
+    uint64_t skipped;        /* id of the directory to skip on that mount, or 0 */
     FTS *fts;
     const FTSENT *entry;
     char target[SYMLINK_BYTES_MAX + 1];
     struct id_paths links;
     struct item_xattr xattrs[XATTRS_MAX];
     char names[XATTR_TOTAL_BYTES_MAX], values[XATTR_TOTAL_BYTES_MAX];
-    char piece[PIECE_BYTES];
+    char chunk[READ_CHUNK_BYTES];
     int fd;
-    off_t at, hole; /* in the file: position of the next read, and end of the current data */
+    off_t offset, hole; /* file offsets of the next read and of the end of the current extent */
 };
 
 static int by_name(const FTSENT **a, const FTSENT **b) { return strcmp((*a)->fts_name, (*b)->fts_name); }
@@ -55,7 +55,7 @@ static int begin(struct source_disk *disk, struct copy *copy)
     return rc;
 }
 
-/* The entry's path below the top. */
+/* Returns the entry's path relative to the top. */
 static const char *path_of(const struct source_disk *disk, const FTSENT *entry)
 {
     const char *path = entry->fts_path + strlen(disk->top);
@@ -64,11 +64,11 @@ static const char *path_of(const struct source_disk *disk, const FTSENT *entry)
     return path;
 }
 
-static int fill_item(struct source_disk *disk, struct item *item)
+static int fill_item(struct source_disk *disk, struct copy_item *item)
 {
     const FTSENT *entry = disk->entry;
     const struct stat *stat = entry->fts_statp;
-    *item = (struct item){
+    *item = (struct copy_item){
         .path = path_of(disk, entry),
         .mode = stat->st_mode,
         .uid = stat->st_uid,
@@ -86,21 +86,21 @@ static int fill_item(struct source_disk *disk, struct item *item)
         item->target = disk->target;
     }
     if (!S_ISDIR(stat->st_mode) && stat->st_nlink > 1)
-        item->link = id_paths_meet(&disk->links, stat->st_dev, stat->st_ino, item->path);
+        item->hard_link = id_paths_find_or_add(&disk->links, stat->st_dev, stat->st_ino, item->path);
     return 0;
 }
 
-/* Finds the directory to skip. Called when the top of the copy exists. */
+/* Finds the directory to skip. Called once the sink has created the top of the copy. */
 static void find_skipped(struct source_disk *disk)
 {
     struct kv_attr attr;
     struct stat top;
-    if (own_mount_id(disk->tool, disk->top) && tool_stat(disk->tool, disk->into, KV_OPT_FOLLOW, &attr) == 0 &&
-        stat(disk->top, &top) == 0) {
+    if (self_copy_inode_id(disk->tool, disk->top) &&
+        tool_stat(disk->tool, disk->destination, KV_OPT_FOLLOW, &attr) == 0 && stat(disk->top, &top) == 0) {
         disk->mount = top.st_dev;
         disk->skipped = attr.id;
     }
-    disk->into = NULL;
+    disk->destination = NULL;
 }
 
 static bool is_skipped(const struct source_disk *disk)
@@ -109,13 +109,13 @@ static bool is_skipped(const struct source_disk *disk)
     return disk->skipped && disk->entry->fts_level > 0 && stat->st_ino == disk->skipped && stat->st_dev == disk->mount;
 }
 
-static int disk_next(struct source *source, struct copy *copy, struct item *ret_item)
+static int disk_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_disk *disk = (struct source_disk *)source;
     int rc = 0;
     if (!disk->fts)
         rc = begin(disk, copy);
-    else if (disk->into)
+    else if (disk->destination)
         find_skipped(disk);
     if (rc < 0)
         return rc;
@@ -130,28 +130,28 @@ static int disk_next(struct source *source, struct copy *copy, struct item *ret_
         case FTS_DNR:
         case FTS_ERR:
         case FTS_NS:
-            copy_complain(copy, path_of(disk, disk->entry), -disk->entry->fts_errno, NULL);
+            copy_report_error(copy, path_of(disk, disk->entry), -disk->entry->fts_errno, NULL);
             continue;
         }
         if (is_skipped(disk)) {
-            copy_complain(copy, path_of(disk, disk->entry), -EINVAL, OWN_MOUNT_TEXT);
+            copy_report_error(copy, path_of(disk, disk->entry), -EINVAL, SELF_COPY_MESSAGE);
             fts_set(disk->fts, (FTSENT *)disk->entry, FTS_SKIP);
             continue;
         }
         rc = fill_item(disk, ret_item);
         if (rc == 0)
             return 1;
-        copy_complain(copy, path_of(disk, disk->entry), rc, NULL);
+        copy_report_error(copy, path_of(disk, disk->entry), rc, NULL);
     }
 }
 
-/* Is this a virtual xattr of a kvfs mount? */
-static bool is_made_up(const char *name)
+/* Returns whether `name` is a virtual xattr of a kvfs mount. */
+static bool is_virtual_xattr(const char *name)
 {
     return strncmp(name, "user.kv.", 8) == 0 && !dir_policy_is_setting(bytes_of(name));
 }
 
-static int find_xattrs(struct source_disk *disk, struct item *item)
+static int find_xattrs(struct source_disk *disk, struct copy_item *item)
 {
     const char *path = disk->entry->fts_accpath;
     ssize_t names = llistxattr(path, disk->names, sizeof disk->names);
@@ -159,7 +159,7 @@ static int find_xattrs(struct source_disk *disk, struct item *item)
         return errno == ENOTSUP ? 0 : -errno;
     size_t used = 0, count = 0;
     for (const char *name = disk->names; name < disk->names + names; name += strlen(name) + 1) {
-        if (is_made_up(name))
+        if (is_virtual_xattr(name))
             continue;
         ssize_t len = lgetxattr(path, name, disk->values + used, sizeof disk->values - used);
         if (len < 0 && errno == ENODATA)
@@ -176,14 +176,14 @@ static int find_xattrs(struct source_disk *disk, struct item *item)
     return 0;
 }
 
-static int disk_open(struct source *source, struct copy *copy, struct item *item)
+static int disk_open(struct source *source, struct copy *copy, struct copy_item *item)
 {
     struct source_disk *disk = (struct source_disk *)source;
     (void)copy;
     if (disk->fd >= 0)
         close(disk->fd);
     disk->fd = -1;
-    disk->at = disk->hole = 0;
+    disk->offset = disk->hole = 0;
     if (S_ISREG(item->mode)) {
         disk->fd = open(disk->entry->fts_accpath, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
         if (disk->fd < 0)
@@ -192,28 +192,28 @@ static int disk_open(struct source *source, struct copy *copy, struct item *item
     return find_xattrs(disk, item);
 }
 
-/* Reads up to the size that the file had when it was found. Bytes appended meanwhile come with the next import. */
-static int disk_read(struct source *source, const struct item *item, uint64_t *ret_offset, struct bytes *ret_piece)
+/* Reads up to the size that the file had when it was listed. The next import copies any bytes appended since. */
+static int disk_read(struct source *source, const struct copy_item *item, uint64_t *ret_offset, struct bytes *ret_chunk)
 {
     struct source_disk *disk = (struct source_disk *)source;
     off_t size = (off_t)item->size;
-    if (disk->at == disk->hole) {
-        disk->at = lseek(disk->fd, disk->hole, SEEK_DATA);
-        disk->hole = disk->at < 0 ? -1 : lseek(disk->fd, disk->at, SEEK_HOLE);
+    if (disk->offset == disk->hole) {
+        disk->offset = lseek(disk->fd, disk->hole, SEEK_DATA);
+        disk->hole = disk->offset < 0 ? -1 : lseek(disk->fd, disk->offset, SEEK_HOLE);
         if (disk->hole < 0)
             return errno == ENXIO ? 0 : -errno;
     }
     if (disk->hole > size)
         disk->hole = size;
-    if (disk->at >= disk->hole)
+    if (disk->offset >= disk->hole)
         return 0;
-    off_t left = disk->hole - disk->at;
-    ssize_t got = pread(disk->fd, disk->piece, left < PIECE_BYTES ? (size_t)left : PIECE_BYTES, disk->at);
+    off_t left = disk->hole - disk->offset;
+    ssize_t got = pread(disk->fd, disk->chunk, left < READ_CHUNK_BYTES ? (size_t)left : READ_CHUNK_BYTES, disk->offset);
     if (got < 0)
         return -errno;
-    *ret_offset = (uint64_t)disk->at;
-    *ret_piece = bytes_make(disk->piece, (size_t)got);
-    disk->at += got;
+    *ret_offset = (uint64_t)disk->offset;
+    *ret_chunk = bytes_make(disk->chunk, (size_t)got);
+    disk->offset += got;
     return got > 0;
 }
 
@@ -228,7 +228,7 @@ static void disk_close(struct source *source)
     free(disk);
 }
 
-struct source *source_disk_new(struct tool *tool, const char *path, const char *into)
+struct source *source_disk_new(struct tool *tool, const char *path, const char *destination)
 {
     struct source_disk *disk = calloc(1, sizeof *disk);
     if (!disk)
@@ -236,7 +236,7 @@ struct source *source_disk_new(struct tool *tool, const char *path, const char *
     disk->source = (struct source){.next = disk_next, .open = disk_open, .read = disk_read, .close = disk_close};
     disk->tool = tool;
     disk->top = path;
-    disk->into = into;
+    disk->destination = destination;
     disk->fd = -1;
     return &disk->source;
 }

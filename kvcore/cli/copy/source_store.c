@@ -1,9 +1,9 @@
-/* Reads the tree below a key from a store.
+/* The source that reads the tree below a key from a store.
  *
- * The order is depth first. Of each page of a directory all other nodes come first, then the directories one after the
- * other. So the values and xattr names of a whole page are requested at once (batch.h), and memory is bounded by one
- * page of short values at each level. Nodes are read by id: one that others rename meanwhile is copied once or not at
- * all, never partly.
+ * The traversal is depth first. Within each listing page, non-directories come first and then the directories. The
+ * small values and xattr names of a whole page can therefore be fetched in one batch (batch.h), and memory is bounded
+ * by one page of small values per level. Inodes are read by id, so an inode that is renamed concurrently is copied once
+ * or not at all, never partially.
  */
 #include "kvcore/cli/copy/copy.h"
 
@@ -19,41 +19,41 @@
 
 enum {
     PAGE_ENTRIES = 128,
-    PAGE_VALUE_BYTES = 65536, /* a value of up to this size is read with its page */
-    PIECE_BYTES = 1 << 20,
-    EXTENTS_MAX = 65536, /* holes behind this many extents are read as zeros */
+    PAGE_VALUE_BYTES = 65536, /* values up to this size are prefetched with their page */
+    READ_CHUNK_BYTES = 1 << 20,
+    EXTENTS_MAX = 65536, /* holes beyond this many extents are read as zeros */
 };
 
 /* A directory that is being read, and its current page. */
-struct level {
-    struct level *outer;
+struct dir_level {
+    struct dir_level *parent;
     struct listing listing;
-    struct batch calls; /* for each entry of the page: value or target, and names of xattrs */
+    struct batch batch; /* for each entry: its value or symlink target, and its xattr names */
     size_t count;       /* number of entries in the page */
-    size_t at;          /* position in the page */
-    bool dirs;          /* only the directories of the page are left */
+    size_t index;       /* position in the page */
+    bool in_dir_pass;   /* only the directories of the page are left */
     size_t path_len;    /* length of the directory's path */
 };
 
 struct source_store {
-    struct source source; /* first */
+    struct source source; /* must be first */
     struct tool *tool;
     const char *key;
-    const char *into;    /* NULL: nothing to skip, or `skipped` is set */
-    uint64_t skipped;    /* id of the directory to skip; 0: none */
-    struct level *level; /* the innermost directory; NULL: not begun, or at the end */
-    bool begun;
+    const char *destination; /* path to skip; NULL once `skipped` is set, or if there is none */
+    uint64_t skipped;        /* id of the directory to skip, or 0 */
+    struct dir_level *level; /* the innermost directory; NULL before the start and at the end */
+    bool is_started;
     char path[KEY_BYTES_MAX + 1];
-    struct kv_attr attr; /* of the current item */
+    struct kv_attr attr; /* attributes of the current item */
     char target[SYMLINK_BYTES_MAX + 1];
-    const struct kv_reply *value, *names; /* replies for the current item, if they came with the page */
-    struct reply_copy single;             /* the value of a single item */
+    const struct kv_reply *value, *names; /* prefetched replies for the current item, if any */
+    struct reply_copy single;             /* the value for source_store_single */
     struct id_paths links;
     struct item_xattr *xattrs;
     size_t xattr_count;
     struct item_extent *extents;
     size_t extent_count, extent_capacity;
-    size_t extent; /* the extent being read, and the position in it */
+    size_t extent; /* index of the extent being read */
     uint64_t offset;
 };
 
@@ -61,36 +61,36 @@ enum { SLOT_VALUE, SLOT_NAMES, SLOTS_PER_ENTRY };
 
 /* --- directories --- */
 
-static void level_free(struct level *level)
+static void level_free(struct dir_level *level)
 {
     listing_end(&level->listing);
-    batch_close(&level->calls);
+    batch_close(&level->batch);
     free(level);
 }
 
 static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
 {
-    struct level *level = calloc(1, sizeof *level);
-    if (!level || batch_init(&level->calls, store->tool, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
+    struct dir_level *level = calloc(1, sizeof *level);
+    if (!level || batch_init(&level->batch, store->tool, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
         return -ENOMEM;
     }
     listing_begin(&level->listing, store->tool, dir, true);
     level->listing.limit = PAGE_ENTRIES;
     level->path_len = path_len;
-    level->outer = store->level;
+    level->parent = store->level;
     store->level = level;
     return 0;
 }
 
 static void level_leave(struct source_store *store)
 {
-    struct level *level = store->level;
-    store->level = level->outer;
+    struct dir_level *level = store->level;
+    store->level = level->parent;
     level_free(level);
 }
 
-static void fetch_page(struct level *level)
+static void prefetch_page(struct dir_level *level)
 {
     const struct kv_entry *entries = level->listing.page.reply.entries;
     for (size_t i = 0; i < level->count; i++) {
@@ -100,25 +100,25 @@ static void fetch_page(struct level *level)
         if (S_ISLNK(attr->mode))
             value.op = KV_OP_READLINK;
         if (S_ISLNK(attr->mode) || (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
-            batch_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
-        batch_submit(&level->calls, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
+            batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_VALUE, &value);
+        batch_submit(&level->batch, i * SLOTS_PER_ENTRY + SLOT_NAMES, &names);
     }
-    batch_wait(&level->calls);
+    batch_wait(&level->batch);
 }
 
-/* The next entry of the innermost directory: 1; 0: no more; negative: an error. */
-static int level_next(struct level *level, size_t *ret_at)
+/* Finds the directory's next entry. Returns 1, 0 at the end, or a negative error. */
+static int level_next(struct dir_level *level, size_t *ret_at)
 {
     for (;;) {
         const struct kv_reply *page = &level->listing.page.reply;
-        for (; level->at < level->count; level->at++)
-            if (S_ISDIR(page->entries[level->at].attr.mode) == level->dirs) {
-                *ret_at = level->at++;
+        for (; level->index < level->count; level->index++)
+            if (S_ISDIR(page->entries[level->index].attr.mode) == level->in_dir_pass) {
+                *ret_at = level->index++;
                 return 1;
             }
-        if (level->count && !level->dirs) {
-            level->dirs = true;
-            level->at = 0;
+        if (level->count && !level->in_dir_pass) {
+            level->in_dir_pass = true;
+            level->index = 0;
             continue;
         }
         const struct kv_entry *first;
@@ -127,18 +127,18 @@ static int level_next(struct level *level, size_t *ret_at)
         if (rc <= 0)
             return rc;
         level->count = level->listing.page.reply.count;
-        level->at = 0;
-        level->dirs = false;
-        fetch_page(level);
+        level->index = 0;
+        level->in_dir_pass = false;
+        prefetch_page(level);
     }
 }
 
 /* --- items --- */
 
-static int fill_item(struct source_store *store, struct item *item)
+static int fill_item(struct source_store *store, struct copy_item *item)
 {
     const struct kv_attr *attr = &store->attr;
-    *item = (struct item){
+    *item = (struct copy_item){
         .path = store->path,
         .mode = attr->mode,
         .uid = attr->uid,
@@ -158,17 +158,17 @@ static int fill_item(struct source_store *store, struct item *item)
         item->target = store->target;
     }
     if (!S_ISDIR(attr->mode) && attr->nlink > 1)
-        item->link = id_paths_meet(&store->links, 0, attr->id, store->path);
+        item->hard_link = id_paths_find_or_add(&store->links, 0, attr->id, store->path);
     return 0;
 }
 
-static int first_item(struct source_store *store, struct copy *copy, struct item *ret_item)
+static int first_item(struct source_store *store, struct copy *copy, struct copy_item *ret_item)
 {
     struct kv_request stat = {.op = KV_OP_STAT, .node = tool_ref(store->key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = tool_call(store->tool, &stat);
-    store->begun = true;
+    store->is_started = true;
     if (!reply->error && !S_ISDIR(reply->attr.mode)) {
-        tool_complain(store->tool, "%s is no directory; `kv get` copies a single value", store->key);
+        tool_complain(store->tool, "%s is not a directory; use `kv get` for a single value", store->key);
         return -ENOTDIR;
     }
     if (reply->error) {
@@ -185,7 +185,7 @@ static int first_item(struct source_store *store, struct copy *copy, struct item
     return rc < 0 ? rc : 1;
 }
 
-/* Sets the path to that of an entry. False: renames have made it longer than a key can be. */
+/* Sets the path to that of an entry. Returns false if renames have made it longer than the maximum key length. */
 static bool path_set(struct source_store *store, size_t dir_len, struct bytes name)
 {
     size_t slash = dir_len > 0;
@@ -198,9 +198,9 @@ static bool path_set(struct source_store *store, size_t dir_len, struct bytes na
     return true;
 }
 
-/* Corrects the attributes of a file whose value came with its page, but has changed since the page was listed. So the
- * copy has the value of one moment, neither cut nor filled up with zeros. */
-static int take_size(struct source_store *store)
+/* Corrects the attributes of a file whose size changed between the listing and the prefetch. The copy then has the
+ * value of a single instant, neither truncated nor padded with zeros. */
+static int update_size(struct source_store *store)
 {
     struct kv_attr *attr = &store->attr;
     if (!S_ISREG(attr->mode) || attr->size == 0 || attr->size > PAGE_VALUE_BYTES || store->value->error)
@@ -211,30 +211,30 @@ static int take_size(struct source_store *store)
     attr->size = attr->stored = size;
     if (size <= PAGE_VALUE_BYTES)
         return 0;
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(attr->id)}; /* grown: it is read in pieces */
+    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(attr->id)}; /* now too large: read in chunks */
     const struct kv_reply *reply = tool_call(store->tool, &stat);
     if (reply->error == 0)
         *attr = reply->attr;
     return reply->error;
 }
 
-static int take_entry(struct source_store *store, struct copy *copy, size_t at, struct item *ret_item)
+static int entry_to_item(struct source_store *store, struct copy *copy, size_t at, struct copy_item *ret_item)
 {
-    struct level *level = store->level;
+    struct dir_level *level = store->level;
     const struct kv_entry *entry = &level->listing.page.reply.entries[at];
     size_t dir_len = level->path_len;
     if (!path_set(store, dir_len, entry->name)) {
-        copy_complain(copy, store->path, -ENAMETOOLONG, "something in this directory has a key that is too long");
+        copy_report_error(copy, store->path, -ENAMETOOLONG, "an entry of this directory has a key that is too long");
         return 0;
     }
     store->attr = entry->attr;
-    store->value = batch_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_VALUE);
-    store->names = batch_reply(&level->calls, at * SLOTS_PER_ENTRY + SLOT_NAMES);
-    int rc = take_size(store);
+    store->value = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_VALUE);
+    store->names = batch_reply(&level->batch, at * SLOTS_PER_ENTRY + SLOT_NAMES);
+    int rc = update_size(store);
     if (rc == 0)
         rc = fill_item(store, ret_item);
     if (rc == 0 && store->attr.id == store->skipped) {
-        copy_complain(copy, store->path, -EINVAL, OWN_MOUNT_TEXT);
+        copy_report_error(copy, store->path, -EINVAL, SELF_COPY_MESSAGE);
         return 0;
     }
     if (rc == 0 && S_ISDIR(store->attr.mode))
@@ -242,13 +242,13 @@ static int take_entry(struct source_store *store, struct copy *copy, size_t at, 
     if (rc == -ENOMEM)
         return rc;
     if (rc < 0) {
-        copy_complain(copy, store->path, rc, NULL);
+        copy_report_error(copy, store->path, rc, NULL);
         return 0;
     }
     return 1;
 }
 
-int source_store_single(struct source *source, struct item *ret_item)
+int source_store_single(struct source *source, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
     int rc = tool_stat(store->tool, store->key, 0, &store->attr);
@@ -264,27 +264,27 @@ int source_store_single(struct source *source, struct item *ret_item)
 
 static bool is_gone(int code) { return code == -ENOENT || code == -ESTALE; }
 
-static int store_next(struct source *source, struct copy *copy, struct item *ret_item)
+static int store_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
-    if (!store->begun)
+    if (!store->is_started)
         return first_item(store, copy, ret_item);
-    if (store->into) { /* the directory to skip exists by now */
-        store->skipped = own_mount_id(store->tool, store->into);
-        store->into = NULL;
+    if (store->destination) { /* the sink has created the directory to skip by now */
+        store->skipped = self_copy_inode_id(store->tool, store->destination);
+        store->destination = NULL;
     }
     while (store->level) {
         size_t at;
         int rc = level_next(store->level, &at);
         if (rc > 0) {
-            rc = take_entry(store, copy, at, ret_item);
+            rc = entry_to_item(store, copy, at, ret_item);
             if (rc != 0)
                 return rc;
             continue;
         }
         store->path[store->level->path_len] = '\0';
         if (rc < 0 && !is_gone(rc)) {
-            copy_complain(copy, store->path, rc, store->level->listing.page.reply.text);
+            copy_report_error(copy, store->path, rc, store->level->listing.page.reply.text);
             if (rc == -ECONNREFUSED || rc == -ETIMEDOUT)
                 return rc;
         }
@@ -318,12 +318,12 @@ static struct bytes bytes_copy(struct bytes bytes)
 static int find_xattrs(struct source_store *store)
 {
     struct kv_request list = {.op = KV_OP_LISTXATTR, .node = kv_ref_id(store->attr.id)};
-    struct reply_copy own = {0};
+    struct reply_copy fetched = {0};
     const struct kv_reply *names = store->names;
     xattrs_clear(store);
     if (!names) {
-        reply_copy_set(&own, tool_call(store->tool, &list));
-        names = &own.reply;
+        reply_copy_set(&fetched, tool_call(store->tool, &list));
+        names = &fetched.reply;
     }
     int rc = names->error;
     store->xattrs = calloc(names->count + 1, sizeof *store->xattrs);
@@ -339,7 +339,7 @@ static int find_xattrs(struct source_store *store)
             store->xattrs[store->xattr_count++] =
                 (struct item_xattr){bytes_copy(names->entries[i].name), bytes_copy(kv_reply_bytes(reply))};
     }
-    reply_copy_close(&own);
+    reply_copy_close(&fetched);
     return rc;
 }
 
@@ -398,7 +398,7 @@ static int find_extents(struct source_store *store)
     return 0;
 }
 
-static int store_open(struct source *source, struct copy *copy, struct item *item)
+static int store_open(struct source *source, struct copy *copy, struct copy_item *item)
 {
     struct source_store *store = (struct source_store *)source;
     (void)copy;
@@ -412,8 +412,8 @@ static int store_open(struct source *source, struct copy *copy, struct item *ite
     return rc;
 }
 
-/* The next part of a value that came with its page. */
-static struct bytes piece_at_hand(const struct source_store *store, uint64_t length)
+/* Returns the next part of a prefetched value. */
+static struct bytes prefetched_chunk(const struct source_store *store, uint64_t length)
 {
     struct bytes value = kv_reply_bytes(store->value);
     if (store->offset >= value.len)
@@ -422,7 +422,8 @@ static struct bytes piece_at_hand(const struct source_store *store, uint64_t len
     return bytes_make(value.data + store->offset, length < left ? length : left);
 }
 
-static int store_read(struct source *source, const struct item *item, uint64_t *ret_offset, struct bytes *ret_piece)
+static int store_read(struct source *source, const struct copy_item *item, uint64_t *ret_offset,
+                      struct bytes *ret_chunk)
 {
     struct source_store *store = (struct source_store *)source;
     while (store->extent < store->extent_count) {
@@ -430,27 +431,27 @@ static int store_read(struct source *source, const struct item *item, uint64_t *
         uint64_t end = extent->offset + extent->length;
         if (store->offset < extent->offset)
             store->offset = extent->offset;
-        uint64_t length = end - store->offset < PIECE_BYTES ? end - store->offset : PIECE_BYTES;
-        struct bytes piece = {0};
+        uint64_t length = end - store->offset < READ_CHUNK_BYTES ? end - store->offset : READ_CHUNK_BYTES;
+        struct bytes chunk = {0};
         if (length && item->size <= PAGE_VALUE_BYTES) {
             if (store->value->error)
                 return store->value->error;
-            piece = piece_at_hand(store, length);
+            chunk = prefetched_chunk(store, length);
         } else if (length) {
             struct kv_request read = {
                 .op = KV_OP_READ, .node = kv_ref_id(store->attr.id), .offset = store->offset, .length = length};
             const struct kv_reply *reply = tool_call(store->tool, &read);
             if (reply->error)
                 return reply->error;
-            piece = kv_reply_bytes(reply);
+            chunk = kv_reply_bytes(reply);
         }
-        if (piece.len) {
+        if (chunk.len) {
             *ret_offset = store->offset;
-            *ret_piece = piece;
-            store->offset += piece.len;
+            *ret_chunk = chunk;
+            store->offset += chunk.len;
             return 1;
         }
-        store->extent++; /* the extent is read, or the file has become shorter */
+        store->extent++; /* the extent is complete, or the file has shrunk */
     }
     return 0;
 }
@@ -467,7 +468,7 @@ static void store_close(struct source *source)
     free(store);
 }
 
-struct source *source_store_new(struct tool *tool, const char *key, const char *into)
+struct source *source_store_new(struct tool *tool, const char *key, const char *destination)
 {
     struct source_store *store = calloc(1, sizeof *store);
     if (!store)
@@ -475,6 +476,6 @@ struct source *source_store_new(struct tool *tool, const char *key, const char *
     store->source = (struct source){.next = store_next, .open = store_open, .read = store_read, .close = store_close};
     store->tool = tool;
     store->key = key;
-    store->into = into;
+    store->destination = destination;
     return &store->source;
 }

@@ -1,16 +1,16 @@
-/* A table of keys and values as text, for `kv import` and `kv export`. Three formats, all in UTF-8:
+/* Reads and writes a table of keys and values as text, for `kv import` and `kv export`. The three formats are all
+ * UTF-8:
  *
- *   lines   KEY, a tab, VALUE. A line without a tab, as typed by hand, is KEY, blanks, VALUE, as for
- *           `read -r key value`.
- *   json    One object: {"KEY": "VALUE", ...}. A value that is not UTF-8 is {"base64": "..."}, as elsewhere in kv.
- *   csv     RFC 4180, with the head key,value. The head may also have other columns, and so tells which columns are
- *           the key and the value, and what separates the fields.
+ *  lines   KEY, a tab, VALUE. A line without a tab is split at white space, as by `read -r key value`.
+ *  json    One object: {"KEY": "VALUE", ...}. A value that is not UTF-8 is {"base64": "..."}, as elsewhere in kv.
+ *  csv     RFC 4180, with the header key,value. The header may have other columns too; it determines the key and
+ *          value columns and the separator.
  *
- * All bytes survive. A text with control bytes or invalid UTF-8 is written as $'...' with the escapes of a shell. So is
- * a text that would be taken for that form, or that would lose a blank at its end. In CSV a value may contain line
- * ends.
+ * Arbitrary bytes survive a round trip. Text with control bytes or invalid UTF-8 is written as $'...' with shell
+ * escapes. So is text that could be mistaken for that form, or that would lose leading or trailing white space. A CSV
+ * value may contain newlines.
  *
- * A table is read completely before it is used. Its rows lie in the text itself, decoded in place.
+ * The whole input is read before it is used. Rows are decoded in place and point into the input buffer.
  */
 #ifndef KV_CLI_COPY_TEXT_FORMAT_H
 #define KV_CLI_COPY_TEXT_FORMAT_H
@@ -20,39 +20,42 @@
 
 #include <stdio.h>
 
-enum table_format { TABLE_NONE, TABLE_LINES, TABLE_JSON, TABLE_CSV };
+enum text_format { TEXT_FORMAT_NONE, TEXT_FORMAT_LINES, TEXT_FORMAT_JSON, TEXT_FORMAT_CSV };
 
-struct table_row {
+struct text_row {
     struct bytes key, value;
-    size_t line; /* line of the text in which the row begins, from 1 */
+    size_t line; /* input line on which the row starts, counted from 1 */
 };
 
-struct table {
-    struct buf text; /* filled by the caller; changed by the functions below */
-    struct buf keys; /* keys that are longer than in the text */
-    struct buf rows; /* array of struct table_row */
+struct text_table {
+    struct buf text; /* the input; filled by the caller and modified by parsing */
+    struct buf keys; /* storage for keys that have been given a prefix */
+    struct buf rows; /* array of struct text_row */
 };
 
-/* The functions return 0, -ENOMEM, or -EINVAL with a sentence in `errmsg` that names the line. */
+/* Parses table->text into rows. Returns 0, -ENOMEM, or -EINVAL with a message that names the line. */
 
-int table_parse(struct table *table, enum table_format format, struct errmsg *errmsg);
+int text_format_parse(struct text_table *table, enum text_format format, struct errmsg *errmsg);
 
-/* Puts the keys below a directory's key ("": the root) and sorts the rows by key. Checks that each key is valid, and
- * that all keys can exist together. */
-int table_place(struct table *table, struct bytes directory, struct errmsg *errmsg);
+/* Prefixes the keys with `directory` ("" is the root) and sorts the rows by key. Checks that each key is valid and that
+ * no two keys conflict. Returns the same errors as text_format_parse. */
+int text_table_prepare(struct text_table *table, struct bytes directory, struct errmsg *errmsg);
 
-static inline size_t table_count(const struct table *table) { return table->rows.len / sizeof(struct table_row); }
-
-static inline struct table_row *table_rows(const struct table *table)
+static inline size_t text_table_count(const struct text_table *table)
 {
-    return (struct table_row *)(void *)table->rows.data;
+    return table->rows.len / sizeof(struct text_row);
 }
 
-void table_close(struct table *table);
+static inline struct text_row *text_table_rows(const struct text_table *table)
+{
+    return (struct text_row *)(void *)table->rows.data;
+}
 
-/* Write the text before the first row, a row, and the text behind the last one. */
-void table_write_begin(FILE *out, enum table_format format);
-void table_write_row(FILE *out, enum table_format format, bool first, struct bytes key, struct bytes value);
-void table_write_end(FILE *out, enum table_format format);
+void text_table_close(struct text_table *table);
+
+/* Write the text before the first row, one row, and the text after the last row. */
+void text_format_write_begin(FILE *out, enum text_format format);
+void text_format_write_row(FILE *out, enum text_format format, bool first, struct bytes key, struct bytes value);
+void text_format_write_end(FILE *out, enum text_format format);
 
 #endif

@@ -1,9 +1,9 @@
-/* RFC 4180: fields between commas; one that has a comma, a quote or a line end in it stands in quotes, and a quote in
- * it is two.
+/* The CSV format (RFC 4180). Fields are separated by commas. A field that contains a comma, a quote or a newline is
+ * quoted, and quotes inside it are doubled.
  *
- * The first line may be a head, in which "key" and "value" stand among others: then it tells which columns these are,
- * whether there is another sign between the fields, and whether a blank follows that. Without a head there are two
- * columns. Rejected: libcsv, which does not tell in which line a field began.
+ * The first line is a header if it contains the column names "key" and "value". It then determines these two columns,
+ * the separator, and whether a space follows the separator. Without a header there are two columns. Rejected: libcsv,
+ * which does not report the line on which a field starts.
  */
 #include "kvcore/cli/copy/text_format_internal.h"
 #include "kvcore/text/quote.h"
@@ -15,15 +15,15 @@
 enum { COLUMN_KEY, COLUMN_VALUE, COLUMNS };
 
 struct csv {
-    struct table_reader *reader;
+    struct text_reader *reader;
     char separator;
-    bool has_head;
-    bool blanks;             /* a blank before a field is ignored */
+    bool has_header;
+    bool skips_spaces;       /* spaces before a field are ignored */
     size_t columns[COLUMNS]; /* positions of key and value */
-    size_t width;            /* number of columns with a name */
+    size_t width;            /* number of named columns */
 };
 
-/* --- the head ----------------------------------------------------------------------------------------------------- */
+/* --- the header --- */
 
 static struct bytes trim(struct bytes text, char quote)
 {
@@ -39,8 +39,8 @@ static bool is_word(struct bytes text, const char *word)
     return text.len == strlen(word) && strncasecmp(text.data, word, text.len) == 0;
 }
 
-/* Is this line a head, if fields are separated by `separator`? */
-static bool find_head(struct csv *csv, struct bytes line, char separator)
+/* Returns whether `line` is a header when split at `separator`, and records its layout in `csv`. */
+static bool parse_header(struct csv *csv, struct bytes line, char separator)
 {
     bool found[COLUMNS] = {false};
     for (size_t column = 0; line.data; column++) {
@@ -52,19 +52,19 @@ static bool find_head(struct csv *csv, struct bytes line, char separator)
             found[which] = true;
             csv->columns[which] = column;
         }
-        csv->blanks |= column > 0 && field.len && field.data[0] == ' ';
+        csv->skips_spaces |= column > 0 && field.len && field.data[0] == ' ';
         csv->width = word.len ? column + 1 : csv->width;
         line = end ? bytes_make(end + 1, line.len - field.len - 1) : (struct bytes){0};
     }
     csv->separator = separator;
-    csv->has_head = found[COLUMN_KEY] && found[COLUMN_VALUE];
-    return csv->has_head;
+    csv->has_header = found[COLUMN_KEY] && found[COLUMN_VALUE];
+    return csv->has_header;
 }
 
-/* Reads the head, and before it a line "sep=;" as spreadsheets write it. */
-static void read_head(struct csv *csv)
+/* Reads the header, and before it the optional "sep=;" line that spreadsheets write. */
+static void read_header(struct csv *csv)
 {
-    struct table_reader *reader = csv->reader;
+    struct text_reader *reader = csv->reader;
     const struct csv without = *csv;
     char separators[] = ",;\t";
     size_t len = strcspn(reader->at, "\r\n");
@@ -79,7 +79,7 @@ static void read_head(struct csv *csv)
     }
     for (const char *separator = separators; *separator; separator++) {
         *csv = without;
-        if (find_head(csv, bytes_make(reader->at, len), *separator)) {
+        if (parse_header(csv, bytes_make(reader->at, len), *separator)) {
             reader->at += len;
             return;
         }
@@ -92,13 +92,13 @@ static void read_head(struct csv *csv)
 
 static bool at_field_end(const struct csv *csv)
 {
-    const struct table_reader *reader = csv->reader;
+    const struct text_reader *reader = csv->reader;
     return reader->at == reader->end || *reader->at == csv->separator || *reader->at == '\n' || *reader->at == '\r';
 }
 
-static int read_quoted(struct csv *csv, struct table_field *ret_field)
+static int read_quoted(struct csv *csv, struct text_field *ret_field)
 {
-    struct table_reader *reader = csv->reader;
+    struct text_reader *reader = csv->reader;
     size_t line = reader->line;
     char *from = ++reader->at, *to = from;
     while (reader->at < reader->end && (reader->at[0] != '"' || reader->at[1] == '"')) {
@@ -107,56 +107,56 @@ static int read_quoted(struct csv *csv, struct table_field *ret_field)
         *to++ = *reader->at++;
     }
     if (reader->at == reader->end)
-        return table_fault(reader, line, "the quotes that begin here do not end");
+        return text_format_fail(reader, line, "a quoted field is not terminated");
     reader->at++;
-    *ret_field = (struct table_field){from, (size_t)(to - from)};
-    return at_field_end(csv) ? 0
-                             : table_fault(reader, reader->line,
-                                           "something stands behind the quotes of a field; a "
-                                           "quote within it is written twice");
+    *ret_field = (struct text_field){from, (size_t)(to - from)};
+    return at_field_end(csv)
+               ? 0
+               : text_format_fail(reader, reader->line,
+                                  "unexpected text after a quoted field; a quote inside a field must be doubled");
 }
 
-static int read_field(struct csv *csv, struct table_field *ret_field)
+static int read_field(struct csv *csv, struct text_field *ret_field)
 {
-    struct table_reader *reader = csv->reader;
-    while (csv->blanks && *reader->at == ' ')
+    struct text_reader *reader = csv->reader;
+    while (csv->skips_spaces && *reader->at == ' ')
         reader->at++;
     char *from = reader->at;
     if (*from == '"')
         return read_quoted(csv, ret_field);
     for (; !at_field_end(csv); reader->at++)
         if (*reader->at == '"')
-            return table_fault(reader, reader->line, "a field with a quote in it stands in quotes, from its beginning");
-    *ret_field = (struct table_field){from, (size_t)(reader->at - from)};
+            return text_format_fail(reader, reader->line, "a field that contains a quote must itself be quoted");
+    *ret_field = (struct text_field){from, (size_t)(reader->at - from)};
     return 0;
 }
 
-static bool is_blank(struct table_field field) { return trim(bytes_make(field.data, field.len), ' ').len == 0; }
+static bool is_blank(struct text_field field) { return trim(bytes_make(field.data, field.len), ' ').len == 0; }
 
-static int add_row(struct csv *csv, size_t line, const struct table_field *fields, size_t count)
+static int add_row(struct csv *csv, size_t line, const struct text_field *fields, size_t count)
 {
-    struct table_reader *reader = csv->reader;
-    struct table_field key = fields[COLUMN_KEY], value = fields[COLUMN_VALUE];
+    struct text_reader *reader = csv->reader;
+    struct text_field key = fields[COLUMN_KEY], value = fields[COLUMN_VALUE];
     if (is_blank(key) && is_blank(value))
         return 0;
     if (count <= csv->columns[COLUMN_KEY] || count <= csv->columns[COLUMN_VALUE])
-        return table_fault(reader, line,
-                           "there is no value: a comma stands between key and value; where it is another sign, the "
-                           "first line tells it: key;value");
-    if (!csv->has_head && is_word(bytes_make(key.data, key.len), "key") &&
+        return text_format_fail(reader, line,
+                                "there is no value: separate key and value with a comma, or declare another separator "
+                                "in the first line, as in key;value");
+    if (!csv->has_header && is_word(bytes_make(key.data, key.len), "key") &&
         is_word(bytes_make(value.data, value.len), "value"))
-        return table_fault(reader, line, "the head, key%cvalue, is the first line: leave out what stands above it",
-                           csv->separator);
-    return table_add(reader, line, key, value);
+        return text_format_fail(reader, line, "the header key%cvalue must be the first line: remove the lines above it",
+                                csv->separator);
+    return text_format_add_row(reader, line, key, value);
 }
 
-/* Reads one row, which may take several lines of the text. Spreadsheets may add empty fields at the end. */
+/* Reads one row, which may span several lines. Tolerates the empty trailing fields that spreadsheets add. */
 static int read_record(struct csv *csv)
 {
-    struct table_reader *reader = csv->reader;
-    struct table_field fields[COLUMNS] = {{"", 0}, {"", 0}}, field = {"", 0};
+    struct text_reader *reader = csv->reader;
+    struct text_field fields[COLUMNS] = {{"", 0}, {"", 0}}, field = {"", 0};
     size_t line = reader->line, count = 0;
-    for (bool goes_on = true; goes_on; count++) {
+    for (bool has_more = true; has_more; count++) {
         int rc = read_field(csv, &field);
         if (rc < 0)
             return rc;
@@ -165,22 +165,21 @@ static int read_record(struct csv *csv)
         else if (count == csv->columns[COLUMN_VALUE])
             fields[COLUMN_VALUE] = field;
         else if (count >= csv->width && !is_blank(field))
-            return table_fault(
-                reader, line,
-                "there are more fields than columns: put quotes around a value with a '%c' in it; to take two columns "
-                "of many, name these two key and value in the first line",
-                csv->separator);
-        goes_on = reader->at < reader->end && *reader->at == csv->separator;
-        reader->at += goes_on;
+            return text_format_fail(reader, line,
+                                    "there are more fields than columns: quote a value that contains '%c'; to select "
+                                    "two of many columns, name them key and value in the first line",
+                                    csv->separator);
+        has_more = reader->at < reader->end && *reader->at == csv->separator;
+        reader->at += has_more;
     }
     return add_row(csv, line, fields, count);
 }
 
-int table_read_csv(struct table_reader *reader)
+int text_format_read_csv(struct text_reader *reader)
 {
     struct csv csv = {.reader = reader, .columns = {[COLUMN_VALUE] = 1}, .width = 2};
     int rc = 0;
-    read_head(&csv);
+    read_header(&csv);
     while (rc == 0 && reader->at < reader->end) {
         if (*reader->at == '\n' || *reader->at == '\r') {
             reader->line += *reader->at == '\n' || reader->at[1] != '\n';
@@ -194,7 +193,7 @@ int table_read_csv(struct table_reader *reader)
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-/* Is this text? Tabs and line ends are allowed. */
+/* Returns whether the bytes are UTF-8 without control characters other than tab and newline. */
 static bool is_text(struct bytes text)
 {
     for (size_t i = 0; i < text.len; i++)
@@ -224,7 +223,7 @@ static void write_field(FILE *out, struct bytes text)
 static void write_escaped(FILE *out, struct bytes text)
 {
     size_t len;
-    char *escaped = table_escape(text, &len);
+    char *escaped = text_format_escape(text, &len);
     write_field(out, bytes_make(escaped, len));
     free(escaped);
 }
@@ -237,9 +236,9 @@ static void write_text(FILE *out, struct bytes text)
         write_escaped(out, text);
 }
 
-void table_write_csv(FILE *out, struct bytes key, struct bytes value)
+void text_format_write_csv(FILE *out, struct bytes key, struct bytes value)
 {
-    if (trim(key, ' ').len == 0) /* with an empty value, add_row would take the row for an empty one */
+    if (trim(key, ' ').len == 0) /* with an empty value, add_row would skip the row as blank */
         write_escaped(out, key);
     else
         write_text(out, key);

@@ -22,7 +22,7 @@ static void expect(const char *names)
         xattrs[count].name = left[count];
         count++;
     }
-    assert_int_equal(archive_xattrs_single(xattrs, count), wanted);
+    assert_int_equal(archive_xattrs_dedup(xattrs, count), wanted);
     for (size_t i = 0; i < wanted; i++) {
         size_t same = 0;
         for (size_t at = 0; at < wanted; at++)

@@ -12,22 +12,22 @@
 
 static struct errmsg errmsg;
 
-static int read_text(struct table *table, enum table_format format, struct bytes text)
+static int read_text(struct text_table *table, enum text_format format, struct bytes text)
 {
-    *table = (struct table){0};
+    *table = (struct text_table){0};
     errmsg.text[0] = '\0';
     assert_int_equal(buf_append(&table->text, text.data, text.len), 0);
-    int rc = table_parse(table, format, &errmsg);
-    return rc < 0 ? rc : table_place(table, bytes_of(""), &errmsg);
+    int rc = text_format_parse(table, format, &errmsg);
+    return rc < 0 ? rc : text_table_prepare(table, bytes_of(""), &errmsg);
 }
 
 /* "key=value key=value", with the bytes that are no letters as in C. */
-static char *show(const struct table *table)
+static char *show(const struct text_table *table)
 {
     static char text[4096];
     FILE *out = fmemopen(text, sizeof text, "w");
-    for (size_t i = 0; i < table_count(table); i++) {
-        const struct table_row *row = &table_rows(table)[i];
+    for (size_t i = 0; i < text_table_count(table); i++) {
+        const struct text_row *row = &text_table_rows(table)[i];
         fprintf(out, "%s%.*s=", i ? " " : "", (int)row->key.len, row->key.data);
         for (size_t at = 0; at < row->value.len; at++)
             fprintf(out, row->value.data[at] < ' ' || row->value.data[at] == '\\' ? "\\%02x" : "%c",
@@ -42,16 +42,16 @@ struct reading {
     const char *text, *rows; /* ... or what the message has in it */
 };
 
-static void expect(enum table_format format, const struct reading *cases, size_t count, bool taken)
+static void expect(enum text_format format, const struct reading *cases, size_t count, bool taken)
 {
     for (size_t i = 0; i < count; i++) {
-        struct table table;
+        struct text_table table;
         int rc = read_text(&table, format, bytes_of(cases[i].text));
         if (taken ? rc < 0 || strcmp(show(&table), cases[i].rows) != 0
                   : rc != -EINVAL || !strstr(errmsg.text, cases[i].rows))
             fail_msg("%d, \"%s\", \"%s\" of:\n%s", rc, rc < 0 ? errmsg.text : show(&table), cases[i].rows,
                      cases[i].text);
-        table_close(&table);
+        text_table_close(&table);
     }
 }
 
@@ -72,7 +72,7 @@ static void lines_are_taken_as_people_write_them(void **state)
         {"a\xc2\xa0 1", "a=1"},
         {"", ""},
     };
-    EXPECT(TABLE_LINES, cases, true);
+    EXPECT(TEXT_FORMAT_LINES, cases, true);
 }
 
 static void a_wrong_line_is_named(void **state)
@@ -93,7 +93,7 @@ static void a_wrong_line_is_named(void **state)
          "a",
          "line 1: this is UTF-16"},
     };
-    EXPECT(TABLE_LINES, cases, false);
+    EXPECT(TEXT_FORMAT_LINES, cases, false);
 }
 
 static void a_table_of_a_spreadsheet_is_taken(void **state)
@@ -113,7 +113,7 @@ static void a_table_of_a_spreadsheet_is_taken(void **state)
         {"a, 1\n", "a= 1"},
         {"", ""},
     };
-    EXPECT(TABLE_CSV, cases, true);
+    EXPECT(TEXT_FORMAT_CSV, cases, true);
 }
 
 static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
@@ -130,7 +130,7 @@ static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
         {"Prices,\nkey,value\na,1\n", "line 2: the head, key,value, is the first line"},
         {"key,value\n,1\n", "line 2: the key is empty"},
     };
-    EXPECT(TABLE_CSV, cases, false);
+    EXPECT(TEXT_FORMAT_CSV, cases, false);
 }
 
 static void json_is_an_object_of_keys_and_values(void **state)
@@ -143,7 +143,7 @@ static void json_is_an_object_of_keys_and_values(void **state)
         {"{ }", ""},
         {"", ""},
     };
-    EXPECT(TABLE_JSON, cases, true);
+    EXPECT(TEXT_FORMAT_JSON, cases, true);
     static const struct reading wrong[] = {
         {"{\"a\": 1,\n\"b\": 1.5}", "line 2: a number with a fraction"},
         {"{\"a\": 1,\n\"b\": null}", "line 2: a value is a string"},
@@ -155,7 +155,7 @@ static void json_is_an_object_of_keys_and_values(void **state)
         {"[\"a\"]", "line 1: an object of keys and values is expected"},
         {"{\"a\": 1,\n\"a\": 2}", "line 2: 'a' has a value in line 1 already"},
     };
-    EXPECT(TABLE_JSON, wrong, false);
+    EXPECT(TEXT_FORMAT_JSON, wrong, false);
 }
 
 /* Mostly signs that mean something to a format. */
@@ -176,29 +176,29 @@ static void what_is_written_is_read_back_as_it_was(void **state)
     struct chance chance = chance_start(__func__);
     for (int round = 0; round < 20000; round++) {
         char keys[ROWS][KEY_BYTES + 4], values[ROWS][VALUE_BYTES], *text;
-        struct table_row rows[ROWS];
+        struct text_row rows[ROWS];
         size_t len, count = chance_below(&chance, ROWS + 1);
-        enum table_format format = TABLE_LINES + chance_below(&chance, 3);
+        enum text_format format = TEXT_FORMAT_LINES + chance_below(&chance, 3);
         FILE *out = open_memstream(&text, &len);
-        table_write_begin(out, format);
+        text_format_write_begin(out, format);
         for (size_t i = 0; i < count; i++) {
             keys[i][0] = (char)('a' + i); /* in order, each once */
             rows[i].key = random_text(&chance, keys[i] + 1, KEY_BYTES, true);
             rows[i].key = bytes_make(keys[i], rows[i].key.len + 1);
             rows[i].value = random_text(&chance, values[i], VALUE_BYTES, false);
-            table_write_row(out, format, i == 0, rows[i].key, rows[i].value);
+            text_format_write_row(out, format, i == 0, rows[i].key, rows[i].value);
         }
-        table_write_end(out, format);
+        text_format_write_end(out, format);
         fclose(out);
-        struct table table;
+        struct text_table table;
         if (read_text(&table, format, bytes_make(text, len)) < 0)
             fail_msg("%s of:\n%s", errmsg.text, text);
-        assert_int_equal(table_count(&table), count);
+        assert_int_equal(text_table_count(&table), count);
         for (size_t i = 0; i < count; i++)
-            if (!bytes_equal(table_rows(&table)[i].key, rows[i].key) ||
-                !bytes_equal(table_rows(&table)[i].value, rows[i].value))
+            if (!bytes_equal(text_table_rows(&table)[i].key, rows[i].key) ||
+                !bytes_equal(text_table_rows(&table)[i].value, rows[i].value))
                 fail_msg("row %zu is another:\n%s", i, text);
-        table_close(&table);
+        text_table_close(&table);
         free(text);
     }
 }
@@ -208,19 +208,19 @@ static void a_key_of_blanks_or_with_a_byte_order_mark_survives(void **state)
     (void)state;
     static const char *const keys[] = {" ", "\xc2\xa0", "\xef\xbb\xbfkey", "\xe3\x80\x80"};
     for (size_t i = 0; i < 3 * sizeof keys / sizeof keys[0]; i++) {
-        enum table_format format = TABLE_LINES + i % 3;
-        struct table table;
+        enum text_format format = TEXT_FORMAT_LINES + i % 3;
+        struct text_table table;
         char *text;
         size_t len;
         FILE *out = open_memstream(&text, &len);
-        table_write_begin(out, format);
-        table_write_row(out, format, true, bytes_of(keys[i / 3]), bytes_of(""));
-        table_write_end(out, format);
+        text_format_write_begin(out, format);
+        text_format_write_row(out, format, true, bytes_of(keys[i / 3]), bytes_of(""));
+        text_format_write_end(out, format);
         fclose(out);
         assert_int_equal(read_text(&table, format, bytes_make(text, len)), 0);
-        if (table_count(&table) != 1 || !bytes_equal(table_rows(&table)[0].key, bytes_of(keys[i / 3])))
+        if (text_table_count(&table) != 1 || !bytes_equal(text_table_rows(&table)[0].key, bytes_of(keys[i / 3])))
             fail_msg("the key '%s' is lost, or another, in:\n%s", keys[i / 3], text);
-        table_close(&table);
+        text_table_close(&table);
         free(text);
     }
 }
@@ -235,12 +235,12 @@ static void any_text_is_taken_or_refused(void **state)
     struct chance chance = chance_start(__func__);
     for (int round = 0; round < 100000; round++) {
         char text[128] = "";
-        struct table table;
+        struct text_table table;
         for (size_t i = chance_below(&chance, 12); i > 0; i--)
             strcat(text, parts[chance_below(&chance, sizeof parts / sizeof parts[0])]);
-        int rc = read_text(&table, TABLE_LINES + chance_below(&chance, 3), bytes_of(text));
+        int rc = read_text(&table, TEXT_FORMAT_LINES + chance_below(&chance, 3), bytes_of(text));
         assert_true(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
-        table_close(&table);
+        text_table_close(&table);
     }
 }
 
