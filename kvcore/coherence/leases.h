@@ -78,7 +78,7 @@ struct leases {
     uint32_t slab_count, record_count, record_top, free;
     uint32_t pending_entries; /* number of records that are pending entries */
     uint32_t *buckets;
-    /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of holders at once
+    /* Linear hashing: the table grows by splitting one bucket at a time, since rehashing millions of records at once
      * would stall all clients. */
     uint32_t bucket_count; /* allocated buckets; a power of two */
     uint32_t buckets_used; /* buckets in use; more than half of bucket_count */

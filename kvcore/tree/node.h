@@ -58,7 +58,7 @@ struct node {
  * only one link, the name is followed by a back pointer into the list, so that removal takes constant time. */
 struct link {
     struct node *node;
-    struct link *next;    /* the node's next link */
+    struct link *next;    /* the inode's next link */
     struct dentry dentry; /* must be last */
 };
 

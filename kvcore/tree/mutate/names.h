@@ -1,7 +1,7 @@
-/* Gives, removes and moves names. Internal to this folder: tree_apply calls these functions.
+/* Adds, removes and renames directory entries, on behalf of tree_apply. Internal to this folder.
  *
- * They take resolved and checked arguments, and do either the whole change or, on -ENOMEM, nothing. The caller updates
- * times and versions.
+ * The arguments must already be resolved and checked. Each function is atomic: on -ENOMEM nothing has changed. The
+ * caller updates times and versions.
  */
 #ifndef KV_TREE_MUTATE_NAMES_H
 #define KV_TREE_MUTATE_NAMES_H

@@ -1,7 +1,8 @@
-/* Changes one node's value, wherever that lies. Internal to this folder: tree_apply calls these functions.
+/* Modifies an inode's value, whether inline or in a rope, on behalf of tree_apply. Internal to this folder.
  *
- * Each returns 0, or a negative error with nothing changed. If the node had to move in memory, the function updates the
- * id map and the directory, and puts the new address into *node.
+ * Each function returns 0, or a negative error with the value unchanged: -ENOMEM if out of memory, or -EFBIG if the
+ * value would exceed VALUE_BYTES_MAX. If the inode is reallocated, the function updates the id map and the parent
+ * directory, and stores the new address in *inode.
  */
 #ifndef KV_TREE_MUTATE_VALUE_H
 #define KV_TREE_MUTATE_VALUE_H
