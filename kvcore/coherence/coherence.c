@@ -7,7 +7,7 @@
 #include "kvcore/coherence/invalidations.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 #include "kvcore/tree/tree.h"
 
 /* The name of a pending entry that stands for all entries of its directory. No real entry has this name. */

@@ -1,7 +1,7 @@
 #include "kvcore/coherence/invalidations.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 struct invalidation_list {
     struct kv_change *changes;

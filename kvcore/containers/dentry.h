@@ -1,4 +1,4 @@
-/* A directory entry, as stored in the directory's indexes. node.h describes where a dentry is allocated and how to get
+/* A directory entry, as stored in the directory's indexes. inode.h describes where a dentry is allocated and how to get
  * from a dentry to its inode.
  */
 #ifndef KV_CONTAINERS_DENTRY_H

@@ -9,7 +9,7 @@
 #define KV_TREE_DIR_PATH_H
 
 #include "kvcore/base/limits.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 struct tree;
 

@@ -27,7 +27,7 @@
 #include "kvcore/tree/dir_path.h"
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 struct tree_slot {
     uint64_t next_sequence; /* the next sequence number to allocate */

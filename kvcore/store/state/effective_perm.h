@@ -10,7 +10,7 @@
 #define KV_STORE_STATE_EFFECTIVE_PERM_H
 
 #include "kvcore/auth/users.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 #define XATTR_LAST_KEY "user.kv.last-key"
 

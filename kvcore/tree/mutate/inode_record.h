@@ -9,7 +9,7 @@
 #ifndef KV_TREE_MUTATE_INODE_RECORD_H
 #define KV_TREE_MUTATE_INODE_RECORD_H
 
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 struct inode_record {
     uint64_t id, version;

@@ -1,6 +1,6 @@
 /* Tests which things a cache must forget after each kind of effect. */
 #include "kvcore/coherence/invalidations.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

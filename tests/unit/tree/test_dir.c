@@ -2,7 +2,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/dir_hash.h"
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

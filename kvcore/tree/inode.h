@@ -17,8 +17,8 @@
  *
  * Timestamps are 64-bit nanoseconds since 1970, which covers the years 1677 to 2262.
  */
-#ifndef KV_TREE_NODE_H
-#define KV_TREE_NODE_H
+#ifndef KV_TREE_INODE_H
+#define KV_TREE_INODE_H
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/container_of.h"

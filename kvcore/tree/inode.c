@@ -1,4 +1,4 @@
-#include "kvcore/tree/node.h"
+#include "kvcore/tree/inode.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"
