@@ -312,8 +312,8 @@ static void recall_subtree(struct coherence *coherence, uint64_t dir)
 }
 
 /* Returns the inode that the effect linked under `entry`, or NULL if the effect removed the entry. */
-static const struct node *linked_inode(const struct tree *tree, const struct effect *effect,
-                                       const struct kv_change *entry)
+static const struct inode *linked_inode(const struct tree *tree, const struct effect *effect,
+                                        const struct kv_change *entry)
 {
     if (effect->kind != EFFECT_RENAME)
         return effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK ? effect->ret_inode : NULL;
@@ -340,7 +340,7 @@ static struct dir_memo *memo_of(struct coherence *coherence, uint64_t dir)
 /* Recalls a changed entry and its directory's listing, and records the entry as pending for each client that may still
  * serve its old state. `linked` is the entry's new inode, or NULL. */
 static void recall_entry(struct coherence *coherence, const struct kv_change *entry, const struct kv_change *listing,
-                         const struct node *linked, struct lease_holder *by)
+                         const struct inode *linked, struct lease_holder *by)
 {
     struct leases *leases = &coherence->leases;
     struct lease_client *client;
@@ -381,10 +381,10 @@ static void recall_entry(struct coherence *coherence, const struct kv_change *en
 /* The kernel updates the dentry for its own rename or create only when the calling process runs again, which the mount
  * cannot observe. The mount is therefore made to revalidate the name. It acknowledges only after the kernel has
  * released the directory's lock or has invalidated all dentries (fsd/request/recalls.h). */
-static void revalidate_at_linkers(struct coherence *coherence, const struct node *inode, const struct lease_holder *by)
+static void revalidate_at_linkers(struct coherence *coherence, const struct inode *inode, const struct lease_holder *by)
 {
     for (struct lease_holder *linker; (linker = leases_take_linker(&coherence->leases, inode->id, by));)
-        for (const struct dentry *name = node_first_dentry(inode); name && name->dir; name = node_next_dentry(name)) {
+        for (const struct dentry *name = inode_first_dentry(inode); name && name->dir; name = inode_next_dentry(name)) {
             struct kv_change change = {.id = name->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(name)};
             if (!leases_has_entry(&coherence->leases, linker, change.id, change.name))
                 continue;
@@ -402,7 +402,7 @@ static bool is_new_name(const struct effect *effect, const struct dentry *name)
 }
 
 /* Handles one directory for await_paths. Returns false if the request has already handled it and its ancestors. */
-static bool await_dir(struct coherence *coherence, const struct effect *effect, const struct node *dir,
+static bool await_dir(struct coherence *coherence, const struct effect *effect, const struct inode *dir,
                       const struct lease_holder *by)
 {
     struct dir_memo *memo = memo_of(coherence, dir->id);
@@ -417,18 +417,18 @@ static bool await_dir(struct coherence *coherence, const struct effect *effect, 
 
 /* Makes the reply wait for the pending entries on every path from the root to a modified inode. This includes the
  * writer's own pending entries, because its kernel may have looked up the new name and still have the old listing. */
-static void await_paths(struct coherence *coherence, const struct effect *effect, const struct node *inode,
+static void await_paths(struct coherence *coherence, const struct effect *effect, const struct inode *inode,
                         const struct lease_holder *by)
 {
     unsigned paths = 0;
     /* The request is already waiting for all earlier recalls. */
-    if (!node_is_dir(inode) && node_nlink(inode) > PATHS_MAX && memo_of(coherence, inode->id)->is_path_awaited)
+    if (!inode_is_dir(inode) && inode_nlink(inode) > PATHS_MAX && memo_of(coherence, inode->id)->is_path_awaited)
         return;
-    if (!node_is_dir(inode))
+    if (!inode_is_dir(inode))
         revalidate_at_linkers(coherence, inode, by);
     else if (!await_dir(coherence, effect, inode, by))
         return;
-    for (const struct dentry *name = node_first_dentry(inode); name && name->dir; name = node_next_dentry(name)) {
+    for (const struct dentry *name = inode_first_dentry(inode); name && name->dir; name = inode_next_dentry(name)) {
         if (++paths > PATHS_MAX) {
             coherence_await_visible(coherence);
             memo_of(coherence, inode->id)->is_path_awaited = true;
@@ -436,7 +436,7 @@ static void await_paths(struct coherence *coherence, const struct effect *effect
         }
         if (is_new_name(effect, name)) /* recall_entry waits for the new name */
             continue;
-        for (const struct dentry *step = name; step && step->dir; step = node_first_dentry(step->dir)) {
+        for (const struct dentry *step = name; step && step->dir; step = inode_first_dentry(step->dir)) {
             leases_each_pending(&coherence->leases, step->dir->id, dentry_name(step), await_ack);
             if (!await_dir(coherence, effect, step->dir, by))
                 break;
@@ -454,7 +454,7 @@ static void await_keys(struct coherence *coherence, const struct tree *tree, con
         if (kv_change_is_named(&changes[i]))
             continue;
         bool is_result = effect->ret_inode && effect->ret_inode->id == changes[i].id;
-        const struct node *inode = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
+        const struct inode *inode = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
         if (inode)
             await_paths(coherence, effect, inode, by);
     }

@@ -27,13 +27,13 @@ static void add_entry(struct invalidation_list *list, uint64_t dir, struct bytes
  * to authorize chmod(2) and removal from a sticky directory, and the cached mode to authorize link(2) (set-id bits,
  * fs.protected_hardlinks), without refreshing invalidated attributes first. For an inode with many names, only the
  * first few are covered. */
-static void add_permission_change(struct invalidation_list *list, const struct node *inode)
+static void add_permission_change(struct invalidation_list *list, const struct inode *inode)
 {
-    const struct dentry *dentry = node_first_dentry(inode);
+    const struct dentry *dentry = inode_first_dentry(inode);
     while (dentry && dentry->dir && list->count < INVALIDATIONS_MAX) {
         list->changes[list->count++] =
             (struct kv_change){.id = dentry->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(dentry)};
-        dentry = node_next_dentry(dentry);
+        dentry = inode_next_dentry(dentry);
     }
 }
 

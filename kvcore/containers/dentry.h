@@ -6,16 +6,16 @@
 
 #include "kvcore/base/bytes.h"
 
-struct node;
+struct inode;
 
 enum dentry_kind {
     DENTRY_EMBEDDED, /* embedded at the end of its inode */
-    DENTRY_LINK,     /* embedded at the end of a struct link */
+    DENTRY_LINK,     /* embedded at the end of a struct inode_link */
 };
 
 /* One name of an inode. Packed, because padding would push small files into the next size class. */
 struct dentry {
-    struct node *dir; /* the parent directory; NULL for the root and for an unlinked inode */
+    struct inode *dir; /* the parent directory; NULL for the root and for an unlinked inode */
     uint8_t name_len;
     uint8_t kind : 1;   /* enum dentry_kind */
     uint8_t lrulfu : 7; /* the inode's LRU/LFU counter (lrulfu.h); used only in the dentry embedded in the inode */

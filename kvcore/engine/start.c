@@ -20,7 +20,7 @@ int start_identify(struct engine_loading *loading, struct disk *disk)
 
 static struct initial_state origin_of(const struct tree *tree)
 {
-    const struct node *root = tree->root;
+    const struct inode *root = tree->root;
     return (struct initial_state){tree->hash_seed, tree->base_sequence, root->btime_ns,
                                   root->uid,       root->gid,           root->mode & 07777u};
 }

@@ -22,12 +22,12 @@ int tree_bulk_begin(struct tree *tree)
     return tree->bulk ? 0 : -ENOMEM;
 }
 
-void bulk_before_insert(struct tree *tree, struct node *dir)
+void bulk_before_insert(struct tree *tree, struct inode *dir)
 {
     struct bulk *bulk = tree->bulk;
-    if (!bulk || !dir_has_order(node_dir(dir)))
+    if (!bulk || !dir_has_order(inode_dir(dir)))
         return;
-    size_t count = dir_count(node_dir(dir));
+    size_t count = dir_count(inode_dir(dir));
     if (count & (count - 1))
         return;
     if (bulk->count == bulk->capacity) {
@@ -39,7 +39,7 @@ void bulk_before_insert(struct tree *tree, struct node *dir)
         bulk->capacity = capacity;
     }
     bulk->ids[bulk->count++] = dir->id;
-    dir_drop_order(node_dir(dir), &tree->mem);
+    dir_drop_order(inode_dir(dir), &tree->mem);
 }
 
 int tree_bulk_end(struct tree *tree)
@@ -47,8 +47,8 @@ int tree_bulk_end(struct tree *tree)
     struct bulk *bulk = tree->bulk;
     CHECK(bulk);
     while (bulk->count) {
-        struct node *dir = tree_find(tree, bulk->ids[bulk->count - 1]);
-        int rc = dir && node_is_dir(dir) ? dir_build_order(node_dir(dir), &tree->mem) : 0;
+        struct inode *dir = tree_find(tree, bulk->ids[bulk->count - 1]);
+        int rc = dir && inode_is_dir(dir) ? dir_build_order(inode_dir(dir), &tree->mem) : 0;
         if (rc < 0)
             return rc;
         bulk->count--;

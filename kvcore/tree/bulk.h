@@ -2,11 +2,11 @@
 #ifndef KV_TREE_BULK_H
 #define KV_TREE_BULK_H
 
-struct node;
+struct inode;
 struct tree;
 
 /* Must be called before a name is inserted into `dir`. During a bulk load, may drop the directory's name index. */
-void bulk_before_insert(struct tree *tree, struct node *dir);
+void bulk_before_insert(struct tree *tree, struct inode *dir);
 
 void bulk_free(struct tree *tree);
 

@@ -4,13 +4,13 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 
-static const struct node *parent_of(const struct node *dir)
+static const struct inode *parent_of(const struct inode *dir)
 {
-    const struct dentry *dentry = node_dir_dentry(dir);
+    const struct dentry *dentry = inode_dir_dentry(dir);
     return dentry ? dentry->dir : NULL;
 }
 
-static bool has_setting(const struct tree *tree, const struct node *dir)
+static bool has_setting(const struct tree *tree, const struct inode *dir)
 {
     return tree->has_settings && dir_policy_has_setting(dir);
 }
@@ -23,14 +23,14 @@ static void put_component(struct dir_path *path, size_t at, const struct dentry 
     path->key[at + name->name_len] = '/';
 }
 
-static void rebuild(const struct tree *tree, struct dir_path *path, const struct node *dir)
+static void rebuild(const struct tree *tree, struct dir_path *path, const struct inode *dir)
 {
     const struct dentry *name;
     path->dir = dir;
     path->setting_dir = path->setting_child = NULL;
     path->len = 0;
-    for (const struct node *child = NULL, *step = dir; step; child = step, step = name ? name->dir : NULL) {
-        name = node_dir_dentry(step);
+    for (const struct inode *child = NULL, *step = dir; step; child = step, step = name ? name->dir : NULL) {
+        name = inode_dir_dentry(step);
         path->len += name ? name->name_len + 1u : 0;
         path->top = step;
         path->steps++;
@@ -39,16 +39,16 @@ static void rebuild(const struct tree *tree, struct dir_path *path, const struct
             path->setting_child = child;
         }
     }
-    for (size_t at = path->len; (name = node_dir_dentry(dir)); dir = name->dir) {
+    for (size_t at = path->len; (name = inode_dir_dentry(dir)); dir = name->dir) {
         at -= name->name_len + 1u;
         put_component(path, at, name);
         liveness_report(LIVENESS_COMPONENT_BYTES);
     }
 }
 
-static void descend(const struct tree *tree, struct dir_path *path, const struct node *child)
+static void descend(const struct tree *tree, struct dir_path *path, const struct inode *child)
 {
-    const struct dentry *name = node_dir_dentry(child);
+    const struct dentry *name = inode_dir_dentry(child);
     put_component(path, path->len, name);
     path->len += name->name_len + 1u;
     path->dir = child;
@@ -64,7 +64,7 @@ static void descend(const struct tree *tree, struct dir_path *path, const struct
 /* Moves the cache to the parent. Empties it if the directory has a setting, because the next setting up is unknown. */
 static void ascend(struct dir_path *path)
 {
-    const struct dentry *name = node_dir_dentry(path->dir);
+    const struct dentry *name = inode_dir_dentry(path->dir);
     if (path->setting_child == path->dir)
         path->setting_child = NULL;
     path->len -= name->name_len + 1u;
@@ -72,12 +72,12 @@ static void ascend(struct dir_path *path)
     path->steps++;
 }
 
-const struct dir_path *dir_path_of(const struct tree *tree, const struct node *dir)
+const struct dir_path *dir_path_of(const struct tree *tree, const struct inode *dir)
 {
     struct dir_path *path = tree->path;
     if (path->dir == dir)
         return path;
-    const struct node *parent = parent_of(dir), *cached_parent = path->dir ? parent_of(path->dir) : NULL;
+    const struct inode *parent = parent_of(dir), *cached_parent = path->dir ? parent_of(path->dir) : NULL;
     if (cached_parent && (cached_parent == dir || cached_parent == parent))
         ascend(path);
     if (parent && path->dir == parent)
@@ -89,9 +89,9 @@ const struct dir_path *dir_path_of(const struct tree *tree, const struct node *d
 
 void dir_path_invalidate(struct tree *tree) { tree->path->dir = NULL; }
 
-void dir_path_unlink(struct tree *tree, const struct node *dir)
+void dir_path_unlink(struct tree *tree, const struct inode *dir)
 {
-    if (dir_count(node_dir(dir)))
+    if (dir_count(inode_dir(dir)))
         dir_path_invalidate(tree);
     else if (tree->path->dir == dir)
         ascend(tree->path);

@@ -14,11 +14,11 @@
 struct tree;
 
 struct dir_path {
-    const struct node *dir; /* the cached directory; NULL if the cache is empty */
-    const struct node *top; /* the topmost ancestor: the root, or an unlinked directory */
+    const struct inode *dir; /* the cached directory; NULL if the cache is empty */
+    const struct inode *top; /* the topmost ancestor: the root, or an unlinked directory */
     /* The nearest directory with a setting, searching from `dir` upwards, and its child on the path to `dir`. Each is
      * NULL if there is none. */
-    const struct node *setting_dir, *setting_child;
+    const struct inode *setting_dir, *setting_child;
     /* length of the key relative to `top`, with a trailing '/' unless empty; may exceed the limit after renames */
     size_t len;
     uint64_t steps;              /* directories visited so far, for tests */
@@ -26,12 +26,12 @@ struct dir_path {
 };
 
 /* Returns the cache, updated for `dir`. The result is valid until the next call or the next change to the tree. */
-const struct dir_path *dir_path_of(const struct tree *tree, const struct node *dir);
+const struct dir_path *dir_path_of(const struct tree *tree, const struct inode *dir);
 
 /* Empties the cache. Must be called before a directory is renamed or freed, or one of its settings changes. */
 void dir_path_invalidate(struct tree *tree);
 
 /* Must be called before a directory is unlinked. */
-void dir_path_unlink(struct tree *tree, const struct node *dir);
+void dir_path_unlink(struct tree *tree, const struct inode *dir);
 
 #endif

@@ -5,15 +5,15 @@
 
 enum { DURATION_TEXT_BYTES = 64 };
 
-static bool get(const struct node *dir, const char *name, struct bytes *ret_value)
+static bool get(const struct inode *dir, const char *name, struct bytes *ret_value)
 {
-    const struct xattrs *xattrs = node_ext(dir)->xattrs;
+    const struct xattrs *xattrs = inode_ext(dir)->xattrs;
     return xattrs && xattrs_get(xattrs, bytes_of(name), ret_value);
 }
 
-static const struct node *parent_of(const struct node *dir)
+static const struct inode *parent_of(const struct inode *dir)
 {
-    const struct dentry *dentry = node_dir_dentry(dir);
+    const struct dentry *dentry = inode_dir_dentry(dir);
     return dentry ? dentry->dir : NULL;
 }
 
@@ -40,21 +40,21 @@ bool dir_policy_is_valid(struct bytes name, struct bytes value)
     return bytes_equal(value, bytes_of("never")) || bytes_equal(value, bytes_of("unit"));
 }
 
-bool dir_policy_has_setting(const struct node *dir)
+bool dir_policy_has_setting(const struct inode *dir)
 {
     struct bytes value;
     return get(dir, XATTR_EVICT, &value) || get(dir, XATTR_DEFAULT_TTL, &value);
 }
 
-unsigned dir_policy_flags(const struct node *dir)
+unsigned dir_policy_flags(const struct inode *dir)
 {
     struct bytes value;
     return get(dir, XATTR_DIR_FLAGS, &value) && value.len ? (unsigned char)value.data[0] : 0;
 }
 
-bool dir_policy_has_other_xattrs(const struct node *inode)
+bool dir_policy_has_other_xattrs(const struct inode *inode)
 {
-    const struct node_ext *ext = node_ext(inode);
+    const struct inode_ext *ext = inode_ext(inode);
     struct bytes name, value;
     for (size_t at = 0; ext && ext->xattrs && xattrs_next(ext->xattrs, &at, &name, &value);)
         if (!bytes_equal(name, bytes_of(XATTR_DIR_FLAGS)))
@@ -62,23 +62,23 @@ bool dir_policy_has_other_xattrs(const struct node *inode)
     return false;
 }
 
-void dir_policy_index(struct tree *tree, const struct node *inode)
+void dir_policy_index(struct tree *tree, const struct inode *inode)
 {
-    if (!node_is_dir(inode))
+    if (!inode_is_dir(inode))
         return;
     tree->has_settings |= dir_policy_has_setting(inode);
     if (dir_policy_flags(inode) & DIR_EMPTIED)
         (void)radix_set(&tree->emptied, &tree->mem, inode->id, tree);
 }
 
-static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct node **ret_unit)
+static enum evict_scope scope_of_name(const struct tree *tree, const struct dentry *name, const struct inode **ret_unit)
 {
     if (!name->dir)
         return SCOPE_DEFAULT;
     const struct dir_path *path = dir_path_of(tree, name->dir);
-    const struct node *inode = dentry_node(name), *child = path->setting_child ? path->setting_child : inode;
+    const struct inode *inode = dentry_inode(name), *child = path->setting_child ? path->setting_child : inode;
     struct bytes value;
-    for (const struct node *dir = path->setting_dir; dir; child = dir, dir = parent_of(dir)) {
+    for (const struct inode *dir = path->setting_dir; dir; child = dir, dir = parent_of(dir)) {
         if (!get(dir, XATTR_EVICT, &value))
             continue;
         if (!bytes_equal(value, bytes_of("unit")))
@@ -89,17 +89,17 @@ static enum evict_scope scope_of_name(const struct tree *tree, const struct dent
     return SCOPE_DEFAULT;
 }
 
-enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *inode, const struct node **ret_unit)
+enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *inode, const struct inode **ret_unit)
 {
     enum evict_scope scope = SCOPE_DEFAULT;
     struct bytes value;
     *ret_unit = inode;
     if (!tree->has_settings)
         return SCOPE_DEFAULT;
-    if (node_is_dir(inode) && get(inode, XATTR_EVICT, &value))
+    if (inode_is_dir(inode) && get(inode, XATTR_EVICT, &value))
         return SCOPE_NEVER;
-    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
-        const struct node *unit = inode;
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
+        const struct inode *unit = inode;
         enum evict_scope of_name = scope_of_name(tree, name, &unit);
         if (of_name > scope) {
             scope = of_name;
@@ -109,7 +109,7 @@ enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *in
     return scope;
 }
 
-const struct node *dir_policy_default_ttl(const struct tree *tree, const struct node *dir, int64_t *ret_ms)
+const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms)
 {
     struct bytes value;
     for (dir = tree->has_settings && dir ? dir_path_of(tree, dir)->setting_dir : NULL; dir; dir = parent_of(dir))

@@ -33,23 +33,23 @@ enum evict_scope {
 bool dir_policy_is_setting(struct bytes name);
 /* Returns whether `value` is valid for the setting `name`. The caller must trim surrounding white space. */
 bool dir_policy_is_valid(struct bytes name, struct bytes value);
-bool dir_policy_has_setting(const struct node *dir);
+bool dir_policy_has_setting(const struct inode *dir);
 
 /* Returns the directory's flags (enum dir_flag). */
-unsigned dir_policy_flags(const struct node *dir);
+unsigned dir_policy_flags(const struct inode *dir);
 /* Returns whether the inode has any xattr other than XATTR_DIR_FLAGS. */
-bool dir_policy_has_other_xattrs(const struct node *inode);
+bool dir_policy_has_other_xattrs(const struct inode *inode);
 
 /* Updates tree->has_settings and tree->emptied. Must be called after an xattr is set on an inode, and when a directory
  * with DIR_EMPTIED becomes empty again. If out of memory, omits the directory from tree->emptied. */
-void dir_policy_index(struct tree *tree, const struct node *inode);
+void dir_policy_index(struct tree *tree, const struct inode *inode);
 
 /* Returns the inode's eviction scope. Sets *ret_unit to the enclosing unit for SCOPE_UNIT and SCOPE_UNIT_MEMBER, and to
  * `inode` otherwise. */
-enum evict_scope dir_policy_scope(const struct tree *tree, const struct node *inode, const struct node **ret_unit);
+enum evict_scope dir_policy_scope(const struct tree *tree, const struct inode *inode, const struct inode **ret_unit);
 
 /* Returns the nearest directory, from `dir` upwards, that has user.kv.default-ttl, and stores the TTL in *ret_ms.
  * Returns NULL if there is none. */
-const struct node *dir_policy_default_ttl(const struct tree *tree, const struct node *dir, int64_t *ret_ms);
+const struct inode *dir_policy_default_ttl(const struct tree *tree, const struct inode *dir, int64_t *ret_ms);
 
 #endif

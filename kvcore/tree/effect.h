@@ -16,7 +16,7 @@
 
 #include "kvcore/base/bytes.h"
 
-struct node;
+struct inode;
 
 enum effect_kind {
     /* dir, name, id, mode, uid, gid, rdev, value: creates an inode of any type. `value` is a file's initial contents or
@@ -101,7 +101,7 @@ struct effect {
     int64_t expires_ns;
 
     /* Optional and not encoded: the inode with this `id`, if the caller has just looked it up. */
-    struct node *cached_inode;
+    struct inode *cached_inode;
 
     /* Results, which are not encoded:
      * - ret_inode: the inode that was created, linked, renamed or modified. After an unlink, its current address, or
@@ -110,7 +110,7 @@ struct effect {
      * - ret_other: after a rename, the id of the replaced or exchanged inode, or 0. After an unlink or rmdir, the id of
      *   the inode that had the name.
      */
-    struct node *ret_inode;
+    struct inode *ret_inode;
     uint64_t ret_held;
     uint64_t ret_other;
 };

@@ -55,25 +55,25 @@ const char *evict_policy_name(unsigned policy)
     return policy < sizeof names / sizeof names[0] ? names[policy] : NULL;
 }
 
-void evict_record_create(struct evict *evict, const struct tree *tree, struct node *inode)
+void evict_record_create(struct evict *evict, const struct tree *tree, struct inode *inode)
 {
     lrulfu_record_create(&evict->lrulfu, tree, inode);
 }
 
-void evict_record_access(struct evict *evict, const struct tree *tree, struct node *inode)
+void evict_record_access(struct evict *evict, const struct tree *tree, struct inode *inode)
 {
-    if (inode->flags & NODE_PROBED)
-        inode->flags &= (uint8_t)~NODE_PROBED;
+    if (inode->flags & INODE_PROBED)
+        inode->flags &= (uint8_t)~INODE_PROBED;
     lrulfu_record_access(&evict->lrulfu, tree, inode);
 }
 
 /* --- eligibility --- */
 
-static bool is_empty_dir(const struct node *inode) { return node_is_dir(inode) && dir_count(node_dir(inode)) == 0; }
+static bool is_empty_dir(const struct inode *inode) { return inode_is_dir(inode) && dir_count(inode_dir(inode)) == 0; }
 
-static bool is_top_level(const struct node *inode) { return node_first_dentry(inode)->dir->id == ROOT_ID; }
+static bool is_top_level(const struct inode *inode) { return inode_first_dentry(inode)->dir->id == ROOT_ID; }
 
-static enum inode_class classify_empty_dir(const struct evict *evict, const struct node *dir)
+static enum inode_class classify_empty_dir(const struct evict *evict, const struct inode *dir)
 {
     unsigned flags = dir_policy_flags(dir);
     if (dir_policy_has_setting(dir))
@@ -85,19 +85,19 @@ static enum inode_class classify_empty_dir(const struct evict *evict, const stru
     return flags & DIR_EMPTIED ? CLASS_CANDIDATE : CLASS_SECONDARY;
 }
 
-static bool is_excluded_by_policy(const struct evict *evict, const struct node *inode)
+static bool is_excluded_by_policy(const struct evict *evict, const struct inode *inode)
 {
-    return evict->policy == EVICT_TTL && node_is_file(inode) && !(inode->flags & NODE_EXPIRES);
+    return evict->policy == EVICT_TTL && inode_is_file(inode) && !(inode->flags & INODE_EXPIRES);
 }
 
 /* Without LRU or LFU, an emptied directory inside a unit is classified like any other, because expiry has already made
  * the unit incomplete. */
-static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct node *inode)
+static enum inode_class classify(const struct evict *evict, const struct tree *tree, const struct inode *inode)
 {
-    const struct node *unit;
+    const struct inode *unit;
     if (inode->id == ROOT_ID)
         return CLASS_OTHER;
-    if (node_nlink(inode) == 0)
+    if (inode_nlink(inode) == 0)
         return CLASS_PROTECTED;
     enum evict_scope scope = dir_policy_scope(tree, inode, &unit);
     if (scope == SCOPE_NEVER || is_excluded_by_policy(evict, inode))
@@ -106,32 +106,32 @@ static enum inode_class classify(const struct evict *evict, const struct tree *t
         return classify_empty_dir(evict, inode);
     if (scope == SCOPE_UNIT_MEMBER)
         return CLASS_UNIT_MEMBER;
-    if (scope == SCOPE_UNIT || node_is_file(inode))
+    if (scope == SCOPE_UNIT || inode_is_file(inode))
         return CLASS_CANDIDATE;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return CLASS_OTHER;
     return is_top_level(inode) ? CLASS_PROTECTED : CLASS_SECONDARY;
 }
 
 /* Returns the inode's memory plus its share of its ancestors, which cannot be removed while the inode exists. */
-static uint64_t secondary_bytes(const struct node *inode)
+static uint64_t secondary_bytes(const struct inode *inode)
 {
-    uint64_t bytes = node_memory_bytes(inode), sharers = 1;
-    for (const struct dentry *name = node_first_dentry(inode); name && sharers < SHARERS_MAX;
-         name = node_dir_dentry(name->dir)) {
-        sharers *= dir_count(node_dir(name->dir));
-        bytes += node_memory_bytes(name->dir) / sharers;
+    uint64_t bytes = inode_memory_bytes(inode), sharers = 1;
+    for (const struct dentry *name = inode_first_dentry(inode); name && sharers < SHARERS_MAX;
+         name = inode_dir_dentry(name->dir)) {
+        sharers *= dir_count(inode_dir(name->dir));
+        bytes += inode_memory_bytes(name->dir) / sharers;
     }
     return bytes;
 }
 
-static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct node *inode)
+static bool is_protected(enum inode_class kind, struct evict_owner *owner, const struct inode *inode)
 {
     return kind == CLASS_PROTECTED || owner->priority(owner, inode) == EVICT_LOCKED;
 }
 
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
-                        const struct node *inode)
+                        const struct inode *inode)
 {
     return is_protected(classify(evict, tree, inode), owner, inode);
 }
@@ -142,7 +142,7 @@ uint64_t evict_protected_bytes(const struct evict *evict)
     return current > last ? current : last;
 }
 
-static bool is_allowed(const struct evict_search *search, const struct node *inode)
+static bool is_allowed(const struct evict_search *search, const struct inode *inode)
 {
     enum evict_priority priority = search->owner->priority(search->owner, inode);
     return priority == EVICT_NORMAL || (priority == EVICT_LAST && search->is_last_resort);
@@ -150,30 +150,30 @@ static bool is_allowed(const struct evict_search *search, const struct node *ino
 
 /* Under LRU and LFU, a unit that is being written has a low idleness. Under volatile-ttl, only its ctimes reveal
  * that. */
-static bool is_member_allowed(const struct evict_search *search, const struct node *inode)
+static bool is_member_allowed(const struct evict_search *search, const struct inode *inode)
 {
-    if ((node_is_dir(inode) && dir_policy_has_setting(inode)) || is_excluded_by_policy(search->evict, inode))
+    if ((inode_is_dir(inode) && dir_policy_has_setting(inode)) || is_excluded_by_policy(search->evict, inode))
         return false;
-    if (search->evict->policy == EVICT_TTL && !search->is_last_resort && node_is_file(inode) &&
-        node_ctime_ns(inode) > search->owner->recent_ns)
+    if (search->evict->policy == EVICT_TTL && !search->is_last_resort && inode_is_file(inode) &&
+        inode_ctime_ns(inode) > search->owner->recent_ns)
         return false;
     return is_allowed(search, inode);
 }
 
 /* Performs the final check of a victim and, for a unit, of all its inodes. volatile-ttl ignores accesses, so it probes
  * only empty directories. */
-static enum victim_check check_victim(const struct evict_search *search, struct node *victim)
+static enum victim_check check_victim(const struct evict_search *search, struct inode *victim)
 {
     struct evict_owner *owner = search->owner;
     bool probes = search->evict->lrulfu.kind != LRULFU_NONE || is_empty_dir(victim), probed = false;
-    if (!node_is_dir(victim))
+    if (!inode_is_dir(victim))
         return !is_allowed(search, victim)             ? CHECK_BLOCKED
                : probes && owner->probe(owner, victim) ? CHECK_PROBED
                                                        : CHECK_READY;
-    for (const struct dentry *name = node_dir_dentry(victim); name; name = tree_next_in_subtree(victim, name)) {
-        if (!is_member_allowed(search, dentry_node(name)))
+    for (const struct dentry *name = inode_dir_dentry(victim); name; name = tree_next_in_subtree(victim, name)) {
+        if (!is_member_allowed(search, dentry_inode(name)))
             return CHECK_BLOCKED;
-        probed |= probes && owner->probe(owner, dentry_node(name));
+        probed |= probes && owner->probe(owner, dentry_inode(name));
     }
     return probed ? CHECK_PROBED : CHECK_READY;
 }
@@ -212,7 +212,7 @@ static bool has_excess_secondary(const struct evict_search *search)
     return last->secondary_bytes > (max > last->protected_bytes ? max - last->protected_bytes : max) / SECONDARY_SHARE;
 }
 
-static bool is_probe_due(struct evict *evict, const struct node *inode)
+static bool is_probe_due(struct evict *evict, const struct inode *inode)
 {
     if (evict->policy == EVICT_LFU)
         return lrulfu_one_in(&evict->lrulfu, LFU_PROBE_PERIOD);
@@ -221,7 +221,7 @@ static bool is_probe_due(struct evict *evict, const struct node *inode)
 }
 
 /* Gives clients time to access a probed inode. Under LFU they have only until the hand returns. */
-static void defer_eviction(struct evict *evict, struct node *inode)
+static void defer_eviction(struct evict *evict, struct inode *inode)
 {
     if (evict->policy == EVICT_LRU)
         lrulfu_cap_idleness(&evict->lrulfu, inode, evict->cutoff == CUTOFF_UNKNOWN ? 0 : evict->cutoff / 2);
@@ -236,7 +236,7 @@ static void count_candidate(struct evict *evict, unsigned idleness)
 
 /* Returns whether the candidate is the victim. A victim is counted as the new file that will replace it; otherwise a
  * pass that evicts many files would move the next cutoff into the hot files. */
-static bool visit_candidate(const struct evict_search *search, struct node *inode)
+static bool visit_candidate(const struct evict_search *search, struct inode *inode)
 {
     struct evict *evict = search->evict;
     if (search->evicts && (search->is_last_resort || lrulfu_idleness(&evict->lrulfu, inode) >= evict->cutoff)) {
@@ -261,12 +261,12 @@ static bool visit_candidate(const struct evict_search *search, struct node *inod
 }
 
 /* Returns whether the inode is the victim. */
-static bool visit(const struct evict_search *search, struct node *inode)
+static bool visit(const struct evict_search *search, struct inode *inode)
 {
     struct evict *evict = search->evict;
     enum inode_class kind = classify(evict, search->tree, inode);
     if (is_protected(kind, search->owner, inode)) {
-        evict->current.protected_bytes += node_memory_bytes(inode);
+        evict->current.protected_bytes += inode_memory_bytes(inode);
         return false;
     }
     if (evict->lrulfu.kind == LRULFU_NONE)
@@ -286,7 +286,7 @@ void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner
     const struct evict_search search = {.evict = evict, .tree = tree, .owner = owner};
     advance_ages(evict);
     for (; steps > 0; steps--) {
-        struct node *inode = tree_cursor_next(tree, &evict->hand);
+        struct inode *inode = tree_cursor_next(tree, &evict->hand);
         if (inode)
             visit(&search, inode);
         else
@@ -294,7 +294,7 @@ void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner
     }
 }
 
-void evict_record_emptied(struct evict *evict, struct node *dir, bool was_cached)
+void evict_record_emptied(struct evict *evict, struct inode *dir, bool was_cached)
 {
     if (evict->policy == EVICT_LFU) /* the directory's counter only reflected its files */
         lrulfu_reset(dir);
@@ -306,10 +306,10 @@ void evict_record_emptied(struct evict *evict, struct node *dir, bool was_cached
 
 /* Returns the directory emptied by the last eviction, if it can be evicted now. This removes a chain of directories in
  * a single pass. */
-static struct node *take_emptied(const struct evict_search *search)
+static struct inode *take_emptied(const struct evict_search *search)
 {
     struct evict *evict = search->evict;
-    struct node *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
+    struct inode *dir = evict->next_id ? tree_find(search->tree, evict->next_id) : NULL;
     evict->next_id = 0;
     if (!dir || !is_empty_dir(dir) || classify(evict, search->tree, dir) != CLASS_CANDIDATE ||
         (evict->policy == EVICT_LRU && lrulfu_idleness(&evict->lrulfu, dir) < evict->cutoff))
@@ -320,11 +320,11 @@ static struct node *take_emptied(const struct evict_search *search)
     return check == CHECK_READY ? dir : NULL;
 }
 
-static struct node *next_by_idleness(struct evict_search *search, uint64_t *steps)
+static struct inode *next_by_idleness(struct evict_search *search, uint64_t *steps)
 {
     struct evict *evict = search->evict;
     for (unsigned passes = 0; *steps > 0;) {
-        struct node *inode = tree_cursor_next(search->tree, &evict->hand);
+        struct inode *inode = tree_cursor_next(search->tree, &evict->hand);
         (*steps)--;
         if (inode && visit(search, inode))
             return inode;
@@ -344,9 +344,9 @@ static struct node *next_by_idleness(struct evict_search *search, uint64_t *step
 
 /* Returns the inode's unit, or the inode itself if it is in none, or NULL if that cannot be evicted. A blocked unit is
  * remembered for one pass of the hand, to avoid walking it once for each of its files. */
-static struct node *victim_for(const struct evict_search *search, struct node *inode)
+static struct inode *victim_for(const struct evict_search *search, struct inode *inode)
 {
-    const struct node *unit;
+    const struct inode *unit;
     if (dir_policy_scope(search->tree, inode, &unit) == SCOPE_NEVER)
         return NULL;
     if (unit == inode)
@@ -362,7 +362,7 @@ static struct node *victim_for(const struct evict_search *search, struct node *i
 }
 
 /* Visits tree->emptied round-robin. A cached directory is probed on the first visit and evicted on the second. */
-static struct node *next_emptied(const struct evict_search *search, struct tree *tree, uint64_t *steps)
+static struct inode *next_emptied(const struct evict_search *search, struct tree *tree, uint64_t *steps)
 {
     struct evict *evict = search->evict;
     for (uint64_t left = 2 * (tree->emptied.count + 1), id; left > 0 && *steps > 0; left--, (*steps)--) {
@@ -371,8 +371,8 @@ static struct node *next_emptied(const struct evict_search *search, struct tree 
             continue;
         }
         evict->next_emptied = id + 1;
-        struct node *dir = tree_find(tree, id), *unit;
-        const struct node *above;
+        struct inode *dir = tree_find(tree, id), *unit;
+        const struct inode *above;
         if (!is_empty_dir(dir) || classify(evict, tree, dir) != CLASS_CANDIDATE)
             radix_remove(&tree->emptied, &tree->mem, id);
         else if (evict->policy == EVICT_TTL && dir_policy_scope(tree, dir, &above) == SCOPE_UNIT_MEMBER &&
@@ -384,15 +384,15 @@ static struct node *next_emptied(const struct evict_search *search, struct tree 
     return NULL;
 }
 
-static struct node *expiring_victim(const struct evict_search *search, size_t at)
+static struct inode *expiring_victim(const struct evict_search *search, size_t at)
 {
     return victim_for(search, tree_find(search->tree, search->tree->expiry.files.entries[at].id));
 }
 
-static struct node *next_expiring(const struct evict_search *search, uint64_t *steps)
+static struct inode *next_expiring(const struct evict_search *search, uint64_t *steps)
 {
     const struct expiry_heap *heap = &search->tree->expiry.files;
-    struct node *victim = NULL, *inode;
+    struct inode *victim = NULL, *inode;
     int64_t victim_ns = INT64_MAX;
     for (size_t at = 0; at < heap->count && at < EXPIRING_SORTED; at++)
         if (heap->entries[at].expires_ns < victim_ns && (inode = expiring_victim(search, at))) {
@@ -404,9 +404,9 @@ static struct node *next_expiring(const struct evict_search *search, uint64_t *s
     return victim;
 }
 
-static struct node *next_by_expiry(struct evict_search *search, struct tree *tree, uint64_t *steps)
+static struct inode *next_by_expiry(struct evict_search *search, struct tree *tree, uint64_t *steps)
 {
-    struct node *victim =
+    struct inode *victim =
         tree->emptied.count > tree->inode_count / EMPTIED_SHARE ? next_emptied(search, tree, steps) : NULL;
     if (!victim)
         victim = next_expiring(search, steps);
@@ -424,11 +424,11 @@ static struct node *next_by_expiry(struct evict_search *search, struct tree *tre
     return victim;
 }
 
-struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps)
+struct inode *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps)
 {
     struct evict_search search = {.evict = evict, .tree = tree, .owner = owner, .evicts = true};
     advance_ages(evict);
-    struct node *victim = take_emptied(&search);
+    struct inode *victim = take_emptied(&search);
     if (!victim && evict->policy == EVICT_NONE)
         victim = next_emptied(&search, tree, steps);
     else if (!victim)

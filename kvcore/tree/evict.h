@@ -45,9 +45,9 @@ enum evict_priority {
 
 /* The store's information about inodes that the tree lacks. The callbacks must not modify the tree. */
 struct evict_owner {
-    enum evict_priority (*priority)(struct evict_owner *owner, const struct node *inode);
+    enum evict_priority (*priority)(struct evict_owner *owner, const struct inode *inode);
     /* If a client has cached the inode, recalls the lease so that the next access is visible, and returns true. */
-    bool (*probe)(struct evict_owner *owner, struct node *inode);
+    bool (*probe)(struct evict_owner *owner, struct inode *inode);
     uint64_t memory_bytes_max;
     int64_t recent_ns; /* a file modified after this time may belong to a unit that is still being written */
 };
@@ -83,17 +83,17 @@ void evict_init(struct evict *evict, enum evict_policy policy);
 const char *evict_policy_name(unsigned policy);
 
 /* Record that an inode was created or accessed. Both are cheap. */
-void evict_record_create(struct evict *evict, const struct tree *tree, struct node *inode);
-void evict_record_access(struct evict *evict, const struct tree *tree, struct node *inode);
+void evict_record_create(struct evict *evict, const struct tree *tree, struct inode *inode);
+void evict_record_access(struct evict *evict, const struct tree *tree, struct inode *inode);
 
 /* Records that removing a victim has emptied `dir`, which is then considered next. If `was_cached` is set, a client may
  * be using the directory without sending requests, so its eviction is deferred instead. */
-void evict_record_emptied(struct evict *evict, struct node *dir, bool was_cached);
+void evict_record_emptied(struct evict *evict, struct inode *dir, bool was_cached);
 
 /* Returns the next victim; a directory is evicted with its contents. Performs at most *steps steps, and subtracts them
  * from *steps. Returns NULL if the steps ran out or there is no victim. The latter sets evict->exhausted, which the
  * caller clears when an inode may have become a candidate. */
-struct node *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
+struct inode *evict_next(struct evict *evict, struct tree *tree, struct evict_owner *owner, uint64_t *steps);
 
 /* Advances the hand without evicting: probes cached files, and updates the cutoff and the statistics. */
 void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner *owner, uint64_t steps);
@@ -103,6 +103,6 @@ void evict_scan(struct evict *evict, const struct tree *tree, struct evict_owner
 uint64_t evict_protected_bytes(const struct evict *evict);
 /* Returns whether the inode is protected (see evict_protected_bytes). */
 bool evict_is_protected(const struct evict *evict, const struct tree *tree, struct evict_owner *owner,
-                        const struct node *inode);
+                        const struct inode *inode);
 
 #endif

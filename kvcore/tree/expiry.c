@@ -5,18 +5,18 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/tree.h"
 
-static struct expiry_heap *heap_of(struct tree *tree, const struct node *inode)
+static struct expiry_heap *heap_of(struct tree *tree, const struct inode *inode)
 {
-    return node_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
+    return inode_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
 }
 
 /* Stores an entry at heap index `at`, and records the index in its inode. */
 static void store_entry(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
 {
     heap->entries[at] = entry;
-    struct node *inode = tree_find(tree, entry.id);
-    CHECK(inode && inode->flags & NODE_EXT);
-    node_ext(inode)->expiry_index = (uint32_t)at;
+    struct inode *inode = tree_find(tree, entry.id);
+    CHECK(inode && inode->flags & INODE_EXT);
+    inode_ext(inode)->expiry_index = (uint32_t)at;
 }
 
 static void sift_up(struct tree *tree, struct expiry_heap *heap, size_t at, struct expiry_entry entry)
@@ -65,36 +65,36 @@ static int reserve(struct tree *tree, struct expiry_heap *heap)
     return 0;
 }
 
-static void heap_remove(struct tree *tree, struct expiry_heap *heap, struct node *inode)
+static void heap_remove(struct tree *tree, struct expiry_heap *heap, struct inode *inode)
 {
-    size_t at = node_ext(inode)->expiry_index;
+    size_t at = inode_ext(inode)->expiry_index;
     CHECK(at < heap->count && heap->entries[at].id == inode->id);
-    inode->flags &= (uint8_t)~NODE_EXPIRES;
+    inode->flags &= (uint8_t)~INODE_EXPIRES;
     struct expiry_entry last = heap->entries[--heap->count];
     if (at < heap->count)
         sift(tree, heap, at, last);
 }
 
-int expiry_set(struct tree *tree, struct node *inode, int64_t expires_ns)
+int expiry_set(struct tree *tree, struct inode *inode, int64_t expires_ns)
 {
     struct expiry_heap *heap = heap_of(tree, inode);
     if (expires_ns == INT64_MAX) {
-        if (inode->flags & NODE_EXPIRES)
+        if (inode->flags & INODE_EXPIRES)
             heap_remove(tree, heap, inode);
         return 0;
     }
-    CHECK(inode->flags & NODE_EXT);
+    CHECK(inode->flags & INODE_EXT);
     struct expiry_entry entry = {expires_ns, inode->id};
-    if (inode->flags & NODE_EXPIRES) {
-        node_ext(inode)->expires_ns = expires_ns;
-        sift(tree, heap, node_ext(inode)->expiry_index, entry);
+    if (inode->flags & INODE_EXPIRES) {
+        inode_ext(inode)->expires_ns = expires_ns;
+        sift(tree, heap, inode_ext(inode)->expiry_index, entry);
         return 0;
     }
     int rc = reserve(tree, heap);
     if (rc < 0)
         return rc;
-    inode->flags |= NODE_EXPIRES;
-    node_ext(inode)->expires_ns = expires_ns;
+    inode->flags |= INODE_EXPIRES;
+    inode_ext(inode)->expires_ns = expires_ns;
     sift_up(tree, heap, heap->count++, entry);
     return 0;
 }
@@ -152,27 +152,27 @@ uint64_t expiry_next_file(const struct tree *tree)
 
 /* Counts the expired children of `dir` in the subheap rooted at `at`. The heap order ends the search at the first entry
  * that has not expired. */
-static uint32_t due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t at, size_t *steps)
+static uint32_t due_subdirs(const struct tree *tree, const struct inode *dir, int64_t now_ns, size_t at, size_t *steps)
 {
     const struct expiry_heap *dirs = &tree->expiry.dirs;
     if (at >= dirs->count || dirs->entries[at].expires_ns > now_ns || *steps == 0)
         return 0;
     (*steps)--;
-    const struct dentry *dentry = node_dir_dentry(tree_find(tree, dirs->entries[at].id));
+    const struct dentry *dentry = inode_dir_dentry(tree_find(tree, dirs->entries[at].id));
     return (dentry && dentry->dir == dir) + due_subdirs(tree, dir, now_ns, 2 * at + 1, steps) +
            due_subdirs(tree, dir, now_ns, 2 * at + 2, steps);
 }
 
-uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t *steps)
+uint32_t expiry_due_subdirs(const struct tree *tree, const struct inode *dir, int64_t now_ns, size_t *steps)
 {
     enum { SMALL_DIR_ENTRIES = 16 };
     struct dentry *entries[SMALL_DIR_ENTRIES];
-    if (next_ns(&tree->expiry.dirs) > now_ns || node_nlink(dir) == 2)
+    if (next_ns(&tree->expiry.dirs) > now_ns || inode_nlink(dir) == 2)
         return 0;
-    if (dir_count(node_dir(dir)) > SMALL_DIR_ENTRIES)
+    if (dir_count(inode_dir(dir)) > SMALL_DIR_ENTRIES)
         return due_subdirs(tree, dir, now_ns, 0, steps);
     uint32_t due = 0;
-    for (size_t i = dir_list(node_dir(dir), (struct bytes){0}, entries, SMALL_DIR_ENTRIES); i-- > 0;)
-        due += node_is_dir(dentry_node(entries[i])) && node_has_expired(dentry_node(entries[i]), now_ns);
+    for (size_t i = dir_list(inode_dir(dir), (struct bytes){0}, entries, SMALL_DIR_ENTRIES); i-- > 0;)
+        due += inode_is_dir(dentry_inode(entries[i])) && inode_has_expired(dentry_inode(entries[i]), now_ns);
     return due;
 }

@@ -11,7 +11,7 @@
 #include <stdbool.h>
 
 struct tree;
-struct node;
+struct inode;
 
 struct expiry_entry {
     int64_t expires_ns;
@@ -28,9 +28,9 @@ struct expiry {
     struct expiry_heap files, dirs;
 };
 
-/* Sets or changes the expiry time of an inode, which must have an extension (node_extend). Returns -ENOMEM, with
+/* Sets or changes the expiry time of an inode, which must have an extension (inode_extend). Returns -ENOMEM, with
  * nothing changed, on failure. INT64_MAX removes the expiry time, which works for any inode and never fails. */
-int expiry_set(struct tree *tree, struct node *inode, int64_t expires_ns);
+int expiry_set(struct tree *tree, struct inode *inode, int64_t expires_ns);
 
 /* Returns the number of inodes with an expiry time. */
 static inline size_t expiry_count(const struct expiry *expiry) { return expiry->files.count + expiry->dirs.count; }
@@ -51,6 +51,6 @@ uint64_t expiry_next_file(const struct tree *tree);
 /* Returns the number of subdirectories of `dir` that have expired but are not yet removed. Unless `dir` is small, this
  * visits the expired directories of the whole tree and subtracts their number from *steps. The result is too low if the
  * steps run out. */
-uint32_t expiry_due_subdirs(const struct tree *tree, const struct node *dir, int64_t now_ns, size_t *steps);
+uint32_t expiry_due_subdirs(const struct tree *tree, const struct inode *dir, int64_t now_ns, size_t *steps);
 
 #endif

@@ -10,8 +10,8 @@
 
 /* Inserts an inode, or updates the address of a reallocated one. Returns -EEXIST if the id is the root's or is below
  * the base sequence, and -ENOMEM if out of memory. An update never fails. */
-int id_map_set(struct tree *tree, struct node *inode);
-struct node *id_map_remove(struct tree *tree, uint64_t id);
+int id_map_set(struct tree *tree, struct inode *inode);
+struct inode *id_map_remove(struct tree *tree, uint64_t id);
 void id_map_close(struct tree *tree);
 
 #endif

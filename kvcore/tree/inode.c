@@ -8,7 +8,7 @@
 
 #include <malloc.h>
 
-static_assert(offsetof(struct node, dentry) == 44,
+static_assert(offsetof(struct inode, dentry) == 44,
               "docs/internals/overview.md states the size of a small file's fixed part");
 static_assert(offsetof(struct dentry, name) == 10, "a dentry's fixed part");
 
@@ -21,99 +21,102 @@ enum { MOVABLE_LINKS_MAX = 16 };
  * heap, which grows by doubling; and a one-entry directory index plus the directory's flags (dir_policy.h). */
 enum { INDEX_COST_BYTES = 32, EXPIRY_COST_BYTES = 32, DIR_COST_BYTES = 160 };
 
-uint64_t node_size(const struct node *inode)
+uint64_t inode_size(const struct inode *inode)
 {
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return DIR_SIZE_BYTES;
-    return inode->flags & NODE_ROPE ? node_ext(inode)->rope.size : inode->inline_len;
+    return inode->flags & INODE_ROPE ? inode_ext(inode)->rope.size : inode->inline_len;
 }
 
-uint64_t node_stored_bytes(const struct node *inode)
+uint64_t inode_stored_bytes(const struct inode *inode)
 {
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return DIR_SIZE_BYTES;
-    return inode->flags & NODE_ROPE ? rope_stored_bytes(&node_ext(inode)->rope) : inode->inline_len;
+    return inode->flags & INODE_ROPE ? rope_stored_bytes(&inode_ext(inode)->rope) : inode->inline_len;
 }
 
-int64_t node_ctime_ns(const struct node *inode)
+int64_t inode_ctime_ns(const struct inode *inode)
 {
-    return inode->flags & NODE_EXT ? node_ext(inode)->ctime_ns : inode->mtime_ns;
+    return inode->flags & INODE_EXT ? inode_ext(inode)->ctime_ns : inode->mtime_ns;
 }
 
-int64_t node_atime_ns(const struct node *inode)
+int64_t inode_atime_ns(const struct inode *inode)
 {
-    return inode->flags & NODE_EXT ? node_ext(inode)->atime_ns : inode->btime_ns;
+    return inode->flags & INODE_EXT ? inode_ext(inode)->atime_ns : inode->btime_ns;
 }
 
-uint32_t node_nlink(const struct node *inode) { return inode->flags & NODE_EXT ? node_ext(inode)->nlink : 1; }
+uint32_t inode_nlink(const struct inode *inode) { return inode->flags & INODE_EXT ? inode_ext(inode)->nlink : 1; }
 
-int64_t node_expires_ns(const struct node *inode)
+int64_t inode_expires_ns(const struct inode *inode)
 {
-    return inode->flags & NODE_EXPIRES ? node_ext(inode)->expires_ns : INT64_MAX;
+    return inode->flags & INODE_EXPIRES ? inode_ext(inode)->expires_ns : INT64_MAX;
 }
 
-const struct dentry *node_first_dentry(const struct node *inode)
+const struct dentry *inode_first_dentry(const struct inode *inode)
 {
-    if (!(inode->flags & NODE_LINKED))
+    if (!(inode->flags & INODE_LINKED))
         return &inode->dentry;
-    const struct link *links = node_ext(inode)->links;
+    const struct inode_link *links = inode_ext(inode)->links;
     return links ? &links->dentry : NULL;
 }
 
-struct dentry *node_dir_dentry(const struct node *inode)
+struct dentry *inode_dir_dentry(const struct inode *inode)
 {
-    CHECK(node_is_dir(inode));
-    struct link *link = node_ext(inode)->links;
+    CHECK(inode_is_dir(inode));
+    struct inode_link *link = inode_ext(inode)->links;
     return link ? &link->dentry : NULL;
 }
 
-static size_t node_bytes(size_t name_len, bool ext, size_t inline_len)
+static size_t inode_bytes(size_t name_len, bool ext, size_t inline_len)
 {
-    size_t bytes = offsetof(struct node, dentry) + offsetof(struct dentry, name) + name_len +
-                   (ext ? sizeof(struct node_ext *) : 0) + inline_len;
-    return bytes > sizeof(struct node) ? bytes : sizeof(struct node); /* the struct may end in padding */
+    size_t bytes = offsetof(struct inode, dentry) + offsetof(struct dentry, name) + name_len +
+                   (ext ? sizeof(struct inode_ext *) : 0) + inline_len;
+    return bytes > sizeof(struct inode) ? bytes : sizeof(struct inode); /* the struct may end in padding */
 }
 
 static uint64_t dir_link_cost(size_t name_len)
 {
-    return size_class_ceil(offsetof(struct link, dentry) + offsetof(struct dentry, name) + name_len) + INDEX_COST_BYTES;
+    return size_class_ceil(offsetof(struct inode_link, dentry) + offsetof(struct dentry, name) + name_len) +
+           INDEX_COST_BYTES;
 }
 
-uint64_t node_link_cost(size_t name_len) { return dir_link_cost(name_len + sizeof(struct link **)); }
+uint64_t inode_link_cost(size_t name_len) { return dir_link_cost(name_len + sizeof(struct inode_link **)); }
 
-uint64_t node_ext_cost(const struct node *inode)
+uint64_t inode_ext_cost(const struct inode *inode)
 {
-    return inode && inode->flags & NODE_EXT ? 0 : size_class_ceil(sizeof(struct node_ext)) + sizeof(struct node_ext *);
+    return inode && inode->flags & INODE_EXT ? 0
+                                             : size_class_ceil(sizeof(struct inode_ext)) + sizeof(struct inode_ext *);
 }
 
-uint64_t node_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
+uint64_t inode_cost(uint32_t mode, size_t name_len, uint64_t value_len, bool expires)
 {
     if (S_ISDIR(mode))
-        return size_class_ceil(node_bytes(0, true, 0)) + node_ext_cost(NULL) + dir_link_cost(name_len) + DIR_COST_BYTES;
+        return size_class_ceil(inode_bytes(0, true, 0)) + inode_ext_cost(NULL) + dir_link_cost(name_len) +
+               DIR_COST_BYTES;
     bool is_inline = value_len <= INLINE_BYTES_MAX,
          has_ext = !is_inline || expires || !(S_ISREG(mode) || S_ISLNK(mode));
-    return size_class_ceil(node_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
-           (has_ext ? size_class_ceil(sizeof(struct node_ext)) : 0) + (is_inline ? 0 : rope_cost(value_len)) +
+    return size_class_ceil(inode_bytes(name_len, has_ext, is_inline ? value_len : 0)) + INDEX_COST_BYTES +
+           (has_ext ? size_class_ceil(sizeof(struct inode_ext)) : 0) + (is_inline ? 0 : rope_cost(value_len)) +
            (expires ? EXPIRY_COST_BYTES : 0);
 }
 
-uint64_t node_memory_bytes(const struct node *inode)
+uint64_t inode_memory_bytes(const struct inode *inode)
 {
-    const struct dentry *name = node_first_dentry(inode);
-    if (node_is_dir(inode))
-        return node_cost(inode->mode, name ? name->name_len : 0, 0, false);
-    return size_class_ceil(node_bytes(inode->dentry.name_len, inode->flags & NODE_EXT, inode->inline_len)) +
-           INDEX_COST_BYTES + (inode->flags & NODE_EXT ? size_class_ceil(sizeof(struct node_ext)) : 0) +
-           (inode->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(inode)->rope, true) : 0);
+    const struct dentry *name = inode_first_dentry(inode);
+    if (inode_is_dir(inode))
+        return inode_cost(inode->mode, name ? name->name_len : 0, 0, false);
+    return size_class_ceil(inode_bytes(inode->dentry.name_len, inode->flags & INODE_EXT, inode->inline_len)) +
+           INDEX_COST_BYTES + (inode->flags & INODE_EXT ? size_class_ceil(sizeof(struct inode_ext)) : 0) +
+           (inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, true) : 0);
 }
 
-struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len)
+struct inode *inode_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes name, size_t inline_len)
 {
     CHECK(name.len <= NAME_BYTES_MAX && inline_len <= INLINE_BYTES_MAX);
-    struct node *inode = mem_alloc(mem, node_bytes(name.len, false, inline_len));
+    struct inode *inode = mem_alloc(mem, inode_bytes(name.len, false, inline_len));
     if (!inode)
         return NULL;
-    *inode = (struct node){.id = id, .mode = mode, .inline_len = (uint8_t)inline_len};
+    *inode = (struct inode){.id = id, .mode = mode, .inline_len = (uint8_t)inline_len};
     inode->dentry.name_len = (uint8_t)name.len;
     inode->dentry.kind = DENTRY_EMBEDDED;
     if (name.len)
@@ -121,14 +124,14 @@ struct node *node_new(struct mem *mem, uint64_t id, uint16_t mode, struct bytes 
     return inode;
 }
 
-void node_free(struct node *inode, struct mem *mem)
+void inode_free(struct inode *inode, struct mem *mem)
 {
-    struct node_ext *ext = node_ext(inode);
+    struct inode_ext *ext = inode_ext(inode);
     if (ext) {
         CHECK(!ext->links);
-        if (node_is_dir(inode))
+        if (inode_is_dir(inode))
             dir_free(ext->dir, mem);
-        else if (inode->flags & NODE_ROPE)
+        else if (inode->flags & INODE_ROPE)
             rope_close(&ext->rope, mem);
         xattrs_free(ext->xattrs, mem);
         mem_free(mem, ext);
@@ -137,41 +140,42 @@ void node_free(struct node *inode, struct mem *mem)
 }
 
 /* Returns whether the existing allocation can store `bytes` without wasting half of its size. */
-static bool fits(const struct node *inode, size_t bytes)
+static bool fits(const struct inode *inode, size_t bytes)
 {
     size_t usable = malloc_usable_size((void *)inode);
     return bytes <= usable && bytes > usable / 2;
 }
 
 /* Copies `inode` to `into`, which may be the same address, with a new name, extension or inline length. */
-static void write_layout(struct node *into, const struct node *inode, struct bytes name, struct node_ext *ext,
+static void write_layout(struct inode *into, const struct inode *inode, struct bytes name, struct inode_ext *ext,
                          size_t inline_len)
 {
     char value[INLINE_BYTES_MAX];
     size_t keep = inline_len < inode->inline_len ? inline_len : inode->inline_len;
-    memcpy(value, node_inline(inode), keep);
+    memcpy(value, inode_inline(inode), keep);
     if (into != inode)
-        memcpy(into, inode, offsetof(struct node, dentry) + offsetof(struct dentry, name));
+        memcpy(into, inode, offsetof(struct inode, dentry) + offsetof(struct dentry, name));
     if (name.len)
         memmove(into->dentry.name, name.data, name.len);
     into->dentry.name_len = (uint8_t)name.len;
     into->inline_len = (uint8_t)inline_len;
     if (ext) {
-        into->flags |= NODE_EXT;
+        into->flags |= INODE_EXT;
         memcpy(into->dentry.name + name.len, &ext, sizeof ext);
     }
-    memcpy(node_inline(into), value, keep);
+    memcpy(inode_inline(into), value, keep);
 }
 
-static struct node *resize(struct node *inode, struct mem *mem, struct bytes name, struct node_ext *ext,
-                           size_t inline_len)
+static struct inode *resize(struct inode *inode, struct mem *mem, struct bytes name, struct inode_ext *ext,
+                            size_t inline_len)
 {
-    size_t bytes = node_bytes(name.len, ext, inline_len);
+    size_t bytes = inode_bytes(name.len, ext, inline_len);
     /* Reallocation has to update every link. A file with many links is therefore reallocated at most once more, with
      * space for the largest inline value. */
-    bool is_pinned = ext && !node_is_dir(inode) && ext->nlink > MOVABLE_LINKS_MAX;
+    bool is_pinned = ext && !inode_is_dir(inode) && ext->nlink > MOVABLE_LINKS_MAX;
     bool stays = is_pinned ? bytes <= malloc_usable_size(inode) : fits(inode, bytes);
-    struct node *into = stays ? inode : mem_alloc(mem, is_pinned ? node_bytes(name.len, ext, INLINE_BYTES_MAX) : bytes);
+    struct inode *into =
+        stays ? inode : mem_alloc(mem, is_pinned ? inode_bytes(name.len, ext, INLINE_BYTES_MAX) : bytes);
     if (!into)
         return NULL;
     write_layout(into, inode, name, ext, inline_len);
@@ -180,7 +184,7 @@ static struct node *resize(struct node *inode, struct mem *mem, struct bytes nam
     return into;
 }
 
-struct node *node_reshape(struct node *inode, struct mem *mem, struct bytes name, size_t inline_len)
+struct inode *inode_reshape(struct inode *inode, struct mem *mem, struct bytes name, size_t inline_len)
 {
     CHECK(name.len <= NAME_BYTES_MAX && inline_len <= INLINE_BYTES_MAX);
     if (name.len == inode->dentry.name_len && inline_len == inode->inline_len) {
@@ -188,29 +192,29 @@ struct node *node_reshape(struct node *inode, struct mem *mem, struct bytes name
             memmove(inode->dentry.name, name.data, name.len);
         return inode;
     }
-    return resize(inode, mem, name, node_ext(inode), inline_len);
+    return resize(inode, mem, name, inode_ext(inode), inline_len);
 }
 
-struct node *node_extend(struct node *inode, struct mem *mem)
+struct inode *inode_extend(struct inode *inode, struct mem *mem)
 {
-    if (inode->flags & NODE_EXT)
+    if (inode->flags & INODE_EXT)
         return inode;
-    struct node_ext *ext = mem_calloc(mem, sizeof *ext);
+    struct inode_ext *ext = mem_calloc(mem, sizeof *ext);
     if (!ext)
         return NULL;
-    ext->ctime_ns = node_ctime_ns(inode);
-    ext->atime_ns = node_atime_ns(inode);
-    ext->nlink = node_nlink(inode);
-    struct node *moved = resize(inode, mem, dentry_name(&inode->dentry), ext, inode->inline_len);
+    ext->ctime_ns = inode_ctime_ns(inode);
+    ext->atime_ns = inode_atime_ns(inode);
+    ext->nlink = inode_nlink(inode);
+    struct inode *moved = resize(inode, mem, dentry_name(&inode->dentry), ext, inode->inline_len);
     if (!moved)
         mem_free(mem, ext);
     return moved;
 }
 
-struct node *node_copy(const struct node *inode, struct mem *mem, struct node *dir, struct bytes name)
+struct inode *inode_copy(const struct inode *inode, struct mem *mem, struct inode *dir, struct bytes name)
 {
-    struct node_ext *ext = node_ext(inode);
-    struct node *copy = mem_alloc(mem, node_bytes(name.len, ext, inode->inline_len));
+    struct inode_ext *ext = inode_ext(inode);
+    struct inode *copy = mem_alloc(mem, inode_bytes(name.len, ext, inode->inline_len));
     if (!copy)
         return NULL;
     write_layout(copy, inode, name, ext, inode->inline_len);
@@ -218,15 +222,15 @@ struct node *node_copy(const struct node *inode, struct mem *mem, struct node *d
     return copy;
 }
 
-struct link *link_new(struct mem *mem, struct node *inode, struct node *dir, struct bytes name)
+struct inode_link *inode_link_new(struct mem *mem, struct inode *inode, struct inode *dir, struct bytes name)
 {
     CHECK(name.len <= NAME_BYTES_MAX);
-    size_t bytes = offsetof(struct link, dentry) + offsetof(struct dentry, name) + name.len +
-                   (node_is_dir(inode) ? 0 : sizeof(struct link **));
-    struct link *link = mem_alloc(mem, bytes > sizeof *link ? bytes : sizeof *link);
+    size_t bytes = offsetof(struct inode_link, dentry) + offsetof(struct dentry, name) + name.len +
+                   (inode_is_dir(inode) ? 0 : sizeof(struct inode_link **));
+    struct inode_link *link = mem_alloc(mem, bytes > sizeof *link ? bytes : sizeof *link);
     if (!link)
         return NULL;
-    *link = (struct link){.node = inode};
+    *link = (struct inode_link){.inode = inode};
     link->dentry.dir = dir;
     link->dentry.name_len = (uint8_t)name.len;
     link->dentry.kind = DENTRY_LINK;
@@ -234,13 +238,13 @@ struct link *link_new(struct mem *mem, struct node *inode, struct node *dir, str
     return link;
 }
 
-static void set_back_pointer(struct link *link, struct link **at)
+static void set_back_pointer(struct inode_link *link, struct inode_link **at)
 {
-    if (link && !node_is_dir(link->node))
+    if (link && !inode_is_dir(link->inode))
         memcpy(link->dentry.name + link->dentry.name_len, &at, sizeof at);
 }
 
-void link_insert(struct link **at, struct link *link)
+void inode_link_insert(struct inode_link **at, struct inode_link *link)
 {
     link->next = *at;
     *at = link;
@@ -248,10 +252,10 @@ void link_insert(struct link **at, struct link *link)
     set_back_pointer(link->next, &link->next);
 }
 
-void link_free(struct link *link, struct mem *mem)
+void inode_link_free(struct inode_link *link, struct mem *mem)
 {
-    struct link **at = &node_ext(link->node)->links;
-    if (!node_is_dir(link->node))
+    struct inode_link **at = &inode_ext(link->inode)->links;
+    if (!inode_is_dir(link->inode))
         memcpy(&at, link->dentry.name + link->dentry.name_len, sizeof at);
     CHECK(*at == link);
     *at = link->next;

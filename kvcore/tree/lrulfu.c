@@ -14,9 +14,9 @@ void lrulfu_init(struct lrulfu *lrulfu, enum lrulfu_kind kind)
     *lrulfu = (struct lrulfu){.kind = kind, .ticks = FIRST_TICK, .random = 0x9e3779b9u};
 }
 
-static unsigned get(const struct node *inode) { return inode->dentry.lrulfu; }
-static void set(struct node *inode, uint64_t value) { inode->dentry.lrulfu = value & LRULFU_MAX; }
-static unsigned age_of(const struct lrulfu *lrulfu, const struct node *inode)
+static unsigned get(const struct inode *inode) { return inode->dentry.lrulfu; }
+static void set(struct inode *inode, uint64_t value) { inode->dentry.lrulfu = value & LRULFU_MAX; }
+static unsigned age_of(const struct lrulfu *lrulfu, const struct inode *inode)
 {
     return (lrulfu->ticks - get(inode)) & LRULFU_MAX;
 }
@@ -30,14 +30,14 @@ bool lrulfu_one_in(struct lrulfu *lrulfu, unsigned period)
     return lrulfu->random % period == 0;
 }
 
-unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct node *inode)
+unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct inode *inode)
 {
     if (lrulfu->kind != LRULFU_LRU)
         return LRULFU_MAX - get(inode);
     return age_of(lrulfu, inode) < LRULFU_AGE_MAX ? age_of(lrulfu, inode) : LRULFU_AGE_MAX;
 }
 
-void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct node *inode, unsigned idleness)
+void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct inode *inode, unsigned idleness)
 {
     if (lrulfu->kind == LRULFU_LRU && age_of(lrulfu, inode) > idleness)
         set(inode, lrulfu->ticks - idleness);
@@ -45,20 +45,20 @@ void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct node *inode, unsign
         set(inode, LRULFU_MAX - idleness);
 }
 
-void lrulfu_decay(struct lrulfu *lrulfu, struct node *inode, unsigned period)
+void lrulfu_decay(struct lrulfu *lrulfu, struct inode *inode, unsigned period)
 {
     if (lrulfu->kind == LRULFU_LFU && get(inode) > 0 && lrulfu_one_in(lrulfu, period))
         set(inode, get(inode) - 1);
 }
 
-void lrulfu_reset(struct node *inode) { set(inode, LRULFU_INITIAL); }
+void lrulfu_reset(struct inode *inode) { set(inode, LRULFU_INITIAL); }
 
-static void update_ancestors(const struct lrulfu *lrulfu, const struct node *inode)
+static void update_ancestors(const struct lrulfu *lrulfu, const struct inode *inode)
 {
     unsigned idleness = lrulfu_idleness(lrulfu, inode), left = NAMES_MAX;
-    for (const struct dentry *name = node_first_dentry(inode); name && left--; name = node_next_dentry(name))
+    for (const struct dentry *name = inode_first_dentry(inode); name && left--; name = inode_next_dentry(name))
         for (const struct dentry *up = name; up && lrulfu_idleness(lrulfu, up->dir) > idleness;
-             up = node_dir_dentry(up->dir))
+             up = inode_dir_dentry(up->dir))
             lrulfu_cap_idleness(lrulfu, up->dir, idleness);
 }
 
@@ -70,7 +70,7 @@ static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
     if (!tick_ends && lrulfu->used % AGING_BATCH)
         return;
     for (uint64_t left = 2 * ((lrulfu->used - 1) % AGING_BATCH + 1); left > 0; left--) {
-        struct node *inode = tree_cursor_next(tree, &lrulfu->aging);
+        struct inode *inode = tree_cursor_next(tree, &lrulfu->aging);
         if (inode)
             lrulfu_cap_idleness(lrulfu, inode, LRULFU_AGE_MAX);
     }
@@ -80,7 +80,7 @@ static void count_use(struct lrulfu *lrulfu, const struct tree *tree)
     }
 }
 
-void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode)
+void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode)
 {
     if (lrulfu->kind == LRULFU_NONE)
         return;
@@ -91,7 +91,7 @@ void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct
         count_use(lrulfu, tree);
 }
 
-void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode)
+void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode)
 {
     if (lrulfu->kind == LRULFU_LRU && age_of(lrulfu, inode) > 0) {
         lrulfu_record_create(lrulfu, tree, inode);

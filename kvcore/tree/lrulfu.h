@@ -31,18 +31,18 @@ struct lrulfu {
 void lrulfu_init(struct lrulfu *lrulfu, enum lrulfu_kind kind);
 
 /* Record that an inode was created or accessed. Both are cheap, and do nothing with LRULFU_NONE. */
-void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode);
-void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct node *inode);
+void lrulfu_record_create(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode);
+void lrulfu_record_access(struct lrulfu *lrulfu, const struct tree *tree, struct inode *inode);
 
 /* Returns the inode's idleness, from 0 to LRULFU_MAX; the highest is evicted first. For LRU it is the age in ticks. */
-unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct node *inode);
+unsigned lrulfu_idleness(const struct lrulfu *lrulfu, const struct inode *inode);
 /* Lowers the inode's idleness to at most `idleness`. */
-void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct node *inode, unsigned idleness);
+void lrulfu_cap_idleness(const struct lrulfu *lrulfu, struct inode *inode, unsigned idleness);
 
 /* LFU only: decrements the counter with probability 1/period. */
-void lrulfu_decay(struct lrulfu *lrulfu, struct node *inode, unsigned period);
+void lrulfu_decay(struct lrulfu *lrulfu, struct inode *inode, unsigned period);
 /* LFU only: resets the counter to that of a new inode. */
-void lrulfu_reset(struct node *inode);
+void lrulfu_reset(struct inode *inode);
 /* Returns true with probability 1/period. */
 bool lrulfu_one_in(struct lrulfu *lrulfu, unsigned period);
 

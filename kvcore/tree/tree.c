@@ -22,20 +22,21 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
     tree->hash_seed = hash_seed;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 1;
-    struct node *root = node_new(&tree->mem, ROOT_ID, (uint16_t)(S_IFDIR | (root_mode & 07777)), (struct bytes){0}, 0);
+    struct inode *root =
+        inode_new(&tree->mem, ROOT_ID, (uint16_t)(S_IFDIR | (root_mode & 07777)), (struct bytes){0}, 0);
     if (!root)
         goto err_tree;
     root->uid = root_uid;
     root->gid = root_gid;
     root->mtime_ns = root->btime_ns = time_ns;
-    struct node *extended = node_extend(root, &tree->mem);
+    struct inode *extended = inode_extend(root, &tree->mem);
     if (!extended)
         goto err_root;
     root = extended;
-    root->flags |= NODE_LINKED;
-    node_ext(root)->nlink = 2;
-    node_ext(root)->dir = dir_new(&tree->mem, hash_seed);
-    if (!node_ext(root)->dir)
+    root->flags |= INODE_LINKED;
+    inode_ext(root)->nlink = 2;
+    inode_ext(root)->dir = dir_new(&tree->mem, hash_seed);
+    if (!inode_ext(root)->dir)
         goto err_root;
     tree->slots[0].next_sequence = ROOT_ID + 1;
     tree->root = root;
@@ -43,7 +44,7 @@ struct tree *tree_new(uint64_t hash_seed, uint32_t root_uid, uint32_t root_gid, 
     return tree;
 
 err_root:
-    node_free(root, &tree->mem);
+    inode_free(root, &tree->mem);
 err_tree:
     free(tree->path);
     free(tree);
@@ -51,15 +52,15 @@ err_tree:
 }
 
 /* Frees an inode and its links, without removing them from their directories. */
-static void free_with_links(struct tree *tree, struct node *inode)
+static void free_with_links(struct tree *tree, struct inode *inode)
 {
-    struct node_ext *ext = node_ext(inode);
+    struct inode_ext *ext = inode_ext(inode);
     while (ext && ext->links) {
-        struct link *link = ext->links;
+        struct inode_link *link = ext->links;
         ext->links = link->next;
         mem_free(&tree->mem, link);
     }
-    node_free(inode, &tree->mem);
+    inode_free(inode, &tree->mem);
 }
 
 void tree_free(struct tree *tree)
@@ -68,7 +69,7 @@ void tree_free(struct tree *tree)
         return;
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         uint64_t sequence;
-        struct node *inode;
+        struct inode *inode;
         for (uint64_t from = 0; (inode = tree_next(tree, slot, from, &sequence)); from = sequence + 1)
             free_with_links(tree, inode);
     }
@@ -94,20 +95,20 @@ void tree_skip_ids(struct tree *tree, uint64_t sequence)
     tree->first_sequence = sequence > tree->first_sequence ? sequence : tree->first_sequence;
 }
 
-struct node *tree_lookup(const struct node *dir, struct bytes name)
+struct inode *tree_lookup(const struct inode *dir, struct bytes name)
 {
-    struct dentry *dentry = dir_find(node_dir(dir), name);
-    return dentry ? dentry_node(dentry) : NULL;
+    struct dentry *dentry = dir_find(inode_dir(dir), name);
+    return dentry ? dentry_inode(dentry) : NULL;
 }
 
-struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor)
+struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor)
 {
     for (; cursor->slot < SLOTS; *cursor = (struct tree_cursor){.slot = cursor->slot + 1}) {
         const struct tree_slot *slot = &tree->slots[cursor->slot];
         if (!slot->inodes.count && cursor->slot != id_slot(ROOT_ID))
             continue;
         uint64_t sequence;
-        struct node *inode = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
+        struct inode *inode = tree_next(tree, cursor->slot, cursor->sequence, &sequence);
         cursor->end = cursor->end ? cursor->end : slot->next_sequence;
         if (inode && sequence < cursor->end) {
             cursor->sequence = sequence + 1;
@@ -118,13 +119,13 @@ struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *curso
     return NULL;
 }
 
-const struct dentry *tree_next_in_subtree(const struct node *top, const struct dentry *name)
+const struct dentry *tree_next_in_subtree(const struct inode *top, const struct dentry *name)
 {
     struct dentry *next;
-    if (node_is_dir(dentry_node(name)) && dir_list(node_dir(dentry_node(name)), (struct bytes){0}, &next, 1))
+    if (inode_is_dir(dentry_inode(name)) && dir_list(inode_dir(dentry_inode(name)), (struct bytes){0}, &next, 1))
         return next;
-    for (; dentry_node(name) != top; name = node_dir_dentry(name->dir))
-        if (dir_list(node_dir(name->dir), dentry_name(name), &next, 1))
+    for (; dentry_inode(name) != top; name = inode_dir_dentry(name->dir))
+        if (dir_list(inode_dir(name->dir), dentry_name(name), &next, 1))
             return next;
     return NULL;
 }
@@ -141,12 +142,12 @@ uint64_t tree_next_sequence(const struct tree *tree)
  * "x/" is treated as "x/.", so it must be a directory. With a cache, advances *dir over the target's leading
  * directories. */
 static int expand_symlink(const struct tree *tree, struct walk_cache *cache, struct lookup_result *result,
-                          const struct node *link, struct node **dir, struct bytes *rest)
+                          const struct inode *link, struct inode **dir, struct bytes *rest)
 {
     struct bytes target;
     uint64_t len;
     size_t count = tree_value(link, 0, SYMLINK_BYTES_MAX, &target, 1, &len);
-    CHECK(count == 1 && len == node_size(link));
+    CHECK(count == 1 && len == inode_size(link));
     if (target.data[0] == '/')
         return -EXDEV;
     if (rest->len == 0 && target.data[len - 1] == '/')
@@ -176,7 +177,7 @@ static inline int call_hook(struct tree_walk_hook *hook, enum tree_step step, st
 /* Consumes *rest up to and including the next ordinary name. Returns 1, or 0 at the end. Handles the empty, "." and
  * ".." components that a symlink's target may contain. Returns -EXDEV for ".." in the root, which on a mount would lead
  * to the underlying file system. */
-static int next_name(const struct tree *tree, struct tree_walk_hook *hook, struct node **dir, struct bytes *rest,
+static int next_name(const struct tree *tree, struct tree_walk_hook *hook, struct inode **dir, struct bytes *rest,
                      struct bytes *ret_name)
 {
     struct bytes name;
@@ -192,15 +193,15 @@ static int next_name(const struct tree *tree, struct tree_walk_hook *hook, struc
         int rc = call_hook(hook, TREE_STEP_UP, name);
         if (rc < 0)
             return rc;
-        *dir = node_dir_dentry(*dir)->dir;
+        *dir = inode_dir_dentry(*dir)->dir;
     }
     return 0;
 }
 
 /* Fills the result for a directory that was not reached by its name: the root, or "x/.." in a symlink. */
-static void set_dir_result(const struct tree *tree, struct node *dir, struct lookup_result *result)
+static void set_dir_result(const struct tree *tree, struct inode *dir, struct lookup_result *result)
 {
-    const struct dentry *dentry = dir == tree->root ? NULL : node_dir_dentry(dir);
+    const struct dentry *dentry = dir == tree->root ? NULL : inode_dir_dentry(dir);
     result->inode = dir;
     result->expired = NULL;
     result->dir = dentry ? dentry->dir : NULL;
@@ -232,7 +233,7 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
                 struct walk_cache *cache, struct bytes key, bool follow, int64_t now_ns,
                 struct lookup_result *ret_result)
 {
-    struct node *dir = tree->root;
+    struct inode *dir = tree->root;
     struct bytes rest = key, name;
     unsigned followed = 0;
     size_t key_left = key.len; /* trailing bytes of `rest` that come from the key, as of the last symlink */
@@ -249,8 +250,8 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
             ret_result->rest = rest;
             return KV_DETOUR;
         }
-        struct node *inode = tree_lookup(dir, name), *expired = NULL;
-        if (inode && node_has_expired(inode, now_ns)) {
+        struct inode *inode = tree_lookup(dir, name), *expired = NULL;
+        if (inode && inode_has_expired(inode, now_ns)) {
             expired = inode;
             inode = NULL;
         }
@@ -276,7 +277,7 @@ static int walk(const struct tree *tree, const struct slot_set *slots, struct tr
             ret_result->rest = rest;
             return 0;
         }
-        if (!node_is_dir(inode))
+        if (!inode_is_dir(inode))
             return -ENOTDIR;
         dir = inode;
         if (cache && followed && rest.len == key_left)
@@ -301,16 +302,16 @@ int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct b
 
 void tree_prefetch(const struct tree *tree, struct bytes key, unsigned steps_left)
 {
-    const struct node *dir = tree->root;
+    const struct inode *dir = tree->root;
     for (;;) {
         const char *slash = key.len ? memchr(key.data, '/', key.len) : NULL;
         if (!slash) {
-            dir_prefetch(node_dir(dir), key, steps_left);
+            dir_prefetch(inode_dir(dir), key, steps_left);
             return;
         }
         struct bytes name = bytes_make(key.data, (size_t)(slash - key.data));
-        const struct node *inode = tree_lookup(dir, name);
-        if (!inode || !node_is_dir(inode))
+        const struct inode *inode = tree_lookup(dir, name);
+        if (!inode || !inode_is_dir(inode))
             return;
         dir = inode;
         key = bytes_make(slash + 1, key.len - name.len - 1);
@@ -325,50 +326,50 @@ static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
     return key_slot(name);
 }
 
-static unsigned slot_of_entry(const struct tree *tree, const struct node *dir, struct bytes name)
+static unsigned slot_of_entry(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
     return path->top == tree->root ? slot_of_path(path, name) : id_slot(path->top->id);
 }
 
-uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name)
+uint64_t tree_next_id(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     unsigned slot = slot_of_entry(tree, dir, name);
     uint64_t next = tree->slots[slot].next_sequence;
     return id_make(slot, next > tree->first_sequence ? next : tree->first_sequence);
 }
 
-bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes name)
+bool tree_key_fits(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     return dir_path_of(tree, dir)->len + name.len <= KEY_BYTES_MAX;
 }
 
-unsigned tree_slot_of(const struct tree *tree, const struct node *inode)
+unsigned tree_slot_of(const struct tree *tree, const struct inode *inode)
 {
-    const struct dentry *dentry = node_first_dentry(inode);
+    const struct dentry *dentry = inode_first_dentry(inode);
     return dentry ? slot_of_entry(tree, dentry->dir, dentry_name(dentry)) : id_slot(inode->id);
 }
 
-int tree_entry_slot(const struct tree *tree, const struct node *dir, struct bytes name)
+int tree_entry_slot(const struct tree *tree, const struct inode *dir, struct bytes name)
 {
     const struct dir_path *path = dir_path_of(tree, dir);
     return path->top == tree->root ? (int)slot_of_path(path, name) : -1;
 }
 
-int tree_inode_slot(const struct tree *tree, const struct node *inode)
+int tree_inode_slot(const struct tree *tree, const struct inode *inode)
 {
     int slot = -1;
-    for (const struct dentry *name = node_first_dentry(inode); name && slot < 0; name = node_next_dentry(name))
+    for (const struct dentry *name = inode_first_dentry(inode); name && slot < 0; name = inode_next_dentry(name))
         slot = tree_entry_slot(tree, name->dir, dentry_name(name));
     return slot;
 }
 
-int tree_key_of(const struct node *inode, char *out)
+int tree_key_of(const struct inode *inode, char *out)
 {
     char reversed[KEY_BYTES_MAX + 1]; /* filled from the end */
     size_t at = sizeof reversed;
-    const struct dentry *dentry = node_first_dentry(inode);
-    for (; dentry; inode = dentry->dir, dentry = node_dir_dentry(inode)) {
+    const struct dentry *dentry = inode_first_dentry(inode);
+    for (; dentry; inode = dentry->dir, dentry = inode_dir_dentry(inode)) {
         if (at < (size_t)dentry->name_len + 1)
             return -ENAMETOOLONG;
         liveness_report(LIVENESS_COMPONENT_BYTES);
@@ -385,51 +386,51 @@ int tree_key_of(const struct node *inode, char *out)
     return (int)len;
 }
 
-size_t tree_value(const struct node *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
+size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes)
 {
-    if (inode->flags & NODE_ROPE)
-        return rope_pieces(&node_ext(inode)->rope, offset, length, pieces, max, ret_bytes);
+    if (inode->flags & INODE_ROPE)
+        return rope_pieces(&inode_ext(inode)->rope, offset, length, pieces, max, ret_bytes);
     *ret_bytes = 0;
     if (offset >= inode->inline_len || length == 0)
         return 0;
     CHECK(max > 0);
     uint64_t left = inode->inline_len - offset;
     *ret_bytes = length < left ? length : left;
-    pieces[0] = (struct bytes){node_inline(inode) + offset, *ret_bytes};
+    pieces[0] = (struct bytes){inode_inline(inode) + offset, *ret_bytes};
     return 1;
 }
 
-int tree_seek(const struct node *inode, uint64_t offset, bool hole, uint64_t *ret_offset)
+int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *ret_offset)
 {
-    if (inode->flags & NODE_ROPE)
-        return rope_seek(&node_ext(inode)->rope, offset, hole, ret_offset);
+    if (inode->flags & INODE_ROPE)
+        return rope_seek(&inode_ext(inode)->rope, offset, hole, ret_offset);
     if (offset >= inode->inline_len)
         return -ENXIO;
     *ret_offset = hole ? inode->inline_len : offset;
     return 0;
 }
 
-uint64_t tree_set_cost(const struct node *inode, uint64_t length)
+uint64_t tree_set_cost(const struct inode *inode, uint64_t length)
 {
-    uint64_t before = inode->flags & NODE_ROPE ? rope_memory_bytes(&node_ext(inode)->rope, false) : inode->inline_len;
-    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + node_ext_cost(inode) : length;
+    uint64_t before = inode->flags & INODE_ROPE ? rope_memory_bytes(&inode_ext(inode)->rope, false) : inode->inline_len;
+    uint64_t after = length > INLINE_BYTES_MAX ? rope_cost(length) + inode_ext_cost(inode) : length;
     return after > before ? after - before : 0;
 }
 
-uint64_t tree_write_cost(const struct node *inode, uint64_t offset, uint64_t length)
+uint64_t tree_write_cost(const struct inode *inode, uint64_t offset, uint64_t length)
 {
     if (length == 0 || offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return 0; /* nothing will be written */
-    if (inode->flags & NODE_ROPE)
-        return rope_write_cost(&node_ext(inode)->rope, offset, length);
+    if (inode->flags & INODE_ROPE)
+        return rope_write_cost(&inode_ext(inode)->rope, offset, length);
     uint64_t end = offset + length;
     if (end > INLINE_BYTES_MAX)
-        return rope_write_cost(&(struct rope){0}, offset, length) + node_ext_cost(inode);
+        return rope_write_cost(&(struct rope){0}, offset, length) + inode_ext_cost(inode);
     return end > inode->inline_len ? end - inode->inline_len : 0;
 }
 
-uint64_t tree_truncate_cost(const struct node *inode, uint64_t offset)
+uint64_t tree_truncate_cost(const struct inode *inode, uint64_t offset)
 {
-    return inode->flags & NODE_ROPE ? rope_truncate_cost(&node_ext(inode)->rope, offset) : 0;
+    return inode->flags & INODE_ROPE ? rope_truncate_cost(&inode_ext(inode)->rope, offset) : 0;
 }

@@ -15,7 +15,7 @@
  * - Every dentry in a directory refers to an inode that has this dentry among its names.
  * - nlink is the number of names. For a directory it is 2 plus the number of subdirectories, or 0 if unlinked.
  * - An unlinked inode has a hold and no expiry time.
- * - The expiry heaps contain exactly the inodes with NODE_EXPIRES.
+ * - The expiry heaps contain exactly the inodes with INODE_EXPIRES.
  */
 #ifndef KV_TREE_TREE_H
 #define KV_TREE_TREE_H
@@ -39,7 +39,7 @@ struct tree {
     uint64_t hash_seed;
     uint64_t base_sequence;  /* lower bound for the sequence number of every inode except the root */
     uint64_t first_sequence; /* lower bound for the sequence numbers of new inodes */
-    struct node *root;
+    struct inode *root;
     uint64_t inode_count;
     struct expiry expiry;
     bool has_settings;         /* some directory has, or once had, a policy setting (dir_policy.h) */
@@ -66,9 +66,9 @@ void tree_skip_ids(struct tree *tree, uint64_t sequence);
 uint64_t tree_next_sequence(const struct tree *tree);
 
 /* Returns the inode with this id, whether linked or not, or NULL if there is none. */
-struct node *tree_find(const struct tree *tree, uint64_t id);
+struct inode *tree_find(const struct tree *tree, uint64_t id);
 /* Returns the first inode of this origin slot with a sequence number >= `from`, or NULL if there is none. */
-struct node *tree_next(const struct tree *tree, unsigned slot, uint64_t from, uint64_t *ret_sequence);
+struct inode *tree_next(const struct tree *tree, unsigned slot, uint64_t from, uint64_t *ret_sequence);
 
 /* A cursor over all inodes, ordered by slot and sequence number. A zeroed cursor is at the start. */
 struct tree_cursor {
@@ -78,21 +78,21 @@ struct tree_cursor {
 };
 
 /* Returns the inode at the cursor, and advances the cursor. At the end, returns NULL and rewinds the cursor. */
-struct node *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor);
+struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *cursor);
 
 /* Returns the dentry after `name` in a depth-first traversal of the directory `top`, or NULL at the end. The traversal
  * starts with top's own dentry. */
-const struct dentry *tree_next_in_subtree(const struct node *top, const struct dentry *name);
+const struct dentry *tree_next_in_subtree(const struct inode *top, const struct dentry *name);
 
 /* Returns the inode with this name in `dir`, or NULL if there is none. */
-struct node *tree_lookup(const struct node *dir, struct bytes name);
+struct inode *tree_lookup(const struct inode *dir, struct bytes name);
 
 /* The result of resolving a key. */
 struct lookup_result {
-    struct node *inode;   /* NULL if `name` does not exist in `dir`, or has expired */
-    struct node *expired; /* the expired inode, if any, which must be removed before the name is reused */
-    struct node *dir;     /* the parent directory; NULL if the key resolves to the root */
-    struct bytes name;    /* the last component that was looked up */
+    struct inode *inode;   /* NULL if `name` does not exist in `dir`, or has expired */
+    struct inode *expired; /* the expired inode, if any, which must be removed before the name is reused */
+    struct inode *dir;     /* the parent directory; NULL if the key resolves to the root */
+    struct bytes name;     /* the last component that was looked up */
     /* the components after `name`; non-empty if an intermediate directory is missing */
     struct bytes rest;
     char path[2 * KEY_BYTES_MAX + 2]; /* buffer for `name` and `rest` after a symlink was followed */
@@ -145,36 +145,36 @@ int tree_bulk_begin(struct tree *tree);
 int tree_bulk_end(struct tree *tree);
 
 /* Returns the id for a new inode named `name` in `dir`: the key's hash slot, and that slot's next sequence number. */
-uint64_t tree_next_id(const struct tree *tree, const struct node *dir, struct bytes name);
+uint64_t tree_next_id(const struct tree *tree, const struct inode *dir, struct bytes name);
 
 /* Returns whether the key of `name` in `dir` is at most KEY_BYTES_MAX long. */
-bool tree_key_fits(const struct tree *tree, const struct node *dir, struct bytes name);
+bool tree_key_fits(const struct tree *tree, const struct inode *dir, struct bytes name);
 
 /* Returns the hash slot of the inode's first key, or the origin slot for the root and for unlinked inodes. */
-unsigned tree_slot_of(const struct tree *tree, const struct node *inode);
+unsigned tree_slot_of(const struct tree *tree, const struct inode *inode);
 
 /* tree_entry_slot returns the hash slot of the key of `name` in `dir`, which need not exist. tree_inode_slot returns
  * the hash slot of one of the inode's keys. Both return -1 if there is no path from the root, and the latter also for
  * the root itself. */
-int tree_entry_slot(const struct tree *tree, const struct node *dir, struct bytes name);
-int tree_inode_slot(const struct tree *tree, const struct node *inode);
+int tree_entry_slot(const struct tree *tree, const struct inode *dir, struct bytes name);
+int tree_inode_slot(const struct tree *tree, const struct inode *inode);
 
 /* Writes the key of the inode's first name to `out` (KEY_BYTES_MAX bytes), and returns its length. Returns -ENOENT if
  * the inode or an ancestor is unlinked, and -ENAMETOOLONG if renames have made the key too long. */
-int tree_key_of(const struct node *inode, char *out);
+int tree_key_of(const struct inode *inode, char *out);
 
 /* Reads the value of a file or symlink as up to `max` borrowed slices. See rope_pieces. */
-size_t tree_value(const struct node *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
+size_t tree_value(const struct inode *inode, uint64_t offset, uint64_t length, struct bytes *pieces, size_t max,
                   uint64_t *ret_bytes);
 
 /* Finds the next data or hole in a file. See rope_seek. */
-int tree_seek(const struct node *inode, uint64_t offset, bool hole, uint64_t *ret_offset);
+int tree_seek(const struct inode *inode, uint64_t offset, bool hole, uint64_t *ret_offset);
 
 /* Return the memory that replacing the value, writing to it, or truncating it at `offset` (see rope_truncate_cost)
  * would add. Used for admission control. */
-uint64_t tree_set_cost(const struct node *inode, uint64_t length);
-uint64_t tree_write_cost(const struct node *inode, uint64_t offset, uint64_t length);
-uint64_t tree_truncate_cost(const struct node *inode, uint64_t offset);
+uint64_t tree_set_cost(const struct inode *inode, uint64_t length);
+uint64_t tree_write_cost(const struct inode *inode, uint64_t offset, uint64_t length);
+uint64_t tree_truncate_cost(const struct inode *inode, uint64_t offset);
 
 /* Asserts all invariants. Slow; for tests. */
 void tree_verify(const struct tree *tree);

@@ -7,63 +7,63 @@ enum { PAGE = 64 };
 
 /* Verifies both indexes of a directory, and that each dentry is consistent with its inode. Returns the number of
  * subdirectories. */
-static uint32_t verify_dir(const struct tree *tree, const struct node *dir)
+static uint32_t verify_dir(const struct tree *tree, const struct inode *dir)
 {
     struct dentry *page[PAGE];
     uint32_t subdirs = 0;
     size_t seen = 0, count;
-    for (struct bytes after = {0}; (count = dir_list(node_dir(dir), after, page, PAGE));) {
+    for (struct bytes after = {0}; (count = dir_list(inode_dir(dir), after, page, PAGE));) {
         for (size_t i = 0; i < count; i++) {
             struct bytes name = dentry_name(page[i]);
             CHECK(!after.data || bytes_compare(after, name) < 0);
             CHECK(page[i]->dir == dir);
-            CHECK(dir_find(node_dir(dir), name) == page[i]);
-            struct node *inode = dentry_node(page[i]);
+            CHECK(dir_find(inode_dir(dir), name) == page[i]);
+            struct inode *inode = dentry_inode(page[i]);
             CHECK(tree_find(tree, inode->id) == inode);
-            CHECK(((inode->flags & NODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
-            subdirs += node_is_dir(inode);
+            CHECK(((inode->flags & INODE_LINKED) != 0) == (page[i]->kind == DENTRY_LINK));
+            subdirs += inode_is_dir(inode);
             after = name;
         }
         seen += count;
     }
-    CHECK(seen == dir_count(node_dir(dir)));
+    CHECK(seen == dir_count(inode_dir(dir)));
     struct dir_scan_entry found[PAGE];
-    for (uint64_t after = 0; (count = dir_scan(node_dir(dir), after, found, PAGE)); seen -= count)
+    for (uint64_t after = 0; (count = dir_scan(inode_dir(dir), after, found, PAGE)); seen -= count)
         after = found[count - 1].cookie;
     CHECK(seen == 0);
     return subdirs;
 }
 
 /* Verifies the inode's names, and returns their number. */
-static uint32_t verify_names(const struct node *inode)
+static uint32_t verify_names(const struct inode *inode)
 {
-    if (!(inode->flags & NODE_LINKED)) {
-        CHECK(!node_is_dir(inode) && inode->dentry.dir && node_nlink(inode) == 1);
-        CHECK(dir_find(node_dir(inode->dentry.dir), dentry_name(&inode->dentry)) == &inode->dentry);
+    if (!(inode->flags & INODE_LINKED)) {
+        CHECK(!inode_is_dir(inode) && inode->dentry.dir && inode_nlink(inode) == 1);
+        CHECK(dir_find(inode_dir(inode->dentry.dir), dentry_name(&inode->dentry)) == &inode->dentry);
         return 1;
     }
-    const struct node_ext *ext = node_ext(inode);
+    const struct inode_ext *ext = inode_ext(inode);
     uint32_t names = 0;
-    for (struct link *link = ext->links; link; link = link->next, names++) {
-        CHECK(link->node == inode);
-        CHECK(dir_find(node_dir(link->dentry.dir), dentry_name(&link->dentry)) == &link->dentry);
+    for (struct inode_link *link = ext->links; link; link = link->next, names++) {
+        CHECK(link->inode == inode);
+        CHECK(dir_find(inode_dir(link->dentry.dir), dentry_name(&link->dentry)) == &link->dentry);
     }
-    CHECK(node_is_dir(inode) ? names <= 1 : ext->nlink == names);
-    CHECK(names > 0 || inode->id == ROOT_ID || (ext->holds > 0 && !(inode->flags & NODE_EXPIRES)));
-    CHECK(names == 0 || !(inode->flags & NODE_TMPFILE));
+    CHECK(inode_is_dir(inode) ? names <= 1 : ext->nlink == names);
+    CHECK(names > 0 || inode->id == ROOT_ID || (ext->holds > 0 && !(inode->flags & INODE_EXPIRES)));
+    CHECK(names == 0 || !(inode->flags & INODE_TMPFILE));
     return names;
 }
 
-static void verify_inode(const struct tree *tree, const struct node *inode)
+static void verify_inode(const struct tree *tree, const struct inode *inode)
 {
-    struct node_ext *ext = node_ext(inode);
-    CHECK(!(inode->flags & (NODE_LINKED | NODE_ROPE | NODE_EXPIRES)) || ext);
-    if (node_is_dir(inode)) {
+    struct inode_ext *ext = inode_ext(inode);
+    CHECK(!(inode->flags & (INODE_LINKED | INODE_ROPE | INODE_EXPIRES)) || ext);
+    if (inode_is_dir(inode)) {
         uint32_t subdirs = verify_dir(tree, inode);
         CHECK(ext->nlink == (ext->links || inode->id == ROOT_ID ? 2 + subdirs : 0));
     }
-    if (inode->flags & NODE_EXPIRES) {
-        const struct expiry_heap *heap = node_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
+    if (inode->flags & INODE_EXPIRES) {
+        const struct expiry_heap *heap = inode_is_dir(inode) ? &tree->expiry.dirs : &tree->expiry.files;
         CHECK(ext->expiry_index < heap->count);
         CHECK(heap->entries[ext->expiry_index].id == inode->id);
         CHECK(heap->entries[ext->expiry_index].expires_ns == ext->expires_ns);
@@ -82,15 +82,15 @@ void tree_verify(const struct tree *tree)
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
         uint64_t sequence;
-        struct node *inode;
+        struct inode *inode;
         for (uint64_t from = 0; (inode = tree_next(tree, slot, from, &sequence)); from = sequence + 1) {
             CHECK(inode->id == id_make(slot, sequence));
             CHECK(sequence < in->next_sequence);
             verify_inode(tree, inode);
             names += verify_names(inode);
-            entries += node_is_dir(inode) ? dir_count(node_dir(inode)) : 0;
-            expiring += (inode->flags & NODE_EXPIRES) != 0;
-            expiring_dirs += inode->flags & NODE_EXPIRES && node_is_dir(inode);
+            entries += inode_is_dir(inode) ? dir_count(inode_dir(inode)) : 0;
+            expiring += (inode->flags & INODE_EXPIRES) != 0;
+            expiring_dirs += inode->flags & INODE_EXPIRES && inode_is_dir(inode);
             count++;
         }
     }

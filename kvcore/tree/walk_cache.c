@@ -35,21 +35,21 @@ void walk_cache_reset(struct walk_cache *cache, const struct slot_set *slots, in
 }
 
 /* Returns the directory that one component leads to, or NULL if the component must be left to the full walk. */
-static struct node *step(const struct walk_cache *cache, const struct tree *tree, struct node *dir, struct bytes name)
+static struct inode *step(const struct walk_cache *cache, const struct tree *tree, struct inode *dir, struct bytes name)
 {
     if (name.len == 0 || bytes_equal(name, bytes_of(".")))
         return dir;
     if (bytes_equal(name, bytes_of("..")))
-        return dir == tree->root ? NULL : node_dir_dentry(dir)->dir;
+        return dir == tree->root ? NULL : inode_dir_dentry(dir)->dir;
     if (name.len > NAME_BYTES_MAX || (cache->slots && dir == tree->root && !slot_set_has(cache->slots, key_slot(name))))
         return NULL;
-    struct node *inode = tree_lookup(dir, name);
-    return inode && node_is_dir(inode) && !node_has_expired(inode, cache->now_ns) ? inode : NULL;
+    struct inode *inode = tree_lookup(dir, name);
+    return inode && inode_is_dir(inode) && !inode_has_expired(inode, cache->now_ns) ? inode : NULL;
 }
 
 /* Skips leading components of `text`, but never the last. Returns the number of bytes skipped. */
 static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t link, struct bytes text,
-                   struct node **dir)
+                   struct inode **dir)
 {
     if (text.len < TEXT_BYTES_MIN ||
         (!cache->entries && !(cache->entries = calloc(1u << INDEX_BITS, sizeof *cache->entries))))
@@ -60,7 +60,7 @@ static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t l
     liveness_report(text.len);
     bool matches = entry->generation == cache->generation && entry->from == from && entry->link == link &&
                    (link || bytes_equal(entry->chunk, text));
-    struct node *to = matches ? tree_find(tree, entry->to) : NULL;
+    struct inode *to = matches ? tree_find(tree, entry->to) : NULL;
     if (to) {
         *dir = to;
         return entry->skipped_bytes;
@@ -68,13 +68,13 @@ static size_t skip(struct walk_cache *cache, const struct tree *tree, uint64_t l
     cache->misses++;
     *entry = (struct walk_cache_entry){.generation = cache->generation, .from = from, .link = link, .chunk = text};
     struct bytes rest = text, name;
-    for (struct node *next; key_next(&rest, &name) && rest.len && (next = step(cache, tree, *dir, name)); *dir = next)
+    for (struct inode *next; key_next(&rest, &name) && rest.len && (next = step(cache, tree, *dir, name)); *dir = next)
         entry->skipped_bytes = text.len - rest.len;
     entry->to = (*dir)->id;
     return entry->skipped_bytes;
 }
 
-void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct node **dir,
+void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct inode **dir,
                          struct bytes *rest)
 {
     for (size_t skipped = 1; skipped && rest->len > TEXT_BYTES_MIN;) {
@@ -86,8 +86,8 @@ void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, stru
     }
 }
 
-void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct node *link,
-                            struct node **dir, struct bytes *rest)
+void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct inode *link,
+                            struct inode **dir, struct bytes *rest)
 {
     size_t skipped = skip(cache, tree, link->id, *rest, dir);
     *rest = bytes_make(rest->data + skipped, rest->len - skipped);

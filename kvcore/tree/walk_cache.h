@@ -25,11 +25,11 @@ void walk_cache_close(struct walk_cache *cache);
 void walk_cache_reset(struct walk_cache *cache, const struct slot_set *slots, int64_t now_ns);
 
 /* Advances *dir and *rest over leading directories. *rest must be equal to a suffix of `key`, but may be a copy. */
-void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct node **dir,
+void walk_cache_skip_key(struct walk_cache *cache, const struct tree *tree, struct bytes key, struct inode **dir,
                          struct bytes *rest);
 
 /* Like walk_cache_skip_key, where *rest is the target of the symlink `link` in *dir. */
-void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct node *link,
-                            struct node **dir, struct bytes *rest);
+void walk_cache_skip_target(struct walk_cache *cache, const struct tree *tree, const struct inode *link,
+                            struct inode **dir, struct bytes *rest);
 
 #endif

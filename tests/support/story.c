@@ -68,7 +68,7 @@ static uint64_t mix(uint64_t sum, const void *bytes, size_t len)
 
 static uint64_t mix_number(uint64_t sum, uint64_t number) { return mix(sum, &number, sizeof number); }
 
-static uint64_t digest_node(uint64_t sum, const struct node *node)
+static uint64_t digest_node(uint64_t sum, const struct inode *node)
 {
     char key[KEY_BYTES_MAX];
     int key_len = tree_key_of(node, key);
@@ -76,19 +76,19 @@ static uint64_t digest_node(uint64_t sum, const struct node *node)
     sum = mix_number(sum, node->version);
     sum = mix_number(sum, (uint64_t)node->mtime_ns);
     sum = mix_number(sum, (uint64_t)node->btime_ns);
-    sum = mix_number(sum, (uint64_t)node_ctime_ns(node));
-    sum = mix_number(sum, (uint64_t)node_atime_ns(node));
-    sum = mix_number(sum, (uint64_t)node_expires_ns(node));
+    sum = mix_number(sum, (uint64_t)inode_ctime_ns(node));
+    sum = mix_number(sum, (uint64_t)inode_atime_ns(node));
+    sum = mix_number(sum, (uint64_t)inode_expires_ns(node));
     sum = mix_number(sum, node->uid);
     sum = mix_number(sum, node->gid);
     sum = mix_number(sum, node->mode);
-    sum = mix_number(sum, node_nlink(node));
-    sum = mix_number(sum, node_is_dir(node) ? 0 : node_size(node));
+    sum = mix_number(sum, inode_nlink(node));
+    sum = mix_number(sum, inode_is_dir(node) ? 0 : inode_size(node));
     if (key_len > 0)
         sum = mix(sum, key, (size_t)key_len);
     struct bytes pieces[8];
     uint64_t got, offset = 0;
-    for (size_t count; !node_is_dir(node) && (count = tree_value(node, offset, UINT32_MAX, pieces, 8, &got));) {
+    for (size_t count; !inode_is_dir(node) && (count = tree_value(node, offset, UINT32_MAX, pieces, 8, &got));) {
         for (size_t i = 0; i < count; i++)
             sum = mix(sum, pieces[i].data, pieces[i].len);
         offset += got;
@@ -99,7 +99,7 @@ static uint64_t digest_node(uint64_t sum, const struct node *node)
 uint64_t story_digest(const struct tree *tree)
 {
     uint64_t sum = tree->inode_count, sequence;
-    struct node *node;
+    struct inode *node;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         for (uint64_t from = 0; (node = tree_next(tree, slot, from, &sequence)); from = sequence + 1)
             sum = digest_node(sum, node);

@@ -16,68 +16,68 @@ static void dump_name(FILE *out, const char *what, const struct dentry *dentry)
     fprintf(out, " %s %" PRIx64 "/%.*s", what, dentry->dir->id, dentry->name_len, dentry->name);
 }
 
-static void dump_names(FILE *out, const struct node *node)
+static void dump_names(FILE *out, const struct inode *node)
 {
-    if (!(node->flags & NODE_LINKED)) {
+    if (!(node->flags & INODE_LINKED)) {
         dump_name(out, "name", &node->dentry);
         return;
     }
-    for (const struct link *link = node_ext(node)->links; link; link = link->next)
+    for (const struct inode_link *link = inode_ext(node)->links; link; link = link->next)
         dump_name(out, "name", &link->dentry);
 }
 
-static void dump_value(FILE *out, const struct node *node)
+static void dump_value(FILE *out, const struct inode *node)
 {
-    if (!(node->flags & NODE_ROPE)) {
-        fprintf(out, " inline %u %08x", node->inline_len, crc32c(0, node_inline(node), node->inline_len));
+    if (!(node->flags & INODE_ROPE)) {
+        fprintf(out, " inline %u %08x", node->inline_len, crc32c(0, inode_inline(node), node->inline_len));
         return;
     }
-    const struct rope *rope = &node_ext(node)->rope;
+    const struct rope *rope = &inode_ext(node)->rope;
     const struct chunk *chunk;
     fprintf(out, " rope %" PRIu64, rope->size);
     for (uint64_t number = 0; (chunk = rope_next_chunk(rope, number, &number)); number++)
         fprintf(out, " %" PRIu64 ":%u:%08x", number, chunk->length, crc32c(0, chunk->bytes, chunk->length));
 }
 
-static void dump_dir(FILE *out, const struct node *node)
+static void dump_dir(FILE *out, const struct inode *node)
 {
-    const struct dir *dir = node_dir(node);
+    const struct dir *dir = inode_dir(node);
     struct dentry *page[PAGE];
     struct dir_scan_entry found[PAGE];
     size_t count;
     for (uint64_t after = 0; (count = dir_scan(dir, after, found, PAGE)); after = found[count - 1].cookie)
         for (size_t i = 0; i < count; i++)
-            fprintf(out, "\n  %" PRIx64 " at %" PRIx64, dentry_node(found[i].dentry)->id, found[i].cookie);
+            fprintf(out, "\n  %" PRIx64 " at %" PRIx64, dentry_inode(found[i].dentry)->id, found[i].cookie);
 
     for (struct bytes after = {0}; (count = dir_list(dir, after, page, PAGE)); after = dentry_name(page[count - 1]))
         for (size_t i = 0; i < count; i++)
             fprintf(out, "\n  %.*s", page[i]->name_len, page[i]->name);
 }
 
-static void dump_xattrs(FILE *out, const struct node *node)
+static void dump_xattrs(FILE *out, const struct inode *node)
 {
     struct bytes name, value;
-    for (size_t at = 0; xattrs_next(node_ext(node)->xattrs, &at, &name, &value);)
+    for (size_t at = 0; xattrs_next(inode_ext(node)->xattrs, &at, &name, &value);)
         fprintf(out, " xattr %.*s=%zu:%08x", (int)name.len, name.data, value.len, crc32c(0, value.data, value.len));
 }
 
-static void dump_node(FILE *out, const struct node *node)
+static void dump_node(FILE *out, const struct inode *node)
 {
     fprintf(out, "%" PRIx64 " version %" PRIu64 " mode %o owner %u:%u nlink %u size %" PRIu64, node->id, node->version,
-            node->mode, node->uid, node->gid, node_nlink(node), node_size(node));
+            node->mode, node->uid, node->gid, inode_nlink(node), inode_size(node));
     fprintf(out, " m %" PRId64 " c %" PRId64 " a %" PRId64 " b %" PRId64 " expires %" PRId64, node->mtime_ns,
-            node_ctime_ns(node), node_atime_ns(node), node->btime_ns, node_expires_ns(node));
-    fprintf(out, " holds %u%s", node_ext(node) ? node_ext(node)->holds : 0,
-            node->flags & NODE_TMPFILE ? " unnamed" : "");
+            inode_ctime_ns(node), inode_atime_ns(node), node->btime_ns, inode_expires_ns(node));
+    fprintf(out, " holds %u%s", inode_ext(node) ? inode_ext(node)->holds : 0,
+            node->flags & INODE_TMPFILE ? " unnamed" : "");
     dump_names(out, node);
-    if (node_ext(node))
+    if (inode_ext(node))
         dump_xattrs(out, node);
-    if (node_is_dir(node))
+    if (inode_is_dir(node))
         dump_dir(out, node);
     else if (S_ISREG(node->mode) || S_ISLNK(node->mode))
         dump_value(out, node);
     else
-        fprintf(out, " rdev %" PRIx64, node_ext(node)->rdev);
+        fprintf(out, " rdev %" PRIx64, inode_ext(node)->rdev);
     fprintf(out, "\n");
 }
 
@@ -91,7 +91,7 @@ char *tree_dump(const struct tree *tree)
             tree->hash_seed, tree->base_sequence, tree->first_sequence, tree->inode_count);
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
-        const struct node *node;
+        const struct inode *node;
         if (in->next_sequence > 1)
             fprintf(out, "slot %u: %" PRIu64 "\n", slot, in->next_sequence);
         for (uint64_t at = 0; (node = tree_next(tree, slot, at, &at)); at++)

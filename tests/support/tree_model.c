@@ -109,7 +109,7 @@ static void free_node(struct model_node *node)
 void model_init(struct model *model, const struct tree *tree)
 {
     *model = (struct model){0};
-    const struct node *root = tree->root;
+    const struct inode *root = tree->root;
     struct model_node node = {.id = ROOT_ID, .mode = root->mode, .uid = root->uid, .gid = root->gid};
     node.mtime_ns = node.ctime_ns = node.atime_ns = node.btime_ns = root->btime_ns;
     node.expires_ns = INT64_MAX;

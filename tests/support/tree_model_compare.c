@@ -28,14 +28,14 @@ void model_follow(struct model *model, const struct tree *tree, const struct eff
     assert_int_equal(effect->ret_held, held);
 }
 
-static void compare_value(const struct node *node, const struct model_value *value)
+static void compare_value(const struct inode *node, const struct model_value *value)
 {
     uint64_t at = 0, got = 1;
-    if (node_is_dir(node)) {
-        assert_true(node_size(node) > 0 && node_stored_bytes(node) > 0); /* as ls shows it */
+    if (inode_is_dir(node)) {
+        assert_true(inode_size(node) > 0 && inode_stored_bytes(node) > 0); /* as ls shows it */
         return;
     }
-    assert_int_equal(node_size(node), value->len);
+    assert_int_equal(inode_size(node), value->len);
     for (; got; at += got) {
         struct bytes pieces[PIECES];
         size_t count = tree_value(node, at, UINT64_MAX, pieces, PIECES, &got);
@@ -46,12 +46,12 @@ static void compare_value(const struct node *node, const struct model_value *val
         assert_int_equal(sum, got);
     }
     assert_int_equal(at, value->len);
-    assert_true(node_stored_bytes(node) <= value->len + CHUNK_BYTES);
+    assert_true(inode_stored_bytes(node) <= value->len + CHUNK_BYTES);
 }
 
-static void compare_xattrs(const struct node *node, const struct model_node *expected)
+static void compare_xattrs(const struct inode *node, const struct model_node *expected)
 {
-    const struct xattrs *xattrs = node_ext(node) ? node_ext(node)->xattrs : NULL;
+    const struct xattrs *xattrs = inode_ext(node) ? inode_ext(node)->xattrs : NULL;
     struct bytes name, value;
     size_t walked = 0, count = 0, at = 0;
     while (xattrs_next(xattrs, &at, &name, &value))
@@ -97,7 +97,7 @@ static uint32_t expected_nlink(const struct model *model, const struct model_nod
 
 static void compare_node(const struct model *model, const struct tree *tree, const struct model_node *expected)
 {
-    const struct node *node = tree_find(tree, expected->id);
+    const struct inode *node = tree_find(tree, expected->id);
     assert_non_null(node);
     assert_int_equal(node->id, expected->id);
     assert_int_equal(node->version, expected->version);
@@ -106,16 +106,16 @@ static void compare_node(const struct model *model, const struct tree *tree, con
     assert_int_equal(node->gid, expected->gid);
     assert_int_equal(node->mtime_ns, expected->mtime_ns);
     assert_int_equal(node->btime_ns, expected->btime_ns);
-    assert_int_equal(node_ctime_ns(node), expected->ctime_ns);
-    assert_int_equal(node_atime_ns(node), expected->atime_ns);
-    assert_int_equal(node_expires_ns(node), expected->expires_ns);
-    assert_int_equal(node_nlink(node), expected_nlink(model, expected));
-    assert_int_equal(node_ext(node) ? node_ext(node)->holds : 0, expected->holds);
+    assert_int_equal(inode_ctime_ns(node), expected->ctime_ns);
+    assert_int_equal(inode_atime_ns(node), expected->atime_ns);
+    assert_int_equal(inode_expires_ns(node), expected->expires_ns);
+    assert_int_equal(inode_nlink(node), expected_nlink(model, expected));
+    assert_int_equal(inode_ext(node) ? inode_ext(node)->holds : 0, expected->holds);
     if (S_ISCHR(node->mode) || S_ISBLK(node->mode))
-        assert_int_equal(node_ext(node)->rdev, expected->rdev);
+        assert_int_equal(inode_ext(node)->rdev, expected->rdev);
     compare_value(node, &expected->value);
     compare_xattrs(node, expected);
-    if (node_nlink(node) == 0) {
+    if (inode_nlink(node) == 0) {
         char key[KEY_BYTES_MAX];
         assert_int_equal(tree_key_of(node, key), -ENOENT);
         assert_int_equal(tree_slot_of(tree, node), id_slot(node->id));
@@ -130,7 +130,7 @@ static void compare_name(const struct model *model, const struct tree *tree, con
     struct bytes path = bytes_of(expected->path);
     struct lookup_result place;
     char key[KEY_BYTES_MAX];
-    const struct node *node = tree_find(tree, expected->id);
+    const struct inode *node = tree_find(tree, expected->id);
     int len = tree_key_of(node, key);
     if (len < 0)
         assert_true(len == -ENAMETOOLONG || len == -ENOENT);
@@ -158,19 +158,19 @@ static int by_path(const void *a, const void *b)
 }
 
 /* All keys by walking the directories down from the root, as a listing sees them. */
-static size_t list_below(const struct tree *tree, const struct node *dir, const char *dir_path,
+static size_t list_below(const struct tree *tree, const struct inode *dir, const char *dir_path,
                          struct model_name *found, size_t count)
 {
     struct dentry *page[PAGE];
     size_t got;
-    for (struct bytes after = {0}; (got = dir_list(node_dir(dir), after, page, PAGE));) {
+    for (struct bytes after = {0}; (got = dir_list(inode_dir(dir), after, page, PAGE));) {
         for (size_t i = 0; i < got; i++) {
             after = dentry_name(page[i]);
-            const struct node *node = dentry_node(page[i]);
+            const struct inode *node = dentry_inode(page[i]);
             char *path;
             assert_true(asprintf(&path, "%s%s%.*s", dir_path, dir_path[0] ? "/" : "", (int)after.len, after.data) > 0);
             found[count++] = (struct model_name){path, node->id, false};
-            if (node_is_dir(node))
+            if (inode_is_dir(node))
                 count = list_below(tree, node, path, found, count);
         }
     }
@@ -212,7 +212,7 @@ static void compare_expiry(const struct model *model, const struct tree *tree)
     assert_int_equal(due != 0, earliest != INT64_MAX);
     if (!due)
         return;
-    assert_int_equal(node_expires_ns(tree_find(tree, due)), earliest);
+    assert_int_equal(inode_expires_ns(tree_find(tree, due)), earliest);
     assert_int_equal(expiry_due(tree, earliest), due);
     assert_int_equal(expiry_due(tree, earliest - 1), 0);
 }

@@ -120,8 +120,8 @@ static void random_creation(const struct tree *tree, struct chance *chance, cons
         len = len == 0 ? 1 : len > SYMLINK_BYTES_MAX ? SYMLINK_BYTES_MAX : len;
     effect->value = random_bytes(chance, len);
     effect->rdev = chance_next(chance);
-    const struct node *dir = tree_find(tree, effect->dir);
-    effect->id = dir && node_is_dir(dir) ? tree_next_id(tree, dir, effect->name) : chance_next(chance);
+    const struct inode *dir = tree_find(tree, effect->dir);
+    effect->id = dir && inode_is_dir(dir) ? tree_next_id(tree, dir, effect->name) : chance_next(chance);
 }
 
 /* Offsets past the limit come with every length; the others stay in reach of a flat array. */

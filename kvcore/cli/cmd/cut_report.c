@@ -36,7 +36,7 @@ static int append_name(const struct cut_report *report, struct buf *key, uint64_
 static int append_inode_key(const struct cut_report *report, struct buf *key, uint64_t id, unsigned depth)
 {
     const struct cut_dentry *dentry = radix_find(&report->dentries, id);
-    const struct node *inode = report->tree ? tree_find(report->tree, id) : NULL;
+    const struct inode *inode = report->tree ? tree_find(report->tree, id) : NULL;
     char found[KEY_BYTES_MAX];
     if (id == ROOT_ID)
         return 0;
@@ -62,8 +62,8 @@ static uint64_t hash_name(uint64_t dir, struct bytes name) { return XXH3_64bits_
 static uint64_t find_id(const struct cut_report *report, uint64_t dir, struct bytes name)
 {
     uint64_t id = (uintptr_t)radix_find(&report->ids, hash_name(dir, name));
-    const struct node *inode = id || !report->tree ? NULL : tree_find(report->tree, dir);
-    inode = inode && node_is_dir(inode) ? tree_lookup(inode, name) : NULL;
+    const struct inode *inode = id || !report->tree ? NULL : tree_find(report->tree, dir);
+    inode = inode && inode_is_dir(inode) ? tree_lookup(inode, name) : NULL;
     return inode ? inode->id : id;
 }
 

@@ -58,16 +58,16 @@ static char *put_bytes(char *at, struct bytes bytes)
     return at + bytes.len;
 }
 
-size_t image_bytes_max(const struct node *node)
+size_t image_bytes_max(const struct inode *node)
 {
-    const struct node_ext *ext = node_ext(node);
+    const struct inode_ext *ext = inode_ext(node);
     size_t bytes = 3 + NUMBERS * VARINT_BYTES_MAX + NAME_BYTES_MAX + INLINE_BYTES_MAX, at = 0;
     struct bytes name, value;
     if (!ext)
         return bytes;
     while (xattrs_next(ext->xattrs, &at, &name, &value))
         bytes += name.len + value.len + 2 * VARINT_BYTES_MAX;
-    return node->flags & NODE_LINKED ? bytes + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX : bytes;
+    return node->flags & INODE_LINKED ? bytes + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX : bytes;
 }
 
 static unsigned differs_of(const struct image_base *base, const struct inode_record *image, unsigned more)
@@ -127,9 +127,9 @@ static char *put_differs(char *at, unsigned differs, const struct image_base *ba
     return image->name_count == 1 ? put_bytes(at, image->name) : at;
 }
 
-static char *put_links(char *at, const struct link **next, uint64_t count)
+static char *put_links(char *at, const struct inode_link **next, uint64_t count)
 {
-    const struct link *link = *next;
+    const struct inode_link *link = *next;
     for (; count; count--, link = link->next)
         at = put_bytes(put_id(at, link->dentry.dir->id), dentry_name(&link->dentry));
     *next = link;
@@ -163,11 +163,11 @@ static char *put_xattrs(char *at, const struct xattrs *xattrs)
     return at;
 }
 
-char *image_put(char *at, struct image_base *base, const struct node *node, const struct inode_record *image,
-                const struct link **ret_next)
+char *image_put(char *at, struct image_base *base, const struct inode *node, const struct inode_record *image,
+                const struct inode_link **ret_next)
 {
     unsigned more = more_of(image), differs = differs_of(base, image, more);
-    *ret_next = more & MORE_NAMES && image->name_count ? node_ext(node)->links : NULL;
+    *ret_next = more & MORE_NAMES && image->name_count ? inode_ext(node)->links : NULL;
     *at++ = IMAGE_NODE;
     *at++ = (char)differs;
     if (more)
@@ -181,13 +181,13 @@ char *image_put(char *at, struct image_base *base, const struct node *node, cons
     set_base(base, image);
     if (*ret_next)
         at = put_links(at, ret_next, image->name_count < IMAGE_NAMES_MAX ? image->name_count : IMAGE_NAMES_MAX);
-    return more & MORE_XATTRS ? put_xattrs(at, node_ext(node)->xattrs) : at;
+    return more & MORE_XATTRS ? put_xattrs(at, inode_ext(node)->xattrs) : at;
 }
 
-char *image_put_names(char *at, const struct link **next)
+char *image_put_names(char *at, const struct inode_link **next)
 {
     uint64_t count = 0;
-    for (const struct link *link = *next; link && count < IMAGE_NAMES_MAX; link = link->next)
+    for (const struct inode_link *link = *next; link && count < IMAGE_NAMES_MAX; link = link->next)
         count++;
     *at++ = IMAGE_NAMES;
     return put_links(put_varint(at, count), next, count);

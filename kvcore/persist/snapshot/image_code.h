@@ -31,14 +31,14 @@ struct image_base {
 };
 
 /* The most bytes that image_put writes for this node. */
-size_t image_bytes_max(const struct node *node);
+size_t image_bytes_max(const struct inode *node);
 /* Writes a node with up to IMAGE_NAMES_MAX names; *ret_next is the first name left out. Returns the address behind the
  * record. */
-char *image_put(char *at, struct image_base *base, const struct node *node, const struct inode_record *image,
-                const struct link **ret_next);
+char *image_put(char *at, struct image_base *base, const struct inode *node, const struct inode_record *image,
+                const struct inode_link **ret_next);
 /* Writes up to IMAGE_NAMES_MAX more names from *next on. Takes at most 2 bytes, and IMAGE_NAME_BYTES_MAX for each
  * name. */
-char *image_put_names(char *at, const struct link **next);
+char *image_put_names(char *at, const struct inode_link **next);
 /* Writes the part of a chunk's record before its bytes: at most IMAGE_CHUNK_HEAD_MAX. */
 char *image_put_chunk_head(char *at, uint64_t id, uint64_t number, size_t length);
 

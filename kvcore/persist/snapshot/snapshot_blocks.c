@@ -179,10 +179,10 @@ int blocks_put_slots(struct blocks *blocks, const uint64_t next_sequence[SLOTS],
     return 0;
 }
 
-int blocks_put_node(struct blocks *blocks, const struct node *node)
+int blocks_put_node(struct blocks *blocks, const struct inode *node)
 {
     struct inode_record image;
-    const struct link *more;
+    const struct inode_link *more;
     char *at = make_room(blocks, image_bytes_max(node));
     if (!at)
         return blocks->error;

@@ -76,7 +76,7 @@ void blocks_begin_notes(struct blocks *blocks);
 int blocks_put_notes(struct blocks *blocks, struct bytes notes);
 void blocks_end_notes(struct blocks *blocks);
 /* Adds a node with its names. The caller adds the chunks of a rope. */
-int blocks_put_node(struct blocks *blocks, const struct node *node);
+int blocks_put_node(struct blocks *blocks, const struct inode *node);
 /* Adds a chunk, with a reference of its own. */
 int blocks_put_chunk(struct blocks *blocks, uint64_t id, uint64_t number, struct chunk *chunk);
 /* Closes the last block and adds the final one. */

@@ -10,26 +10,26 @@ enum { AHEAD = 16, SKIP_BYTES = 16 };
 /* --- saving --- */
 
 /* Adds the whole value if it is short; the walk adds longer ones later. */
-static int put_short_value(struct walk *walk, const struct node *node)
+static int put_short_value(struct walk *walk, const struct inode *node)
 {
-    const struct rope *rope = &node_ext(node)->rope;
+    const struct rope *rope = &inode_ext(node)->rope;
     return !rope->chunked && rope->block ? blocks_put_chunk(walk->blocks, node->id, 0, rope->block) : 0;
 }
 
-static bool has_rope(const struct node *node) { return node->flags & NODE_ROPE; }
-static bool has_long_value(const struct node *node) { return has_rope(node) && node_ext(node)->rope.chunked; }
+static bool has_rope(const struct inode *node) { return node->flags & INODE_ROPE; }
+static bool has_long_value(const struct inode *node) { return has_rope(node) && inode_ext(node)->rope.chunked; }
 
-static int put_node(struct walk *walk, const struct node *node)
+static int put_node(struct walk *walk, const struct inode *node)
 {
     int rc = blocks_put_node(walk->blocks, node);
     return rc == 0 && has_rope(node) ? put_short_value(walk, node) : rc;
 }
 
 /* Keeps a value as it is now, from chunk `number` on. */
-static int keep_value(struct walk *walk, const struct node *node, uint64_t number)
+static int keep_value(struct walk *walk, const struct inode *node, uint64_t number)
 {
     struct mem *mem = walk->blocks->mem;
-    const struct rope *rope = &node_ext(node)->rope;
+    const struct rope *rope = &inode_ext(node)->rope;
     struct kept_value *kept = mem_calloc(mem, sizeof *kept);
     if (!kept)
         return -ENOMEM;
@@ -65,7 +65,7 @@ static bool is_newborn(const struct walk *walk, uint64_t id)
     return id_sequence(id) >= walk->next_sequence[id_slot(id)];
 }
 
-static int save(struct walk *walk, const struct node *node)
+static int save(struct walk *walk, const struct inode *node)
 {
     int rc = put_node(walk, node);
     if (rc == 0)
@@ -73,7 +73,7 @@ static int save(struct walk *walk, const struct node *node)
     return rc == 0 && has_long_value(node) ? keep_value(walk, node, 0) : rc;
 }
 
-static void before_change(struct cow_hook *watcher, const struct node *node)
+static void before_change(struct cow_hook *watcher, const struct inode *node)
 {
     struct walk *walk = (struct walk *)watcher;
     int rc = 0;
@@ -122,10 +122,10 @@ static uint64_t step_kept(struct walk *walk)
 
 static uint64_t step_value(struct walk *walk)
 {
-    const struct node *node = tree_find(walk->tree, walk->value_id);
+    const struct inode *node = tree_find(walk->tree, walk->value_id);
     CHECK(node && has_long_value(node)); /* otherwise before_change would have kept the value */
     uint64_t before = blocks_bytes(walk->blocks);
-    struct chunk *chunk = rope_next_chunk(&node_ext(node)->rope, walk->value_number, &walk->value_number);
+    struct chunk *chunk = rope_next_chunk(&inode_ext(node)->rope, walk->value_number, &walk->value_number);
     if (!chunk) {
         walk->value_id = 0;
         return SKIP_BYTES;
@@ -135,13 +135,13 @@ static uint64_t step_value(struct walk *walk)
 }
 
 /* The next nodes of one slot from the cursor on. 0: there are none. */
-static size_t look_ahead(struct walk *walk, const struct node *nodes[AHEAD])
+static size_t look_ahead(struct walk *walk, const struct inode *nodes[AHEAD])
 {
     size_t count = 0;
     for (; walk->slot < SLOTS; walk->slot++, walk->sequence = 0) {
         uint64_t at = walk->sequence, end = walk->next_sequence[walk->slot];
         for (; at < end && count < AHEAD; at++) {
-            const struct node *node = tree_next(walk->tree, walk->slot, at, &at);
+            const struct inode *node = tree_next(walk->tree, walk->slot, at, &at);
             if (!node || at >= end)
                 break;
             __builtin_prefetch(node);
@@ -166,12 +166,12 @@ static void drop_passed_page(struct walk *walk, uint64_t id)
 
 static uint64_t step_nodes(struct walk *walk)
 {
-    const struct node *nodes[AHEAD];
+    const struct inode *nodes[AHEAD];
     size_t count = look_ahead(walk, nodes);
     uint64_t before = blocks_bytes(walk->blocks);
     walk->ended = count == 0;
     for (size_t i = 0; i < count && !walk->value_id && !walk->blocks->error; i++) {
-        const struct node *node = nodes[i];
+        const struct inode *node = nodes[i];
         walk->sequence = id_sequence(node->id) + 1;
         drop_passed_page(walk, node->id);
         if (id_set_has(&walk->saved, node->id))

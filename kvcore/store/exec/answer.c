@@ -32,19 +32,19 @@ void exec_reply_int(struct exec *exec, int64_t number)
 }
 
 /* The link count without expired names. */
-static uint32_t nlink_of(const struct exec *exec, const struct node *inode)
+static uint32_t nlink_of(const struct exec *exec, const struct inode *inode)
 {
-    if (node_nlink(inode) == 0 || node_has_expired(inode, exec->timeline_ns))
+    if (inode_nlink(inode) == 0 || inode_has_expired(inode, exec->timeline_ns))
         return 0; /* a detached directory may still have subdirectories */
     uint32_t hidden =
-        node_is_dir(inode) ? expiry_due_subdirs(exec->tree, inode, exec->timeline_ns, &exec->store->nlink_steps) : 0;
-    return node_nlink(inode) - hidden;
+        inode_is_dir(inode) ? expiry_due_subdirs(exec->tree, inode, exec->timeline_ns, &exec->store->nlink_steps) : 0;
+    return inode_nlink(inode) - hidden;
 }
 
-void exec_fill_attr(const struct exec *exec, const struct node *inode, struct kv_attr *ret_attr)
+void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
-    const struct node_ext *ext = node_ext(inode);
-    bool expires = inode->flags & NODE_EXPIRES && !node_has_expired(inode, exec->timeline_ns);
+    const struct inode_ext *ext = inode_ext(inode);
+    bool expires = inode->flags & INODE_EXPIRES && !inode_has_expired(inode, exec->timeline_ns);
     bool device = S_ISBLK(inode->mode) || S_ISCHR(inode->mode);
     *ret_attr = (struct kv_attr){
         .id = inode->id,
@@ -53,21 +53,21 @@ void exec_fill_attr(const struct exec *exec, const struct node *inode, struct kv
         .uid = inode->uid,
         .gid = inode->gid,
         .nlink = nlink_of(exec, inode),
-        .size = node_size(inode),
-        .stored = node_stored_bytes(inode),
-        .atime_ns = node_atime_ns(inode),
+        .size = inode_size(inode),
+        .stored = inode_stored_bytes(inode),
+        .atime_ns = inode_atime_ns(inode),
         .mtime_ns = inode->mtime_ns,
-        .ctime_ns = node_ctime_ns(inode),
+        .ctime_ns = inode_ctime_ns(inode),
         .btime_ns = inode->btime_ns,
         .rdev = device ? ext->rdev : 0,
         .expires_ns = expires ? ext->expires_ns + exec->store->timeline.wall_offset_ns : 0,
         .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
-    if (exec->user && node_is_dir(inode))
+    if (exec->user && inode_is_dir(inode))
         view_attr(exec, inode, ret_attr);
 }
 
-void exec_reply_attr(struct exec *exec, const struct node *inode)
+void exec_reply_attr(struct exec *exec, const struct inode *inode)
 {
     exec->reply->kind = KV_REPLY_ATTR;
     exec_fill_attr(exec, inode, &exec->reply->attr);
@@ -93,9 +93,9 @@ struct kv_entry *exec_entries(struct exec *exec, size_t count)
     return scratch(exec, (count ? count : 1) * sizeof(struct kv_entry));
 }
 
-int exec_reply_value(struct exec *exec, const struct node *inode, uint64_t offset, uint64_t length)
+int exec_reply_value(struct exec *exec, const struct inode *inode, uint64_t offset, uint64_t length)
 {
-    uint64_t size = node_size(inode), left = offset < size ? size - offset : 0;
+    uint64_t size = inode_size(inode), left = offset < size ? size - offset : 0;
     length = length < left ? length : left;
     if (length > READ_BYTES_MAX)
         return kv_reply_fail(exec->reply, -EFBIG,

@@ -64,7 +64,7 @@ static void end_draining_periods(struct store *store)
 static void begin_draining(struct store *store, uint64_t id)
 {
     struct draining *draining = &store->eviction.draining[0];
-    uintptr_t bytes = node_memory_bytes(tree_find(store->state.tree, id));
+    uintptr_t bytes = inode_memory_bytes(tree_find(store->state.tree, id));
     end_draining_periods(store);
     if (!radix_find(&draining->sizes, id) && radix_set(&draining->sizes, &store->eviction.mem, id, (void *)bytes) == 0)
         draining->bytes += bytes;
@@ -95,7 +95,7 @@ static int compare_ids(const void *a, const void *b)
     return (one > other) - (one < other);
 }
 
-static enum evict_priority priority_of(struct evict_owner *owner, const struct node *inode)
+static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
@@ -109,28 +109,29 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct n
         return EVICT_NOT_NOW;
     if (!open_inodes_has(store, inode->id))
         return EVICT_NORMAL;
-    return node_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
+    return inode_is_dir(inode) ? EVICT_NOT_NOW : EVICT_LAST; /* the file may have been closed since the report */
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
-static bool is_cached_by_keeper(const struct store *store, const struct node *inode, bool recall)
+static bool is_cached_by_keeper(const struct store *store, const struct inode *inode, bool recall)
 {
-    return store->keeper && !(inode->flags & NODE_PROBED) && store->keeper->is_cached(store->keeper, inode->id, recall);
+    return store->keeper && !(inode->flags & INODE_PROBED) &&
+           store->keeper->is_cached(store->keeper, inode->id, recall);
 }
 
-static bool is_cached(const struct store *store, const struct node *inode)
+static bool is_cached(const struct store *store, const struct inode *inode)
 {
     return (store->coherence && leases_has(&store->coherence->leases, inode->id)) ||
            is_cached_by_keeper(store, inode, false);
 }
 
-static bool probe(struct evict_owner *owner, struct node *inode)
+static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     struct store *store = ((struct chooser *)owner)->store;
     bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
     if (!is_cached_by_keeper(store, inode, true))
         return was_leased;
-    inode->flags |= NODE_PROBED;
+    inode->flags |= INODE_PROBED;
     return true;
 }
 
@@ -143,29 +144,29 @@ static struct chooser chooser_of(struct store *store, const struct room_need *ne
 /* --- removing a victim --- */
 
 /* Counts the names of a victim, or those in it. Stops above UNIT_NAMES_MAX. */
-static uint64_t count_names(const struct node *victim)
+static uint64_t count_names(const struct inode *victim)
 {
     uint64_t count = 0;
-    if (!node_is_dir(victim))
-        return node_nlink(victim);
-    for (const struct dentry *name = node_dir_dentry(victim); name && count <= UNIT_NAMES_MAX; count++)
+    if (!inode_is_dir(victim))
+        return inode_nlink(victim);
+    for (const struct dentry *name = inode_dir_dentry(victim); name && count <= UNIT_NAMES_MAX; count++)
         name = tree_next_in_subtree(victim, name);
     return count;
 }
 
 /* Removes a directory and its contents, deepest names first. */
-static int remove_subtree(struct exec *exec, const struct node *top)
+static int remove_subtree(struct exec *exec, const struct inode *top)
 {
-    const struct node *dir = top, *end = node_dir_dentry(top)->dir;
+    const struct inode *dir = top, *end = inode_dir_dentry(top)->dir;
     int rc = 0;
     while (rc == 0 && dir != end) {
         struct dentry *name;
-        bool has_entry = dir_list(node_dir(dir), (struct bytes){0}, &name, 1);
-        if (has_entry && node_is_dir(dentry_node(name))) {
-            dir = dentry_node(name);
+        bool has_entry = dir_list(inode_dir(dir), (struct bytes){0}, &name, 1);
+        if (has_entry && inode_is_dir(dentry_inode(name))) {
+            dir = dentry_inode(name);
             continue;
         }
-        name = has_entry ? name : node_dir_dentry(dir);
+        name = has_entry ? name : inode_dir_dentry(dir);
         dir = name->dir;
         rc = exec_remove_name(exec, name, has_entry ? EFFECT_UNLINK : EFFECT_RMDIR, EFFECT_EVICTED);
         *(has_entry ? &exec->store->evicted : &exec->store->evicted_dirs) += rc == 0;
@@ -174,11 +175,11 @@ static int remove_subtree(struct exec *exec, const struct node *top)
 }
 
 /* One record for each victim, so that a crash or a failover never leaves a part of a unit. */
-static int remove_victim(struct store *store, struct node *victim)
+static int remove_victim(struct store *store, struct inode *victim)
 {
-    struct node *parent = node_first_dentry(victim)->dir;
+    struct inode *parent = inode_first_dentry(victim)->dir;
     uint64_t names = count_names(victim);
-    bool is_dir = node_is_dir(victim), was_cached = is_cached(store, parent);
+    bool is_dir = inode_is_dir(victim), was_cached = is_cached(store, parent);
     if (!store_may_shrink(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
@@ -192,7 +193,7 @@ static int remove_victim(struct store *store, struct node *victim)
         *(is_dir ? &store->evicted_dirs : &store->evicted) += rc == 0;
     }
     exec_end(&exec);
-    if (dir_count(node_dir(parent)) == 0)
+    if (dir_count(inode_dir(parent)) == 0)
         evict_record_emptied(&store->evict, parent, was_cached);
     return rc < 0 ? -ENOSPC : 0;
 }
@@ -206,12 +207,12 @@ static void study_request(struct chooser *chooser)
     const struct tree *tree = store->state.tree;
     uint64_t *ids = (uint64_t *)store->eviction.subjects.data, small = store_limit(store) / SMALL_SHARE;
     size_t count = store->eviction.subjects.len / sizeof *ids;
-    const struct node *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
-    if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !node_is_dir(unit) ||
+    const struct inode *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
+    if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !inode_is_dir(unit) ||
                   dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
         unit = NULL;
-    const struct node *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
-    if (unit || (file && node_stored_bytes(file) > small)) {
+    const struct inode *file = chooser->need->growing_id ? tree_find(tree, chooser->need->growing_id) : NULL;
+    if (unit || (file && inode_stored_bytes(file) > small)) {
         chooser->growing_id = unit ? unit->id : file->id;
         chooser->displaced_bytes = (uintptr_t)radix_find(&store->eviction.displaced, chooser->growing_id);
         chooser->displaced_bytes += unit || chooser->displaced_bytes ? 0 : small;
@@ -221,18 +222,18 @@ static void study_request(struct chooser *chooser)
     for (size_t i = 0; i < count; i++)
         if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) &&
             !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
-            chooser->subject_bytes += node_is_file(inode) ? node_stored_bytes(inode) : 0;
+            chooser->subject_bytes += inode_is_file(inode) ? inode_stored_bytes(inode) : 0;
 }
 
 /* The memory of the growing file or unit. Walks a unit. */
 static uint64_t growing_bytes(const struct chooser *chooser)
 {
-    const struct node *top = tree_find(chooser->store->state.tree, chooser->growing_id);
+    const struct inode *top = tree_find(chooser->store->state.tree, chooser->growing_id);
     uint64_t bytes = 0;
-    if (!top || !node_is_dir(top))
-        return top ? node_memory_bytes(top) : 0;
-    for (const struct dentry *name = node_dir_dentry(top); name; name = tree_next_in_subtree(top, name))
-        bytes += node_memory_bytes(dentry_node(name));
+    if (!top || !inode_is_dir(top))
+        return top ? inode_memory_bytes(top) : 0;
+    for (const struct dentry *name = inode_dir_dentry(top); name; name = tree_next_in_subtree(top, name))
+        bytes += inode_memory_bytes(dentry_inode(name));
     return bytes;
 }
 
@@ -241,12 +242,12 @@ static uint64_t growing_bytes(const struct chooser *chooser)
 static void record_displaced(const struct chooser *chooser, uint64_t freed)
 {
     struct eviction *eviction = &chooser->store->eviction;
-    const struct node *growing = tree_find(chooser->store->state.tree, chooser->growing_id);
+    const struct inode *growing = tree_find(chooser->store->state.tree, chooser->growing_id);
     uint64_t small = store_limit(chooser->store) / SMALL_SHARE;
     uintptr_t displaced = chooser->displaced_bytes + freed;
     if (!growing || !displaced)
         return;
-    if (node_is_dir(growing) && chooser->displaced_bytes <= small && displaced > small) {
+    if (inode_is_dir(growing) && chooser->displaced_bytes <= small && displaced > small) {
         uint64_t bytes = growing_bytes(chooser);
         displaced += bytes > displaced ? (bytes - displaced) / 100 * DISPLACED_PERCENT : 0;
     }
@@ -258,7 +259,7 @@ static bool looks_too_large(const struct chooser *chooser)
 {
     const struct store *store = chooser->store;
     const struct mem *mem = &store->state.tree->mem;
-    const struct node *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
+    const struct inode *growing = chooser->growing_id ? tree_find(store->state.tree, chooser->growing_id) : NULL;
     uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
     uint64_t protected = evict_protected_bytes(&store->evict),
              freed_soon = mem->used - mem->retained - store_used(store);
@@ -269,7 +270,7 @@ static bool looks_too_large(const struct chooser *chooser)
     if (need > evictable)
         return true;
     /* A unit's files are not among the subjects, so `evictable` still includes the memory that they have displaced. */
-    uint64_t others = growing && node_is_dir(growing) ? evictable : evictable + displaced;
+    uint64_t others = growing && inode_is_dir(growing) ? evictable : evictable + displaced;
     return displaced && displaced + need > others / 100 * DISPLACED_PERCENT;
 }
 
@@ -317,7 +318,7 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
         }
         if (is_too_large(chooser))
             return -EFBIG;
-        struct node *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
+        struct inode *victim = evict_next(&store->evict, store->state.tree, &chooser->owner, &steps);
         if (victim)
             rc = remove_victim(store, victim);
         else if (store->evict.exhausted)

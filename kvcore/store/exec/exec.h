@@ -19,7 +19,7 @@ struct clearance {
 /* The parent directory of the previous key, in a request with many keys. Keys that share it skip the walk to it. */
 struct last_parent {
     struct bytes key;
-    struct node *dir; /* NULL: not looked up yet */
+    struct inode *dir; /* NULL: not looked up yet */
 };
 
 struct exec {
@@ -83,10 +83,10 @@ int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct 
 
 /* Finds an existing node. -ENOENT: there is none; -EPERM: the node is not owned by the user in the option `if_owner`.
  * Follows symlinks according to the operation's flag F and the option `follow`. */
-int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode);
+int exec_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode);
 
 /* The same for a regular file: else -EISDIR or -EINVAL. */
-int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode);
+int exec_file(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode);
 
 /* Removes the expired node of a place, if there is one, so that another node can have the name. */
 int exec_clear(struct exec *exec, struct lookup_result *place);
@@ -134,7 +134,7 @@ enum { RECORD_NAME_BYTES = 512 };
  * -E2BIG with a text. */
 int exec_admit(struct exec *exec, uint64_t bytes);
 /* The same for bytes that are added to an existing file. */
-int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes);
+int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t bytes);
 /* Evicts for the need that exec_admit has noted. The request must have changed nothing, and pointers into the tree
  * become invalid. Returns an error of eviction_make_room. */
 int exec_evict(struct exec *exec);
@@ -154,19 +154,19 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind);
 
 /* Removes every name of a node, and everything in it if it is a directory, in the name of no session. `why` is
  * EFFECT_EXPIRED or EFFECT_EVICTED. */
-int exec_drop(struct exec *exec, struct node *inode, enum effect_flag why);
+int exec_drop(struct exec *exec, struct inode *inode, enum effect_flag why);
 /* Removes one name by an UNLINK, RMDIR or DETACH with these flags. */
 int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_kind kind, uint32_t flags);
 /* Removes an expired node with all its names, and a directory with everything below it. Of a file with more than
  * EXPIRED_NAMES_MAX names it removes so many, and the timer of expiry removes the rest. */
 enum { EXPIRED_NAMES_MAX = 4096 };
-int exec_expire(struct exec *exec, struct node *inode);
+int exec_expire(struct exec *exec, struct inode *inode);
 /* Has everything in this directory expired? 0, or -ENOTEMPTY: no, or there is too much in it to tell in short time.
  * Then the caller can try again when the timer of expiry has removed some. */
-int exec_check_children_expired(const struct exec *exec, const struct node *dir);
+int exec_check_children_expired(const struct exec *exec, const struct inode *dir);
 
 /* Sets the time at which the node expires. The node may move in memory. */
-int exec_set_expiry(struct exec *exec, struct node **inode, int64_t expires_ns);
+int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns);
 
 /* Applies an effect and tells the sinks. KV_READONLY: the store follows, so its changes come from the primary alone. */
 int exec_apply(struct exec *exec, struct effect *effect);
@@ -174,10 +174,10 @@ int exec_apply(struct exec *exec, struct effect *effect);
 /* Creates an inode at an empty place, and its missing parents. Owner and mode come from the request's options, or else
  * from the parent. */
 int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
-                struct bytes value, uint64_t rdev, struct node **ret_inode);
+                struct bytes value, uint64_t rdev, struct inode **ret_inode);
 
 /* Creates a file without a name, held by the session, as if made in `dir`. Owner and mode as in exec_create. */
-int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_inode);
+int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret_inode);
 
 /* --- nodes without a name (exec_hold.c) --- */
 
@@ -186,7 +186,7 @@ int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_i
 int exec_hold(struct exec *exec, struct session *session, uint64_t id);
 void exec_let_go(struct exec *exec, uint64_t id);
 /* Has the node holds in the tree, but nobody who keeps it? Then exec_release ends it. */
-bool exec_is_orphan(const struct exec *exec, const struct node *inode);
+bool exec_is_orphan(const struct exec *exec, const struct inode *inode);
 void exec_release(struct exec *exec, uint64_t id);
 /* Reserves the nameless nodes in the stored answers of a session that is back after a restart. */
 void exec_reserve_answered(struct exec *exec, struct resumable_session *resumable);
@@ -199,11 +199,11 @@ size_t exec_release_held(struct exec *exec, struct radix *held, size_t max);
 /* Releases all nodes that the session keeps. */
 void exec_release_session(struct exec *exec, struct session *session);
 /* May the request's session know of this node? */
-bool exec_may_see(const struct exec *exec, const struct node *inode);
+bool exec_may_see(const struct exec *exec, const struct inode *inode);
 /* For a file from `tmpfile`: notes its directory and whose it is, and forgets that when it has got a name
  * (effective_perm.h). The file does not move. */
-void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir);
-void exec_forget_maker(struct exec *exec, const struct node *file);
+void exec_note_maker(struct exec *exec, const struct inode *file, const struct inode *dir);
+void exec_forget_maker(struct exec *exec, const struct inode *file);
 /* exec_apply for an effect that removes a name (UNLINK, RMDIR, DETACH, RENAME). The node lives on while other mounts
  * use it. */
 int exec_remove(struct exec *exec, struct effect *effect);
@@ -212,56 +212,56 @@ int exec_remove(struct exec *exec, struct effect *effect);
 
 /* Removes a directory with everything in it. `flags`: EFFECT_EXPIRED or EFFECT_EVICTED, and EFFECT_HOLD if the
  * request's session will hold the directory. */
-int exec_detach(struct exec *exec, struct node *dir, uint32_t flags);
+int exec_detach(struct exec *exec, struct inode *dir, uint32_t flags);
 /* Has this directory or one above it expired, or lost its name? Then the directory is empty for every request. */
-bool exec_is_gone(struct exec *exec, const struct node *dir);
+bool exec_is_gone(struct exec *exec, const struct inode *dir);
 /* The time at which the node or a directory above it expires, whichever is first. INT64_MAX: never, or it has expired
  * already. */
-int64_t exec_expires_ns(const struct exec *exec, const struct node *inode);
+int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode);
 
 /* --- settings and marks of directories (exec_policy.c) --- */
 
 /* Checks the value of a setting, and removes the white space around it. -ENOTDIR or -EINVAL with a text. */
-int exec_check_setting(struct exec *exec, const struct node *inode, struct bytes name, struct bytes *value);
+int exec_check_setting(struct exec *exec, const struct inode *inode, struct bytes name, struct bytes *value);
 /* Adds marks (enum dir_flag) to a directory. Without memory for them the directory counts as clutter (evict.h). */
-void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks);
+void exec_mark_dir(struct exec *exec, struct inode *dir, unsigned marks);
 /* Call it when expiry or eviction has removed an entry of the directory. */
-void exec_mark_if_emptied(struct exec *exec, struct node *dir);
+void exec_mark_if_emptied(struct exec *exec, struct inode *dir);
 
 /* Is this a locked file below user.kv.default-ttl? It must not expire, or a second client could create and lock another
  * file of its name. */
-bool exec_outlives_ttl(const struct exec *exec, const struct node *file);
+bool exec_outlives_ttl(const struct exec *exec, const struct inode *file);
 /* Gives such a file a new time to live, although the old one has run out. */
-int exec_prolong_ttl(struct exec *exec, struct node *file);
+int exec_prolong_ttl(struct exec *exec, struct inode *file);
 /* The expiry time that user.kv.default-ttl gives this file now; INT64_MAX: none. */
-int64_t exec_default_expiry(const struct exec *exec, const struct node *file);
+int64_t exec_default_expiry(const struct exec *exec, const struct inode *file);
 /* The file was created, or its contents were replaced: gives it the default time to live, if one applies. The file may
  * move in memory. */
-int exec_renew_ttl(struct exec *exec, struct node **file);
+int exec_renew_ttl(struct exec *exec, struct inode **file);
 /* The file has been renamed or linked: gives it the default time to live if it has no expiry, unless the same setting
  * applied in the directory `from`, which may be NULL. The file may move in memory. */
-void exec_inherit_ttl(struct exec *exec, struct node **file, const struct node *from);
+void exec_inherit_ttl(struct exec *exec, struct inode **file, const struct inode *from);
 
 /* --- modes and POSIX ACLs (exec_acl.c) --- */
 
 /* With the option `groups`: the mode that the caller may set on this node, without S_ISGID unless the caller is in its
  * group. */
-uint32_t exec_mode_theirs(const struct exec *exec, const struct node *inode, uint32_t mode);
+uint32_t exec_mode_theirs(const struct exec *exec, const struct inode *inode, uint32_t mode);
 /* With the option `drop_setid`: clears S_ISUID and S_ISGID before a user's change. The node may move. */
-int exec_drop_setid(struct exec *exec, struct node **inode);
+int exec_drop_setid(struct exec *exec, struct inode **inode);
 
 /* Does a new node in this directory inherit a default ACL? Then no umask applies. */
-bool exec_inherits(const struct node *dir, uint32_t type);
+bool exec_inherits(const struct inode *dir, uint32_t type);
 /* Memory of the ACLs that a new inode in this directory inherits. */
-uint64_t exec_inherited_cost(const struct node *dir, uint32_t type);
+uint64_t exec_inherited_cost(const struct inode *dir, uint32_t type);
 /* Applies a CREATE in a directory with a default ACL. */
-int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_inode);
+int exec_create_inheriting(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode);
 /* Call it before the mode changes: gives an access ACL, if the node has one, the same permissions. The node may
  * move. */
-int exec_chmod_acl(struct exec *exec, struct node **inode, uint32_t mode);
+int exec_chmod_acl(struct exec *exec, struct inode **inode, uint32_t mode);
 bool exec_is_acl(struct bytes name);
 /* Sets the ACL `name`. An access ACL sets the mode too. -EINVAL, -E2BIG, -EACCES, -EOPNOTSUPP. */
-int exec_set_acl(struct exec *exec, struct node *inode, struct bytes name, struct bytes acl);
+int exec_set_acl(struct exec *exec, struct inode *inode, struct bytes name, struct bytes acl);
 
 /* --- answering --- */
 
@@ -272,16 +272,16 @@ int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferr
 void exec_reply_uint(struct exec *exec, uint64_t number);
 void exec_reply_bool(struct exec *exec, bool yes);
 void exec_reply_int(struct exec *exec, int64_t number);
-void exec_reply_attr(struct exec *exec, const struct node *inode);
+void exec_reply_attr(struct exec *exec, const struct inode *inode);
 /* Answers with the value's bytes from offset on. -EFBIG: too many for one message. */
-int exec_reply_value(struct exec *exec, const struct node *inode, uint64_t offset, uint64_t length);
+int exec_reply_value(struct exec *exec, const struct inode *inode, uint64_t offset, uint64_t length);
 /* Answers with one piece of text or bytes, which must stay valid until the next request. */
 int exec_reply_bytes(struct exec *exec, struct bytes bytes);
 
 /* Begins a reply of a map or of rows. `section`: the only section of the map to include; empty: all. */
 struct kv_fields exec_fields(struct exec *exec, struct bytes section);
 
-void exec_fill_attr(const struct exec *exec, const struct node *inode, struct kv_attr *ret_attr);
+void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr);
 
 /* Scratch memory for `count` entries. NULL: out of memory. */
 struct kv_entry *exec_entries(struct exec *exec, size_t count);

@@ -9,13 +9,13 @@
 
 #include <endian.h>
 
-static bool has_acl(const struct node *inode, const char *name, struct bytes *ret_acl)
+static bool has_acl(const struct inode *inode, const char *name, struct bytes *ret_acl)
 {
-    const struct node_ext *ext = node_ext(inode);
+    const struct inode_ext *ext = inode_ext(inode);
     return ext && ext->xattrs && xattrs_get(ext->xattrs, bytes_of(name), ret_acl);
 }
 
-static int set_xattr(struct exec *exec, struct node **inode, const char *name, struct bytes value)
+static int set_xattr(struct exec *exec, struct inode **inode, const char *name, struct bytes value)
 {
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.id = (*inode)->id;
@@ -28,7 +28,7 @@ static int set_xattr(struct exec *exec, struct node **inode, const char *name, s
     return rc;
 }
 
-static int set_mode(struct exec *exec, struct node **inode, uint32_t mode)
+static int set_mode(struct exec *exec, struct inode **inode, uint32_t mode)
 {
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
     effect.id = (*inode)->id;
@@ -41,7 +41,7 @@ static int set_mode(struct exec *exec, struct node **inode, uint32_t mode)
     return rc;
 }
 
-uint32_t exec_mode_theirs(const struct exec *exec, const struct node *inode, uint32_t mode)
+uint32_t exec_mode_theirs(const struct exec *exec, const struct inode *inode, uint32_t mode)
 {
     struct bytes groups = exec->request->groups;
     uint32_t group;
@@ -55,7 +55,7 @@ uint32_t exec_mode_theirs(const struct exec *exec, const struct node *inode, uin
     return mode & ~(uint32_t)S_ISGID;
 }
 
-int exec_drop_setid(struct exec *exec, struct node **inode)
+int exec_drop_setid(struct exec *exec, struct inode **inode)
 {
     uint32_t mode = (*inode)->mode, left = exec_mode_theirs(exec, *inode, kv_mode_without_setid(mode));
     if (!(exec->request->options & KV_OPT_DROP_SETID) || S_ISDIR(mode) || left == mode)
@@ -63,21 +63,21 @@ int exec_drop_setid(struct exec *exec, struct node **inode)
     return set_mode(exec, inode, left);
 }
 
-bool exec_inherits(const struct node *dir, uint32_t type)
+bool exec_inherits(const struct inode *dir, uint32_t type)
 {
     struct bytes acl;
     return type != S_IFLNK && has_acl(dir, ACL_DEFAULT, &acl);
 }
 
-uint64_t exec_inherited_cost(const struct node *dir, uint32_t type)
+uint64_t exec_inherited_cost(const struct inode *dir, uint32_t type)
 {
     struct bytes acl;
     if (!has_acl(dir, ACL_DEFAULT, &acl))
         return 0;
-    return node_ext_cost(NULL) + (type == S_IFDIR ? 2 : 1) * (acl.len + 2 * sizeof ACL_DEFAULT);
+    return inode_ext_cost(NULL) + (type == S_IFDIR ? 2 : 1) * (acl.len + 2 * sizeof ACL_DEFAULT);
 }
 
-int exec_create_inheriting(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_inode)
+int exec_create_inheriting(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode)
 {
     char access[ACL_BYTES_MAX];
     struct bytes acl;
@@ -89,16 +89,16 @@ int exec_create_inheriting(struct exec *exec, const struct node *dir, struct eff
     if (rc < 0)
         return rc;
     /* The directory's own list of xattrs does not move while the new node gets its list. */
-    struct node *inode = effect->ret_inode;
+    struct inode *inode = effect->ret_inode;
     if (acl_is_extended(acl))
         rc = set_xattr(exec, &inode, ACL_ACCESS, bytes_make(access, acl.len));
-    if (rc == 0 && node_is_dir(inode))
+    if (rc == 0 && inode_is_dir(inode))
         rc = set_xattr(exec, &inode, ACL_DEFAULT, acl);
     if (rc < 0) {
         bool unnamed = effect->flags & EFFECT_HOLD;
-        struct effect undo = exec_effect(exec, unnamed              ? EFFECT_RELEASE
-                                               : node_is_dir(inode) ? EFFECT_RMDIR
-                                                                    : EFFECT_UNLINK);
+        struct effect undo = exec_effect(exec, unnamed               ? EFFECT_RELEASE
+                                               : inode_is_dir(inode) ? EFFECT_RMDIR
+                                                                     : EFFECT_UNLINK);
         undo.id = effect->id;
         undo.dir = effect->dir;
         undo.name = effect->name;
@@ -109,7 +109,7 @@ int exec_create_inheriting(struct exec *exec, const struct node *dir, struct eff
     return 0;
 }
 
-int exec_chmod_acl(struct exec *exec, struct node **inode, uint32_t mode)
+int exec_chmod_acl(struct exec *exec, struct inode **inode, uint32_t mode)
 {
     char changed[ACL_BYTES_MAX];
     struct bytes acl;
@@ -125,7 +125,7 @@ bool exec_is_acl(struct bytes name)
     return bytes_equal(name, bytes_of(ACL_ACCESS)) || bytes_equal(name, bytes_of(ACL_DEFAULT));
 }
 
-int exec_set_acl(struct exec *exec, struct node *inode, struct bytes name, struct bytes acl)
+int exec_set_acl(struct exec *exec, struct inode *inode, struct bytes name, struct bytes acl)
 {
     struct bytes old;
     if (S_ISLNK(inode->mode))
@@ -134,7 +134,7 @@ int exec_set_acl(struct exec *exec, struct node *inode, struct bytes name, struc
     if (rc < 0)
         return rc;
     if (bytes_equal(name, bytes_of(ACL_DEFAULT)))
-        return node_is_dir(inode) ? set_xattr(exec, &inode, ACL_DEFAULT, acl) : -EACCES;
+        return inode_is_dir(inode) ? set_xattr(exec, &inode, ACL_DEFAULT, acl) : -EACCES;
     uint32_t mode = exec_mode_theirs(exec, inode, (inode->mode & ~0777u) | acl_mode(acl));
     if (acl_is_extended(acl)) {
         rc = set_xattr(exec, &inode, ACL_ACCESS, acl);

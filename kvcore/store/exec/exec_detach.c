@@ -35,30 +35,30 @@ static void abandon(struct exec *exec, uint64_t id)
     exec_let_go(exec, id);
 }
 
-int exec_detach(struct exec *exec, struct node *dir, uint32_t flags)
+int exec_detach(struct exec *exec, struct inode *dir, uint32_t flags)
 {
     uint64_t id = dir->id;
     int rc = adopt(exec, id);
     if (rc < 0)
         return rc;
-    rc = exec_remove_name(exec, node_dir_dentry(dir), EFFECT_DETACH, flags);
+    rc = exec_remove_name(exec, inode_dir_dentry(dir), EFFECT_DETACH, flags);
     if (rc < 0)
         abandon(exec, id);
     return rc;
 }
 
-static bool is_gone(const struct exec *exec, const struct node *dir)
+static bool is_gone(const struct exec *exec, const struct inode *dir)
 {
     const struct dentry *dentry;
     if (!exec->store->detached.count && !exec->tree->expiry.dirs.count)
         return false;
-    for (; (dentry = node_dir_dentry(dir)); dir = dentry->dir)
-        if (node_has_expired(dir, exec->timeline_ns))
+    for (; (dentry = inode_dir_dentry(dir)); dir = dentry->dir)
+        if (inode_has_expired(dir, exec->timeline_ns))
             return true;
     return dir->id != ROOT_ID;
 }
 
-bool exec_is_gone(struct exec *exec, const struct node *dir)
+bool exec_is_gone(struct exec *exec, const struct inode *dir)
 {
     bool gone = is_gone(exec, dir);
     if (gone)
@@ -66,13 +66,13 @@ bool exec_is_gone(struct exec *exec, const struct node *dir)
     return gone;
 }
 
-int64_t exec_expires_ns(const struct exec *exec, const struct node *inode)
+int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode)
 {
-    int64_t expires_ns = node_expires_ns(inode);
-    const struct dentry *dentry = node_first_dentry(inode);
-    for (; exec->tree->expiry.dirs.count && dentry; dentry = node_dir_dentry(dentry->dir))
-        if (node_expires_ns(dentry->dir) < expires_ns)
-            expires_ns = node_expires_ns(dentry->dir);
+    int64_t expires_ns = inode_expires_ns(inode);
+    const struct dentry *dentry = inode_first_dentry(inode);
+    for (; exec->tree->expiry.dirs.count && dentry; dentry = inode_dir_dentry(dentry->dir))
+        if (inode_expires_ns(dentry->dir) < expires_ns)
+            expires_ns = inode_expires_ns(dentry->dir);
     return expires_ns > exec->timeline_ns ? expires_ns : INT64_MAX;
 }
 
@@ -85,21 +85,22 @@ static int reap_one(struct exec *exec)
     struct store *store = exec->store;
     uint64_t id;
     struct dentry *first;
-    struct node *dir = store->reaped_dir ? tree_find(exec->tree, store->reaped_dir) : NULL;
+    struct inode *dir = store->reaped_dir ? tree_find(exec->tree, store->reaped_dir) : NULL;
     if (!dir && radix_next(&store->detached, 0, &id))
         dir = tree_find(exec->tree, id);
-    while (dir_list(node_dir(dir), (struct bytes){0}, &first, 1)) {
-        struct node *inode = dentry_node(first);
+    while (dir_list(inode_dir(dir), (struct bytes){0}, &first, 1)) {
+        struct inode *inode = dentry_inode(first);
         store->reaped_dir = dir->id;
-        if (!node_is_dir(inode) || dir_count(node_dir(inode)) == 0) {
-            bool expired = node_has_expired(inode, exec->timeline_ns) && (node_is_dir(inode) || node_nlink(inode) == 1);
-            int rc = exec_remove_name(exec, first, node_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
+        if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0) {
+            bool expired =
+                inode_has_expired(inode, exec->timeline_ns) && (inode_is_dir(inode) || inode_nlink(inode) == 1);
+            int rc = exec_remove_name(exec, first, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
             store->expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
         }
         dir = inode;
     }
-    const struct dentry *up = node_dir_dentry(dir);
+    const struct dentry *up = inode_dir_dentry(dir);
     store->reaped_dir = up ? up->dir->id : 0;
     if (!up)
         abandon(exec, dir->id);
@@ -117,8 +118,8 @@ static bool holds_transfer(const struct store *store)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
-        const struct node *inode = tree_find(store->state.tree, ownership->intents[i].id);
-        if (inode && node_nlink(inode) && tree_inode_slot(store->state.tree, inode) < 0)
+        const struct inode *inode = tree_find(store->state.tree, ownership->intents[i].id);
+        if (inode && inode_nlink(inode) && tree_inode_slot(store->state.tree, inode) < 0)
             return true;
     }
     return false;
@@ -145,9 +146,9 @@ size_t store_reap(struct store *store, size_t max)
 
 /* Continues with a directory that an earlier run has begun to take apart, also if a session has claimed it. False: the
  * node is not such a directory. */
-static bool adopt_again(struct exec *exec, const struct node *inode)
+static bool adopt_again(struct exec *exec, const struct inode *inode)
 {
-    return node_is_dir(inode) && inode->id != ROOT_ID && !node_dir_dentry(inode) && dir_count(node_dir(inode)) &&
+    return inode_is_dir(inode) && inode->id != ROOT_ID && !inode_dir_dentry(inode) && dir_count(inode_dir(inode)) &&
            !radix_find(&exec->store->detached, inode->id) && adopt(exec, inode->id) == 0;
 }
 
@@ -157,7 +158,7 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
     exec_stamp(&exec);
     for (; max > 0 && store->searched_slot < SLOTS; store->searched_slot++, store->searched_sequence = 0) {
         uint64_t *at = &store->searched_sequence;
-        struct node *inode;
+        struct inode *inode;
         for (; max > 0 && (inode = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
             if (adopt_again(&exec, inode) || !exec_is_orphan(&exec, inode))
                 continue;

@@ -23,16 +23,16 @@ int exec_remove_name(struct exec *exec, const struct dentry *name, enum effect_k
 }
 
 /* As exec_drop, for so many names. */
-static int drop_names(struct exec *exec, struct node *inode, enum effect_flag why, uint32_t names)
+static int drop_names(struct exec *exec, struct inode *inode, enum effect_flag why, uint32_t names)
 {
     struct session *session = exec->session;
     uint64_t id = inode->id;
     int rc = 0;
     exec->session = NULL; /* the node goes for lack of time or memory, not because of the session that met it */
     for (; rc == 0 && names > 0; names--) {
-        const struct dentry *name = node_first_dentry(inode);
-        struct node *dir = name->dir;
-        rc = node_is_dir(inode) ? exec_detach(exec, inode, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
+        const struct dentry *name = inode_first_dentry(inode);
+        struct inode *dir = name->dir;
+        rc = inode_is_dir(inode) ? exec_detach(exec, inode, why) : exec_remove_name(exec, name, EFFECT_UNLINK, why);
         exec_mark_if_emptied(exec, dir);
         inode = names > 1 ? tree_find(exec->tree, id) : NULL;
     }
@@ -40,14 +40,14 @@ static int drop_names(struct exec *exec, struct node *inode, enum effect_flag wh
     return rc;
 }
 
-static uint32_t names_of(const struct node *inode) { return node_is_dir(inode) ? 1 : node_nlink(inode); }
+static uint32_t names_of(const struct inode *inode) { return inode_is_dir(inode) ? 1 : inode_nlink(inode); }
 
-int exec_drop(struct exec *exec, struct node *inode, enum effect_flag why)
+int exec_drop(struct exec *exec, struct inode *inode, enum effect_flag why)
 {
     return drop_names(exec, inode, why, names_of(inode));
 }
 
-int exec_expire(struct exec *exec, struct node *inode)
+int exec_expire(struct exec *exec, struct inode *inode)
 {
     uint32_t names = names_of(inode);
     int rc = drop_names(exec, inode, EFFECT_EXPIRED, names < EXPIRED_NAMES_MAX ? names : EXPIRED_NAMES_MAX);
@@ -55,20 +55,20 @@ int exec_expire(struct exec *exec, struct node *inode)
     return rc;
 }
 
-int exec_check_children_expired(const struct exec *exec, const struct node *dir)
+int exec_check_children_expired(const struct exec *exec, const struct inode *dir)
 {
     struct dentry *found[CHECKED_AT_ONCE];
     struct bytes after = {0};
     size_t count;
-    if (!expiry_due(exec->tree, exec->timeline_ns) || dir_count(node_dir(dir)) > CHECKED_MAX)
+    if (!expiry_due(exec->tree, exec->timeline_ns) || dir_count(inode_dir(dir)) > CHECKED_MAX)
         return -ENOTEMPTY;
-    for (; (count = dir_list(node_dir(dir), after, found, CHECKED_AT_ONCE)); after = dentry_name(found[count - 1])) {
+    for (; (count = dir_list(inode_dir(dir), after, found, CHECKED_AT_ONCE)); after = dentry_name(found[count - 1])) {
         for (size_t i = 0; i < count; i++) /* nodes are scattered in memory: load them all at the same time */
             fetch_line(found[i]);
         for (size_t i = 0; i < count; i++)
-            fetch_line(node_ext(dentry_node(found[i])));
+            fetch_line(inode_ext(dentry_inode(found[i])));
         for (size_t i = 0; i < count; i++)
-            if (!node_has_expired(dentry_node(found[i]), exec->timeline_ns))
+            if (!inode_has_expired(dentry_inode(found[i]), exec->timeline_ns))
                 return -ENOTEMPTY;
     }
     return 0;
@@ -104,7 +104,7 @@ size_t store_expire(struct store *store, size_t max)
     size_t removed = 0;
     uint64_t id;
     while (removed < max && (id = expiry_due_matching(exec.tree, exec.timeline_ns, may_go, store, CLOSED_MAX))) {
-        struct node *inode = tree_find(store->state.tree, id);
+        struct inode *inode = tree_find(store->state.tree, id);
         CHECK(inode);
         bool ends_slice = names_of(inode) > EXPIRED_NAMES_MAX;
         if ((exec_outlives_ttl(&exec, inode) ? exec_prolong_ttl(&exec, inode) : exec_expire(&exec, inode)) < 0)
@@ -115,9 +115,9 @@ size_t store_expire(struct store *store, size_t max)
     return removed;
 }
 
-int exec_set_expiry(struct exec *exec, struct node **inode, int64_t expires_ns)
+int exec_set_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
 {
-    if (node_has_expired(*inode, exec->timeline_ns)) /* reached by id: as a file without a name */
+    if (inode_has_expired(*inode, exec->timeline_ns)) /* reached by id: as a file without a name */
         return expires_ns == INT64_MAX ? 0 : -ENOENT;
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
     effect.id = (*inode)->id;

@@ -38,7 +38,7 @@ static bool count_down(struct exec *exec, struct radix *counts, uint64_t id)
     return times <= 1;
 }
 
-static uint32_t holds_of(const struct node *inode) { return inode && node_ext(inode) ? node_ext(inode)->holds : 0; }
+static uint32_t holds_of(const struct inode *inode) { return inode && inode_ext(inode) ? inode_ext(inode)->holds : 0; }
 
 void exec_release(struct exec *exec, uint64_t id)
 {
@@ -71,7 +71,7 @@ int exec_hold(struct exec *exec, struct session *session, uint64_t id)
     return rc;
 }
 
-bool exec_is_orphan(const struct exec *exec, const struct node *inode)
+bool exec_is_orphan(const struct exec *exec, const struct inode *inode)
 {
     return holds_of(inode) && !radix_find(&exec->store->keepers, inode->id) &&
            !slot_ownership_is_incoming(&exec->store->state.ownership, inode->id);
@@ -84,8 +84,8 @@ void exec_reserve_answered(struct exec *exec, struct resumable_session *resumabl
     struct radix *reserved = &resumable->session.reserved;
     for (uint32_t i = 0; i < resumable->slot_count; i++) {
         const struct cached_reply *cached = resumable->slots[i];
-        const struct node *inode = cached && cached->message ? tree_find(exec->tree, cached->held) : NULL;
-        if (!inode || node_nlink(inode) || radix_find(reserved, inode->id) || exec_hold(exec, NULL, cached->held) < 0)
+        const struct inode *inode = cached && cached->message ? tree_find(exec->tree, cached->held) : NULL;
+        if (!inode || inode_nlink(inode) || radix_find(reserved, inode->id) || exec_hold(exec, NULL, cached->held) < 0)
             continue;
         if (radix_set(reserved, &exec->tree->mem, cached->held, resumable) < 0)
             exec_let_go(exec, cached->held);
@@ -133,7 +133,7 @@ void store_end_reservations(struct store *store, int64_t now_ms)
 
 /* --- the last key (effective_perm.h) --- */
 
-bool exec_may_see(const struct exec *exec, const struct node *inode)
+bool exec_may_see(const struct exec *exec, const struct inode *inode)
 {
     return !exec->user || permission_on_inode(exec->store, exec->session, inode, RIGHT_PASS) != RIGHT_NONE;
 }
@@ -149,7 +149,7 @@ static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id
     (void)exec_apply(exec, &effect);
 }
 
-void exec_note_maker(struct exec *exec, const struct node *file, const struct node *dir)
+void exec_note_maker(struct exec *exec, const struct inode *file, const struct inode *dir)
 {
     struct key_builder path;
     char value[sizeof path.key + 1 + USER_NAME_BYTES];
@@ -162,10 +162,10 @@ void exec_note_maker(struct exec *exec, const struct node *file, const struct no
     apply_last_key(exec, EFFECT_SET_XATTR, file->id, bytes_make(value, (size_t)(end - value)));
 }
 
-void exec_forget_maker(struct exec *exec, const struct node *file)
+void exec_forget_maker(struct exec *exec, const struct inode *file)
 {
     struct bytes value;
-    if (node_ext(file) && xattrs_get(node_ext(file)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
+    if (inode_ext(file) && xattrs_get(inode_ext(file)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
         apply_last_key(exec, EFFECT_REMOVE_XATTR, file->id, (struct bytes){0});
 }
 
@@ -174,8 +174,8 @@ static int apply_noting_key(struct exec *exec, struct effect *effect)
 {
     struct key_builder path;
     bool renames = effect->kind == EFFECT_RENAME;
-    const struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
-    bool has_key = dir && node_is_dir(dir) && key_builder_init_at(&path, dir);
+    const struct inode *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
+    bool has_key = dir && inode_is_dir(dir) && key_builder_init_at(&path, dir);
     if (has_key)
         key_builder_push(&path, renames ? effect->to_name : effect->name);
     int rc = exec_apply(exec, effect);
@@ -193,9 +193,9 @@ static bool keeper_wants(const struct exec *exec, const struct effect *effect)
     bool renames = effect->kind == EFFECT_RENAME;
     if (!holder || holder->session == exec->session || effect->flags & EFFECT_EXCHANGE)
         return false;
-    struct node *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
-    struct node *inode = dir && node_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
-    return inode && (node_is_dir(inode) || node_nlink(inode) == 1) && holder->wants(holder, inode->id);
+    struct inode *dir = tree_find(exec->tree, renames ? effect->to_dir : effect->dir);
+    struct inode *inode = dir && inode_is_dir(dir) ? tree_lookup(dir, renames ? effect->to_name : effect->name) : NULL;
+    return inode && (inode_is_dir(inode) || inode_nlink(inode) == 1) && holder->wants(holder, inode->id);
 }
 
 /* Might another mount have this file open? False for an effect that removes no name. */
@@ -213,12 +213,12 @@ static bool concerns_mounts(const struct exec *exec, const struct effect *effect
 /* Makes the store itself keep the node until every mount has said whether it uses it. */
 static void ask_mounts(struct exec *exec, uint64_t id)
 {
-    const struct node *inode = tree_find(exec->tree, id);
+    const struct inode *inode = tree_find(exec->tree, id);
     struct store *store = exec->store;
     uintptr_t question = store->coherence->inuse_queries.last_sealed + 1;
     if (exec_hold(exec, NULL, id) < 0)
         return;
-    if (coherence_add_unlinked(store->coherence, id, node_stored_bytes(inode) + NODE_BYTES) < 0)
+    if (coherence_add_unlinked(store->coherence, id, inode_stored_bytes(inode) + NODE_BYTES) < 0)
         exec_let_go(exec, id);
     else if (store->users) /* without memory for this, restricted users lose the node */
         (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
@@ -271,8 +271,8 @@ int exec_KEEP(struct exec *exec)
         return kv_reply_fail(exec->reply, -EINVAL, "keep: only a lasting session with leases is asked; see hello");
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
-        const struct node *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        int rc = holds_of(inode) && node_nlink(inode) == 0 && exec_may_see(exec, inode)
+        const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
+        int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_may_see(exec, inode)
                      ? exec_hold(exec, session, ref->id)
                      : 0;
         if (rc < 0)

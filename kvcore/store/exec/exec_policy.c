@@ -21,9 +21,9 @@ static struct bytes trim(struct bytes text)
     return start < end ? bytes_make(text.data + start, end - start) : bytes_of("");
 }
 
-int exec_check_setting(struct exec *exec, const struct node *inode, struct bytes name, struct bytes *value)
+int exec_check_setting(struct exec *exec, const struct inode *inode, struct bytes name, struct bytes *value)
 {
-    if (!node_is_dir(inode))
+    if (!inode_is_dir(inode))
         return kv_reply_fail(exec->reply, -ENOTDIR, "setxattr: only a directory can have %.*s", (int)name.len,
                              name.data);
     *value = trim(*value);
@@ -38,7 +38,7 @@ int exec_check_setting(struct exec *exec, const struct node *inode, struct bytes
 
 /* --- marks --- */
 
-void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks)
+void exec_mark_dir(struct exec *exec, struct inode *dir, unsigned marks)
 {
     const char all = (char)(dir_policy_flags(dir) | marks);
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
@@ -50,10 +50,10 @@ void exec_mark_dir(struct exec *exec, struct node *dir, unsigned marks)
     (void)exec_apply(exec, &effect);
 }
 
-void exec_mark_if_emptied(struct exec *exec, struct node *dir)
+void exec_mark_if_emptied(struct exec *exec, struct inode *dir)
 {
-    const struct node *unit;
-    if (dir_count(node_dir(dir)) || !node_dir_dentry(dir) || dir_policy_scope(exec->tree, dir, &unit) == SCOPE_NEVER)
+    const struct inode *unit;
+    if (dir_count(inode_dir(dir)) || !inode_dir_dentry(dir) || dir_policy_scope(exec->tree, dir, &unit) == SCOPE_NEVER)
         return;
     unsigned marks = dir_policy_flags(dir);
     if (marks & DIR_EMPTIED)
@@ -65,53 +65,53 @@ void exec_mark_if_emptied(struct exec *exec, struct node *dir)
 /* --- the default time to live --- */
 
 /* An expiry removes all names of a file, so a file with several gets none that it does not have already. */
-static const struct node *default_ttl_of(const struct exec *exec, const struct node *file, int64_t *ret_ms)
+static const struct inode *default_ttl_of(const struct exec *exec, const struct inode *file, int64_t *ret_ms)
 {
-    if (!exec->tree->has_settings || !(node_is_file(file) || S_ISLNK(file->mode)) || node_nlink(file) == 0 ||
-        (node_nlink(file) > 1 && !(file->flags & NODE_EXPIRES)) || node_has_expired(file, exec->timeline_ns))
+    if (!exec->tree->has_settings || !(inode_is_file(file) || S_ISLNK(file->mode)) || inode_nlink(file) == 0 ||
+        (inode_nlink(file) > 1 && !(file->flags & INODE_EXPIRES)) || inode_has_expired(file, exec->timeline_ns))
         return NULL;
-    const struct node *dir = NULL;
-    for (const struct dentry *name = node_first_dentry(file); name && !dir; name = node_next_dentry(name))
+    const struct inode *dir = NULL;
+    for (const struct dentry *name = inode_first_dentry(file); name && !dir; name = inode_next_dentry(name))
         dir = dir_policy_default_ttl(exec->tree, name->dir, ret_ms);
     return dir;
 }
 
-bool exec_outlives_ttl(const struct exec *exec, const struct node *file)
+bool exec_outlives_ttl(const struct exec *exec, const struct inode *file)
 {
     int64_t ttl_ms;
-    return node_is_file(file) && locks_has(&exec->store->locks, file->id) &&
-           dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+    return inode_is_file(file) && locks_has(&exec->store->locks, file->id) &&
+           dir_policy_default_ttl(exec->tree, inode_first_dentry(file)->dir, &ttl_ms);
 }
 
-int exec_prolong_ttl(struct exec *exec, struct node *file)
+int exec_prolong_ttl(struct exec *exec, struct inode *file)
 {
     enum { PROLONGED_MS_MIN = 1000 };
     int64_t ttl_ms = 0;
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
-    (void)dir_policy_default_ttl(exec->tree, node_first_dentry(file)->dir, &ttl_ms);
+    (void)dir_policy_default_ttl(exec->tree, inode_first_dentry(file)->dir, &ttl_ms);
     effect.id = file->id;
     effect.cached_inode = file;
     effect.expires_ns = exec->timeline_ns + (ttl_ms > PROLONGED_MS_MIN ? ttl_ms : PROLONGED_MS_MIN) * 1000000;
     return exec_apply(exec, &effect);
 }
 
-int64_t exec_default_expiry(const struct exec *exec, const struct node *file)
+int64_t exec_default_expiry(const struct exec *exec, const struct inode *file)
 {
     int64_t ttl_ms;
     return default_ttl_of(exec, file, &ttl_ms) ? exec->timeline_ns + ttl_ms * 1000000 : INT64_MAX;
 }
 
-int exec_renew_ttl(struct exec *exec, struct node **file)
+int exec_renew_ttl(struct exec *exec, struct inode **file)
 {
     int64_t expires_ns = exec_default_expiry(exec, *file);
     return expires_ns == INT64_MAX ? 0 : exec_set_expiry(exec, file, expires_ns);
 }
 
 /* The rename or link has happened, and must not fail for lack of memory for the expiry. */
-void exec_inherit_ttl(struct exec *exec, struct node **file, const struct node *from)
+void exec_inherit_ttl(struct exec *exec, struct inode **file, const struct inode *from)
 {
     int64_t ttl_ms;
-    const struct node *dir = (*file)->flags & NODE_EXPIRES ? NULL : default_ttl_of(exec, *file, &ttl_ms);
+    const struct inode *dir = (*file)->flags & INODE_EXPIRES ? NULL : default_ttl_of(exec, *file, &ttl_ms);
     if (dir && dir != dir_policy_default_ttl(exec->tree, from, &ttl_ms))
         (void)exec_renew_ttl(exec, file);
 }

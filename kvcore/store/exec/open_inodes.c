@@ -46,8 +46,8 @@ bool open_inodes_has(const struct store *store, uint64_t id)
         return true;
     if (!store->open_inodes.awaited || !store->state.sessions.awaiting_reclaim)
         return false;
-    const struct node *inode = tree_find(store->state.tree, id);
-    return inode && node_is_dir(inode);
+    const struct inode *inode = tree_find(store->state.tree, id);
+    return inode && inode_is_dir(inode);
 }
 
 static void set_awaited(struct open_inodes *open, struct open_report *report, bool awaited)
@@ -111,8 +111,8 @@ static bool may_report(const struct exec *exec, uint64_t id)
 {
     if (!exec->user)
         return true;
-    const struct node *inode = tree_find(exec->tree, id);
-    enum right needed = inode && node_is_dir(inode) ? RIGHT_PASS : RIGHT_WRITE;
+    const struct inode *inode = tree_find(exec->tree, id);
+    enum right needed = inode && inode_is_dir(inode) ? RIGHT_PASS : RIGHT_WRITE;
     return permission_on_inode(exec->store, exec->session, inode, needed) >= needed;
 }
 
@@ -121,12 +121,12 @@ static uint64_t id_of(const struct exec *exec, const struct kv_ref *ref)
 {
     if (ref->kind != KV_REF_KEY)
         return ref->kind == KV_REF_ID ? ref->id : 0;
-    const struct node *dir = exec->tree->root;
+    const struct inode *dir = exec->tree->root;
     struct bytes rest = ref->name, name;
     if (key_check(rest, NULL) < 0)
         return 0;
     while (key_next(&rest, &name))
-        if (!(dir = tree_lookup(dir, name)) || !node_is_dir(dir))
+        if (!(dir = tree_lookup(dir, name)) || !inode_is_dir(dir))
             return 0;
     return dir->id;
 }

@@ -12,10 +12,10 @@ static bool may_have_open(const struct store *store, const struct session *sessi
            (party->joined && (uintptr_t)radix_find(&store->parting, id) > party->last_replied);
 }
 
-enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *inode,
+enum right permission_on_inode(const struct store *store, const struct session *session, const struct inode *inode,
                                enum right enough)
 {
-    if (!inode || (node_nlink(inode) == 0 && !may_have_open(store, session, inode->id)))
+    if (!inode || (inode_nlink(inode) == 0 && !may_have_open(store, session, inode->id)))
         return RIGHT_NONE;
     return effective_perm_of_inode(session->non_admin, inode, enough);
 }

@@ -6,7 +6,7 @@
 
 /* The right of a restricted user's session on a node; NULL is accepted. A node without a name has one only for a
  * session that may have it open. Stops looking at `enough`. */
-enum right permission_on_inode(const struct store *store, const struct session *session, const struct node *inode,
+enum right permission_on_inode(const struct store *store, const struct session *session, const struct inode *inode,
                                enum right enough);
 
 /* -EACCES with the text for a key that the user lacks this right for. */

@@ -18,7 +18,7 @@ static int bad_name(struct exec *exec, const char *what, struct bytes name, int 
  * far count. */
 static void saw_place(struct exec *exec, const struct lookup_result *place)
 {
-    const struct node *inode = place->inode ? place->inode : place->expired ? place->expired : place->dir;
+    const struct inode *inode = place->inode ? place->inode : place->expired ? place->expired : place->dir;
     const char *name = place->name.data;
     if (name >= place->path && name < place->path + sizeof place->path)
         exec_saw_all(exec);
@@ -27,7 +27,7 @@ static void saw_place(struct exec *exec, const struct lookup_result *place)
 }
 
 /* A mount sends several requests for one write, so under LFU they must not count as several uses. */
-static void use(struct exec *exec, struct node *inode, bool by_id)
+static void use(struct exec *exec, struct inode *inode, bool by_id)
 {
     struct evict *evict = &exec->store->evict;
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
@@ -50,9 +50,9 @@ static void found(struct exec *exec, struct lookup_result *place)
 }
 
 /* Finds expired nodes too: a program may still have one open, which it goes on using like a removed file. */
-static int find_id(struct exec *exec, uint64_t id, struct node **ret_inode)
+static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
 {
-    struct node *inode = tree_find(exec->tree, id);
+    struct inode *inode = tree_find(exec->tree, id);
     if (!inode) {
         exec_saw_all(exec);
         return -ESTALE;
@@ -63,10 +63,10 @@ static int find_id(struct exec *exec, uint64_t id, struct node **ret_inode)
     return 0;
 }
 
-static void place_at(const struct exec *exec, struct node *dir, struct bytes name, struct lookup_result *ret_place)
+static void place_at(const struct exec *exec, struct inode *dir, struct bytes name, struct lookup_result *ret_place)
 {
-    struct node *inode = tree_lookup(dir, name);
-    bool has_expired = inode && node_has_expired(inode, exec->timeline_ns);
+    struct inode *inode = tree_lookup(dir, name);
+    bool has_expired = inode && inode_has_expired(inode, exec->timeline_ns);
     ret_place->dir = dir;
     ret_place->name = name;
     ret_place->rest = (struct bytes){0};
@@ -77,14 +77,14 @@ static void place_at(const struct exec *exec, struct node *dir, struct bytes nam
 static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct lookup_result *ret_place)
 {
     const char *why;
-    struct node *dir;
+    struct inode *dir;
     int rc = name_check(ref->name, &why);
     if (rc < 0)
         return bad_name(exec, "name", ref->name, rc, why);
     rc = find_id(exec, ref->id, &dir);
     if (rc < 0)
         return rc;
-    if (!node_is_dir(dir))
+    if (!inode_is_dir(dir))
         return -ENOTDIR;
     if (exec_is_gone(exec, dir))
         return -ENOENT;
@@ -120,7 +120,7 @@ static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follo
         return false;
     if (!last->dir) {
         if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, place) < 0 || !place->inode ||
-            !node_is_dir(place->inode) || place->inode == exec->tree->root)
+            !inode_is_dir(place->inode) || place->inode == exec->tree->root)
             return false;
         if (place->name.data + place->name.len != parent.data + parent.len) /* through a symlink: see saw_place */
             exec_saw_all(exec);
@@ -198,7 +198,7 @@ int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct 
     return find_id(exec, ref->id, &ret_place->inode);
 }
 
-static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
+static int find_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     if (ref->kind == KV_REF_ID)
         return find_id(exec, ref->id, ret_inode);
@@ -213,9 +213,9 @@ static int find_node(struct exec *exec, const struct kv_ref *ref, struct node **
     return 0;
 }
 
-int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
+int exec_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = find_node(exec, ref, &inode);
     if (rc < 0)
         return rc;
@@ -225,14 +225,14 @@ int exec_node(struct exec *exec, const struct kv_ref *ref, struct node **ret_ino
     return 0;
 }
 
-int exec_file(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
+int exec_file(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     int rc = exec_node(exec, ref, ret_inode);
     if (rc < 0)
         return rc;
-    if (node_is_dir(*ret_inode))
+    if (inode_is_dir(*ret_inode))
         return -EISDIR;
-    return node_is_file(*ret_inode) ? 0 : -EINVAL;
+    return inode_is_file(*ret_inode) ? 0 : -EINVAL;
 }
 
 int exec_need_parent(const struct lookup_result *place) { return place->rest.len ? -ENOENT : 0; }
@@ -250,20 +250,20 @@ int exec_check_key(struct exec *exec, const struct lookup_result *place)
 
 int exec_clear(struct exec *exec, struct lookup_result *place)
 {
-    struct node *expired = place->expired;
+    struct inode *expired = place->expired;
     place->expired = NULL;
-    if (!expired || node_is_dir(expired) || node_nlink(expired) <= EXPIRED_NAMES_MAX)
+    if (!expired || inode_is_dir(expired) || inode_nlink(expired) <= EXPIRED_NAMES_MAX)
         return expired ? exec_expire(exec, expired) : 0;
     struct session *session = exec->session;
     exec->session = NULL; /* as in exec_drop */
-    int rc = exec_remove_name(exec, dir_find(node_dir(place->dir), place->name), EFFECT_UNLINK, EFFECT_EXPIRED);
+    int rc = exec_remove_name(exec, dir_find(inode_dir(place->dir), place->name), EFFECT_UNLINK, EFFECT_EXPIRED);
     exec->session = session;
     return rc;
 }
 
 uint64_t exec_parent_cost(const struct lookup_result *place, size_t name_len)
 {
-    return node_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(place->dir, S_IFDIR);
+    return inode_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(place->dir, S_IFDIR);
 }
 
 uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *place, uint32_t type, uint64_t value_len)
@@ -274,7 +274,7 @@ uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *p
     uint64_t bytes = exec_inherited_cost(place->dir, type);
     for (; rest.len; key_next(&rest, &name))
         bytes += exec_parent_cost(place, name.len);
-    return bytes + node_cost(type, name.len, value_len, expires);
+    return bytes + inode_cost(type, name.len, value_len, expires);
 }
 
 /* Makes the missing parent directories of the place, as mkdir -p does. */
@@ -282,7 +282,7 @@ static int make_parents(struct exec *exec, struct lookup_result *place)
 {
     while (place->rest.len) {
         CHECK(!place->inode);
-        struct node *dir;
+        struct inode *dir;
         struct effect effect = exec_effect(exec, EFFECT_CREATE);
         effect.dir = place->dir->id;
         effect.name = place->name;
@@ -309,7 +309,7 @@ static int make_parents(struct exec *exec, struct lookup_result *place)
 
 /* The effect that makes a new node in this directory. Owner and mode come from the request or the directory; the umask
  * is applied later. */
-static struct effect creation(const struct exec *exec, const struct node *dir, struct bytes name, uint32_t type,
+static struct effect creation(const struct exec *exec, const struct inode *dir, struct bytes name, uint32_t type,
                               uint32_t default_mode)
 {
     const struct kv_request *request = exec->request;
@@ -332,7 +332,7 @@ static struct effect creation(const struct exec *exec, const struct node *dir, s
     return effect;
 }
 
-static int create(struct exec *exec, const struct node *dir, struct effect *effect, struct node **ret_inode)
+static int create(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode)
 {
     int rc;
     if (exec_inherits(dir, effect->mode & S_IFMT)) {
@@ -348,7 +348,7 @@ static int create(struct exec *exec, const struct node *dir, struct effect *effe
 }
 
 int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
-                struct bytes value, uint64_t rdev, struct node **ret_inode)
+                struct bytes value, uint64_t rdev, struct inode **ret_inode)
 {
     if (!place->dir) /* a ref by id, or the root: the node exists */
         return -EEXIST;
@@ -368,10 +368,10 @@ int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, u
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }
 
-int exec_create_unnamed(struct exec *exec, struct node *dir, struct node **ret_inode)
+int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret_inode)
 {
     int rc =
-        exec_admit(exec, node_cost(S_IFREG, 0, 0, false) + node_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
+        exec_admit(exec, inode_cost(S_IFREG, 0, 0, false) + inode_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
     if (rc < 0)
         return rc;
     struct effect effect = creation(exec, dir, (struct bytes){0}, S_IFREG, 0644);

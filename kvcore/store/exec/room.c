@@ -34,7 +34,7 @@ int exec_admit(struct exec *exec, uint64_t bytes)
     return 0;
 }
 
-int exec_admit_growth(struct exec *exec, const struct node *file, uint64_t bytes)
+int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t bytes)
 {
     exec->need.growing_id = file->id;
     return exec_admit(exec, bytes);
@@ -139,8 +139,8 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
 {
     if (request->op != KV_OP_COPY || request->node.kind != KV_REF_ID)
         return 0;
-    const struct node *source = tree_find(store->state.tree, request->node.id);
-    uint64_t bytes = source && node_is_file(source) ? node_stored_bytes(source) : 0;
+    const struct inode *source = tree_find(store->state.tree, request->node.id);
+    uint64_t bytes = source && inode_is_file(source) ? inode_stored_bytes(source) : 0;
     return bytes < request->length ? bytes : request->length;
 }
 

@@ -58,7 +58,7 @@ void store_remove_info_source(struct store *store, struct store_info_source *sou
         *at = source->next;
 }
 
-bool store_may_remove(const struct store *store, const struct node *inode)
+bool store_may_remove(const struct store *store, const struct inode *inode)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     if (!ownership->map)
@@ -72,7 +72,7 @@ bool store_is_leaving(const struct store *store, const struct migrating_set *mig
 {
     if (!migrating->slots)
         return id == migrating->id;
-    const struct node *inode = tree_find(store->state.tree, id);
+    const struct inode *inode = tree_find(store->state.tree, id);
     int slot = id == ROOT_ID ? 0 : inode ? tree_inode_slot(store->state.tree, inode) : -1;
     return slot >= 0 && slot_set_has(migrating->slots, (unsigned)slot);
 }

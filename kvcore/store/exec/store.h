@@ -262,7 +262,7 @@ size_t store_reap(struct store *store, size_t max);
 static inline bool store_reaps(const struct store *store) { return store->detached.count; }
 
 /* May the store itself remove the node now, because it has expired or to make room? */
-bool store_may_remove(const struct store *store, const struct node *inode);
+bool store_may_remove(const struct store *store, const struct inode *inode);
 /* Is the inode among those that `leaving` names? The root counts as slot 0. */
 bool store_is_leaving(const struct store *store, const struct migrating_set *migrating, uint64_t id);
 

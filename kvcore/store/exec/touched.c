@@ -31,7 +31,7 @@ void touched_tell(const struct exec *exec, struct kv_reply *reply)
     reply->touched = touched->count <= KV_TOUCHED_MAX ? touched->attrs : NULL;
     reply->touched_count = 0;
     for (size_t i = 0; reply->touched && i < touched->count; i++) {
-        const struct node *inode = tree_find(exec->tree, touched->ids[i]);
+        const struct inode *inode = tree_find(exec->tree, touched->ids[i]);
         struct kv_attr *attr = &touched->attrs[reply->touched_count];
         if (touched->ids[i] == told)
             continue;

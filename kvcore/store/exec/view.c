@@ -18,7 +18,7 @@ enum {
     TRIAL_PAGES = 8, /* a scan is tried first, for so many pages of entries */
 };
 
-void view_attr(const struct exec *exec, const struct node *dir, struct kv_attr *attr)
+void view_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
 {
     struct store *store = exec->store;
     struct key_builder path;
@@ -27,7 +27,7 @@ void view_attr(const struct exec *exec, const struct node *dir, struct kv_attr *
         return;
     uint64_t version = state_version(&store->state, exec->changed ? exec->index : store->state.index);
     struct traverse_stamp stamp = {clock_real_ns(store->options.clock), version};
-    if (has_key && node_nlink(dir))
+    if (has_key && inode_nlink(dir))
         stamp =
             traverse_dirs_get_stamp(&store->state.traverse_dirs, exec->user, dir->id, key_builder_key(&path), stamp);
     attr->version = stamp.version;
@@ -57,10 +57,10 @@ static int compare_spans(const void *a, const void *b)
     return bytes_compare(((const struct span *)a)->name, ((const struct span *)b)->name);
 }
 
-static void view_begin(struct view *view, const struct exec *exec, const struct node *dir)
+static void view_begin(struct view *view, const struct exec *exec, const struct inode *dir)
 {
     view->rights = &exec->user->rights;
-    view->dir = node_dir(dir);
+    view->dir = inode_dir(dir);
     view->span_count = 0;
     bool has_key = key_builder_init_at(&view->way, dir);
     for (size_t i = 0; has_key && i < view->rights->count; i++) {
@@ -76,7 +76,7 @@ static bool shows(struct view *view, const struct dentry *dentry)
     key_builder_push(&view->way, dentry_name(dentry));
     enum right perm = rights_at(view->rights, key_builder_key(&view->way));
     key_builder_pop(&view->way);
-    return effective_perm_for_type(perm, dentry_node(dentry)) != RIGHT_NONE;
+    return effective_perm_for_type(perm, dentry_inode(dentry)) != RIGHT_NONE;
 }
 
 static bool begins_with(const struct dentry *dentry, struct bytes beginning)
@@ -119,7 +119,8 @@ static size_t list(struct view *view, struct bytes after, struct dentry **found,
     return count;
 }
 
-size_t view_list(const struct exec *exec, const struct node *dir, struct bytes after, struct dentry **found, size_t max)
+size_t view_list(const struct exec *exec, const struct inode *dir, struct bytes after, struct dentry **found,
+                 size_t max)
 {
     struct view view;
     view_begin(&view, exec, dir);
@@ -190,8 +191,8 @@ static size_t fitting(const struct buf *page, size_t max)
     return count ? count : max;
 }
 
-int view_scan(const struct exec *exec, const struct node *dir, uint64_t after, struct dir_scan_entry *found, size_t max,
-              size_t *ret_count)
+int view_scan(const struct exec *exec, const struct inode *dir, uint64_t after, struct dir_scan_entry *found,
+              size_t max, size_t *ret_count)
 {
     struct view view;
     struct buf page = {0};

@@ -35,8 +35,8 @@ int store_recall(struct store *store, const struct migrating_set *migrating, str
     int rc = coherence_begin(coherence, NULL);
     if (rc < 0)
         return rc;
-    const struct node *inode = migrating->slots ? NULL : tree_find(store->state.tree, migrating->id);
-    const struct dentry *name = inode ? node_first_dentry(inode) : NULL;
+    const struct inode *inode = migrating->slots ? NULL : tree_find(store->state.tree, migrating->id);
+    const struct dentry *name = inode ? inode_first_dentry(inode) : NULL;
     struct effect unlink = {
         .kind = EFFECT_UNLINK, .dir = name ? name->dir->id : migrating->id, .ret_other = migrating->id};
     if (migrating->slots) {

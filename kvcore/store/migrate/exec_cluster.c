@@ -191,13 +191,13 @@ int exec_SLOT_LIST(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
-static void add_ties(const struct store *store, const struct node *inode, struct kv_fields *fields)
+static void add_ties(const struct store *store, const struct inode *inode, struct kv_fields *fields)
 {
     char key[KEY_BYTES_MAX];
     int slot = tree_inode_slot(store->state.tree, inode), told = slot;
     if (slot < 0 || (store->state.ownership.map && !slot_set_has(&store->state.ownership.owned, (unsigned)slot)))
         return;
-    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         int other = tree_entry_slot(store->state.tree, name->dir, dentry_name(name));
         if (other < 0 || other == slot || other == told)
             continue;
@@ -218,8 +218,8 @@ int exec_TIES(struct exec *exec)
     uint64_t at = id_sequence(exec->request->cookie);
     for (size_t left = TIES_NODES; slot < SLOTS && left && fields.rows->len < LISTING_MAX * sizeof(struct kv_field);
          left--) {
-        const struct node *inode = tree_next(exec->tree, slot, at, &at);
-        if (inode && !node_is_dir(inode) && node_nlink(inode) > 1)
+        const struct inode *inode = tree_next(exec->tree, slot, at, &at);
+        if (inode && !inode_is_dir(inode) && inode_nlink(inode) > 1)
             add_ties(exec->store, inode, &fields);
         slot += !inode;
         at = inode ? at + 1 : 0;

@@ -31,8 +31,8 @@ enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *r
         *ret_slot = (int)key_slot(ref->name);
         return judge_slot(&store->state.ownership, (unsigned)*ret_slot);
     }
-    const struct node *inode = tree_find(store->state.tree, ref->id);
-    if (!inode || (node_nlink(inode) == 0 && slot_ownership_is_incoming(&store->state.ownership, inode->id)))
+    const struct inode *inode = tree_find(store->state.tree, ref->id);
+    if (!inode || (inode_nlink(inode) == 0 && slot_ownership_is_incoming(&store->state.ownership, inode->id)))
         return GATE_ELSEWHERE;
     int slot = tree_inode_slot(store->state.tree, inode);
     enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.ownership, (unsigned)slot);
@@ -99,10 +99,10 @@ static bool claims_lock(const struct exec *exec)
     return exec->request->op == KV_OP_LOCK && exec->session->resumable && exec->session->resumable->awaiting_reclaim;
 }
 
-static bool is_within(const struct node *dir, const struct node *above)
+static bool is_within(const struct inode *dir, const struct inode *above)
 {
     while (dir && dir != above) {
-        const struct dentry *name = node_first_dentry(dir);
+        const struct dentry *name = inode_first_dentry(dir);
         dir = name ? name->dir : NULL;
     }
     return dir;
@@ -132,14 +132,14 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     struct lookup_result place;
     int rc = exec_place(exec, ref, follows, &place);
     exec->reply->error = 0;
-    const struct node *inode = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
+    const struct inode *inode = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
     bool went_astray = ref->kind == KV_REF_KEY &&
                        (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
         if (only_reads && transfer_is_readable(exec->store, &ownership->intents[i]))
             continue;
-        const struct node *file = tree_find(exec->tree, ownership->intents[i].id);
-        const struct dentry *name = file ? node_first_dentry(file) : NULL;
+        const struct inode *file = tree_find(exec->tree, ownership->intents[i].id);
+        const struct dentry *name = file ? inode_first_dentry(file) : NULL;
         if (name && exec->user && effective_perm_of_inode(exec->user, file, RIGHT_READ) == RIGHT_NONE)
             continue; /* no request of this user's can meet it */
         if (file && (file == inode || (name && sees_entries && name->dir == inode)))
@@ -300,8 +300,8 @@ static bool ties_move(struct exec *exec)
         slot_set_has(&ownership->migration->slots, (unsigned)here) ==
             slot_set_has(&ownership->migration->slots, (unsigned)there))
         return false;
-    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || node_is_dir(from.inode) ||
-           node_nlink(from.inode) > 1;
+    return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || inode_is_dir(from.inode) ||
+           inode_nlink(from.inode) > 1;
 }
 
 /* The shard of a target that is not here; 0: nothing says where it is. */

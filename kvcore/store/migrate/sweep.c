@@ -14,8 +14,8 @@ enum { PAGE = 64, SWEEP_RECORD_BYTES = 512 };
 int exec_give_up(struct exec *exec, uint64_t id, const struct dentry *dentry, uint32_t flags)
 {
     char name[NAME_BYTES_MAX];
-    const struct node *inode = tree_find(exec->tree, id);
-    struct effect effect = exec_effect(exec, node_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK);
+    const struct inode *inode = tree_find(exec->tree, id);
+    struct effect effect = exec_effect(exec, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK);
     if (dentry) { /* the sinks read the name when the dentry is gone */
         effect.flags = flags;
         effect.dir = dentry->dir->id;
@@ -36,8 +36,8 @@ static bool is_left_over(const struct slot_ownership *ownership, const struct de
 /* Removes the entry, or goes into it if it is a directory with entries. */
 static int remove_or_enter(struct exec *exec, const struct dentry *dentry)
 {
-    const struct node *inode = dentry_node(dentry);
-    if (!node_is_dir(inode) || dir_count(node_dir(inode)) == 0)
+    const struct inode *inode = dentry_inode(dentry);
+    if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0)
         return exec_give_up(exec, inode->id, dentry, EFFECT_MIGRATING | EFFECT_QUIET);
     exec->store->cluster.purge_dir = inode->id;
     return 0;
@@ -47,7 +47,7 @@ static int sweep_root(struct exec *exec)
 {
     struct shard_runtime *runtime = &exec->store->cluster;
     struct dir_scan_entry found[PAGE];
-    size_t count = dir_scan(node_dir(exec->tree->root), runtime->purge_cookie, found, PAGE);
+    size_t count = dir_scan(inode_dir(exec->tree->root), runtime->purge_cookie, found, PAGE);
     runtime->is_purged = count == 0;
     for (size_t i = 0; i < count; i++) {
         int rc =
@@ -59,12 +59,12 @@ static int sweep_root(struct exec *exec)
     return 0;
 }
 
-static int sweep_dir(struct exec *exec, const struct node *dir)
+static int sweep_dir(struct exec *exec, const struct inode *dir)
 {
     struct shard_runtime *runtime = &exec->store->cluster;
     struct dentry *found[PAGE];
-    size_t count = dir_list(node_dir(dir), (struct bytes){0}, found, PAGE);
-    const struct node *above = node_dir_dentry(dir)->dir;
+    size_t count = dir_list(inode_dir(dir), (struct bytes){0}, found, PAGE);
+    const struct inode *above = inode_dir_dentry(dir)->dir;
     int rc = 0;
     if (count == 0)
         runtime->purge_dir = above->id == ROOT_ID ? 0 : above->id;

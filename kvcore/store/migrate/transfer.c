@@ -36,20 +36,20 @@ static int refuse(struct exec *exec, const char *what)
 static int check_file(struct exec *exec, const struct lookup_result *from)
 {
     const struct kv_request *request = exec->request;
-    const struct node *inode = from->inode;
+    const struct inode *inode = from->inode;
     bool links = request->op == KV_OP_LINK;
-    if (!inode || (links && node_nlink(inode) == 0 && !(inode->flags & NODE_TMPFILE)))
+    if (!inode || (links && inode_nlink(inode) == 0 && !(inode->flags & INODE_TMPFILE)))
         return -ENOENT;
     if (!links && !from->dir)
         return inode->id == ROOT_ID ? -EBUSY : -EINVAL;
     if (request->target.kind == KV_REF_ID ||
         (request->options & KV_OPT_EXCHANGE && request->options & KV_OPT_NOREPLACE))
         return links ? -EEXIST : -EINVAL;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return links ? -EPERM : refuse(exec, "a directory cannot change its shard");
     if (request->options & KV_OPT_EXCHANGE)
         return refuse(exec, "they cannot change places");
-    if (node_nlink(inode) != (links ? 0 : 1))
+    if (inode_nlink(inode) != (links ? 0 : 1))
         return refuse(exec, "all names of a file must be on one");
     if (companions_hindrance(exec->store, &(struct migrating_set){.id = inode->id}))
         return refuse(exec, "a client whose session does not last has a lock on the file");
@@ -57,7 +57,7 @@ static int check_file(struct exec *exec, const struct lookup_result *from)
                                               : name_check(request->target.name, NULL);
 }
 
-static bool is_early(const struct store *store, const struct node *inode)
+static bool is_early(const struct store *store, const struct inode *inode)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     bool is_closing =
@@ -107,7 +107,7 @@ int transfer_begin(struct exec *exec, uint32_t to)
                                    .session = exec->session->resumable ? exec->session->id : 0,
                                    .message = exec->session->message};
     bool is_readable =
-        node_stored_bytes(from.inode) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.inode) == INT64_MAX;
+        inode_stored_bytes(from.inode) > FIRST_PIECE_BYTES && exec_expires_ns(exec, from.inode) == INT64_MAX;
     if (exec->user)
         strcpy(intent.user, exec->user->name);
     intent.low_water = floor_of(&store->state.ownership, &intent);
@@ -135,24 +135,24 @@ void transfer_hide(struct store *store, uint64_t number)
 }
 
 /* Writes the piece at a position. *ret_next: as carry.next. */
-static int pack_piece(const struct node *inode, uint64_t position, struct buf *bytes, uint64_t *ret_next)
+static int pack_piece(const struct inode *inode, uint64_t position, struct buf *bytes, uint64_t *ret_next)
 {
     uint64_t at = position ? position - 1 : 0;
     int rc = position ? 1 : inode_stream_put_inode(bytes, inode, NULL);
     *ret_next = 0;
     if (rc <= 0)
         return rc;
-    while ((rc = inode_stream_put_bytes(bytes, inode, &at, node_size(inode))) == 0 &&
+    while ((rc = inode_stream_put_bytes(bytes, inode, &at, inode_size(inode))) == 0 &&
            bytes->len < (position ? PIECE_BYTES : FIRST_PIECE_BYTES))
         continue;
-    *ret_next = rc == 0 && at < node_size(inode) ? at + 1 : 0;
+    *ret_next = rc == 0 && at < inode_size(inode) ? at + 1 : 0;
     return rc < 0 ? rc : 0;
 }
 
 int transfer_pack(const struct store *store, const struct rename_intent *intent, uint64_t position, struct buf *bytes,
                   struct carry *carry)
 {
-    const struct node *inode = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
+    const struct inode *inode = position == CARRIED_DECIDED ? NULL : tree_find(store->state.tree, intent->id);
     int rc = inode ? pack_piece(inode, position, bytes, &carry->next) : 0;
     size_t effects_len = bytes->len;
     if (rc == 0 && inode && !carry->next)
@@ -167,7 +167,7 @@ int transfer_pack(const struct store *store, const struct rename_intent *intent,
     carry->target = intent->target;
     carry->user = bytes_of(intent->user);
     carry->noreplace = intent->noreplace;
-    carry->expires_ns = inode ? node_expires_ns(inode) : INT64_MAX;
+    carry->expires_ns = inode ? inode_expires_ns(inode) : INT64_MAX;
     carry->effects = bytes_make(bytes->data, effects_len);
     carry->companions = bytes->len ? bytes_make(bytes->data + effects_len, bytes->len - effects_len) : carry->effects;
     return 0;
@@ -220,12 +220,12 @@ static bool prepare_answer(struct store *store, const struct rename_intent *inte
 
 static int remove_own(struct exec *exec, const struct rename_intent *intent, struct verdict *verdict)
 {
-    const struct node *inode = tree_find(exec->tree, intent->id);
+    const struct inode *inode = tree_find(exec->tree, intent->id);
     if (!inode)
         return 0;
     exec_fill_attr(exec, inode, &verdict->attr);
     verdict->attr.nlink = 1;
-    return exec_give_up(exec, intent->id, node_first_dentry(inode), 0);
+    return exec_give_up(exec, intent->id, inode_first_dentry(inode), 0);
 }
 
 int transfer_end(struct store *store, uint64_t number, int error, struct bytes text)

@@ -51,11 +51,11 @@ static uint64_t effects_cost(const struct carry *carry)
     uint64_t bytes = 0;
     for (size_t at = 0; at < carry->effects.len && inode_stream_next(carry->effects, &at, &effect) == 0;) {
         if (effect.kind == EFFECT_CREATE)
-            bytes += node_cost(effect.mode, effect.name.len, effect.value.len, false);
+            bytes += inode_cost(effect.mode, effect.name.len, effect.value.len, false);
         else if (effect.kind == EFFECT_LINK)
-            bytes += node_link_cost(effect.name.len);
+            bytes += inode_link_cost(effect.name.len);
         else if (effect.kind == EFFECT_EXPIRE || effect.kind == EFFECT_SET_XATTR)
-            bytes += node_ext_cost(NULL) + effect.name.len + effect.value.len;
+            bytes += inode_ext_cost(NULL) + effect.name.len + effect.value.len;
         else
             bytes += rope_cost(effect.value.len);
     }
@@ -86,13 +86,13 @@ static bool is_arriving(const struct exec *exec, int slot)
 
 static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {
-    const struct node *dir = tree_find(exec->tree, dir_id);
-    return dir && node_is_dir(dir) && is_arriving(exec, tree_entry_slot(exec->tree, dir, name));
+    const struct inode *dir = tree_find(exec->tree, dir_id);
+    return dir && inode_is_dir(dir) && is_arriving(exec, tree_entry_slot(exec->tree, dir, name));
 }
 
 static bool is_arriving_node(const struct exec *exec, uint64_t id)
 {
-    const struct node *inode = tree_find(exec->tree, id);
+    const struct inode *inode = tree_find(exec->tree, id);
     return inode && is_arriving(exec, tree_inode_slot(exec->tree, inode));
 }
 
@@ -134,8 +134,8 @@ static int import(struct exec *exec, const struct carry *carry, struct effect *e
     effect->expires_ns = carry_expiry(exec, carry, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
-    struct node *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
-    return dir && node_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MIGRATING | EFFECT_QUIET) : -EPROTO;
+    struct inode *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
+    return dir && inode_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MIGRATING | EFFECT_QUIET) : -EPROTO;
 }
 
 static int import_batch(struct exec *exec, const struct carry *carry, struct carried *carried)

@@ -4,7 +4,7 @@
 
 int exec_READ(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_file(exec, &exec->request->node, &inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, exec->request->offset, exec->request->length);
 }
@@ -12,7 +12,7 @@ int exec_READ(struct exec *exec)
 int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_file(exec, &request->node, &inode);
     if (rc == 0)
         rc = exec_admit_growth(exec, inode, tree_write_cost(inode, request->offset, request->value.len));
@@ -21,7 +21,7 @@ int exec_WRITE(struct exec *exec)
     if (rc < 0)
         return rc;
     if (request->value.len) {
-        bool replaces = request->offset == 0 && node_size(inode) > 0 && request->value.len >= node_size(inode);
+        bool replaces = request->offset == 0 && inode_size(inode) > 0 && request->value.len >= inode_size(inode);
         struct effect effect = exec_effect(exec, EFFECT_WRITE);
         effect.id = inode->id;
         effect.cached_inode = inode;
@@ -34,7 +34,7 @@ int exec_WRITE(struct exec *exec)
         if (rc < 0)
             return rc;
     }
-    exec_reply_uint(exec, node_size(inode));
+    exec_reply_uint(exec, inode_size(inode));
     return 0;
 }
 
@@ -45,10 +45,10 @@ static bool is_too_long(uint64_t offset, uint64_t length)
 
 /* The effect of a fallocate on this file, and the memory that must be free for it. The memory is not reserved: the
  * answer promises only that there is enough now. */
-static struct effect allocation(const struct exec *exec, const struct node *inode, uint64_t *ret_cost)
+static struct effect allocation(const struct exec *exec, const struct inode *inode, uint64_t *ret_cost)
 {
     const struct kv_request *request = exec->request;
-    uint64_t size = node_size(inode), end = request->offset + request->length;
+    uint64_t size = inode_size(inode), end = request->offset + request->length;
     bool grows = !(request->options & (KV_OPT_HOLE | KV_OPT_KEEP_SIZE)) && end > size;
     struct effect effect;
     if (request->options & (KV_OPT_HOLE | KV_OPT_ZERO)) {
@@ -58,7 +58,7 @@ static struct effect allocation(const struct exec *exec, const struct node *inod
         effect.flags = grows ? EFFECT_EXTEND : 0;
         *ret_cost = tree_truncate_cost(inode, request->offset) + tree_truncate_cost(inode, end);
     } else {
-        uint64_t stored = node_stored_bytes(inode);
+        uint64_t stored = inode_stored_bytes(inode);
         effect = exec_effect(exec, EFFECT_TRUNCATE);
         effect.offset = grows ? end : size;
         *ret_cost = request->length > stored ? rope_cost(request->length - stored) : 0;
@@ -69,7 +69,7 @@ static struct effect allocation(const struct exec *exec, const struct node *inod
 int exec_FALLOCATE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     uint64_t cost;
     int rc = exec_file(exec, &request->node, &inode);
     if (rc < 0)
@@ -90,14 +90,14 @@ int exec_FALLOCATE(struct exec *exec)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(effect.ret_inode));
+    exec_reply_uint(exec, inode_size(effect.ret_inode));
     return 0;
 }
 
 int exec_SEEK(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     uint64_t offset;
     int rc = exec_file(exec, &request->node, &inode);
     if (rc == 0)
@@ -124,7 +124,7 @@ static uint64_t copy_part(const struct kv_request *request, uint64_t length, uin
     return length;
 }
 
-static int copy(struct exec *exec, struct node *target, uint64_t source_id, uint64_t length)
+static int copy(struct exec *exec, struct inode *target, uint64_t source_id, uint64_t length)
 {
     const struct kv_request *request = exec->request;
     uint64_t cost;
@@ -151,13 +151,13 @@ int exec_COPY(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     uint64_t from = request->offset, to = request->target_offset, length = request->length;
-    struct node *target, *source;
+    struct inode *target, *source;
     int rc = exec_file(exec, &request->target, &target);
     if (rc == 0)
         rc = exec_file(exec, &request->node, &source);
     if (rc < 0)
         return rc;
-    uint64_t size = node_size(source), left = from < size ? size - from : 0;
+    uint64_t size = inode_size(source), left = from < size ? size - from : 0;
     length = length < left ? length : left;
     if (length == 0) {
         exec_reply_uint(exec, 0);
@@ -173,6 +173,6 @@ int exec_COPY(struct exec *exec)
 /* The answer waits until all changes so far, of this node and all others, are synced (wait_of). */
 int exec_SYNC(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     return exec_node(exec, &exec->request->node, &inode);
 }

@@ -13,17 +13,17 @@
 
 /* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Makes an
  * empty file with its parents if there is none. */
-static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_inode)
+static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_inode)
 {
     struct lookup_result place;
     uint64_t length = exec->request->value.len;
     int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
-    if (place.inode && !node_is_file(place.inode))
-        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (place.inode && !inode_is_file(place.inode))
+        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
     if (offset == AT_END)
-        offset = place.inode ? node_size(place.inode) : 0;
+        offset = place.inode ? inode_size(place.inode) : 0;
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
     *ret_inode = place.inode;
@@ -33,8 +33,8 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct node **ret_i
     return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 
-static int write_value(struct exec *exec, enum effect_kind kind, struct node *inode, uint64_t offset,
-                       struct bytes value, struct node **ret_inode)
+static int write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset,
+                       struct bytes value, struct inode **ret_inode)
 {
     struct effect effect = exec_effect(exec, kind);
     effect.id = inode->id;
@@ -61,12 +61,12 @@ static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 
 int exec_GET(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_file(exec, &exec->request->node, &inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, 0, UINT64_MAX);
 }
 
-int exec_check_version(struct exec *exec, const struct node *inode)
+int exec_check_version(struct exec *exec, const struct inode *inode)
 {
     const struct kv_request *request = exec->request;
     uint64_t version = inode ? inode->version : 0;
@@ -77,7 +77,7 @@ int exec_check_version(struct exec *exec, const struct node *inode)
 }
 
 /* Do the options nx, xx and if_version allow this `set`? */
-static int check_set(struct exec *exec, const struct node *inode)
+static int check_set(struct exec *exec, const struct inode *inode)
 {
     const struct kv_request *request = exec->request;
     if (request->options & KV_OPT_NX && inode)
@@ -87,28 +87,28 @@ static int check_set(struct exec *exec, const struct node *inode)
     return exec_check_version(exec, inode);
 }
 
-int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct node **ret_inode)
+int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct inode **ret_inode)
 {
     if (!place->inode)
         return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_inode);
-    if (!node_is_file(place->inode))
-        return node_is_dir(place->inode) ? -EISDIR : -EINVAL;
+    if (!inode_is_file(place->inode))
+        return inode_is_dir(place->inode) ? -EISDIR : -EINVAL;
     int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->inode, value.len));
     return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->inode, 0, value, ret_inode);
 }
 
-int exec_replace_expiry(struct exec *exec, struct node **inode, int64_t expires_ns)
+int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
 {
     if (expires_ns == INT64_MAX)
         expires_ns = exec_default_expiry(exec, *inode);
-    return expires_ns == node_expires_ns(*inode) ? 0 : exec_set_expiry(exec, inode, expires_ns);
+    return expires_ns == inode_expires_ns(*inode) ? 0 : exec_set_expiry(exec, inode, expires_ns);
 }
 
 int exec_SET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result place;
-    struct node *inode;
+    struct inode *inode;
     int64_t expires_ns = INT64_MAX;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc == 0)
@@ -127,19 +127,19 @@ int exec_SET(struct exec *exec)
 
 int exec_APPEND(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = file_to_write(exec, AT_END, &inode);
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
     if (rc == 0 && exec->request->value.len)
-        rc = write_value(exec, EFFECT_WRITE, inode, node_size(inode), exec->request->value, &inode);
+        rc = write_value(exec, EFFECT_WRITE, inode, inode_size(inode), exec->request->value, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(inode));
+    exec_reply_uint(exec, inode_size(inode));
     return 0;
 }
 
-static int integer_of(struct exec *exec, const struct node *inode, int64_t *ret_number)
+static int integer_of(struct exec *exec, const struct inode *inode, int64_t *ret_number)
 {
     struct bytes pieces[2];
     uint64_t bytes;
@@ -148,7 +148,7 @@ static int integer_of(struct exec *exec, const struct node *inode, int64_t *ret_
         *ret_number = 0;
         return 0;
     }
-    if (count != 1 || node_size(inode) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
+    if (count != 1 || inode_size(inode) > INTEGER_TEXT_BYTES || exec_parse_integer(pieces[0], ret_number) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "incr: the value is not a 64-bit integer");
     return 0;
 }
@@ -157,13 +157,13 @@ int exec_INCR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result place;
-    struct node *inode;
+    struct inode *inode;
     int64_t number = 0;
     int rc = exec_place(exec, &request->node, true, &place);
     if (rc < 0)
         return rc;
-    if (place.inode && !node_is_file(place.inode))
-        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (place.inode && !inode_is_file(place.inode))
+        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
     if (place.inode && (rc = integer_of(exec, place.inode, &number)) < 0)
         return rc;
     if (__builtin_add_overflow(number, request->delta, &number))
@@ -179,11 +179,11 @@ int exec_INCR(struct exec *exec)
 
 int exec_GETRANGE(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_file(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    int64_t size = (int64_t)node_size(inode), first = exec->request->first, last = exec->request->last;
+    int64_t size = (int64_t)inode_size(inode), first = exec->request->first, last = exec->request->last;
     if (first < 0)
         first = first + size > 0 ? first + size : 0;
     if (last < 0)
@@ -195,17 +195,17 @@ int exec_GETRANGE(struct exec *exec)
 int exec_SETRANGE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     int rc = request->offset == AT_END ? -EFBIG : file_to_write(exec, request->offset, &inode);
     if (rc == 0 && request->value.len)
         rc = write_value(exec, EFFECT_WRITE, inode, request->offset, request->value, &inode);
     if (rc < 0)
         return rc;
-    exec_reply_uint(exec, node_size(inode));
+    exec_reply_uint(exec, inode_size(inode));
     return 0;
 }
 
-int exec_set_ttl(struct exec *exec, struct node *inode, int64_t ttl_ms)
+int exec_set_ttl(struct exec *exec, struct inode *inode, int64_t ttl_ms)
 {
     int64_t expires_ns = 0;
     int rc = expiry_time(exec, ttl_ms, &expires_ns);
@@ -216,7 +216,7 @@ int exec_set_ttl(struct exec *exec, struct node *inode, int64_t ttl_ms)
 
 int exec_EXPIRE(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0)
         rc = exec_set_ttl(exec, inode, exec->request->ttl_ms);
@@ -228,7 +228,7 @@ int exec_EXPIRE(struct exec *exec)
 
 int exec_TTL(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
@@ -239,11 +239,11 @@ int exec_TTL(struct exec *exec)
 
 int exec_PERSIST(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    bool expires = inode->flags & NODE_EXPIRES;
+    bool expires = inode->flags & INODE_EXPIRES;
     if (expires && (rc = exec_set_expiry(exec, &inode, INT64_MAX)) < 0)
         return rc;
     exec_reply_bool(exec, expires);

@@ -16,7 +16,7 @@ static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
         return rc == -ENOTDIR || rc == -ESTALE ? 0 : rc;
     if (!place.inode)
         return 0;
-    if (node_is_dir(place.inode))
+    if (inode_is_dir(place.inode))
         return kv_reply_fail(exec->reply, -EISDIR, "del: '%.*s' is a directory; use rmdir", (int)ref->name.len,
                              ref->name.data ? ref->name.data : "");
     if (!place.dir)
@@ -52,7 +52,7 @@ int exec_EXISTS(struct exec *exec)
 {
     uint64_t count = 0;
     for (size_t i = 0; i < exec->request->node_count; i++) {
-        struct node *inode;
+        struct inode *inode;
         int rc = exec_node(exec, &exec->request->nodes[i], &inode);
         if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
             return rc;
@@ -64,7 +64,7 @@ int exec_EXISTS(struct exec *exec)
 
 /* The file that a key leads to. NULL: mget answers nil, because there is no node or one without a value. Only an
  * invalid key is an error. */
-static int find_value(struct exec *exec, const struct kv_ref *ref, struct node **ret_inode)
+static int find_value(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     struct lookup_result place;
     int rc = exec_place(exec, ref, true, &place);
@@ -72,17 +72,17 @@ static int find_value(struct exec *exec, const struct kv_ref *ref, struct node *
     if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
     exec->reply->error = 0; /* mget does not tell why there is no value */
-    if (rc == 0 && place.inode && node_is_file(place.inode))
+    if (rc == 0 && place.inode && inode_is_file(place.inode))
         *ret_inode = place.inode;
     return 0;
 }
 
-static int copy_value(struct buf *text, const struct node *inode)
+static int copy_value(struct buf *text, const struct inode *inode)
 {
     struct bytes pieces[64];
     uint64_t bytes;
-    int rc = buf_reserve(text, node_size(inode));
-    for (uint64_t at = 0; rc == 0 && at < node_size(inode); at += bytes) {
+    int rc = buf_reserve(text, inode_size(inode));
+    for (uint64_t at = 0; rc == 0 && at < inode_size(inode); at += bytes) {
         size_t count = tree_value(inode, at, UINT64_MAX, pieces, 64, &bytes);
         for (size_t i = 0; rc == 0 && i < count; i++)
             rc = buf_append(text, pieces[i].data, pieces[i].len);
@@ -99,15 +99,15 @@ int exec_MGET(struct exec *exec)
     int rc = entries ? 0 : -ENOMEM;
     text->len = 0;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
-        struct node *inode;
+        struct inode *inode;
         entries[i] = (struct kv_entry){0};
         rc = find_value(exec, &request->nodes[i], &inode);
         if (rc < 0 || !inode)
             continue;
-        if (node_size(inode) > READ_BYTES_MAX - text->len)
+        if (inode_size(inode) > READ_BYTES_MAX - text->len)
             return kv_reply_fail(exec->reply, -EFBIG,
                                  "mget: the values are too long for one message (at most %u bytes)", READ_BYTES_MAX);
-        entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = node_size(inode)};
+        entries[i] = (struct kv_entry){.present = true, .cookie = text->len, .name.len = inode_size(inode)};
         rc = copy_value(text, inode);
     }
     if (rc < 0)
@@ -132,14 +132,14 @@ struct planned {
 
 /* The missing parents of the last key that had any. */
 struct missing_parents {
-    struct bytes key; /* of the lowest one; empty: none yet */
-    struct node *dir; /* the directory in which the highest one would be created */
+    struct bytes key;  /* of the lowest one; empty: none yet */
+    struct inode *dir; /* the directory in which the highest one would be created */
     uint64_t bytes;
     struct planned planned;
 };
 
 /* The memory of a new file below the missing parents, without theirs. */
-static uint64_t file_cost(const struct exec *exec, struct node *dir, struct bytes name, size_t value_len)
+static uint64_t file_cost(const struct exec *exec, struct inode *dir, struct bytes name, size_t value_len)
 {
     struct lookup_result place; /* no initializer, which would clear 16 KiB */
     place.dir = dir;
@@ -163,8 +163,8 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
     int rc = exec_place(exec, ref, true, &place);
     if (rc < 0)
         return rc;
-    if (place.inode && !node_is_file(place.inode))
-        return node_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (place.inode && !inode_is_file(place.inode))
+        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
     uint64_t cost =
         place.inode ? tree_set_cost(place.inode, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
     *bytes += cost;
@@ -242,7 +242,7 @@ int exec_MSET(struct exec *exec)
     int rc = admit_mset(exec);
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
         struct lookup_result place;
-        struct node *inode;
+        struct inode *inode;
         rc = exec_place(exec, &request->nodes[i], true, &place);
         if (rc == 0)
             rc = exec_set_at(exec, &place, request->values[i], &inode);

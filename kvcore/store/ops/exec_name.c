@@ -12,22 +12,22 @@ enum {
     AHEAD = 8,
 };
 
-static int find_directory(struct exec *exec, struct node **ret_dir)
+static int find_directory(struct exec *exec, struct inode **ret_dir)
 {
     int rc = exec_node(exec, &exec->request->node, ret_dir);
     if (rc < 0)
         return rc;
-    return node_is_dir(*ret_dir) ? 0 : -ENOTDIR;
+    return inode_is_dir(*ret_dir) ? 0 : -ENOTDIR;
 }
 
 /* The directory above a directory. The root is its own. */
-static int directory_above(const struct exec *exec, const struct node *inode, struct node **ret_dir)
+static int directory_above(const struct exec *exec, const struct inode *inode, struct inode **ret_dir)
 {
-    if (!node_is_dir(inode))
+    if (!inode_is_dir(inode))
         return -ENOTDIR; /* a file may have many names, or none */
-    if (node_has_expired(inode, exec->timeline_ns))
+    if (inode_has_expired(inode, exec->timeline_ns))
         return -ENOENT;
-    const struct dentry *dentry = node_dir_dentry(inode);
+    const struct dentry *dentry = inode_dir_dentry(inode);
     if (!dentry && inode->id != ROOT_ID)
         return -ENOENT;
     if (dentry)
@@ -37,7 +37,7 @@ static int directory_above(const struct exec *exec, const struct node *inode, st
 
 int exec_STAT(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
         rc = directory_above(exec, inode, &inode);
@@ -51,7 +51,7 @@ int exec_STAT(struct exec *exec)
 static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {
     struct lookup_result place;
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
         rc = place.inode ? -EEXIST : exec_need_parent(&place);
@@ -66,14 +66,14 @@ static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct 
 int exec_CREATE(struct exec *exec)
 {
     struct lookup_result place;
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_place(exec, &exec->request->node, false, &place);
     if (rc == 0)
         rc = exec_need_parent(&place);
     if (rc < 0)
         return rc;
-    if (place.inode && (exec->request->options & KV_OPT_NX || !node_is_file(place.inode)))
-        return node_is_dir(place.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
+    if (place.inode && (exec->request->options & KV_OPT_NX || !inode_is_file(place.inode)))
+        return inode_is_dir(place.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
     inode = place.inode;
     if (!inode && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &inode)) < 0)
         return rc;
@@ -83,7 +83,7 @@ int exec_CREATE(struct exec *exec)
 
 int exec_TMPFILE(struct exec *exec)
 {
-    struct node *dir, *inode;
+    struct inode *dir, *inode;
     int rc = find_directory(exec, &dir);
     if (rc == 0)
         rc = exec_create_unnamed(exec, dir, &inode);
@@ -118,12 +118,12 @@ int exec_MKDIR(struct exec *exec)
     if (!(exec->request->options & KV_OPT_PARENTS))
         return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
     struct lookup_result place;
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_place(exec, &exec->request->node, true, &place);
     if (rc < 0)
         return rc;
     inode = place.inode;
-    if (inode && !node_is_dir(inode))
+    if (inode && !inode_is_dir(inode))
         return -EEXIST;
     if (!inode)
         rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &inode);
@@ -147,7 +147,7 @@ int exec_SYMLINK(struct exec *exec)
 
 int exec_READLINK(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
@@ -156,7 +156,7 @@ int exec_READLINK(struct exec *exec)
 
 int exec_LINK(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     struct lookup_result place;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc == 0)
@@ -165,11 +165,11 @@ int exec_LINK(struct exec *exec)
         rc = place.inode ? -EEXIST : exec_need_parent(&place);
     if (rc == 0)
         rc = exec_check_key(exec, &place);
-    if (rc == 0 && node_has_expired(inode, exec->timeline_ns)) /* as link(2) of a file that has been removed */
+    if (rc == 0 && inode_has_expired(inode, exec->timeline_ns)) /* as link(2) of a file that has been removed */
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
-        rc = exec_admit(exec,
-                        node_ext_cost(inode) + node_link_cost(inode->dentry.name_len) + node_link_cost(place.name.len));
+        rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
+                                  inode_link_cost(place.name.len));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
@@ -199,7 +199,7 @@ static int reply_held(struct exec *exec, uint64_t id)
 
 /* Applies an effect that may need an empty directory. A directory with only expired nodes in it counts as empty: it is
  * detached with them, however many there are. */
-static int remove_or_replace(struct exec *exec, struct effect *effect, struct node *dir)
+static int remove_or_replace(struct exec *exec, struct effect *effect, struct inode *dir)
 {
     uint32_t flags = effect->flags;
     int rc = exec_remove(exec, effect);
@@ -276,7 +276,7 @@ int exec_RENAME(struct exec *exec)
         return rc;
     exec_inherit_ttl(exec, &effect.ret_inode, to.inode ? NULL : from.dir);
     if (effect.flags & EFFECT_EXCHANGE && effect.ret_other) {
-        struct node *other = tree_find(exec->tree, effect.ret_other);
+        struct inode *other = tree_find(exec->tree, effect.ret_other);
         exec_inherit_ttl(exec, &other, NULL);
     }
     return reply_held(exec, effect.ret_held);
@@ -297,11 +297,11 @@ static size_t page_size(const struct kv_request *request, size_t least)
 static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie, bool whole, struct kv_entry *entries,
                       size_t *filled)
 {
-    const struct node *inode = dentry_node(dentry);
+    const struct inode *inode = dentry_inode(dentry);
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     if (ownership->map && dentry->dir->id == ROOT_ID && !slot_set_has(&ownership->open, key_slot(dentry_name(dentry))))
         return; /* it is arriving, or has left */
-    if (node_has_expired(inode, exec->timeline_ns)) {
+    if (inode_has_expired(inode, exec->timeline_ns)) {
         exec_saw(exec, inode->version); /* that is why it is left out */
         return;
     }
@@ -331,7 +331,7 @@ static void *page(struct exec *exec, size_t max, size_t one_bytes)
 int exec_LS(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *dir;
+    struct inode *dir;
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
@@ -348,7 +348,7 @@ int exec_LS(struct exec *exec)
     struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
     for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
         count = exec->clearance.is_passage ? view_list(exec, dir, after, found, max)
-                                           : dir_list(node_dir(dir), after, found, max);
+                                           : dir_list(inode_dir(dir), after, found, max);
         for (size_t i = 0; i < count; i++)
             add_entry(exec, found[i], 0, shape == KV_ENTRY_ATTR, entries, &filled);
         if (count)
@@ -363,16 +363,16 @@ int exec_LS(struct exec *exec)
 static void fetch_ahead(const struct dir_scan_entry *found, size_t i, size_t count, bool whole)
 {
     if (i + 2 * AHEAD < count)
-        fetch_line(dentry_node(found[i + 2 * AHEAD].dentry));
+        fetch_line(dentry_inode(found[i + 2 * AHEAD].dentry));
     if (whole && i + AHEAD < count)
-        fetch_line(node_ext(dentry_node(found[i + AHEAD].dentry)));
+        fetch_line(inode_ext(dentry_inode(found[i + AHEAD].dentry)));
 }
 
 int exec_READDIR(struct exec *exec)
 {
     if (exec->request->options & KV_OPT_SHORT && exec->request->options & KV_OPT_LONG)
         return kv_reply_fail(exec->reply, -EINVAL, "readdir: either short or long");
-    struct node *dir;
+    struct inode *dir;
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
@@ -389,7 +389,7 @@ int exec_READDIR(struct exec *exec)
     uint64_t after = exec->request->cookie;
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
         if (!exec->clearance.is_passage)
-            count = dir_scan(node_dir(dir), after, found, max);
+            count = dir_scan(inode_dir(dir), after, found, max);
         else if (view_scan(exec, dir, after, found, max, &count) < 0)
             return -ENOMEM;
         for (size_t i = 0; i < count; i++) {

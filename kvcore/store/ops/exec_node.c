@@ -9,7 +9,7 @@
 
 #include <stdio.h>
 
-static int truncate_to(struct exec *exec, struct node **inode, uint64_t size)
+static int truncate_to(struct exec *exec, struct inode **inode, uint64_t size)
 {
     struct effect effect = exec_effect(exec, EFFECT_TRUNCATE);
     effect.id = (*inode)->id;
@@ -25,7 +25,7 @@ static int truncate_to(struct exec *exec, struct node **inode, uint64_t size)
 int exec_SETATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &request->node, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
         rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
@@ -69,7 +69,7 @@ static int reply_number(struct exec *exec, unsigned long long number)
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(text));
 }
 
-static int get_virtual(struct exec *exec, const struct node *inode, struct bytes name)
+static int get_virtual(struct exec *exec, const struct inode *inode, struct bytes name)
 {
     if (bytes_equal(name, bytes_of(XATTR_VERSION)))
         return reply_number(exec, inode->version);
@@ -88,7 +88,7 @@ static bool is_virtual(struct bytes name)
 }
 
 /* Sets the time to live: seconds from now, as text. */
-static int set_virtual(struct exec *exec, struct node *inode, struct bytes name, struct bytes value)
+static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
 {
     if (!bytes_equal(name, bytes_of(XATTR_TTL)))
         return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
@@ -115,7 +115,7 @@ static bool is_shown(const struct exec *exec, struct bytes name)
 
 int exec_GETXATTR(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     struct bytes value, name = exec->request->name;
     int rc = check_xattr_name(name);
     if (rc == 0)
@@ -126,7 +126,7 @@ int exec_GETXATTR(struct exec *exec)
         return -ENODATA;
     if (is_virtual(name))
         return get_virtual(exec, inode, name);
-    const struct node_ext *ext = node_ext(inode);
+    const struct inode_ext *ext = inode_ext(inode);
     if (!ext || !xattrs_get(ext->xattrs, name, &value))
         return -ENODATA;
     return exec_reply_bytes(exec, value);
@@ -135,7 +135,7 @@ int exec_GETXATTR(struct exec *exec)
 int exec_SETXATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct node *inode;
+    struct inode *inode;
     struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
@@ -148,13 +148,13 @@ int exec_SETXATTR(struct exec *exec)
         return set_virtual(exec, inode, request->name, request->value);
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
-    const struct node_ext *ext = node_ext(inode);
+    const struct inode_ext *ext = inode_ext(inode);
     bool there = ext && xattrs_get(ext->xattrs, request->name, &old);
     if (request->options & KV_OPT_NX && there)
         return -EEXIST;
     if (request->options & KV_OPT_XX && !there)
         return -ENODATA;
-    rc = exec_admit(exec, node_ext_cost(inode) + request->name.len + value.len);
+    rc = exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
     if (rc < 0)
         return rc;
     if (exec_is_acl(request->name))
@@ -169,11 +169,11 @@ int exec_SETXATTR(struct exec *exec)
 
 int exec_LISTXATTR(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = exec_node(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
-    const struct xattrs *xattrs = node_ext(inode) ? node_ext(inode)->xattrs : NULL;
+    const struct xattrs *xattrs = inode_ext(inode) ? inode_ext(inode)->xattrs : NULL;
     struct bytes name, value;
     size_t count = 0, at = 0;
     while (xattrs_next(xattrs, &at, &name, &value))
@@ -193,7 +193,7 @@ int exec_LISTXATTR(struct exec *exec)
 
 int exec_REMOVEXATTR(struct exec *exec)
 {
-    struct node *inode;
+    struct inode *inode;
     int rc = check_xattr_name(exec->request->name);
     if (rc == 0)
         rc = exec_node(exec, &exec->request->node, &inode);
@@ -202,7 +202,7 @@ int exec_REMOVEXATTR(struct exec *exec)
     if (is_virtual(exec->request->name)) {
         if (!bytes_equal(exec->request->name, bytes_of(XATTR_TTL)))
             return -EPERM;
-        return inode->flags & NODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
+        return inode->flags & INODE_EXPIRES ? exec_set_expiry(exec, &inode, INT64_MAX) : -ENODATA;
     }
     struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
     effect.id = inode->id;

@@ -41,12 +41,12 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
     int rc = find_place(exec, carry, place);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
-    const struct node *old = place->inode ? place->inode : place->expired;
+    const struct inode *old = place->inode ? place->inode : place->expired;
     if (old && slot_ownership_intent_for(&exec->store->state.ownership, old->id))
         return meet_intent(carry, carried);
     if (!place->dir)
         return -EINVAL;
-    if (place->inode && (carry->noreplace || node_is_dir(place->inode)))
+    if (place->inode && (carry->noreplace || inode_is_dir(place->inode)))
         return carry->noreplace ? -EEXIST : -EISDIR;
     rc = exec_need_parent(place);
     if (rc == 0)
@@ -112,7 +112,7 @@ static int install(struct exec *exec, const struct carry *carry, uint64_t id, st
         rc = find_place(exec, carry, place);
     if (rc == 0)
         rc = name_file(exec, id, place);
-    struct node *inode = tree_find(exec->tree, id);
+    struct inode *inode = tree_find(exec->tree, id);
     if (rc == 0)
         exec_forget_maker(exec, inode);
     if (rc == 0 && carry->expires_ns != INT64_MAX)
@@ -136,15 +136,15 @@ static int ask_from(struct carried *carried, uint64_t position)
 /* The file has got its name, and there was no memory for the receipt. */
 static bool is_installed(const struct tree *tree, const struct incoming_file *incoming)
 {
-    const struct node *inode = incoming ? tree_find(tree, incoming->id) : NULL;
-    return inode && node_nlink(inode) > 0;
+    const struct inode *inode = incoming ? tree_find(tree, incoming->id) : NULL;
+    return inode && inode_nlink(inode) > 0;
 }
 
 /* Removes the pieces that have come. */
 static void drop_pieces(struct exec *exec, const struct incoming_file *incoming)
 {
-    const struct node *inode = incoming ? tree_find(exec->tree, incoming->id) : NULL;
-    if (inode && node_nlink(inode) == 0)
+    const struct inode *inode = incoming ? tree_find(exec->tree, incoming->id) : NULL;
+    if (inode && inode_nlink(inode) == 0)
         exec_release(exec, inode->id);
 }
 

@@ -96,9 +96,9 @@ struct trial {
     struct tree_walk_hook guard; /* first */
     struct exec *exec;
     const struct user *user;
-    enum right right;        /* for the name that the ref leads to; if it is an id, for the node */
-    const struct node *node; /* NULL: there is none, or the ref leads to no place */
-    struct key_builder way;  /* the key of that name, or of that directory */
+    enum right right;         /* for the name that the ref leads to; if it is an id, for the node */
+    const struct inode *node; /* NULL: there is none, or the ref leads to no place */
+    struct key_builder way;   /* the key of that name, or of that directory */
 };
 
 enum {
@@ -171,18 +171,18 @@ static int follow_id(struct trial *trial, uint64_t id, enum right enough)
 {
     struct exec *exec = trial->exec;
     const struct kv_ref ref = kv_ref_id(id);
-    const struct node *inode = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
+    const struct inode *inode = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
     exec->clearance.has_looked |= id != ROOT_ID;
     if (trial->user == exec->user)
         trial->right = permission_on_inode(exec->store, exec->session, inode, enough);
     else
-        trial->right = inode && node_nlink(inode) ? effective_perm_of_inode(trial->user, inode, enough) : RIGHT_NONE;
+        trial->right = inode && inode_nlink(inode) ? effective_perm_of_inode(trial->user, inode, enough) : RIGHT_NONE;
     if (trial->right == RIGHT_NONE)
         return IS_UNKNOWN;
     if (exec->session->revoked_ids)
         hash_set_remove(&exec->session->revoked_ids, session_revoked_hash(id));
     trial->node = inode;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         (void)key_builder_init_at(&trial->way, inode); /* it has a key, since it has a right */
     return 0;
 }
@@ -193,9 +193,9 @@ static int follow_name(struct trial *trial, const struct kv_ref *ref)
     int rc = follow_id(trial, ref->id, RIGHT_PASS);
     if (rc != 0)
         return rc;
-    const struct node *dir = trial->node;
+    const struct inode *dir = trial->node;
     trial->node = NULL;
-    if (!node_is_dir(dir) || name_check(ref->name, NULL) < 0)
+    if (!inode_is_dir(dir) || name_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
     go_down(trial, ref->name);
     if (trial->right == RIGHT_NONE)
@@ -203,8 +203,8 @@ static int follow_name(struct trial *trial, const struct kv_ref *ref)
     if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     exec->clearance.has_looked = true;
-    const struct node *inode = tree_lookup(dir, ref->name);
-    trial->node = inode && !node_has_expired(inode, exec->timeline_ns) ? inode : NULL;
+    const struct inode *inode = tree_lookup(dir, ref->name);
+    trial->node = inode && !inode_has_expired(inode, exec->timeline_ns) ? inode : NULL;
     trial->right = effective_perm_for_type(trial->right, trial->node);
     return 0;
 }
@@ -233,26 +233,26 @@ static bool is_device(uint32_t mode) { return S_ISCHR(mode) || S_ISBLK(mode); }
 static bool has_setid(uint32_t mode) { return mode & (S_ISUID | S_ISGID); }
 
 /* Would the node give power after the user has changed its contents, its owner or its permissions? */
-static bool keeps_power(const struct kv_request *request, const struct node *inode)
+static bool keeps_power(const struct kv_request *request, const struct inode *inode)
 {
     struct bytes capability;
     uint32_t mode = request->op == KV_OP_SETATTR && request->options & KV_OPT_MODE ? request->mode : inode->mode;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return false;
     if (is_device(inode->mode) ||
-        (node_ext(inode) && xattrs_get(node_ext(inode)->xattrs, bytes_of("security.capability"), &capability)))
+        (inode_ext(inode) && xattrs_get(inode_ext(inode)->xattrs, bytes_of("security.capability"), &capability)))
         return true;
     /* What drop_setid leaves of S_ISGID has no effect, since the group may not execute. */
     return has_setid(mode) && !(request->options & KV_OPT_DROP_SETID);
 }
 
-static bool gives_power(const struct kv_request *request, unsigned flags, const struct node *inode)
+static bool gives_power(const struct kv_request *request, unsigned flags, const struct inode *inode)
 {
     bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
     if (is_xattr && (begins_with(request->name, "trusted.") || begins_with(request->name, "security.")))
         return true;
     if (flags & HAS_MODE && request->options & KV_OPT_MODE) {
-        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && inode && node_is_dir(inode)))
+        if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && inode && inode_is_dir(inode)))
             return true;
         if (request->op == KV_OP_MKNOD && is_device(request->mode))
             return true;
@@ -303,7 +303,7 @@ static bool has_right(const struct trial *trial, enum right perm, unsigned flags
 
 static bool is_on_the_way(const struct trial *trial)
 {
-    return trial->right != RIGHT_NONE && (!trial->node || node_is_dir(trial->node)) &&
+    return trial->right != RIGHT_NONE && (!trial->node || inode_is_dir(trial->node)) &&
            rights_write_below(&trial->user->rights, key_builder_key(&trial->way));
 }
 

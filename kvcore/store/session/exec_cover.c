@@ -37,8 +37,8 @@
 /* The area by which a lease of this node is covered. */
 static uint64_t lease_area(const struct tree *tree, uint64_t id)
 {
-    const struct node *inode = tree_find(tree, id);
-    const struct dentry *dentry = inode ? node_first_dentry(inode) : NULL;
+    const struct inode *inode = tree_find(tree, id);
+    const struct dentry *dentry = inode ? inode_first_dentry(inode) : NULL;
     return id == ROOT_ID || (dentry && dentry->dir->id == ROOT_ID) ? id : lease_scope_slot_entry(id);
 }
 

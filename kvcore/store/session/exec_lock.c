@@ -71,7 +71,7 @@ static int read_claim(struct exec *exec, struct lock_spec *ret_spec)
 /* The id of the node whose locks the request is about. The node may be gone already if it still has locks. */
 static int lock_node(struct exec *exec, uint64_t *ret_id)
 {
-    struct node *inode;
+    struct inode *inode;
     const struct kv_ref *ref = &exec->request->node;
     if (ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
         *ret_id = ref->id;
@@ -221,7 +221,7 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 int exec_LOCK(struct exec *exec)
 {
     struct store_wait covered = {.reads = true};
-    struct node *inode;
+    struct inode *inode;
     struct lock_spec spec;
     int rc = read_claim(exec, &spec);
     if (rc == 0)
@@ -265,7 +265,7 @@ static struct session *holder_of(const struct lock_spec *spec)
 static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)
 {
     enum right perm = shared ? RIGHT_READ : RIGHT_WRITE;
-    const struct node *inode = tree_find(store->state.tree, id);
+    const struct inode *inode = tree_find(store->state.tree, id);
     return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
 }
 
@@ -351,7 +351,7 @@ static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, con
     fields_number(fields, "pid", session ? spec->pid : 0);
 }
 
-static bool is_admin_of(const struct exec *exec, const struct node *inode)
+static bool is_admin_of(const struct exec *exec, const struct inode *inode)
 {
     return !exec->user || (inode && effective_perm_of_inode(exec->user, inode, RIGHT_ADMIN) == RIGHT_ADMIN);
 }
@@ -386,7 +386,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     struct lock_list *list = user;
     const struct user *restricted = list->exec->user;
     struct key_builder path;
-    const struct node *inode = tree_find(list->exec->tree, id);
+    const struct inode *inode = tree_find(list->exec->tree, id);
     if (!list->left)
         return false;
     if (!is_admin_of(list->exec, inode))

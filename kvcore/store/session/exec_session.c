@@ -504,8 +504,8 @@ int exec_CLAIM(struct exec *exec)
         return 0; /* a repeated claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
-        const struct node *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        bool is_held = inode && inode->flags & NODE_EXT && node_ext(inode)->holds && exec_may_see(exec, inode);
+        const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
+        bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_may_see(exec, inode);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;

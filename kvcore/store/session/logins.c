@@ -32,15 +32,15 @@ static bool hides_name(void *owner, const struct lease_client *client, uint64_t 
 {
     const struct store *store = owner;
     const struct user *user = session_of(client)->non_admin;
-    const struct node *inode = user ? tree_find(store->state.tree, dir) : NULL;
-    return inode && node_is_dir(inode) && effective_perm_of_name(user, inode, name) == RIGHT_NONE;
+    const struct inode *inode = user ? tree_find(store->state.tree, dir) : NULL;
+    return inode && inode_is_dir(inode) && effective_perm_of_name(user, inode, name) == RIGHT_NONE;
 }
 
 static bool hides_node(void *owner, const struct lease_client *client, uint64_t id)
 {
     const struct store *store = owner;
     const struct user *user = session_of(client)->non_admin;
-    const struct node *inode = user ? tree_find(store->state.tree, id) : NULL;
+    const struct inode *inode = user ? tree_find(store->state.tree, id) : NULL;
     return user && (!inode || effective_perm_of_inode(user, inode, RIGHT_PASS) == RIGHT_NONE);
 }
 
@@ -49,7 +49,7 @@ static bool hides_node(void *owner, const struct lease_client *client, uint64_t 
 struct loss {
     struct store *store;
     struct session *session;
-    const struct node *below; /* only the nodes in and below this directory are concerned; NULL: all */
+    const struct inode *below; /* only the nodes in and below this directory are concerned; NULL: all */
 };
 
 /* A set that is full begins anew: the error for the nodes in it is ESTALE then. */
@@ -64,11 +64,11 @@ static void note_if_lost(const struct loss *loss, uint64_t id)
 }
 
 /* True for every file with several names, since these may be too many to look at. */
-static bool may_be_within(const struct node *inode, const struct node *top)
+static bool may_be_within(const struct inode *inode, const struct inode *top)
 {
-    if (inode == top || (!node_is_dir(inode) && node_nlink(inode) > 1))
+    if (inode == top || (!inode_is_dir(inode) && inode_nlink(inode) > 1))
         return true;
-    for (const struct dentry *up = node_first_dentry(inode); up; up = node_dir_dentry(up->dir))
+    for (const struct dentry *up = inode_first_dentry(inode); up; up = inode_dir_dentry(up->dir))
         if (up->dir == top)
             return true;
     return false;
@@ -77,7 +77,7 @@ static bool may_be_within(const struct node *inode, const struct node *top)
 static bool is_recalled(void *user, uint64_t id)
 {
     const struct loss *loss = user;
-    const struct node *inode = tree_find(loss->store->state.tree, id);
+    const struct inode *inode = tree_find(loss->store->state.tree, id);
     if (loss->below && !(inode && may_be_within(inode, loss->below)))
         return false;
     if (inode)
@@ -85,7 +85,7 @@ static bool is_recalled(void *user, uint64_t id)
     return true;
 }
 
-static void recall(struct store *store, struct session *session, const struct node *below)
+static void recall(struct store *store, struct session *session, const struct inode *below)
 {
     struct loss loss = {store, session, below};
     if (session->lease_client.joined)
@@ -93,9 +93,9 @@ static void recall(struct store *store, struct session *session, const struct no
 }
 
 /* A node has got another key. */
-static void after_move(struct store *store, const struct node *inode, uint64_t from_id, struct bytes from)
+static void after_move(struct store *store, const struct inode *inode, uint64_t from_id, struct bytes from)
 {
-    const struct node *from_dir = tree_find(store->state.tree, from_id);
+    const struct inode *from_dir = tree_find(store->state.tree, from_id);
     struct lease_client *client;
     TAILQ_FOREACH(client, &store->coherence->clients, list) {
         struct session *session = session_of(client);
@@ -104,7 +104,7 @@ static void after_move(struct store *store, const struct node *inode, uint64_t f
         if (before == RIGHT_NONE ||
             (before >= RIGHT_READ && effective_perm_of_inode(session->non_admin, inode, RIGHT_READ) >= RIGHT_READ))
             continue;
-        if (node_is_dir(inode))
+        if (inode_is_dir(inode))
             recall(store, session, inode);
         else if (leases_has_record(&store->coherence->leases, &client->holder, inode->id)) /* the effect recalls it */
             note_if_lost(&(struct loss){store, session, NULL}, inode->id);
@@ -112,19 +112,19 @@ static void after_move(struct store *store, const struct node *inode, uint64_t f
 }
 
 /* The node has other keys than before, and so has all that lies below it. */
-static void judge_locks(struct store *store, const struct node *inode)
+static void judge_locks(struct store *store, const struct inode *inode)
 {
     struct session *session;
-    bool may_have_locks = node_is_dir(inode) || locks_has(&store->locks, inode->id);
+    bool may_have_locks = inode_is_dir(inode) || locks_has(&store->locks, inode->id);
     if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->early_locks))
         TAILQ_FOREACH(session, &store->all_sessions, all)
             locks_dismiss_unentitled(store, session);
     if (may_have_locks)
-        locks_end_unentitled(store, node_is_dir(inode) ? 0 : inode->id);
+        locks_end_unentitled(store, inode_is_dir(inode) ? 0 : inode->id);
 }
 
 /* Has a session with locks or waiting requests fewer rights in this directory than under its old name? */
-static bool weakens_a_locker(struct store *store, const struct node *dir, uint64_t from_id, struct bytes from)
+static bool weakens_a_locker(struct store *store, const struct inode *dir, uint64_t from_id, struct bytes from)
 {
     struct session *session;
     struct key_builder before, now;
@@ -145,12 +145,12 @@ static bool weakens_a_locker(struct store *store, const struct node *dir, uint64
 /* The node of this id has lost a name. */
 static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, struct bytes name)
 {
-    const struct node *inode = id ? tree_find(store->state.tree, id) : NULL;
-    if (!inode || node_nlink(inode) == 0)
+    const struct inode *inode = id ? tree_find(store->state.tree, id) : NULL;
+    if (!inode || inode_nlink(inode) == 0)
         return;
     if (store->coherence)
         after_move(store, inode, dir, name);
-    if (!node_is_dir(inode) || weakens_a_locker(store, inode, dir, name)) /* for a directory all locks are looked at */
+    if (!inode_is_dir(inode) || weakens_a_locker(store, inode, dir, name)) /* for a directory all locks are looked at */
         judge_locks(store, inode);
 }
 

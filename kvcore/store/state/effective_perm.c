@@ -32,10 +32,10 @@ void key_builder_pop(struct key_builder *path)
 }
 
 /* `ret_creator->data` is NULL except for a file from `tmpfile`. */
-static bool find_last_key(const struct node *inode, struct bytes *ret_key, struct bytes *ret_creator)
+static bool find_last_key(const struct inode *inode, struct bytes *ret_key, struct bytes *ret_creator)
 {
     struct bytes value;
-    if (!node_ext(inode) || !xattrs_get(node_ext(inode)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
+    if (!inode_ext(inode) || !xattrs_get(inode_ext(inode)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
         return false;
     const char *end = value.len ? memchr(value.data, '\0', value.len) : NULL;
     *ret_key = bytes_make(value.data, end ? (size_t)(end - value.data) : value.len);
@@ -44,13 +44,13 @@ static bool find_last_key(const struct node *inode, struct bytes *ret_key, struc
 }
 
 /* The components are visited from last to first, so a first pass sums their lengths. */
-bool key_builder_init_at(struct key_builder *path, const struct node *dir)
+bool key_builder_init_at(struct key_builder *path, const struct inode *dir)
 {
-    const struct node *top = dir;
+    const struct inode *top = dir;
     const struct dentry *dentry;
     struct bytes base = {0}, creator;
     size_t end = 0;
-    for (; (dentry = node_dir_dentry(top)); top = dentry->dir)
+    for (; (dentry = inode_dir_dentry(top)); top = dentry->dir)
         end += dentry->name_len + 1u;
     if (top->id != ROOT_ID && !find_last_key(top, &base, &creator)) {
         path->len = 0;
@@ -59,12 +59,12 @@ bool key_builder_init_at(struct key_builder *path, const struct node *dir)
     }
     end = base.len ? end + base.len : end - (end > 0);
     path->omitted = 0;
-    for (; (dentry = node_dir_dentry(dir)) && end > KEY_BYTES_MAX + 1u + dentry->name_len; dir = dentry->dir) {
+    for (; (dentry = inode_dir_dentry(dir)) && end > KEY_BYTES_MAX + 1u + dentry->name_len; dir = dentry->dir) {
         end -= dentry->name_len + 1u;
         path->omitted++;
     }
     path->len = end;
-    for (; (dentry = node_dir_dentry(dir)); dir = dentry->dir) {
+    for (; (dentry = inode_dir_dentry(dir)); dir = dentry->dir) {
         end -= dentry->name_len;
         memcpy(path->key + end, dentry->name, dentry->name_len);
         if (end)
@@ -77,7 +77,7 @@ bool key_builder_init_at(struct key_builder *path, const struct node *dir)
 
 /* --- permissions --- */
 
-static enum right perm_of_name(const struct user *user, const struct node *dir, struct bytes name,
+static enum right perm_of_name(const struct user *user, const struct inode *dir, struct bytes name,
                                struct key_builder *path)
 {
     if (!key_builder_init_at(path, dir))
@@ -86,7 +86,7 @@ static enum right perm_of_name(const struct user *user, const struct node *dir, 
     return rights_at(&user->rights, key_builder_key(path));
 }
 
-enum right effective_perm_of_name(const struct user *user, const struct node *dir, struct bytes name)
+enum right effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name)
 {
     struct key_builder path;
     return perm_of_name(user, dir, name, &path);
@@ -108,11 +108,11 @@ static bool search_step(struct name_search *search, enum right *ret_perm)
         return false;
     *ret_perm = perm_of_name(search->user, name->dir, dentry_name(name), search->path);
     search->cost_bytes += NAME_COST_BYTES + search->path->len + search->path->omitted;
-    search->next = node_next_dentry(name);
+    search->next = inode_next_dentry(name);
     return true;
 }
 
-static enum right perm_of_unlinked(const struct user *user, const struct node *inode)
+static enum right perm_of_unlinked(const struct user *user, const struct inode *inode)
 {
     struct bytes key = {0}, creator = {0};
     if (inode->id != ROOT_ID && !find_last_key(inode, &key, &creator))
@@ -123,30 +123,30 @@ static enum right perm_of_unlinked(const struct user *user, const struct node *i
     return creator.data && perm < RIGHT_WRITE && rights_write_below(&user->rights, key) ? RIGHT_WRITE : perm;
 }
 
-enum right effective_perm_of_inode(const struct user *user, const struct node *inode, enum right enough)
+enum right effective_perm_of_inode(const struct user *user, const struct inode *inode, enum right enough)
 {
     struct key_builder path;
-    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = &path};
+    struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = &path};
     enum right perm, best = search.next ? RIGHT_NONE : effective_perm_for_type(perm_of_unlinked(user, inode), inode);
     while (best < enough && search_step(&search, &perm))
         best = effective_perm_for_type(perm, inode) > best ? perm : best;
     return best;
 }
 
-bool effective_perm_on_all_names(const struct user *user, const struct node *inode, enum right perm)
+bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum right perm)
 {
     struct key_builder path;
-    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = &path};
+    struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = &path};
     for (enum right found; search_step(&search, &found);)
         if (found < perm)
             return false;
     return !search.next;
 }
 
-bool effective_perm_find_key(const struct user *user, const struct node *inode, enum right perm,
+bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum right perm,
                              struct key_builder *ret_path)
 {
-    struct name_search search = {.user = user, .next = node_first_dentry(inode), .path = ret_path};
+    struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = ret_path};
     for (enum right found; search_step(&search, &found);)
         if (found >= perm)
             return true;

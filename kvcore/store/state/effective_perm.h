@@ -24,7 +24,7 @@ struct key_builder {
 /* Starts at the root. */
 static inline void key_builder_init(struct key_builder *path) { path->len = path->omitted = 0; }
 /* Starts at a directory. Returns false if the directory was removed and its last key is unknown. */
-bool key_builder_init_at(struct key_builder *path, const struct node *dir);
+bool key_builder_init_at(struct key_builder *path, const struct inode *dir);
 void key_builder_push(struct key_builder *path, struct bytes name);
 void key_builder_pop(struct key_builder *path);
 static inline struct bytes key_builder_key(const struct key_builder *path) { return bytes_make(path->key, path->len); }
@@ -37,23 +37,23 @@ static inline struct bytes key_builder_truncated(const struct key_builder *path)
 }
 
 /* Returns the permission for a name in a directory, regardless of the inode that the name refers to. */
-enum right effective_perm_of_name(const struct user *user, const struct node *dir, struct bytes name);
+enum right effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name);
 
 /* Returns the highest permission among the inode's names, but stops searching once it reaches `enough`. Only a
  * directory can have RIGHT_PASS. */
-enum right effective_perm_of_inode(const struct user *user, const struct node *inode, enum right enough);
+enum right effective_perm_of_inode(const struct user *user, const struct inode *inode, enum right enough);
 
 /* Returns whether the user has this permission for every name of the inode. */
-bool effective_perm_on_all_names(const struct user *user, const struct node *inode, enum right perm);
+bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum right perm);
 
 /* Finds a key of the inode for which the user has this permission. Returns false if there is none. */
-bool effective_perm_find_key(const struct user *user, const struct node *inode, enum right perm,
+bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum right perm,
                              struct key_builder *ret_path);
 
 /* Adjusts a key's permission to the inode at that key: traverse permission applies only to directories. */
-static inline enum right effective_perm_for_type(enum right perm, const struct node *inode)
+static inline enum right effective_perm_for_type(enum right perm, const struct inode *inode)
 {
-    return perm == RIGHT_PASS && inode && !node_is_dir(inode) ? RIGHT_NONE : perm;
+    return perm == RIGHT_PASS && inode && !inode_is_dir(inode) ? RIGHT_NONE : perm;
 }
 
 #endif

@@ -32,7 +32,7 @@ struct exporter {
     char failure[ERROR_TEXT_BYTES];
 };
 
-static struct node *find_inode(const struct exporter *exporter, uint64_t id)
+static struct inode *find_inode(const struct exporter *exporter, uint64_t id)
 {
     return tree_find(exporter->state->tree, id);
 }
@@ -76,7 +76,7 @@ static void add_work(struct exporter *exporter, uint64_t id, uint64_t at, uint64
 
 /* --- sending inodes --- */
 
-static void fail_cross_slot_link(struct exporter *exporter, const struct node *inode, int other)
+static void fail_cross_slot_link(struct exporter *exporter, const struct inode *inode, int other)
 {
     char key[KEY_BYTES_MAX];
     int len = tree_key_of(inode, key);
@@ -89,40 +89,40 @@ static void fail_cross_slot_link(struct exporter *exporter, const struct node *i
 }
 
 /* The inode's parent directories must have been sent. */
-static void send_inode(struct exporter *exporter, const struct node *inode)
+static void send_inode(struct exporter *exporter, const struct inode *inode)
 {
     bool is_created = false;
-    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
-        if (inode->flags & NODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
+        if (inode->flags & INODE_LINKED && tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name)) < 0)
             continue; /* the name is in an expired directory */
         int rc = is_created ? inode_stream_put_name(&exporter->stream, inode, name)
                             : inode_stream_put_inode(&exporter->stream, inode, name);
         check_result(exporter, rc);
         if (rc > 0)
-            add_work(exporter, inode->id, 0, node_size(inode));
+            add_work(exporter, inode->id, 0, inode_size(inode));
         is_created = true;
     }
     mark_sent(exporter, inode->id);
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         add_work(exporter, inode->id, 0, 0);
 }
 
-static void ensure_dir_sent(struct exporter *exporter, const struct node *dir)
+static void ensure_dir_sent(struct exporter *exporter, const struct inode *dir)
 {
     while (!exporter->failure[0] && !is_sent(exporter, dir->id)) {
-        const struct node *top = dir;
-        while (!is_sent(exporter, node_dir_dentry(top)->dir->id))
-            top = node_dir_dentry(top)->dir;
+        const struct inode *top = dir;
+        while (!is_sent(exporter, inode_dir_dentry(top)->dir->id))
+            top = inode_dir_dentry(top)->dir;
         send_inode(exporter, top);
     }
 }
 
 /* Sends an inode that has a name in the slots, unless it was already sent. Accepts NULL. */
-static void ensure_sent(struct exporter *exporter, const struct node *inode)
+static void ensure_sent(struct exporter *exporter, const struct inode *inode)
 {
     if (!inode || is_sent(exporter, inode->id) || slot_ownership_intent_for(&exporter->state->ownership, inode->id))
         return;
-    for (const struct dentry *name = node_first_dentry(inode); name; name = node_next_dentry(name)) {
+    for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         int slot = tree_entry_slot(exporter->state->tree, name->dir, dentry_name(name));
         if (has_slot(exporter, slot))
             ensure_dir_sent(exporter, name->dir);
@@ -138,10 +138,10 @@ static void ensure_sent(struct exporter *exporter, const struct node *inode)
 /* Returns whether the name is in the slots. If so, first sends its directory and the inode that it refers to. */
 static bool prepare_name(struct exporter *exporter, uint64_t dir_id, struct bytes name, bool *ret_is_at_target)
 {
-    const struct node *dir = find_inode(exporter, dir_id);
-    if (!dir || !node_is_dir(dir) || !has_slot(exporter, tree_entry_slot(exporter->state->tree, dir, name)))
+    const struct inode *dir = find_inode(exporter, dir_id);
+    if (!dir || !inode_is_dir(dir) || !has_slot(exporter, tree_entry_slot(exporter->state->tree, dir, name)))
         return false;
-    const struct node *inode = tree_lookup(dir, name);
+    const struct inode *inode = tree_lookup(dir, name);
     ensure_dir_sent(exporter, dir);
     ensure_sent(exporter, inode);
     *ret_is_at_target = inode && is_sent(exporter, inode->id);
@@ -162,7 +162,7 @@ void export_before(struct exporter *exporter, const struct effect *effect)
         exporter->to_inside = prepare_name(exporter, effect->to_dir, effect->to_name, &exporter->replaces);
     else
         exporter->replaces = is_at_target;
-    const struct node *linked = effect->kind == EFFECT_LINK ? find_inode(exporter, effect->id) : NULL;
+    const struct inode *linked = effect->kind == EFFECT_LINK ? find_inode(exporter, effect->id) : NULL;
     if (linked && has_slot(exporter, tree_inode_slot(exporter->state->tree, linked)))
         ensure_sent(exporter, linked);
 }
@@ -182,7 +182,7 @@ static void put_stamp(struct exporter *exporter, uint64_t id)
 
 static void unmark_if_outside(struct exporter *exporter, uint64_t id)
 {
-    const struct node *inode = find_inode(exporter, id);
+    const struct inode *inode = find_inode(exporter, id);
     if (id && !(inode && has_slot(exporter, tree_inode_slot(exporter->state->tree, inode))))
         radix_remove(&exporter->sent, &exporter->mem, id);
 }
@@ -246,7 +246,7 @@ static void forward_name_write(struct exporter *exporter, const struct effect *e
     if (effect->kind == EFFECT_CREATE) {
         forward_inode_write(exporter, effect);
         mark_sent(exporter, effect->id);
-    } else if (effect->kind == EFFECT_LINK && is_sent(exporter, effect->id) && node_nlink(effect->ret_inode) > 1) {
+    } else if (effect->kind == EFFECT_LINK && is_sent(exporter, effect->id) && inode_nlink(effect->ret_inode) > 1) {
         forward(exporter, effect);
     } else if (effect->kind == EFFECT_LINK) {
         radix_remove(&exporter->sent, &exporter->mem, effect->id);
@@ -293,9 +293,9 @@ void export_after(struct exporter *exporter, const struct effect *effect)
 
 void export_withdraw(struct exporter *exporter, uint64_t id)
 {
-    const struct node *inode = radix_remove(&exporter->sent, &exporter->mem, id) ? find_inode(exporter, id) : NULL;
+    const struct inode *inode = radix_remove(&exporter->sent, &exporter->mem, id) ? find_inode(exporter, id) : NULL;
     const struct dentry *name =
-        inode && tree_inode_slot(exporter->state->tree, inode) >= 0 ? node_first_dentry(inode) : NULL;
+        inode && tree_inode_slot(exporter->state->tree, inode) >= 0 ? inode_first_dentry(inode) : NULL;
     if (name)
         put(exporter,
             &(struct effect){
@@ -304,22 +304,22 @@ void export_withdraw(struct exporter *exporter, uint64_t id)
 
 void export_restore(struct exporter *exporter, uint64_t id)
 {
-    const struct node *inode = find_inode(exporter, id);
+    const struct inode *inode = find_inode(exporter, id);
     if (inode && has_slot(exporter, tree_inode_slot(exporter->state->tree, inode)))
         ensure_sent(exporter, inode);
 }
 
 /* --- the walk --- */
 
-static void walk_page(struct exporter *exporter, const struct node *dir, struct export_work work)
+static void walk_page(struct exporter *exporter, const struct inode *dir, struct export_work work)
 {
     struct dir_scan_entry found[PAGE];
-    size_t count = dir_scan(node_dir(dir), work.at, found, PAGE);
+    size_t count = dir_scan(inode_dir(dir), work.at, found, PAGE);
     if (count)
         add_work(exporter, work.id, found[count - 1].cookie, 0);
     for (size_t i = 0; i < count; i++)
         if (dir->id != ROOT_ID || slot_set_has(&exporter->slots, key_slot(dentry_name(found[i].dentry))))
-            ensure_sent(exporter, dentry_node(found[i].dentry));
+            ensure_sent(exporter, dentry_inode(found[i].dentry));
 }
 
 static void walk_step(struct exporter *exporter)
@@ -327,10 +327,10 @@ static void walk_step(struct exporter *exporter)
     struct export_work work;
     exporter->work.len -= sizeof work;
     memcpy(&work, exporter->work.data + exporter->work.len, sizeof work);
-    const struct node *inode = is_sent(exporter, work.id) ? find_inode(exporter, work.id) : NULL;
+    const struct inode *inode = is_sent(exporter, work.id) ? find_inode(exporter, work.id) : NULL;
     if (!inode || (work.id != ROOT_ID && !has_slot(exporter, tree_inode_slot(exporter->state->tree, inode))))
         return;
-    if (node_is_dir(inode)) {
+    if (inode_is_dir(inode)) {
         walk_page(exporter, inode, work);
         return;
     }
@@ -375,7 +375,7 @@ static void put_alignment(struct exporter *exporter)
 
 struct exporter *export_new(const struct store_state *state, const struct slot_set *slots)
 {
-    const struct node *root = state->tree->root;
+    const struct inode *root = state->tree->root;
     struct exporter *exporter = calloc(1, sizeof *exporter);
     if (!exporter)
         return NULL;

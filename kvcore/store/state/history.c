@@ -131,7 +131,7 @@ static void append_event(struct history *history, const struct effect *effect, e
 
 /* Finds the key of a name in a directory; the result is valid until the next call. Returns false if the name has no key
  * or the key is too long. */
-static bool find_key(const struct tree *tree, const struct node *dir, struct bytes name, struct split_key *ret_key)
+static bool find_key(const struct tree *tree, const struct inode *dir, struct bytes name, struct split_key *ret_key)
 {
     if (!dir)
         return false;
@@ -150,7 +150,7 @@ static void record_name(struct history *history, const struct tree *tree, const 
 
 /* Returns whether this request already has an event for the inode that implies this one: CREATE implies CHANGE, and
  * CHANGE implies ATTR. */
-static bool is_already_recorded(const struct history *history, const struct node *inode, enum history_kind kind)
+static bool is_already_recorded(const struct history *history, const struct inode *inode, enum history_kind kind)
 {
     return history->events_of_index && history->last_id == inode->id && history->last_kind <= kind;
 }
@@ -158,7 +158,7 @@ static bool is_already_recorded(const struct history *history, const struct node
 static void record_inode(struct history *history, const struct tree *tree, const struct effect *effect,
                          enum history_kind kind)
 {
-    const struct node *inode = effect->ret_inode;
+    const struct inode *inode = effect->ret_inode;
     struct split_key key = {0};
     if (!inode || is_already_recorded(history, inode, kind))
         return;
@@ -166,26 +166,26 @@ static void record_inode(struct history *history, const struct tree *tree, const
     history->last_kind = kind;
     if (inode->id == ROOT_ID) {
         append_event(history, effect, kind, true, &key, (struct bytes){0});
-    } else if (!(inode->flags & NODE_LINKED)) {
+    } else if (!(inode->flags & INODE_LINKED)) {
         if (find_key(tree, inode->dentry.dir, dentry_name(&inode->dentry), &key))
             append_event(history, effect, kind, false, &key, (struct bytes){0});
     } else {
-        const struct link *link = node_ext(inode)->links;
+        const struct inode_link *link = inode_ext(inode)->links;
         for (int left = HISTORY_NAMES_MAX; link && left > 0; left--, link = link->next)
             if (find_key(tree, link->dentry.dir, dentry_name(&link->dentry), &key))
-                append_event(history, effect, kind, node_is_dir(inode), &key, (struct bytes){0});
+                append_event(history, effect, kind, inode_is_dir(inode), &key, (struct bytes){0});
     }
 }
 
 static void record_rename(struct history *history, const struct tree *tree, const struct effect *effect)
 {
-    bool both = effect->flags & EFFECT_EXCHANGE, dir = node_is_dir(effect->ret_inode);
-    const struct node *to_dir = tree_find(tree, effect->to_dir);
-    const struct node *other = both ? tree_find(tree, effect->ret_other) : NULL;
+    bool both = effect->flags & EFFECT_EXCHANGE, dir = inode_is_dir(effect->ret_inode);
+    const struct inode *to_dir = tree_find(tree, effect->to_dir);
+    const struct inode *other = both ? tree_find(tree, effect->ret_other) : NULL;
     struct split_key key;
     if (effect->ret_inode->version != effect->version)
         return; /* both names refer to the same file, so rename(2) does nothing */
-    dir = dir || (other && node_is_dir(other));
+    dir = dir || (other && inode_is_dir(other));
     if (!find_key(tree, to_dir, effect->to_name, &key))
         return;
     memcpy(mempcpy(history->to, key.dir.data, key.dir.len), key.name.data, key.name.len);

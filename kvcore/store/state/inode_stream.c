@@ -13,23 +13,23 @@ int inode_stream_next(struct bytes bytes, size_t *at, struct effect *ret_effect)
     return effect_decode(bytes, at, &base, ret_effect);
 }
 
-static struct effect quiet_effect(enum effect_kind kind, const struct node *inode)
+static struct effect quiet_effect(enum effect_kind kind, const struct inode *inode)
 {
     return (struct effect){.kind = kind, .flags = EFFECT_QUIET, .id = inode->id};
 }
 
-int inode_stream_put_stamp(struct buf *out, const struct node *inode)
+int inode_stream_put_stamp(struct buf *out, const struct inode *inode)
 {
     return inode_stream_put(out, &(struct effect){.kind = EFFECT_RESTORE_TIMES,
                                                   .id = inode->id,
                                                   .version = inode->version,
-                                                  .time_ns = node_ctime_ns(inode),
+                                                  .time_ns = inode_ctime_ns(inode),
                                                   .mtime_ns = inode->mtime_ns,
-                                                  .atime_ns = node_atime_ns(inode),
+                                                  .atime_ns = inode_atime_ns(inode),
                                                   .btime_ns = inode->btime_ns});
 }
 
-int inode_stream_put_name(struct buf *out, const struct node *inode, const struct dentry *name)
+int inode_stream_put_name(struct buf *out, const struct inode *inode, const struct dentry *name)
 {
     struct effect link = quiet_effect(EFFECT_LINK, inode);
     link.dir = name->dir->id;
@@ -37,30 +37,30 @@ int inode_stream_put_name(struct buf *out, const struct node *inode, const struc
     return inode_stream_put(out, &link);
 }
 
-int inode_stream_put_xattrs(struct buf *out, const struct node *inode)
+int inode_stream_put_xattrs(struct buf *out, const struct inode *inode)
 {
     struct effect xattr = quiet_effect(EFFECT_SET_XATTR, inode);
     int rc = 0;
     for (size_t at = 0;
-         rc == 0 && node_ext(inode) && xattrs_next(node_ext(inode)->xattrs, &at, &xattr.name, &xattr.value);)
+         rc == 0 && inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &xattr.name, &xattr.value);)
         rc = inode_stream_put(out, &xattr);
     return rc;
 }
 
 /* Returns whether the value is a single piece of data without holes. */
-static bool has_short_value(const struct node *inode, struct bytes *ret_value)
+static bool has_short_value(const struct inode *inode, struct bytes *ret_value)
 {
-    uint64_t size = node_size(inode), bytes = 0;
+    uint64_t size = inode_size(inode), bytes = 0;
     if (size == 0)
         return true;
-    return size <= CHUNK_BYTES && node_stored_bytes(inode) >= size &&
+    return size <= CHUNK_BYTES && inode_stored_bytes(inode) >= size &&
            tree_value(inode, 0, size, ret_value, 1, &bytes) == 1 && bytes == size;
 }
 
-int inode_stream_put_inode(struct buf *out, const struct node *inode, const struct dentry *name)
+int inode_stream_put_inode(struct buf *out, const struct inode *inode, const struct dentry *name)
 {
     struct effect create = quiet_effect(EFFECT_CREATE, inode), more = quiet_effect(EFFECT_TRUNCATE, inode);
-    bool has_value = node_is_file(inode) || S_ISLNK(inode->mode);
+    bool has_value = inode_is_file(inode) || S_ISLNK(inode->mode);
     bool is_long = has_value && !has_short_value(inode, &create.value);
     create.flags |= name ? 0 : EFFECT_HOLD;
     create.dir = name ? name->dir->id : ROOT_ID;
@@ -71,33 +71,33 @@ int inode_stream_put_inode(struct buf *out, const struct node *inode, const stru
     create.mode = inode->mode;
     create.uid = inode->uid;
     create.gid = inode->gid;
-    create.rdev = has_value || node_is_dir(inode) ? 0 : node_ext(inode)->rdev;
-    more.offset = node_size(inode);
+    create.rdev = has_value || inode_is_dir(inode) ? 0 : inode_ext(inode)->rdev;
+    more.offset = inode_size(inode);
     int rc = inode_stream_put(out, &create);
     if (rc == 0 && is_long)
         rc = inode_stream_put(out, &more);
     if (rc == 0)
         rc = inode_stream_put_xattrs(out, inode);
     more.kind = EFFECT_EXPIRE;
-    more.expires_ns = node_expires_ns(inode);
+    more.expires_ns = inode_expires_ns(inode);
     if (rc == 0 && name && more.expires_ns != INT64_MAX)
         rc = inode_stream_put(out, &more);
-    if (rc == 0 && (inode->flags & NODE_EXT || inode->mtime_ns != inode->btime_ns))
+    if (rc == 0 && (inode->flags & INODE_EXT || inode->mtime_ns != inode->btime_ns))
         rc = inode_stream_put_stamp(out, inode);
     return rc < 0 ? rc : is_long;
 }
 
 /* The unused tail of a chunk reads as zeros but takes no memory. If it were sent, it would take memory at the
  * target. */
-static uint64_t skip_chunk_padding(const struct node *inode, uint64_t offset)
+static uint64_t skip_chunk_padding(const struct inode *inode, uint64_t offset)
 {
     uint64_t number = offset / CHUNK_BYTES, found;
     const struct chunk *chunk =
-        inode->flags & NODE_ROPE ? rope_next_chunk(&node_ext(inode)->rope, number, &found) : NULL;
+        inode->flags & INODE_ROPE ? rope_next_chunk(&inode_ext(inode)->rope, number, &found) : NULL;
     return chunk && found == number && offset % CHUNK_BYTES >= chunk->length ? (number + 1) * CHUNK_BYTES : offset;
 }
 
-int inode_stream_put_bytes(struct buf *out, const struct node *inode, uint64_t *offset, uint64_t end)
+int inode_stream_put_bytes(struct buf *out, const struct inode *inode, uint64_t *offset, uint64_t end)
 {
     struct effect write = quiet_effect(EFFECT_WRITE, inode);
     uint64_t bytes;

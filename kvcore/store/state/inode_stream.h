@@ -16,14 +16,14 @@ int inode_stream_put(struct buf *out, const struct effect *effect);
 
 /* Creates the inode under this name, or as a held, unlinked inode if `name` is NULL. Returns 1 if its data must follow,
  * otherwise 0. */
-int inode_stream_put_inode(struct buf *out, const struct node *inode, const struct dentry *name);
-int inode_stream_put_name(struct buf *out, const struct node *inode, const struct dentry *name);
-int inode_stream_put_xattrs(struct buf *out, const struct node *inode);
+int inode_stream_put_inode(struct buf *out, const struct inode *inode, const struct dentry *name);
+int inode_stream_put_name(struct buf *out, const struct inode *inode, const struct dentry *name);
+int inode_stream_put_xattrs(struct buf *out, const struct inode *inode);
 /* Sets the inode's current times and version. */
-int inode_stream_put_stamp(struct buf *out, const struct node *inode);
+int inode_stream_put_stamp(struct buf *out, const struct inode *inode);
 /* Encodes at most one chunk of data from *offset on, and advances *offset. Returns 1 if no data is left before
  * `end`. */
-int inode_stream_put_bytes(struct buf *out, const struct node *inode, uint64_t *offset, uint64_t end);
+int inode_stream_put_bytes(struct buf *out, const struct inode *inode, uint64_t *offset, uint64_t end);
 
 /* Decodes the next effect; see effect_decode. */
 int inode_stream_next(struct bytes bytes, size_t *at, struct effect *ret_effect);

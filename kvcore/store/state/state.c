@@ -41,7 +41,7 @@ int state_apply(struct store_state *state, struct effect *effect)
     if (state->traverse_dirs.by_dir.count)
         traverse_dirs_apply(&state->traverse_dirs, effect);
     if (effect->kind == EFFECT_RENAME && !(effect->flags & EFFECT_MIGRATING) &&
-        (effect->flags & EFFECT_EXCHANGE || node_is_dir(effect->ret_inode)))
+        (effect->flags & EFFECT_EXCHANGE || inode_is_dir(effect->ret_inode)))
         state->names_index = effect->version; /* all inodes below get new keys, but keep their versions */
     /* A write to the root goes to every shard, but only the owner of slot 0 reports it to watchers. */
     if (effect->id != ROOT_ID || !state->ownership.map || slot_set_has(&state->ownership.owned, 0))

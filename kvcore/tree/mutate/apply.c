@@ -12,40 +12,40 @@
 #include "kvcore/tree/mutate/names.h"
 #include "kvcore/tree/mutate/value.h"
 
-static bool preserves_times(const struct effect *effect, const struct node *inode)
+static bool preserves_times(const struct effect *effect, const struct inode *inode)
 {
     return effect->flags & EFFECT_QUIET || (effect->flags & EFFECT_MIGRATING && inode->id == ROOT_ID);
 }
 
 /* Updates the mtime, ctime and version after a change to the contents or entries. */
-static void touch(struct node *inode, const struct effect *effect)
+static void touch(struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(effect, inode))
         return;
     inode->mtime_ns = effect->time_ns;
     inode->version = effect->version;
-    if (inode->flags & NODE_EXT)
-        node_ext(inode)->ctime_ns = effect->time_ns;
+    if (inode->flags & INODE_EXT)
+        inode_ext(inode)->ctime_ns = effect->time_ns;
 }
 
 /* Updates the ctime and version after a change to the attributes. The inode must have an extension. */
-static void touch_attr(struct node *inode, const struct effect *effect)
+static void touch_attr(struct inode *inode, const struct effect *effect)
 {
     if (preserves_times(effect, inode))
         return;
     inode->version = effect->version;
-    node_ext(inode)->ctime_ns = effect->time_ns;
+    inode_ext(inode)->ctime_ns = effect->time_ns;
 }
 
 /* Looks up a directory to which entries can be added, which excludes an unlinked directory. */
-static int find_dir(const struct tree *tree, uint64_t id, struct node **ret_dir)
+static int find_dir(const struct tree *tree, uint64_t id, struct inode **ret_dir)
 {
-    struct node *dir = tree_find(tree, id);
+    struct inode *dir = tree_find(tree, id);
     if (!dir)
         return -ENOENT;
-    if (!node_is_dir(dir))
+    if (!inode_is_dir(dir))
         return -ENOTDIR;
-    if (node_ext(dir)->nlink == 0)
+    if (inode_ext(dir)->nlink == 0)
         return -ENOENT;
     *ret_dir = dir;
     return 0;
@@ -54,12 +54,12 @@ static int find_dir(const struct tree *tree, uint64_t id, struct node **ret_dir)
 /* Looks up a dentry. The directory may be detached. */
 static int find_dentry(const struct tree *tree, uint64_t dir_id, struct bytes name, struct dentry **ret_dentry)
 {
-    const struct node *dir = tree_find(tree, dir_id);
+    const struct inode *dir = tree_find(tree, dir_id);
     if (!dir)
         return -ENOENT;
-    if (!node_is_dir(dir))
+    if (!inode_is_dir(dir))
         return -ENOTDIR;
-    struct dentry *dentry = dir_find(node_dir(dir), name);
+    struct dentry *dentry = dir_find(inode_dir(dir), name);
     if (!dentry)
         return -ENOENT;
     *ret_dentry = dentry;
@@ -67,44 +67,44 @@ static int find_dentry(const struct tree *tree, uint64_t dir_id, struct bytes na
 }
 
 /* Returns the inode that the effect modifies, or NULL if it does not exist. */
-static struct node *find_inode(const struct tree *tree, const struct effect *effect)
+static struct inode *find_inode(const struct tree *tree, const struct effect *effect)
 {
     CHECK(!effect->cached_inode || effect->cached_inode->id == effect->id);
     return effect->cached_inode ? effect->cached_inode : tree_find(tree, effect->id);
 }
 
 /* Checks that `inode`, which may be NULL, is a regular file, the only type whose value can be read and written. */
-static int check_file(const struct node *inode)
+static int check_file(const struct inode *inode)
 {
     if (!inode)
         return -ENOENT;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return -EISDIR;
-    return node_is_file(inode) ? 0 : -EINVAL;
+    return inode_is_file(inode) ? 0 : -EINVAL;
 }
 
 static bool has_value(uint32_t mode) { return S_ISREG(mode) || S_ISLNK(mode); }
 
 /* Initializes the type-specific part of a new inode: its value, directory index or device number. */
-static int init_contents(struct tree *tree, struct node **inode, const struct effect *effect)
+static int init_contents(struct tree *tree, struct inode **inode, const struct effect *effect)
 {
     if (has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX) {
         if (effect->value.len)
-            memcpy(node_inline(*inode), effect->value.data, effect->value.len);
+            memcpy(inode_inline(*inode), effect->value.data, effect->value.len);
         return 0;
     }
-    struct node *extended = node_extend(*inode, &tree->mem);
+    struct inode *extended = inode_extend(*inode, &tree->mem);
     if (!extended)
         return -ENOMEM;
     *inode = extended;
-    struct node_ext *ext = node_ext(extended);
+    struct inode_ext *ext = inode_ext(extended);
     if (has_value(effect->mode)) {
-        extended->flags |= NODE_ROPE;
+        extended->flags |= INODE_ROPE;
         return rope_write(&ext->rope, &tree->mem, 0, effect->value);
     }
     if (S_ISDIR(effect->mode)) {
         ext->dir = dir_new(&tree->mem, tree->hash_seed);
-        extended->flags |= NODE_LINKED;
+        extended->flags |= INODE_LINKED;
         ext->nlink = 2;
         return ext->dir ? 0 : -ENOMEM;
     }
@@ -113,14 +113,14 @@ static int init_contents(struct tree *tree, struct node **inode, const struct ef
 }
 
 /* Allocates the inode that the effect describes, without adding it to any index. */
-static int make_inode(struct tree *tree, const struct effect *effect, struct node **ret_inode)
+static int make_inode(struct tree *tree, const struct effect *effect, struct inode **ret_inode)
 {
     struct bytes embedded = effect->name;
     if (S_ISDIR(effect->mode)) /* a directory's name is a separate link */
         embedded.len = 0;
     bool is_inline = has_value(effect->mode) && effect->value.len <= INLINE_BYTES_MAX;
-    struct node *inode =
-        node_new(&tree->mem, effect->id, (uint16_t)effect->mode, embedded, is_inline ? effect->value.len : 0);
+    struct inode *inode =
+        inode_new(&tree->mem, effect->id, (uint16_t)effect->mode, embedded, is_inline ? effect->value.len : 0);
     if (!inode)
         return -ENOMEM;
     inode->uid = effect->uid;
@@ -129,7 +129,7 @@ static int make_inode(struct tree *tree, const struct effect *effect, struct nod
     inode->version = effect->version;
     int rc = init_contents(tree, &inode, effect);
     if (rc < 0) {
-        node_free(inode, &tree->mem);
+        inode_free(inode, &tree->mem);
         return rc;
     }
     *ret_inode = inode;
@@ -140,10 +140,10 @@ static int make_inode(struct tree *tree, const struct effect *effect, struct nod
  * modified. */
 static int create_tmpfile(struct tree *tree, struct effect *effect)
 {
-    struct node *inode, *dir = tree_find(tree, effect->dir);
+    struct inode *inode, *dir = tree_find(tree, effect->dir);
     if (!dir)
         return -ENOENT;
-    if (!node_is_dir(dir))
+    if (!inode_is_dir(dir))
         return -ENOTDIR;
     if (S_ISDIR(effect->mode)) /* an unlinked directory would be useless, because it cannot be linked */
         return -EPERM;
@@ -153,7 +153,7 @@ static int create_tmpfile(struct tree *tree, struct effect *effect)
         return rc;
     rc = names_insert_tmpfile(tree, &inode);
     if (rc < 0) {
-        node_free(inode, &tree->mem);
+        inode_free(inode, &tree->mem);
         return rc;
     }
     effect->ret_inode = inode;
@@ -168,13 +168,13 @@ static int apply_create(struct tree *tree, struct effect *effect)
         tree->cow_hook->before_import(tree->cow_hook, effect->id);
     if (effect->flags & EFFECT_HOLD)
         return create_tmpfile(tree, effect);
-    struct node *dir, *inode;
+    struct inode *dir, *inode;
     int rc = find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
-    if (dir_find(node_dir(dir), effect->name))
+    if (dir_find(inode_dir(dir), effect->name))
         return -EEXIST;
-    if (S_ISDIR(effect->mode) && node_ext(dir)->nlink >= LINKS_MAX)
+    if (S_ISDIR(effect->mode) && inode_ext(dir)->nlink >= LINKS_MAX)
         return -EMLINK;
     rc = make_inode(tree, effect, &inode);
     if (rc < 0)
@@ -182,7 +182,7 @@ static int apply_create(struct tree *tree, struct effect *effect)
     cow_hook_notify(tree, dir);
     rc = names_insert(tree, inode, dir, effect->name);
     if (rc < 0) {
-        node_free(inode, &tree->mem);
+        inode_free(inode, &tree->mem);
         return rc;
     }
     touch(dir, effect);
@@ -192,17 +192,17 @@ static int apply_create(struct tree *tree, struct effect *effect)
 
 static int apply_link(struct tree *tree, struct effect *effect)
 {
-    struct node *dir, *inode = find_inode(tree, effect);
-    if (!inode || (node_nlink(inode) == 0 && !(inode->flags & NODE_TMPFILE)))
+    struct inode *dir, *inode = find_inode(tree, effect);
+    if (!inode || (inode_nlink(inode) == 0 && !(inode->flags & INODE_TMPFILE)))
         return -ENOENT;
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         return -EPERM;
     int rc = find_dir(tree, effect->dir, &dir);
     if (rc < 0)
         return rc;
-    if (dir_find(node_dir(dir), effect->name))
+    if (dir_find(inode_dir(dir), effect->name))
         return -EEXIST;
-    if (node_nlink(inode) >= LINKS_MAX)
+    if (inode_nlink(inode) >= LINKS_MAX)
         return -EMLINK;
     cow_hook_notify(tree, dir);
     cow_hook_notify(tree, inode);
@@ -216,13 +216,13 @@ static int apply_link(struct tree *tree, struct effect *effect)
 }
 
 /* Updates the ctime of an inode that has lost a name. Returns the inode, or NULL if it was freed. */
-static struct node *touch_survivor(const struct tree *tree, uint64_t id, struct effect *effect)
+static struct inode *touch_survivor(const struct tree *tree, uint64_t id, struct effect *effect)
 {
-    struct node *survivor = tree_find(tree, id);
+    struct inode *survivor = tree_find(tree, id);
     if (!survivor)
         return NULL;
     touch_attr(survivor, effect);
-    if (node_nlink(survivor) == 0)
+    if (inode_nlink(survivor) == 0)
         effect->ret_held = id;
     return survivor;
 }
@@ -233,11 +233,11 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
     int rc = find_dentry(tree, effect->dir, effect->name, &dentry);
     if (rc < 0)
         return rc;
-    struct node *dir = dentry->dir, *inode = dentry_node(dentry);
+    struct inode *dir = dentry->dir, *inode = dentry_inode(dentry);
     bool detaches = effect->kind == EFFECT_DETACH;
-    if (node_is_dir(inode) != (effect->kind != EFFECT_UNLINK))
-        return node_is_dir(inode) ? -EISDIR : -ENOTDIR;
-    if (effect->kind == EFFECT_RMDIR && dir_count(node_dir(inode)))
+    if (inode_is_dir(inode) != (effect->kind != EFFECT_UNLINK))
+        return inode_is_dir(inode) ? -EISDIR : -ENOTDIR;
+    if (effect->kind == EFFECT_RMDIR && dir_count(inode_dir(inode)))
         return -ENOTEMPTY;
     uint64_t id = inode->id;
     cow_hook_notify(tree, dir);
@@ -252,10 +252,10 @@ static int apply_unlink(struct tree *tree, struct effect *effect)
 }
 
 /* Returns whether `dir` is `top` or a descendant of `top`. */
-static bool is_in_subtree(const struct node *dir, const struct node *top)
+static bool is_in_subtree(const struct inode *dir, const struct inode *top)
 {
     while (dir != top) {
-        struct dentry *dentry = node_dir_dentry(dir);
+        struct dentry *dentry = inode_dir_dentry(dir);
         if (!dentry)
             return false;
         dir = dentry->dir;
@@ -267,8 +267,8 @@ static bool is_in_subtree(const struct node *dir, const struct node *top)
 struct rename_args {
     struct dentry *source;
     struct dentry *target; /* NULL if the new name does not exist */
-    struct node *from_dir;
-    struct node *to_dir;
+    struct inode *from_dir;
+    struct inode *to_dir;
 };
 
 static int resolve_rename(const struct tree *tree, const struct effect *effect, struct rename_args *ret_args)
@@ -280,7 +280,7 @@ static int resolve_rename(const struct tree *tree, const struct effect *effect, 
     if (rc < 0)
         return rc;
     args.from_dir = args.source->dir;
-    args.target = dir_find(node_dir(args.to_dir), effect->to_name);
+    args.target = dir_find(inode_dir(args.to_dir), effect->to_name);
     *ret_args = args;
     return 0;
 }
@@ -288,45 +288,45 @@ static int resolve_rename(const struct tree *tree, const struct effect *effect, 
 /* Checks the rules of rename(2). Returns 1 if both names refer to the same inode, which makes the rename a no-op. */
 static int check_rename(const struct rename_args *args, uint32_t flags)
 {
-    const struct node *source = dentry_node(args->source);
-    const struct node *target = args->target ? dentry_node(args->target) : NULL;
+    const struct inode *source = dentry_inode(args->source);
+    const struct inode *target = args->target ? dentry_inode(args->target) : NULL;
     if (flags & EFFECT_EXCHANGE && !target)
         return -ENOENT;
     if (flags & EFFECT_NOREPLACE && target)
         return -EEXIST;
     if (source == target)
         return 1;
-    if (node_is_dir(source) && is_in_subtree(args->to_dir, source))
+    if (inode_is_dir(source) && is_in_subtree(args->to_dir, source))
         return -EINVAL;
     if (flags & EFFECT_EXCHANGE)
-        return node_is_dir(target) && is_in_subtree(args->from_dir, target) ? -EINVAL : 0;
+        return inode_is_dir(target) && is_in_subtree(args->from_dir, target) ? -EINVAL : 0;
     if (!target)
         return 0;
-    if (node_is_dir(target) != node_is_dir(source))
-        return node_is_dir(target) ? -EISDIR : -ENOTDIR;
-    return node_is_dir(target) && dir_count(node_dir(target)) ? -ENOTEMPTY : 0;
+    if (inode_is_dir(target) != inode_is_dir(source))
+        return inode_is_dir(target) ? -EISDIR : -ENOTDIR;
+    return inode_is_dir(target) && dir_count(inode_dir(target)) ? -ENOTEMPTY : 0;
 }
 
 static void notify_rename(const struct tree *tree, const struct rename_args *args)
 {
     cow_hook_notify(tree, args->from_dir);
     cow_hook_notify(tree, args->to_dir);
-    cow_hook_notify(tree, dentry_node(args->source));
+    cow_hook_notify(tree, dentry_inode(args->source));
     if (args->target)
-        cow_hook_notify(tree, dentry_node(args->target));
+        cow_hook_notify(tree, dentry_inode(args->target));
 }
 
 /* Adds an extension to the renamed inodes, because their ctime will change. This may reallocate them, so the dentries
  * are looked up again. */
 static int extend_renamed(struct tree *tree, const struct effect *effect, struct rename_args *args)
 {
-    struct node *source = dentry_node(args->source);
+    struct inode *source = dentry_inode(args->source);
     bool both = effect->flags & EFFECT_EXCHANGE;
-    if (source->flags & NODE_EXT && !both)
+    if (source->flags & INODE_EXT && !both)
         return 0;
     int rc = value_extend(tree, &source);
     if (rc == 0 && both) {
-        struct node *target = dentry_node(args->target);
+        struct inode *target = dentry_inode(args->target);
         rc = value_extend(tree, &target);
     }
     return rc < 0 ? rc : resolve_rename(tree, effect, args);
@@ -337,7 +337,7 @@ static int exchange(struct tree *tree, struct effect *effect, const struct renam
     int rc = names_exchange(tree, args->source, args->target);
     if (rc < 0)
         return rc;
-    struct node *other = tree_lookup(args->from_dir, effect->name);
+    struct inode *other = tree_lookup(args->from_dir, effect->name);
     touch_attr(other, effect);
     effect->ret_other = other->id;
     effect->ret_inode = tree_lookup(args->to_dir, effect->to_name);
@@ -346,7 +346,7 @@ static int exchange(struct tree *tree, struct effect *effect, const struct renam
 
 static int move_name(struct tree *tree, struct effect *effect, const struct rename_args *args)
 {
-    uint64_t target_id = args->target ? dentry_node(args->target)->id : 0;
+    uint64_t target_id = args->target ? dentry_inode(args->target)->id : 0;
     int rc = names_move(tree, args->source, args->to_dir, effect->to_name, args->target, effect->flags & EFFECT_HOLD,
                         &effect->ret_inode);
     if (rc < 0)
@@ -365,7 +365,7 @@ static int apply_rename(struct tree *tree, struct effect *effect)
         return rc;
     rc = check_rename(&args, effect->flags);
     if (rc == 1) {
-        effect->ret_inode = dentry_node(args.source);
+        effect->ret_inode = dentry_inode(args.source);
         return 0;
     }
     if (rc < 0)
@@ -383,14 +383,14 @@ static int apply_rename(struct tree *tree, struct effect *effect)
     return 0;
 }
 
-static int copy_from_source(struct tree *tree, struct node **inode, const struct effect *effect)
+static int copy_from_source(struct tree *tree, struct inode **inode, const struct effect *effect)
 {
-    const struct node *source = tree_find(tree, effect->source);
+    const struct inode *source = tree_find(tree, effect->source);
     int rc = check_file(source);
     return rc < 0 ? rc : value_copy(tree, inode, effect->offset, source, effect->source_offset, effect->length);
 }
 
-static int change_value(struct tree *tree, struct node **inode, const struct effect *effect)
+static int change_value(struct tree *tree, struct inode **inode, const struct effect *effect)
 {
     switch (effect->kind) {
     case EFFECT_SET:
@@ -408,7 +408,7 @@ static int change_value(struct tree *tree, struct node **inode, const struct eff
 
 static int apply_value(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
+    struct inode *inode = find_inode(tree, effect);
     int rc = check_file(inode);
     if (rc < 0)
         return rc;
@@ -423,7 +423,7 @@ static int apply_value(struct tree *tree, struct effect *effect)
 
 static int apply_attr(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
+    struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
     cow_hook_notify(tree, inode);
@@ -437,7 +437,7 @@ static int apply_attr(struct tree *tree, struct effect *effect)
     if (effect->mask & EFFECT_GID)
         inode->gid = effect->gid;
     if (effect->mask & EFFECT_ATIME)
-        node_ext(inode)->atime_ns = effect->atime_ns;
+        inode_ext(inode)->atime_ns = effect->atime_ns;
     if (effect->mask & EFFECT_MTIME)
         inode->mtime_ns = effect->mtime_ns;
     touch_attr(inode, effect);
@@ -447,16 +447,16 @@ static int apply_attr(struct tree *tree, struct effect *effect)
 
 static int apply_xattr(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
+    struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
-    if (effect->kind == EFFECT_REMOVE_XATTR && !node_ext(inode))
+    if (effect->kind == EFFECT_REMOVE_XATTR && !inode_ext(inode))
         return -ENODATA;
     cow_hook_notify(tree, inode);
     int rc = value_extend(tree, &inode);
     if (rc < 0)
         return rc;
-    struct xattrs **xattrs = &node_ext(inode)->xattrs;
+    struct xattrs **xattrs = &inode_ext(inode)->xattrs;
     rc = effect->kind == EFFECT_SET_XATTR ? xattrs_set(xattrs, &tree->mem, effect->name, effect->value)
                                           : xattrs_remove(xattrs, &tree->mem, effect->name);
     if (rc < 0)
@@ -471,13 +471,13 @@ static int apply_xattr(struct tree *tree, struct effect *effect)
 
 static int apply_expire(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
+    struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
     if (inode == tree->root)
         return -EBUSY;
     /* Expiry removes names, and an unlinked inode has none. */
-    if (effect->expires_ns != INT64_MAX && node_nlink(inode) == 0)
+    if (effect->expires_ns != INT64_MAX && inode_nlink(inode) == 0)
         return -ENOENT;
     cow_hook_notify(tree, inode);
     int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &inode);
@@ -493,7 +493,7 @@ static int apply_expire(struct tree *tree, struct effect *effect)
 
 static int apply_restore_times(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
+    struct inode *inode = find_inode(tree, effect);
     if (!inode)
         return -ENOENT;
     cow_hook_notify(tree, inode);
@@ -504,9 +504,9 @@ static int apply_restore_times(struct tree *tree, struct effect *effect)
     inode->version = effect->version;
     inode->mtime_ns = effect->mtime_ns;
     inode->btime_ns = effect->btime_ns;
-    if (inode->flags & NODE_EXT) {
-        node_ext(inode)->ctime_ns = effect->time_ns;
-        node_ext(inode)->atime_ns = effect->atime_ns;
+    if (inode->flags & INODE_EXT) {
+        inode_ext(inode)->ctime_ns = effect->time_ns;
+        inode_ext(inode)->atime_ns = effect->atime_ns;
     }
     effect->ret_inode = inode;
     return 0;
@@ -522,8 +522,8 @@ static int apply_align(struct tree *tree, const struct effect *effect)
         struct dir *dir = dir_new(&tree->mem, effect->offset);
         if (!dir)
             return -ENOMEM;
-        dir_free(node_dir(tree->root), &tree->mem);
-        node_ext(tree->root)->dir = dir;
+        dir_free(inode_dir(tree->root), &tree->mem);
+        inode_ext(tree->root)->dir = dir;
         tree->hash_seed = effect->offset;
         tree->base_sequence = effect->length < tree->base_sequence ? effect->length : tree->base_sequence;
     }
@@ -533,10 +533,10 @@ static int apply_align(struct tree *tree, const struct effect *effect)
 
 static int apply_release(struct tree *tree, struct effect *effect)
 {
-    struct node *inode = find_inode(tree, effect);
-    if (!inode || !node_ext(inode) || node_ext(inode)->holds == 0)
+    struct inode *inode = find_inode(tree, effect);
+    if (!inode || !inode_ext(inode) || inode_ext(inode)->holds == 0)
         return -ENOENT;
-    if (node_ext(inode)->holds == 1 && node_nlink(inode) == 0 && node_is_dir(inode) && dir_count(node_dir(inode)))
+    if (inode_ext(inode)->holds == 1 && inode_nlink(inode) == 0 && inode_is_dir(inode) && dir_count(inode_dir(inode)))
         return -ENOTEMPTY;
     cow_hook_notify(tree, inode);
     names_release(tree, inode);

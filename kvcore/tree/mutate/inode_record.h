@@ -22,7 +22,7 @@ struct inode_record {
     struct bytes name; /* the name, if name_count is 1 */
     bool is_rope;
     bool has_xattrs;
-    bool is_tmpfile;    /* the flag NODE_TMPFILE; only if name_count is 0 */
+    bool is_tmpfile;    /* the flag INODE_TMPFILE; only if name_count is 0 */
     uint64_t size;      /* size of the value, if is_rope */
     struct bytes value; /* inline value of a file or symlink, if !is_rope */
     uint64_t rdev;      /* device number, for devices, FIFOs and sockets */
@@ -33,6 +33,6 @@ static inline bool inode_record_has_value(uint32_t mode) { return S_ISREG(mode) 
 static inline bool inode_record_has_rdev(uint32_t mode) { return !inode_record_has_value(mode) && !S_ISDIR(mode); }
 
 /* Fills the record, which borrows from the inode. */
-void inode_record_fill(const struct node *inode, struct inode_record *ret_record);
+void inode_record_fill(const struct inode *inode, struct inode_record *ret_record);
 
 #endif

@@ -7,23 +7,24 @@
 #include "kvcore/tree/id_map.h"
 #include "kvcore/tree/mutate/value.h"
 
-/* An allocated dentry that is not in a directory yet: either a struct link, or embedded in a copy of the inode. */
+/* An allocated dentry that is not in a directory yet: either a struct inode_link, or embedded in a copy of the
+ * inode. */
 struct staged_dentry {
-    struct node *copy; /* NULL for a link */
+    struct inode *copy; /* NULL for a link */
     struct dentry *dentry;
 };
 
-static int stage_dentry(struct tree *tree, struct node *inode, struct node *dir, struct bytes name,
+static int stage_dentry(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name,
                         struct staged_dentry *ret)
 {
-    if (inode->flags & NODE_LINKED) {
-        struct link *link = link_new(&tree->mem, inode, dir, name);
+    if (inode->flags & INODE_LINKED) {
+        struct inode_link *link = inode_link_new(&tree->mem, inode, dir, name);
         if (!link)
             return -ENOMEM;
         *ret = (struct staged_dentry){NULL, &link->dentry};
         return 0;
     }
-    struct node *copy = node_copy(inode, &tree->mem, dir, name);
+    struct inode *copy = inode_copy(inode, &tree->mem, dir, name);
     if (!copy)
         return -ENOMEM;
     *ret = (struct staged_dentry){copy, &copy->dentry};
@@ -32,44 +33,47 @@ static int stage_dentry(struct tree *tree, struct node *inode, struct node *dir,
 
 static void discard_staged(struct tree *tree, const struct staged_dentry *staged)
 {
-    mem_free(&tree->mem, staged->copy ? (void *)staged->copy : (void *)link_of(staged->dentry));
+    mem_free(&tree->mem, staged->copy ? (void *)staged->copy : (void *)inode_link_of(staged->dentry));
 }
 
-static void id_map_replace(struct tree *tree, struct node *inode) { CHECK(id_map_set(tree, inode) == 0); }
+static void id_map_replace(struct tree *tree, struct inode *inode) { CHECK(id_map_set(tree, inode) == 0); }
 
-static void push_link(struct node *inode, struct link *link) { link_insert(&node_ext(inode)->links, link); }
+static void push_link(struct inode *inode, struct inode_link *link)
+{
+    inode_link_insert(&inode_ext(inode)->links, link);
+}
 
 /* Switches the inode from its old dentry, already removed from its directory, to the staged one, already inserted.
  * Returns the inode's address. */
-static struct node *commit_staged(struct tree *tree, struct dentry *old, const struct staged_dentry *staged)
+static struct inode *commit_staged(struct tree *tree, struct dentry *old, const struct staged_dentry *staged)
 {
-    struct node *inode = dentry_node(old);
+    struct inode *inode = dentry_inode(old);
     if (staged->copy) {
         id_map_replace(tree, staged->copy);
         mem_free(&tree->mem, inode);
         return staged->copy;
     }
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         dir_path_invalidate(tree);
-    link_free(link_of(old), &tree->mem);
-    push_link(inode, link_of(staged->dentry));
+    inode_link_free(inode_link_of(old), &tree->mem);
+    push_link(inode, inode_link_of(staged->dentry));
     return inode;
 }
 
-static int insert_dentry(struct tree *tree, struct node *dir, struct dentry *dentry)
+static int insert_dentry(struct tree *tree, struct inode *dir, struct dentry *dentry)
 {
     bulk_before_insert(tree, dir);
-    return dir_insert(node_dir(dir), &tree->mem, dentry);
+    return dir_insert(inode_dir(dir), &tree->mem, dentry);
 }
 
 /* Updates the directory's nlink if `child` is a subdirectory. An unlinked directory keeps an nlink of 0. */
-static void adjust_parent_nlink(struct node *dir, const struct node *child, int change)
+static void adjust_parent_nlink(struct inode *dir, const struct inode *child, int change)
 {
-    if (node_is_dir(child) && node_ext(dir)->nlink)
-        node_ext(dir)->nlink += (uint32_t)change;
+    if (inode_is_dir(child) && inode_ext(dir)->nlink)
+        inode_ext(dir)->nlink += (uint32_t)change;
 }
 
-static int insert_id(struct tree *tree, struct node *inode)
+static int insert_id(struct tree *tree, struct inode *inode)
 {
     if (tree_find(tree, inode->id))
         return -EEXIST;
@@ -85,11 +89,11 @@ static void count_new(struct tree *tree, uint64_t id)
     tree->inode_count++;
 }
 
-int names_insert(struct tree *tree, struct node *inode, struct node *dir, struct bytes name)
+int names_insert(struct tree *tree, struct inode *inode, struct inode *dir, struct bytes name)
 {
-    struct link *link = NULL;
-    if (node_is_dir(inode)) { /* a directory is never reallocated, so its name is a separate link */
-        link = link_new(&tree->mem, inode, dir, name);
+    struct inode_link *link = NULL;
+    if (inode_is_dir(inode)) { /* a directory is never reallocated, so its name is a separate link */
+        link = inode_link_new(&tree->mem, inode, dir, name);
         if (!link)
             return -ENOMEM;
     }
@@ -113,47 +117,47 @@ err_link:
     return rc;
 }
 
-int names_insert_tmpfile(struct tree *tree, struct node **inode)
+int names_insert_tmpfile(struct tree *tree, struct inode **inode)
 {
-    struct node *extended = (*inode)->flags & NODE_EXT ? *inode : node_extend(*inode, &tree->mem);
+    struct inode *extended = (*inode)->flags & INODE_EXT ? *inode : inode_extend(*inode, &tree->mem);
     if (!extended)
         return -ENOMEM;
     *inode = extended;
     int rc = insert_id(tree, extended);
     if (rc < 0)
         return rc;
-    extended->flags |= NODE_LINKED | NODE_TMPFILE;
-    node_ext(extended)->nlink = 0;
-    node_ext(extended)->holds = 1;
+    extended->flags |= INODE_LINKED | INODE_TMPFILE;
+    inode_ext(extended)->nlink = 0;
+    inode_ext(extended)->holds = 1;
     count_new(tree, extended->id);
     return 0;
 }
 
 /* Replaces the embedded dentry with a separate link, so that the inode can have several names. */
-static int to_linked(struct tree *tree, struct node **inode)
+static int to_linked(struct tree *tree, struct inode **inode)
 {
-    if ((*inode)->flags & NODE_LINKED)
+    if ((*inode)->flags & INODE_LINKED)
         return 0;
     int rc = value_extend(tree, inode);
     if (rc < 0)
         return rc;
     struct dentry *embedded = &(*inode)->dentry;
-    struct link *link = link_new(&tree->mem, *inode, embedded->dir, dentry_name(embedded));
+    struct inode_link *link = inode_link_new(&tree->mem, *inode, embedded->dir, dentry_name(embedded));
     if (!link)
         return -ENOMEM;
-    dir_replace(node_dir(embedded->dir), embedded, &link->dentry);
+    dir_replace(inode_dir(embedded->dir), embedded, &link->dentry);
     embedded->dir = NULL;
-    (*inode)->flags |= NODE_LINKED;
+    (*inode)->flags |= INODE_LINKED;
     push_link(*inode, link);
     return 0;
 }
 
-int names_link(struct tree *tree, struct node **inode, struct node *dir, struct bytes name)
+int names_link(struct tree *tree, struct inode **inode, struct inode *dir, struct bytes name)
 {
     int rc = to_linked(tree, inode);
     if (rc < 0)
         return rc;
-    struct link *link = link_new(&tree->mem, *inode, dir, name);
+    struct inode_link *link = inode_link_new(&tree->mem, *inode, dir, name);
     if (!link)
         return -ENOMEM;
     rc = insert_dentry(tree, dir, &link->dentry);
@@ -162,28 +166,28 @@ int names_link(struct tree *tree, struct node **inode, struct node *dir, struct 
         return rc;
     }
     push_link(*inode, link);
-    node_ext(*inode)->nlink++;
-    (*inode)->flags &= (uint8_t)~NODE_TMPFILE;
+    inode_ext(*inode)->nlink++;
+    (*inode)->flags &= (uint8_t)~INODE_TMPFILE;
     return 0;
 }
 
-static void free_inode(struct tree *tree, struct node *inode)
+static void free_inode(struct tree *tree, struct inode *inode)
 {
-    if (inode->flags & NODE_EXPIRES)
+    if (inode->flags & INODE_EXPIRES)
         expiry_set(tree, inode, INT64_MAX);
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         radix_remove(&tree->emptied, &tree->mem, inode->id);
     if (tree->path->dir == inode)
         dir_path_invalidate(tree);
     CHECK(id_map_remove(tree, inode->id) == inode);
-    node_free(inode, &tree->mem);
+    inode_free(inode, &tree->mem);
     tree->inode_count--;
 }
 
 /* Adds the extension that holding the inode requires, so that removing `dentry` cannot fail afterwards. */
 static int prepare_hold(struct tree *tree, struct dentry **dentry)
 {
-    struct node *inode = dentry_node(*dentry);
+    struct inode *inode = dentry_inode(*dentry);
     if ((*dentry)->kind == DENTRY_LINK)
         return 0;
     int rc = value_extend(tree, &inode);
@@ -195,19 +199,19 @@ static int prepare_hold(struct tree *tree, struct dentry **dentry)
  * or, if held, stays unlinked and loses its TTL. */
 static void drop_dentry(struct tree *tree, struct dentry *dentry, bool hold)
 {
-    struct node *inode = dentry_node(dentry);
-    struct node_ext *ext = node_ext(inode);
-    bool last = node_is_dir(inode) || node_nlink(inode) == 1;
+    struct inode *inode = dentry_inode(dentry);
+    struct inode_ext *ext = inode_ext(inode);
+    bool last = inode_is_dir(inode) || inode_nlink(inode) == 1;
     bool kept = hold || (ext && ext->holds); /* an O_TMPFILE inode may still have its initial hold */
-    if (node_is_dir(inode))
+    if (inode_is_dir(inode))
         dir_path_unlink(tree, inode);
     if (dentry->kind == DENTRY_LINK)
-        link_free(link_of(dentry), &tree->mem);
+        inode_link_free(inode_link_of(dentry), &tree->mem);
     if (!last) {
         ext->nlink--;
     } else if (kept) {
         expiry_set(tree, inode, INT64_MAX);
-        inode->flags |= NODE_LINKED;
+        inode->flags |= INODE_LINKED;
         inode->dentry.dir = NULL;
         ext->nlink = 0;
         ext->holds += hold;
@@ -221,26 +225,26 @@ int names_remove(struct tree *tree, struct dentry *dentry, bool hold)
     int rc = hold ? prepare_hold(tree, &dentry) : 0;
     if (rc < 0)
         return rc;
-    struct node *dir = dentry->dir;
-    adjust_parent_nlink(dir, dentry_node(dentry), -1);
-    dir_remove(node_dir(dir), &tree->mem, dentry);
+    struct inode *dir = dentry->dir;
+    adjust_parent_nlink(dir, dentry_inode(dentry), -1);
+    dir_remove(inode_dir(dir), &tree->mem, dentry);
     drop_dentry(tree, dentry, hold);
     return 0;
 }
 
-int names_move(struct tree *tree, struct dentry *source, struct node *to_dir, struct bytes to_name,
-               struct dentry *target, bool hold, struct node **ret_inode)
+int names_move(struct tree *tree, struct dentry *source, struct inode *to_dir, struct bytes to_name,
+               struct dentry *target, bool hold, struct inode **ret_inode)
 {
     struct staged_dentry staged;
-    struct node *from_dir = source->dir;
+    struct inode *from_dir = source->dir;
     int rc = target && hold ? prepare_hold(tree, &target) : 0;
     if (rc == 0)
-        rc = stage_dentry(tree, dentry_node(source), to_dir, to_name, &staged);
+        rc = stage_dentry(tree, dentry_inode(source), to_dir, to_name, &staged);
     if (rc < 0)
         return rc;
     if (target) {
-        adjust_parent_nlink(to_dir, dentry_node(target), -1);
-        dir_replace(node_dir(to_dir), target, staged.dentry);
+        adjust_parent_nlink(to_dir, dentry_inode(target), -1);
+        dir_replace(inode_dir(to_dir), target, staged.dentry);
         drop_dentry(tree, target, hold);
     } else {
         rc = insert_dentry(tree, to_dir, staged.dentry);
@@ -249,8 +253,8 @@ int names_move(struct tree *tree, struct dentry *source, struct node *to_dir, st
             return rc;
         }
     }
-    dir_remove(node_dir(from_dir), &tree->mem, source);
-    adjust_parent_nlink(from_dir, dentry_node(source), -1);
+    dir_remove(inode_dir(from_dir), &tree->mem, source);
+    adjust_parent_nlink(from_dir, dentry_inode(source), -1);
     *ret_inode = commit_staged(tree, source, &staged);
     adjust_parent_nlink(to_dir, *ret_inode, 1);
     return 0;
@@ -259,27 +263,27 @@ int names_move(struct tree *tree, struct dentry *source, struct node *to_dir, st
 int names_exchange(struct tree *tree, struct dentry *a, struct dentry *b)
 {
     struct staged_dentry for_a, for_b; /* a's inode under b's name, and b's inode under a's name */
-    struct node *dir_a = a->dir, *dir_b = b->dir;
-    int rc = stage_dentry(tree, dentry_node(a), dir_b, dentry_name(b), &for_a);
+    struct inode *dir_a = a->dir, *dir_b = b->dir;
+    int rc = stage_dentry(tree, dentry_inode(a), dir_b, dentry_name(b), &for_a);
     if (rc < 0)
         return rc;
-    rc = stage_dentry(tree, dentry_node(b), dir_a, dentry_name(a), &for_b);
+    rc = stage_dentry(tree, dentry_inode(b), dir_a, dentry_name(a), &for_b);
     if (rc < 0) {
         discard_staged(tree, &for_a);
         return rc;
     }
-    dir_replace(node_dir(dir_b), b, for_a.dentry);
-    dir_replace(node_dir(dir_a), a, for_b.dentry);
-    adjust_parent_nlink(dir_a, dentry_node(a), -1);
-    adjust_parent_nlink(dir_b, dentry_node(b), -1);
+    dir_replace(inode_dir(dir_b), b, for_a.dentry);
+    dir_replace(inode_dir(dir_a), a, for_b.dentry);
+    adjust_parent_nlink(dir_a, dentry_inode(a), -1);
+    adjust_parent_nlink(dir_b, dentry_inode(b), -1);
     adjust_parent_nlink(dir_b, commit_staged(tree, a, &for_a), 1);
     adjust_parent_nlink(dir_a, commit_staged(tree, b, &for_b), 1);
     return 0;
 }
 
-void names_release(struct tree *tree, struct node *inode)
+void names_release(struct tree *tree, struct inode *inode)
 {
-    struct node_ext *ext = node_ext(inode);
+    struct inode_ext *ext = inode_ext(inode);
     CHECK(ext && ext->holds > 0);
     if (--ext->holds == 0 && ext->nlink == 0)
         free_inode(tree, inode);

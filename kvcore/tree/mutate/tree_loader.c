@@ -35,7 +35,7 @@ static bool is_allocated_id(const struct tree *tree, uint64_t id)
     return sequence > 0 && sequence < tree->slots[id_slot(id)].next_sequence;
 }
 
-static int insert_id(struct tree_loader *loader, struct node *inode)
+static int insert_id(struct tree_loader *loader, struct inode *inode)
 {
     struct tree *tree = loader->tree;
     int rc = id_map_set(tree, inode);
@@ -56,13 +56,13 @@ static void prefetch_queued(const struct tree_loader *loader, unsigned back, uns
     if (loader->queued - loader->inserted < back)
         return;
     const struct dentry *dentry = queued_dentry(loader, loader->queued - back);
-    dir_prefetch(node_dir(dentry->dir), dentry_name(dentry), steps_left);
+    dir_prefetch(inode_dir(dentry->dir), dentry_name(dentry), steps_left);
 }
 
 static int insert_oldest(struct tree_loader *loader)
 {
     struct dentry *dentry = queued_dentry(loader, loader->inserted++);
-    struct dir *dir = node_dir(dentry->dir);
+    struct dir *dir = inode_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return fail_corrupt(loader, "duplicate name in a directory");
     bulk_before_insert(loader->tree, dentry->dir);
@@ -85,11 +85,11 @@ static int enqueue_dentry(struct tree_loader *loader, struct dentry *dentry)
 
 /* --- directories --- */
 
-static int track_dir(struct tree_loader *loader, struct node *dir)
+static int track_dir(struct tree_loader *loader, struct inode *dir)
 {
     if (loader->dir_count == loader->dir_capacity) {
         size_t capacity = loader->dir_capacity ? 2 * loader->dir_capacity : 64;
-        struct node **dirs = mem_realloc(mem_of(loader), loader->dirs, capacity * sizeof *dirs);
+        struct inode **dirs = mem_realloc(mem_of(loader), loader->dirs, capacity * sizeof *dirs);
         if (!dirs)
             return -ENOMEM;
         loader->dirs = dirs;
@@ -102,19 +102,19 @@ static int track_dir(struct tree_loader *loader, struct node *dir)
 }
 
 /* Creates an empty placeholder for a directory of which only the id is known. */
-static int make_placeholder_dir(struct tree_loader *loader, uint64_t id, struct node **ret_dir)
+static int make_placeholder_dir(struct tree_loader *loader, uint64_t id, struct inode **ret_dir)
 {
     if (!is_allocated_id(loader->tree, id))
         return fail_corrupt(loader, "a directory has an id that was never allocated");
-    struct node *dir = node_new(mem_of(loader), id, S_IFDIR, (struct bytes){0}, 0);
-    struct node *extended = dir ? node_extend(dir, mem_of(loader)) : NULL;
+    struct inode *dir = inode_new(mem_of(loader), id, S_IFDIR, (struct bytes){0}, 0);
+    struct inode *extended = dir ? inode_extend(dir, mem_of(loader)) : NULL;
     if (!extended)
         goto err_dir;
     dir = extended;
-    dir->flags |= NODE_LINKED;
-    node_ext(dir)->nlink = 2;
-    node_ext(dir)->dir = dir_new(mem_of(loader), loader->tree->hash_seed);
-    if (!node_ext(dir)->dir || track_dir(loader, dir) < 0)
+    dir->flags |= INODE_LINKED;
+    inode_ext(dir)->nlink = 2;
+    inode_ext(dir)->dir = dir_new(mem_of(loader), loader->tree->hash_seed);
+    if (!inode_ext(dir)->dir || track_dir(loader, dir) < 0)
         goto err_dir;
     if (insert_id(loader, dir) < 0) {
         loader->dir_count--;
@@ -125,16 +125,16 @@ static int make_placeholder_dir(struct tree_loader *loader, uint64_t id, struct 
 
 err_dir:
     if (dir)
-        node_free(dir, mem_of(loader));
+        inode_free(dir, mem_of(loader));
     return -ENOMEM;
 }
 
 /* Finds or creates the parent directory of a name. It is usually the same as for the previous name. */
-static int find_dir(struct tree_loader *loader, uint64_t id, struct node **ret_dir)
+static int find_dir(struct tree_loader *loader, uint64_t id, struct inode **ret_dir)
 {
     if (!loader->dir || loader->dir->id != id) {
-        struct node *dir = tree_find(loader->tree, id);
-        if (dir && !node_is_dir(dir))
+        struct inode *dir = tree_find(loader->tree, id);
+        if (dir && !inode_is_dir(dir))
             return fail_corrupt(loader, "an entry's parent is not a directory");
         int rc = dir ? 0 : make_placeholder_dir(loader, id, &dir);
         if (rc < 0)
@@ -180,7 +180,7 @@ static bool needs_ext(const struct inode_record *record)
            record->atime_ns != record->btime_ns || !inode_record_has_value(record->mode);
 }
 
-static void set_attributes(struct node *inode, const struct inode_record *record)
+static void set_attributes(struct inode *inode, const struct inode_record *record)
 {
     inode->mode = (uint16_t)record->mode;
     inode->uid = record->uid;
@@ -188,7 +188,7 @@ static void set_attributes(struct node *inode, const struct inode_record *record
     inode->version = record->version;
     inode->mtime_ns = record->mtime_ns;
     inode->btime_ns = record->btime_ns;
-    struct node_ext *ext = node_ext(inode);
+    struct inode_ext *ext = inode_ext(inode);
     if (!ext)
         return;
     ext->ctime_ns = record->ctime_ns;
@@ -197,39 +197,39 @@ static void set_attributes(struct node *inode, const struct inode_record *record
 }
 
 /* Initializes the remaining fields of a non-directory's extension. */
-static int init_contents(struct tree_loader *loader, struct node *inode, const struct inode_record *record)
+static int init_contents(struct tree_loader *loader, struct inode *inode, const struct inode_record *record)
 {
-    struct node_ext *ext = node_ext(inode);
+    struct inode_ext *ext = inode_ext(inode);
     ext->nlink = record->name_count == 1;
     if (record->name_count != 1)
-        inode->flags |= NODE_LINKED;
+        inode->flags |= INODE_LINKED;
     if (record->is_tmpfile)
-        inode->flags |= NODE_TMPFILE;
+        inode->flags |= INODE_TMPFILE;
     if (inode_record_has_rdev(record->mode))
         ext->rdev = record->rdev;
     if (!record->is_rope)
         return 0;
-    inode->flags |= NODE_ROPE;
+    inode->flags |= INODE_ROPE;
     return rope_truncate(&ext->rope, mem_of(loader), record->size);
 }
 
 /* Allocates a file, symlink, FIFO, socket or device, without adding it to any index. */
-static int make_inode(struct tree_loader *loader, const struct inode_record *record, struct node **ret_inode)
+static int make_inode(struct tree_loader *loader, const struct inode_record *record, struct inode **ret_inode)
 {
     struct bytes embedded = record->name_count == 1 ? record->name : (struct bytes){0};
-    struct node *inode = node_new(mem_of(loader), record->id, (uint16_t)record->mode, embedded, record->value.len);
+    struct inode *inode = inode_new(mem_of(loader), record->id, (uint16_t)record->mode, embedded, record->value.len);
     if (!inode)
         return -ENOMEM;
     if (record->value.len)
-        memcpy(node_inline(inode), record->value.data, record->value.len);
+        memcpy(inode_inline(inode), record->value.data, record->value.len);
     int rc = 0;
     if (needs_ext(record)) {
-        struct node *extended = node_extend(inode, mem_of(loader));
+        struct inode *extended = inode_extend(inode, mem_of(loader));
         inode = extended ? extended : inode;
         rc = extended ? init_contents(loader, inode, record) : -ENOMEM;
     }
     if (rc < 0) {
-        node_free(inode, mem_of(loader));
+        inode_free(inode, mem_of(loader));
         return rc;
     }
     set_attributes(inode, record);
@@ -239,7 +239,7 @@ static int make_inode(struct tree_loader *loader, const struct inode_record *rec
 
 static int add_non_dir(struct tree_loader *loader, const struct inode_record *record)
 {
-    struct node *inode = NULL, *dir = NULL;
+    struct inode *inode = NULL, *dir = NULL;
     int rc = record->name_count == 1 ? find_dir(loader, record->dir, &dir) : 0;
     /* This check must follow find_dir, which may have created a placeholder with this id. */
     if (rc == 0 && tree_find(loader->tree, record->id))
@@ -250,13 +250,13 @@ static int add_non_dir(struct tree_loader *loader, const struct inode_record *re
         return rc;
     rc = insert_id(loader, inode);
     if (rc < 0) {
-        node_free(inode, mem_of(loader));
+        inode_free(inode, mem_of(loader));
         return rc;
     }
     loader->inode = inode;
     if (record->name_count != 1) {
         loader->names_left = record->name_count;
-        loader->tail = &node_ext(inode)->links;
+        loader->tail = &inode_ext(inode)->links;
     }
     inode->dentry.dir = dir;
     if (record->expires_ns != INT64_MAX)
@@ -266,8 +266,8 @@ static int add_non_dir(struct tree_loader *loader, const struct inode_record *re
 
 static int add_dir(struct tree_loader *loader, const struct inode_record *record)
 {
-    struct node *dir = tree_find(loader->tree, record->id);
-    if (dir && (!node_is_dir(dir) || dir->dentry.lrulfu != DIR_PLACEHOLDER))
+    struct inode *dir = tree_find(loader->tree, record->id);
+    if (dir && (!inode_is_dir(dir) || dir->dentry.lrulfu != DIR_PLACEHOLDER))
         return fail_corrupt(loader, "duplicate inode id");
     int rc = dir ? 0 : make_placeholder_dir(loader, record->id, &dir);
     if (rc < 0)
@@ -277,7 +277,7 @@ static int add_dir(struct tree_loader *loader, const struct inode_record *record
     loader->placeholder_count--;
     loader->inode = dir;
     loader->names_left = record->name_count;
-    loader->tail = &node_ext(dir)->links;
+    loader->tail = &inode_ext(dir)->links;
     if (record->expires_ns != INT64_MAX && (rc = expiry_set(loader->tree, dir, record->expires_ns)) < 0)
         return rc;
     return record->name_count ? tree_loader_add_name(loader, record->dir, record->name) : 0;
@@ -286,7 +286,7 @@ static int add_dir(struct tree_loader *loader, const struct inode_record *record
 int tree_loader_begin(struct tree_loader *loader, struct tree *tree)
 {
     *loader = (struct tree_loader){.tree = tree};
-    CHECK(tree->inode_count == 1 && dir_count(node_dir(tree->root)) == 0);
+    CHECK(tree->inode_count == 1 && dir_count(inode_dir(tree->root)) == 0);
     int rc = tree_bulk_begin(tree);
     return rc < 0 ? rc : track_dir(loader, tree->root);
 }
@@ -303,7 +303,7 @@ int tree_loader_add_inode(struct tree_loader *loader, const struct inode_record 
 
 int tree_loader_add_name(struct tree_loader *loader, uint64_t dir_id, struct bytes name)
 {
-    struct node *dir, *inode = loader->inode;
+    struct inode *dir, *inode = loader->inode;
     if (loader->names_left == 0)
         return fail_corrupt(loader, "an inode has more names than declared");
     if (name_check(name, NULL) < 0)
@@ -311,22 +311,22 @@ int tree_loader_add_name(struct tree_loader *loader, uint64_t dir_id, struct byt
     int rc = find_dir(loader, dir_id, &dir);
     if (rc < 0)
         return rc;
-    struct link *link = link_new(mem_of(loader), inode, dir, name);
+    struct inode_link *link = inode_link_new(mem_of(loader), inode, dir, name);
     if (!link)
         return -ENOMEM;
-    link_insert(loader->tail, link);
+    inode_link_insert(loader->tail, link);
     loader->tail = &link->next;
     loader->names_left--;
-    if (node_is_dir(inode))
-        node_ext(dir)->nlink++;
+    if (inode_is_dir(inode))
+        inode_ext(dir)->nlink++;
     else
-        node_ext(inode)->nlink++;
+        inode_ext(inode)->nlink++;
     return enqueue_dentry(loader, &link->dentry);
 }
 
 int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct bytes value)
 {
-    struct node_ext *ext = loader->inode ? node_ext(loader->inode) : NULL;
+    struct inode_ext *ext = loader->inode ? inode_ext(loader->inode) : NULL;
     struct bytes existing;
     if (!ext || name.len == 0 || name.len > XATTR_NAME_BYTES_MAX || value.len > XATTR_VALUE_BYTES_MAX ||
         xattrs_get(ext->xattrs, name, &existing))
@@ -338,10 +338,10 @@ int tree_loader_add_xattr(struct tree_loader *loader, struct bytes name, struct 
 
 int tree_loader_add_chunk(struct tree_loader *loader, uint64_t id, uint64_t number, struct bytes data)
 {
-    struct node *inode = loader->inode && loader->inode->id == id ? loader->inode : tree_find(loader->tree, id);
-    if (!inode || !(inode->flags & NODE_ROPE))
+    struct inode *inode = loader->inode && loader->inode->id == id ? loader->inode : tree_find(loader->tree, id);
+    if (!inode || !(inode->flags & INODE_ROPE))
         return fail_corrupt(loader, "a chunk belongs to no inode with a chunked value");
-    int rc = rope_restore(&node_ext(inode)->rope, mem_of(loader), number, data);
+    int rc = rope_restore(&inode_ext(inode)->rope, mem_of(loader), number, data);
     return rc == -EINVAL ? fail_corrupt(loader, "a chunk has an invalid position or length") : rc;
 }
 
@@ -351,11 +351,11 @@ static int check_connected(struct tree_loader *loader)
     for (size_t i = 0; i < loader->dir_count; i++) {
         const struct dentry *up;
         size_t steps = 0;
-        struct node *top = loader->dirs[i];
-        for (; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
+        struct inode *top = loader->dirs[i];
+        for (; top->dentry.lrulfu != DIR_CONNECTED && (up = inode_dir_dentry(top)); top = up->dir)
             if (steps++ > loader->dir_count)
                 return fail_corrupt(loader, "a directory is its own ancestor");
-        for (top = loader->dirs[i]; top->dentry.lrulfu != DIR_CONNECTED && (up = node_dir_dentry(top)); top = up->dir)
+        for (top = loader->dirs[i]; top->dentry.lrulfu != DIR_CONNECTED && (up = inode_dir_dentry(top)); top = up->dir)
             top->dentry.lrulfu = DIR_CONNECTED;
     }
     return 0;
@@ -365,10 +365,10 @@ static int check_connected(struct tree_loader *loader)
 static void finalize_dirs(struct tree_loader *loader)
 {
     for (size_t i = 0; i < loader->dir_count; i++) {
-        struct node *dir = loader->dirs[i];
+        struct inode *dir = loader->dirs[i];
         dir->dentry.lrulfu = 0;
-        if (!node_dir_dentry(dir) && dir->id != ROOT_ID)
-            node_ext(dir)->nlink = 0;
+        if (!inode_dir_dentry(dir) && dir->id != ROOT_ID)
+            inode_ext(dir)->nlink = 0;
     }
 }
 

@@ -19,12 +19,12 @@ enum { TREE_LOADER_QUEUE_MAX = 16 };
 struct tree_loader {
     struct tree *tree;
     const char *error;          /* the reason for -EBADMSG; a static string */
-    struct node *inode;         /* the most recently added inode, which will not be reallocated */
-    struct node *dir;           /* the directory of the most recently added name */
-    struct link **tail;         /* where to append the inode's next link */
+    struct inode *inode;        /* the most recently added inode, which will not be reallocated */
+    struct inode *dir;          /* the directory of the most recently added name */
+    struct inode_link **tail;   /* where to append the inode's next link */
     uint64_t names_left;        /* names that the inode has yet to receive */
     uint64_t placeholder_count; /* directories that have entries but no record yet */
-    struct node **dirs;
+    struct inode **dirs;
     size_t dir_count, dir_capacity;
     struct dentry *queue[TREE_LOADER_QUEUE_MAX]; /* ring buffer of dentries waiting to be inserted */
     uint64_t inserted, queued;

@@ -6,22 +6,22 @@
 #include "kvcore/tree/id_map.h"
 
 /* Updates all pointers to an inode that was reallocated from `old` to `moved`. */
-static void update_pointers(struct tree *tree, const struct node *old, struct node *moved)
+static void update_pointers(struct tree *tree, const struct inode *old, struct inode *moved)
 {
     if (old == moved)
         return;
     CHECK(id_map_set(tree, moved) == 0);
-    if (!(moved->flags & NODE_LINKED)) {
-        dir_replace(node_dir(moved->dentry.dir), &old->dentry, &moved->dentry);
+    if (!(moved->flags & INODE_LINKED)) {
+        dir_replace(inode_dir(moved->dentry.dir), &old->dentry, &moved->dentry);
         return;
     }
-    for (struct link *link = node_ext(moved)->links; link; link = link->next)
-        link->node = moved;
+    for (struct inode_link *link = inode_ext(moved)->links; link; link = link->next)
+        link->inode = moved;
 }
 
-static int reshape(struct tree *tree, struct node **inode, size_t inline_len)
+static int reshape(struct tree *tree, struct inode **inode, size_t inline_len)
 {
-    struct node *moved = node_reshape(*inode, &tree->mem, dentry_name(&(*inode)->dentry), inline_len);
+    struct inode *moved = inode_reshape(*inode, &tree->mem, dentry_name(&(*inode)->dentry), inline_len);
     if (!moved)
         return -ENOMEM;
     update_pointers(tree, *inode, moved);
@@ -29,9 +29,9 @@ static int reshape(struct tree *tree, struct node **inode, size_t inline_len)
     return 0;
 }
 
-int value_extend(struct tree *tree, struct node **inode)
+int value_extend(struct tree *tree, struct inode **inode)
 {
-    struct node *moved = node_extend(*inode, &tree->mem);
+    struct inode *moved = inode_extend(*inode, &tree->mem);
     if (!moved)
         return -ENOMEM;
     update_pointers(tree, *inode, moved);
@@ -40,23 +40,23 @@ int value_extend(struct tree *tree, struct node **inode)
 }
 
 /* Replaces the inline value with `rope`. The inode must have an extension. */
-static void adopt_rope(struct tree *tree, struct node **inode, const struct rope *rope)
+static void adopt_rope(struct tree *tree, struct inode **inode, const struct rope *rope)
 {
-    (*inode)->flags |= NODE_ROPE;
-    node_ext(*inode)->rope = *rope;
+    (*inode)->flags |= INODE_ROPE;
+    inode_ext(*inode)->rope = *rope;
     (void)reshape(tree, inode, 0); /* frees the inline bytes; a failure only wastes memory */
     (*inode)->inline_len = 0;
 }
 
-static void drop_rope(struct tree *tree, struct node *inode)
+static void drop_rope(struct tree *tree, struct inode *inode)
 {
-    if (!(inode->flags & NODE_ROPE))
+    if (!(inode->flags & INODE_ROPE))
         return;
-    rope_close(&node_ext(inode)->rope, &tree->mem);
-    inode->flags &= (uint8_t)~NODE_ROPE;
+    rope_close(&inode_ext(inode)->rope, &tree->mem);
+    inode->flags &= (uint8_t)~INODE_ROPE;
 }
 
-int value_set(struct tree *tree, struct node **inode, struct bytes value)
+int value_set(struct tree *tree, struct inode **inode, struct bytes value)
 {
     if (value.len <= INLINE_BYTES_MAX) {
         int rc = reshape(tree, inode, value.len);
@@ -64,7 +64,7 @@ int value_set(struct tree *tree, struct node **inode, struct bytes value)
             return rc;
         drop_rope(tree, *inode);
         if (value.len)
-            memcpy(node_inline(*inode), value.data, value.len);
+            memcpy(inode_inline(*inode), value.data, value.len);
         return 0;
     }
     struct rope rope = {0};
@@ -79,14 +79,14 @@ int value_set(struct tree *tree, struct node **inode, struct bytes value)
 }
 
 /* Converts an inline value to a rope, so that it can grow. */
-static int to_rope(struct tree *tree, struct node **inode)
+static int to_rope(struct tree *tree, struct inode **inode)
 {
-    if ((*inode)->flags & NODE_ROPE)
+    if ((*inode)->flags & INODE_ROPE)
         return 0;
     struct rope rope = {0};
     int rc = value_extend(tree, inode);
     if (rc == 0 && (*inode)->inline_len)
-        rc = rope_write(&rope, &tree->mem, 0, bytes_make(node_inline(*inode), (*inode)->inline_len));
+        rc = rope_write(&rope, &tree->mem, 0, bytes_make(inode_inline(*inode), (*inode)->inline_len));
     if (rc < 0)
         return rc;
     adopt_rope(tree, inode, &rope);
@@ -94,12 +94,12 @@ static int to_rope(struct tree *tree, struct node **inode)
 }
 
 /* Truncates or zero-extends an inline value to `size` <= INLINE_BYTES_MAX. */
-static int inline_resize(struct tree *tree, struct node **inode, size_t size)
+static int inline_resize(struct tree *tree, struct inode **inode, size_t size)
 {
     size_t before = (*inode)->inline_len;
     int rc = reshape(tree, inode, size);
     if (rc == 0 && size > before)
-        memset(node_inline(*inode) + before, 0, size - before);
+        memset(inode_inline(*inode) + before, 0, size - before);
     return rc;
 }
 
@@ -108,62 +108,62 @@ static bool is_too_long(uint64_t offset, uint64_t length)
     return offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset;
 }
 
-int value_write(struct tree *tree, struct node **inode, uint64_t offset, struct bytes data)
+int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct bytes data)
 {
     if (is_too_long(offset, data.len))
         return -EFBIG;
     if (data.len == 0) /* as in write(2), an empty write does not extend the file */
         return 0;
     uint64_t end = offset + data.len;
-    if (!((*inode)->flags & NODE_ROPE) && end <= INLINE_BYTES_MAX) {
+    if (!((*inode)->flags & INODE_ROPE) && end <= INLINE_BYTES_MAX) {
         int rc = end > (*inode)->inline_len ? inline_resize(tree, inode, end) : 0;
         if (rc < 0)
             return rc;
-        memcpy(node_inline(*inode) + offset, data.data, data.len);
+        memcpy(inode_inline(*inode) + offset, data.data, data.len);
         return 0;
     }
     int rc = to_rope(tree, inode);
     if (rc < 0)
         return rc;
-    return rope_write(&node_ext(*inode)->rope, &tree->mem, offset, data);
+    return rope_write(&inode_ext(*inode)->rope, &tree->mem, offset, data);
 }
 
-int value_truncate(struct tree *tree, struct node **inode, uint64_t size)
+int value_truncate(struct tree *tree, struct inode **inode, uint64_t size)
 {
     if (size > VALUE_BYTES_MAX)
         return -EFBIG;
     if (size == 0)
         return value_set(tree, inode, (struct bytes){0});
-    if (!((*inode)->flags & NODE_ROPE) && size <= INLINE_BYTES_MAX)
+    if (!((*inode)->flags & INODE_ROPE) && size <= INLINE_BYTES_MAX)
         return inline_resize(tree, inode, size);
     int rc = to_rope(tree, inode);
     if (rc < 0)
         return rc;
-    return rope_truncate(&node_ext(*inode)->rope, &tree->mem, size);
+    return rope_truncate(&inode_ext(*inode)->rope, &tree->mem, size);
 }
 
-static void inline_punch(struct node *inode, uint64_t offset, uint64_t length)
+static void inline_punch(struct inode *inode, uint64_t offset, uint64_t length)
 {
     if (offset >= inode->inline_len)
         return;
     size_t left = inode->inline_len - (size_t)offset;
-    memset(node_inline(inode) + offset, 0, length < left ? (size_t)length : left);
+    memset(inode_inline(inode) + offset, 0, length < left ? (size_t)length : left);
 }
 
-int value_punch(struct tree *tree, struct node **inode, uint64_t offset, uint64_t length, bool extend)
+int value_punch(struct tree *tree, struct inode **inode, uint64_t offset, uint64_t length, bool extend)
 {
     if (is_too_long(offset, length))
         return -EFBIG;
-    uint64_t size = node_size(*inode), end = offset + length;
+    uint64_t size = inode_size(*inode), end = offset + length;
     extend = extend && end > size;
     int rc = extend ? value_truncate(tree, inode, end) : 0;
     if (rc < 0)
         return rc;
-    if (!((*inode)->flags & NODE_ROPE)) {
+    if (!((*inode)->flags & INODE_ROPE)) {
         inline_punch(*inode, offset, length);
         return 0;
     }
-    struct rope *rope = &node_ext(*inode)->rope;
+    struct rope *rope = &inode_ext(*inode)->rope;
     rc = rope_punch(rope, &tree->mem, offset, length);
     if (rc < 0 && extend)
         CHECK(rope_truncate(rope, &tree->mem, size) == 0); /* cannot fail: nothing is stored beyond `size` */
@@ -171,7 +171,7 @@ int value_punch(struct tree *tree, struct node **inode, uint64_t offset, uint64_
 }
 
 /* Copies a short range through a buffer, because the write may reallocate the inode that contains the source. */
-static int copy_small(struct tree *tree, struct node **inode, uint64_t offset, const struct node *source,
+static int copy_small(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
                       uint64_t source_offset, uint64_t length)
 {
     char buffer[INLINE_BYTES_MAX];
@@ -196,10 +196,10 @@ static int copy_within(struct rope *rope, struct mem *mem, uint64_t offset, uint
     return rc;
 }
 
-int value_copy(struct tree *tree, struct node **inode, uint64_t offset, const struct node *source,
+int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
                uint64_t source_offset, uint64_t length)
 {
-    uint64_t size = node_size(source);
+    uint64_t size = inode_size(source);
     bool within = source == *inode;
     if (is_too_long(offset, length))
         return -EFBIG;
@@ -212,8 +212,8 @@ int value_copy(struct tree *tree, struct node **inode, uint64_t offset, const st
     int rc = to_rope(tree, inode);
     if (rc < 0)
         return rc;
-    struct rope *rope = &node_ext(*inode)->rope;
+    struct rope *rope = &inode_ext(*inode)->rope;
     if (within)
         return copy_within(rope, &tree->mem, offset, source_offset, length);
-    return rope_copy(rope, &tree->mem, offset, &node_ext(source)->rope, source_offset, length);
+    return rope_copy(rope, &tree->mem, offset, &inode_ext(source)->rope, source_offset, length);
 }

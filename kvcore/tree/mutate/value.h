@@ -9,24 +9,24 @@
 
 #include "kvcore/tree/tree.h"
 
-/* Adds an extension (struct node_ext) to the inode, unless it has one. */
-int value_extend(struct tree *tree, struct node **inode);
+/* Adds an extension (struct inode_ext) to the inode, unless it has one. */
+int value_extend(struct tree *tree, struct inode **inode);
 
 /* Replaces the whole value. */
-int value_set(struct tree *tree, struct node **inode, struct bytes value);
+int value_set(struct tree *tree, struct inode **inode, struct bytes value);
 
 /* Writes at an offset, extending the value if needed. */
-int value_write(struct tree *tree, struct node **inode, uint64_t offset, struct bytes data);
+int value_write(struct tree *tree, struct inode **inode, uint64_t offset, struct bytes data);
 
 /* Truncates the value, or extends it with a hole. */
-int value_truncate(struct tree *tree, struct node **inode, uint64_t size);
+int value_truncate(struct tree *tree, struct inode **inode, uint64_t size);
 
 /* Punches a hole. If `extend` is set, also extends the value to at least the end of the range. */
-int value_punch(struct tree *tree, struct node **inode, uint64_t offset, uint64_t length, bool extend);
+int value_punch(struct tree *tree, struct inode **inode, uint64_t offset, uint64_t length, bool extend);
 
 /* Copies bytes from another file or within this one. Returns -EINVAL if the source is too short or the ranges
  * overlap. */
-int value_copy(struct tree *tree, struct node **inode, uint64_t offset, const struct node *source,
+int value_copy(struct tree *tree, struct inode **inode, uint64_t offset, const struct inode *source,
                uint64_t source_offset, uint64_t length);
 
 #endif

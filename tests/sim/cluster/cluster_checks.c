@@ -30,24 +30,24 @@ static uint32_t digest_chunk(uint32_t digest, uint64_t number, const char *bytes
     return length ? crc32c(crc32c(digest, &number, sizeof number), bytes, length) : digest;
 }
 
-static uint32_t digest_value(uint32_t digest, const struct node *node)
+static uint32_t digest_value(uint32_t digest, const struct inode *node)
 {
     const struct chunk *chunk;
-    if (!(node->flags & NODE_ROPE))
-        return digest_chunk(digest, 0, node_inline(node), node->inline_len);
-    for (uint64_t number = 0; (chunk = rope_next_chunk(&node_ext(node)->rope, number, &number)); number++)
+    if (!(node->flags & INODE_ROPE))
+        return digest_chunk(digest, 0, inode_inline(node), node->inline_len);
+    for (uint64_t number = 0; (chunk = rope_next_chunk(&inode_ext(node)->rope, number, &number)); number++)
         digest = digest_chunk(digest, number, chunk->bytes, chunk->length);
     return digest;
 }
 
-static uint32_t digest_node(const struct node *node)
+static uint32_t digest_node(const struct inode *node)
 {
     struct bytes xattr, value;
-    const uint64_t attrs[] = {node->id,       node->version,       node->mode,          node->uid,
-                              node->gid,      node_nlink(node),    node_size(node),     node->mtime_ns,
-                              node->btime_ns, node_ctime_ns(node), node_atime_ns(node), node->flags & NODE_EXPIRES};
+    const uint64_t attrs[] = {node->id,       node->version,        node->mode,           node->uid,
+                              node->gid,      inode_nlink(node),    inode_size(node),     node->mtime_ns,
+                              node->btime_ns, inode_ctime_ns(node), inode_atime_ns(node), node->flags & INODE_EXPIRES};
     uint32_t digest = crc32c(0, attrs, sizeof attrs);
-    for (size_t at = 0; node_ext(node) && xattrs_next(node_ext(node)->xattrs, &at, &xattr, &value);)
+    for (size_t at = 0; inode_ext(node) && xattrs_next(inode_ext(node)->xattrs, &at, &xattr, &value);)
         digest = crc32c(crc32c(digest, xattr.data, xattr.len), value.data, value.len);
     return (S_ISREG(node->mode) || S_ISLNK(node->mode) ? digest_value(digest, node) : digest) | 1;
 }
@@ -133,15 +133,15 @@ static void check_ballast(const struct primary *primary, const char *top)
 /* --- copies ------------------------------------------------------------------------------------------------------- */
 
 /* With all that is below the node, by name and by readdir position. Accepts NULL. */
-static uint32_t digest_below(const struct node *node, const char *side)
+static uint32_t digest_below(const struct inode *node, const char *side)
 {
     uint32_t digest = node ? digest_node(node) : 0;
     struct dir_scan_entry found;
     if (node)
         universe_say("    %s has %" PRIx64 ", version %" PRIu64 ", mtime %" PRId64 ", ctime %" PRId64 ", digest %08x",
-                     side, node->id, node->version, node->mtime_ns, node_ctime_ns(node), digest);
-    for (uint64_t at = 0; node && node_is_dir(node) && dir_scan(node_dir(node), at, &found, 1); at = found.cookie) {
-        const uint64_t parts[] = {found.cookie, digest_below(dentry_node(found.dentry), side)};
+                     side, node->id, node->version, node->mtime_ns, inode_ctime_ns(node), digest);
+    for (uint64_t at = 0; node && inode_is_dir(node) && dir_scan(inode_dir(node), at, &found, 1); at = found.cookie) {
+        const uint64_t parts[] = {found.cookie, digest_below(dentry_inode(found.dentry), side)};
         digest = crc32c(crc32c(digest, parts, sizeof parts), found.dentry->name, found.dentry->name_len);
     }
     return digest;
@@ -247,7 +247,7 @@ static bool is_swept(const struct primary *primary)
         return false;
     }
     for (uint64_t slot = 0, seen = 0; slot < SLOTS && seen < tree->inode_count; slot++) {
-        const struct node *node;
+        const struct inode *node;
         for (uint64_t at = 0; (node = tree_next(tree, (unsigned)slot, at, &at)); at++, seen++) {
             int len = tree_key_of(node, name);
             bool belongs =

@@ -50,7 +50,7 @@ static void on_end(struct store_sink *sink, uint64_t index)
         memcpy(f.states[f.index], f.states[f.index - 1], sizeof f.states[0]);
     }
     for (int key = 0; key < KEYS; key++) {
-        const struct node *node = tree_lookup(f.node.engine.store.state.tree->root, bytes_of(names[key]));
+        const struct inode *node = tree_lookup(f.node.engine.store.state.tree->root, bytes_of(names[key]));
         f.states[index][key] = node ? node->version : NOTHING;
     }
 }

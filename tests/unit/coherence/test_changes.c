@@ -45,7 +45,7 @@ static void names_tell_the_entry_its_directory_and_the_node_that_is_left(void **
 static void a_rename_tells_both_names_the_node_and_the_one_that_gave_way(void **state)
 {
     (void)state;
-    struct node moved = {.id = 9};
+    struct inode moved = {.id = 9};
     struct effect effect = {.kind = EFFECT_RENAME,
                             .dir = 3,
                             .name = bytes_of("a"),
@@ -73,7 +73,7 @@ static void new_rights_are_told_by_each_name(void **state)
 {
     (void)state;
     struct mem mem = {0};
-    struct node dir = {.id = 3}, *file = node_new(&mem, 5, S_IFREG, bytes_of("a"), 0);
+    struct inode dir = {.id = 3}, *file = inode_new(&mem, 5, S_IFREG, bytes_of("a"), 0);
     struct effect effect = {.kind = EFFECT_ATTR, .id = 5, .mask = EFFECT_UID, .ret_inode = file};
     expect_changes(&effect, "i5"); /* it has none */
     file->dentry.dir = &dir;
@@ -82,7 +82,7 @@ static void new_rights_are_told_by_each_name(void **state)
     expect_changes(&effect, "i5 r3:a");
     effect.mask = EFFECT_ATIME;
     expect_changes(&effect, "i5");
-    node_free(file, &mem);
+    inode_free(file, &mem);
 }
 
 int main(void)

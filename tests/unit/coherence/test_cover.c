@@ -570,7 +570,7 @@ static uint64_t versions_of(const uint64_t *ids, size_t count)
 {
     uint64_t sum = 0;
     for (size_t i = 0; i < count; i++) {
-        const struct node *node = tree_find(f.primary->store.state.tree, ids[i]);
+        const struct inode *node = tree_find(f.primary->store.state.tree, ids[i]);
         sum += node ? node->version : 0;
     }
     return sum;

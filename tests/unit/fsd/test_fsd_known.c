@@ -67,7 +67,7 @@ static struct bytes name_of(size_t i)
 
 /* --- changes and who knows of them --- */
 
-static void mark(const struct node *node, uint64_t index)
+static void mark(const struct inode *node, uint64_t index)
 {
     if (!node || node->version != index)
         return;
@@ -81,10 +81,10 @@ static void note_change(uint64_t index)
         return;
     mark(tree_find(world.store.state.tree, 1), index);
     for (size_t dir = 0; dir < DIRS; dir++) {
-        const struct node *node = tree_find(world.store.state.tree, world.dirs[dir]);
+        const struct inode *node = tree_find(world.store.state.tree, world.dirs[dir]);
         mark(node, index);
         for (size_t name = 0; name < NAMES; name++) {
-            const struct node *child = node ? tree_lookup(node, name_of(name)) : NULL;
+            const struct inode *child = node ? tree_lookup(node, name_of(name)) : NULL;
             if (!child != !world.there[dir][name])
                 world.named_by[dir][name] = index;
             world.there[dir][name] = child;
@@ -96,7 +96,7 @@ static void note_change(uint64_t index)
 /* From now on names come and go there; who made the present ones does not matter. */
 static void move_to(size_t dir, uint64_t id)
 {
-    const struct node *node = tree_find(world.store.state.tree, id);
+    const struct inode *node = tree_find(world.store.state.tree, id);
     world.dirs[dir] = id;
     for (size_t name = 0; name < NAMES; name++) {
         world.there[dir][name] = node && tree_lookup(node, name_of(name));
@@ -116,7 +116,7 @@ static bool is_outdated(uint64_t id, uint64_t version)
     return false;
 }
 
-static void check_node(const struct node *node)
+static void check_node(const struct inode *node)
 {
     const struct kv_attr *claimed = meta_cache_attr(&world.known, node->id);
     const struct exec exec = exec_begin(&world.store, NULL, NULL, NULL);
@@ -138,7 +138,7 @@ static void check_node(const struct node *node)
 static void check_claims(struct chance *chance)
 {
     size_t dir = chance_below(chance, DIRS), name = chance_below(chance, NAMES);
-    struct node *node = tree_find(world.store.state.tree, world.dirs[dir]);
+    struct inode *node = tree_find(world.store.state.tree, world.dirs[dir]);
     if (!node)
         return;
     check_node(node);
@@ -233,8 +233,8 @@ static void they_acknowledge(void)
 /* The node of a random name, or the directory; 0: there is none. */
 static uint64_t random_node(struct chance *chance)
 {
-    struct node *dir = tree_find(world.store.state.tree, world.dirs[chance_below(chance, DIRS)]);
-    struct node *node = dir ? tree_lookup(dir, name_of(chance_below(chance, NAMES))) : NULL;
+    struct inode *dir = tree_find(world.store.state.tree, world.dirs[chance_below(chance, DIRS)]);
+    struct inode *node = dir ? tree_lookup(dir, name_of(chance_below(chance, NAMES))) : NULL;
     return node ? node->id : dir ? dir->id : 0;
 }
 

@@ -122,13 +122,13 @@ static struct kv_ref random_key(struct chance *chance)
     return kv_ref_key(bytes_of(ref.name.data));
 }
 
-static void assert_path_is_right(const struct node *dir)
+static void assert_path_is_right(const struct inode *dir)
 {
     static char text[KEY_BYTES_MAX];
     const struct dir_path *path = dir_path_of(cache.store.state.tree, dir);
-    const struct node *setting = dir, *child = NULL;
+    const struct inode *setting = dir, *child = NULL;
     for (; setting && !dir_policy_has_setting(setting);
-         setting = node_dir_dentry(child) ? node_dir_dentry(child)->dir : NULL)
+         setting = inode_dir_dentry(child) ? inode_dir_dentry(child)->dir : NULL)
         child = setting;
     assert_ptr_equal(path->setting_dir, setting);
     assert_ptr_equal(path->setting_child, setting ? child : NULL);
@@ -316,8 +316,8 @@ static void link_all(void)
 TEST(removing_a_link_reads_no_other_link_than_its_neighbors)
 {
     link_all();
-    struct node_ext *ext = node_ext(tree_find(cache.store.state.tree, id_of(key("file"))));
-    struct link *rest = ext->links->next;
+    struct inode_ext *ext = inode_ext(tree_find(cache.store.state.tree, id_of(key("file"))));
+    struct inode_link *rest = ext->links->next;
     ext->links->next = NULL; /* a search from the head of the list would fail */
     DO(DEL, {0}, .nodes = f.refs, .node_count = KEYS - 3);
     ext->links->next = rest;
@@ -329,7 +329,7 @@ TEST(a_file_with_many_links_does_not_move_with_each_new_length)
     link_all();
     DO(SET, key("file"), .value = ZEROS(100));
     uint64_t id = id_of(key("file"));
-    const struct node *node = tree_find(cache.store.state.tree, id);
+    const struct inode *node = tree_find(cache.store.state.tree, id);
     for (size_t length = 0; length < 1000; length += 51) {
         DO(SET, key("file"), .value = ZEROS(length));
         assert_ptr_equal(tree_find(cache.store.state.tree, id), node);
@@ -339,7 +339,7 @@ TEST(a_file_with_many_links_does_not_move_with_each_new_length)
 TEST(the_names_of_an_expired_file_are_removed_in_slices_and_can_be_reused_at_once)
 {
     link_all();
-    const struct dir *dir = node_dir(tree_find(cache.store.state.tree, id_of(key("dir"))));
+    const struct dir *dir = inode_dir(tree_find(cache.store.state.tree, id_of(key("dir"))));
     DO(EXPIRE, key("file"), .ttl_ms = 0);
     assert_int_equal(dir_count(dir), KEYS - EXPIRED_NAMES_MAX);
     assert_int_equal(RUN(GET, f.refs[0]), -ENOENT);

@@ -22,17 +22,17 @@ static unsigned evictions;
 
 static void check_eviction(const struct effect *effect)
 {
-    const struct node *dir = tree_find(replica, effect->dir), *node = tree_lookup(dir, effect->name), *unit;
+    const struct inode *dir = tree_find(replica, effect->dir), *node = tree_lookup(dir, effect->name), *unit;
     enum evict_scope scope = dir_policy_scope(replica, node, &unit);
     enum evict_policy policy = cache.store.evict.policy;
     evictions++;
     assert_false(locks_has(&cache.store.locks, node->id));
-    if (!node_is_dir(node) && node_nlink(node) > 1) /* a unit takes only its own name of the file */
+    if (!inode_is_dir(node) && inode_nlink(node) > 1) /* a unit takes only its own name of the file */
         return;
     assert_int_not_equal(scope, SCOPE_NEVER);
-    if (node_is_file(node))
-        assert_true(policy == EVICT_LRU || policy == EVICT_LFU || (policy == EVICT_TTL && node->flags & NODE_EXPIRES));
-    if (node_is_dir(node) && scope == SCOPE_DEFAULT) {
+    if (inode_is_file(node))
+        assert_true(policy == EVICT_LRU || policy == EVICT_LFU || (policy == EVICT_TTL && node->flags & INODE_EXPIRES));
+    if (inode_is_dir(node) && scope == SCOPE_DEFAULT) {
         assert_false(dir_policy_has_setting(node));
         assert_true(dir_policy_flags(node) & DIR_IMPLICIT || (dir->id != ROOT_ID && policy != EVICT_NONE));
     }

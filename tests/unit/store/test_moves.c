@@ -13,30 +13,30 @@
 /* --- the copy is equal --- */
 
 /* All that a client can see of a node and of what is below it. */
-static void describe(struct buf *out, const struct node *node)
+static void describe(struct buf *out, const struct inode *node)
 {
     struct bytes name, value;
     struct dir_scan_entry found[512];
     uint64_t bytes, hash = 0;
-    for (uint64_t at = 0; node_is_file(node) && tree_value(node, at, UINT64_MAX, &value, 1, &bytes); at += bytes)
+    for (uint64_t at = 0; inode_is_file(node) && tree_value(node, at, UINT64_MAX, &value, 1, &bytes); at += bytes)
         for (size_t i = 0; i < value.len; i++)
             hash += value.data[i] ? XXH3_64bits_withSeed(&value.data[i], 1, at + i) : 0;
     buf_printf(out, "%lu v%lu %o %u:%u n%u %lu m%ld c%ld a%ld b%ld %lx\n", node->id, node->version, node->mode,
-               node->uid, node->gid, node_nlink(node), node_size(node), node->mtime_ns, node_ctime_ns(node),
-               node_atime_ns(node), node->btime_ns, hash);
-    for (size_t at = 0; node_ext(node) && xattrs_next(node_ext(node)->xattrs, &at, &name, &value);)
+               node->uid, node->gid, inode_nlink(node), inode_size(node), node->mtime_ns, inode_ctime_ns(node),
+               inode_atime_ns(node), node->btime_ns, hash);
+    for (size_t at = 0; inode_ext(node) && xattrs_next(inode_ext(node)->xattrs, &at, &name, &value);)
         buf_printf(out, " %.*s=%.*s\n", (int)name.len, name.data, (int)value.len, value.data);
-    size_t count = node_is_dir(node) ? dir_scan(node_dir(node), 0, found, 512) : 0;
+    size_t count = inode_is_dir(node) ? dir_scan(inode_dir(node), 0, found, 512) : 0;
     for (size_t i = 0; i < count; i++) {
         buf_printf(out, "%.*s %lu: ", found[i].dentry->name_len, found[i].dentry->name, found[i].cookie);
-        describe(out, dentry_node(found[i].dentry));
+        describe(out, dentry_inode(found[i].dentry));
     }
 }
 
 static char *describe_key(const struct side *side, const char *name)
 {
     struct buf out = {0};
-    const struct node *node = tree_lookup(side->store.state.tree->root, bytes_of(name));
+    const struct inode *node = tree_lookup(side->store.state.tree->root, bytes_of(name));
     if (node)
         describe(&out, node);
     assert_int_equal(buf_append(&out, "", 1), 0);

@@ -78,11 +78,11 @@ static enum right model_right(const char *key)
     return !key[0] || strcmp(key, "p") == 0 ? RIGHT_PASS : RIGHT_NONE;
 }
 
-static const struct node *node_at(const char *key) { return tree_find(other.store.state.tree, site_id(&other, key)); }
+static const struct inode *node_at(const char *key) { return tree_find(other.store.state.tree, site_id(&other, key)); }
 
 struct resolved {
     char key[PATH_BYTES]; /* without symlinks */
-    const struct node *node;
+    const struct inode *node;
     enum right right;
 };
 
@@ -109,22 +109,23 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
         }
         size_t dir_len = strlen(ret->key);
         append(ret->key, name, len);
-        const struct node *node = node_at(ret->key);
+        const struct inode *node = node_at(ret->key);
         enum right right = model_right(ret->key);
-        if (right == RIGHT_NONE || (right == RIGHT_PASS && node && !node_is_dir(node)) || (!node && strstr(rest, "..")))
+        if (right == RIGHT_NONE || (right == RIGHT_PASS && node && !inode_is_dir(node)) ||
+            (!node && strstr(rest, "..")))
             return false;
         if (!node && *rest)
             append(ret->key, rest, strlen(rest));
         if (!node)
             return true;
         if (S_ISLNK(node->mode) && (*rest || follow)) {
-            if (++links > SYMLINK_DEPTH_MAX || node_inline(node)[0] == '/')
+            if (++links > SYMLINK_DEPTH_MAX || inode_inline(node)[0] == '/')
                 return false;
-            assert_true(snprintf(next, sizeof next, "%.*s%s%s", node->inline_len, node_inline(node), *rest ? "/" : "",
+            assert_true(snprintf(next, sizeof next, "%.*s%s%s", node->inline_len, inode_inline(node), *rest ? "/" : "",
                                  rest) < PATH_BYTES);
             rest = strcpy(path, next);
             ret->key[dir_len] = '\0';
-        } else if (*rest && !node_is_dir(node)) {
+        } else if (*rest && !inode_is_dir(node)) {
             return false;
         }
     }
@@ -142,10 +143,10 @@ static struct resolved model_resolve(const char *key, bool follow)
     return resolved;
 }
 
-static bool has_writable_name(const struct node *node)
+static bool has_writable_name(const struct inode *node)
 {
     char key[KEY_BYTES_MAX + 1];
-    for (const struct dentry *name = node ? node_first_dentry(node) : NULL; name; name = node_next_dentry(name)) {
+    for (const struct dentry *name = node ? inode_first_dentry(node) : NULL; name; name = inode_next_dentry(name)) {
         key[tree_key_of(name->dir, key)] = '\0';
         append(key, name->name, name->name_len);
         if (model_right(key) == RIGHT_WRITE)
@@ -166,7 +167,7 @@ static bool model_allows_key(const struct kv_request *request, const char *key, 
         return at.right >= RIGHT_PASS;
     if (!(info->flags & KV_OP_W) || (op == KV_OP_COPY && is_first))
         return at.right >= RIGHT_READ;
-    if (op == KV_OP_MKDIR && at.right && (!at.node || node_is_dir(at.node)) &&
+    if (op == KV_OP_MKDIR && at.right && (!at.node || inode_is_dir(at.node)) &&
         (at.right == RIGHT_PASS || strcmp(at.key, "r") == 0))
         return true;
     bool is_about_name = op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME;
@@ -249,10 +250,10 @@ struct side {
 /* As a mount would name the key. For a hidden node that is not there, an id that nobody has. */
 static struct kv_ref by_id(struct site *site, const char *key, bool with_name)
 {
-    const struct node *node = site->store.state.tree->root;
+    const struct inode *node = site->store.state.tree->root;
     struct bytes rest = bytes_of(key), name = {0};
     while (key_next(&rest, &name) && (rest.len || !with_name))
-        node = node && node_is_dir(node) ? tree_lookup(node, name) : NULL;
+        node = node && inode_is_dir(node) ? tree_lookup(node, name) : NULL;
     uint64_t id = node ? node->id : 1ull << 30;
     return with_name ? kv_ref_name(id, name) : kv_ref_id(id);
 }

@@ -434,7 +434,7 @@ static void a_long_last_key_keeps_its_right_and_fits_the_record(void **state)
     (void)state;
     EXPECT(0, mount, UNLINK, KEY(key), .options = KV_OPT_HOLD);
     EXPECT(0, mount, WRITE, ID(file));
-    assert_true(xattrs_get(node_ext(tree_find(site.store.state.tree, file))->xattrs, bytes_of(XATTR_LAST_KEY), &kept));
+    assert_true(xattrs_get(inode_ext(tree_find(site.store.state.tree, file))->xattrs, bytes_of(XATTR_LAST_KEY), &kept));
     assert_true(kept.len * REFS_MAX < RECORD_BYTES_MAX / 4); /* one `del` may remove so many */
 }
 

@@ -70,14 +70,14 @@ enum { HASHES = sizeof hashes / sizeof *hashes };
 
 static struct dentry *dentry_new(struct bytes name)
 {
-    struct link *link = malloc(sizeof(*link) + name.len);
+    struct inode_link *link = malloc(sizeof(*link) + name.len);
     assert_non_null(link);
-    *link = (struct link){.dentry = {.name_len = (uint8_t)name.len, .kind = DENTRY_LINK}};
+    *link = (struct inode_link){.dentry = {.name_len = (uint8_t)name.len, .kind = DENTRY_LINK}};
     memcpy(link->dentry.name, name.data, name.len);
     return &link->dentry;
 }
 
-static void dentry_free(struct dentry *dentry) { free((char *)dentry - offsetof(struct link, dentry)); }
+static void dentry_free(struct dentry *dentry) { free((char *)dentry - offsetof(struct inode_link, dentry)); }
 
 static int compare_dentries(const void *a, const void *b)
 {

@@ -33,7 +33,7 @@ static struct bytes key_name(const struct cache *cache, int key)
     return bytes_make(name, (size_t)snprintf(name, sizeof name, "k%d%s", key, cache->tag));
 }
 
-static struct node *create(struct tree *tree, struct bytes name, uint32_t mode, struct bytes value)
+static struct inode *create(struct tree *tree, struct bytes name, uint32_t mode, struct bytes value)
 {
     struct effect effect = {.kind = EFFECT_CREATE, .dir = ROOT_ID, .name = name, .mode = mode, .value = value};
     effect.id = tree_next_id(tree, tree->root, name);
@@ -41,10 +41,11 @@ static struct node *create(struct tree *tree, struct bytes name, uint32_t mode, 
     return effect.ret_inode;
 }
 
-static int key_of(const struct node *node)
+static int key_of(const struct inode *node)
 {
     char name[NAME_BYTES_MAX + 1] = "";
-    struct dentry *dentry = node->flags & NODE_LINKED ? &node_ext(node)->links->dentry : (struct dentry *)&node->dentry;
+    struct dentry *dentry =
+        node->flags & INODE_LINKED ? &inode_ext(node)->links->dentry : (struct dentry *)&node->dentry;
     memcpy(name, dentry->name, dentry->name_len);
     return atoi(name + 1);
 }
@@ -55,12 +56,12 @@ struct owner {
     enum evict_priority even;
 };
 
-static enum evict_priority priority_of(struct evict_owner *owner, const struct node *node)
+static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *node)
 {
-    return !node_is_file(node) || key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
+    return !inode_is_file(node) || key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
 }
 
-static bool probe(struct evict_owner *owner, struct node *node)
+static bool probe(struct evict_owner *owner, struct inode *node)
 {
     (void)owner;
     (void)node;
@@ -71,7 +72,7 @@ static int give_up(struct cache *cache, enum evict_priority even)
 {
     struct owner owner = {{priority_of, probe, UINT64_MAX, INT64_MAX}, even};
     uint64_t steps = UINT64_MAX;
-    struct node *node = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
+    struct inode *node = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
     cache->steps += UINT64_MAX - steps;
     if (!node)
         return -1;
@@ -93,7 +94,7 @@ static void use(struct cache *cache, int key)
     }
     if (cache->count == CAPACITY)
         assert_true(give_up(cache, EVICT_NORMAL) >= 0);
-    struct node *node = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
+    struct inode *node = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
     evict_record_create(&cache->evict, cache->tree, node);
     cache->ids[key] = node->id;
     cache->count++;

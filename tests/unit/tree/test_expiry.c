@@ -52,7 +52,7 @@ static void assert_due_is(const struct tree *tree, const struct expiring *files,
     uint64_t due = expiry_due(tree, now_ns);
     assert_int_equal(due != 0, earliest <= now_ns && earliest != INT64_MAX);
     if (due)
-        assert_int_equal(node_expires_ns(tree_find(tree, due)), earliest);
+        assert_int_equal(inode_expires_ns(tree_find(tree, due)), earliest);
 }
 
 static void the_earliest_is_due_first_under_random_changes(void **state)
@@ -92,7 +92,7 @@ static void nodes_come_due_in_the_order_of_their_times(void **state)
     int64_t last = 0;
     for (int left = FILES; left; left--) {
         uint64_t due = expiry_due(tree, 1000);
-        int64_t expires_ns = node_expires_ns(tree_find(tree, due));
+        int64_t expires_ns = inode_expires_ns(tree_find(tree, due));
         assert_true(expires_ns >= last);
         last = expires_ns;
         struct bytes name = dentry_name(&tree_find(tree, due)->dentry);
@@ -126,10 +126,10 @@ static void an_expiry_changes_the_version_and_no_times(void **state)
     assert_non_null(tree);
     uint64_t id = create(tree, bytes_of("a"));
     assert_int_equal(expire(tree, id, 100), 0);
-    const struct node *node = tree_find(tree, id);
+    const struct inode *node = tree_find(tree, id);
     assert_int_equal(node->version, 5);
     assert_int_equal(node->mtime_ns, 0);
-    assert_int_equal(node_ctime_ns(node), 0);
+    assert_int_equal(inode_ctime_ns(node), 0);
     tree_free(tree);
 }
 
@@ -154,7 +154,7 @@ static void a_node_without_a_name_does_not_expire(void **state)
     assert_int_equal(expire(tree, id, 1), 0);
     assert_int_equal(unlink_file(tree, bytes_of("a"), EFFECT_HOLD), 0);
     assert_int_equal(expiry_due(tree, INT64_MAX), 0);
-    assert_int_equal(node_expires_ns(tree_find(tree, id)), INT64_MAX);
+    assert_int_equal(inode_expires_ns(tree_find(tree, id)), INT64_MAX);
     assert_int_equal(expire(tree, id, 1), -ENOENT);
     assert_int_equal(expire(tree, id, INT64_MAX), 0);
     tree_verify(tree);

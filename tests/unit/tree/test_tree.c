@@ -95,15 +95,15 @@ static void links_are_bounded(void **state)
     struct effect link = {.kind = EFFECT_LINK, .id = effect.id, .dir = ROOT_ID, .name = bytes_of("b")};
     assert_int_equal(tree_apply(tree, &link), 0);
 
-    node_ext(link.ret_inode)->nlink = LINKS_MAX; /* nobody has so many in memory */
+    inode_ext(link.ret_inode)->nlink = LINKS_MAX; /* nobody has so many in memory */
     link.name = bytes_of("c");
     assert_int_equal(tree_apply(tree, &link), -EMLINK);
-    node_ext(tree_find(tree, link.id))->nlink = 2;
-    node_ext(tree->root)->nlink = LINKS_MAX;
+    inode_ext(tree_find(tree, link.id))->nlink = 2;
+    inode_ext(tree->root)->nlink = LINKS_MAX;
     effect.name = bytes_of("d");
     effect.mode = S_IFDIR;
     assert_int_equal(tree_apply(tree, &effect), -EMLINK);
-    node_ext(tree->root)->nlink = 2;
+    inode_ext(tree->root)->nlink = 2;
     tree_verify(tree);
     tree_free(tree);
 }

@@ -267,7 +267,8 @@ static void changes_of_ranges_change_nothing_wherever_they_fail(void **state)
     pair_close(&pair);
 }
 
-static struct node *create(struct tree *tree, const struct node *dir, const char *name, uint32_t mode, size_t value_len)
+static struct inode *create(struct tree *tree, const struct inode *dir, const char *name, uint32_t mode,
+                            size_t value_len)
 {
     static const char value[INLINE_BYTES_MAX];
     struct effect effect = {.kind = EFFECT_CREATE, .dir = dir->id, .name = bytes_of(name), .mode = mode};
@@ -286,7 +287,7 @@ static void a_small_key_takes_no_more_than_in_redis(void **state)
     for (int i = 0, k = 0; i < DIRS; i++) {
         char name[16];
         snprintf(name, sizeof name, "dir%03d", i);
-        const struct node *dir = create(tree, tree->root, name, S_IFDIR | 0755, 0);
+        const struct inode *dir = create(tree, tree->root, name, S_IFDIR | 0755, 0);
         for (int last = k + KEYS / DIRS; k < last; k++) {
             snprintf(name, sizeof name, "file%06d", k);
             create(tree, dir, name, S_IFREG | 0644, VALUE_BYTES);

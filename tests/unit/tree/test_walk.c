@@ -14,7 +14,7 @@
 #include <cmocka.h>
 
 /* Makes the node that a key names; its parent is there. */
-static struct node *make(struct tree *tree, const char *key, uint32_t type, struct bytes value)
+static struct inode *make(struct tree *tree, const char *key, uint32_t type, struct bytes value)
 {
     struct lookup_result place;
     assert_int_equal(tree_walk(tree, bytes_of(key), false, INT64_MIN, &place), 0);
@@ -305,7 +305,7 @@ static void the_slot_is_that_of_the_first_component(void **state)
 {
     struct tree *tree = *state;
     unsigned slot = key_slot(bytes_of("d"));
-    const struct node *d = tree_lookup(tree->root, bytes_of("d")), *e = tree_lookup(d, bytes_of("e"));
+    const struct inode *d = tree_lookup(tree->root, bytes_of("d")), *e = tree_lookup(d, bytes_of("e"));
     assert_int_equal(tree_slot_of(tree, tree->root), 0);
     assert_int_equal(tree_slot_of(tree, e), slot);
     assert_int_equal(id_slot(tree_next_id(tree, e, bytes_of("{top}"))), slot);
