@@ -29,7 +29,7 @@ static void settings_of(const struct map_shard *shard, struct monitor_settings *
     for (const char *at = shard->addresses; *at && ret_settings->node_count < SHARD_MEMBERS_MAX;
          at += strspn(at, " ")) {
         int len = (int)strcspn(at, " ");
-        snprintf(ret_settings->nodes[ret_settings->node_count++], ROSTER_ADDRESS_BYTES, "%.*s", len, at);
+        snprintf(ret_settings->nodes[ret_settings->node_count++], MEMBER_ADDRESS_BYTES, "%.*s", len, at);
         at += len;
     }
 }

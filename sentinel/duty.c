@@ -19,7 +19,7 @@ enum { RETRY_MS = 1000, PORT_TRIES = 8 };
 
 /* What the file says. */
 struct post {
-    char address[ROSTER_ADDRESS_BYTES]; /* of this sentinel; "": there is none */
+    char address[MEMBER_ADDRESS_BYTES]; /* of this sentinel; "": there is none */
     struct sentinel_list sentinels;     /* for its first start: itself if it founds the registers, else the others */
     int listen_port;                    /* differs from the port in `address` if that one is forwarded */
 };
@@ -65,7 +65,7 @@ static int decode_post(struct bytes bytes, struct post *ret_post)
     struct decode decode = peer_codec_begin(bytes);
     struct post post = {.sentinels.count = (uint32_t)decode_varint_to(&decode, SENTINELS_MAX)};
     for (uint32_t i = 0; i < post.sentinels.count; i++)
-        peer_codec_get_text(&decode, post.sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(&decode, post.sentinels.addresses[i], MEMBER_ADDRESS_BYTES);
     peer_codec_get_text(&decode, post.address, sizeof post.address);
     if (peer_codec_has_more(&decode))
         post.listen_port = (int)decode_varint_to(&decode, UINT16_MAX);
@@ -229,7 +229,7 @@ static int take_post(struct duty *duty, struct post post, const char *host, stru
 
 static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct errmsg *errmsg)
 {
-    char word[ROSTER_ADDRESS_BYTES];
+    char word[MEMBER_ADDRESS_BYTES];
     for (size_t at = 0, end; at < text.len; at = end + 1) {
         for (end = at; end < text.len && text.data[end] != ' ';)
             end++;
@@ -245,7 +245,7 @@ static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct
 
 static int begin(struct duty *duty, const struct kv_request *request, struct errmsg *errmsg)
 {
-    char given[ROSTER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
+    char given[MEMBER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
     struct post post = {0};
     struct address parsed;
     if (duty->post.address[0])

@@ -13,7 +13,7 @@ static const char not_asked[] = "not asked yet";
 
 struct roll_call {
     struct sentinel *sentinel;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 /* A vote that is asked for. */

@@ -9,7 +9,7 @@
 struct probe {
     struct watching *watching;
     uint64_t epoch;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 static void on_timer(uv_timer_t *timer);

@@ -27,8 +27,8 @@ int status_request_decode(struct bytes bytes, struct status_request *ret_request
         sentinel_group_decode(&decode, &ret_request->invitation);
     ret_request->sender_address[0] = ret_request->target_address[0] = '\0';
     if (peer_codec_has_more(&decode)) {
-        peer_codec_get_text(&decode, ret_request->sender_address, ROSTER_ADDRESS_BYTES);
-        peer_codec_get_text(&decode, ret_request->target_address, ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(&decode, ret_request->sender_address, MEMBER_ADDRESS_BYTES);
+        peer_codec_get_text(&decode, ret_request->target_address, MEMBER_ADDRESS_BYTES);
     }
     ret_request->sender_is_serving = peer_codec_has_more(&decode) && decode_varint_to(&decode, 1);
     return peer_codec_end(&decode);
@@ -70,6 +70,6 @@ int member_status_decode(struct bytes bytes, struct member_status *ret_status)
         return peer_codec_end(&decode);
     ret_status->process = decode_varint(&decode);
     ret_status->is_loading = decode_varint_to(&decode, 1);
-    peer_codec_get_text(&decode, ret_status->address, ROSTER_ADDRESS_BYTES);
+    peer_codec_get_text(&decode, ret_status->address, MEMBER_ADDRESS_BYTES);
     return peer_codec_end(&decode);
 }

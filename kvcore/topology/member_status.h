@@ -18,8 +18,8 @@ struct status_request {
      * primary to enroll with this group, in that version of the membership or a higher one. */
     struct sentinel_group invitation;
     /* For finding nodes that have moved (replica/member/peer_search.h); each may be "": */
-    char sender_address[ROSTER_ADDRESS_BYTES]; /* if the sender is a member: its HOST:PORT, or ":PORT" */
-    char target_address[ROSTER_ADDRESS_BYTES]; /* if the sender is a sentinel: the address it sent this to */
+    char sender_address[MEMBER_ADDRESS_BYTES]; /* if the sender is a member: its HOST:PORT, or ":PORT" */
+    char target_address[MEMBER_ADDRESS_BYTES]; /* if the sender is a sentinel: the address it sent this to */
     bool sender_is_serving;                    /* the sender is a serving primary */
 };
 
@@ -42,7 +42,7 @@ struct member_status {
     /* random for each start, so that a node can distinguish itself from a clone; 0 if unknown */
     uint64_t process;
     bool is_loading;                    /* it is still loading, so it cannot report yet whether it belongs to a shard */
-    char address[ROSTER_ADDRESS_BYTES]; /* where the sender of the request can reach it; "" if unknown */
+    char address[MEMBER_ADDRESS_BYTES]; /* where the sender of the request can reach it; "" if unknown */
 };
 
 /* Each function appends to `out`, and returns -ENOMEM on failure. */

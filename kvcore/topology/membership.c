@@ -58,8 +58,8 @@ bool membership_set_address(struct membership *membership, uint64_t node, uint64
         return false;
     if (i == membership->config.count)
         membership->config.members[membership->config.count++] = (struct shard_member){node, incarnation, false};
-    memset(membership->addresses[i], 0, ROSTER_ADDRESS_BYTES);
-    strncpy(membership->addresses[i], address, ROSTER_ADDRESS_BYTES - 1);
+    memset(membership->addresses[i], 0, MEMBER_ADDRESS_BYTES);
+    strncpy(membership->addresses[i], address, MEMBER_ADDRESS_BYTES - 1);
     return true;
 }
 
@@ -67,7 +67,7 @@ void membership_clear_address(struct membership *membership, uint64_t node)
 {
     uint32_t i = index_of(&membership->config, node);
     if (i < membership->config.count)
-        memset(membership->addresses[i], 0, ROSTER_ADDRESS_BYTES);
+        memset(membership->addresses[i], 0, MEMBER_ADDRESS_BYTES);
 }
 
 void membership_remove(struct membership *membership, uint64_t node)
@@ -111,7 +111,7 @@ void sentinel_group_decode(struct decode *decode, struct sentinel_group *ret_gro
     ret_group->since = decode_varint(decode);
     ret_group->sentinels.count = (uint32_t)decode_varint_to(decode, SENTINELS_MAX);
     for (uint32_t i = 0; i < ret_group->sentinels.count; i++)
-        peer_codec_get_text(decode, ret_group->sentinels.addresses[i], ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(decode, ret_group->sentinels.addresses[i], MEMBER_ADDRESS_BYTES);
     peer_codec_get_text(decode, ret_group->name, sizeof ret_group->name);
     decode->bad |= ret_group->registers_id && (!ret_group->sentinels.count || !ret_group->name[0]);
 }
@@ -143,7 +143,7 @@ void membership_decode(struct decode *decode, struct membership *ret_membership)
         config->members[i].node = decode_varint(decode);
         config->members[i].incarnation = decode_varint(decode);
         config->members[i].in_sync = decode_varint_to(decode, 1);
-        peer_codec_get_text(decode, ret_membership->addresses[i], ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(decode, ret_membership->addresses[i], MEMBER_ADDRESS_BYTES);
         member_address_normalize(ret_membership->addresses[i]);
         decode->bad |= !config->members[i].node || index_of(config, config->members[i].node) != i;
     }

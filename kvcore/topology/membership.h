@@ -8,8 +8,6 @@
 #include "kvcore/base/code.h"
 #include "kvcore/topology/register_value.h"
 
-enum { ROSTER_ADDRESS_BYTES = 264 }; /* a 255-byte host name, a colon, the port and a NUL */
-
 enum { SHARD_MEMBERS_MAX = 16 };
 
 /* A position in a shard's log: the record `index`, written in `epoch`. Two logs that contain the same position are
@@ -26,10 +24,9 @@ static inline bool log_position_is_after(struct log_position a, struct log_posit
 
 struct shard_member {
     uint64_t node; /* the node's id; never 0 */
-    uint64_t
-        /* Increases whenever records that the member has acknowledged may have been lost: after each reboot of its
-         * host, and when its log is corrupted or removed. */
-        incarnation;
+    /* Increases whenever records that the member has acknowledged may have been lost: after each reboot of its host,
+     * and when its log is corrupted or removed. */
+    uint64_t incarnation;
     bool in_sync;
 };
 
@@ -56,7 +53,7 @@ const struct shard_member *shard_config_find(const struct shard_config *config, 
 
 struct sentinel_list {
     uint32_t count;
-    char addresses[SENTINELS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT */
+    char addresses[SENTINELS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT */
 };
 
 /* The sentinels that monitor a shard, and the name of the register in which they store its membership. */
@@ -71,7 +68,7 @@ struct sentinel_group {
 struct membership {
     uint64_t shard; /* the shard's random id; 0 for no shard */
     struct shard_config config;
-    char addresses[SHARD_MEMBERS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT of config.members[i] */
+    char addresses[SHARD_MEMBERS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT of config.members[i] */
     struct sentinel_group group;
 };
 

@@ -13,7 +13,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { ADDRESSES_BYTES = SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES };
+enum { ADDRESSES_BYTES = SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES };
 
 struct slot_map *slot_map_new(uint64_t cluster)
 {

@@ -53,7 +53,7 @@ struct member_log replication_log(const struct replication *replication)
                                .is_complete = engine_is_whole(replication->engine)};
 }
 
-/* --- the member's effects ----------------------------------------------------------------------------------------- */
+/* --- the member's effects --- */
 
 void replication_on_part_closed(void *user)
 {
@@ -133,7 +133,7 @@ static uint64_t last_write(const struct member_host *host) { return replication_
 
 static void sync_log(struct member_host *host) { engine_sync(replication_of(host)->engine); }
 
-static void roster_changed(struct member_host *host)
+static void membership_changed(struct member_host *host)
 {
     replication_publish_addresses(replication_of(host));
     senders_resend_membership(&replication_of(host)->senders);
@@ -187,7 +187,7 @@ static const struct member_host host_functions = {.save = save,
                                                   .sync = sync_log,
                                                   .become_primary = become_primary,
                                                   .step_down = step_down,
-                                                  .membership_changed = roster_changed,
+                                                  .membership_changed = membership_changed,
                                                   .heartbeat = heartbeat,
                                                   .pause_clients = pause_clients,
                                                   .query = replication_query,

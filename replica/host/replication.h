@@ -88,15 +88,15 @@ struct replication {
     /* the error for writes while fewer than min_in_sync members are in sync */
     char min_in_sync_error[ERROR_TEXT_BYTES];
     /* the members' addresses, for the reply to `hello` */
-    char members[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
+    char members[SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES];
     /* the addresses that primary_link tries */
-    char link_addresses[sizeof "kv://" + SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
+    char link_addresses[sizeof "kv://" + SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES];
     uint64_t link_primary;              /* id of the primary that primary_link is connected to or looking for */
     char join_status[ERROR_TEXT_BYTES]; /* the error that clients get while this node is joining */
     uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
     int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
     int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
-    char polling_primary[ROSTER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
+    char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
     char suspended[ERROR_TEXT_BYTES];           /* the message that store->suspended points to */
     struct register_call register_calls[SENTINELS_MAX][2];
     uint64_t rejected_writes;   /* the engine's count of rejected writes at the last tick */

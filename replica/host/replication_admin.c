@@ -75,7 +75,7 @@ void replication_admin_done(struct member_host *host, int error, const char *tex
         reply_text(pending.conn, pending.id, text);
 }
 
-/* --- `replicas` --------------------------------------------------------------------------------------------------- */
+/* --- `replicas` --- */
 
 static const char *state_of(const struct replica_link *link)
 {
@@ -176,7 +176,7 @@ static void list_members(struct replication *replication, struct conn *conn, uin
         replication_reply(conn, id, &reply);
 }
 
-/* --- `replicaof` -------------------------------------------------------------------------------------------------- */
+/* --- `replicaof` --- */
 
 bool replication_has_member_at(const struct replication *replication, const char *address)
 {
@@ -257,10 +257,10 @@ static void allow_truncation(struct replication *replication, struct conn *conn,
 static void replicaof(struct replication *replication, struct conn *conn, const struct message *message)
 {
     const struct kv_request *request = &message->request;
-    char address[ROSTER_ADDRESS_BYTES + 8], own[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES + 8], own[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg = {0};
     bool force = request->options & KV_OPT_FORCE;
-    if (request->name.len >= ROSTER_ADDRESS_BYTES) {
+    if (request->name.len >= MEMBER_ADDRESS_BYTES) {
         replication_reject(conn, message->id, -EINVAL, "replicaof: the address is too long");
         return;
     }
@@ -388,7 +388,7 @@ static void reject_target(const struct replication *replication, struct conn *co
         snprintf(members + len, sizeof members - len, "%s%s", i ? ", " : "", membership->addresses[i]);
     }
     replication_reject(conn, id, -ENOENT, "failover: %.*s is not a member; the members are %s",
-                       name.len < ROSTER_ADDRESS_BYTES ? (int)name.len : ROSTER_ADDRESS_BYTES, name.data, members);
+                       name.len < MEMBER_ADDRESS_BYTES ? (int)name.len : MEMBER_ADDRESS_BYTES, name.data, members);
 }
 
 static void failover(struct replication *replication, struct conn *conn, const struct message *message)

@@ -9,25 +9,25 @@
 #include <stdlib.h>
 
 /* Writes HOST:PORT, where HOST is the local or the remote end of the connection. */
-static void format_endpoint(const struct conn *conn, bool is_remote, int port, char address[ROSTER_ADDRESS_BYTES])
+static void format_endpoint(const struct conn *conn, bool is_remote, int port, char address[MEMBER_ADDRESS_BYTES])
 {
     union socket_address end;
     char host[INET6_ADDRSTRLEN] = "127.0.0.1"; /* the peer of a Unix socket is on the same host */
     if ((is_remote ? socket_address_of_peer(&conn->handle, &end) : socket_address_of_local(&conn->handle, &end)) == 0)
         socket_address_host(&end, host);
-    snprintf(address, ROSTER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
+    snprintf(address, MEMBER_ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%d" : "%s:%d", host, port);
 }
 
 void replication_local_address(const struct replication *replication, const struct conn *conn,
-                               char address[ROSTER_ADDRESS_BYTES])
+                               char address[MEMBER_ADDRESS_BYTES])
 {
     if (replication->options.announce && replication->options.announce[0])
-        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", replication->options.announce);
+        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
     else
         format_endpoint(conn, false, replication->options.port, address);
 }
 
-void replication_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES])
+void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES])
 {
     if (address[0] == ':')
         format_endpoint(conn, true, atoi(address + 1), address);
@@ -36,7 +36,7 @@ void replication_complete_address(const struct conn *conn, char address[ROSTER_A
 static void on_follow(struct replication *replication, struct conn *conn, const struct message *message)
 {
     struct sync_request replica;
-    char own[ROSTER_ADDRESS_BYTES];
+    char own[MEMBER_ADDRESS_BYTES];
     if (message->type != MESSAGE_REQUEST || sync_request_decode(message->request.value, &replica) < 0) {
         replication_reject(
             conn, message->id, -EPROTO,

@@ -27,7 +27,7 @@ struct member_lookup {
 struct identification {
     LIST_ENTRY(identification) list;
     struct replication *replication;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     bool has_replied;
     int64_t deadline_ms;                                 /* deadline of the lookups; 0 while still probing */
     struct member_lookup lookups[1 + SHARD_MEMBERS_MAX]; /* lookups[0] resolves `address` */
@@ -133,7 +133,7 @@ void replication_identify_expire(struct replication *replication, int64_t now_ms
     }
 }
 
-/* --- admin commands that name a member ---------------------------------------------------------------------------- */
+/* --- admin commands that name a member --- */
 
 /* An admin command that is waiting for its address argument to be identified. */
 struct named_command {
@@ -143,7 +143,7 @@ struct named_command {
     uint32_t id;
     enum kv_op op;
     uint64_t options;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 /* Runs the command with the member's canonical name: its recorded address for `replicaof`, and otherwise its node id,
@@ -183,7 +183,7 @@ static bool needs_identifying(const struct replication *replication, const struc
 {
     bool names_member = request->op == KV_OP_FAILOVER || request->op == KV_OP_FORGET;
     return (names_member ? member_is_primary(&replication->member) : request->op == KV_OP_REPLICAOF) &&
-           request->name.len && request->name.len < ROSTER_ADDRESS_BYTES &&
+           request->name.len && request->name.len < MEMBER_ADDRESS_BYTES &&
            memchr(request->name.data, ':', request->name.len);
 }
 

@@ -38,7 +38,7 @@ void replication_on_part_closed(void *user);
 
 /* Writes the HOST:PORT at which the peer of this incoming connection reaches this node. */
 void replication_local_address(const struct replication *replication, const struct conn *conn,
-                               char address[ROSTER_ADDRESS_BYTES]);
+                               char address[MEMBER_ADDRESS_BYTES]);
 /* Sends the replicas any records that they lack. With `with_heartbeat`, a message is sent even if there are none. */
 void replication_push(struct replication *replication, bool with_heartbeat);
 
@@ -55,7 +55,7 @@ int replication_leave(struct replication *replication);
 /* Writes the address that this node reports to peers: HOST:PORT, or ":PORT" if the receiver should fill in the host
  * that it sees. `conn` is the outgoing connection that will carry the address, or NULL if unknown. */
 void replication_announced_address(const struct replication *replication, const struct conn *conn,
-                                   char address[ROSTER_ADDRESS_BYTES]);
+                                   char address[MEMBER_ADDRESS_BYTES]);
 /* Starts to look for the primary among the other members, unless a search is already in progress. */
 void replication_find_primary(struct replication *replication);
 void replication_close_link(struct replication *replication);
@@ -89,7 +89,7 @@ void replication_end_suspension(struct replication *replication);
 void replication_on_message(struct service *service, struct conn *conn, const struct message *message);
 void replication_on_conn_closed(struct service *service, struct conn *conn);
 /* If `address` is ":PORT", prepends the remote host of this connection. */
-void replication_complete_address(const struct conn *conn, char address[ROSTER_ADDRESS_BYTES]);
+void replication_complete_address(const struct conn *conn, char address[MEMBER_ADDRESS_BYTES]);
 
 /* --- replication_search.c --- */
 

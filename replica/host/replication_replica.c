@@ -30,12 +30,12 @@ void replication_close_link(struct replication *replication)
 }
 
 void replication_announced_address(const struct replication *replication, const struct conn *conn,
-                                   char address[ROSTER_ADDRESS_BYTES])
+                                   char address[MEMBER_ADDRESS_BYTES])
 {
     union socket_address source;
     bool has_source = conn && socket_address_of_local(&conn->handle, &source) == 0;
     if (replication->options.announce && replication->options.announce[0])
-        snprintf(address, ROSTER_ADDRESS_BYTES, "%s", replication->options.announce);
+        snprintf(address, MEMBER_ADDRESS_BYTES, "%s", replication->options.announce);
     else
         listen_address_choose(&replication->options.listens, has_source ? &source : NULL, address);
 }
@@ -205,7 +205,7 @@ void replication_find_primary(struct replication *replication)
 int replication_join(struct replication *replication, const char *address, bool discards_data, bool is_sub,
                      struct errmsg *errmsg)
 {
-    char text[ROSTER_ADDRESS_BYTES + sizeof "kv://"];
+    char text[MEMBER_ADDRESS_BYTES + sizeof "kv://"];
     const struct shard_file before = replication->member.file;
     const char *host_port = strstr(address, "://") ? strstr(address, "://") + 3 : address;
     snprintf(text, sizeof text, "kv://%s", host_port);

@@ -1,4 +1,4 @@
-/* Sends the probes of peer_search.h, and applies its decisions to the roster and to a node that is joining. */
+/* Sends the probes of peer_search.h, and applies its decisions to the membership and to a node that is joining. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
@@ -12,7 +12,7 @@ enum {
     LOST_MS = 3000, /* time without a primary or, on a node without replicas, without a request from a sentinel */
 };
 
-/* --- probes ------------------------------------------------------------------------------------------------------- */
+/* --- probes --- */
 
 struct search_probe {
     struct replication *replication;
@@ -60,7 +60,7 @@ static void send_probes(struct replication *replication, int64_t now_ms)
     }
 }
 
-/* --- in a cluster ------------------------------------------------------------------------------------------------- */
+/* --- in a cluster --- */
 
 /* Returns the addresses that the slot map lists for this node's shard, or "" if the node is not in a cluster. */
 static const char *address_in_slot_map(const struct replication *replication)
@@ -81,7 +81,7 @@ static void scan_if_lost(struct replication *replication, int64_t now_ms)
                      &replication->scan_cursor, now_ms);
 }
 
-/* --- the warning about replica-of --------------------------------------------------------------------------------- */
+/* --- the warning about replica-of --- */
 
 static void on_seed_identified(void *user, uint64_t node, bool has_replied)
 {
@@ -111,7 +111,7 @@ static void check_seeds(struct replication *replication, int64_t now_ms)
         (void)replication_identify(replication, seed, on_seed_identified, replication);
 }
 
-/* --- a node that is joining --------------------------------------------------------------------------------------- */
+/* --- a node that is joining --- */
 
 static void join_through_seeds(struct replication *replication, int64_t now_ms)
 {
@@ -143,7 +143,7 @@ int replication_join_seeds(struct replication *replication, struct errmsg *errms
     return rc;
 }
 
-/* --- entry points ------------------------------------------------------------------------------------------------- */
+/* --- entry points --- */
 
 void replication_search_start(struct replication *replication, bool is_member)
 {
@@ -171,7 +171,7 @@ void replication_search_tick(struct replication *replication)
 void replication_search_request(struct replication *replication, const struct conn *conn,
                                 const struct status_request *status_request)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     const char *recorded = address_in_slot_map(replication);
     if (replication->member.in_shard && status_request->sender_address[0]) {
         memcpy(address, status_request->sender_address, sizeof address);

@@ -62,7 +62,7 @@ int member_save(struct member *member)
     return rc;
 }
 
-/* --- queries ------------------------------------------------------------------------------------------------------ */
+/* --- queries --- */
 
 static uint32_t count_in_sync(const struct shard_config *config)
 {
@@ -146,7 +146,7 @@ struct member_status member_get_status(const struct member *member)
                                   .register_unreachable = member_is_register_unreachable(member)};
 }
 
-/* --- the register ------------------------------------------------------------------------------------------------- */
+/* --- the register --- */
 
 bool member_is_register_unreachable(const struct member *member)
 {
@@ -229,14 +229,14 @@ static void tick_register(struct member *member)
     call_sentinels(member, &actions, 0, NULL);
 }
 
-/* --- the next roster ---------------------------------------------------------------------------------------------- */
+/* --- the next membership --- */
 
 /* The node may listen at another address than before its restart. The next membership publishes the new address. */
 static void set_own_address(const struct member *member, struct membership *membership)
 {
     const char *announce = member->options.announce;
     const struct shard_file *file = &member->file;
-    char address[ROSTER_ADDRESS_BYTES], *port;
+    char address[MEMBER_ADDRESS_BYTES], *port;
     snprintf(address, sizeof address, "%s",
              announce && announce[0] ? announce : membership_address(membership, file->node));
     if (!(announce && announce[0]) && (port = strrchr(address, ':')))
@@ -302,7 +302,7 @@ static void log_sentinel_group(struct member *member)
         member_log(member, LOG_LEVEL_INFO, "no sentinels watch this shard any more");
 }
 
-/* Passes a new roster on to the host and the shard. */
+/* Passes a new membership on to the host and the shard. */
 static void publish(struct member *member, const struct membership *before, struct shard_actions *next)
 {
     const struct membership *membership = &member->file.membership;
@@ -376,13 +376,13 @@ void member_confirm(struct member *member)
     member_run_actions(member, &actions);
 }
 
-/* --- the shard's actions ------------------------------------------------------------------------------------------ */
+/* --- the shard's actions --- */
 
 static const char *cause_of(const struct shard_config *config)
 {
     if (config->cause == CAUSE_RESTART)
         return "";
-    return config->cause == CAUSE_SWITCHOVER ? ", after a switchover" : ": the former one has failed";
+    return config->cause == CAUSE_SWITCHOVER ? ", after a switchover" : ", after a failover";
 }
 
 static void step_down(struct member *member)
@@ -485,7 +485,7 @@ void member_run_actions(struct member *member, const struct shard_actions *first
     check_min_in_sync(member);
     identity_record_commit(member);
     if (has_proposed && !member_is_primary(member))
-        member->host->heartbeat(member->host); /* carries the roster to the new primary */
+        member->host->heartbeat(member->host); /* carries the membership to the new primary */
 }
 
 bool member_promise(struct member *member, uint64_t epoch)
@@ -497,7 +497,7 @@ bool member_promise(struct member *member, uint64_t epoch)
     return granted && !member->unsaved;
 }
 
-/* --- entering and leaving a shard --------------------------------------------------------------------------------- */
+/* --- entering and leaving a shard --- */
 
 static void init_shard(struct member *member, struct log_position tail, uint64_t synced)
 {
@@ -614,7 +614,7 @@ void member_leave(struct member *member)
     register_client_reset(&member->register_client);
 }
 
-/* --- steps -------------------------------------------------------------------------------------------------------- */
+/* --- steps --- */
 
 void member_advance_log(struct member *member, uint64_t index, uint64_t synced, int64_t now_ms)
 {

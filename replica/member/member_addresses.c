@@ -1,4 +1,4 @@
-/* Applies the results of peer_search.h to this node's copy of the roster. */
+/* Applies the results of peer_search.h to this node's copy of the membership. */
 #include "replica/member/member_internal.h"
 
 bool member_has_primary(const struct member *member, int64_t now_ms)

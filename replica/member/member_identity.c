@@ -37,7 +37,7 @@ static const struct shard_member *own_entry(const struct member *member, const s
     return shard_config_find(&membership->config, member->file.node);
 }
 
-/* --- incarnations ------------------------------------------------------------------------------------------------- */
+/* --- incarnations --- */
 
 /* Based on the wall clock, so that two copies of one disk generate different numbers, and because a node that has left
  * its shard and restarted no longer has its last incarnation. */
@@ -102,7 +102,7 @@ bool identity_is_superseded_by(const struct member *member, const struct members
            listed->incarnation > file->unlisted[0]; /* an older one may have been dropped from the full list */
 }
 
-/* --- the address -------------------------------------------------------------------------------------------------- */
+/* --- the address --- */
 
 static void begin_check(struct member *member, const struct membership *membership)
 {
@@ -235,7 +235,7 @@ void member_identity_reply(struct member *member, const struct member_status *st
     member->host->stop(member->host, text);
 }
 
-/* --- the commit position ------------------------------------------------------------------------------------------ */
+/* --- the commit position --- */
 
 static void record_committed(struct member *member, struct log_position committed)
 {

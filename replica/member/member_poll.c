@@ -24,7 +24,7 @@ enum {
     UNMONITOR_WAIT_MS = 3000, /* time that must pass after the last status request from a sentinel */
 };
 
-/* --- promotion ---------------------------------------------------------------------------------------------------- */
+/* --- promotion --- */
 
 const char *member_check_promotion(const struct member *member, bool unmonitors, int64_t now_ms,
                                    char buffer[ERROR_TEXT_BYTES])
@@ -184,7 +184,7 @@ static void on_promises(struct member *member)
         promote_without_register(member);
 }
 
-/* --- the other polls ---------------------------------------------------------------------------------------------- */
+/* --- the other polls --- */
 
 /* A promise of a much higher epoch belongs to an operator's promotion, which gets time to finish first. */
 static bool awaits_promotion(struct member *member)
@@ -239,7 +239,7 @@ static void on_removal(struct member *member)
     member_run_actions(member, &actions);
 }
 
-/* --- requests and replies ----------------------------------------------------------------------------------------- */
+/* --- requests and replies --- */
 
 static const struct membership *newest_membership(const struct member_poll *poll)
 {
@@ -299,7 +299,7 @@ static void on_poll_reply(struct member *member, const struct member_status *sta
         finish_poll(member);
 }
 
-/* A connected replica has the roster already, but its acknowledgements carry no status. */
+/* A connected replica has the membership already, but its acknowledgements carry no status. */
 static bool needs_request(const struct member *member, uint64_t node)
 {
     struct member_replica replica;
@@ -340,7 +340,7 @@ void poll_start_if_due(struct member *member)
     } else if (member->now_ms < member->poll.due_ms) {
         return;
     } else if (is_listed_primary && !member_is_primary(member) && !member_is_monitored(member)) {
-        if (!member->unsaved) /* an incarnation that is not on disk must not enter the roster */
+        if (!member->unsaved) /* an incarnation that is not on disk must not enter the membership */
             poll_start(member, POLL_START, 0);
     } else if (is_listed_primary || !member->host->has_primary(member->host)) {
         poll_start(member, POLL_MEMBERSHIP, 0);

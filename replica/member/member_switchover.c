@@ -63,7 +63,7 @@ static void finish(struct member *member, int error, const char *text)
     member->host->admin_done(member->host, error, text);
 }
 
-/* This node has stepped down. The switchover ends with the next roster. */
+/* This node has stepped down. The switchover ends with the next membership. */
 static void await_membership(struct member *member)
 {
     const struct membership *membership = &member->file.membership;

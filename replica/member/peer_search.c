@@ -22,7 +22,7 @@ static void activate(struct peer_search *search, int64_t now_ms)
 
 static bool is_active(const struct peer_search *search, int64_t now_ms) { return now_ms < search->active_until_ms; }
 
-static void add_roster(struct peer_search *search, const struct membership *membership, int64_t now_ms)
+static void add_members(struct peer_search *search, const struct membership *membership, int64_t now_ms)
 {
     for (uint32_t i = 0; i < membership->config.count; i++)
         locator_add(&search->locator, membership->addresses[i], false, now_ms);
@@ -42,7 +42,7 @@ void peer_search_tick(struct peer_search *search, const struct membership *membe
         activate(search, now_ms);
     if (!is_active(search, now_ms))
         return;
-    add_roster(search, membership, now_ms);
+    add_members(search, membership, now_ms);
     add_seeds(search, now_ms);
 }
 
@@ -95,7 +95,7 @@ void peer_search_report(struct peer_search *search, uint64_t shard, const char *
     if (!is_member)
         return;
     locator_add(&search->locator, reply->address, false, now_ms);
-    add_roster(search, &reply->membership, now_ms);
+    add_members(search, &reply->membership, now_ms);
 }
 
 bool peer_search_correct(struct peer_search *search, struct membership *membership, uint32_t index, int64_t now_ms)

@@ -74,7 +74,7 @@ const char *peer_search_next_probe(struct peer_search *search, int64_t now_ms);
 void peer_search_report(struct peer_search *search, uint64_t shard, const char *address,
                         const struct member_status *reply, int64_t now_ms);
 
-/* Corrects the address of roster->config.members[index] if that member has moved. Returns true if it has. */
+/* Corrects the address of membership->config.members[index] if that member has moved. Returns true if it has. */
 bool peer_search_correct(struct peer_search *search, struct membership *membership, uint32_t index, int64_t now_ms);
 
 enum join_action { JOIN_FOLLOW, JOIN_WAIT, JOIN_BOOTSTRAP };

@@ -63,8 +63,8 @@ void migrator_set_frozen_ms(struct migrator *migrator, int64_t frozen_ms);
 void migrator_free(struct migrator *migrator);
 
 /* Does the work that is due, for a fraction of a millisecond. Returns the delay in ms until the next step, or INT64_MAX
- * to wait for an event: a reply, an EFFECT_PLACE applied by the store, or a promotion. While the store is a replica or
- * is loading, a step only discards the migrator's state. Never call this inside a request. */
+ * to wait for an event: a reply, an EFFECT_SLOT_OWNERSHIP applied by the store, or a promotion. While the store is a
+ * replica or is loading, a step only discards the migrator's state. Never call this inside a request. */
 int64_t migrator_step(struct migrator *migrator, int64_t now_ms);
 
 /* Sets the addresses to publish in the slot map: the HOST:PORT of the shard's members, with this primary first, or NULL

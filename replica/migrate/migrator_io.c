@@ -25,7 +25,7 @@ enum {
 struct primary_hint {
     uint32_t shard;
     unsigned attempt; /* selects which of the shard's addresses to try next */
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 struct migrator_io {
@@ -53,7 +53,7 @@ struct migrator_call {
     uint64_t tag;
     uint32_t shard;
     unsigned sentinel;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 /* --- steps --- */
@@ -75,7 +75,7 @@ static void update_addresses(struct migrator_io *io)
     const char *own = replication->member.in_shard && member_is_serving(&replication->member, clock_now_ms())
                           ? membership_address(membership, replication->member.file.node)
                           : "";
-    char all[SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES];
+    char all[SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES];
     size_t len = (size_t)snprintf(all, sizeof all, "%s", own);
     for (uint32_t i = 0; own[0] && i < membership->config.count; i++)
         if (membership->addresses[i] != own && membership->addresses[i][0])
@@ -135,7 +135,7 @@ static void pick_address(const struct map_shard *shard, unsigned attempt, char *
     const char *at = shard->addresses;
     for (; attempt > 0; attempt--)
         at = strchr(at, ' ') ? strchr(at, ' ') + 1 : shard->addresses;
-    snprintf(ret_address, ROSTER_ADDRESS_BYTES, "%.*s", (int)strcspn(at, " "), at);
+    snprintf(ret_address, MEMBER_ADDRESS_BYTES, "%.*s", (int)strcspn(at, " "), at);
 }
 
 static void on_shard_reply(void *user, const struct kv_reply *reply)

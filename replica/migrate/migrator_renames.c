@@ -118,7 +118,7 @@ static uint64_t send_file(struct migrator *migrator, const struct rename_intent 
     struct carry request = {.kind = CARRY_MAP};
     uint64_t position = rename->abort_error ? CARRIED_DECIDED : rename->piece;
     int rc = rename->probes ? 0 : transfer_pack(migrator->store, intent, position, &bytes, &request);
-    uint64_t packed = bytes.len;
+    uint64_t encoded = bytes.len;
     bool is_last = rc == 0 && request.id && !request.next;
     /* encode it again once no client caches the file */
     if (is_last && transfer_is_readable(migrator->store, intent)) {
@@ -134,7 +134,7 @@ static uint64_t send_file(struct migrator *migrator, const struct rename_intent 
         rename->probes |= !rename->rpc.tag;
     }
     buf_close(&bytes);
-    return packed;
+    return encoded;
 }
 
 static void end_pause(struct migrator *migrator)
@@ -151,7 +151,7 @@ static void end_pause(struct migrator *migrator)
 void renames_step(struct migrator *migrator)
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
-    uint64_t packed = 0;
+    uint64_t encoded = 0;
     if (!ownership->intent_count)
         migrator->store->cluster.rename_error[0] = '\0';
     for (uint32_t i = ownership->intent_count; i-- > 0;) {
@@ -163,10 +163,10 @@ void renames_step(struct migrator *migrator)
             /* the target was removed by force; keeping the file loses nothing */
             !slot_map_shard(ownership->map, intent->to))
             finish_rename(migrator, rename, KV_MOVED, (struct bytes){0});
-        else if (!rename || !is_ready(migrator, intent, rename) || packed >= STEP_BYTES)
+        else if (!rename || !is_ready(migrator, intent, rename) || encoded >= STEP_BYTES)
             migrator_wake_in(migrator, MIGRATOR_POLL_MS);
         else
-            packed += send_file(migrator, intent, rename);
+            encoded += send_file(migrator, intent, rename);
     }
     end_pause(migrator);
 }

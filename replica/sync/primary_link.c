@@ -15,7 +15,7 @@ enum {
     SYNC_TIMEOUT_MS = 30000,  /* the primary may have to write a snapshot first */
 };
 
-static struct primary_link *upstream_of(struct primary_conn *primary) { return primary->owner; }
+static struct primary_link *primary_link_of(struct primary_conn *primary) { return primary->owner; }
 
 /* Breaks the connection, unless the link is already closing. */
 __attribute__((format(printf, 3, 4))) static void disconnect(struct primary_link *link, int code, const char *format,
@@ -241,7 +241,7 @@ void primary_link_tick(struct primary_link *link, const struct shard_times *time
 
 static void on_message(struct primary_conn *primary, const struct message *message)
 {
-    struct primary_link *link = upstream_of(primary);
+    struct primary_link *link = primary_link_of(primary);
     struct append append;
     struct ack ack = {0};
     if (link->state == PRIMARY_LINK_LOADING)
@@ -279,11 +279,11 @@ static void on_message(struct primary_conn *primary, const struct message *messa
         write_snapshot_chunk(link, &append);
 }
 
-/* --- the connection ----------------------------------------------------------------------------------------------- */
+/* --- the connection --- */
 
 static void on_up(struct primary_conn *primary)
 {
-    struct primary_link *link = upstream_of(primary);
+    struct primary_link *link = primary_link_of(primary);
     struct sync_request sync_request = {0};
     struct buf bytes = {0};
     struct kv_request request = {.op = KV_OP_FOLLOW};
@@ -307,7 +307,7 @@ static void on_up(struct primary_conn *primary)
 
 static void on_down(struct primary_conn *primary, int code, bool was_up, bool is_rejected)
 {
-    struct primary_link *link = upstream_of(primary);
+    struct primary_link *link = primary_link_of(primary);
     (void)code;
     (void)is_rejected;
     if (!was_up && link->state == PRIMARY_LINK_CONNECTING)
@@ -320,7 +320,7 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
 
 static void on_conn_closed(struct primary_conn *primary)
 {
-    struct primary_link *link = upstream_of(primary);
+    struct primary_link *link = primary_link_of(primary);
     link->is_open = false;
     finish_close(link);
 }

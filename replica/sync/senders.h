@@ -47,7 +47,7 @@ struct replica_link {
     uint64_t sent; /* bytes of records and snapshot sent so far */
     uint64_t snapshot_bytes;
     bool has_membership; /* the replica has been sent the current membership */
-    /* why the replica is unreachable at its address; "" if no check has failed */
+    /* why the replica is unreachable at its address; "" unless the last check failed */
     char blocked_reason[ERROR_TEXT_BYTES];
     int64_t next_check_ms; /* when reachability is checked next */
     int64_t checked_ms;    /* when the last check was sent */

@@ -33,7 +33,7 @@ static bool is_plausible_epoch(const struct shard *shard, uint64_t epoch)
     return epoch <= shard->promised || epoch - shard->promised <= epochs_ahead_max;
 }
 
-/* --- configurations ---------------------------------------------------------------------------------------------- */
+/* --- configurations --- */
 
 /* Returns the member if it is in the in-sync set, and otherwise NULL. */
 static const struct shard_member *in_sync(const struct shard_config *config, uint64_t node)
@@ -269,7 +269,7 @@ void shard_set_config(struct shard *shard, const struct shard_config *config, in
     commit(shard, now_ms, actions);
 }
 
-/* --- as a primary ------------------------------------------------------------------------------------------------ */
+/* --- as a primary --- */
 
 void shard_set_first_index(struct shard *shard, uint64_t index, int64_t now_ms, struct shard_actions *actions)
 {
@@ -308,35 +308,35 @@ static struct shard_peer *alloc_peer(struct shard *shard, int64_t now_ms)
     return NULL;
 }
 
-void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *heard, int64_t now_ms,
+void shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *ack, int64_t now_ms,
                       struct shard_actions *actions)
 {
-    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || !is_valid_ack(shard, heard, now_ms))
+    if (shard->role != ROLE_PRIMARY || epoch != shard->epoch || !is_valid_ack(shard, ack, now_ms))
         return;
-    struct shard_peer *ack = find_peer(shard, heard->node);
-    if (!ack && (ack = alloc_peer(shard, now_ms)))
-        *ack = (struct shard_peer){.node = heard->node, .heartbeat_ms = NEVER_MS};
-    if (!ack || heard->incarnation < ack->incarnation)
+    struct shard_peer *peer = find_peer(shard, ack->node);
+    if (!peer && (peer = alloc_peer(shard, now_ms)))
+        *peer = (struct shard_peer){.node = ack->node, .heartbeat_ms = NEVER_MS};
+    if (!peer || ack->incarnation < peer->incarnation)
         return;
-    if (heard->incarnation > ack->incarnation)
-        *ack = (struct shard_peer){.node = heard->node, .incarnation = heard->incarnation, .heartbeat_ms = NEVER_MS};
+    if (ack->incarnation > peer->incarnation)
+        *peer = (struct shard_peer){.node = ack->node, .incarnation = ack->incarnation, .heartbeat_ms = NEVER_MS};
     /* A member whose disk is full still replies, and may receive the same bytes repeatedly. That is not progress. */
     bool has_more =
-        heard->matched > ack->matched || (heard->matched == ack->matched && heard->partial_bytes > ack->partial_bytes);
-    if (has_more || heard->matched == shard->tail.index)
-        record_progress(shard, ack, heard->matched, now_ms);
-    if (heard->matched > ack->matched || heard->matched == shard->tail.index || !ack->record_ms)
-        ack->record_ms = now_ms;
+        ack->matched > peer->matched || (ack->matched == peer->matched && ack->partial_bytes > peer->partial_bytes);
+    if (has_more || ack->matched == shard->tail.index)
+        record_progress(shard, peer, ack->matched, now_ms);
+    if (ack->matched > peer->matched || ack->matched == shard->tail.index || !peer->record_ms)
+        peer->record_ms = now_ms;
     if (has_more) {
-        ack->matched = heard->matched;
-        ack->partial_bytes = heard->partial_bytes;
+        peer->matched = ack->matched;
+        peer->partial_bytes = ack->partial_bytes;
     }
-    if (heard->heartbeat_ms && heard->heartbeat_ms > ack->heartbeat_ms) {
-        ack->heartbeat_ms = heard->heartbeat_ms;
-        ack->lease_ms = heard->lease_ms;
+    if (ack->heartbeat_ms && ack->heartbeat_ms > peer->heartbeat_ms) {
+        peer->heartbeat_ms = ack->heartbeat_ms;
+        peer->lease_ms = ack->lease_ms;
     }
-    if (heard->heartbeat_ms)
-        measure_round_trip(shard, ack, now_ms);
+    if (ack->heartbeat_ms)
+        measure_round_trip(shard, peer, now_ms);
     commit(shard, now_ms, actions);
 }
 
@@ -432,7 +432,7 @@ bool shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struc
     return true;
 }
 
-/* --- as a replica ------------------------------------------------------------------------------------------------ */
+/* --- as a replica --- */
 
 /* A longer promise from an earlier run stays on disk until the new promise outlasts it. */
 static void promise_lease(struct shard *shard, int64_t now_ms, struct shard_actions *actions)

@@ -27,7 +27,7 @@ struct shard_file {
     int64_t promised_lease_ms; /* see shard.h; 0 if not recorded, which means at most SHARD_LEASE_MS */
     bool is_foreign;           /* the data directory holds another store's data until a full sync replaces it */
     bool is_sub;               /* this node is a sub-replica (sync_codec.h) of the node at `source`, HOST:PORT */
-    char source[ROSTER_ADDRESS_BYTES];
+    char source[MEMBER_ADDRESS_BYTES];
     struct membership membership; /* the last version that this member received */
     uint64_t next_incarnation;    /* generated at a start, and not in use yet; 0 for none */
     /* the latest incarnations generated after the one in `membership`, oldest first */

@@ -18,7 +18,7 @@ struct sync_request {
     uint64_t promised;
     struct log_position tail; /* the end of its log; 0 if the log is empty or will be discarded */
     bool is_sub;              /* a sub-replica: never in sync, never elected, and may replicate from any member */
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     uint32_t priority;             /* see struct member_status */
     bool accepts_parts;            /* the replica can assemble a large record from parts; older versions cannot */
     struct log_position committed; /* see struct shard_file */

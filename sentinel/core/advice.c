@@ -74,7 +74,7 @@ static struct crowd crowd_of(const struct fellowship *all, const char *name)
         crowd.helpers++;
         for (uint32_t j = i; j < all->count; j++)
             if (j == i || (host && all->fellows[j].opinion.host == host && helps(all, j, name)))
-                memcpy(together.addresses[together.count++], all->fellows[j].address, ROSTER_ADDRESS_BYTES);
+                memcpy(together.addresses[together.count++], all->fellows[j].address, MEMBER_ADDRESS_BYTES);
         if (together.count <= crowd.together)
             continue;
         crowd.together = together.count;

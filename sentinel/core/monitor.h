@@ -61,7 +61,7 @@ struct promise {
 };
 
 struct monitor_node {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     int64_t asked_ms, heard_ms; /* 0: never */
     struct sighting last;       /* counts if it was heard */
     char failure[192];          /* why the last question had no answer; "": it had one */

@@ -24,7 +24,7 @@ struct opinion {
 
 /* Another sentinel, or this one, as it has last answered. */
 struct fellow {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     bool is_self;
     char failure[192];      /* why it has not answered; "": it has, and `opinion` counts */
     int64_t clock_ahead_ms; /* of its wall clock against this sentinel's */

@@ -29,7 +29,7 @@ enum {
 /* One shard to watch. */
 struct monitor_settings {
     char name[REGISTER_NAME_BYTES];
-    char nodes[SHARD_MEMBERS_MAX][ROSTER_ADDRESS_BYTES]; /* HOST:PORT of some members, to find it the first time */
+    char nodes[SHARD_MEMBERS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT of some members, to find it the first time */
     uint32_t node_count;
     uint32_t quorum; /* so many sentinels must miss the primary; 0: a majority of them */
     uint32_t down_after_ms;

@@ -45,7 +45,7 @@ struct call {
     char key[ETCD_KEY_BYTES];
     uint64_t expected;
     struct buf value; /* of a swap, encoded */
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     registers_on_value *on_value;
     registers_on_done *on_done;
     void *user;

@@ -38,7 +38,7 @@ bool etcd_layout_is_address(struct bytes address)
     for (size_t i = 0; i < address.len; i++)
         if (address.data[i] <= ' ' || address.data[i] > '~' || address.data[i] == ',')
             return false;
-    return address.len && address.len < ROSTER_ADDRESS_BYTES && memchr(address.data, ':', address.len);
+    return address.len && address.len < MEMBER_ADDRESS_BYTES && memchr(address.data, ':', address.len);
 }
 
 int etcd_layout_encode_sentinels(struct buf *out, const struct sentinel_list *list)

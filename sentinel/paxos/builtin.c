@@ -39,7 +39,7 @@ struct builtin {
 /* A request to another sentinel. */
 struct errand {
     struct builtin *builtin;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
 };
 
 /* --- the directory ------------------------------------------------------------------------------------------------ */

@@ -25,7 +25,7 @@ enum stage { NEW, SURVEYING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
 
 struct paxos_change {
     bool adds;
-    char address[ROSTER_ADDRESS_BYTES]; /* "": only the addresses of members change */
+    char address[MEMBER_ADDRESS_BYTES]; /* "": only the addresses of members change */
     registers_on_done *on_done;
     void *user;
     enum stage stage;
@@ -60,7 +60,7 @@ static int begin(struct paxos *paxos, bool adds, const char *address, registers_
 
 int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
 {
-    return address[0] && strlen(address) < ROSTER_ADDRESS_BYTES ? begin(paxos, adds, address, on_done, user) : -EINVAL;
+    return address[0] && strlen(address) < MEMBER_ADDRESS_BYTES ? begin(paxos, adds, address, on_done, user) : -EINVAL;
 }
 
 int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user)

@@ -49,7 +49,7 @@ const struct sentinel_list *paxos_locate_routes(const struct paxos *paxos)
 void paxos_locate_try_host(struct paxos *paxos, struct bytes host)
 {
     const struct sentinel_list *list = &paxos->members->list;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     for (unsigned i = 0; i < list->count; i++) {
         if (!(paxos->locating.missing >> i & 1) || !is_numeric(list->addresses[i]))
             continue;
@@ -143,8 +143,8 @@ static void update_routes(struct paxos *paxos)
             continue;
         int displaced = paxos_address_find(routes, found);
         if (displaced >= 0)
-            memmove(routes->addresses[displaced], routes->addresses[i], ROSTER_ADDRESS_BYTES);
-        snprintf(routes->addresses[i], ROSTER_ADDRESS_BYTES, "%s", found);
+            memmove(routes->addresses[displaced], routes->addresses[i], MEMBER_ADDRESS_BYTES);
+        snprintf(routes->addresses[i], MEMBER_ADDRESS_BYTES, "%s", found);
     }
 }
 

@@ -36,7 +36,7 @@ void paxos_members_found(const struct sentinel_list *list, const uint64_t *ids, 
         for (unsigned other = 0; other < list->count; other++)
             place += ids[other] < ids[i];
         ret_members->ids[place] = ids[i];
-        memcpy(ret_members->list.addresses[place], list->addresses[i], ROSTER_ADDRESS_BYTES);
+        memcpy(ret_members->list.addresses[place], list->addresses[i], MEMBER_ADDRESS_BYTES);
         hash += XXH64(list->addresses[i], strlen(list->addresses[i]), ids[i]);
     }
     ret_members->registers_id = hash ? hash : 1;
@@ -56,7 +56,7 @@ void paxos_members_put(struct paxos_members *members, uint64_t id, const char *a
     unsigned place = known < 0 ? members->list.count++ : (unsigned)known;
     CHECK(place < SENTINELS_MAX);
     members->ids[place] = id;
-    snprintf(members->list.addresses[place], ROSTER_ADDRESS_BYTES, "%s", address);
+    snprintf(members->list.addresses[place], MEMBER_ADDRESS_BYTES, "%s", address);
     members->version++;
 }
 
@@ -65,7 +65,7 @@ void paxos_members_drop(struct paxos_members *members, unsigned place)
     CHECK(place < members->list.count && members->list.count > 1);
     size_t behind = --members->list.count - place;
     memmove(members->ids + place, members->ids + place + 1, behind * sizeof members->ids[0]);
-    memmove(members->list.addresses + place, members->list.addresses + place + 1, behind * ROSTER_ADDRESS_BYTES);
+    memmove(members->list.addresses + place, members->list.addresses + place + 1, behind * MEMBER_ADDRESS_BYTES);
     members->version++;
 }
 
@@ -89,7 +89,7 @@ void paxos_members_decode(struct decode *decode, struct paxos_members *ret_membe
     for (unsigned i = 0; i < count; i++) {
         uint64_t id = decode_varint(decode);
         decode->bad |= !id || paxos_members_find(ret_members, id) >= 0;
-        peer_codec_get_text(decode, ret_members->list.addresses[i], ROSTER_ADDRESS_BYTES);
+        peer_codec_get_text(decode, ret_members->list.addresses[i], MEMBER_ADDRESS_BYTES);
         ret_members->ids[ret_members->list.count++] = id;
     }
 }

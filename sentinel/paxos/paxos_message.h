@@ -38,7 +38,7 @@ struct paxos_message {
     enum paxos_kind kind;
     uint64_t tag;                       /* pairs an answer with its request */
     uint64_t addressee;                 /* the acceptor that the request is for; 0: whoever listens there */
-    char address[ROSTER_ADDRESS_BYTES]; /* HELLO: where the request was sent */
+    char address[MEMBER_ADDRESS_BYTES]; /* HELLO: where the request was sent */
     struct paxos_members members;       /* as the sender knows them */
     char name[REGISTER_NAME_BYTES];
     struct paxos_ballot ballot;  /* in a request the round's, in an answer the promised one */

@@ -30,7 +30,7 @@ struct paxos_founding {
     uint64_t ids[SENTINELS_MAX], configured[SENTINELS_MAX];
     char refusals[SENTINELS_MAX][PAXOS_REFUSAL_BYTES]; /* of this greeting, by the same places; "": none */
     struct errmsg obstacle;                            /* to the founding */
-    char own_address[ROSTER_ADDRESS_BYTES];            /* "": not known */
+    char own_address[MEMBER_ADDRESS_BYTES];            /* "": not known */
 };
 
 /* The search for members that have moved. */

@@ -122,7 +122,7 @@ interrupt() {
     start_node n2a --password-file "$T/password"
     wait_until status_is '.shards[].state, .sentinels[].state' 'ok ok up up up'
     is value kv get "$key"
-    says 4 'would serve the slots of its shard a second time' on n2a replicaof none
+    says 4 'would become a second owner of its shard.s slots' on n2a replicaof none
     says 4 'password' env KV_PASSWORD=wrong kv cluster status
 }
 
@@ -246,7 +246,7 @@ interrupt() {
     kv set "$key" new
     move_key "$other" 4 # which takes the cluster's hash seed
     start_node n2b
-    wait_until grep -q 'has given its data up' "$T/n2b.log"
+    wait_until grep -q 'has discarded this shard.s data' "$T/n2b.log"
     is new kv get "$key"
     start_node n2c
     kv cluster add "$(address_of n2a),$(address_of n2c)"

@@ -138,7 +138,7 @@ promote() {
 }
 
 # copies NAME: how often it was given the whole store.
-copies() { cat "$T"/?.log | grep -c "$1:7400 gets a copy"; }
+copies() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 
 @test "replicas join, the primary hands over, dies, is replaced and comes back, and a program that writes notices a pause" {
     start_node a --min-in-sync 2

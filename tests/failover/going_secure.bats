@@ -118,6 +118,6 @@ write_on() {
     tells_why() { at clients kv -s kvs+sentinel://a/cache --timeout 2s sentinel status | grep -qxF "b:7400: $why"; }
     wait_until tells_why
     mv "$T/b.pem" "$T/wrong.pem"
-    wait_until grep -q 'b:7400 is not refused any more' "$T/a.log"
+    wait_until grep -q 'b:7400 is accepted again' "$T/a.log"
     [ "$(at clients kv -s kvs://a failover)" = b:7400 ]
 }

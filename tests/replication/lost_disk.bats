@@ -23,7 +23,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     WAIT_S=4 wait_until in_sync a b c
     wait_until counts_members b 3
     kill_node a
-    says 0 'has everything' on b promote
+    says 0 'has every acknowledged write' on b promote
 }
 
 @test "a node that is not let in tells clients why, and nobody is told to promote" {
@@ -34,7 +34,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     start_node b --replica-of "$(address_of a)"
     WAIT_S=3 wait_until says 4 'data of its own' on b replicas
     run on b --timeout 500ms get own
-    [[ $output == *'was not let in'*'data of its own'* && $output != *promote* ]]
+    [[ $output == *'has not been accepted'*'data of its own'* && $output != *promote* ]]
 }
 
 @test "a replica whose primary is dead has clients told to promote" {

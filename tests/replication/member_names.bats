@@ -28,7 +28,7 @@ reserve_ports() {
     wait_until in_sync a b
     says 0 'belongs to that shard already' on b replicaof "$(name_of a)"
     says 1 'is the primary already' on a failover "$(name_of a)"
-    says 1 'is no member' on a failover localhost:1
+    says 1 'is not a member' on a failover localhost:1
     is "$(address_of b)" on a failover "$(name_of b)"
     wait_until in_sync b a
     kill_node a

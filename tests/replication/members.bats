@@ -87,13 +87,13 @@ pair() {
 
 @test "promote says at once that the primary lives" {
     pair
-    says 4 "${AT[first]} is the primary, and answers" timeout 2 kv -s "kv://${AT[second]}" promote
+    says 4 "${AT[first]} is the primary, and is serving" timeout 2 kv -s "kv://${AT[second]}" promote
 }
 
 @test "a hand-over is refused soon where the replica does not answer" {
     pair
     kill -STOP "${PID[second]}"
-    says 4 'does not have everything yet, or does not answer' kv -s "kv://${AT[first]}" failover
+    says 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" failover
     WAIT_S=2 wait_until at first set key v
 }
 
@@ -134,7 +134,7 @@ forgets() { ! lists "$@"; }
     says 4 'is this node itself' kv -s "kv://${AT[first]}" replicaof --force "${AT[first]}"
     at first replicaof --force 127.0.0.1:1
     is v kv -s "kv://${AT[first]}" get key
-    wait_until says 4 'not let in yet: .*refused' kv -s "kv://${AT[first]}" replicas
+    wait_until says 4 'not been accepted yet: .*refused' kv -s "kv://${AT[first]}" replicas
     at first replicaof none
     at first set key w
 }
@@ -184,7 +184,7 @@ forgets() { ! lists "$@"; }
     crash first
     node first
     says 3 '' timeout 1 kv -s "kv://${AT[first]}" --timeout 500ms get key
-    says 4 'waits for members that may have more' kv -s "kv://${AT[first]}" replicaof none
+    says 4 'waiting for members that may have newer data' kv -s "kv://${AT[first]}" replicaof none
     says 0 'is the primary now' kv -s "kv://${AT[first]}" promote --force
     is v kv -s "kv://${AT[first]}" get key
 }

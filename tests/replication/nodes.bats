@@ -22,7 +22,7 @@ setup() {
 
 @test "where no node answers, all are named with the reason" {
     says 3 "^kv: kv://$DEAD,$GONE: $DEAD, $GONE: connection refused$" kv -s "kv://$DEAD,$GONE" get key
-    says 2 'a comma stands between two nodes' kv -s "kv://$NODE," get key
+    says 2 'a comma must separate two nodes' kv -s "kv://$NODE," get key
 }
 
 @test "--replica reads, and refuses changes at once" {

@@ -265,7 +265,7 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
 
 @test "kv replicaof none: the replica goes on by itself, and the primary forgets it" {
     start_shard a b
-    says 4 'hands over first' on a replicaof none
+    says 4 'run .kv failover. first' on a replicaof none
     says 0 '' on b replicaof none
     on b set own 1
     is value on b get key
@@ -335,7 +335,7 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
 @test "a failover says why the node that is named cannot take over" {
     start_shard a b
     says 1 'is the primary already' on a failover "$(address_of a)"
-    says 1 "nowhere:1 is no member; the members are .*$(address_of b)" on a failover nowhere:1
+    says 1 "nowhere:1 is not a member; the members are .*$(address_of b)" on a failover nowhere:1
     kill_node b
     on a set key other
     says 1 "$(address_of b) is not in sync" on a failover "$(address_of b)"

@@ -74,7 +74,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     kill_node c
     wait_until tells s1 shards 'priority above 0'
     [ "$(member b b ROLE)" = replica ]
-    says 0 'has everything' on b promote
+    says 0 'has every acknowledged write' on b promote
     wait_until primary_is b
 }
 
@@ -118,7 +118,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is_long
     start_watched
     for name in s1 s2 s3 c; do kill_node $name; done
-    wait_until says 3 "none answers: start .*$(address_of s1)" on a --timeout 300ms set key 1
+    wait_until says 3 "none of them replies: start .*$(address_of s1)" on a --timeout 300ms set key 1
     start_node c
     on a --timeout 10s set key 2
 }
@@ -281,7 +281,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_watched
     store set key v
     for name in s1 s2 s3 a; do kill_node $name; done
-    wait_until says 4 "silent: $(address_of a).*second primary" on b sentinel release
+    wait_until says 4 "not replying: $(address_of a).*second primary" on b sentinel release
     released() { on b sentinel release --force || on c sentinel release --force; }
     wait_until released
     is v store get key
@@ -344,7 +344,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     kill_node b
     is_decided() { leads c || tells s1 shards 'no member can take over' || process_ended "${NODE_PID[c]}"; }
     wait_until is_decided
-    fails grep 'is to be the primary, and cannot' "$T/c.log"
+    fails grep 'was elected primary, but cannot' "$T/c.log"
     start_node b --priority 1
     store set key v
     wait_until is_well 2 s1

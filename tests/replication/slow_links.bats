@@ -30,7 +30,7 @@ logged() { grep -c -- "$2" "$T/$1.log" || true; }
 
 is_reported_slow() { on a replicas 2>&1 | grep -q "too slow for the in-sync set.*raise replica-timeout$1 to [0-9]*ms"; }
 
-never_failed_over() { [ "$(cat "$T"/*.log | grep -c 'the former one has failed')" = 0 ]; }
+never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 0 ]; }
 
 @test "replica-timeout and primary-lease cannot be lower than what older versions rely on" {
     says 2 'replica-timeout takes a time from 300ms to 60s' kvcored --replica-timeout 299ms
@@ -105,7 +105,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c 'the former one has failed')
     fails on b --replica get large
     wait_until has_file b large "$T/value"
     wait_until in_sync a b
-    [ "$(logged a 'gets a copy')" = 1 ]
+    [ "$(logged a 'starting a full sync')" = 1 ]
 }
 
 @test "a sub-replica gets a full sync and a large value over a slow link" {
@@ -120,7 +120,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c 'the former one has failed')
     wait_until has_file c first "$T/value"
     on a set second <"$T/value"
     wait_until has_file c second "$T/value"
-    [ "$(logged b 'gets a copy')" = 1 ]
+    [ "$(logged b 'starting a full sync')" = 1 ]
 }
 
 @test "a rename and a slot migration reach another shard over a slow link" {

@@ -32,7 +32,7 @@ enum {
     CLUSTER_COMMAND_MS = 5000, /* timeout for a reply that waits for the disk and the replicas */
     CLUSTER_POLL_MS = 20,      /* interval between polls */
     CLUSTER_ERROR_BYTES = 4 * ERROR_TEXT_BYTES,
-    CLUSTER_ADDRESSES_BYTES = SHARD_MEMBERS_MAX * ROSTER_ADDRESS_BYTES,
+    CLUSTER_ADDRESSES_BYTES = SHARD_MEMBERS_MAX * MEMBER_ADDRESS_BYTES,
 };
 
 struct cluster_admin {
@@ -56,7 +56,7 @@ struct cluster_admin {
 
 /* A node's state, from its replies to `member` and `info`. */
 struct node_view {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct member_status status;
     bool is_serving;  /* as the primary of a shard, or standalone */
     bool is_loading;  /* loading its data; the fields below are then unknown */
@@ -92,7 +92,7 @@ const struct kv_reply *cluster_call(struct cluster_admin *admin, const char *add
 /* Copies a text field of a reply to `out` as a C string, and returns `out`. */
 const char *reply_text(const struct kv_reply *reply, const char *name, char *out, size_t out_bytes);
 /* Extracts the next address from a space-separated list. Returns false at the end. */
-bool addresses_next(const char **addresses, char ret_address[ROSTER_ADDRESS_BYTES]);
+bool addresses_next(const char **addresses, char ret_address[MEMBER_ADDRESS_BYTES]);
 bool addresses_contain(const char *addresses, const char *address);
 /* Like addresses_contain, but also matches other spellings of the address (address_match.h). */
 bool cluster_addresses_match(const struct cluster_admin *admin, const char *addresses, const char *address);

@@ -139,18 +139,18 @@ const char *reply_text(const struct kv_reply *reply, const char *name, char *out
     return out;
 }
 
-bool addresses_next(const char **addresses, char ret_address[ROSTER_ADDRESS_BYTES])
+bool addresses_next(const char **addresses, char ret_address[MEMBER_ADDRESS_BYTES])
 {
     const char *at = *addresses + strspn(*addresses, " ");
     int len = (int)strcspn(at, " ");
-    snprintf(ret_address, ROSTER_ADDRESS_BYTES, "%.*s", len, at);
+    snprintf(ret_address, MEMBER_ADDRESS_BYTES, "%.*s", len, at);
     *addresses = at + len;
     return len;
 }
 
 bool addresses_contain(const char *addresses, const char *address)
 {
-    char one[ROSTER_ADDRESS_BYTES];
+    char one[MEMBER_ADDRESS_BYTES];
     while (addresses_next(&addresses, one))
         if (member_address_equal(one, address))
             return true;
@@ -159,7 +159,7 @@ bool addresses_contain(const char *addresses, const char *address)
 
 bool cluster_addresses_match(const struct cluster_admin *admin, const char *addresses, const char *address)
 {
-    char one[ROSTER_ADDRESS_BYTES];
+    char one[MEMBER_ADDRESS_BYTES];
     while (addresses_next(&addresses, one))
         if (address_match(admin->tool->loop, one, address))
             return true;
@@ -241,7 +241,7 @@ static bool is_permanent_error(int rc) { return rc == KV_NOAUTH || rc == KV_TLS 
  * none. */
 static int find_once(struct cluster_admin *admin, const char *addresses, struct node_view *ret_view)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     int rc = cluster_fail(admin, -ECONNREFUSED, "no address is known");
     bool is_found = false, has_member = false;
@@ -352,7 +352,7 @@ void cluster_format_addresses(const struct address *address, struct buf *out)
 static int locate_by_tcp(struct cluster_admin *admin, const char *named)
 {
     struct sentinel_list *list = &admin->sentinel_group.sentinels;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     int rc = admin->tool->address.by_sentinels ? -ENOTSUP : -ECONNREFUSED;
     for (const char *rest = named; rc < 0 && rc != -ENOTSUP && addresses_next(&rest, address);)
         rc = cluster_fetch_map(admin, address, &admin->map);

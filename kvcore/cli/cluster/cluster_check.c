@@ -157,7 +157,7 @@ static void check_users(struct check_state *state, const struct node_view *node)
 /* A failover between two queries also shows two primaries, so this fault may be transient. */
 static void check_members(struct check_state *state, const struct map_shard *shard, const struct node_view *primary)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     for (const char *rest = shard->addresses; addresses_next(&rest, address);) {
         if (member_address_equal(address, primary->address) || cluster_query_node(state->admin, address, &view) < 0)

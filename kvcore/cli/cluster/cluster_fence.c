@@ -69,7 +69,7 @@ static int fail_if_running(struct cluster_admin *admin, const struct shard_fence
 
 static int check_stopped(struct cluster_admin *admin, const struct shard_fence *fence)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     int rc = 0;
     for (const char *rest = fence->shard->addresses; rc == 0 && addresses_next(&rest, address);)
         rc = fail_if_running(admin, fence, address);
@@ -83,7 +83,7 @@ static int check_stopped(struct cluster_admin *admin, const struct shard_fence *
  * for. */
 static int check_all_reachable(struct cluster_admin *admin, const struct shard_fence *fence)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     for (const char *rest = fence->shard->addresses; addresses_next(&rest, address);)
         if (!is_taken_over(fence, address) && cluster_query_node(admin, address, &view) < 0)

@@ -16,8 +16,8 @@
 enum { RECONFIG_TIMEOUT_MS = 32000 }; /* a sentinel retries for 30 s before it reports the cause */
 
 struct hosted_view {
-    char node[ROSTER_ADDRESS_BYTES];
-    char sentinel[ROSTER_ADDRESS_BYTES]; /* address of the hosted sentinel; "" if there is none */
+    char node[MEMBER_ADDRESS_BYTES];
+    char sentinel[MEMBER_ADDRESS_BYTES]; /* address of the hosted sentinel; "" if there is none */
     bool is_configured;                  /* the node runs a sentinel from its own configuration */
     bool has_failed;
 };
@@ -54,7 +54,7 @@ static bool is_listed(const struct sentinel_list *list, const char *address)
  * may even belong to another sentinel, so this function requests the listed address from the sentinel itself. */
 static void update_address(struct cluster_admin *admin, struct hosted_view *hosted)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     const char *port = strrchr(hosted->sentinel, ':');
     if (!port)
         return;
@@ -97,7 +97,7 @@ int cluster_refresh_sentinels(struct cluster_admin *admin)
     for (size_t i = 0; i < json_array_size(rows) && list.count < SENTINELS_MAX; i++) {
         const char *address = sentinels_text(json_array_get(rows, i), "address");
         if (address[0])
-            snprintf(list.addresses[list.count++], ROSTER_ADDRESS_BYTES, "%s", address);
+            snprintf(list.addresses[list.count++], MEMBER_ADDRESS_BYTES, "%s", address);
     }
     json_decref(rows);
     if (!id || !list.count)
@@ -111,7 +111,7 @@ int cluster_bootstrap_sentinels(struct cluster_admin *admin, const struct map_sh
 {
     struct sentinel_list *list = &admin->sentinel_group.sentinels;
     struct hosted_view hosted;
-    char node[ROSTER_ADDRESS_BYTES], first_node[ROSTER_ADDRESS_BYTES] = "";
+    char node[MEMBER_ADDRESS_BYTES], first_node[MEMBER_ADDRESS_BYTES] = "";
     for (uint32_t i = 0; i < count && !list->count; i++) {
         for (const char *rest = shards[i].addresses; !list->count && addresses_next(&rest, node);) {
             int rc = call_hosted(admin, node, "", "", &hosted);
@@ -145,7 +145,7 @@ static int change_list(struct cluster_admin *admin, enum kv_op op, const char *a
     struct sentinel_list *list = &admin->sentinel_group.sentinels;
     int64_t deadline_ms = cluster_deadline(admin);
     for (uint32_t i = 0;; i++) {
-        char target[ROSTER_ADDRESS_BYTES];
+        char target[MEMBER_ADDRESS_BYTES];
         memcpy(target, list->addresses[i % list->count], sizeof target);
         if (strcmp(target, address) == 0 && list->count > 1)
             continue;
@@ -265,7 +265,7 @@ int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard 
     struct sentinel_candidates candidates = {calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.hosted),
                                              calloc((size_t)count * SHARD_MEMBERS_MAX, sizeof *candidates.nodes), 0, 0,
                                              0};
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     CHECK(candidates.hosted && candidates.nodes);
     int rc = cluster_refresh_sentinels(admin);
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
@@ -284,7 +284,7 @@ int cluster_place_sentinels(struct cluster_admin *admin, const struct map_shard 
 int cluster_stop_sentinels(struct cluster_admin *admin, const char *addresses)
 {
     struct hosted_view hosted;
-    char primary[ROSTER_ADDRESS_BYTES], address[ROSTER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
+    char primary[MEMBER_ADDRESS_BYTES], address[MEMBER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
     int failure = 0;
     addresses_next(&(const char *){addresses}, primary);
     while (addresses_next(&addresses, address)) {

@@ -42,10 +42,10 @@ static bool is_in_map(const struct cluster_admin *admin, const struct node_view 
 /* Properties of the nodes checked so far, to detect nodes that are incompatible with each other. */
 struct preflight {
     json_t *ids; /* addresses by node id */
-    char loopback[ROSTER_ADDRESS_BYTES];
+    char loopback[MEMBER_ADDRESS_BYTES];
     bool spans_machines; /* the nodes run on more than one machine */
     uint64_t machine;
-    char with_password[ROSTER_ADDRESS_BYTES], without_password[ROSTER_ADDRESS_BYTES];
+    char with_password[MEMBER_ADDRESS_BYTES], without_password[MEMBER_ADDRESS_BYTES];
 };
 
 /* Nodes authenticate to each other with their own password, so either all or none must have one. */
@@ -152,7 +152,7 @@ static int query_when_loaded(struct cluster_admin *admin, const char *address, s
  * running. */
 static int find_named_primary(struct cluster_admin *admin, const struct map_shard *shard, struct node_view *ret_primary)
 {
-    char first[ROSTER_ADDRESS_BYTES];
+    char first[MEMBER_ADDRESS_BYTES];
     addresses_next(&(const char *){shard->addresses}, first);
     int rc = query_when_loaded(admin, first, ret_primary);
     return rc < 0 || ret_primary->is_serving ? rc
@@ -164,7 +164,7 @@ static int check_shards(struct cluster_admin *admin, const struct map_shard *sha
 {
     struct preflight preflight = {.ids = json_object()};
     struct node_view primary, view;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     int rc = 0;
     for (uint32_t i = 0; admin->map && i < admin->map->shard_count; i++)
         if (cluster_primary(admin, admin->map->shards[i].number, 0, &view) == 0) {
@@ -235,7 +235,7 @@ static int await_replica(struct cluster_admin *admin, const struct map_shard *sh
 static int form_shard(struct cluster_admin *admin, const struct map_shard *shard)
 {
     struct node_view primary, view;
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     int rc = find_named_primary(admin, shard, &primary);
     for (const char *rest = shard->addresses; rc == 0 && addresses_next(&rest, address);) {
         const struct kv_request request = {
@@ -318,7 +318,7 @@ static int await_monitoring(struct cluster_admin *admin, uint32_t shard)
 /* Returns the first shard number above `after` that shares an address with this primary's shard, or 0. */
 static uint32_t number_by_address(const struct cluster_admin *admin, const struct node_view *primary, uint32_t after)
 {
-    char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
+    char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
     list_members(primary, members);
     for (uint32_t i = 0; admin->map && i < admin->map->shard_count; i++)
         for (const char *rest = members; admin->map->shards[i].number > after && addresses_next(&rest, address);)
@@ -651,7 +651,7 @@ int cluster_remove(struct cluster_admin *admin, uint32_t shard)
  * shard. */
 static void push_map_to_removed(struct cluster_admin *admin, const char *named)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     while (addresses_next(&named, address))
         if (cluster_query_node(admin, address, &view) == 0 && view.is_serving && view.cluster == admin->map->cluster &&
@@ -758,7 +758,7 @@ static void report_detached(struct cluster_admin *admin, const char *address)
 /* Removed nodes are not detached here: a client that lists one alongside the store could mistake it for the store. */
 static void report_dissolved(struct cluster_admin *admin, const char *members, const char *named)
 {
-    char store[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES];
+    char store[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     store_of(members, store);
     cluster_report(admin, "the cluster is dissolved, and all its data is in one store: set KV_STORE=%s://%s",
@@ -775,7 +775,7 @@ static void report_dissolved(struct cluster_admin *admin, const char *members, c
  * to an operator. */
 static int report_unreachable_member(struct cluster_admin *admin, int rc, const struct node_view *primary)
 {
-    char members[CLUSTER_ADDRESSES_BYTES], address[ROSTER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
+    char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
     struct node_view view;
     memcpy(reason, admin->last_error, sizeof reason);
     list_members(primary, members);

@@ -48,7 +48,7 @@ static void add_members(struct cluster_admin *admin, const struct node_view *pri
 
 static void add_members_without_primary(struct cluster_admin *admin, const char *addresses, json_t *members)
 {
-    char address[ROSTER_ADDRESS_BYTES];
+    char address[MEMBER_ADDRESS_BYTES];
     struct node_view view;
     while (addresses_next(&addresses, address))
         add_member(members, address, "unknown",

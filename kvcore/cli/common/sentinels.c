@@ -59,7 +59,7 @@ static bool is_in_cluster(struct tool *tool)
 static int use_map(struct tool *tool)
 {
     struct slot_map *map = NULL;
-    char list[SENTINELS_MAX * (ROSTER_ADDRESS_BYTES + 2)];
+    char list[SENTINELS_MAX * (MEMBER_ADDRESS_BYTES + 2)];
     tool_disconnect(tool);
     const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SLOT_MAP});
     if (reply->error)

@@ -15,7 +15,7 @@ struct shards {
     struct tool *tool;
     struct slot_map *map; /* NULL if the store is a single shard, which is visited once */
     uint32_t visited;
-    char address[ROSTER_ADDRESS_BYTES]; /* last known primary of the current shard; "" without a map */
+    char address[MEMBER_ADDRESS_BYTES]; /* last known primary of the current shard; "" without a map */
 };
 
 /* Reconnects to the whole store. Returns an exit code; after an error the iteration is empty. */

@@ -62,7 +62,7 @@ void paxos_machine_configure(struct paxos_machine *machine, unsigned count)
 {
     machine->configured.count = count;
     for (unsigned i = 0; i < count; i++) /* each in an order of its own */
-        snprintf(machine->configured.addresses[i], ROSTER_ADDRESS_BYTES, "%c:1", 'a' + (i + machine->index) % count);
+        snprintf(machine->configured.addresses[i], MEMBER_ADDRESS_BYTES, "%c:1", 'a' + (i + machine->index) % count);
 }
 
 int paxos_machine_start(struct paxos_machine *machine)

@@ -399,7 +399,7 @@ void sim_sentinels_open(void)
     replacing.place = 0;
     replacing.is_under_way = false;
     for (int i = 0; i < sim.sentinel_count; i++) {
-        snprintf(configured.addresses[i], ROSTER_ADDRESS_BYTES, "%s", sim_address_of(FIRST_SENTINEL + i));
+        snprintf(configured.addresses[i], MEMBER_ADDRESS_BYTES, "%s", sim_address_of(FIRST_SENTINEL + i));
         sentinels[i].disk = disk_sim_new(chance_next(&sim.chance));
     }
 }

@@ -119,7 +119,7 @@ static void choose_settings(unsigned theme, bool are_default)
     sim.min_in_sync = !sim.sentinel_count || sim_maybe(200) ? 2 : 1;
     sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
-    snprintf(sim.settings.nodes[0], ROSTER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
+    snprintf(sim.settings.nodes[0], MEMBER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
     sim.term_ms = 300 + sim_below(2000);
     if (are_default)
         return;

@@ -1,5 +1,5 @@
-/* What sentinel/paxos/builtin.c adds to the core: the directory, the timer, and the end. Its one sentinel has the address of
- * a socket that does not listen, so the registers are never founded. */
+/* What sentinel/paxos/builtin.c adds to the core: the directory, the timer, and the end. Its one sentinel has the
+ * address of a socket that does not listen, so the registers are never founded. */
 #include "kvcore/base/check.h"
 #include "sentinel/paxos/builtin.h"
 
@@ -31,7 +31,7 @@ static int begin(void **state)
     CHECK(bind(test.socket, (struct sockaddr *)&address, len) == 0);
     CHECK(getsockname(test.socket, (struct sockaddr *)&address, &len) == 0);
     test.settings.sentinels.count = 1;
-    snprintf(test.settings.sentinels.addresses[0], ROSTER_ADDRESS_BYTES, "127.0.0.1:%u", ntohs(address.sin_port));
+    snprintf(test.settings.sentinels.addresses[0], MEMBER_ADDRESS_BYTES, "127.0.0.1:%u", ntohs(address.sin_port));
     snprintf(test.top, sizeof test.top, "%s/builtin-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
     CHECK(mkdtemp(test.top));
     snprintf(test.settings.dir, sizeof test.settings.dir, "%s/not/there/", test.top);

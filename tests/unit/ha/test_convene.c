@@ -132,7 +132,7 @@ static void a_promotion_is_refused_where_it_might_lose_something(void **state)
     members[2].is_serving = true;
     election_promote(members, 3, 2, true, 0, &convened);
     assert_int_equal(convened.outcome, ELECTION_BLOCKED);
-    assert_non_null(strstr(convened.errmsg.text, "a:1 is the primary, and answers"));
+    assert_non_null(strstr(convened.errmsg.text, "a:1 is the primary, and is serving"));
 }
 
 static void a_promotion_is_refused_where_another_has_more(void **state)

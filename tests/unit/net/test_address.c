@@ -143,8 +143,8 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
         {"kv://host:65536", "'65536' is not a port: 1 to 65535"},
         {"kv://host:99999999999999999999", "'99999999999999999999' is not a port: 1 to 65535"},
         {"kv://host:x/", "'x' is not a port: 1 to 65535"},
-        {"kv://:p%00w@host", "the password has a byte 0, or more than 255 bytes"},
-        {"kv://host/a%00", "the directory has a byte 0, or more than 4095 bytes"},
+        {"kv://:p%00w@host", "the password contains a NUL byte, or is longer than 255 bytes"},
+        {"kv://host/a%00", "the directory contains a NUL byte, or is longer than 4095 bytes"},
         {"kv://ho st", "'ho st' is not a host name or address"},
         {"kv://a,", "a comma stands between two nodes, as in kv://HOST:PORT,HOST:PORT"},
         {"kv://,a", "a comma stands between two nodes, as in kv://HOST:PORT,HOST:PORT"},
@@ -153,21 +153,21 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
         {"kv://a, b", "' b' is not a host name or address"},
         {"kv://a,b:x", "'x' is not a port: 1 to 65535"},
         {"kv://a:0,b", "'0' is not a port: 1 to 65535"},
-        {"kv://a,kv://b", "'kv://' stands once, before the first node: kv://HOST:PORT,HOST:PORT"},
+        {"kv://a,kv://b", "write 'kv://' only once, before the first node: kv://HOST:PORT,HOST:PORT"},
         {"kv://a:1,a:2,a:3,a:4,a:5,a:6,a:7,a:8,a:9,a:10,a:11,a:12,a:13,a:14,a:15,a:16,a:17",
-         "more than 16 nodes are named"},
+         "the address lists more than 16 nodes"},
         {"a:1,b:2", "a server is written kv://a:1,b:2, and a directory of that name ./a:1,b:2"},
         {"a:1,b", "a server is written kv://a:1,b, and a directory of that name ./a:1,b"},
         {"kv://[::1", "'[::1' lacks the closing bracket"},
-        {"kv://[::1]7400", "'7400' behind the bracket: only :PORT may follow it"},
+        {"kv://[::1]7400", "unexpected '7400' after the bracket: only :PORT may follow it"},
         {"kv://[host]", "'host' is not a host name or address"},
         {"kv://[]:1", "'' is not a host name or address"},
         {"kv://user:p/w@host", "a '/' in a user's password is written %2F"},
         {"kvs:host", "a server is written kvs://host"},
-        {"redis://host", "stores of the kind 'redis://' are not known here; kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory are; with TLS the first three begin with kvs"},
-        {"kv+other://h", "stores of the kind 'kv+other://' are not known here; kv://, kv+sentinel://, kv+hash://, "
-                         "kv+unix:// or a directory are; with TLS the first three begin with kvs"},
+        {"redis://host", "unknown scheme 'redis://': use kv://, kv+sentinel://, kv+hash://, "
+                         "kv+unix:// or a directory; with TLS the first three begin with kvs"},
+        {"kv+other://h", "unknown scheme 'kv+other://': use kv://, kv+sentinel://, kv+hash://, "
+                         "kv+unix:// or a directory; with TLS the first three begin with kvs"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
@@ -277,8 +277,8 @@ static void a_member_is_named_by_host_and_port(void **state)
         {"kv://a:0", NULL, "'0' is not a port"},
         {"a:b", NULL, "'b' is not a port"},
         {"a 7400", NULL, "'a 7400' is not a host name"},
-        {"0.0.0.0:7400", NULL, "is reached at one"},
-        {"[::]:7400", NULL, "is reached at one"},
+        {"0.0.0.0:7400", NULL, "only valid for listening"},
+        {"[::]:7400", NULL, "only valid for listening"},
         {"kv://:secret@a:7400", NULL, "takes no password"},
         {"kv://a:7400/jobs", NULL, "the whole store"},
         {"kv://a,b", NULL, "one member is enough"},

@@ -338,7 +338,7 @@ static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state
     put(pair, "m/a", "x");
     assert_int_equal(ask(pair, on_key(KV_OP_LOCK, "m/a")), 0);
     begin_move(pair, "m");
-    expect_cancelled(pair, "does not last");
+    expect_cancelled(pair, "is not resumable");
 }
 
 /* --- locks --- */
