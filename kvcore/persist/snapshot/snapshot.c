@@ -1,7 +1,7 @@
 /* THE THREADS
  *
  *   store's thread                                            writer's thread
- *   walk (snapshot_walk.h) ──> blocks (snapshot_blocks.h) ──> file (snapshot_file.h)
+ *   walk (snapshot_walk.h) ──> blocks (block_queue.h) ──> file (snapshot_file.h)
  *
  * FAILURE. The first failure on either side (no memory for a block, a failed write, a full disk) is the snapshot's
  * verdict, and both sides end with it. Requests go on: if a node could not be saved, the snapshot fails, not the change

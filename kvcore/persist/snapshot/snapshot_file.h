@@ -8,7 +8,7 @@
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_FILE_H
 
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/snapshot/snapshot_blocks.h"
+#include "kvcore/persist/snapshot/block_queue.h"
 
 #include <stdatomic.h>
 

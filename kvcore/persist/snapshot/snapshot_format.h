@@ -1,5 +1,5 @@
 /* The format of a snapshot file: a header, then blocks, numbered from 0, each with a checksum. The first block has the
- * slots' sequences, and the last one counts the contents. The blocks between them have the nodes (image_code.h).
+ * slots' sequences, and the last one counts the contents. The blocks between them have the nodes (inode_codec.h).
  * docs/reference/formats.md has the bytes.
  *
  * The header's checksum is the initial value of each block's checksum. So a block of another snapshot is not valid

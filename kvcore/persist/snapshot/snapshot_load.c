@@ -1,7 +1,7 @@
 #include "kvcore/persist/snapshot/snapshot_load.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/persist/snapshot/image_code.h"
+#include "kvcore/persist/snapshot/inode_codec.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/persist/snapshot/snapshot_reader.h"
 

@@ -11,14 +11,14 @@
  * A long value is walked chunk by chunk, and its chunks are shared by reference. If its node changes meanwhile, the
  * remaining chunks are kept by reference (rope_share_part), and walked before anything else.
  *
- * Memory: the blocks (snapshot_blocks.h), and a bit for each node that was encoded ahead of the cursor. Rejected: a
+ * Memory: the blocks (block_queue.h), and a bit for each node that was encoded ahead of the cursor. Rejected: a
  * mark in the node, which would have to be removed again after an aborted snapshot.
  */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_WALK_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_WALK_H
 
+#include "kvcore/persist/snapshot/block_queue.h"
 #include "kvcore/persist/snapshot/id_set.h"
-#include "kvcore/persist/snapshot/snapshot_blocks.h"
 #include "kvcore/tree/mutate/cow_hook.h"
 
 /* The rest of a value whose node has changed. */

@@ -7,11 +7,11 @@
  * which nobody changes while they are shared. The store's thread releases the references, since only that thread may
  * change their counts.
  */
-#ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_BLOCKS_H
-#define KV_PERSIST_SNAPSHOT_SNAPSHOT_BLOCKS_H
+#ifndef KV_PERSIST_SNAPSHOT_BLOCK_QUEUE_H
+#define KV_PERSIST_SNAPSHOT_BLOCK_QUEUE_H
 
 #include "kvcore/containers/chunk.h"
-#include "kvcore/persist/snapshot/image_code.h"
+#include "kvcore/persist/snapshot/inode_codec.h"
 #include "kvcore/persist/snapshot/snapshot_format.h"
 
 #include <pthread.h>

@@ -11,7 +11,7 @@
  * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag.
  * docs/reference/formats.md has more.
  */
-#include "kvcore/persist/snapshot/image_code.h"
+#include "kvcore/persist/snapshot/inode_codec.h"
 
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/xattr.h"

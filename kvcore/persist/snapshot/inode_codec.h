@@ -4,8 +4,8 @@
  * are the same, ...). So most nodes take a dozen bytes beside their name and value. A value that is a rope follows in
  * separate records, one for each chunk, which may lie anywhere behind the node. Additional names follow at once.
  */
-#ifndef KV_PERSIST_SNAPSHOT_IMAGE_CODE_H
-#define KV_PERSIST_SNAPSHOT_IMAGE_CODE_H
+#ifndef KV_PERSIST_SNAPSHOT_INODE_CODEC_H
+#define KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/limits.h"

@@ -1,4 +1,4 @@
-#include "kvcore/persist/snapshot/snapshot_blocks.h"
+#include "kvcore/persist/snapshot/block_queue.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
