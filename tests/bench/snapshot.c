@@ -180,7 +180,7 @@ static void load_one(struct disk *disk, uint64_t index)
     double began = now_ms(), cpu = cpu_ms();
     snapshot_name(index, name);
     CHECK(snapshot_load(disk, name, NULL, &tree, &info, &damage) == 0);
-    printf("load: %" PRIu64 " nodes in %.0f ms (%.0f ms of processor), %.1f MB\n", info.nodes, now_ms() - began,
+    printf("load: %" PRIu64 " nodes in %.0f ms (%.0f ms of processor), %.1f MB\n", info.inodes, now_ms() - began,
            cpu_ms() - cpu, (double)tree->mem.used / 1e6);
 }
 

@@ -11,23 +11,24 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 2)
         return 0;
     struct tree_loader build = {0};
-    struct load load = {.build = &build}, look = {0};
+    struct snapshot_loader load = {.build = &build}, look = {0};
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
     CHECK(tree && tree_loader_begin(&build, tree) == 0);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         tree->slots[slot].next_sequence = 2 + data[0];
     size_t cut = data[1] < size - 2 ? data[1] : size - 2;
     const char *bytes = (const char *)data + 2;
-    int looked = load_nodes(&look, bytes_make(bytes, cut)), rc = load_nodes(&load, bytes_make(bytes, cut));
+    int looked = snapshot_load_inodes(&look, bytes_make(bytes, cut)),
+        rc = snapshot_load_inodes(&load, bytes_make(bytes, cut));
     CHECK(looked == 0 || rc < 0); /* a load sees all that a look does */
     if (rc == 0)
-        rc = load_nodes(&load, bytes_make(bytes + cut, size - 2 - cut));
+        rc = snapshot_load_inodes(&load, bytes_make(bytes + cut, size - 2 - cut));
     if (rc == 0) {
         char counts[COUNTS_BYTES];
         counts_encode(&load.counts, counts);
-        rc = load_counts(&load, bytes_make(counts, sizeof counts));
+        rc = snapshot_load_counts(&load, bytes_make(counts, sizeof counts));
     }
-    CHECK(rc == 0 || (rc == -EBADMSG && load.wrong));
+    CHECK(rc == 0 || (rc == -EBADMSG && load.reason));
     tree_loader_close(&build);
     if (rc == 0)
         tree_verify(tree);

@@ -114,7 +114,7 @@ static int check_snapshot(struct disk *disk, const char *name, struct log_progre
     file->bytes = info.bytes;
     file->epoch = info.epoch;
     file->last_index = info.index;
-    file->count = info.nodes;
+    file->count = info.inodes;
     return 0;
 }
 

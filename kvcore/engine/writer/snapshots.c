@@ -94,7 +94,7 @@ static void finish_good(struct snapshots *snapshots)
     snapshots->taken++;
     snapshots->took_ms = now_ms(snapshots) - snapshots->begun_ms;
     log_info("snapshot of index %llu (%s): %llu nodes, %llu bytes, %lld ms", (unsigned long long)result->index,
-             reason_text(snapshots->reason), (unsigned long long)result->nodes, (unsigned long long)result->bytes,
+             reason_text(snapshots->reason), (unsigned long long)result->inodes, (unsigned long long)result->bytes,
              (long long)snapshots->took_ms);
     snapshots->log_bytes_then = snapshots->log_bytes_begun;
     snapshots->missing_bytes = UINT64_MAX;
@@ -170,10 +170,10 @@ static int slice_sessions(struct snapshots *snapshots, size_t bytes)
     int walked = session_walk_slice(sessions, bytes);
     if (walked < 0)
         return walked;
-    int rc = snapshot_put_notes(snapshots->current, buf_bytes(&sessions->out));
+    int rc = snapshot_put_metadata(snapshots->current, buf_bytes(&sessions->out));
     sessions->out.len = 0;
     if (walked) {
-        snapshot_end_notes(snapshots->current);
+        snapshot_end_metadata(snapshots->current);
         session_walk_stop(sessions);
     }
     return rc;
@@ -218,7 +218,7 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
     int rc = snapshot_start(store->state.tree, snapshots->disk, &snapshots->info, &snapshots->current);
     if (rc < 0)
         return rc;
-    snapshot_begin_notes(snapshots->current);
+    snapshot_begin_metadata(snapshots->current);
     session_walk_start(&snapshots->sessions, &store->state.sessions);
     snapshots->sessions.error = slot_ownership_save(&store->state.ownership, &snapshots->sessions.out);
     return 0;

@@ -37,7 +37,7 @@ void snapshots_look(struct snapshots *snapshots)
 {
     struct disk_budget *budget = &snapshots->budget;
     struct journal *journal = snapshots->journal;
-    uint64_t taken = snapshots->current ? snapshot_taken_bytes(snapshots->current) : 0;
+    uint64_t taken = snapshots->current ? snapshot_allocated_bytes(snapshots->current) : 0;
     budget->free = disk_room(snapshots->disk);
     budget->data = budget->kept = snapshots_bytes_max(snapshots);
     if (snapshots->current)
@@ -70,14 +70,14 @@ void snapshots_look(struct snapshots *snapshots)
 static void wait_for_writer(struct snapshots *snapshots, int patience_ms)
 {
     uint64_t max = snapshots_cost_max(snapshots);
-    for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_cost_bytes(snapshots->current) > max; waited_ms++) {
+    for (int waited_ms = 0; snapshots->walk >= 0 && snapshot_overhead_bytes(snapshots->current) > max; waited_ms++) {
         if (!atomic_load(&snapshots->busy))
             return;
         if (waited_ms == patience_ms) {
             log_warning(
                 "the disk is too slow for a snapshot while so much changes: %llu MiB wait for it. It is given up, "
                 "and tried again later",
-                (unsigned long long)snapshot_cost_bytes(snapshots->current) >> 20);
+                (unsigned long long)snapshot_overhead_bytes(snapshots->current) >> 20);
             snapshot_abort(snapshots->current);
             snapshots_work(snapshots); /* notices the abort at once, and saves no more nodes */
             return;

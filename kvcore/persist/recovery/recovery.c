@@ -76,7 +76,7 @@ static int tell_notes(struct run *run, const char *name)
     struct buf notes = {0};
     if (!target || !target->take_notes)
         return 0;
-    int rc = snapshot_notes(run->disk, name, &notes, &damage);
+    int rc = snapshot_read_metadata(run->disk, name, &notes, &damage);
     if (rc == 0 && notes.len)
         target->take_notes(target, buf_bytes(&notes));
     buf_close(&notes);

@@ -26,39 +26,39 @@ static struct block *list_take(struct block_list *list)
     return block;
 }
 
-void blocks_init(struct blocks *blocks, struct mem *mem)
+void block_queue_init(struct block_queue *blocks, struct mem *mem)
 {
-    *blocks = (struct blocks){.mem = mem};
+    *blocks = (struct block_queue){.mem = mem};
     pthread_mutex_init(&blocks->lock, NULL);
     list_init(&blocks->ready);
     list_init(&blocks->used);
-    list_init(&blocks->held);
+    list_init(&blocks->deferred);
 }
 
-static void release_chunks(struct blocks *blocks, struct block *block)
+static void release_chunks(struct block_queue *blocks, struct block *block)
 {
-    for (size_t i = 0; i < block->piece_count; i++)
-        chunk_release(block->pieces[i].chunk, blocks->mem);
-    block->piece_count = 0;
+    for (size_t i = 0; i < block->ref_count; i++)
+        chunk_release(block->refs[i].chunk, blocks->mem);
+    block->ref_count = 0;
 }
 
-static void free_block(struct blocks *blocks, struct block *block)
+static void free_block(struct block_queue *blocks, struct block *block)
 {
     if (!block)
         return;
     release_chunks(blocks, block);
-    mem_free(blocks->mem, block->pieces);
+    mem_free(blocks->mem, block->refs);
     mem_free(blocks->mem, block->bytes);
     mem_free(blocks->mem, block);
 }
 
-void blocks_close(struct blocks *blocks)
+void block_queue_close(struct block_queue *blocks)
 {
     if (!blocks->mem)
         return;
     struct block *block;
     while ((block = list_take(&blocks->ready)) || (block = list_take(&blocks->used)) ||
-           (block = list_take(&blocks->held)))
+           (block = list_take(&blocks->deferred)))
         free_block(blocks, block);
     while ((block = blocks->empty)) {
         blocks->empty = block->next;
@@ -66,14 +66,14 @@ void blocks_close(struct blocks *blocks)
     }
     free_block(blocks, blocks->open);
     pthread_mutex_destroy(&blocks->lock);
-    *blocks = (struct blocks){0};
+    *blocks = (struct block_queue){0};
 }
 
 /* --- the store's thread --- */
 
-static void recycle(struct blocks *blocks)
+static void recycle(struct block_queue *blocks)
 {
-    for (unsigned left = BLOCKS_A_RECYCLE; left; left--) {
+    for (unsigned left = RECYCLE_BATCH; left; left--) {
         pthread_mutex_lock(&blocks->lock);
         struct block *block = list_take(&blocks->used);
         pthread_mutex_unlock(&blocks->lock);
@@ -90,7 +90,7 @@ static void recycle(struct blocks *blocks)
     }
 }
 
-static struct block *new_block(struct blocks *blocks)
+static struct block *new_block(struct block_queue *blocks)
 {
     struct block *block = blocks->empty;
     if (block) {
@@ -101,21 +101,21 @@ static struct block *new_block(struct blocks *blocks)
     }
     if (!block)
         return NULL;
-    block->kind = BLOCK_NODES;
+    block->kind = BLOCK_INODES;
     block->len = 0;
-    block->length = BLOCK_HEAD_BYTES;
+    block->length = BLOCK_HEADER_BYTES;
     return block;
 }
 
-static void make_ready(struct blocks *blocks, struct block *block)
+static void make_ready(struct block_queue *blocks, struct block *block)
 {
     pthread_mutex_lock(&blocks->lock);
     list_add(&blocks->ready, block);
-    blocks->waiting_bytes += block->length;
+    blocks->ready_bytes += block->length;
     pthread_mutex_unlock(&blocks->lock);
 }
 
-static void close_open(struct blocks *blocks)
+static void close_open(struct block_queue *blocks)
 {
     struct block *block = blocks->open;
     if (!block)
@@ -123,20 +123,20 @@ static void close_open(struct blocks *blocks)
     CHECK(block->length <= BLOCK_BYTES_MAX);
     blocks->open = NULL;
     blocks->bytes += block->length;
-    if (blocks->noting && block->kind == BLOCK_NODES)
-        list_add(&blocks->held, block);
+    if (blocks->in_metadata && block->kind == BLOCK_INODES)
+        list_add(&blocks->deferred, block);
     else
         make_ready(blocks, block);
 }
 
-/* Makes room for `bytes` in the open block. NULL: the snapshot has failed. */
-static char *make_room(struct blocks *blocks, size_t bytes)
+/* Reserves `bytes` in the open block, opening a new one if necessary. Returns NULL if the snapshot has failed. */
+static char *reserve(struct block_queue *blocks, size_t bytes)
 {
     if (blocks->open && blocks->open->length >= BLOCK_BYTES)
         close_open(blocks);
     if (!blocks->open) {
         blocks->open = blocks->error ? NULL : new_block(blocks);
-        blocks->base = (struct image_base){0};
+        blocks->base = (struct inode_codec_base){0};
     }
     struct block *block = blocks->open;
     if (!block)
@@ -153,12 +153,12 @@ static char *make_room(struct blocks *blocks, size_t bytes)
     return block->bytes + block->len;
 
 err_memory:
-    blocks_break(blocks, -ENOMEM);
+    block_queue_abort(blocks, -ENOMEM);
     return NULL;
 }
 
-/* Notes that the room up to `end` is filled. */
-static void commit(struct blocks *blocks, const char *end)
+/* Records that the reserved space is filled up to `end`. */
+static void commit(struct block_queue *blocks, const char *end)
 {
     struct block *block = blocks->open;
     size_t len = (size_t)(end - block->bytes);
@@ -167,10 +167,10 @@ static void commit(struct blocks *blocks, const char *end)
     block->len = len;
 }
 
-int blocks_put_slots(struct blocks *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
-                     uint64_t first_sequence)
+int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
+                          uint64_t first_sequence)
 {
-    char *at = make_room(blocks, SLOTS_BYTES_MAX);
+    char *at = reserve(blocks, SLOTS_BYTES_MAX);
     if (!at)
         return blocks->error;
     blocks->open->kind = BLOCK_SLOTS;
@@ -179,93 +179,93 @@ int blocks_put_slots(struct blocks *blocks, const uint64_t next_sequence[SLOTS],
     return 0;
 }
 
-int blocks_put_node(struct blocks *blocks, const struct inode *node)
+int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode)
 {
-    struct inode_record image;
+    struct inode_record record;
     const struct inode_link *more;
-    char *at = make_room(blocks, image_bytes_max(node));
+    char *at = reserve(blocks, inode_codec_bytes_max(inode));
     if (!at)
         return blocks->error;
-    inode_record_fill(node, &image);
-    commit(blocks, image_put(at, &blocks->base, node, &image, &more));
-    blocks->counts.nodes++;
-    blocks->counts.names += image.name_count;
+    inode_record_fill(inode, &record);
+    commit(blocks, inode_codec_put(at, &blocks->base, inode, &record, &more));
+    blocks->counts.inodes++;
+    blocks->counts.names += record.name_count;
     while (more) {
-        at = make_room(blocks, VARINT_BYTES_MAX + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX);
+        at = reserve(blocks, VARINT_BYTES_MAX + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX);
         if (!at)
             return blocks->error;
-        commit(blocks, image_put_names(at, &more));
+        commit(blocks, inode_codec_put_names(at, &more));
     }
     return 0;
 }
 
-/* Adds a reference to a chunk at the end of the open block. -ENOMEM. */
-static int add_piece(struct blocks *blocks, struct chunk *chunk)
+/* Adds a reference to a chunk at the end of the open block. Returns -ENOMEM on failure. */
+static int add_ref(struct block_queue *blocks, struct chunk *chunk)
 {
     struct block *block = blocks->open;
-    if (block->piece_count == block->piece_capacity) {
-        size_t capacity = block->piece_capacity ? 2 * block->piece_capacity : 4;
-        struct piece *pieces = mem_realloc(blocks->mem, block->pieces, capacity * sizeof *pieces);
-        if (!pieces)
+    if (block->ref_count == block->ref_capacity) {
+        size_t capacity = block->ref_capacity ? 2 * block->ref_capacity : 4;
+        struct chunk_ref *refs = mem_realloc(blocks->mem, block->refs, capacity * sizeof *refs);
+        if (!refs)
             return -ENOMEM;
-        block->pieces = pieces;
-        block->piece_capacity = capacity;
+        block->refs = refs;
+        block->ref_capacity = capacity;
     }
-    block->pieces[block->piece_count++] = (struct piece){block->len, chunk_share(chunk, blocks->mem)};
+    block->refs[block->ref_count++] = (struct chunk_ref){block->len, chunk_share(chunk, blocks->mem)};
     block->length += chunk->length;
     return 0;
 }
 
-int blocks_put_chunk(struct blocks *blocks, uint64_t id, uint64_t number, struct chunk *chunk)
+int block_queue_put_chunk(struct block_queue *blocks, uint64_t id, uint64_t number, struct chunk *chunk)
 {
     bool copied = chunk->length < REFERENCE_BYTES;
-    char *at = make_room(blocks, IMAGE_CHUNK_HEAD_MAX + (copied ? chunk->length : 0));
+    char *at = reserve(blocks, CODEC_CHUNK_HEADER_MAX + (copied ? chunk->length : 0));
     if (!at)
         return blocks->error;
-    at = image_put_chunk_head(at, id, number, chunk->length);
+    at = inode_codec_put_chunk_header(at, id, number, chunk->length);
     if (copied) {
         memcpy(at, chunk->bytes, chunk->length);
         at += chunk->length;
     }
     commit(blocks, at);
-    if (!copied && add_piece(blocks, chunk) < 0)
-        return blocks_break(blocks, -ENOMEM);
+    if (!copied && add_ref(blocks, chunk) < 0)
+        return block_queue_abort(blocks, -ENOMEM);
     blocks->counts.chunks++;
     return 0;
 }
 
-void blocks_begin_notes(struct blocks *blocks) { blocks->noting = true; }
+void block_queue_begin_metadata(struct block_queue *blocks) { blocks->in_metadata = true; }
 
-int blocks_put_notes(struct blocks *blocks, struct bytes notes)
+int block_queue_put_metadata(struct block_queue *blocks, struct bytes metadata)
 {
-    while (notes.len) {
-        size_t len = notes.len < BLOCK_BYTES ? notes.len : BLOCK_BYTES;
+    while (metadata.len) {
+        size_t len = metadata.len < BLOCK_BYTES ? metadata.len : BLOCK_BYTES;
         close_open(blocks);
-        char *at = make_room(blocks, len);
+        char *at = reserve(blocks, len);
         if (!at)
             return blocks->error;
-        blocks->open->kind = BLOCK_NOTES;
-        memcpy(at, notes.data, len);
+        blocks->open->kind = BLOCK_METADATA;
+        memcpy(at, metadata.data, len);
         commit(blocks, at + len);
-        notes = bytes_make(notes.data + len, notes.len - len);
+        metadata = bytes_make(metadata.data + len, metadata.len - len);
     }
     close_open(blocks);
     return 0;
 }
 
-void blocks_end_notes(struct blocks *blocks)
+void block_queue_end_metadata(struct block_queue *blocks)
 {
     struct block *block;
-    while ((block = list_take(&blocks->held)))
+    while ((block = list_take(&blocks->deferred)))
         make_ready(blocks, block);
-    blocks->noting = false;
+    blocks->in_metadata = false;
 }
 
-int blocks_finish(struct blocks *blocks)
+int block_queue_finish(struct block_queue *blocks)
 {
-    CHECK(!blocks->noting);
+    CHECK(!blocks->in_metadata);
     close_open(blocks);
-    char *at = make_room(blocks, COUNTS_BYTES);
+    char *at = reserve(blocks, COUNTS_BYTES);
     if (!at)
         return blocks->error;
     blocks->open->kind = BLOCK_END;
@@ -278,55 +278,58 @@ int blocks_finish(struct blocks *blocks)
     return 0;
 }
 
-uint64_t blocks_bytes(const struct blocks *blocks) { return blocks->bytes + (blocks->open ? blocks->open->length : 0); }
-
-int blocks_break(struct blocks *blocks, int rc)
+uint64_t block_queue_bytes(const struct block_queue *blocks)
 {
-    blocks_fail(blocks, rc);
-    return blocks->error = blocks_verdict(blocks);
+    return blocks->bytes + (blocks->open ? blocks->open->length : 0);
 }
 
-bool blocks_are_full(struct blocks *blocks)
+int block_queue_abort(struct block_queue *blocks, int rc)
+{
+    block_queue_fail(blocks, rc);
+    return blocks->error = block_queue_error(blocks);
+}
+
+bool block_queue_is_full(struct block_queue *blocks)
 {
     recycle(blocks);
-    return blocks_waiting(blocks) > WAITING_BYTES_MAX;
+    return block_queue_ready_bytes(blocks) > READY_BYTES_MAX;
 }
 
 /* --- either thread --- */
 
-void blocks_fail(struct blocks *blocks, int rc)
+void block_queue_fail(struct block_queue *blocks, int rc)
 {
     pthread_mutex_lock(&blocks->lock);
-    if (!blocks->verdict)
-        blocks->verdict = rc;
+    if (!blocks->shared_error)
+        blocks->shared_error = rc;
     pthread_mutex_unlock(&blocks->lock);
 }
 
-int blocks_verdict(struct blocks *blocks)
+int block_queue_error(struct block_queue *blocks)
 {
     pthread_mutex_lock(&blocks->lock);
-    int verdict = blocks->verdict;
+    int error = blocks->shared_error;
     pthread_mutex_unlock(&blocks->lock);
-    return verdict;
+    return error;
 }
 
-uint64_t blocks_waiting(struct blocks *blocks)
+uint64_t block_queue_ready_bytes(struct block_queue *blocks)
 {
     pthread_mutex_lock(&blocks->lock);
-    uint64_t waiting = blocks->waiting_bytes;
+    uint64_t waiting = blocks->ready_bytes;
     pthread_mutex_unlock(&blocks->lock);
     return waiting;
 }
 
-/* --- the writer's thread --- */
+/* --- the writer thread --- */
 
-struct block *blocks_take(struct blocks *blocks, bool *ret_complete)
+struct block *block_queue_take(struct block_queue *blocks, bool *ret_complete)
 {
     pthread_mutex_lock(&blocks->lock);
     struct block *block = list_take(&blocks->ready);
     *ret_complete = !block && blocks->complete;
     if (block)
-        blocks->waiting_bytes -= block->length;
+        blocks->ready_bytes -= block->length;
     pthread_mutex_unlock(&blocks->lock);
     return block;
 }
@@ -334,19 +337,19 @@ struct block *blocks_take(struct blocks *blocks, bool *ret_complete)
 void block_copy(const struct block *block, char *out)
 {
     size_t from = 0;
-    out += BLOCK_HEAD_BYTES;
-    for (size_t i = 0; i < block->piece_count; i++) {
-        const struct piece *piece = &block->pieces[i];
-        memcpy(out, block->bytes + from, piece->at - from);
-        out += piece->at - from;
-        from = piece->at;
-        memcpy(out, piece->chunk->bytes, piece->chunk->length);
-        out += piece->chunk->length;
+    out += BLOCK_HEADER_BYTES;
+    for (size_t i = 0; i < block->ref_count; i++) {
+        const struct chunk_ref *ref = &block->refs[i];
+        memcpy(out, block->bytes + from, ref->at - from);
+        out += ref->at - from;
+        from = ref->at;
+        memcpy(out, ref->chunk->bytes, ref->chunk->length);
+        out += ref->chunk->length;
     }
     memcpy(out, block->bytes + from, block->len - from);
 }
 
-void blocks_give_back(struct blocks *blocks, struct block *block)
+void block_queue_release(struct block_queue *blocks, struct block *block)
 {
     pthread_mutex_lock(&blocks->lock);
     list_add(&blocks->used, block);

@@ -1,11 +1,11 @@
-/* Passes the blocks of a snapshot from the store's thread, which fills them, to the thread that writes the file.
+/* The queue that passes a snapshot's blocks from the store's thread, which fills them, to the writer thread.
  *
  *   open ──full──> ready ──taken──> (being written) ──> used ──> empty again
  *   store's thread   | lock |       writer's thread     | lock |  store's thread
  *
- * A chunk of a long value is not copied into its block. The block holds a reference, and the writer reads the bytes,
- * which nobody changes while they are shared. The store's thread releases the references, since only that thread may
- * change their counts.
+ * Large chunks are not copied into a block. The block holds a reference, and the writer reads the chunk directly, which
+ * is safe because shared chunks are immutable. Reference counts are not atomic, so only the store's thread releases the
+ * references.
  */
 #ifndef KV_PERSIST_SNAPSHOT_BLOCK_QUEUE_H
 #define KV_PERSIST_SNAPSHOT_BLOCK_QUEUE_H
@@ -17,13 +17,13 @@
 #include <pthread.h>
 
 enum {
-    REFERENCE_BYTES = 4096,      /* a chunk of at least this size is not copied */
-    WAITING_BYTES_MAX = 4 << 20, /* size of waiting blocks beyond which the walk waits for the writer */
-    BLOCKS_A_RECYCLE = 2,        /* number of blocks emptied at a time, so that freeing causes no pause */
+    REFERENCE_BYTES = 4096,    /* chunks of at least this size are referenced, not copied */
+    READY_BYTES_MAX = 4 << 20, /* the walk pauses while more than this is queued */
+    RECYCLE_BATCH = 2,         /* blocks recycled at a time, so that freeing causes no latency spike */
 };
 
-/* A chunk whose bytes belong before the offset `at` of the block's own bytes. */
-struct piece {
+/* A referenced chunk, whose data is inserted at offset `at` of the block's own bytes. */
+struct chunk_ref {
     size_t at;
     struct chunk *chunk;
 };
@@ -31,75 +31,75 @@ struct piece {
 struct block {
     struct block *next;
     enum block_kind kind;
-    char *bytes; /* the bytes behind the block's head, without the chunks */
+    char *bytes; /* the payload without the referenced chunks */
     size_t len, capacity;
-    struct piece *pieces;
-    size_t piece_count, piece_capacity;
-    uint64_t length; /* length on disk, with head and chunks */
+    struct chunk_ref *refs;
+    size_t ref_count, ref_capacity;
+    uint64_t length; /* length on disk, including the header and the referenced chunks */
 };
 
 struct block_list {
     struct block *first, **end;
 };
 
-struct blocks {
+struct block_queue {
     struct mem *mem;
-    /* used by the store's thread */
+    /* Used only by the store's thread. */
     struct block *open;
-    struct image_base base; /* of the open block */
+    struct inode_codec_base base; /* delta base of the open block */
     struct block *empty;
     unsigned empty_count;
-    bool noting;            /* notes are still being added, ... */
-    struct block_list held; /* ... and the blocks of nodes wait here until the notes are complete */
+    bool in_metadata;           /* metadata is still being added */
+    struct block_list deferred; /* inode blocks that wait until the metadata is complete */
     struct snapshot_counts counts;
-    uint64_t bytes; /* size on disk of everything added so far */
-    int error;      /* the snapshot has failed, and nothing more is added */
-    /* shared, guarded by the lock */
+    uint64_t bytes; /* size on disk of all closed blocks */
+    int error;      /* set once the snapshot has failed; nothing more is added */
+    /* Shared between the threads, and protected by the lock. */
     pthread_mutex_t lock;
     struct block_list ready, used;
-    uint64_t waiting_bytes; /* size of the blocks in `ready` */
-    bool complete;          /* no block will follow those in `ready` */
-    int verdict;            /* the first error of either thread; 0: none */
+    uint64_t ready_bytes; /* size of the blocks in `ready` */
+    bool complete;        /* no block will follow those in `ready` */
+    int shared_error;     /* the first error of either thread, or 0 */
 };
 
-void blocks_init(struct blocks *blocks, struct mem *mem);
-/* Frees everything. The writer must not be using it. */
-void blocks_close(struct blocks *blocks);
+void block_queue_init(struct block_queue *blocks, struct mem *mem);
+/* Frees all blocks. The writer thread must not be using the queue. */
+void block_queue_close(struct block_queue *blocks);
 
-/* The functions below are for the store's thread. They return -ENOMEM or an earlier error, which stays
+/* The following functions are for the store's thread. They return -ENOMEM or an earlier error; errors are sticky
  * (blocks->error). */
-int blocks_put_slots(struct blocks *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
-                     uint64_t first_sequence);
-/* Notes come before all nodes in the file, and may be added little by little. The blocks of nodes that are added
- * between begin and end are held back until the end. */
-void blocks_begin_notes(struct blocks *blocks);
-int blocks_put_notes(struct blocks *blocks, struct bytes notes);
-void blocks_end_notes(struct blocks *blocks);
-/* Adds a node with its names. The caller adds the chunks of a rope. */
-int blocks_put_node(struct blocks *blocks, const struct inode *node);
-/* Adds a chunk, with a reference of its own. */
-int blocks_put_chunk(struct blocks *blocks, uint64_t id, uint64_t number, struct chunk *chunk);
-/* Closes the last block and adds the final one. */
-int blocks_finish(struct blocks *blocks);
-/* Is so much waiting that the walk should wait too? Also empties some used blocks. */
-bool blocks_are_full(struct blocks *blocks);
+int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
+                          uint64_t first_sequence);
+/* Metadata precedes all inodes in the file, but may be added incrementally. Inode blocks that are filled between begin
+ * and end are queued only at the end. */
+void block_queue_begin_metadata(struct block_queue *blocks);
+int block_queue_put_metadata(struct block_queue *blocks, struct bytes metadata);
+void block_queue_end_metadata(struct block_queue *blocks);
+/* Adds an inode with all its names. The caller adds the chunks of a rope. */
+int block_queue_put_inode(struct block_queue *blocks, const struct inode *inode);
+/* Adds a chunk, either by copying it or by taking a reference. */
+int block_queue_put_chunk(struct block_queue *blocks, uint64_t id, uint64_t number, struct chunk *chunk);
+/* Closes the open block and adds the end block. */
+int block_queue_finish(struct block_queue *blocks);
+/* Returns whether the walk should pause until the writer has caught up. Also recycles some written blocks. */
+bool block_queue_is_full(struct block_queue *blocks);
 
-/* Size on disk of everything added so far. */
-uint64_t blocks_bytes(const struct blocks *blocks);
-/* blocks_fail for the store's thread. Returns the error that counts. */
-int blocks_break(struct blocks *blocks, int rc);
+/* Returns the size on disk of everything added so far. */
+uint64_t block_queue_bytes(const struct block_queue *blocks);
+/* Calls block_queue_fail and stops further additions. Returns the first error of either thread. */
+int block_queue_abort(struct block_queue *blocks, int rc);
 
-/* For either thread. blocks_fail reports an error to both threads; only the first one counts. blocks_verdict returns
- * it; 0: none. */
-void blocks_fail(struct blocks *blocks, int rc);
-int blocks_verdict(struct blocks *blocks);
-uint64_t blocks_waiting(struct blocks *blocks);
+/* The following functions are for either thread. block_queue_fail records an error unless there already is one, and
+ * block_queue_error returns that error or 0. */
+void block_queue_fail(struct block_queue *blocks, int rc);
+int block_queue_error(struct block_queue *blocks);
+uint64_t block_queue_ready_bytes(struct block_queue *blocks);
 
-/* For the writer's thread. The next block. NULL: none is ready, and *ret_complete says whether all blocks have been
- * taken. */
-struct block *blocks_take(struct blocks *blocks, bool *ret_complete);
-/* Writes the block's bytes for the disk, block->length of them, without the head that block_seal writes. */
+/* The following functions are for the writer thread. block_queue_take dequeues the next block. If none is ready, it
+ * returns NULL, and *ret_complete indicates whether the last block has been taken. */
+struct block *block_queue_take(struct block_queue *blocks, bool *ret_complete);
+/* Serializes the block into block->length bytes at `out`, except for the header, which block_seal fills in. */
 void block_copy(const struct block *block, char *out);
-void blocks_give_back(struct blocks *blocks, struct block *block);
+void block_queue_release(struct block_queue *blocks, struct block *block);
 
 #endif

@@ -1,5 +1,6 @@
-/* A set of node ids: one bit for each. A page has the bits of ID_SET_PAGE neighbouring ids and exists while any of them
- * is in the set. */
+/* A sparse bitmap of inode ids. Each page covers ID_SET_PAGE consecutive ids, and is allocated when the first of them
+ * is added.
+ */
 #ifndef KV_PERSIST_SNAPSHOT_ID_SET_H
 #define KV_PERSIST_SNAPSHOT_ID_SET_H
 
@@ -14,9 +15,9 @@ struct id_set {
 
 void id_set_close(struct id_set *set, struct mem *mem);
 bool id_set_has(const struct id_set *set, uint64_t id);
-/* -ENOMEM. */
+/* Adds an id. Returns -ENOMEM on failure. */
 int id_set_add(struct id_set *set, struct mem *mem, uint64_t id);
-/* Frees the page of this id, about whose ids nobody will ask any more. */
+/* Frees the page that contains `id`, which removes all ids of that page from the set. */
 void id_set_drop_page(struct id_set *set, struct mem *mem, uint64_t id);
 
 #endif

@@ -1,15 +1,5 @@
-/* A NODE
- *
- *   1 byte    IMAGE_NODE
- *   1 byte    which of the first fields are there: enum differs
- *   1 byte    which of the others: enum more; only with DIFFERS_MORE
- *   fields    in the order of the two enums; in between, before the others, its name, if it has exactly one
- *   value     of a file or symlink that is no rope; or the device number of what is neither that nor a directory
- *   names     with MORE_NAMES: directory and name of each, up to IMAGE_NAMES_MAX
- *   xattrs    with MORE_XATTRS: how many, then name and value of each
- *
- * An id is two varints, slot of birth and sequence. Versions and times are differences, zigzag.
- * docs/reference/formats.md has more.
+/* See "Inode records" in docs/reference/formats.md for the layout. The two enums below are its two bitmaps, and list
+ * the optional fields in the order in which they are encoded.
  */
 #include "kvcore/persist/snapshot/inode_codec.h"
 
@@ -17,31 +7,31 @@
 #include "kvcore/containers/xattr.h"
 #include "kvcore/tree/tree.h"
 
-enum differs {
-    DIFFERS_ID = 1 << 0, /* the id is not the next one */
-    DIFFERS_MODE = 1 << 1,
-    DIFFERS_OWNER = 1 << 2,   /* uid, gid */
-    DIFFERS_VERSION = 1 << 3, /* difference from the version of the node before */
-    DIFFERS_MTIME = 1 << 4,   /* difference from the mtime of the node before */
-    DIFFERS_BTIME = 1 << 5,   /* difference from the node's own mtime */
-    DIFFERS_DIR = 1 << 6,
-    DIFFERS_MORE = 1 << 7,
+enum delta_field {
+    DELTA_ID = 1 << 0, /* the id is not the previous id plus 1 */
+    DELTA_MODE = 1 << 1,
+    DELTA_OWNER = 1 << 2,   /* uid, gid */
+    DELTA_VERSION = 1 << 3, /* relative to the previous inode's version */
+    DELTA_MTIME = 1 << 4,   /* relative to the previous inode's mtime */
+    DELTA_BTIME = 1 << 5,   /* relative to this inode's mtime */
+    DELTA_DIR = 1 << 6,
+    DELTA_EXTRA = 1 << 7,
 };
 
-enum more {
-    MORE_TIMES = 1 << 0,   /* ctime from mtime, atime from btime */
-    MORE_EXPIRES = 1 << 1, /* ns since 1970 */
-    MORE_HOLDS = 1 << 2,
-    MORE_NAMES = 1 << 3, /* the number of names, if it is not one */
-    MORE_ROPE = 1 << 4,  /* the value's length; the value follows in chunks */
-    MORE_XATTRS = 1 << 5,
-    MORE_UNNAMED = 1 << 6, /* the node has never had a name (O_TMPFILE); no field follows for this */
-    MORE_ALL = (1 << 7) - 1,
+enum extra_field {
+    EXTRA_TIMES = 1 << 0,   /* ctime relative to mtime, and atime relative to btime */
+    EXTRA_EXPIRES = 1 << 1, /* ns since 1970 */
+    EXTRA_HOLDS = 1 << 2,
+    EXTRA_NAMES = 1 << 3, /* the number of names, if it is not one */
+    EXTRA_ROPE = 1 << 4,  /* the value's length; the value follows in chunks */
+    EXTRA_XATTRS = 1 << 5,
+    EXTRA_UNNAMED = 1 << 6, /* no field: the inode has never had a name (O_TMPFILE) */
+    EXTRA_ALL = (1 << 7) - 1,
 };
 
-enum { NUMBERS = 20 }; /* the most numbers that one node has, without names and xattrs */
+enum { VARINTS_MAX = 20 }; /* upper bound on the varints of one inode, excluding names and xattrs */
 
-/* --- writing --- */
+/* --- encoding --- */
 
 static char *put_id(char *at, uint64_t id) { return put_varint(put_varint(at, id_slot(id)), id_sequence(id)); }
 
@@ -58,73 +48,73 @@ static char *put_bytes(char *at, struct bytes bytes)
     return at + bytes.len;
 }
 
-size_t image_bytes_max(const struct inode *node)
+size_t inode_codec_bytes_max(const struct inode *inode)
 {
-    const struct inode_ext *ext = inode_ext(node);
-    size_t bytes = 3 + NUMBERS * VARINT_BYTES_MAX + NAME_BYTES_MAX + INLINE_BYTES_MAX, at = 0;
+    const struct inode_ext *ext = inode_ext(inode);
+    size_t bytes = 3 + VARINTS_MAX * VARINT_BYTES_MAX + NAME_BYTES_MAX + INLINE_BYTES_MAX, at = 0;
     struct bytes name, value;
     if (!ext)
         return bytes;
     while (xattrs_next(ext->xattrs, &at, &name, &value))
         bytes += name.len + value.len + 2 * VARINT_BYTES_MAX;
-    return node->flags & INODE_LINKED ? bytes + IMAGE_NAMES_MAX * IMAGE_NAME_BYTES_MAX : bytes;
+    return inode->flags & INODE_LINKED ? bytes + CODEC_NAMES_MAX * CODEC_NAME_BYTES_MAX : bytes;
 }
 
-static unsigned differs_of(const struct image_base *base, const struct inode_record *image, unsigned more)
+static unsigned delta_fields(const struct inode_codec_base *base, const struct inode_record *record, unsigned extra)
 {
-    unsigned differs = more ? DIFFERS_MORE : 0;
-    differs |= image->id != base->id + 1 ? DIFFERS_ID : 0;
-    differs |= image->mode != base->mode ? DIFFERS_MODE : 0;
-    differs |= image->uid != base->uid || image->gid != base->gid ? DIFFERS_OWNER : 0;
-    differs |= image->version != base->version ? DIFFERS_VERSION : 0;
-    differs |= image->mtime_ns != base->mtime_ns ? DIFFERS_MTIME : 0;
-    differs |= image->btime_ns != image->mtime_ns ? DIFFERS_BTIME : 0;
-    differs |= image->name_count == 1 && image->dir != base->dir ? DIFFERS_DIR : 0;
-    return differs;
+    unsigned delta = extra ? DELTA_EXTRA : 0;
+    delta |= record->id != base->id + 1 ? DELTA_ID : 0;
+    delta |= record->mode != base->mode ? DELTA_MODE : 0;
+    delta |= record->uid != base->uid || record->gid != base->gid ? DELTA_OWNER : 0;
+    delta |= record->version != base->version ? DELTA_VERSION : 0;
+    delta |= record->mtime_ns != base->mtime_ns ? DELTA_MTIME : 0;
+    delta |= record->btime_ns != record->mtime_ns ? DELTA_BTIME : 0;
+    delta |= record->name_count == 1 && record->dir != base->dir ? DELTA_DIR : 0;
+    return delta;
 }
 
-static unsigned more_of(const struct inode_record *image)
+static unsigned extra_fields(const struct inode_record *record)
 {
-    unsigned more = 0;
-    more |= image->ctime_ns != image->mtime_ns || image->atime_ns != image->btime_ns ? MORE_TIMES : 0;
-    more |= image->expires_ns != INT64_MAX ? MORE_EXPIRES : 0;
-    more |= image->holds ? MORE_HOLDS : 0;
-    more |= image->name_count != 1 ? MORE_NAMES : 0;
-    more |= image->is_rope ? MORE_ROPE : 0;
-    more |= image->has_xattrs ? MORE_XATTRS : 0;
-    more |= image->is_tmpfile ? MORE_UNNAMED : 0;
-    return more;
+    unsigned extra = 0;
+    extra |= record->ctime_ns != record->mtime_ns || record->atime_ns != record->btime_ns ? EXTRA_TIMES : 0;
+    extra |= record->expires_ns != INT64_MAX ? EXTRA_EXPIRES : 0;
+    extra |= record->holds ? EXTRA_HOLDS : 0;
+    extra |= record->name_count != 1 ? EXTRA_NAMES : 0;
+    extra |= record->is_rope ? EXTRA_ROPE : 0;
+    extra |= record->has_xattrs ? EXTRA_XATTRS : 0;
+    extra |= record->is_tmpfile ? EXTRA_UNNAMED : 0;
+    return extra;
 }
 
-static void set_base(struct image_base *base, const struct inode_record *image)
+static void set_base(struct inode_codec_base *base, const struct inode_record *record)
 {
-    base->id = image->id;
-    base->version = image->version;
-    base->mtime_ns = image->mtime_ns;
-    base->mode = image->mode;
-    base->uid = image->uid;
-    base->gid = image->gid;
-    if (image->name_count == 1)
-        base->dir = image->dir;
+    base->id = record->id;
+    base->version = record->version;
+    base->mtime_ns = record->mtime_ns;
+    base->mode = record->mode;
+    base->uid = record->uid;
+    base->gid = record->gid;
+    if (record->name_count == 1)
+        base->dir = record->dir;
 }
 
-static char *put_differs(char *at, unsigned differs, const struct image_base *base, const struct inode_record *image)
+static char *put_delta(char *at, unsigned delta, const struct inode_codec_base *base, const struct inode_record *record)
 {
-    if (differs & DIFFERS_ID)
-        at = put_id(at, image->id);
-    if (differs & DIFFERS_MODE)
-        at = put_varint(at, image->mode);
-    if (differs & DIFFERS_OWNER)
-        at = put_varint(put_varint(at, image->uid), image->gid);
-    if (differs & DIFFERS_VERSION)
-        at = put_difference(at, image->version, base->version);
-    if (differs & DIFFERS_MTIME)
-        at = put_difference(at, (uint64_t)image->mtime_ns, (uint64_t)base->mtime_ns);
-    if (differs & DIFFERS_BTIME)
-        at = put_difference(at, (uint64_t)image->btime_ns, (uint64_t)image->mtime_ns);
-    if (differs & DIFFERS_DIR)
-        at = put_id(at, image->dir);
-    return image->name_count == 1 ? put_bytes(at, image->name) : at;
+    if (delta & DELTA_ID)
+        at = put_id(at, record->id);
+    if (delta & DELTA_MODE)
+        at = put_varint(at, record->mode);
+    if (delta & DELTA_OWNER)
+        at = put_varint(put_varint(at, record->uid), record->gid);
+    if (delta & DELTA_VERSION)
+        at = put_difference(at, record->version, base->version);
+    if (delta & DELTA_MTIME)
+        at = put_difference(at, (uint64_t)record->mtime_ns, (uint64_t)base->mtime_ns);
+    if (delta & DELTA_BTIME)
+        at = put_difference(at, (uint64_t)record->btime_ns, (uint64_t)record->mtime_ns);
+    if (delta & DELTA_DIR)
+        at = put_id(at, record->dir);
+    return record->name_count == 1 ? put_bytes(at, record->name) : at;
 }
 
 static char *put_links(char *at, const struct inode_link **next, uint64_t count)
@@ -136,19 +126,19 @@ static char *put_links(char *at, const struct inode_link **next, uint64_t count)
     return at;
 }
 
-static char *put_more(char *at, unsigned more, const struct inode_record *image)
+static char *put_extra(char *at, unsigned extra, const struct inode_record *record)
 {
-    if (more & MORE_TIMES) {
-        at = put_difference(at, (uint64_t)image->ctime_ns, (uint64_t)image->mtime_ns);
-        at = put_difference(at, (uint64_t)image->atime_ns, (uint64_t)image->btime_ns);
+    if (extra & EXTRA_TIMES) {
+        at = put_difference(at, (uint64_t)record->ctime_ns, (uint64_t)record->mtime_ns);
+        at = put_difference(at, (uint64_t)record->atime_ns, (uint64_t)record->btime_ns);
     }
-    if (more & MORE_EXPIRES)
-        at = put_varint(at, zigzag(image->expires_ns));
-    if (more & MORE_HOLDS)
-        at = put_varint(at, image->holds);
-    if (more & MORE_NAMES)
-        at = put_varint(at, image->name_count);
-    return more & MORE_ROPE ? put_varint(at, image->size) : at;
+    if (extra & EXTRA_EXPIRES)
+        at = put_varint(at, zigzag(record->expires_ns));
+    if (extra & EXTRA_HOLDS)
+        at = put_varint(at, record->holds);
+    if (extra & EXTRA_NAMES)
+        at = put_varint(at, record->name_count);
+    return extra & EXTRA_ROPE ? put_varint(at, record->size) : at;
 }
 
 static char *put_xattrs(char *at, const struct xattrs *xattrs)
@@ -163,43 +153,43 @@ static char *put_xattrs(char *at, const struct xattrs *xattrs)
     return at;
 }
 
-char *image_put(char *at, struct image_base *base, const struct inode *node, const struct inode_record *image,
-                const struct inode_link **ret_next)
+char *inode_codec_put(char *at, struct inode_codec_base *base, const struct inode *inode,
+                      const struct inode_record *record, const struct inode_link **ret_next)
 {
-    unsigned more = more_of(image), differs = differs_of(base, image, more);
-    *ret_next = more & MORE_NAMES && image->name_count ? inode_ext(node)->links : NULL;
-    *at++ = IMAGE_NODE;
-    *at++ = (char)differs;
-    if (more)
-        *at++ = (char)more;
-    at = put_differs(at, differs, base, image);
-    at = put_more(at, more, image);
-    if (inode_record_has_rdev(image->mode))
-        at = put_varint(at, image->rdev);
-    else if (inode_record_has_value(image->mode) && !image->is_rope)
-        at = put_bytes(at, image->value);
-    set_base(base, image);
+    unsigned extra = extra_fields(record), delta = delta_fields(base, record, extra);
+    *ret_next = extra & EXTRA_NAMES && record->name_count ? inode_ext(inode)->links : NULL;
+    *at++ = CODEC_INODE;
+    *at++ = (char)delta;
+    if (extra)
+        *at++ = (char)extra;
+    at = put_delta(at, delta, base, record);
+    at = put_extra(at, extra, record);
+    if (inode_record_has_rdev(record->mode))
+        at = put_varint(at, record->rdev);
+    else if (inode_record_has_value(record->mode) && !record->is_rope)
+        at = put_bytes(at, record->value);
+    set_base(base, record);
     if (*ret_next)
-        at = put_links(at, ret_next, image->name_count < IMAGE_NAMES_MAX ? image->name_count : IMAGE_NAMES_MAX);
-    return more & MORE_XATTRS ? put_xattrs(at, inode_ext(node)->xattrs) : at;
+        at = put_links(at, ret_next, record->name_count < CODEC_NAMES_MAX ? record->name_count : CODEC_NAMES_MAX);
+    return extra & EXTRA_XATTRS ? put_xattrs(at, inode_ext(inode)->xattrs) : at;
 }
 
-char *image_put_names(char *at, const struct inode_link **next)
+char *inode_codec_put_names(char *at, const struct inode_link **next)
 {
     uint64_t count = 0;
-    for (const struct inode_link *link = *next; link && count < IMAGE_NAMES_MAX; link = link->next)
+    for (const struct inode_link *link = *next; link && count < CODEC_NAMES_MAX; link = link->next)
         count++;
-    *at++ = IMAGE_NAMES;
+    *at++ = CODEC_NAMES;
     return put_links(put_varint(at, count), next, count);
 }
 
-char *image_put_chunk_head(char *at, uint64_t id, uint64_t number, size_t length)
+char *inode_codec_put_chunk_header(char *at, uint64_t id, uint64_t number, size_t length)
 {
-    *at++ = IMAGE_CHUNK;
+    *at++ = CODEC_CHUNK;
     return put_varint(put_varint(put_id(at, id), number), length);
 }
 
-/* --- reading --- */
+/* --- decoding --- */
 
 static uint64_t get_id(struct decode *decode)
 {
@@ -220,86 +210,86 @@ static uint8_t get_byte(struct decode *decode)
     return 0;
 }
 
-unsigned image_get_kind(struct decode *decode)
+unsigned inode_codec_get_kind(struct decode *decode)
 {
     if (decode->bad || decode->at == decode->end)
         return 0;
     uint8_t kind = get_byte(decode);
-    if (kind < IMAGE_NODE || kind > IMAGE_CHUNK)
+    if (kind < CODEC_INODE || kind > CODEC_CHUNK)
         decode->bad = true;
     return decode->bad ? 0 : kind;
 }
 
-static void get_differs(struct decode *decode, unsigned differs, const struct image_base *base, bool one_name,
-                        struct inode_record *image)
+static void get_delta(struct decode *decode, unsigned delta, const struct inode_codec_base *base, bool one_name,
+                      struct inode_record *record)
 {
-    image->id = differs & DIFFERS_ID ? get_id(decode) : base->id + 1;
-    image->mode = differs & DIFFERS_MODE ? (uint32_t)decode_varint_to(decode, UINT16_MAX) : base->mode;
-    image->uid = base->uid;
-    image->gid = base->gid;
-    if (differs & DIFFERS_OWNER) {
-        image->uid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
-        image->gid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+    record->id = delta & DELTA_ID ? get_id(decode) : base->id + 1;
+    record->mode = delta & DELTA_MODE ? (uint32_t)decode_varint_to(decode, UINT16_MAX) : base->mode;
+    record->uid = base->uid;
+    record->gid = base->gid;
+    if (delta & DELTA_OWNER) {
+        record->uid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
+        record->gid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
     }
-    image->version = base->version;
-    if (differs & DIFFERS_VERSION)
-        image->version = (uint64_t)get_difference(decode, (int64_t)base->version);
-    image->mtime_ns = differs & DIFFERS_MTIME ? get_difference(decode, base->mtime_ns) : base->mtime_ns;
-    image->btime_ns = differs & DIFFERS_BTIME ? get_difference(decode, image->mtime_ns) : image->mtime_ns;
-    image->dir = differs & DIFFERS_DIR ? get_id(decode) : base->dir;
+    record->version = base->version;
+    if (delta & DELTA_VERSION)
+        record->version = (uint64_t)get_difference(decode, (int64_t)base->version);
+    record->mtime_ns = delta & DELTA_MTIME ? get_difference(decode, base->mtime_ns) : base->mtime_ns;
+    record->btime_ns = delta & DELTA_BTIME ? get_difference(decode, record->mtime_ns) : record->mtime_ns;
+    record->dir = delta & DELTA_DIR ? get_id(decode) : base->dir;
     if (one_name)
-        image->name = decode_bytes(decode);
+        record->name = decode_bytes(decode);
 }
 
-static void get_more(struct decode *decode, unsigned more, struct inode_record *image)
+static void get_extra(struct decode *decode, unsigned extra, struct inode_record *record)
 {
-    image->ctime_ns = image->mtime_ns;
-    image->atime_ns = image->btime_ns;
-    if (more & MORE_TIMES) {
-        image->ctime_ns = get_difference(decode, image->mtime_ns);
-        image->atime_ns = get_difference(decode, image->btime_ns);
+    record->ctime_ns = record->mtime_ns;
+    record->atime_ns = record->btime_ns;
+    if (extra & EXTRA_TIMES) {
+        record->ctime_ns = get_difference(decode, record->mtime_ns);
+        record->atime_ns = get_difference(decode, record->btime_ns);
     }
-    image->expires_ns = more & MORE_EXPIRES ? unzigzag(decode_varint(decode)) : INT64_MAX;
-    image->holds = more & MORE_HOLDS ? (uint32_t)decode_varint_to(decode, UINT32_MAX) : 0;
-    image->name_count = more & MORE_NAMES ? decode_varint_to(decode, LINKS_MAX) : 1;
-    image->size = more & MORE_ROPE ? decode_varint_to(decode, VALUE_BYTES_MAX) : 0;
-    image->is_rope = more & MORE_ROPE;
-    image->has_xattrs = more & MORE_XATTRS;
-    image->is_tmpfile = more & MORE_UNNAMED;
+    record->expires_ns = extra & EXTRA_EXPIRES ? unzigzag(decode_varint(decode)) : INT64_MAX;
+    record->holds = extra & EXTRA_HOLDS ? (uint32_t)decode_varint_to(decode, UINT32_MAX) : 0;
+    record->name_count = extra & EXTRA_NAMES ? decode_varint_to(decode, LINKS_MAX) : 1;
+    record->size = extra & EXTRA_ROPE ? decode_varint_to(decode, VALUE_BYTES_MAX) : 0;
+    record->is_rope = extra & EXTRA_ROPE;
+    record->has_xattrs = extra & EXTRA_XATTRS;
+    record->is_tmpfile = extra & EXTRA_UNNAMED;
 }
 
-void image_get_node(struct decode *decode, struct image_base *base, struct inode_record *ret_image)
+void inode_codec_get(struct decode *decode, struct inode_codec_base *base, struct inode_record *ret_record)
 {
-    unsigned differs = get_byte(decode), more = differs & DIFFERS_MORE ? get_byte(decode) : 0;
-    get_differs(decode, differs, base, !(more & MORE_NAMES), ret_image);
-    get_more(decode, more, ret_image);
-    ret_image->value = (struct bytes){0};
-    ret_image->rdev = 0;
-    if (inode_record_has_rdev(ret_image->mode))
-        ret_image->rdev = decode_varint(decode);
-    else if (inode_record_has_value(ret_image->mode) && !ret_image->is_rope)
-        ret_image->value = decode_bytes(decode);
-    if (more & ~(unsigned)MORE_ALL || (more & MORE_NAMES && ret_image->name_count == 1) ||
-        (ret_image->is_rope && !inode_record_has_value(ret_image->mode)))
+    unsigned delta = get_byte(decode), extra = delta & DELTA_EXTRA ? get_byte(decode) : 0;
+    get_delta(decode, delta, base, !(extra & EXTRA_NAMES), ret_record);
+    get_extra(decode, extra, ret_record);
+    ret_record->value = (struct bytes){0};
+    ret_record->rdev = 0;
+    if (inode_record_has_rdev(ret_record->mode))
+        ret_record->rdev = decode_varint(decode);
+    else if (inode_record_has_value(ret_record->mode) && !ret_record->is_rope)
+        ret_record->value = decode_bytes(decode);
+    if (extra & ~(unsigned)EXTRA_ALL || (extra & EXTRA_NAMES && ret_record->name_count == 1) ||
+        (ret_record->is_rope && !inode_record_has_value(ret_record->mode)))
         decode->bad = true;
-    set_base(base, ret_image);
+    set_base(base, ret_record);
 }
 
-void image_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name)
+void inode_codec_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name)
 {
     *ret_dir = get_id(decode);
     *ret_name = decode_bytes(decode);
 }
 
-uint64_t image_get_count(struct decode *decode, uint64_t max) { return decode_varint_to(decode, max); }
+uint64_t inode_codec_get_count(struct decode *decode, uint64_t max) { return decode_varint_to(decode, max); }
 
-void image_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value)
+void inode_codec_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value)
 {
     *ret_name = decode_bytes(decode);
     *ret_value = decode_bytes(decode);
 }
 
-void image_get_chunk(struct decode *decode, struct image_chunk *ret_chunk)
+void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk)
 {
     ret_chunk->id = get_id(decode);
     ret_chunk->number = decode_varint_to(decode, VALUE_BYTES_MAX / CHUNK_BYTES);

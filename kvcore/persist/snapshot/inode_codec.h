@@ -1,8 +1,8 @@
-/* Encodes images of nodes in the blocks of a snapshot: as records, one after the other.
+/* Encodes and decodes the inode records in a snapshot's blocks.
  *
- * Of a node only the differences from the node before it in the block are written (the id is the next, mode and owner
- * are the same, ...). So most nodes take a dozen bytes beside their name and value. A value that is a rope follows in
- * separate records, one for each chunk, which may lie anywhere behind the node. Additional names follow at once.
+ * Each inode is delta-encoded against the previous inode in the block, so most inodes take about a dozen bytes plus
+ * their name and value. If an inode has more names than fit in its record, the others follow immediately. A value that
+ * is stored as a rope is written as one record for each chunk, anywhere after the inode.
  */
 #ifndef KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 #define KV_PERSIST_SNAPSHOT_INODE_CODEC_H
@@ -11,51 +11,52 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/tree/mutate/inode_record.h"
 
-enum image_record {
-    IMAGE_NODE = 1,
-    IMAGE_NAMES = 2, /* more names of the last node */
-    IMAGE_CHUNK = 3,
+enum codec_kind {
+    CODEC_INODE = 1,
+    CODEC_NAMES = 2, /* more names of the preceding inode */
+    CODEC_CHUNK = 3,
 };
 
 enum {
-    IMAGE_NAMES_MAX = 64, /* in one record */
-    IMAGE_NAME_BYTES_MAX = 2 * VARINT_BYTES_MAX + 2 + NAME_BYTES_MAX,
-    IMAGE_CHUNK_HEAD_MAX = 1 + 4 * VARINT_BYTES_MAX,
+    CODEC_NAMES_MAX = 64, /* most names in one record */
+    CODEC_NAME_BYTES_MAX = 2 * VARINT_BYTES_MAX + 2 + NAME_BYTES_MAX,
+    CODEC_CHUNK_HEADER_MAX = 1 + 4 * VARINT_BYTES_MAX,
 };
 
-/* The node before, from which the differences are taken; all zeros at the start of a block. */
-struct image_base {
+/* The fields of the previous inode, against which the next is delta-encoded. All zeros at the start of a block. */
+struct inode_codec_base {
     uint64_t id, version, dir;
     int64_t mtime_ns;
     uint32_t mode, uid, gid;
 };
 
-/* The most bytes that image_put writes for this node. */
-size_t image_bytes_max(const struct inode *node);
-/* Writes a node with up to IMAGE_NAMES_MAX names; *ret_next is the first name left out. Returns the address behind the
- * record. */
-char *image_put(char *at, struct image_base *base, const struct inode *node, const struct inode_record *image,
-                const struct inode_link **ret_next);
-/* Writes up to IMAGE_NAMES_MAX more names from *next on. Takes at most 2 bytes, and IMAGE_NAME_BYTES_MAX for each
- * name. */
-char *image_put_names(char *at, const struct inode_link **next);
-/* Writes the part of a chunk's record before its bytes: at most IMAGE_CHUNK_HEAD_MAX. */
-char *image_put_chunk_head(char *at, uint64_t id, uint64_t number, size_t length);
+/* Returns an upper bound on the bytes that inode_codec_put writes for this inode. */
+size_t inode_codec_bytes_max(const struct inode *inode);
+/* Encodes an inode with up to CODEC_NAMES_MAX of its names, and sets *ret_next to the first omitted name. Returns the
+ * end of the record. */
+char *inode_codec_put(char *at, struct inode_codec_base *base, const struct inode *inode,
+                      const struct inode_record *record, const struct inode_link **ret_next);
+/* Encodes up to CODEC_NAMES_MAX more names and advances *next. Writes at most 2 bytes plus CODEC_NAME_BYTES_MAX for
+ * each name. */
+char *inode_codec_put_names(char *at, const struct inode_link **next);
+/* Encodes a chunk record up to its data. Writes at most CODEC_CHUNK_HEADER_MAX bytes. */
+char *inode_codec_put_chunk_header(char *at, uint64_t id, uint64_t number, size_t length);
 
-struct image_chunk {
+struct chunk_record {
     uint64_t id, number;
     struct bytes data;
 };
 
-/* Reading: first image_get_kind (0: no more records), then the functions for that kind. An invalid record sets
- * decode.bad. */
-unsigned image_get_kind(struct decode *decode);
-/* Reads a node, whose name and value are borrowed. If it does not have exactly one name, min(names, IMAGE_NAMES_MAX)
- * names follow. Then, with has_xattrs, follow the number of xattrs (image_get_count) and the xattrs. */
-void image_get_node(struct decode *decode, struct image_base *base, struct inode_record *ret_image);
-void image_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name);
-uint64_t image_get_count(struct decode *decode, uint64_t max);
-void image_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value);
-void image_get_chunk(struct decode *decode, struct image_chunk *ret_chunk);
+/* Returns the kind of the next record, or 0 at the end. The caller then decodes the record with the functions for that
+ * kind. All of them set decode->bad on invalid input. */
+unsigned inode_codec_get_kind(struct decode *decode);
+/* Decodes an inode, whose name and value point into the input. Unless the inode has exactly one name, min(names,
+ * CODEC_NAMES_MAX) names follow. If has_xattrs is set, the number of xattrs (inode_codec_get_count) and the xattrs come
+ * next. */
+void inode_codec_get(struct decode *decode, struct inode_codec_base *base, struct inode_record *ret_record);
+void inode_codec_get_name(struct decode *decode, uint64_t *ret_dir, struct bytes *ret_name);
+uint64_t inode_codec_get_count(struct decode *decode, uint64_t max);
+void inode_codec_get_xattr(struct decode *decode, struct bytes *ret_name, struct bytes *ret_value);
+void inode_codec_get_chunk(struct decode *decode, struct chunk_record *ret_chunk);
 
 #endif

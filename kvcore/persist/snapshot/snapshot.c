@@ -1,11 +1,11 @@
-/* THE THREADS
+/* Connects the three stages of taking a snapshot:
  *
- *   store's thread                                            writer's thread
- *   walk (snapshot_walk.h) ──> blocks (block_queue.h) ──> file (snapshot_file.h)
+ *    store's thread                                        writer thread
+ *    walk (snapshot_walk.h) ──> blocks (block_queue.h) ──> file (snapshot_file.h)
  *
- * FAILURE. The first failure on either side (no memory for a block, a failed write, a full disk) is the snapshot's
- * verdict, and both sides end with it. Requests go on: if a node could not be saved, the snapshot fails, not the change
- * of the node. The writer also removes the unfinished file, since it waits for the disk anyway.
+ * The first error in either thread (no memory for a block, a failed write, a full disk) fails the snapshot, and both
+ * threads return that error. Requests are unaffected: if an inode's old state cannot be saved, the snapshot fails and
+ * the modification proceeds. The writer thread removes the incomplete file, because it is allowed to block on the disk.
  */
 #include "kvcore/persist/snapshot/snapshot.h"
 
@@ -16,12 +16,12 @@
 struct snapshot {
     struct tree *tree;
     struct snapshot_info info;
-    struct mem mem; /* for all memory of the snapshot; its parent is the tree's */
-    struct blocks blocks;
+    struct mem mem; /* accounts for the snapshot's memory; a child of the tree's account */
+    struct block_queue blocks;
     struct snapshot_file file;
     bool walked;
-    bool written;     /* set by the writer: the snapshot is on disk, or has failed */
-    struct walk walk; /* last, since it is large */
+    bool written;              /* set by the writer: the snapshot is on disk, or has failed */
+    struct snapshot_walk walk; /* last, because it is large */
 };
 
 int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_info *info,
@@ -34,17 +34,17 @@ int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_i
     struct snapshot *snapshot = mem_alloc(&mem, sizeof *snapshot);
     if (!snapshot)
         return -ENOMEM;
-    memset(snapshot, 0, sizeof *snapshot); /* calloc would return zeroed pages by page faults, which take 1 ms */
+    memset(snapshot, 0, sizeof *snapshot); /* calloc would defer the zeroing to page faults, which take 1 ms */
     snapshot->tree = tree;
     snapshot->mem = mem;
     snapshot->info = *info;
-    snapshot->info.nodes = tree->inode_count;
+    snapshot->info.inodes = tree->inode_count;
     snapshot->info.bytes = 0;
     const struct snapshot_header header = {info->epoch, info->index, info->time_ns, tree->hash_seed, tree->inode_count};
-    blocks_init(&snapshot->blocks, &snapshot->mem);
+    block_queue_init(&snapshot->blocks, &snapshot->mem);
     int rc = snapshot_file_init(&snapshot->file, disk, &snapshot->mem, &header, bytes_max);
     if (rc == 0)
-        rc = walk_start(&snapshot->walk, tree, &snapshot->blocks);
+        rc = snapshot_walk_start(&snapshot->walk, tree, &snapshot->blocks);
     if (rc < 0) {
         snapshot_end(snapshot);
         return rc;
@@ -53,49 +53,49 @@ int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_i
     return 0;
 }
 
-void snapshot_begin_notes(struct snapshot *snapshot) { blocks_begin_notes(&snapshot->blocks); }
-void snapshot_end_notes(struct snapshot *snapshot) { blocks_end_notes(&snapshot->blocks); }
+void snapshot_begin_metadata(struct snapshot *snapshot) { block_queue_begin_metadata(&snapshot->blocks); }
+void snapshot_end_metadata(struct snapshot *snapshot) { block_queue_end_metadata(&snapshot->blocks); }
 
-int snapshot_put_notes(struct snapshot *snapshot, struct bytes notes)
+int snapshot_put_metadata(struct snapshot *snapshot, struct bytes metadata)
 {
-    struct blocks *blocks = &snapshot->blocks;
-    int rc = blocks_verdict(blocks);
+    struct block_queue *blocks = &snapshot->blocks;
+    int rc = block_queue_error(blocks);
     if (rc == 0)
-        rc = blocks_put_notes(blocks, notes);
+        rc = block_queue_put_metadata(blocks, metadata);
     if (rc < 0)
-        return blocks_break(blocks, rc);
-    return blocks_are_full(blocks) ? SNAPSHOT_WAITING : SNAPSHOT_WALKING;
+        return block_queue_abort(blocks, rc);
+    return block_queue_is_full(blocks) ? SNAPSHOT_WAITING : SNAPSHOT_WALKING;
 }
 
 int snapshot_slice(struct snapshot *snapshot, uint64_t bytes)
 {
-    struct blocks *blocks = &snapshot->blocks;
-    int rc = blocks_verdict(blocks);
+    struct block_queue *blocks = &snapshot->blocks;
+    int rc = block_queue_error(blocks);
     if (snapshot->walked || rc < 0) {
-        blocks_are_full(blocks); /* frees the blocks that the writer has used */
-        return rc < 0 ? blocks_break(blocks, rc) : SNAPSHOT_WALKED;
+        block_queue_is_full(blocks); /* called only to recycle the written blocks */
+        return rc < 0 ? block_queue_abort(blocks, rc) : SNAPSHOT_WALKED;
     }
-    rc = walk_slice(&snapshot->walk, bytes);
+    rc = snapshot_walk_slice(&snapshot->walk, bytes);
     if (rc == 1)
-        rc = blocks_finish(blocks);
+        rc = block_queue_finish(blocks);
     else if (rc == 0)
-        return blocks_are_full(blocks) ? SNAPSHOT_WAITING : SNAPSHOT_WALKING;
+        return block_queue_is_full(blocks) ? SNAPSHOT_WAITING : SNAPSHOT_WALKING;
     if (rc < 0)
         return rc;
-    walk_stop(&snapshot->walk);
+    snapshot_walk_stop(&snapshot->walk);
     snapshot->walked = true;
     return SNAPSHOT_WALKED;
 }
 
-static int put_ready(struct snapshot *snapshot, bool *ret_complete)
+static int write_ready_blocks(struct snapshot *snapshot, bool *ret_complete)
 {
     struct block *block;
-    int rc = blocks_verdict(&snapshot->blocks);
-    while (rc == 0 && (block = blocks_take(&snapshot->blocks, ret_complete))) {
+    int rc = block_queue_error(&snapshot->blocks);
+    while (rc == 0 && (block = block_queue_take(&snapshot->blocks, ret_complete))) {
         rc = snapshot_file_put(&snapshot->file, block);
-        blocks_give_back(&snapshot->blocks, block);
+        block_queue_release(&snapshot->blocks, block);
         if (rc == 0)
-            rc = blocks_verdict(&snapshot->blocks);
+            rc = block_queue_error(&snapshot->blocks);
     }
     return rc;
 }
@@ -104,10 +104,10 @@ int snapshot_write(struct snapshot *snapshot)
 {
     bool complete = false;
     if (snapshot->written) {
-        int verdict = blocks_verdict(&snapshot->blocks);
-        return verdict < 0 ? verdict : 1;
+        int error = block_queue_error(&snapshot->blocks);
+        return error < 0 ? error : 1;
     }
-    int rc = put_ready(snapshot, &complete);
+    int rc = write_ready_blocks(snapshot, &complete);
     if (rc == 0 && !complete)
         return 0;
     if (rc == 0) {
@@ -117,40 +117,40 @@ int snapshot_write(struct snapshot *snapshot)
     snapshot->written = true;
     if (rc == 0)
         return 1;
-    blocks_fail(&snapshot->blocks, rc);
+    block_queue_fail(&snapshot->blocks, rc);
     snapshot_file_abandon(&snapshot->file);
-    return blocks_verdict(&snapshot->blocks);
+    return block_queue_error(&snapshot->blocks);
 }
 
-void snapshot_abort(struct snapshot *snapshot) { blocks_fail(&snapshot->blocks, -ECANCELED); }
+void snapshot_abort(struct snapshot *snapshot) { block_queue_fail(&snapshot->blocks, -ECANCELED); }
 
 void snapshot_progress(const struct snapshot *snapshot, uint64_t *ret_done, uint64_t *ret_total)
 {
-    *ret_done = snapshot->blocks.counts.nodes;
-    *ret_total = snapshot->info.nodes;
+    *ret_done = snapshot->blocks.counts.inodes;
+    *ret_total = snapshot->info.inodes;
 }
 
-uint64_t snapshot_waiting_bytes(struct snapshot *snapshot) { return blocks_waiting(&snapshot->blocks); }
+uint64_t snapshot_queued_bytes(struct snapshot *snapshot) { return block_queue_ready_bytes(&snapshot->blocks); }
 
-/* The data that wait for the writer cost nothing as long as files still use them, and the snapshot's fixed buffers are
- * no reason to wait. */
-uint64_t snapshot_cost_bytes(struct snapshot *snapshot)
+/* Queued chunks cost nothing while the tree still shares them. The fixed buffers are excluded, because throttling would
+ * not free them. */
+uint64_t snapshot_overhead_bytes(struct snapshot *snapshot)
 {
     uint64_t retained = snapshot->tree->mem.retained;
-    uint64_t waiting = blocks_waiting(&snapshot->blocks) + snapshot->walk.kept_bytes;
+    uint64_t waiting = block_queue_ready_bytes(&snapshot->blocks) + snapshot->walk.kept_bytes;
     return waiting < retained ? waiting : retained;
 }
 
 uint64_t snapshot_bytes_max(const struct tree *tree)
 {
-    enum { FIXED_BYTES = 384 << 10 }; /* slots, header and end, the last block */
+    enum { FIXED_BYTES = 384 << 10 }; /* the header, the slots and end blocks, and the last inode block */
     uint64_t bytes = tree->mem.used - tree->mem.retained + tree->mem.shared;
     return bytes + bytes / 32 + FIXED_BYTES;
 }
 
-uint64_t snapshot_encoded_bytes(const struct snapshot *snapshot) { return blocks_bytes(&snapshot->blocks); }
+uint64_t snapshot_encoded_bytes(const struct snapshot *snapshot) { return block_queue_bytes(&snapshot->blocks); }
 
-uint64_t snapshot_taken_bytes(const struct snapshot *snapshot) { return atomic_load(&snapshot->file.allocated); }
+uint64_t snapshot_allocated_bytes(const struct snapshot *snapshot) { return atomic_load(&snapshot->file.allocated); }
 
 const struct snapshot_info *snapshot_result(const struct snapshot *snapshot) { return &snapshot->info; }
 
@@ -159,8 +159,8 @@ void snapshot_end(struct snapshot *snapshot)
     if (!snapshot)
         return;
     struct mem mem = snapshot->mem;
-    walk_stop(&snapshot->walk);
-    blocks_close(&snapshot->blocks);
+    snapshot_walk_stop(&snapshot->walk);
+    block_queue_close(&snapshot->blocks);
     snapshot_file_abandon(&snapshot->file);
     snapshot_file_close(&snapshot->file, &mem);
     mem_free(&mem, snapshot);

@@ -1,16 +1,16 @@
-/* A snapshot is the whole tree of one instant in a file `snapshot-<index>.rdb`. It is taken while the store serves
- * requests, and without fork(2). docs/reference/formats.md has the bytes.
+/* Writes and loads snapshots. A snapshot is a point-in-time copy of the whole tree in the file `snapshot-<index>.rdb`,
+ * taken without fork(2) while the store serves requests. docs/reference/formats.md specifies the format.
  *
- * TAKING ONE. The store's thread walks the nodes by id in slices (snapshot_slice) and encodes them into blocks. Another
- * thread writes the blocks (snapshot_write), ends the file with fsync, renames it into place and syncs the directory.
- * If a node that the walk has not reached is about to change, it is encoded first, as it was (the tree's watcher is
- * called). Long values are shared by reference. Waiting blocks are bounded: beyond the bound the walk waits for the
- * writer, and only nodes that are about to change are still added.
+ * The store's thread walks the inodes in id order, in slices (snapshot_slice), and encodes them into blocks. A writer
+ * thread writes the blocks (snapshot_write), then syncs the file, renames it and syncs the directory. Before a request
+ * modifies an inode that the walk has not reached, the tree's copy-on-write hook encodes the inode's old state. Large
+ * values are shared by reference. The queue of blocks is bounded: when it is full, the walk pauses and only inodes that
+ * are about to be modified are added.
  *
  *   snapshot_start ─> [ snapshot_slice ... ]  ‖  [ snapshot_write ... ] ─> snapshot_end
  *
- * A snapshot gets its name only when it is complete and synced. An aborted one leaves a `.tmp`, which snapshot_write or
- * snapshot_end removes. If the process was killed, leftovers_remove does so at the next start.
+ * The file gets its final name only when it is complete and synced. snapshot_write or snapshot_end removes the `.tmp`
+ * file of an aborted snapshot. If the process was killed, temp_files_remove does so at the next start.
  */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_H
@@ -21,92 +21,93 @@
 #include "kvcore/tree/tree.h"
 
 struct snapshot_info {
-    uint64_t epoch;  /* of the last record in the snapshot, and no later one: feed.h compares logs by it */
+    uint64_t epoch;  /* epoch of the last record, never a later one: log_reader.h compares logs by it */
     uint64_t index;  /* index of that record */
-    int64_t time_ns; /* time of the last change in the snapshot */
-    uint64_t nodes;
+    int64_t time_ns; /* time of the last write in the snapshot */
+    uint64_t inodes;
     uint64_t bytes; /* size of the file */
 };
 
 struct snapshot;
 
-/* Begins a snapshot of the tree as it is now. `info` has epoch, index and time. The snapshot is the tree's only watcher
- * until it ends. -EBUSY: the tree has a watcher already. -errno, -ENOMEM. Opens no file yet. */
+/* Starts a snapshot of the tree's current state, with the epoch, index and time in `info`. Installs the tree's
+ * copy-on-write hook, and opens no file yet. Returns -EBUSY if a hook is already installed, -errno or -ENOMEM. */
 int snapshot_start(struct tree *tree, struct disk *disk, const struct snapshot_info *info,
                    struct snapshot **ret_snapshot);
 
 enum snapshot_state {
     SNAPSHOT_WALKING, /* call again */
-    SNAPSHOT_WAITING, /* the writer is behind: call again when snapshot_write has returned */
-    SNAPSHOT_WALKED,  /* everything is in blocks, and the tree is no longer watched */
+    SNAPSHOT_WAITING, /* the queue is full: call again after snapshot_write has returned */
+    SNAPSHOT_WALKED,  /* all inodes are encoded, and the hook is removed */
 };
 
-/* The owner can add notes to the snapshot, piece by piece. Begin right after snapshot_start, and end before the first
- * snapshot_slice. snapshot_put_notes returns SNAPSHOT_WALKING or SNAPSHOT_WAITING; a negative error: the snapshot has
- * failed, end it. */
-void snapshot_begin_notes(struct snapshot *snapshot);
-int snapshot_put_notes(struct snapshot *snapshot, struct bytes notes);
-void snapshot_end_notes(struct snapshot *snapshot);
+/* These add the caller's opaque metadata to the snapshot, in any number of parts. Begin directly after snapshot_start,
+ * and end before the first snapshot_slice. snapshot_put_metadata returns SNAPSHOT_WALKING, SNAPSHOT_WAITING, or a
+ * negative error, after which the caller must end the snapshot. */
+void snapshot_begin_metadata(struct snapshot *snapshot);
+int snapshot_put_metadata(struct snapshot *snapshot, struct bytes metadata);
+void snapshot_end_metadata(struct snapshot *snapshot);
 
-/* Called by the store's thread: encodes about `bytes` of nodes. Returns an enum snapshot_state; a negative error: the
- * snapshot has failed, end it. */
+/* Encodes about `bytes` of inodes. For the store's thread. Returns an enum snapshot_state, or a negative error, after
+ * which the caller must end the snapshot. */
 int snapshot_slice(struct snapshot *snapshot, uint64_t bytes);
 
-/* Called by the other thread: writes the finished blocks. 0: more will follow; 1: the snapshot is safely on disk under
- * its name; negative: it has failed. */
+/* Writes the queued blocks. For the writer thread. Returns 0 if more blocks will follow, 1 if the snapshot is durable
+ * under its final name, or a negative error. */
 int snapshot_write(struct snapshot *snapshot);
 
-/* Aborts the snapshot; either thread may call this. The next snapshot_write removes the unfinished file and returns
- * -ECANCELED, as the next snapshot_slice does. */
+/* Aborts the snapshot from either thread. The next snapshot_slice and snapshot_write return -ECANCELED, and the latter
+ * removes the incomplete file. */
 void snapshot_abort(struct snapshot *snapshot);
 
-/* Size of the blocks that wait for the writer. */
-uint64_t snapshot_waiting_bytes(struct snapshot *snapshot);
-/* The most memory that the snapshot takes beside the tree: its blocks, and the previous state of nodes that have
- * changed since. That is more than a few MiB only if nodes change faster than the disk writes; the caller can then
- * delay the changes. */
-uint64_t snapshot_cost_bytes(struct snapshot *snapshot);
+/* Returns the size of the blocks queued for the writer. */
+uint64_t snapshot_queued_bytes(struct snapshot *snapshot);
+/* Returns an upper bound on the snapshot's memory overhead: its blocks, and the old state of inodes modified since it
+ * started. This exceeds a few MiB only if inodes are modified faster than the disk writes, and the caller can then
+ * throttle the writes. */
+uint64_t snapshot_overhead_bytes(struct snapshot *snapshot);
 
-/* ROOM ON THE DISK. The longest file that a snapshot of the tree as it is now may become, without notes. It is about
- * what the tree takes in memory: each node, name and chunk is longer there. */
+/* Returns an upper bound on the file size of a snapshot of the tree, excluding metadata. The bound is about the tree's
+ * memory usage, because each inode, name and chunk is larger in memory than on disk. */
 uint64_t snapshot_bytes_max(const struct tree *tree);
-/* How many bytes of the file are encoded by now. */
+/* Returns how many bytes of the file have been encoded so far. */
 uint64_t snapshot_encoded_bytes(const struct snapshot *snapshot);
-/* How much room the file has taken on the disk by now. Either thread may call this. */
-uint64_t snapshot_taken_bytes(const struct snapshot *snapshot);
+/* Returns the disk space allocated to the file so far. Either thread may call this. */
+uint64_t snapshot_allocated_bytes(const struct snapshot *snapshot);
 
-/* Progress: nodes encoded so far, and nodes at the start. */
+/* Reports the number of inodes encoded so far, and the number of inodes at the start. */
 void snapshot_progress(const struct snapshot *snapshot, uint64_t *ret_done, uint64_t *ret_total);
-/* Describes the finished file. Only valid after snapshot_write has returned 1. */
+/* Describes the finished file. Valid only after snapshot_write has returned 1. */
 const struct snapshot_info *snapshot_result(const struct snapshot *snapshot);
 
-/* Frees the snapshot in any state. snapshot_write must not be running, and the tree must still exist. This takes long
- * only if the file still has to be removed, because no snapshot_write has returned since the failure. Accepts NULL. */
+/* Frees the snapshot in any state. snapshot_write must not be running, and the tree must still exist. Blocks only if
+ * the incomplete file must still be removed, because no snapshot_write has run since the failure. Accepts NULL. */
 void snapshot_end(struct snapshot *snapshot);
 
-/* "snapshot-<20 digits>.rdb" */
+/* Formats "snapshot-<20 digits>.rdb". */
 void snapshot_name(uint64_t index, char name[LOG_NAME_BYTES]);
-/* False: the name is not a snapshot's. */
+/* Parses a snapshot's file name. Returns false for any other name. */
 bool snapshot_index_of(const char *name, uint64_t *ret_index);
 
-/* Loads a snapshot into a new tree. -EBADMSG and *ret_damage: the file is damaged; KV_VERSION: its format is newer;
- * -errno, -ENOMEM. `progress` may be NULL. */
+/* Loads a snapshot into a new tree. `progress` may be NULL. Returns -EBADMSG and fills *ret_corruption if the file is
+ * corrupt, KV_VERSION if its format is newer, -errno or -ENOMEM. */
 int snapshot_load(struct disk *disk, const char *name, struct log_progress *progress, struct tree **ret_tree,
-                  struct snapshot_info *ret_info, struct log_corruption *ret_damage);
+                  struct snapshot_info *ret_info, struct log_corruption *ret_corruption);
 
-/* Appends the notes that snapshot_put_notes has stored; does not read the rest of the file. Errors as from
+/* Appends the snapshot's metadata to `out`, without reading the rest of the file. Returns the same errors as
  * snapshot_load. */
-int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_damage);
+int snapshot_read_metadata(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_corruption);
 
-/* Reads a snapshot and checks everything that can be checked without a tree. Errors as from snapshot_load. */
+/* Verifies a snapshot as far as possible without building a tree. Returns the same errors as snapshot_load. */
 int snapshot_check(struct disk *disk, const char *name, struct log_progress *progress, struct snapshot_info *ret_info,
-                   struct log_corruption *ret_damage);
+                   struct log_corruption *ret_corruption);
 
-/* Does the same for a snapshot that comes piece by piece. NULL: no memory. */
+/* Creates a checker, which does the same as snapshot_check for a snapshot that arrives as a stream. Returns NULL if out
+ * of memory. */
 struct snapshot_checker *snapshot_checker_new(void);
-/* The next bytes. -EBADMSG, KV_VERSION, -ENOMEM. */
+/* Verifies the next bytes of the stream. Returns -EBADMSG, KV_VERSION or -ENOMEM on failure. */
 int snapshot_checker_put(struct snapshot_checker *checker, struct bytes bytes);
-/* That was all of it. -EBADMSG: the snapshot is not complete. `bytes` of the info is 0. */
+/* Ends the stream. Returns -EBADMSG if the snapshot is incomplete. ret_info->bytes is always 0. */
 int snapshot_checker_end(struct snapshot_checker *checker, struct snapshot_info *ret_info);
 /* Accepts NULL. */
 void snapshot_checker_free(struct snapshot_checker *checker);

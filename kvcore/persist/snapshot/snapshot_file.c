@@ -7,24 +7,24 @@
 
 enum {
     WRITE_BYTES = 1 << 20,     /* size of one write */
-    ALLOCATE_BYTES = 32 << 20, /* room on the disk is reserved in steps of this size */
-    GATHERED_BYTES = WRITE_BYTES + BLOCK_BYTES_MAX,
+    ALLOCATE_BYTES = 32 << 20, /* disk space is preallocated in steps of this size */
+    BUFFER_BYTES = WRITE_BYTES + BLOCK_BYTES_MAX,
 };
 
-static_assert(WRITE_BYTES % DISK_STREAM_BYTES == 0, "whole pieces are aligned");
+static_assert(WRITE_BYTES % DISK_STREAM_BYTES == 0, "full writes are aligned");
 
 int snapshot_file_init(struct snapshot_file *file, struct disk *disk, struct mem *mem,
                        const struct snapshot_header *header, uint64_t bytes_max)
 {
-    void *memory = mem_alloc(mem, GATHERED_BYTES + DISK_STREAM_BYTES);
+    void *memory = mem_alloc(mem, BUFFER_BYTES + DISK_STREAM_BYTES);
     if (!memory)
         return -ENOMEM;
     uintptr_t aligned = ((uintptr_t)memory + DISK_STREAM_BYTES - 1) & ~(uintptr_t)(DISK_STREAM_BYTES - 1);
-    *file = (struct snapshot_file){.disk = disk, .memory = memory, .gathered = (char *)aligned, .bytes_max = bytes_max};
+    *file = (struct snapshot_file){.disk = disk, .memory = memory, .buffer = (char *)aligned, .bytes_max = bytes_max};
     snapshot_name(header->index, file->name);
     snprintf(file->tmp_name, sizeof file->tmp_name, "%s.tmp", file->name);
-    snapshot_header_encode(header, file->gathered);
-    file->seed = snapshot_seed(file->gathered);
+    snapshot_header_encode(header, file->buffer);
+    file->seed = snapshot_seed(file->buffer);
     file->filled = SNAPSHOT_HEADER_BYTES;
     return 0;
 }
@@ -40,12 +40,12 @@ static int open_tmp(struct snapshot_file *file)
     if (file->file)
         return 0;
     int rc = disk_open(file->disk, file->tmp_name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE | DISK_STREAM, &file->file);
-    file->made = file->made || rc == 0;
+    file->tmp_exists = file->tmp_exists || rc == 0;
     return rc;
 }
 
-/* Writes the first `length` gathered bytes. */
-static int write_gathered(struct snapshot_file *file, size_t length)
+/* Writes the first `length` bytes of the buffer. */
+static int write_buffer(struct snapshot_file *file, size_t length)
 {
     int rc = open_tmp(file);
     if (rc == 0 && file->offset + length > file->allocated) {
@@ -53,42 +53,42 @@ static int write_gathered(struct snapshot_file *file, size_t length)
         more = more < ALLOCATE_BYTES ? more : ALLOCATE_BYTES;
         more = more > length ? more : length;
         rc = disk_allocate(file->file, file->offset, more);
-        if (rc == -ENOSPC || rc == -EDQUOT) { /* on a small disk reserve only what is needed now */
+        if (rc == -ENOSPC || rc == -EDQUOT) { /* on a nearly full disk, allocate only what this write needs */
             more = length;
             rc = disk_allocate(file->file, file->offset, more);
         }
         file->allocated = file->offset + more;
     }
     if (rc == 0)
-        rc = disk_write(file->file, file->offset, file->gathered, length);
+        rc = disk_write(file->file, file->offset, file->buffer, length);
     return rc;
 }
 
 int snapshot_file_put(struct snapshot_file *file, const struct block *block)
 {
-    char *at = file->gathered + file->filled;
-    const struct block_head head = {(uint32_t)block->length, file->number, block->kind};
+    char *at = file->buffer + file->filled;
+    const struct block_header head = {(uint32_t)block->length, file->number, block->kind};
     block_copy(block, at);
     block_seal(at, &head, file->seed);
     file->number++;
     file->filled += block->length;
     if (file->filled < WRITE_BYTES)
         return 0;
-    int rc = write_gathered(file, WRITE_BYTES);
+    int rc = write_buffer(file, WRITE_BYTES);
     if (rc < 0)
         return rc;
     file->offset += WRITE_BYTES;
     file->filled -= WRITE_BYTES;
-    memmove(file->gathered, file->gathered + WRITE_BYTES, file->filled);
+    memmove(file->buffer, file->buffer + WRITE_BYTES, file->filled);
     return 0;
 }
 
-/* Writes the remaining bytes, padded with zeros to a whole piece, and cuts the padding off again. */
+/* Writes the remaining bytes, padded with zeros to the alignment, and then truncates the padding. */
 static int write_end(struct snapshot_file *file)
 {
-    size_t whole = (file->filled + DISK_STREAM_BYTES - 1) & ~(size_t)(DISK_STREAM_BYTES - 1);
-    memset(file->gathered + file->filled, 0, whole - file->filled);
-    int rc = write_gathered(file, whole);
+    size_t padded = (file->filled + DISK_STREAM_BYTES - 1) & ~(size_t)(DISK_STREAM_BYTES - 1);
+    memset(file->buffer + file->filled, 0, padded - file->filled);
+    int rc = write_buffer(file, padded);
     return rc < 0 ? rc : disk_truncate(file->file, file->offset + file->filled);
 }
 
@@ -104,7 +104,7 @@ int snapshot_file_finish(struct snapshot_file *file)
     rc = disk_rename(file->disk, file->tmp_name, file->name);
     if (rc < 0)
         return rc;
-    file->made = false;
+    file->tmp_exists = false;
     return disk_sync_names(file->disk);
 }
 
@@ -112,7 +112,7 @@ void snapshot_file_abandon(struct snapshot_file *file)
 {
     disk_close(file->file);
     file->file = NULL;
-    if (file->made)
+    if (file->tmp_exists)
         disk_remove(file->disk, file->tmp_name);
-    file->made = false;
+    file->tmp_exists = false;
 }

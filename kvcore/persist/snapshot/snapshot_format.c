@@ -1,16 +1,4 @@
-/* THE HEADER                                   A BLOCK
- *
- *   0   8   "KVFSRDB\n"                          0   4   CRC-32C of all that follows, begun with the header's
- *   8   4   format version                       4   4   length of the whole block
- *   12  4   0                                    8   4   number
- *   16  8   epoch                                12  1   kind
- *   24  8   index of the last record in it       13  3   0
- *   32  8   time of that                         16      what the kind says
- *   40  8   hash seed of the directories
- *   48  8   nodes
- *   56  4   0
- *   60  4   CRC-32C of the 60 bytes before
- */
+/* See "Snapshot" in docs/reference/formats.md for the layout of the header and of blocks. */
 #include "kvcore/persist/snapshot/snapshot_format.h"
 
 #include "kvcore/base/code.h"
@@ -23,10 +11,10 @@
 
 static const char magic[8] = {'K', 'V', 'F', 'S', 'R', 'D', 'B', '\n'};
 
-enum { AT_VERSION = 8, AT_EPOCH = 16, AT_INDEX = 24, AT_TIME = 32, AT_SEED = 40, AT_NODES = 48, AT_CRC = 60 };
+enum { AT_VERSION = 8, AT_EPOCH = 16, AT_INDEX = 24, AT_TIME = 32, AT_SEED = 40, AT_INODES = 48, AT_CRC = 60 };
 enum { BLOCK_AT_LENGTH = 4, BLOCK_AT_NUMBER = 8, BLOCK_AT_KIND = 12 };
 
-static_assert(BLOCK_HEAD_BYTES + SLOTS_BYTES_MAX <= BLOCK_BYTES_MAX, "all slots fit in a block");
+static_assert(BLOCK_HEADER_BYTES + SLOTS_BYTES_MAX <= BLOCK_BYTES_MAX, "all slots fit in a block");
 
 void snapshot_name(uint64_t index, char name[LOG_NAME_BYTES])
 {
@@ -36,11 +24,11 @@ void snapshot_name(uint64_t index, char name[LOG_NAME_BYTES])
 bool snapshot_index_of(const char *name, uint64_t *ret_index)
 {
     uint64_t index;
-    char again[LOG_NAME_BYTES];
+    char canonical[LOG_NAME_BYTES];
     if (sscanf(name, "snapshot-%" SCNu64 ".rdb", &index) != 1)
         return false;
-    snapshot_name(index, again);
-    if (strcmp(name, again) != 0)
+    snapshot_name(index, canonical);
+    if (strcmp(name, canonical) != 0)
         return false;
     *ret_index = index;
     return true;
@@ -55,7 +43,7 @@ void snapshot_header_encode(const struct snapshot_header *header, char out[SNAPS
     put_u64(out + AT_INDEX, header->index);
     put_u64(out + AT_TIME, (uint64_t)header->time_ns);
     put_u64(out + AT_SEED, header->hash_seed);
-    put_u64(out + AT_NODES, header->nodes);
+    put_u64(out + AT_INODES, header->inodes);
     snapshot_header_seal(out);
 }
 
@@ -76,7 +64,7 @@ int snapshot_header_decode(struct bytes bytes, struct snapshot_header *ret_heade
     ret_header->index = get_u64(from + AT_INDEX);
     ret_header->time_ns = (int64_t)get_u64(from + AT_TIME);
     ret_header->hash_seed = get_u64(from + AT_SEED);
-    ret_header->nodes = get_u64(from + AT_NODES);
+    ret_header->inodes = get_u64(from + AT_INODES);
     *ret_seed = snapshot_seed(from);
     return 0;
 }
@@ -86,31 +74,31 @@ static uint32_t block_crc(const char *block, size_t length, uint32_t seed)
     return crc32c(seed, block + BLOCK_AT_LENGTH, length - BLOCK_AT_LENGTH);
 }
 
-void block_seal(char *block, const struct block_head *head, uint32_t seed)
+void block_seal(char *block, const struct block_header *head, uint32_t seed)
 {
-    memset(block, 0, BLOCK_HEAD_BYTES);
+    memset(block, 0, BLOCK_HEADER_BYTES);
     put_u32(block + BLOCK_AT_LENGTH, head->length);
     put_u32(block + BLOCK_AT_NUMBER, head->number);
     block[BLOCK_AT_KIND] = (char)head->kind;
     put_u32(block, block_crc(block, head->length, seed));
 }
 
-bool block_is_plausible(const char *head, struct block_head *ret_head)
+bool block_is_plausible(const char *head, struct block_header *ret_head)
 {
-    struct block_head read = {get_u32(head + BLOCK_AT_LENGTH), get_u32(head + BLOCK_AT_NUMBER), 0};
-    static const char zeros[BLOCK_HEAD_BYTES - BLOCK_AT_KIND - 1];
+    struct block_header read = {get_u32(head + BLOCK_AT_LENGTH), get_u32(head + BLOCK_AT_NUMBER), 0};
+    static const char zeros[BLOCK_HEADER_BYTES - BLOCK_AT_KIND - 1];
     read.kind = (enum block_kind)(uint8_t)head[BLOCK_AT_KIND];
-    if (read.length < BLOCK_HEAD_BYTES || read.length > BLOCK_BYTES_MAX || read.kind < BLOCK_SLOTS ||
-        read.kind > BLOCK_NOTES || memcmp(head + BLOCK_AT_KIND + 1, zeros, sizeof zeros) != 0)
+    if (read.length < BLOCK_HEADER_BYTES || read.length > BLOCK_BYTES_MAX || read.kind < BLOCK_SLOTS ||
+        read.kind > BLOCK_METADATA || memcmp(head + BLOCK_AT_KIND + 1, zeros, sizeof zeros) != 0)
         return false;
     *ret_head = read;
     return true;
 }
 
-int block_check(struct bytes bytes, uint32_t seed, struct block_head *ret_head)
+int block_check(struct bytes bytes, uint32_t seed, struct block_header *ret_head)
 {
-    struct block_head head;
-    if (bytes.len < BLOCK_HEAD_BYTES)
+    struct block_header head;
+    if (bytes.len < BLOCK_HEADER_BYTES)
         return -ENODATA;
     if (!block_is_plausible(bytes.data, &head))
         return -EBADMSG;
@@ -124,7 +112,7 @@ int block_check(struct bytes bytes, uint32_t seed, struct block_head *ret_head)
 
 void counts_encode(const struct snapshot_counts *counts, char out[COUNTS_BYTES])
 {
-    put_u64(out, counts->nodes);
+    put_u64(out, counts->inodes);
     put_u64(out + 8, counts->names);
     put_u64(out + 16, counts->chunks);
 }
@@ -134,59 +122,59 @@ void counts_decode(const char bytes[COUNTS_BYTES], struct snapshot_counts *ret_c
     *ret_counts = (struct snapshot_counts){get_u64(bytes), get_u64(bytes + 8), get_u64(bytes + 16)};
 }
 
-static bool has_given(uint64_t next_sequence, uint64_t origin) { return next_sequence > (origin ? origin : 1); }
+static bool has_issued_ids(uint64_t next_sequence, uint64_t origin) { return next_sequence > (origin ? origin : 1); }
 
 size_t slots_encode(const uint64_t next_sequence[SLOTS], uint64_t origin, uint64_t first_sequence, char *out)
 {
     uint64_t count = 0;
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        count += has_given(next_sequence[slot], origin);
+        count += has_issued_ids(next_sequence[slot], origin);
     char *at = put_varint(out, count);
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        if (has_given(next_sequence[slot], origin))
+        if (has_issued_ids(next_sequence[slot], origin))
             at = put_varint(put_varint(at, slot), next_sequence[slot] - origin);
     at = put_varint(put_varint(at, origin), first_sequence - origin);
     return (size_t)(at - out);
 }
 
-/* What stands behind the slots. Version 2 ended there, version 3 behind the origin. */
-struct beginning {
+/* The fields after the list of slots. Version 2 has neither number, and version 3 has only the first. */
+struct slots_trailer {
     uint64_t origin, first_sequence;
     bool bad;
 };
 
-static struct beginning take_beginning(struct decode decode)
+static struct slots_trailer decode_trailer(struct decode decode)
 {
-    struct beginning beginning = {0};
+    struct slots_trailer trailer = {0};
     for (uint64_t count = decode_varint_to(&decode, SLOTS); count && !decode.bad; count--) {
         decode_varint(&decode);
         decode_varint(&decode);
     }
     if (decode.at < decode.end)
-        beginning.origin = decode_varint_to(&decode, ID_SEQUENCE_MAX);
-    beginning.first_sequence = beginning.origin;
+        trailer.origin = decode_varint_to(&decode, ID_SEQUENCE_MAX);
+    trailer.first_sequence = trailer.origin;
     if (decode.at < decode.end)
-        beginning.first_sequence += decode_varint_to(&decode, ID_SEQUENCE_MAX - beginning.origin);
-    beginning.bad = decode.bad || decode.at != decode.end;
-    return beginning;
+        trailer.first_sequence += decode_varint_to(&decode, ID_SEQUENCE_MAX - trailer.origin);
+    trailer.bad = decode.bad || decode.at != decode.end;
+    return trailer;
 }
 
 int slots_decode(struct bytes bytes, struct tree *tree)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
-    struct beginning beginning = take_beginning(decode);
+    struct slots_trailer trailer = decode_trailer(decode);
     uint64_t count = decode_varint_to(&decode, SLOTS);
     for (; count && !decode.bad; count--) {
         uint64_t slot = decode_varint_to(&decode, SLOTS - 1);
-        uint64_t given = decode_varint_to(&decode, ID_SEQUENCE_MAX + 1 - beginning.origin);
-        if (given == 0)
+        uint64_t issued = decode_varint_to(&decode, ID_SEQUENCE_MAX + 1 - trailer.origin);
+        if (issued == 0)
             decode.bad = true;
         if (tree)
-            tree->slots[slot].next_sequence = beginning.origin + given;
+            tree->slots[slot].next_sequence = trailer.origin + issued;
     }
     if (tree) {
-        tree_set_base_sequence(tree, beginning.origin);
-        tree_skip_ids(tree, beginning.first_sequence);
+        tree_set_base_sequence(tree, trailer.origin);
+        tree_skip_ids(tree, trailer.first_sequence);
     }
-    return decode.bad || beginning.bad ? -EBADMSG : 0;
+    return decode.bad || trailer.bad ? -EBADMSG : 0;
 }

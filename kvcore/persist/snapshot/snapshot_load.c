@@ -7,126 +7,128 @@
 
 #include <stdlib.h>
 
-static int wrong(struct load *load, const char *why)
+static int fail_invalid(struct snapshot_loader *loader, const char *reason)
 {
-    load->wrong = why;
+    loader->reason = reason;
     return -EBADMSG;
 }
 
-static int judged(struct load *load, int rc) { return rc == -EBADMSG ? wrong(load, load->build->error) : rc; }
+static int forward_error(struct snapshot_loader *loader, int rc)
+{
+    return rc == -EBADMSG ? fail_invalid(loader, loader->build->error) : rc;
+}
 
-static int load_names(struct load *load, struct decode *decode, uint64_t count)
+static int load_names(struct snapshot_loader *loader, struct decode *decode, uint64_t count)
 {
     uint64_t dir;
     struct bytes name;
     int rc = 0;
     for (; count && rc == 0 && !decode->bad; count--) {
-        image_get_name(decode, &dir, &name);
-        load->counts.names++;
-        if (load->build && !decode->bad)
-            rc = tree_loader_add_name(load->build, dir, name);
+        inode_codec_get_name(decode, &dir, &name);
+        loader->counts.names++;
+        if (loader->build && !decode->bad)
+            rc = tree_loader_add_name(loader->build, dir, name);
     }
-    return judged(load, rc);
+    return forward_error(loader, rc);
 }
 
-static int load_xattrs(struct load *load, struct decode *decode)
+static int load_xattrs(struct snapshot_loader *loader, struct decode *decode)
 {
     struct bytes name, value;
     int rc = 0;
-    uint64_t count = image_get_count(decode, XATTR_TOTAL_BYTES_MAX);
+    uint64_t count = inode_codec_get_count(decode, XATTR_TOTAL_BYTES_MAX);
     for (; count && rc == 0 && !decode->bad; count--) {
-        image_get_xattr(decode, &name, &value);
-        if (load->build && !decode->bad)
-            rc = tree_loader_add_xattr(load->build, name, value);
+        inode_codec_get_xattr(decode, &name, &value);
+        if (loader->build && !decode->bad)
+            rc = tree_loader_add_xattr(loader->build, name, value);
     }
-    return judged(load, rc);
+    return forward_error(loader, rc);
 }
 
-static int load_node(struct load *load, struct decode *decode, struct image_base *base)
+static int load_inode(struct snapshot_loader *loader, struct decode *decode, struct inode_codec_base *base)
 {
-    struct inode_record image;
-    image_get_node(decode, base, &image);
+    struct inode_record record;
+    inode_codec_get(decode, base, &record);
     if (decode->bad)
         return 0;
-    load->counts.nodes++;
-    int rc = load->build ? judged(load, tree_loader_add_inode(load->build, &image)) : 0;
-    if (image.name_count == 1)
-        load->counts.names++;
+    loader->counts.inodes++;
+    int rc = loader->build ? forward_error(loader, tree_loader_add_inode(loader->build, &record)) : 0;
+    if (record.name_count == 1)
+        loader->counts.names++;
     else if (rc == 0)
-        rc = load_names(load, decode, image.name_count < IMAGE_NAMES_MAX ? image.name_count : IMAGE_NAMES_MAX);
-    return rc == 0 && image.has_xattrs ? load_xattrs(load, decode) : rc;
+        rc = load_names(loader, decode, record.name_count < CODEC_NAMES_MAX ? record.name_count : CODEC_NAMES_MAX);
+    return rc == 0 && record.has_xattrs ? load_xattrs(loader, decode) : rc;
 }
 
-static int load_chunk(struct load *load, struct decode *decode)
+static int load_chunk(struct snapshot_loader *loader, struct decode *decode)
 {
-    struct image_chunk chunk;
-    image_get_chunk(decode, &chunk);
-    load->counts.chunks++;
-    if (!load->build || decode->bad)
+    struct chunk_record chunk;
+    inode_codec_get_chunk(decode, &chunk);
+    loader->counts.chunks++;
+    if (!loader->build || decode->bad)
         return 0;
-    return judged(load, tree_loader_add_chunk(load->build, chunk.id, chunk.number, chunk.data));
+    return forward_error(loader, tree_loader_add_chunk(loader->build, chunk.id, chunk.number, chunk.data));
 }
 
-int load_nodes(struct load *load, struct bytes payload)
+int snapshot_load_inodes(struct snapshot_loader *loader, struct bytes payload)
 {
     struct decode decode = {payload.data, payload.data + payload.len, false};
-    struct image_base base = {0};
+    struct inode_codec_base base = {0};
     unsigned kind;
     int rc = 0;
-    while (rc == 0 && (kind = image_get_kind(&decode))) {
-        if (kind == IMAGE_NODE)
-            rc = load_node(load, &decode, &base);
-        else if (kind == IMAGE_NAMES)
-            rc = load_names(load, &decode, image_get_count(&decode, IMAGE_NAMES_MAX));
+    while (rc == 0 && (kind = inode_codec_get_kind(&decode))) {
+        if (kind == CODEC_INODE)
+            rc = load_inode(loader, &decode, &base);
+        else if (kind == CODEC_NAMES)
+            rc = load_names(loader, &decode, inode_codec_get_count(&decode, CODEC_NAMES_MAX));
         else
-            rc = load_chunk(load, &decode);
+            rc = load_chunk(loader, &decode);
     }
-    return rc == 0 && decode.bad ? wrong(load, "what stands in this block is none of what belongs there") : rc;
+    return rc == 0 && decode.bad ? fail_invalid(loader, "the block contains an invalid inode record") : rc;
 }
 
-int load_counts(struct load *load, struct bytes payload)
+int snapshot_load_counts(struct snapshot_loader *loader, struct bytes payload)
 {
     struct snapshot_counts counts;
     if (payload.len != COUNTS_BYTES)
-        return wrong(load, "the last block has a length that it cannot have");
+        return fail_invalid(loader, "the end block has an invalid length");
     counts_decode(payload.data, &counts);
-    if (counts.nodes != load->counts.nodes || counts.names != load->counts.names ||
-        counts.chunks != load->counts.chunks)
-        return wrong(load, "there are more or fewer nodes, names or chunks than the last block says");
-    return load->build ? judged(load, tree_loader_end(load->build)) : 0;
+    if (counts.inodes != loader->counts.inodes || counts.names != loader->counts.names ||
+        counts.chunks != loader->counts.chunks)
+        return fail_invalid(loader, "the number of inodes, names or chunks does not match the end block");
+    return loader->build ? forward_error(loader, tree_loader_end(loader->build)) : 0;
 }
 
-static int load_block(struct load *load, struct tree *tree, enum block_kind kind, struct bytes payload)
+static int load_block(struct snapshot_loader *loader, struct tree *tree, enum block_kind kind, struct bytes payload)
 {
     switch (kind) {
     case BLOCK_SLOTS:
-        return slots_decode(payload, tree) < 0 ? wrong(load, "the slots' sequences are none") : 0;
-    case BLOCK_NODES:
-        return load_nodes(load, payload);
+        return slots_decode(payload, tree) < 0 ? fail_invalid(loader, "the id counters of the slots are invalid") : 0;
+    case BLOCK_INODES:
+        return snapshot_load_inodes(loader, payload);
     case BLOCK_END:
-        return load_counts(load, payload);
-    case BLOCK_NOTES:
-        return 0; /* snapshot_notes reads these */
+        return snapshot_load_counts(loader, payload);
+    case BLOCK_METADATA:
+        return 0; /* read by snapshot_read_metadata */
     }
     return -EBADMSG;
 }
 
-/* Loads all blocks. */
-static int load_blocks(struct load *load, struct tree *tree, struct snapshot_reader *reader,
+static int load_blocks(struct snapshot_loader *loader, struct tree *tree, struct snapshot_reader *reader,
                        struct log_progress *progress)
 {
-    struct block_head head;
+    struct block_header head;
     struct bytes payload;
-    size_t ahead = 0; /* up to this size memory was requested for the tree */
+    size_t prefaulted = 0; /* the tree's memory has been requested in advance up to this size */
     int rc;
     while ((rc = snapshot_reader_next(reader, &head, &payload)) > 0) {
-        if (tree && tree->mem.used >= ahead) {
+        if (tree && tree->mem.used >= prefaulted) {
             mem_ahead();
-            ahead = tree->mem.used + MEM_AHEAD_BYTES;
+            prefaulted = tree->mem.used + MEM_AHEAD_BYTES;
         }
-        rc = load_block(load, tree, head.kind, payload);
+        rc = load_block(loader, tree, head.kind, payload);
         if (rc == -EBADMSG)
-            return snapshot_reader_refuse(reader, load->wrong);
+            return snapshot_reader_reject(reader, loader->reason);
         if (rc < 0)
             return rc;
         if (progress)
@@ -135,28 +137,28 @@ static int load_blocks(struct load *load, struct tree *tree, struct snapshot_rea
     return rc;
 }
 
-static struct snapshot_info info_of(const struct snapshot_reader *reader, const struct load *load)
+static struct snapshot_info info_of(const struct snapshot_reader *reader, const struct snapshot_loader *loader)
 {
     const struct snapshot_header *header = &reader->header;
-    return (struct snapshot_info){header->epoch, header->index, header->time_ns, load->counts.nodes, reader->size};
+    return (struct snapshot_info){header->epoch, header->index, header->time_ns, loader->counts.inodes, reader->size};
 }
 
 int snapshot_load(struct disk *disk, const char *name, struct log_progress *progress, struct tree **ret_tree,
-                  struct snapshot_info *ret_info, struct log_corruption *ret_damage)
+                  struct snapshot_info *ret_info, struct log_corruption *ret_corruption)
 {
     struct snapshot_reader reader;
     struct tree_loader build = {0};
-    struct load load = {.build = &build};
-    int rc = snapshot_reader_open(&reader, disk, name, ret_damage);
+    struct snapshot_loader loader = {.build = &build};
+    int rc = snapshot_reader_open(&reader, disk, name, ret_corruption);
     if (rc < 0)
         return rc;
     struct tree *tree = tree_new(reader.header.hash_seed, 0, 0, 0, 0);
     rc = tree ? tree_loader_begin(&build, tree) : -ENOMEM;
     if (rc == 0)
-        rc = load_blocks(&load, tree, &reader, progress);
+        rc = load_blocks(&loader, tree, &reader, progress);
     tree_loader_close(&build);
     if (rc == 0) {
-        *ret_info = info_of(&reader, &load);
+        *ret_info = info_of(&reader, &loader);
         *ret_tree = tree;
     } else {
         tree_free(tree);
@@ -165,18 +167,18 @@ int snapshot_load(struct disk *disk, const char *name, struct log_progress *prog
     return rc;
 }
 
-int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_damage)
+int snapshot_read_metadata(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_corruption)
 {
     struct snapshot_reader reader;
-    struct block_head head = {.kind = BLOCK_SLOTS};
+    struct block_header head = {.kind = BLOCK_SLOTS};
     struct bytes payload;
-    int rc = snapshot_reader_open(&reader, disk, name, ret_damage);
+    int rc = snapshot_reader_open(&reader, disk, name, ret_corruption);
     if (rc < 0)
         return rc;
     while ((rc = snapshot_reader_next(&reader, &head, &payload)) > 0) {
-        if (head.kind != BLOCK_SLOTS && head.kind != BLOCK_NOTES)
+        if (head.kind != BLOCK_SLOTS && head.kind != BLOCK_METADATA)
             break;
-        rc = head.kind == BLOCK_NOTES ? buf_append(out, payload.data, payload.len) : 0;
+        rc = head.kind == BLOCK_METADATA ? buf_append(out, payload.data, payload.len) : 0;
         if (rc < 0)
             break;
     }
@@ -185,30 +187,30 @@ int snapshot_notes(struct disk *disk, const char *name, struct buf *out, struct 
 }
 
 int snapshot_check(struct disk *disk, const char *name, struct log_progress *progress, struct snapshot_info *ret_info,
-                   struct log_corruption *ret_damage)
+                   struct log_corruption *ret_corruption)
 {
     struct snapshot_reader reader;
-    struct load load = {0};
-    int rc = snapshot_reader_open(&reader, disk, name, ret_damage);
+    struct snapshot_loader loader = {0};
+    int rc = snapshot_reader_open(&reader, disk, name, ret_corruption);
     if (rc < 0)
         return rc;
-    rc = load_blocks(&load, NULL, &reader, progress);
+    rc = load_blocks(&loader, NULL, &reader, progress);
     if (rc == 0)
-        *ret_info = info_of(&reader, &load);
+        *ret_info = info_of(&reader, &loader);
     snapshot_reader_close(&reader);
     return rc;
 }
 
 struct snapshot_checker {
     struct snapshot_reader reader;
-    struct load load;
-    struct log_corruption damage;
+    struct snapshot_loader loader;
+    struct log_corruption corruption;
 };
 
 struct snapshot_checker *snapshot_checker_new(void)
 {
     struct snapshot_checker *checker = calloc(1, sizeof *checker);
-    if (checker && snapshot_reader_begin(&checker->reader, &checker->damage) == 0)
+    if (checker && snapshot_reader_begin(&checker->reader, &checker->corruption) == 0)
         return checker;
     free(checker);
     return NULL;
@@ -224,16 +226,16 @@ void snapshot_checker_free(struct snapshot_checker *checker)
 
 int snapshot_checker_put(struct snapshot_checker *checker, struct bytes bytes)
 {
-    struct block_head head;
+    struct block_header head;
     struct bytes payload;
     int rc = 0;
     while (rc >= 0 && bytes.len) {
         size_t len = snapshot_reader_put(&checker->reader, bytes);
         bytes = bytes_make(bytes.data + len, bytes.len - len);
-        while ((rc = snapshot_reader_look(&checker->reader)) > 0) {
+        while ((rc = snapshot_reader_poll(&checker->reader)) > 0) {
             rc = snapshot_reader_next(&checker->reader, &head, &payload);
             if (rc > 0)
-                rc = load_block(&checker->load, NULL, head.kind, payload);
+                rc = load_block(&checker->loader, NULL, head.kind, payload);
             if (rc < 0)
                 break;
         }
@@ -245,6 +247,6 @@ int snapshot_checker_end(struct snapshot_checker *checker, struct snapshot_info 
 {
     if (!checker->reader.ended)
         return -EBADMSG;
-    *ret_info = info_of(&checker->reader, &checker->load);
+    *ret_info = info_of(&checker->reader, &checker->loader);
     return 0;
 }

@@ -1,20 +1,20 @@
-/* Decodes the blocks of a snapshot, and passes their contents to a build (kvcore/tree/mutate/tree_loader.h) or only
- * checks them. */
+/* Decodes the blocks of a snapshot, and either passes their contents to a tree loader or only validates them. */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_LOAD_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_LOAD_H
 
 #include "kvcore/persist/snapshot/snapshot_format.h"
 #include "kvcore/tree/mutate/tree_loader.h"
 
-struct load {
-    struct tree_loader *build; /* NULL: only check */
+struct snapshot_loader {
+    struct tree_loader *build; /* NULL to validate only */
     struct snapshot_counts counts;
-    const char *wrong; /* static */
+    const char *reason; /* why the snapshot is invalid; a static string */
 };
 
-/* Takes the payload of a BLOCK_NODES. -EBADMSG and `wrong`; -ENOMEM. */
-int load_nodes(struct load *load, struct bytes payload);
-/* Takes the payload of the BLOCK_END, and compares its counts with what was loaded. -EBADMSG and `wrong`. */
-int load_counts(struct load *load, struct bytes payload);
+/* Decodes the payload of a BLOCK_INODES. Returns -EBADMSG and sets `reason` if it is invalid, or -ENOMEM. */
+int snapshot_load_inodes(struct snapshot_loader *loader, struct bytes payload);
+/* Compares the totals in the payload of BLOCK_END with what was loaded, and completes the tree. Returns -EBADMSG and
+ * sets `reason` if the snapshot is invalid. */
+int snapshot_load_counts(struct snapshot_loader *loader, struct bytes payload);
 
 #endif

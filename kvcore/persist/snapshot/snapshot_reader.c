@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* READ_BYTES is small enough that the bytes are still in the processor's cache when they are decoded. */
+/* READ_BYTES is small enough that the data is still in the CPU cache when it is decoded. */
 enum { BUFFER_BYTES = 2 * BLOCK_BYTES_MAX, READ_BYTES = 256 << 10 };
 
-/* Reads more of the file, so that the buffer has as much as possible behind `at`. */
+/* Discards the consumed bytes, and reads more of the file into the buffer. */
 static int fill(struct snapshot_reader *reader)
 {
     reader->filled -= reader->at;
@@ -27,33 +27,34 @@ static int fill(struct snapshot_reader *reader)
     return 0;
 }
 
-static struct bytes ahead(const struct snapshot_reader *reader)
+static struct bytes unread(const struct snapshot_reader *reader)
 {
     return bytes_make(reader->buffer + reader->at, reader->filled - reader->at);
 }
 
-/* Offset of the next valid block of this snapshot in bytes that may be damaged; their length: there is none. */
-static size_t find_block(const struct snapshot_reader *reader, struct bytes bytes, struct block_head *ret_head)
+/* Returns the offset of the next valid block of this snapshot in possibly corrupt bytes, or bytes.len if there is
+ * none. */
+static size_t find_block(const struct snapshot_reader *reader, struct bytes bytes, struct block_header *ret_head)
 {
     size_t at = 0;
-    for (; at + BLOCK_HEAD_BYTES <= bytes.len; at++)
+    for (; at + BLOCK_HEADER_BYTES <= bytes.len; at++)
         if (block_is_plausible(bytes.data + at, ret_head) && ret_head->number >= reader->number &&
             block_check(bytes_make(bytes.data + at, bytes.len - at), reader->seed, ret_head) == 0)
             return at;
     return bytes.len;
 }
 
-/* The number of valid blocks behind the damage. */
-static uint64_t count_beyond(struct snapshot_reader *reader)
+/* Counts the valid blocks after the corruption. */
+static uint64_t count_valid_blocks(struct snapshot_reader *reader)
 {
     uint64_t count = 0;
-    struct block_head head;
-    while (fill(reader) == 0 && reader->filled >= BLOCK_HEAD_BYTES) {
-        size_t skip = find_block(reader, ahead(reader), &head);
+    struct block_header head;
+    while (fill(reader) == 0 && reader->filled >= BLOCK_HEADER_BYTES) {
+        size_t skip = find_block(reader, unread(reader), &head);
         if (skip < reader->filled) {
             count++;
             skip += head.length;
-        } else { /* a block may begin in the last bytes */
+        } else { /* a block may start in the last bytes, so keep them */
             skip = reader->filled > BLOCK_BYTES_MAX ? reader->filled - BLOCK_BYTES_MAX : reader->filled;
         }
         reader->at = skip;
@@ -61,13 +62,13 @@ static uint64_t count_beyond(struct snapshot_reader *reader)
     return count;
 }
 
-static int damaged(struct snapshot_reader *reader, uint64_t offset, const char *why)
+static int report_corruption(struct snapshot_reader *reader, uint64_t offset, const char *reason)
 {
-    reader->damage->offset = offset;
-    snprintf(reader->damage->text, sizeof reader->damage->text, "%s", why);
-    reader->damage->valid_after = 0;
+    reader->corruption->offset = offset;
+    snprintf(reader->corruption->text, sizeof reader->corruption->text, "%s", reason);
+    reader->corruption->valid_after = 0;
     if (reader->seed)
-        reader->damage->valid_after = count_beyond(reader);
+        reader->corruption->valid_after = count_valid_blocks(reader);
     return -EBADMSG;
 }
 
@@ -76,21 +77,21 @@ static int read_header(struct snapshot_reader *reader)
     int rc = fill(reader);
     if (rc < 0)
         return rc;
-    rc = snapshot_header_decode(ahead(reader), &reader->header, &reader->seed);
+    rc = snapshot_header_decode(unread(reader), &reader->header, &reader->seed);
     if (rc == -ENODATA)
-        return damaged(reader, 0, "the file ends within its header");
+        return report_corruption(reader, 0, "the file ends inside its header");
     if (rc == -EBADMSG)
-        return damaged(reader, 0, "the header is not that of a snapshot, or its checksum is wrong");
+        return report_corruption(reader, 0, "the header has a wrong magic number or checksum");
     reader->at = SNAPSHOT_HEADER_BYTES;
-    reader->begun = rc == 0;
+    reader->has_header = rc == 0;
     return rc;
 }
 
 int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, const char *name,
-                         struct log_corruption *ret_damage)
+                         struct log_corruption *ret_corruption)
 {
-    *reader = (struct snapshot_reader){.damage = ret_damage};
-    snprintf(ret_damage->file, sizeof ret_damage->file, "%s", name);
+    *reader = (struct snapshot_reader){.corruption = ret_corruption};
+    snprintf(ret_corruption->file, sizeof ret_corruption->file, "%s", name);
     reader->buffer = malloc(BUFFER_BYTES);
     if (!reader->buffer)
         return -ENOMEM;
@@ -104,9 +105,9 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, cons
     return rc;
 }
 
-int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_damage)
+int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_corruption)
 {
-    *reader = (struct snapshot_reader){.damage = ret_damage, .buffer = malloc(BUFFER_BYTES)};
+    *reader = (struct snapshot_reader){.corruption = ret_corruption, .buffer = malloc(BUFFER_BYTES)};
     return reader->buffer ? 0 : -ENOMEM;
 }
 
@@ -119,15 +120,15 @@ size_t snapshot_reader_put(struct snapshot_reader *reader, struct bytes bytes)
     return len;
 }
 
-int snapshot_reader_look(struct snapshot_reader *reader)
+int snapshot_reader_poll(struct snapshot_reader *reader)
 {
-    struct block_head head;
-    if (!reader->begun) {
-        int rc = ahead(reader).len < SNAPSHOT_HEADER_BYTES ? 0 : read_header(reader);
-        if (rc < 0 || !reader->begun)
+    struct block_header head;
+    if (!reader->has_header) {
+        int rc = unread(reader).len < SNAPSHOT_HEADER_BYTES ? 0 : read_header(reader);
+        if (rc < 0 || !reader->has_header)
             return rc;
     }
-    return reader->ended ? ahead(reader).len > 0 : block_check(ahead(reader), reader->seed, &head) != -ENODATA;
+    return reader->ended ? unread(reader).len > 0 : block_check(unread(reader), reader->seed, &head) != -ENODATA;
 }
 
 void snapshot_reader_close(struct snapshot_reader *reader)
@@ -143,36 +144,36 @@ static int check_end(struct snapshot_reader *reader)
     if (rc < 0)
         return rc;
     return reader->filled > reader->at
-               ? damaged(reader, reader->offset + reader->at, "the file goes on behind its last block")
+               ? report_corruption(reader, reader->offset + reader->at, "there is data after the end block")
                : 0;
 }
 
-int snapshot_reader_next(struct snapshot_reader *reader, struct block_head *ret_head, struct bytes *ret_payload)
+int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_head, struct bytes *ret_payload)
 {
     if (reader->ended)
         return check_end(reader);
-    struct block_head head;
+    struct block_header head;
     int rc;
-    while ((rc = block_check(ahead(reader), reader->seed, &head)) == -ENODATA) {
-        size_t before = ahead(reader).len;
+    while ((rc = block_check(unread(reader), reader->seed, &head)) == -ENODATA) {
+        size_t before = unread(reader).len;
         rc = fill(reader);
         if (rc < 0)
             return rc;
-        if (ahead(reader).len == before) {
+        if (unread(reader).len == before) {
             rc = -ENODATA;
             break;
         }
     }
     reader->current = reader->offset + reader->at;
     if (rc == -ENODATA)
-        return damaged(reader, reader->current,
-                       ahead(reader).len ? "the file ends within this block, or the block's length is wrong"
-                                         : "the file ends before its last block");
+        return report_corruption(reader, reader->current,
+                                 unread(reader).len ? "the file ends inside this block, or the block's length is wrong"
+                                                    : "the file ends before its end block");
     if (rc == -EBADMSG)
-        return damaged(reader, reader->current, "the checksum of this block is wrong");
+        return report_corruption(reader, reader->current, "the block has a wrong checksum");
     if (head.number != reader->number || (head.kind == BLOCK_SLOTS) != (head.number == 0))
-        return damaged(reader, reader->current, "this block is not the one that belongs here");
-    *ret_payload = bytes_make(ahead(reader).data + BLOCK_HEAD_BYTES, head.length - BLOCK_HEAD_BYTES);
+        return report_corruption(reader, reader->current, "the block is out of sequence");
+    *ret_payload = bytes_make(unread(reader).data + BLOCK_HEADER_BYTES, head.length - BLOCK_HEADER_BYTES);
     *ret_head = head;
     reader->at += head.length;
     reader->number++;
@@ -180,7 +181,7 @@ int snapshot_reader_next(struct snapshot_reader *reader, struct block_head *ret_
     return 1;
 }
 
-int snapshot_reader_refuse(struct snapshot_reader *reader, const char *why)
+int snapshot_reader_reject(struct snapshot_reader *reader, const char *reason)
 {
-    return damaged(reader, reader->current, why);
+    return report_corruption(reader, reader->current, reason);
 }

@@ -1,6 +1,7 @@
-/* Reads a snapshot file block by block. Checks each block before it is returned, and reports damage.
+/* Reads a snapshot block by block, from a file or a stream. Verifies each block before returning it, and describes any
+ * corruption.
  *
- * Memory: two blocks. The kernel reads ahead (DISK_STREAM).
+ * The buffer holds two blocks of the maximum size. Readahead is left to the kernel (DISK_STREAM).
  */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_READER_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_READER_H
@@ -11,35 +12,36 @@
 struct snapshot_reader {
     struct disk_file *file;
     struct snapshot_header header;
-    struct log_corruption *damage;
-    uint64_t size;    /* of the file */
-    uint64_t offset;  /* offset in the file of the start of `buffer` */
-    uint64_t current; /* offset of the block returned last */
+    struct log_corruption *corruption;
+    uint64_t size;    /* file size */
+    uint64_t offset;  /* file offset of the start of `buffer` */
+    uint64_t current; /* file offset of the most recently returned block */
     char *buffer;
     size_t at, filled;
     uint32_t seed, number;
-    bool begun, ended; /* the header was read, the last block was returned */
+    bool has_header, ended; /* `ended`: the end block has been returned */
 };
 
-/* Opens a snapshot and reads its header. -EBADMSG and *ret_damage, which the reader uses until it is closed;
- * KV_VERSION; -errno, -ENOMEM. */
+/* Opens a snapshot and reads its header. The reader borrows *ret_corruption until it is closed, and fills it whenever
+ * it returns -EBADMSG. Also returns KV_VERSION, -errno or -ENOMEM. */
 int snapshot_reader_open(struct snapshot_reader *reader, struct disk *disk, const char *name,
-                         struct log_corruption *ret_damage);
+                         struct log_corruption *ret_corruption);
 void snapshot_reader_close(struct snapshot_reader *reader);
 
-/* Instead of snapshot_reader_open, for a snapshot that comes piece by piece. -ENOMEM. */
-int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_damage);
-/* Takes bytes from the front of these. Returns how many: none only if snapshot_reader_look would return 1. */
+/* Like snapshot_reader_open, but for a stream that the caller supplies with snapshot_reader_put. Returns -ENOMEM on
+ * failure. */
+int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption *ret_corruption);
+/* Buffers a prefix of `bytes`, and returns its length. Returns 0 only if snapshot_reader_poll would return 1. */
 size_t snapshot_reader_put(struct snapshot_reader *reader, struct bytes bytes);
-/* 1: call snapshot_reader_next, which has a whole block, or damage to tell; 0: put more first. Errors of the header as
- * from snapshot_reader_open. */
-int snapshot_reader_look(struct snapshot_reader *reader);
+/* Returns 1 if snapshot_reader_next has a complete block or corruption to report, and 0 if more input is needed.
+ * Returns the errors of snapshot_reader_open for an invalid header. */
+int snapshot_reader_poll(struct snapshot_reader *reader);
 
-/* The next block. 1 and its payload, borrowed until the next call; 0: the final block was returned before, and the file
- * ends behind it. -EBADMSG and the damage; -errno. */
-int snapshot_reader_next(struct snapshot_reader *reader, struct block_head *ret_head, struct bytes *ret_payload);
+/* Reads the next block. Returns 1 and its payload, which is valid until the next call, or 0 if the file ends after the
+ * end block. Returns -EBADMSG for corruption, or -errno. */
+int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_head, struct bytes *ret_payload);
 
-/* Reports that the block returned last is invalid although its checksum is right. Returns -EBADMSG. */
-int snapshot_reader_refuse(struct snapshot_reader *reader, const char *why);
+/* Reports that the most recently returned block has invalid contents despite a valid checksum. Returns -EBADMSG. */
+int snapshot_reader_reject(struct snapshot_reader *reader, const char *reason);
 
 #endif

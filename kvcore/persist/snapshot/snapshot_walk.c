@@ -3,37 +3,37 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 
-/* Nodes are scattered in memory. So AHEAD nodes are looked up, and begin to be loaded into the cache, before the first
- * of them is read. SKIP_BYTES is what skipping a node counts towards a slice. */
-enum { AHEAD = 16, SKIP_BYTES = 16 };
+/* Inodes are scattered in memory, so the walk looks up and prefetches PREFETCH_COUNT of them before reading the first.
+ * SKIP_BYTES is the cost that visiting an inode adds to a slice, even if nothing is encoded. */
+enum { PREFETCH_COUNT = 16, SKIP_BYTES = 16 };
 
-/* --- saving --- */
+/* --- copy on write --- */
 
-/* Adds the whole value if it is short; the walk adds longer ones later. */
-static int put_short_value(struct walk *walk, const struct inode *node)
+/* Adds the value if it is a single block. Chunked values are added later by the walk. */
+static int put_short_value(struct snapshot_walk *walk, const struct inode *inode)
 {
-    const struct rope *rope = &inode_ext(node)->rope;
-    return !rope->chunked && rope->block ? blocks_put_chunk(walk->blocks, node->id, 0, rope->block) : 0;
+    const struct rope *rope = &inode_ext(inode)->rope;
+    return !rope->chunked && rope->block ? block_queue_put_chunk(walk->blocks, inode->id, 0, rope->block) : 0;
 }
 
-static bool has_rope(const struct inode *node) { return node->flags & INODE_ROPE; }
-static bool has_long_value(const struct inode *node) { return has_rope(node) && inode_ext(node)->rope.chunked; }
+static bool has_rope(const struct inode *inode) { return inode->flags & INODE_ROPE; }
+static bool has_long_value(const struct inode *inode) { return has_rope(inode) && inode_ext(inode)->rope.chunked; }
 
-static int put_node(struct walk *walk, const struct inode *node)
+static int put_inode(struct snapshot_walk *walk, const struct inode *inode)
 {
-    int rc = blocks_put_node(walk->blocks, node);
-    return rc == 0 && has_rope(node) ? put_short_value(walk, node) : rc;
+    int rc = block_queue_put_inode(walk->blocks, inode);
+    return rc == 0 && has_rope(inode) ? put_short_value(walk, inode) : rc;
 }
 
-/* Keeps a value as it is now, from chunk `number` on. */
-static int keep_value(struct walk *walk, const struct inode *node, uint64_t number)
+/* Retains the current contents of a value, starting at chunk `number`. */
+static int keep_value(struct snapshot_walk *walk, const struct inode *inode, uint64_t number)
 {
     struct mem *mem = walk->blocks->mem;
-    const struct rope *rope = &inode_ext(node)->rope;
+    const struct rope *rope = &inode_ext(inode)->rope;
     struct kept_value *kept = mem_calloc(mem, sizeof *kept);
     if (!kept)
         return -ENOMEM;
-    kept->id = node->id;
+    kept->id = inode->id;
     kept->number = number;
     int rc = rope_share_part(rope, mem, number * CHUNK_BYTES, rope->size, &kept->rope);
     if (rc < 0) {
@@ -46,7 +46,7 @@ static int keep_value(struct walk *walk, const struct inode *node, uint64_t numb
     return 0;
 }
 
-static void drop_kept(struct walk *walk)
+static void drop_kept(struct snapshot_walk *walk)
 {
     struct kept_value *kept = walk->kept;
     walk->kept = kept->next;
@@ -55,98 +55,99 @@ static void drop_kept(struct walk *walk)
     mem_free(walk->blocks->mem, kept);
 }
 
-static bool is_behind(const struct walk *walk, uint64_t id)
+static bool is_visited(const struct snapshot_walk *walk, uint64_t id)
 {
     return id_slot(id) != walk->slot ? id_slot(id) < walk->slot : id_sequence(id) < walk->sequence;
 }
 
-static bool is_newborn(const struct walk *walk, uint64_t id)
+static bool is_created_later(const struct snapshot_walk *walk, uint64_t id)
 {
     return id_sequence(id) >= walk->next_sequence[id_slot(id)];
 }
 
-static int save(struct walk *walk, const struct inode *node)
+static int save(struct snapshot_walk *walk, const struct inode *inode)
 {
-    int rc = put_node(walk, node);
+    int rc = put_inode(walk, inode);
     if (rc == 0)
-        rc = id_set_add(&walk->saved, walk->blocks->mem, node->id);
-    return rc == 0 && has_long_value(node) ? keep_value(walk, node, 0) : rc;
+        rc = id_set_add(&walk->saved, walk->blocks->mem, inode->id);
+    return rc == 0 && has_long_value(inode) ? keep_value(walk, inode, 0) : rc;
 }
 
-static void before_change(struct cow_hook *watcher, const struct inode *node)
+static void before_change(struct cow_hook *watcher, const struct inode *inode)
 {
-    struct walk *walk = (struct walk *)watcher;
+    struct snapshot_walk *walk = (struct snapshot_walk *)watcher;
     int rc = 0;
-    if (walk->blocks->error || is_newborn(walk, node->id))
+    if (walk->blocks->error || is_created_later(walk, inode->id))
         return;
-    if (node->id == walk->value_id) {
-        rc = keep_value(walk, node, walk->value_number);
+    if (inode->id == walk->value_id) {
+        rc = keep_value(walk, inode, walk->value_number);
         walk->value_id = 0;
-    } else if (!is_behind(walk, node->id) && !id_set_has(&walk->saved, node->id)) {
-        rc = save(walk, node);
+    } else if (!is_visited(walk, inode->id) && !id_set_has(&walk->saved, inode->id)) {
+        rc = save(walk, inode);
     }
     if (rc < 0)
-        blocks_break(walk->blocks, rc);
+        block_queue_abort(walk->blocks, rc);
 }
 
-/* Counts the node as saved, so that the walk leaves it out. */
-static void before_arrival(struct cow_hook *watcher, uint64_t id)
+/* Marks an inode that is imported from another shard as saved, so that the walk skips it. */
+static void before_import(struct cow_hook *watcher, uint64_t id)
 {
-    struct walk *walk = (struct walk *)watcher;
-    if (walk->blocks->error || is_newborn(walk, id) || is_behind(walk, id))
+    struct snapshot_walk *walk = (struct snapshot_walk *)watcher;
+    if (walk->blocks->error || is_created_later(walk, id) || is_visited(walk, id))
         return;
     int rc = id_set_add(&walk->saved, walk->blocks->mem, id);
     if (rc < 0)
-        blocks_break(walk->blocks, rc);
+        block_queue_abort(walk->blocks, rc);
 }
 
 /* --- walking: each step returns its cost in bytes --- */
 
-static uint64_t step_kept(struct walk *walk)
+static uint64_t step_kept(struct snapshot_walk *walk)
 {
     struct kept_value *kept = walk->kept;
     struct chunk *chunk = rope_next_chunk(&kept->rope, kept->number, &kept->number);
-    uint64_t before = blocks_bytes(walk->blocks);
+    uint64_t before = block_queue_bytes(walk->blocks);
     if (!chunk) {
         drop_kept(walk);
         return SKIP_BYTES;
     }
-    if (blocks_put_chunk(walk->blocks, kept->id, kept->number, chunk) == 0) {
+    if (block_queue_put_chunk(walk->blocks, kept->id, kept->number, chunk) == 0) {
         walk->kept_bytes -= chunk->capacity;
         int rc = rope_punch(&kept->rope, walk->blocks->mem, kept->number * CHUNK_BYTES, CHUNK_BYTES);
-        CHECK(rc == 0); /* a whole chunk is removed, which cannot fail */
+        CHECK(rc == 0); /* removing a whole chunk cannot fail */
     }
     kept->number++;
-    return blocks_bytes(walk->blocks) - before;
+    return block_queue_bytes(walk->blocks) - before;
 }
 
-static uint64_t step_value(struct walk *walk)
+static uint64_t step_value(struct snapshot_walk *walk)
 {
-    const struct inode *node = tree_find(walk->tree, walk->value_id);
-    CHECK(node && has_long_value(node)); /* otherwise before_change would have kept the value */
-    uint64_t before = blocks_bytes(walk->blocks);
-    struct chunk *chunk = rope_next_chunk(&inode_ext(node)->rope, walk->value_number, &walk->value_number);
+    const struct inode *inode = tree_find(walk->tree, walk->value_id);
+    CHECK(inode && has_long_value(inode)); /* otherwise before_change would have kept the value */
+    uint64_t before = block_queue_bytes(walk->blocks);
+    struct chunk *chunk = rope_next_chunk(&inode_ext(inode)->rope, walk->value_number, &walk->value_number);
     if (!chunk) {
         walk->value_id = 0;
         return SKIP_BYTES;
     }
-    blocks_put_chunk(walk->blocks, node->id, walk->value_number++, chunk);
-    return blocks_bytes(walk->blocks) - before;
+    block_queue_put_chunk(walk->blocks, inode->id, walk->value_number++, chunk);
+    return block_queue_bytes(walk->blocks) - before;
 }
 
-/* The next nodes of one slot from the cursor on. 0: there are none. */
-static size_t look_ahead(struct walk *walk, const struct inode *nodes[AHEAD])
+/* Collects and prefetches the next inodes from the cursor on, all in one slot. Returns their number, or 0 at the
+ * end. */
+static size_t prefetch_inodes(struct snapshot_walk *walk, const struct inode *inodes[PREFETCH_COUNT])
 {
     size_t count = 0;
     for (; walk->slot < SLOTS; walk->slot++, walk->sequence = 0) {
         uint64_t at = walk->sequence, end = walk->next_sequence[walk->slot];
-        for (; at < end && count < AHEAD; at++) {
-            const struct inode *node = tree_next(walk->tree, walk->slot, at, &at);
-            if (!node || at >= end)
+        for (; at < end && count < PREFETCH_COUNT; at++) {
+            const struct inode *inode = tree_next(walk->tree, walk->slot, at, &at);
+            if (!inode || at >= end)
                 break;
-            __builtin_prefetch(node);
-            __builtin_prefetch((const char *)node + 64);
-            nodes[count++] = node;
+            __builtin_prefetch(inode);
+            __builtin_prefetch((const char *)inode + 64);
+            inodes[count++] = inode;
         }
         if (count)
             break;
@@ -155,7 +156,7 @@ static size_t look_ahead(struct walk *walk, const struct inode *nodes[AHEAD])
 }
 
 /* Frees the pages of `saved` that the cursor has passed. */
-static void drop_passed_page(struct walk *walk, uint64_t id)
+static void drop_passed_page(struct snapshot_walk *walk, uint64_t id)
 {
     uint64_t page = id / ID_SET_PAGE;
     if (page == walk->saved_page)
@@ -164,55 +165,55 @@ static void drop_passed_page(struct walk *walk, uint64_t id)
     walk->saved_page = page;
 }
 
-static uint64_t step_nodes(struct walk *walk)
+static uint64_t step_inodes(struct snapshot_walk *walk)
 {
-    const struct inode *nodes[AHEAD];
-    size_t count = look_ahead(walk, nodes);
-    uint64_t before = blocks_bytes(walk->blocks);
+    const struct inode *inodes[PREFETCH_COUNT];
+    size_t count = prefetch_inodes(walk, inodes);
+    uint64_t before = block_queue_bytes(walk->blocks);
     walk->ended = count == 0;
     for (size_t i = 0; i < count && !walk->value_id && !walk->blocks->error; i++) {
-        const struct inode *node = nodes[i];
-        walk->sequence = id_sequence(node->id) + 1;
-        drop_passed_page(walk, node->id);
-        if (id_set_has(&walk->saved, node->id))
+        const struct inode *inode = inodes[i];
+        walk->sequence = id_sequence(inode->id) + 1;
+        drop_passed_page(walk, inode->id);
+        if (id_set_has(&walk->saved, inode->id))
             continue;
-        if (put_node(walk, node) == 0 && has_long_value(node)) {
-            walk->value_id = node->id;
+        if (put_inode(walk, inode) == 0 && has_long_value(inode)) {
+            walk->value_id = inode->id;
             walk->value_number = 0;
         }
     }
-    return blocks_bytes(walk->blocks) - before + count * SKIP_BYTES;
+    return block_queue_bytes(walk->blocks) - before + count * SKIP_BYTES;
 }
 
-int walk_start(struct walk *walk, struct tree *tree, struct blocks *blocks)
+int snapshot_walk_start(struct snapshot_walk *walk, struct tree *tree, struct block_queue *blocks)
 {
     CHECK(!tree->cow_hook);
     walk->tree = tree;
     walk->blocks = blocks;
-    walk->watcher = (struct cow_hook){before_change, before_arrival};
+    walk->watcher = (struct cow_hook){before_change, before_import};
     for (unsigned slot = 0; slot < SLOTS; slot++)
         walk->next_sequence[slot] = tree->slots[slot].next_sequence;
     tree->cow_hook = &walk->watcher;
-    return blocks_put_slots(blocks, walk->next_sequence, tree->base_sequence, tree->first_sequence);
+    return block_queue_put_slots(blocks, walk->next_sequence, tree->base_sequence, tree->first_sequence);
 }
 
-int walk_slice(struct walk *walk, uint64_t bytes)
+int snapshot_walk_slice(struct snapshot_walk *walk, uint64_t bytes)
 {
     uint64_t done = 0;
-    while (done < bytes && !walk->ended && !walk->blocks->error && !blocks_are_full(walk->blocks)) {
+    while (done < bytes && !walk->ended && !walk->blocks->error && !block_queue_is_full(walk->blocks)) {
         if (walk->kept)
             done += step_kept(walk);
         else if (walk->value_id)
             done += step_value(walk);
         else
-            done += step_nodes(walk);
+            done += step_inodes(walk);
     }
     if (walk->blocks->error)
         return walk->blocks->error;
     return walk->ended;
 }
 
-void walk_stop(struct walk *walk)
+void snapshot_walk_stop(struct snapshot_walk *walk)
 {
     if (!walk->tree)
         return;

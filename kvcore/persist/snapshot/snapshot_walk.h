@@ -1,18 +1,19 @@
-/* Walks over a tree as it was at one instant, while the tree changes. Pure; only for the store's thread.
+/* Encodes a point-in-time view of a tree incrementally, while the tree is being modified. Runs in the store's thread
+ * and does no I/O.
  *
- *   ids   0 ........ cursor ............ what there was at the start | born later
- *         encoded          encoded here and there:                     not in it
- *                          about to change (`saved`)
+ *    ids   0 ........ cursor ................ last id at the start | created later
+ *          encoded           encoded only if modified (`saved`)      not in the snapshot
  *
- * Nodes are encoded in the order of their ids, slice by slice. If a node that the cursor has not reached is about to
- * change or go, it is encoded first, as it was. Each node is encoded once. Nodes created later are recognized by their
- * ids, since no sequence is used twice; those that come from another shard count as encoded.
+ * Inodes are encoded in id order, slice by slice. If an inode ahead of the cursor is about to be modified or removed,
+ * its old state is encoded first. Each inode is encoded exactly once. Inodes created after the start are recognized by
+ * their ids, because sequence numbers are never reused. Inodes imported from another shard are marked as already
+ * encoded.
  *
- * A long value is walked chunk by chunk, and its chunks are shared by reference. If its node changes meanwhile, the
- * remaining chunks are kept by reference (rope_share_part), and walked before anything else.
+ * A large value is encoded chunk by chunk, and its chunks are shared by reference. If its inode is modified in between,
+ * the remaining chunks are retained by reference (rope_share_part) and encoded before anything else.
  *
- * Memory: the blocks (block_queue.h), and a bit for each node that was encoded ahead of the cursor. Rejected: a
- * mark in the node, which would have to be removed again after an aborted snapshot.
+ * Memory: the queued blocks (block_queue.h), and one bit for each inode encoded ahead of the cursor. Rejected: a flag
+ * in the inode, which would have to be cleared again after an aborted snapshot.
  */
 #ifndef KV_PERSIST_SNAPSHOT_SNAPSHOT_WALK_H
 #define KV_PERSIST_SNAPSHOT_SNAPSHOT_WALK_H
@@ -21,36 +22,36 @@
 #include "kvcore/persist/snapshot/id_set.h"
 #include "kvcore/tree/mutate/cow_hook.h"
 
-/* The rest of a value whose node has changed. */
+/* The not yet encoded chunks of a value whose inode has been modified. */
 struct kept_value {
     struct kept_value *next;
-    uint64_t id, number; /* the next chunk */
+    uint64_t id, number; /* inode id, and number of the next chunk */
     struct rope rope;
 };
 
-struct walk {
-    struct cow_hook watcher; /* first */
+struct snapshot_walk {
+    struct cow_hook watcher; /* must be first */
     struct tree *tree;
-    struct blocks *blocks;
-    unsigned slot; /* the cursor: the next id to look at */
+    struct block_queue *blocks;
+    unsigned slot; /* `slot` and `sequence` are the cursor: the next id to visit */
     uint64_t sequence;
-    uint64_t value_id, value_number; /* the node whose long value is being walked, and its next chunk; 0: none */
+    uint64_t value_id, value_number; /* inode whose large value is being encoded (0 if none), and its next chunk */
     struct kept_value *kept;
     uint64_t kept_bytes; /* capacity of the chunks that `kept` refers to */
-    struct id_set saved; /* nodes that were encoded ahead of the cursor */
-    uint64_t saved_page; /* the page of `saved` that the cursor is in */
+    struct id_set saved; /* inodes that were encoded ahead of the cursor */
+    uint64_t saved_page; /* the page of `saved` that contains the cursor */
     bool ended;
-    uint64_t next_sequence[SLOTS]; /* at the start */
+    uint64_t next_sequence[SLOTS]; /* the slots' id counters at the start */
 };
 
-/* Starts a zeroed walk, which watches the tree from now on. Puts the slots' sequences into the blocks. -ENOMEM: the
- * walk must be stopped all the same. */
-int walk_start(struct walk *walk, struct tree *tree, struct blocks *blocks);
+/* Starts a zeroed walk: installs the tree's copy-on-write hook, and queues the slots' id counters. Returns -ENOMEM on
+ * failure, and the walk must then still be stopped. */
+int snapshot_walk_start(struct snapshot_walk *walk, struct tree *tree, struct block_queue *blocks);
 
-/* Encodes about `bytes`. 1: everything is in the blocks; 0: more is left; negative: the walk has failed. */
-int walk_slice(struct walk *walk, uint64_t bytes);
+/* Encodes about `bytes`. Returns 1 if the whole tree is encoded, 0 if more remains, or a negative error. */
+int snapshot_walk_slice(struct snapshot_walk *walk, uint64_t bytes);
 
-/* Stops watching, and frees what the walk holds. Accepts a zeroed walk. */
-void walk_stop(struct walk *walk);
+/* Removes the hook and frees the walk's memory. Accepts a zeroed walk. */
+void snapshot_walk_stop(struct snapshot_walk *walk);
 
 #endif

@@ -435,7 +435,7 @@ static uint64_t outrun_the_disk(int keys, size_t bytes)
         snprintf(key, sizeof key, "%d", i);
         assert_int_equal(set_without_pool(key, bytes), 0);
         loop_sim_deliver();
-        uint64_t cost = snapshots->current ? snapshot_cost_bytes(snapshots->current) : 0;
+        uint64_t cost = snapshots->current ? snapshot_overhead_bytes(snapshots->current) : 0;
         most = cost > most ? cost : most;
     }
     return most;

@@ -31,9 +31,9 @@ static void write_snapshot(struct disk *disk)
     struct snapshot *snapshot;
     int rc;
     assert_int_equal(snapshot_start(tree, disk, &(struct snapshot_info){.epoch = 1, .index = 1}, &snapshot), 0);
-    snapshot_begin_notes(snapshot);
-    assert_true(snapshot_put_notes(snapshot, bytes_make(notes, sizeof notes)) >= 0);
-    snapshot_end_notes(snapshot);
+    snapshot_begin_metadata(snapshot);
+    assert_true(snapshot_put_metadata(snapshot, bytes_make(notes, sizeof notes)) >= 0);
+    snapshot_end_metadata(snapshot);
     do
         assert_true(snapshot_slice(snapshot, 1 << 20) >= 0);
     while ((rc = snapshot_write(snapshot)) == 0);

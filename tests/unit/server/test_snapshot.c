@@ -86,7 +86,7 @@ static void expect_loaded(struct disk *disk, const char *name, const char *expec
     assert_int_equal(info.index, some_info.index);
     assert_int_equal(info.epoch, some_info.epoch);
     assert_int_equal(info.time_ns, some_info.time_ns);
-    assert_int_equal(info.nodes, loaded->inode_count);
+    assert_int_equal(info.inodes, loaded->inode_count);
     assert_int_equal(snapshot_check(disk, name, NULL, &checked, &damage), 0);
     assert_memory_equal(&info, &checked, sizeof info);
     for (size_t piece_bytes = 100; piece_bytes < 100000000; piece_bytes *= 100) {
@@ -141,17 +141,17 @@ static void notes_come_before_nodes_that_change_meanwhile(void **state)
     change(&rig, 3000);
     char *expected = tree_dump(rig.tree);
     assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
-    snapshot_begin_notes(snapshot);
+    snapshot_begin_metadata(snapshot);
     for (unsigned i = 0; i < PIECES; i++) {
-        assert_true(snapshot_put_notes(snapshot, bytes_make(piece, sizeof piece)) >= 0);
+        assert_true(snapshot_put_metadata(snapshot, bytes_make(piece, sizeof piece)) >= 0);
         change(&rig, 50);
         assert_int_equal(snapshot_write(snapshot), 0);
     }
-    snapshot_end_notes(snapshot);
+    snapshot_end_metadata(snapshot);
     assert_int_equal(run(&rig, snapshot, 10), 1);
     snapshot_end(snapshot);
     expect_loaded(rig.disk, rig.name, expected);
-    assert_int_equal(snapshot_notes(rig.disk, rig.name, &notes, &damage), 0);
+    assert_int_equal(snapshot_read_metadata(rig.disk, rig.name, &notes, &damage), 0);
     assert_int_equal(notes.len, PIECES * PIECE_BYTES);
     for (unsigned i = 0; i < PIECES; i++)
         assert_memory_equal(notes.data + i * PIECE_BYTES, piece, sizeof piece);
@@ -345,7 +345,7 @@ static void a_long_value_is_kept_as_it_was_while_it_changes(void **state)
 static uint64_t block_of(const char *bytes, uint64_t at)
 {
     uint64_t start = 0, next = SNAPSHOT_HEADER_BYTES;
-    struct block_head head;
+    struct block_header head;
     while (at >= next && block_is_plausible(bytes + next, &head)) {
         start = next;
         next += head.length;
@@ -355,7 +355,7 @@ static uint64_t block_of(const char *bytes, uint64_t at)
 
 static uint64_t blocks_from(const char *bytes, size_t len, uint64_t at)
 {
-    struct block_head head;
+    struct block_header head;
     uint64_t count = 0;
     for (uint64_t next = SNAPSHOT_HEADER_BYTES; next < len; next += head.length) {
         assert_true(block_is_plausible(bytes + next, &head));
@@ -450,7 +450,7 @@ static void a_block_of_another_snapshot_is_not_taken(void **state)
     snapshot_name(info.index, other.name);
     const char *others = disk_sim_bytes(other.disk, other.name, &other_len);
     assert_int_equal(len, other_len);
-    struct block_head head;
+    struct block_header head;
     assert_true(block_is_plausible(bytes + SNAPSHOT_HEADER_BYTES, &head));
     uint64_t second = SNAPSHOT_HEADER_BYTES + head.length;
     assert_true(block_is_plausible(bytes + second, &head));
@@ -674,10 +674,10 @@ static void the_walk_waits_for_the_writer(void **state)
     struct snapshot *snapshot;
     assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
     assert_int_equal(snapshot_slice(snapshot, 1ull << 30), SNAPSHOT_WAITING);
-    uint64_t waiting = snapshot_waiting_bytes(snapshot), done, total;
+    uint64_t waiting = snapshot_queued_bytes(snapshot), done, total;
     assert_true(waiting > 1 << 20 && waiting < 8 << 20);
     assert_int_equal(snapshot_slice(snapshot, 1ull << 30), SNAPSHOT_WAITING);
-    assert_int_equal(snapshot_waiting_bytes(snapshot), waiting);
+    assert_int_equal(snapshot_queued_bytes(snapshot), waiting);
     assert_int_equal(run(&rig, snapshot, 0), 1);
     snapshot_progress(snapshot, &done, &total);
     assert_true(done == 2 && total == 2);
@@ -712,7 +712,7 @@ static void the_room_for_a_snapshot_is_known_ahead(void **state)
     uint64_t before = snapshot_bytes_max(rig.tree);
     assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
     apply(rig.tree, (struct effect){.kind = EFFECT_WRITE, .id = file, .value = bytes_make(value, 10)});
-    assert_in_range(snapshot_cost_bytes(snapshot), CHUNK_BYTES, 3 << 20);
+    assert_in_range(snapshot_overhead_bytes(snapshot), CHUNK_BYTES, 3 << 20);
     snapshot_slice(snapshot, sizeof value * 20);
     assert_in_range(snapshot_bytes_max(rig.tree), before, before + (1 << 20));
     snapshot_end(snapshot);
