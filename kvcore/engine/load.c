@@ -11,9 +11,9 @@
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/recovery/copy.h"
-#include "kvcore/persist/recovery/cut.h"
-#include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/persist/recovery/full_sync.h"
+#include "kvcore/persist/recovery/log_truncate.h"
+#include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/session/exec_lock.h"
 

@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/os/clock.h"
-#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/log_truncate.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -16,8 +16,8 @@
 
 #include "kvcore/net/conn.h"
 #include "kvcore/os/disk.h"
-#include "kvcore/persist/recovery/copy.h"
-#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/full_sync.h"
+#include "kvcore/persist/recovery/log_reader.h"
 #include "replica/sync/send_window.h"
 #include "replica/sync/shard.h"
 #include "replica/sync/sync_codec.h"

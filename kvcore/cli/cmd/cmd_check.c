@@ -8,7 +8,7 @@
 #include "kvcore/cli/common/datadir.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/persist/aof/nodeconf.h"
-#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/log_truncate.h"
 #include "kvcore/persist/recovery/recovery.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/text/progress.h"

@@ -4,7 +4,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/writer/old_files.h"
-#include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/rpc/fields.h"
 
 enum { SLICE_BYTES = 16384, SLICE_BYTES_INLINE = 1 << 20 };

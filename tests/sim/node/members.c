@@ -1,9 +1,9 @@
 #include "tests/sim/node/members.h"
 
 #include "kvcore/persist/aof/segment.h"
-#include "kvcore/persist/recovery/copy.h"
-#include "kvcore/persist/recovery/cut.h"
-#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/full_sync.h"
+#include "kvcore/persist/recovery/log_reader.h"
+#include "kvcore/persist/recovery/log_truncate.h"
 #include "tests/sim/node/send_copy.h"
 #include "tests/support/loop_sim.h"
 #include "tests/support/tree_dump.h"

@@ -1,6 +1,6 @@
 #include "tests/sim/node/send_copy.h"
 
-#include "kvcore/persist/recovery/copy.h"
+#include "kvcore/persist/recovery/full_sync.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

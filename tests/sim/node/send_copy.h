@@ -1,4 +1,5 @@
-/* Sends a whole copy of a store from one disk to another, as a primary and its replica do (kvcore/persist/recovery/copy.h). */
+/* Sends a whole copy of a store from one disk to another, as a primary and its replica do
+ * (kvcore/persist/recovery/full_sync.h). */
 #ifndef KV_TESTS_SIM_NODE_SEND_COPY_H
 #define KV_TESTS_SIM_NODE_SEND_COPY_H
 

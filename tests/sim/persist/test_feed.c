@@ -4,7 +4,7 @@
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/record.h"
-#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/log_reader.h"
 #include "kvcore/persist/recovery/recovery.h"
 #include "tests/sim/persist/log_model.h"
 #include "tests/support/disk_sim.h"

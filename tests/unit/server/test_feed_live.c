@@ -2,7 +2,7 @@
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/record.h"
-#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/log_reader.h"
 
 #include <pthread.h>
 #include <setjmp.h>

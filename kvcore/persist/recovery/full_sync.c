@@ -1,4 +1,4 @@
-#include "kvcore/persist/recovery/copy.h"
+#include "kvcore/persist/recovery/full_sync.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/nodeconf.h"
@@ -54,7 +54,7 @@ static int try_source(struct disk *disk, uint64_t index, struct copy_source *sou
     return rc == -EBADMSG ? 0 : rc;
 }
 
-/* A snapshot without any change is left out, since no log can be fed behind it (feed.h). */
+/* A snapshot without any change is left out, since no log can be fed behind it (log_reader.h). */
 static int find_source(struct disk *disk, struct copy_source *source)
 {
     struct recovery_files files;

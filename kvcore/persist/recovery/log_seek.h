@@ -7,8 +7,8 @@
  * A value may look like records and marks, checksums included. So the walk begins only where a frame is known to begin:
  * at a hint (offset_index.h), or else behind the header.
  */
-#ifndef KV_PERSIST_RECOVERY_FEED_SEEK_H
-#define KV_PERSIST_RECOVERY_FEED_SEEK_H
+#ifndef KV_PERSIST_RECOVERY_LOG_SEEK_H
+#define KV_PERSIST_RECOVERY_LOG_SEEK_H
 
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/offset_index.h"

@@ -1,4 +1,4 @@
-#include "kvcore/persist/recovery/feed_seek.h"
+#include "kvcore/persist/recovery/log_seek.h"
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"

@@ -1,10 +1,10 @@
-#include "kvcore/persist/recovery/feed.h"
+#include "kvcore/persist/recovery/log_reader.h"
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/segment_reader.h"
-#include "kvcore/persist/recovery/feed_seek.h"
+#include "kvcore/persist/recovery/log_seek.h"
 #include "kvcore/persist/recovery/recovery_files.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/persist/snapshot/snapshot_reader.h"

@@ -2,8 +2,8 @@
  * a replica that is slow or away.
  *
  *   the replica's end ──feed_open──> GOES_ON: feed_read, feed_read, ...
- *                                    CUTS:    the replica cuts its log (cut.h), and asks again with its new end
- *                                    COPIES:  the replica takes a whole copy (copy.h), and asks again behind that
+ *                                    CUTS:    the replica cuts its log (log_truncate.h), and asks again with its new end
+ *                                    COPIES:  the replica takes a whole copy (full_sync.h), and asks again behind that
  *
  * WHERE THE LOGS PART. Two logs that have a record of the same epoch and index are equal up to there. So feed_open
  * looks for the last own record that the replica can have as well. If that is not the replica's last one, the replica
@@ -18,8 +18,8 @@
  * DAMAGE. feed_read looks only at the heads of records, so the replica has to check what it gets. feed_open checks the
  * next record. So a replica that was sent a damaged one, and asks again, is told to take a copy.
  */
-#ifndef KV_PERSIST_RECOVERY_FEED_H
-#define KV_PERSIST_RECOVERY_FEED_H
+#ifndef KV_PERSIST_RECOVERY_LOG_READER_H
+#define KV_PERSIST_RECOVERY_LOG_READER_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/os/disk.h"
@@ -41,7 +41,7 @@ enum feed_start { FEED_GOES_ON, FEED_CUTS, FEED_COPIES };
  * -ESTALE: the replica has records behind `ours`, and this log has no later epoch: it must not be cut for that. -errno,
  * -ENOMEM.
  *
- * `hint` is from offset_index_find, or NULL: the search reads on from there (feed_seek.h). Without one it may take as
+ * `hint` is from offset_index_find, or NULL: the search reads on from there (log_seek.h). Without one it may take as
  * long as reading a segment. If the log is cut or replaced after the hint was picked, the result must be dropped. */
 int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *hint,
               struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common);

@@ -1,7 +1,7 @@
 /* Removes the files that a killed process was writing in a data directory. Such a file is called `.tmp` until it is
  * complete and synced, and nothing ever reads it. */
-#ifndef KV_PERSIST_RECOVERY_LEFTOVERS_H
-#define KV_PERSIST_RECOVERY_LEFTOVERS_H
+#ifndef KV_PERSIST_RECOVERY_TEMP_FILES_H
+#define KV_PERSIST_RECOVERY_TEMP_FILES_H
 
 #include "kvcore/os/disk.h"
 

@@ -8,7 +8,7 @@
  * Only the last one changes the store, and it needs to know nothing but the index in the file's name. So it can be
  * repeated from any point.
  */
-#include "kvcore/persist/recovery/cut.h"
+#include "kvcore/persist/recovery/log_truncate.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"

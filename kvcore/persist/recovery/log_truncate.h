@@ -1,5 +1,5 @@
-/* Ends the log of a replica earlier, because the primary has other records from there on (feed.h). What is given up was
- * never committed, but somebody may miss it. So it goes to a file first:
+/* Ends the log of a replica earlier, because the primary has other records from there on (log_reader.h). What is given
+ * up was never committed, but somebody may miss it. So it goes to a file first:
  *
  *   records behind the cut ──> cutting-<index>.aof ──> snapshots and log are cut ──> cut-<index>.aof
  *
@@ -11,8 +11,8 @@
  * From then on it counts as cut, since cut_finish ends what was begun, and each start calls that before it reads
  * anything.
  */
-#ifndef KV_PERSIST_RECOVERY_CUT_H
-#define KV_PERSIST_RECOVERY_CUT_H
+#ifndef KV_PERSIST_RECOVERY_LOG_TRUNCATE_H
+#define KV_PERSIST_RECOVERY_LOG_TRUNCATE_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/os/disk.h"
@@ -21,8 +21,8 @@
 
 /* Ends the log behind its last record that a log which ends at `end` may have (log_end_reaches), and removes the
  * snapshots that hold more. Does nothing if no record lies behind that. Negative with a sentence in `errmsg`; -ENODATA:
- * the rest would not lead up to that record, or not be whole, so that the store needs a whole copy (copy.h). Nobody may
- * be using the directory. May take as long as a start. */
+ * the rest would not lead up to that record, or not be whole, so that the store needs a whole copy (full_sync.h).
+ * Nobody may be using the directory. May take as long as a start. */
 int log_cut(struct disk *disk, struct log_end end, struct errmsg *errmsg);
 
 /* Ends a cut that was interrupted. 0; negative with a sentence in `errmsg`: call it again. */

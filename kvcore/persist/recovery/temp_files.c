@@ -1,4 +1,4 @@
-#include "kvcore/persist/recovery/leftovers.h"
+#include "kvcore/persist/recovery/temp_files.h"
 
 #include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/nodeconf.h"

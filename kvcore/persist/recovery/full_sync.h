@@ -1,5 +1,5 @@
-/* A whole copy of a store, for a replica whose log cannot go on where it ends (feed.h): the file of the newest good
- * snapshot, sent as it is.
+/* A whole copy of a store, for a replica whose log cannot go on where it ends (log_reader.h): the file of the newest
+ * good snapshot, sent as it is.
  *
  *   copy_source_open, copy_source_read ... ──bytes──> copy_begin, copy_write ..., copy_end ──> copy_install
  *
@@ -11,8 +11,8 @@
  *
  * node.conf keeps the node's id and its promised epoch, and nothing else of the old store.
  */
-#ifndef KV_PERSIST_RECOVERY_COPY_H
-#define KV_PERSIST_RECOVERY_COPY_H
+#ifndef KV_PERSIST_RECOVERY_FULL_SYNC_H
+#define KV_PERSIST_RECOVERY_FULL_SYNC_H
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/errmsg.h"
