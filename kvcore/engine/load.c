@@ -106,15 +106,15 @@ static void recover(struct engine *engine)
     if (loading->rc == 0 && loading->reloads)
         loading->rc = reload_prepare(engine);
     if (loading->rc == 0)
-        loading->rc = cut_finish(engine->disk, &loading->errmsg);
+        loading->rc = log_truncate_resume(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
-        loading->rc = copy_install(engine->disk, &loading->errmsg);
+        loading->rc = full_sync_install(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
         loading->rc = start_identify(loading, engine->disk);
     if (loading->rc < 0)
         return;
-    options.log_index = loading->conf.last_segment;
-    options.origin = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->origin;
+    options.last_segment = loading->conf.last_segment;
+    options.initial = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->origin;
     loading->rc = recovery_run(engine->disk, &options, &loading->progress, &loading->target, &loading->recovery,
                                &loading->errmsg);
 }
@@ -131,7 +131,7 @@ static int open_log(struct engine *engine, struct errmsg *errmsg)
     uint64_t epoch = engine->follower.member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
     struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = epoch};
     struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL, recovery->segment_bytes,
-                          recovery->synced, &recovery->hints};
+                          recovery->synced, &recovery->offsets};
     struct aof *aof = NULL;
     int rc = aof_open(engine->disk, &options, &end, &aof);
     if (rc == 0 && engine->loading.epoch.len)
@@ -166,7 +166,7 @@ static int go_on(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;
     uint64_t before = conf->last_segment, now = log_index(engine);
-    leftovers_remove(engine->disk, "");
+    temp_files_remove(engine->disk, "");
     conf->last_segment = now;
     int rc = now < before ? nodeconf_save(engine->disk, conf) : 0;
     if (rc == 0 && now) {

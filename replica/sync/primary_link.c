@@ -55,7 +55,7 @@ static void finish_close(struct primary_link *link)
 {
     if (!link->closing || link->is_open || link->state == PRIMARY_LINK_LOADING)
         return;
-    copy_drop(link->copy);
+    full_sync_abort(link->copy);
     link->copy = NULL;
     link->on_closed(link);
 }
@@ -65,7 +65,7 @@ static void finish_close(struct primary_link *link)
 static int prepare_truncation(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     struct primary_link *link = user;
-    int rc = log_cut(disk, link->truncate_at, errmsg);
+    int rc = log_truncate(disk, link->truncate_at, errmsg);
     link->needs_full_sync = rc == -ENODATA;
     return link->needs_full_sync ? 0 : rc;
 }
@@ -73,7 +73,7 @@ static int prepare_truncation(void *user, struct disk *disk, struct errmsg *errm
 static int prepare_full_sync(void *user, struct disk *disk, struct errmsg *errmsg)
 {
     (void)user;
-    return copy_install(disk, errmsg);
+    return full_sync_install(disk, errmsg);
 }
 
 static void on_reloaded(void *user, int rc, const char *reason, bool is_full_sync)
@@ -143,7 +143,7 @@ static void on_sync_reply(struct primary_link *link, const struct message *messa
     link->state = PRIMARY_LINK_FULL_SYNC;
     link->snapshot_bytes = sync_reply.snapshot_bytes;
     link->logged_ms = clock_now_ms();
-    rc = copy_begin(link->engine->disk, sync_reply.common.index, sync_reply.snapshot_bytes, &link->copy);
+    rc = full_sync_begin(link->engine->disk, sync_reply.common.index, sync_reply.snapshot_bytes, &link->copy);
     if (rc < 0) {
         set_error(link, "cannot allocate space for a full sync (%llu bytes): %s",
                   (unsigned long long)sync_reply.snapshot_bytes, error_text(rc));
@@ -165,16 +165,16 @@ static void log_progress(struct primary_link *link)
 static void write_snapshot_chunk(struct primary_link *link, const struct append *append)
 {
     int rc = link->state == PRIMARY_LINK_FULL_SYNC && append->snapshot_offset == link->copied
-                 ? copy_write(link->copy, append->snapshot)
+                 ? full_sync_write(link->copy, append->snapshot)
                  : -EPROTO;
     link->copied += append->snapshot.len;
     log_progress(link);
     if (rc == 0 && link->copied < link->snapshot_bytes)
         return;
     if (rc == 0)
-        rc = copy_end(link->copy);
+        rc = full_sync_end(link->copy);
     else
-        copy_drop(link->copy);
+        full_sync_abort(link->copy);
     link->copy = NULL;
     if (rc == 0) {
         reload(link, true);
@@ -314,7 +314,7 @@ static void on_down(struct primary_conn *primary, int code, bool was_up, bool is
         set_error(link, "%s", primary->last_error);
     if (link->state != PRIMARY_LINK_LOADING)
         link->state = PRIMARY_LINK_CONNECTING;
-    copy_drop(link->copy);
+    full_sync_abort(link->copy);
     link->copy = NULL;
 }
 

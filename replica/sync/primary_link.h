@@ -56,7 +56,7 @@ struct primary_link {
     bool skipped;     /* records of an epoch that this node rejects were dropped */
     struct log_end truncate_at;
     bool needs_full_sync; /* the log could not be truncated at truncate_at */
-    struct copy_target *copy;
+    struct full_sync_target *copy;
     unsigned idle_ticks; /* ticks since the last byte from the primary */
     uint64_t bytes_in;   /* the connection's byte count at the last tick */
     bool closing;

@@ -59,7 +59,7 @@ static void send_chunk(struct replica_link *link)
         append.snapshot = buf_bytes(&link->chunk);
         append.snapshot_offset = link->copied;
         link->copied += link->chunk.len;
-    } else if (link->chunk_offset != FEED_WHOLE) {
+    } else if (link->chunk_offset != LOG_READER_WHOLE) {
         append.part = buf_bytes(&link->chunk);
         append.part_offset = (uint64_t)link->chunk_offset;
     } else {
@@ -88,8 +88,8 @@ static void free_link(struct replica_link *link)
     *link->pprev = link->next;
     if (link->next)
         link->next->pprev = link->pprev;
-    feed_close(link->feed);
-    copy_source_close(&link->copy);
+    log_reader_close(link->feed);
+    full_sync_source_close(&link->copy);
     buf_close(&link->chunk);
     free(link);
     if (senders->on_closed && !senders->first)
@@ -101,7 +101,7 @@ static void work_locate(uv_work_t *work)
     struct replica_link *link = work->data;
     struct log_end theirs = {link->replica.tail.epoch, link->replica.tail.index};
     link->rc =
-        feed_open(link->senders->disk, theirs, link->ours, &link->hint, &link->feed, &link->start, &link->common);
+        log_reader_open(link->senders->disk, theirs, link->ours, &link->hint, &link->feed, &link->start, &link->common);
 }
 
 /* Reads the next piece of the log into `chunk`. */
@@ -109,9 +109,9 @@ static int read_log(struct replica_link *link, uint64_t until)
 {
     uint64_t index;
     if (link->replica.accepts_parts)
-        return feed_read_parts(link->feed, until, link->piece_bytes, &link->chunk, &link->chunk_offset);
-    link->chunk_offset = FEED_WHOLE;
-    return feed_read(link->feed, until, link->piece_bytes, &link->chunk, &index);
+        return log_reader_read_parts(link->feed, until, link->piece_bytes, &link->chunk, &link->chunk_offset);
+    link->chunk_offset = LOG_READER_WHOLE;
+    return log_reader_read(link->feed, until, link->piece_bytes, &link->chunk, &index);
 }
 
 static void work_read(uv_work_t *work)
@@ -123,7 +123,7 @@ static void work_read(uv_work_t *work)
     }
     link->rc = buf_reserve(&link->chunk, link->piece_bytes);
     int64_t len =
-        link->rc < 0 ? link->rc : copy_source_read(&link->copy, link->copied, link->chunk.data, link->piece_bytes);
+        link->rc < 0 ? link->rc : full_sync_source_read(&link->copy, link->copied, link->chunk.data, link->piece_bytes);
     link->rc = len < 0 ? (int)len : 0;
     link->chunk.len = len < 0 ? 0 : (size_t)len;
 }
@@ -144,15 +144,15 @@ static void push(struct replica_link *link, bool with_heartbeat)
 {
     uint64_t end = link->senders->header.end;
     bool is_full_sync = link->state == REPLICA_LINK_FULL_SYNC && link->copied < link->snapshot_bytes;
-    bool has_backlog = link->state == REPLICA_LINK_STREAMING && !link->is_working && feed_index(link->feed) < end;
-    bool is_near = has_backlog && end - feed_index(link->feed) <= FRESH_RECORDS;
+    bool has_backlog = link->state == REPLICA_LINK_STREAMING && !link->is_working && log_reader_index(link->feed) < end;
+    bool is_near = has_backlog && end - log_reader_index(link->feed) <= FRESH_RECORDS;
     if (!link->is_working)
         link->piece_bytes = send_window_piece_bytes(&link->window);
     if (is_near && can_send(link)) {
         int rc;
         while ((rc = read_log(link, end)) == 0 && link->chunk.len) {
             send_chunk(link);
-            if (feed_index(link->feed) >= end || !can_send(link))
+            if (log_reader_index(link->feed) >= end || !can_send(link))
                 break;
         }
         if (rc < 0)
@@ -188,7 +188,7 @@ static void send_sync_reply(struct replica_link *link)
 {
     struct senders *senders = link->senders;
     static const enum sync_mode starts[] = {
-        [FEED_GOES_ON] = SYNC_CONTINUE, [FEED_CUTS] = SYNC_TRUNCATE, [FEED_COPIES] = SYNC_FULL};
+        [CATCHUP_CONTINUE] = SYNC_CONTINUE, [CATCHUP_TRUNCATE] = SYNC_TRUNCATE, [CATCHUP_FULL_SYNC] = SYNC_FULL};
     struct sync_reply sync_reply = {.mode = starts[link->start],
                                     .common = {link->common.epoch, link->common.index},
                                     .snapshot_bytes = link->snapshot_bytes,
@@ -210,18 +210,18 @@ static void send_sync_reply(struct replica_link *link)
         return;
     }
     conn_flush(link->conn);
-    if (link->start == FEED_GOES_ON) {
+    if (link->start == CATCHUP_CONTINUE) {
         link->state = REPLICA_LINK_STREAMING;
         log_info("%s follows from index %llu on", link->replica.address, (unsigned long long)link->replica.tail.index);
     }
-    if (link->start != FEED_CUTS)
+    if (link->start != CATCHUP_TRUNCATE)
         push(link, true);
 }
 
 static void work_open(uv_work_t *work)
 {
     struct replica_link *link = work->data;
-    link->rc = copy_source_open(link->senders->disk, &link->copy);
+    link->rc = full_sync_source_open(link->senders->disk, &link->copy);
 }
 
 /* Returns whether the snapshot is older than the replica's log. Sending it would roll back data that the replica's
@@ -241,8 +241,8 @@ static void on_opened(uv_work_t *work, int status)
     if (!link->conn) {
         free_link(link);
     } else if (link->rc == -ENOENT || (link->rc == 0 && is_too_old(link))) {
-        copy_source_close(&link->copy);
-        link->copy = (struct copy_source){0};
+        full_sync_source_close(&link->copy);
+        link->copy = (struct full_sync_source){0};
         if (link->state != REPLICA_LINK_WAIT_SNAPSHOT)
             link->senders->on_snapshot_needed(link->senders->user);
         link->state = REPLICA_LINK_WAIT_SNAPSHOT;
@@ -268,7 +268,7 @@ static void on_located(uv_work_t *work, int status)
         free_link(link);
     else if (link->rc < 0)
         conn_close(link->conn, link->rc);
-    else if (link->start == FEED_COPIES)
+    else if (link->start == CATCHUP_FULL_SYNC)
         queue_work(link, work_open, on_opened);
     else
         send_sync_reply(link);

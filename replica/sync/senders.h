@@ -57,20 +57,20 @@ struct replica_link {
     /* The fields below are private. */
     struct send_window window;
     uint32_t id; /* id of the `follow` request, until it has a reply */
-    struct feed *feed;
-    struct copy_source copy;
+    struct log_reader *feed;
+    struct full_sync_source copy;
     uint64_t copied;
     uv_work_t work;
     bool is_working;
     int64_t snapshot_poll_ms; /* when the last check found no usable snapshot */
-    enum feed_start start;
+    enum catchup start;
     struct log_end common, ours;
     struct offset_entry hint;
     uint64_t until;
     int rc;
     size_t piece_bytes; /* how much to read next */
     struct buf chunk;
-    int64_t chunk_offset; /* offset of `chunk` in a large record, or FEED_WHOLE */
+    int64_t chunk_offset; /* offset of `chunk` in a large record, or LOG_READER_WHOLE */
     struct replica_link *next, **pprev;
 };
 

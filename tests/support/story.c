@@ -140,7 +140,7 @@ int story_make(void **state)
 static const struct recovery_options options = {
     .log = true,
     .snapshots = true,
-    .origin = {.hash_seed = HASH_SEED, .uid = 10, .gid = 20, .mode = 0755, .time_ns = ROOT_TIME},
+    .initial = {.hash_seed = HASH_SEED, .uid = 10, .gid = 20, .mode = 0755, .time_ns = ROOT_TIME},
 };
 
 struct errmsg story_errmsg;

@@ -68,9 +68,9 @@ static int check_frames(struct segment_reader *reader, struct log_progress *prog
 /* Decides whether a segment is torn or corrupt, by examining the data after the first invalid frame. */
 static int classify_bad_segment(struct disk *disk, uint64_t index, struct check_file *file)
 {
-    struct beyond beyond;
+    struct log_tail beyond;
     const struct replay replay = {.disk = disk, .end = file->valid_bytes};
-    int rc = replay_look_beyond(&replay, &index, 1, &beyond);
+    int rc = replay_scan_tail(&replay, &index, 1, &beyond);
     if (rc < 0)
         return rc;
     file->damage.valid_after = beyond.records;
@@ -142,11 +142,11 @@ int check_file(struct disk *disk, const char *name, struct log_progress *progres
         ret_file->kind = CHECK_SEGMENT;
         return check_segment(disk, name, index, progress, ret_file);
     }
-    if (cut_index_of(name, &index)) {
+    if (log_truncate_index_of(name, &index)) {
         ret_file->kind = CHECK_CUT;
         return check_segment(disk, name, index, progress, ret_file);
     }
-    if (snapshot_index_of(name, &index) || copy_index_of(name, &index)) {
+    if (snapshot_index_of(name, &index) || full_sync_index_of(name, &index)) {
         ret_file->kind = snapshot_index_of(name, &index) ? CHECK_SNAPSHOT : CHECK_FULL_SYNC;
         return check_snapshot(disk, name, progress, ret_file);
     }
@@ -212,7 +212,7 @@ static int find_snapshot(struct disk *disk, const struct recovery_files *files, 
 
 static int copy_log(struct disk *from, struct disk *to, const struct recovery_files *files, struct replay *replay)
 {
-    size_t first = plan_first_segment(files->segments, files->segment_count, replay->held);
+    size_t first = recovery_plan_first_segment(files->segments, files->segment_count, replay->snapshot_index);
     int rc = replay_run(replay, files->segments, first, files->segment_count);
     if (rc < 0 && rc != -EBADMSG)
         return rc;
@@ -244,7 +244,7 @@ static int copy_nodeconf(struct disk *from, struct disk *to)
 static void on_file_name(const char *name, void *user)
 {
     uint64_t index;
-    if (copy_index_of(name, &index))
+    if (full_sync_index_of(name, &index))
         strcpy(user, name);
 }
 
@@ -255,14 +255,14 @@ static int copy_store(struct disk *from, struct disk *to, const struct recovery_
 {
     struct replay replay = {.disk = from};
     bool has_snapshot;
-    int rc = find_snapshot(from, files, &replay.held, &has_snapshot);
+    int rc = find_snapshot(from, files, &replay.snapshot_index, &has_snapshot);
     if (rc < 0)
         return rc;
     if (!has_snapshot && (files->segment_count == 0 || files->segments[0] > 1))
         return -ENODATA;
     if (has_snapshot) {
         char name[LOG_NAME_BYTES];
-        snapshot_name(replay.held, name);
+        snapshot_name(replay.snapshot_index, name);
         rc = check_copy(from, name, to, name, UINT64_MAX);
     }
     return rc < 0 ? rc : copy_log(from, to, files, &replay);

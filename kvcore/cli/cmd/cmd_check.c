@@ -193,14 +193,14 @@ static bool would_start(struct check_run *check, struct disk *disk, struct recov
     char copy[LOG_NAME_BYTES] = "";
     if (check_find_full_sync(disk, copy) == 0 && copy[0])
         return load_full_sync(check, disk, copy, recovery, errmsg);
-    struct recovery_options options = {.log = true, .snapshots = true, .origin.mode = 0755};
+    struct recovery_options options = {.log = true, .snapshots = true, .initial.mode = 0755};
     struct nodeconf conf = {0};
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT) /* a new node's directory has no node.conf */
         return false;
-    options.log_index = conf.last_segment;
+    options.last_segment = conf.last_segment;
     if (nodeconf_has_reservations(&conf))
-        options.origin = conf.initial;
+        options.initial = conf.initial;
     rc = recovery_run(disk, &options, &check->progress, NULL, recovery, errmsg);
     progress_clear(&check->line);
     return rc == 0;
@@ -215,7 +215,7 @@ static void print_result(struct check_run *check)
     if (!starts)
         raise_exit_code(check, EXIT_NO);
     for (size_t i = 0; i < check->count; i++)
-        if (cut_index_of(check->names[i], &index))
+        if (log_truncate_index_of(check->names[i], &index))
             show_changes(check, check->names[i], starts ? recovery.tree : NULL);
     if (check->files)
         output_json(json_pack("{s:s,s:o,s:b,s:s}", "directory", check->path, "files", check->files, "starts", starts,

@@ -27,7 +27,7 @@ static void work_remove(uv_work_t *work)
     struct snapshots *snapshots = work->data;
     struct aof *aof = snapshots->journal ? snapshots->journal->aof : NULL;
     snapshots->work_rc = old_files_remove(snapshots->disk, aof, snapshots->keep, &snapshots->files);
-    leftovers_remove(snapshots->disk, "snapshot-");
+    temp_files_remove(snapshots->disk, "snapshot-");
     atomic_store(&snapshots->busy, false);
 }
 

@@ -10,23 +10,23 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define TIMELINE_NAME "timeline" /* kvcore/engine/anchor.h: the clock of the store that was here before */
+#define TIMELINE_NAME "timeline" /* the old store's clock checkpoint (kvcore/engine/anchor.h) */
 
-enum { PIECE_BYTES = 1 << 20 };
+enum { BUFFER_BYTES = 1 << 20 };
 
-void copy_name(uint64_t index, char name[LOG_NAME_BYTES])
+void full_sync_name(uint64_t index, char name[LOG_NAME_BYTES])
 {
     snprintf(name, LOG_NAME_BYTES, "copy-%020" PRIu64 ".rdb", index);
 }
 
-bool copy_index_of(const char *name, uint64_t *ret_index)
+bool full_sync_index_of(const char *name, uint64_t *ret_index)
 {
     uint64_t index;
-    char again[LOG_NAME_BYTES];
+    char canonical[LOG_NAME_BYTES];
     if (sscanf(name, "copy-%" SCNu64 ".rdb", &index) != 1)
         return false;
-    copy_name(index, again);
-    if (strcmp(name, again) != 0)
+    full_sync_name(index, canonical);
+    if (strcmp(name, canonical) != 0)
         return false;
     *ret_index = index;
     return true;
@@ -34,28 +34,28 @@ bool copy_index_of(const char *name, uint64_t *ret_index)
 
 /* --- at the primary ---------------------------------------------------------------------------------------------- */
 
-/* 1; 0: the snapshot is damaged; -ENOENT: it has just been removed, as there is a newer one. */
-static int try_source(struct disk *disk, uint64_t index, struct copy_source *source)
+/* Returns 1 if the snapshot is valid, 0 if it is corrupt, and -ENOENT if a newer snapshot has just replaced it. */
+static int try_source(struct disk *disk, uint64_t index, struct full_sync_source *source)
 {
     char name[LOG_NAME_BYTES];
     struct snapshot_info info;
-    struct log_corruption damage;
+    struct log_corruption corruption;
     snapshot_name(index, name);
     int rc = disk_open(disk, name, DISK_STREAM, &source->file);
     if (rc == 0)
-        rc = snapshot_check(disk, name, NULL, &info, &damage);
+        rc = snapshot_check(disk, name, NULL, &info, &corruption);
     if (rc == 0)
         rc = disk_size(source->file, &source->bytes);
     if (rc == 0) {
         source->end = (struct log_end){info.epoch, info.index};
         return 1;
     }
-    copy_source_close(source);
+    full_sync_source_close(source);
     return rc == -EBADMSG ? 0 : rc;
 }
 
-/* A snapshot without any change is left out, since no log can be fed behind it (log_reader.h). */
-static int find_source(struct disk *disk, struct copy_source *source)
+/* Skips a snapshot of index 0, because a log reader cannot continue from there (log_reader.h). */
+static int find_source(struct disk *disk, struct full_sync_source *source)
 {
     struct recovery_files files;
     int rc = recovery_files_list(disk, false, true, &files);
@@ -68,13 +68,13 @@ static int find_source(struct disk *disk, struct copy_source *source)
     return rc;
 }
 
-int copy_source_open(struct disk *disk, struct copy_source *ret_source)
+int full_sync_source_open(struct disk *disk, struct full_sync_source *ret_source)
 {
     enum { TRIES = 3 };
-    struct copy_source source;
+    struct full_sync_source source;
     int rc = -ENOENT;
     for (int i = 0; rc == -ENOENT && i < TRIES; i++) {
-        source = (struct copy_source){0};
+        source = (struct full_sync_source){0};
         rc = find_source(disk, &source);
     }
     if (rc <= 0)
@@ -83,69 +83,69 @@ int copy_source_open(struct disk *disk, struct copy_source *ret_source)
     return 0;
 }
 
-int64_t copy_source_read(struct copy_source *source, uint64_t offset, void *into, size_t bytes)
+int64_t full_sync_source_read(struct full_sync_source *source, uint64_t offset, void *into, size_t bytes)
 {
     return disk_read(source->file, offset, into, bytes);
 }
 
-void copy_source_close(struct copy_source *source)
+void full_sync_source_close(struct full_sync_source *source)
 {
     disk_close(source->file);
-    *source = (struct copy_source){0};
+    *source = (struct full_sync_source){0};
 }
 
 /* --- at the replica: receiving ------------------------------------------------------------------------------------ */
 
-/* The bytes are gathered into long aligned pieces, since the writes bypass the page cache (DISK_STREAM). */
-struct copy_target {
+/* Data is buffered into large aligned writes, because the writes bypass the page cache (DISK_STREAM). */
+struct full_sync_target {
     struct disk *disk;
     struct disk_file *file;
     uint64_t index, bytes;
-    uint64_t offset; /* in the file, of what is gathered */
+    uint64_t offset; /* file offset at which `buffer` will be written */
     size_t filled;
-    char *gathered;
+    char *buffer;
     struct snapshot_checker *checker;
     char name[LOG_NAME_BYTES], tmp_name[LOG_NAME_BYTES + 4];
-    bool ended; /* the copy is complete */
+    bool is_complete;
 };
 
 enum { NAMES_MAX = 16 };
 
-struct names {
+struct copy_names {
     char names[NAMES_MAX][LOG_NAME_BYTES];
     size_t count;
 };
 
-static void note_copy(const char *name, void *user)
+static void collect_copy(const char *name, void *user)
 {
-    struct names *found = user;
+    struct copy_names *found = user;
     uint64_t index;
-    if (found->count < NAMES_MAX && copy_index_of(name, &index))
+    if (found->count < NAMES_MAX && full_sync_index_of(name, &index))
         strcpy(found->names[found->count++], name);
 }
 
-/* Removes all complete copies but `kept`, which may be "". */
+/* Removes all completely received snapshots except `kept`, which may be "". */
 static int remove_copies(struct disk *disk, const char *kept)
 {
-    struct names found = {0};
-    int rc = disk_list(disk, note_copy, &found);
+    struct copy_names found = {0};
+    int rc = disk_list(disk, collect_copy, &found);
     for (size_t i = 0; rc == 0 && i < found.count; i++)
         if (strcmp(found.names[i], kept) != 0)
             rc = disk_remove(disk, found.names[i]);
     return rc;
 }
 
-int copy_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct copy_target **ret_target)
+int full_sync_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct full_sync_target **ret_target)
 {
-    struct copy_target *target = calloc(1, sizeof *target);
+    struct full_sync_target *target = calloc(1, sizeof *target);
     if (!target)
         return -ENOMEM;
-    *target = (struct copy_target){.disk = disk, .index = index, .bytes = bytes};
-    copy_name(index, target->name);
+    *target = (struct full_sync_target){.disk = disk, .index = index, .bytes = bytes};
+    full_sync_name(index, target->name);
     snprintf(target->tmp_name, sizeof target->tmp_name, "%s.tmp", target->name);
-    target->gathered = aligned_alloc(DISK_STREAM_BYTES, PIECE_BYTES);
+    target->buffer = aligned_alloc(DISK_STREAM_BYTES, BUFFER_BYTES);
     target->checker = snapshot_checker_new();
-    int rc = target->gathered && target->checker ? remove_copies(disk, "") : -ENOMEM;
+    int rc = target->buffer && target->checker ? remove_copies(disk, "") : -ENOMEM;
     if (rc == 0)
         rc = disk_room(disk) < bytes ? -ENOSPC : 0;
     if (rc == 0)
@@ -153,14 +153,14 @@ int copy_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct copy_ta
     if (rc == 0)
         rc = disk_allocate(target->file, 0, bytes);
     if (rc < 0) {
-        copy_drop(target);
+        full_sync_abort(target);
         return rc;
     }
     *ret_target = target;
     return 0;
 }
 
-int copy_write(struct copy_target *target, struct bytes bytes)
+int full_sync_write(struct full_sync_target *target, struct bytes bytes)
 {
     if (bytes.len > target->bytes - target->offset - target->filled)
         return -EBADMSG;
@@ -168,34 +168,34 @@ int copy_write(struct copy_target *target, struct bytes bytes)
     if (checked < 0)
         return checked;
     while (bytes.len) {
-        size_t part = PIECE_BYTES - target->filled;
+        size_t part = BUFFER_BYTES - target->filled;
         part = part < bytes.len ? part : bytes.len;
-        memcpy(target->gathered + target->filled, bytes.data, part);
+        memcpy(target->buffer + target->filled, bytes.data, part);
         target->filled += part;
         bytes = bytes_make(bytes.data + part, bytes.len - part);
-        if (target->filled < PIECE_BYTES)
+        if (target->filled < BUFFER_BYTES)
             break;
-        int rc = disk_write(target->file, target->offset, target->gathered, PIECE_BYTES);
+        int rc = disk_write(target->file, target->offset, target->buffer, BUFFER_BYTES);
         if (rc < 0)
             return rc;
-        target->offset += PIECE_BYTES;
+        target->offset += BUFFER_BYTES;
         target->filled = 0;
     }
     return 0;
 }
 
-/* Writes what is gathered, padded with zeros to a whole piece, and cuts the padding off again. */
-static int write_end(struct copy_target *target)
+/* Writes the remaining bytes, padded with zeros to the alignment, then truncates the padding and syncs the file. */
+static int write_end(struct full_sync_target *target)
 {
-    size_t whole = (target->filled + DISK_STREAM_BYTES - 1) & ~(size_t)(DISK_STREAM_BYTES - 1);
-    memset(target->gathered + target->filled, 0, whole - target->filled);
-    int rc = whole ? disk_write(target->file, target->offset, target->gathered, whole) : 0;
+    size_t padded = (target->filled + DISK_STREAM_BYTES - 1) & ~(size_t)(DISK_STREAM_BYTES - 1);
+    memset(target->buffer + target->filled, 0, padded - target->filled);
+    int rc = padded ? disk_write(target->file, target->offset, target->buffer, padded) : 0;
     if (rc == 0)
         rc = disk_truncate(target->file, target->bytes);
     return rc < 0 ? rc : disk_sync(target->file);
 }
 
-static int finish(struct copy_target *target)
+static int finish(struct full_sync_target *target)
 {
     struct snapshot_info info;
     int rc = snapshot_checker_end(target->checker, &info);
@@ -210,25 +210,25 @@ static int finish(struct copy_target *target)
     return rc;
 }
 
-int copy_end(struct copy_target *target)
+int full_sync_end(struct full_sync_target *target)
 {
     int rc = finish(target);
-    target->ended = rc == 0;
-    copy_drop(target);
+    target->is_complete = rc == 0;
+    full_sync_abort(target);
     return rc;
 }
 
-void copy_drop(struct copy_target *target)
+void full_sync_abort(struct full_sync_target *target)
 {
     if (!target)
         return;
     disk_close(target->file);
-    if (target->file && !target->ended) {
+    if (target->file && !target->is_complete) {
         (void)disk_remove(target->disk, target->tmp_name);
         (void)disk_remove(target->disk, target->name);
     }
     snapshot_checker_free(target->checker);
-    free(target->gathered);
+    free(target->buffer);
     free(target);
 }
 
@@ -259,16 +259,16 @@ static int remove_store(struct disk *disk)
     return rc < 0 ? rc : remove_file(disk, TIMELINE_NAME);
 }
 
-/* Syncs all names of the directory as well. */
-static int settle_nodeconf(struct disk *disk, const struct nodeconf *old)
+/* Also syncs the directory. */
+static int reset_nodeconf(struct disk *disk, const struct nodeconf *old)
 {
     const struct nodeconf conf = {
         .node_id = old->node_id, .promised_epoch = old->promised_epoch, .installed = true, .is_copy = old->is_copy};
     return old->node_id ? nodeconf_save(disk, &conf) : disk_sync_names(disk);
 }
 
-/* The old files are gone for good before the copy gets its name, so that none of them is taken for a part of the new
- * store. */
+/* The removal of the old files is synced before the snapshot gets its final name, so that recovery cannot mistake them
+ * for part of the new store. */
 static int install(struct disk *disk, const char *copy, uint64_t index, const struct nodeconf *conf)
 {
     char name[LOG_NAME_BYTES];
@@ -277,28 +277,29 @@ static int install(struct disk *disk, const char *copy, uint64_t index, const st
     if (rc == 0)
         rc = remove_store(disk);
     if (rc == 0)
-        rc = settle_nodeconf(disk, conf);
+        rc = reset_nodeconf(disk, conf);
     if (rc == 0)
         rc = disk_rename(disk, copy, name);
     return rc < 0 ? rc : disk_sync_names(disk);
 }
 
-int copy_install(struct disk *disk, struct errmsg *errmsg)
+int full_sync_install(struct disk *disk, struct errmsg *errmsg)
 {
-    struct names found = {0};
+    struct copy_names found = {0};
     struct nodeconf conf = {0};
     uint64_t index;
-    int rc = disk_list(disk, note_copy, &found);
+    int rc = disk_list(disk, collect_copy, &found);
     if (rc == 0 && found.count == 0)
         return 0;
     if (rc == 0) {
         rc = nodeconf_load(disk, &conf, errmsg);
         if (rc < 0 && rc != -ENOENT)
             return rc;
-        (void)copy_index_of(found.names[0], &index);
+        (void)full_sync_index_of(found.names[0], &index);
         rc = install(disk, found.names[0], index, &conf);
     }
-    return rc < 0 ? errmsg_set(errmsg, rc, "cannot replace the store by the copy of its primary: %s; start it again",
+    return rc < 0 ? errmsg_set(errmsg, rc,
+                               "cannot install the snapshot from the primary's full sync: %s; restart the node",
                                error_text(rc))
                   : rc;
 }

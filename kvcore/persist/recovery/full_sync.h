@@ -1,15 +1,16 @@
-/* A whole copy of a store, for a replica whose log cannot go on where it ends (log_reader.h): the file of the newest
- * good snapshot, sent as it is.
+/* Full sync: replaces a replica's store with the primary's newest valid snapshot file, when the primary's log cannot
+ * continue the replica's (log_reader.h).
  *
- *   copy_source_open, copy_source_read ... ──bytes──> copy_begin, copy_write ..., copy_end ──> copy_install
+ *    primary   full_sync_source_open, full_sync_source_read ...
+ *    replica   full_sync_begin, full_sync_write ..., full_sync_end ──> full_sync_install
  *
- * THE OLD STORE STAYS until the new one is complete. The copy is written beside it as `copy-<index>.rdb.tmp`, and
- * checked on the way. copy_end syncs the file, and takes the `.tmp` off its name. From then on the directory belongs to
- * the new store: the next copy_install removes the old one and names the copy `snapshot-<index>.rdb`, and each start
- * calls copy_install before it reads anything. So a kill or a loss of power at any moment leaves the old store or the
- * new one, whole.
+ * The old store is kept until the new one is complete. The replica verifies the snapshot as it arrives, and writes it
+ * to `copy-<index>.rdb.tmp`. full_sync_end syncs that file and drops the `.tmp` suffix, which is the commit point.
+ * full_sync_install then removes the old store and renames the file to `snapshot-<index>.rdb`, and every start calls it
+ * before reading anything. A crash or power loss at any moment therefore leaves either the old store or the new one
+ * intact.
  *
- * node.conf keeps the node's id and its promised epoch, and nothing else of the old store.
+ * Of the old node.conf, only the node id and the promised epoch are kept.
  */
 #ifndef KV_PERSIST_RECOVERY_FULL_SYNC_H
 #define KV_PERSIST_RECOVERY_FULL_SYNC_H
@@ -22,44 +23,50 @@
 
 /* --- at the primary ---------------------------------------------------------------------------------------------- */
 
-struct copy_source {
+struct full_sync_source {
     struct disk_file *file;
-    uint64_t bytes;     /* size of the copy */
-    struct log_end end; /* the last record in it */
+    uint64_t bytes;     /* size of the snapshot file */
+    struct log_end end; /* last record in the snapshot */
 };
 
-/* Opens the newest snapshot that is not damaged; reads all of it to know that. -ENOENT: there is none; -errno, -ENOMEM.
- * The file stays readable when a newer snapshot replaces it. The log behind it has to be kept (aof_retain_from) until
- * the replica has asked for that. A snapshot may be older than what the replica has: then take a new one first. */
-int copy_source_open(struct disk *disk, struct copy_source *ret_source);
-/* As disk_read. */
-int64_t copy_source_read(struct copy_source *source, uint64_t offset, void *into, size_t bytes);
+/* Opens the newest valid snapshot, which requires reading all of it. Returns -ENOENT if there is none, -errno or
+ * -ENOMEM.
+ *
+ * The file stays readable if a newer snapshot replaces it. The caller must retain the log after the snapshot
+ * (aof_retain_from) until the replica has requested it. If the snapshot is older than the replica's data, the caller
+ * should take a new one first.
+ */
+int full_sync_source_open(struct disk *disk, struct full_sync_source *ret_source);
+/* Reads from the snapshot file, like disk_read. */
+int64_t full_sync_source_read(struct full_sync_source *source, uint64_t offset, void *into, size_t bytes);
 /* Accepts a zeroed source. */
-void copy_source_close(struct copy_source *source);
+void full_sync_source_close(struct full_sync_source *source);
 
 /* --- at the replica ---------------------------------------------------------------------------------------------- */
 
-struct copy_target;
+struct full_sync_target;
 
-/* Reserves room for a copy with the changes up to `index`. An earlier copy that was not installed is removed, as this
- * one is by a start before copy_end. -ENOSPC; -errno, -ENOMEM. */
-int copy_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct copy_target **ret_target);
-/* Checks the copy as it comes. -EBADMSG: it is damaged, or longer than announced; KV_VERSION: its format is newer;
- * -errno, -ENOMEM. */
-int copy_write(struct copy_target *target, struct bytes bytes);
-/* That was all. Frees the target in any case. 0: the copy is safely on disk, and replaces the store. From here on the
- * store that runs must take no change that counts, so install the copy at once. -EBADMSG: it is not complete; -errno:
- * it is removed. */
-int copy_end(struct copy_target *target);
-/* Gives up a copy that is not complete. Accepts NULL. */
-void copy_drop(struct copy_target *target);
+/* Starts receiving a snapshot of `index`, and allocates `bytes` of disk space for it. Removes any earlier received
+ * snapshot that was not installed. A restart before full_sync_end discards this one. Returns -ENOSPC, another -errno or
+ * -ENOMEM on failure. */
+int full_sync_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct full_sync_target **ret_target);
+/* Verifies and writes the next bytes. Returns -EBADMSG if the snapshot is corrupt or longer than announced, KV_VERSION
+ * if its format is newer, -errno or -ENOMEM. */
+int full_sync_write(struct full_sync_target *target, struct bytes bytes);
+/* Commits the received snapshot, and frees the target in any case. On success the snapshot is durable and supersedes
+ * the store, so any further write to the running store would be lost: install it immediately. Returns -EBADMSG if the
+ * snapshot is incomplete, or -errno, and then removes the file. */
+int full_sync_end(struct full_sync_target *target);
+/* Discards an incomplete snapshot, and frees the target. Accepts NULL. */
+void full_sync_abort(struct full_sync_target *target);
 
-/* Replaces the store by the copy, if there is a complete one. Negative with a sentence in `errmsg`: call it again,
- * since the old store may be gone in part. Nobody may be using the directory. */
-int copy_install(struct disk *disk, struct errmsg *errmsg);
+/* Replaces the store with the received snapshot, if there is a complete one. The directory must not be in use. On
+ * failure, returns a negative error and sets `errmsg`; the call must then be repeated, because the old store may be
+ * partly removed. */
+int full_sync_install(struct disk *disk, struct errmsg *errmsg);
 
-/* "copy-<20 digits>.rdb"; false: the name is not that of a complete copy. */
-void copy_name(uint64_t index, char name[LOG_NAME_BYTES]);
-bool copy_index_of(const char *name, uint64_t *ret_index);
+/* These format and parse "copy-<20 digits>.rdb", the name of a completely received snapshot. */
+void full_sync_name(uint64_t index, char name[LOG_NAME_BYTES]);
+bool full_sync_index_of(const char *name, uint64_t *ret_index);
 
 #endif

@@ -11,309 +11,315 @@
 
 #include <stdlib.h>
 
-struct feed {
+struct log_reader {
     struct disk *disk;
-    struct disk_file *file;   /* a segment */
-    uint64_t offset;          /* of the next frame in it */
-    struct log_end end;       /* the last record that was read */
-    struct offset_entry hint; /* for feed_open */
-    /* For feed_read_parts: */
-    size_t whole_bytes_max;          /* a longer record is read in parts; 0: none is */
-    struct log_end large;            /* the large record at `offset` */
-    size_t large_bytes, large_taken; /* its length, 0 if there is none; how much of it has been read */
+    struct disk_file *file;    /* the segment being read */
+    uint64_t offset;           /* file offset of the next frame */
+    struct log_end end;        /* the last record that was read */
+    struct offset_entry entry; /* where log_reader_open starts its search */
+    /* Used by log_reader_read_parts. */
+    size_t whole_bytes_max;         /* larger records are read in parts; 0 for no limit */
+    struct log_end large;           /* the large record at `offset` */
+    size_t large_bytes, large_read; /* its length (0 if there is none), and how much of it has been read */
 };
 
-uint64_t feed_index(const struct feed *feed) { return feed->end.index; }
+uint64_t log_reader_index(const struct log_reader *reader) { return reader->end.index; }
 
-void feed_close(struct feed *feed)
+void log_reader_close(struct log_reader *reader)
 {
-    if (!feed)
+    if (!reader)
         return;
-    disk_close(feed->file);
-    free(feed);
+    disk_close(reader->file);
+    free(reader);
 }
 
-/* --- reading on --------------------------------------------------------------------------------------------------- */
+/* --- reading --- */
 
-/* A piece of the segment, read to the end of a buffer. Its records are kept, and move up where marks stood in between.
- * */
-struct piece {
+/* Part of a segment, read into the end of the output buffer. Its records are compacted in place to remove the sync
+ * markers. */
+struct read_batch {
     char *bytes;
     size_t len, at, kept;
-    size_t needed; /* length of the frame at `at`, as far as is known */
+    size_t needed; /* bytes needed for the frame at `at`, as far as known */
 };
 
-enum found {
+enum scan_result {
     FOUND_RECORD,
-    FOUND_MARK,
-    FOUND_PART,   /* the piece ends within the frame */
-    FOUND_LATER,  /* a record that is not wanted yet */
-    FOUND_LARGE,  /* a record that will be read in parts */
-    FOUND_NOTHING /* no frame that could follow */
+    FOUND_MARKER,
+    FOUND_PARTIAL, /* the batch ends inside the frame */
+    FOUND_LATER,   /* a record after `until` */
+    FOUND_LARGE,   /* a record that will be read in parts */
+    FOUND_NOTHING  /* no frame that can follow the last record */
 };
 
-static enum found take_mark(struct piece *piece)
+static enum scan_result skip_marker(struct read_batch *batch)
 {
-    size_t length = get_u32(piece->bytes + piece->at + 4);
+    size_t length = get_u32(batch->bytes + batch->at + 4);
     if (!segment_is_marker_length(length))
         return FOUND_NOTHING;
-    piece->needed = length;
-    if (piece->len - piece->at < length)
-        return FOUND_PART;
-    piece->at += length;
-    return FOUND_MARK;
+    batch->needed = length;
+    if (batch->len - batch->at < length)
+        return FOUND_PARTIAL;
+    batch->at += length;
+    return FOUND_MARKER;
 }
 
-/* Only the first record of an epoch may leave out indexes. */
-static bool may_follow(struct log_end place, struct log_end last)
+/* Only the first record of an epoch may skip indexes. */
+static bool can_follow(struct log_end position, struct log_end last)
 {
-    return place.index == last.index + 1 || (place.index > last.index && place.epoch > last.epoch);
+    return position.index == last.index + 1 || (position.index > last.index && position.epoch > last.epoch);
 }
 
-static enum found take_frame(struct feed *feed, struct piece *piece, uint64_t until)
+static enum scan_result scan_frame(struct log_reader *reader, struct read_batch *batch, uint64_t until)
 {
-    char *frame = piece->bytes + piece->at;
-    size_t left = piece->len - piece->at, length;
-    struct log_end place;
-    piece->needed = FRAME_HEADER_BYTES;
+    char *frame = batch->bytes + batch->at;
+    size_t left = batch->len - batch->at, length;
+    struct log_end position;
+    batch->needed = FRAME_HEADER_BYTES;
     if (left >= FRAME_HEADER_BYTES && frame[8] == FRAME_MARKER)
-        return take_mark(piece);
-    int rc = record_peek(bytes_make(frame, left), &place, &length);
+        return skip_marker(batch);
+    int rc = record_peek(bytes_make(frame, left), &position, &length);
     if (rc == -ENODATA)
-        return FOUND_PART;
-    if (rc < 0 || !may_follow(place, feed->end))
+        return FOUND_PARTIAL;
+    if (rc < 0 || !can_follow(position, reader->end))
         return FOUND_NOTHING;
-    if (place.index > until)
+    if (position.index > until)
         return FOUND_LATER;
-    if (feed->whole_bytes_max && length > feed->whole_bytes_max) {
-        feed->large = place;
-        feed->large_bytes = length;
+    if (reader->whole_bytes_max && length > reader->whole_bytes_max) {
+        reader->large = position;
+        reader->large_bytes = length;
         return FOUND_LARGE;
     }
-    piece->needed = length;
+    batch->needed = length;
     if (left < length)
-        return FOUND_PART;
-    if (piece->kept < piece->at)
-        memmove(piece->bytes + piece->kept, frame, length);
-    piece->kept += length;
-    piece->at += length;
-    feed->end = place;
+        return FOUND_PARTIAL;
+    if (batch->kept < batch->at)
+        memmove(batch->bytes + batch->kept, frame, length);
+    batch->kept += length;
+    batch->at += length;
+    reader->end = position;
     return FOUND_RECORD;
 }
 
-/* Reads `bytes` more of the segment, and appends the whole records among them. Returns what has ended that:
- * FOUND_RECORD if there are max_bytes, FOUND_PART if a piece of *ret_needed bytes has to be read next, FOUND_NOTHING at
- * the segment's end. -errno, -ENOMEM. */
-static int read_piece(struct feed *feed, uint64_t until, size_t bytes, size_t max_bytes, struct buf *out,
+/* Reads `bytes` more of the segment, and appends the complete records among them. Returns why it stopped: FOUND_RECORD
+ * at max_bytes or `until`, FOUND_PARTIAL if the next read needs *ret_needed bytes, FOUND_NOTHING at the end of the
+ * segment, FOUND_LATER or FOUND_LARGE. Returns -errno or -ENOMEM on failure. */
+static int read_batch(struct log_reader *reader, uint64_t until, size_t bytes, size_t max_bytes, struct buf *out,
                       size_t *ret_needed)
 {
     int rc = buf_reserve(out, bytes);
     if (rc < 0)
         return rc;
-    int64_t got = disk_read(feed->file, feed->offset, out->data + out->len, bytes);
+    int64_t got = disk_read(reader->file, reader->offset, out->data + out->len, bytes);
     if (got < 0)
         return (int)got;
-    struct piece piece = {.bytes = out->data + out->len, .len = (size_t)got};
-    enum found found;
+    struct read_batch batch = {.bytes = out->data + out->len, .len = (size_t)got};
+    enum scan_result found;
     do
-        found = take_frame(feed, &piece, until);
-    while (found == FOUND_MARK || (found == FOUND_RECORD && piece.kept < max_bytes && feed->end.index < until));
-    feed->offset += piece.at;
-    out->len += piece.kept;
-    *ret_needed = found == FOUND_PART ? piece.needed : 0;
-    return found == FOUND_PART && piece.len < bytes ? FOUND_NOTHING : (int)found;
+        found = scan_frame(reader, &batch, until);
+    while (found == FOUND_MARKER || (found == FOUND_RECORD && batch.kept < max_bytes && reader->end.index < until));
+    reader->offset += batch.at;
+    out->len += batch.kept;
+    *ret_needed = found == FOUND_PARTIAL ? batch.needed : 0;
+    return found == FOUND_PARTIAL && batch.len < bytes ? FOUND_NOTHING : (int)found;
 }
 
-/* A segment that had no record may have been replaced by another one of its name, so that is opened anew as well. */
-static int open_next(struct feed *feed)
+/* Opens the segment that starts with the next record. This may reopen the current name, because an empty segment can be
+ * replaced by a new file of the same name. */
+static int open_next(struct log_reader *reader)
 {
     char name[LOG_NAME_BYTES];
     struct disk_file *file;
-    segment_name(feed->end.index + 1, name);
-    int rc = disk_open(feed->disk, name, 0, &file);
+    segment_name(reader->end.index + 1, name);
+    int rc = disk_open(reader->disk, name, 0, &file);
     if (rc < 0)
         return rc == -ENOENT ? -ENODATA : rc;
-    disk_close(feed->file);
-    feed->file = file;
-    feed->offset = SEGMENT_HEADER_BYTES;
+    disk_close(reader->file);
+    reader->file = file;
+    reader->offset = SEGMENT_HEADER_BYTES;
     return 0;
 }
 
-/* How much to read next. A long frame is read at once, unless its length goes beyond the file, and so is wrong. 0: that
- * is the case. */
-static int64_t next_piece(const struct feed *feed, size_t needed, size_t wanted)
+/* Returns the size of the next read. A large frame is read in one call. Returns 0 if its length exceeds the file and is
+ * therefore corrupt. */
+static int64_t next_read_bytes(const struct log_reader *reader, size_t needed, size_t wanted)
 {
-    enum { LEAST_BYTES = 64 << 10, MOST_BYTES = 1 << 20 };
+    enum { READ_BYTES_MIN = 64 << 10, MOST_BYTES = 1 << 20 };
     uint64_t size;
-    if (needed <= LEAST_BYTES)
-        return wanted < LEAST_BYTES ? LEAST_BYTES : wanted < MOST_BYTES ? (int64_t)wanted : MOST_BYTES;
-    int rc = disk_size(feed->file, &size);
-    return rc < 0 ? rc : feed->offset + needed <= size ? (int64_t)needed : 0;
+    if (needed <= READ_BYTES_MIN)
+        return wanted < READ_BYTES_MIN ? READ_BYTES_MIN : wanted < MOST_BYTES ? (int64_t)wanted : MOST_BYTES;
+    int rc = disk_size(reader->file, &size);
+    return rc < 0 ? rc : reader->offset + needed <= size ? (int64_t)needed : 0;
 }
 
-int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index)
+int log_reader_read(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index)
 {
     size_t start = out->len, needed = 0;
     bool is_next = false; /* the segment has just been opened */
     int rc = 0;
-    while (rc >= 0 && feed->end.index < until && (out->len == start || out->len - start < max_bytes)) {
+    while (rc >= 0 && reader->end.index < until && (out->len == start || out->len - start < max_bytes)) {
         size_t had = out->len, wanted = max_bytes > had - start ? max_bytes - (had - start) : 1;
-        int64_t bytes = next_piece(feed, needed, had > start ? wanted : 0); /* mostly there is little */
+        /* start small: usually little is new */
+        int64_t bytes = next_read_bytes(reader, needed, had > start ? wanted : 0);
         if (bytes > 0)
-            rc = read_piece(feed, until, (size_t)bytes, wanted, out, &needed);
+            rc = read_batch(reader, until, (size_t)bytes, wanted, out, &needed);
         else
             rc = bytes < 0 ? (int)bytes : FOUND_NOTHING;
         if (rc == FOUND_LATER || rc == FOUND_LARGE)
             break;
         is_next = is_next && out->len == had;
         if (rc == FOUND_NOTHING) {
-            rc = is_next ? -ENODATA : open_next(feed);
+            rc = is_next ? -ENODATA : open_next(reader);
             is_next = true;
             needed = 0;
         }
     }
     if (rc < 0 && out->len == start)
         return rc;
-    *ret_index = out->len > start ? feed->end.index : 0;
+    *ret_index = out->len > start ? reader->end.index : 0;
     return 0;
 }
 
-static int read_part(struct feed *feed, size_t max_bytes, struct buf *out)
+static int read_part(struct log_reader *reader, size_t max_bytes, struct buf *out)
 {
-    size_t left = feed->large_bytes - feed->large_taken, bytes = left < max_bytes ? left : max_bytes;
+    size_t left = reader->large_bytes - reader->large_read, bytes = left < max_bytes ? left : max_bytes;
     int rc = buf_reserve(out, bytes);
-    int64_t got = rc < 0 ? rc : disk_read(feed->file, feed->offset + feed->large_taken, out->data + out->len, bytes);
+    int64_t got =
+        rc < 0 ? rc : disk_read(reader->file, reader->offset + reader->large_read, out->data + out->len, bytes);
     if (got < 0 || (size_t)got < bytes)
         return got < 0 ? (int)got : -ENODATA;
     out->len += bytes;
-    feed->large_taken += bytes;
-    if (feed->large_taken == feed->large_bytes) {
-        feed->offset += feed->large_bytes;
-        feed->end = feed->large;
-        feed->large_bytes = feed->large_taken = 0;
+    reader->large_read += bytes;
+    if (reader->large_read == reader->large_bytes) {
+        reader->offset += reader->large_bytes;
+        reader->end = reader->large;
+        reader->large_bytes = reader->large_read = 0;
     }
     return 0;
 }
 
-int feed_read_parts(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, int64_t *ret_offset)
+int log_reader_read_parts(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out,
+                          int64_t *ret_offset)
 {
     uint64_t index = 0;
-    feed->whole_bytes_max = max_bytes;
-    int rc = feed->large_bytes ? 0 : feed_read(feed, until, max_bytes, out, &index);
-    bool is_part = rc == 0 && index == 0 && feed->large_bytes;
-    int64_t offset = is_part ? (int64_t)feed->large_taken : FEED_WHOLE;
+    reader->whole_bytes_max = max_bytes;
+    int rc = reader->large_bytes ? 0 : log_reader_read(reader, until, max_bytes, out, &index);
+    bool is_part = rc == 0 && index == 0 && reader->large_bytes;
+    int64_t offset = is_part ? (int64_t)reader->large_read : LOG_READER_WHOLE;
     if (is_part)
-        rc = read_part(feed, max_bytes, out);
+        rc = read_part(reader, max_bytes, out);
     if (rc == 0)
         *ret_offset = offset;
     return rc;
 }
 
-/* --- where to begin ----------------------------------------------------------------------------------------------- */
+/* --- finding the common record --- */
 
-/* Reads the record that follows, and goes back to its start. 1 and *ret_record, which borrows from `scratch`; 0:
- * nothing follows yet; -ENODATA: the log does not go on here; -EBADMSG: it is damaged. */
-static int look_ahead(struct feed *feed, uint64_t written, struct buf *scratch, struct record *ret_record)
+/* Reads and verifies the next record without consuming it. Returns 1 and sets *ret_record, which borrows from
+ * `scratch`, or returns 0 if there is no next record yet. Returns -ENODATA if the log has a gap here, and -EBADMSG if
+ * it is corrupt. */
+static int peek_next(struct log_reader *reader, uint64_t written, struct buf *scratch, struct record *ret_record)
 {
-    struct log_end end = feed->end;
+    struct log_end end = reader->end;
     uint64_t index;
     scratch->len = 0;
-    int rc = feed_read(feed, written, 1, scratch, &index);
+    int rc = log_reader_read(reader, written, 1, scratch, &index);
     if (rc < 0 || index == 0)
         return rc;
-    feed->end = end;
-    feed->offset -= scratch->len;
+    reader->end = end;
+    reader->offset -= scratch->len;
     rc = record_read(buf_bytes(scratch), ret_record);
     if (rc < 0)
         return -EBADMSG;
     return epoch_can_follow(ret_record, end.index) ? 1 : -EBADMSG;
 }
 
-/* Moves the reader ahead to the last record that both logs may have, so that those before it are not checked. */
-static int skip_ahead(struct segment_reader *reader, const struct offset_entry *hint, struct log_end theirs,
-                      struct log_end ours)
+/* Seeks to the last record that can be in both logs, so that the earlier records need not be verified. */
+static int seek_segment(struct segment_reader *segment, const struct offset_entry *entry, struct log_end theirs,
+                        struct log_end ours)
 {
     const struct log_end end = {theirs.epoch, theirs.index < ours.index ? theirs.index : ours.index};
     uint64_t offset;
-    int rc = feed_seek(reader->file, reader->size, hint, end, &offset);
-    if (rc == 0 && offset > segment_reader_offset(reader)) {
-        reader->offset = offset;
-        reader->at = reader->window.len = 0;
+    int rc = log_seek(segment->file, segment->size, entry, end, &offset);
+    if (rc == 0 && offset > segment_reader_offset(segment)) {
+        segment->offset = offset;
+        segment->at = segment->window.len = 0;
     }
     return rc;
 }
 
-/* Searches a segment for the last record that a log which ends at `theirs` may have, and leaves the feed behind it. 1;
- * 0: the segment has none; -EBADMSG: that cannot be told, because the segment is damaged. */
-static int search_segment(struct feed *feed, uint64_t first_index, struct log_end theirs, struct log_end ours)
+/* Searches a segment for the last record that a log ending at `theirs` can contain, and positions the reader after it.
+ * Returns 1 if found, 0 if the segment has none, and -EBADMSG if corruption prevents a result. */
+static int search_segment(struct log_reader *reader, uint64_t first_index, struct log_end theirs, struct log_end ours)
 {
     char name[LOG_NAME_BYTES];
-    struct segment_reader reader;
+    struct segment_reader segment;
     struct segment_header header;
     struct segment_frame frame;
     bool found = false;
     segment_name(first_index, name);
-    int rc = segment_reader_open(&reader, feed->disk, name);
+    int rc = segment_reader_open(&segment, reader->disk, name);
     if (rc < 0)
         return rc;
-    rc = segment_reader_header(&reader, &header);
+    rc = segment_reader_header(&segment, &header);
     if (rc >= 0)
-        rc = skip_ahead(&reader, feed->hint.start.segment == first_index ? &feed->hint : NULL, theirs, ours);
-    while (rc >= 0 && !(found && feed->end.index == ours.index) && (rc = segment_reader_next(&reader, &frame)) > 0) {
+        rc = seek_segment(&segment, reader->entry.start.segment == first_index ? &reader->entry : NULL, theirs, ours);
+    while (rc >= 0 && !(found && reader->end.index == ours.index) && (rc = segment_reader_next(&segment, &frame)) > 0) {
         if (frame.kind == FRAME_MARKER)
             continue;
-        struct log_end place = {frame.record.head.epoch, frame.record.head.index};
-        if (!log_end_reaches(theirs, place))
+        struct log_end position = {frame.record.head.epoch, frame.record.head.index};
+        if (!log_end_reaches(theirs, position))
             break;
         found = true;
-        feed->end = place;
-        feed->offset = segment_reader_offset(&reader);
+        reader->end = position;
+        reader->offset = segment_reader_offset(&segment);
     }
     if (rc >= 0 && found) {
-        disk_close(feed->file);
-        feed->file = reader.file;
-        reader.file = NULL;
+        disk_close(reader->file);
+        reader->file = segment.file;
+        segment.file = NULL;
     }
-    segment_reader_close(&reader);
+    segment_reader_close(&segment);
     return rc == -ENODATA ? -EBADMSG : rc < 0 ? rc : found;
 }
 
-/* Is the first record of the segment behind `theirs` of the same epoch, but not its first? Then that record follows. */
-static int follows_in_epoch(struct feed *feed, struct log_end theirs, struct log_end ours, struct buf *scratch)
+/* Returns 1 if a segment starts directly after `theirs` with a record that continues the same epoch, which proves that
+ * the logs match. */
+static int continues_epoch(struct log_reader *reader, struct log_end theirs, struct log_end ours, struct buf *scratch)
 {
     struct record record = {0};
     uint64_t before;
-    feed->end = theirs;
-    int rc = open_next(feed);
+    reader->end = theirs;
+    int rc = open_next(reader);
     if (rc == 0)
-        rc = look_ahead(feed, ours.index, scratch, &record);
+        rc = peek_next(reader, ours.index, scratch, &record);
     return rc <= 0 ? rc : record.head.epoch == theirs.epoch && !epoch_is_first_record(&record, &before);
 }
 
-/* Leaves the feed behind the last record that both logs have, if that is certain. 1; 0: there is none. */
-static int search(struct feed *feed, const struct recovery_files *files, struct log_end theirs, struct log_end ours,
-                  struct buf *scratch)
+/* Positions the reader after the last record that both logs are certain to have. Returns 1, or 0 if there is none. */
+static int search_segments(struct log_reader *reader, const struct recovery_files *files, struct log_end theirs,
+                           struct log_end ours, struct buf *scratch)
 {
     struct record record = {0};
     int rc = 0;
     for (size_t i = files->segment_count; rc == 0 && i-- > 0;)
         if (files->segments[i] <= theirs.index && files->segments[i] <= ours.index)
-            rc = search_segment(feed, files->segments[i], theirs, ours);
+            rc = search_segment(reader, files->segments[i], theirs, ours);
     if (rc <= 0)
         return rc;
-    rc = look_ahead(feed, ours.index, scratch, &record);
-    /* Only a log with a later epoch may have others cut. */
-    return rc < 0 ? rc : log_end_equal(feed->end, theirs) || theirs.epoch < ours.epoch;
+    rc = peek_next(reader, ours.index, scratch, &record);
+    /* Only a log with a later epoch may make a replica truncate. */
+    return rc < 0 ? rc : log_end_equal(reader->end, theirs) || theirs.epoch < ours.epoch;
 }
 
-/* The last record in a snapshot. */
+/* Reads the position of a snapshot's last record. */
 static int snapshot_end_of(struct disk *disk, uint64_t index, struct log_end *ret_end)
 {
     char name[LOG_NAME_BYTES];
     struct snapshot_reader reader;
-    struct log_corruption damage = {0};
+    struct log_corruption corruption = {0};
     snapshot_name(index, name);
-    int rc = snapshot_reader_open(&reader, disk, name, &damage);
+    int rc = snapshot_reader_open(&reader, disk, name, &corruption);
     if (rc < 0)
         return rc;
     *ret_end = (struct log_end){reader.header.epoch, reader.header.index};
@@ -321,9 +327,10 @@ static int snapshot_end_of(struct disk *disk, uint64_t index, struct log_end *re
     return 0;
 }
 
-/* The segments say nothing of the record before the first one. A snapshot that ends there does. Leaves the feed behind
- * the newest one that the replica can have as well, if it certainly has no more than that. 1; 0. */
-static int search_snapshots(struct feed *feed, const struct recovery_files *files, struct log_end theirs,
+/* Handles a common record that precedes the oldest segment, and that only a snapshot can identify. Positions the reader
+ * after the newest snapshot that the replica's log can contain, if the logs are certain to share no later record.
+ * Returns 1 if so, and otherwise 0. */
+static int search_snapshots(struct log_reader *reader, const struct recovery_files *files, struct log_end theirs,
                             struct log_end ours, struct buf *scratch)
 {
     struct log_end end = {0};
@@ -331,62 +338,63 @@ static int search_snapshots(struct feed *feed, const struct recovery_files *file
     int rc = 0;
     for (size_t i = files->snapshot_count; rc == 0 && end.index == 0 && i-- > 0;)
         if (files->snapshots[i] <= theirs.index) {
-            rc = snapshot_end_of(feed->disk, files->snapshots[i], &end);
+            rc = snapshot_end_of(reader->disk, files->snapshots[i], &end);
             end = log_end_reaches(theirs, end) ? end : (struct log_end){0};
         }
     if (rc < 0 || end.index == 0)
         return rc;
-    feed->end = end;
-    rc = open_next(feed);
+    reader->end = end;
+    rc = open_next(reader);
     if (rc == 0)
-        rc = look_ahead(feed, ours.index, scratch, &record);
+        rc = peek_next(reader, ours.index, scratch, &record);
     if (rc < 0 || log_end_equal(end, theirs))
         return rc < 0 ? rc : 1;
     const struct log_end next = {record.head.epoch, record.head.index};
     return rc > 0 && !log_end_reaches(theirs, next) && theirs.epoch < ours.epoch;
 }
 
-/* A segment that is gone or damaged, or does not go on, proves nothing. */
-static int proven(int rc) { return rc == -ENOENT || rc == -ENODATA || rc == -EBADMSG ? 0 : rc; }
+/* A missing, corrupt or discontinuous segment proves nothing, and counts as "not found". */
+static int ignore_unusable(int rc) { return rc == -ENOENT || rc == -ENODATA || rc == -EBADMSG ? 0 : rc; }
 
-/* Leaves the feed behind the last record that both logs have. 1; 0: that cannot be told. */
-static int find_common(struct feed *feed, struct log_end theirs, struct log_end ours)
+/* Positions the reader after the last record that both logs have. Returns 1, or 0 if that record cannot be
+ * determined. */
+static int find_common(struct log_reader *reader, struct log_end theirs, struct log_end ours)
 {
     struct recovery_files files = {0};
     struct buf scratch = {0};
-    int rc = recovery_files_list(feed->disk, true, true, &files);
+    int rc = recovery_files_list(reader->disk, true, true, &files);
     if (rc == 0)
-        rc = proven(follows_in_epoch(feed, theirs, ours, &scratch));
+        rc = ignore_unusable(continues_epoch(reader, theirs, ours, &scratch));
     if (rc == 0)
-        rc = proven(search(feed, &files, theirs, ours, &scratch));
+        rc = ignore_unusable(search_segments(reader, &files, theirs, ours, &scratch));
     if (rc == 0)
-        rc = proven(search_snapshots(feed, &files, theirs, ours, &scratch));
+        rc = ignore_unusable(search_snapshots(reader, &files, theirs, ours, &scratch));
     recovery_files_close(&files);
     buf_close(&scratch);
     return rc;
 }
 
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *hint,
-              struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common)
+int log_reader_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *entry,
+                    struct log_reader **ret_reader, enum catchup *ret_catchup, struct log_end *ret_common)
 {
     if (theirs.epoch > ours.epoch || (theirs.epoch == ours.epoch && theirs.index > ours.index))
         return -ESTALE;
-    struct feed *feed = calloc(1, sizeof *feed);
-    if (!feed)
+    struct log_reader *reader = calloc(1, sizeof *reader);
+    if (!reader)
         return -ENOMEM;
-    feed->disk = disk;
-    if (hint)
-        feed->hint = *hint;
-    int rc = theirs.index ? find_common(feed, theirs, ours) : 0;
-    if (rc > 0 && log_end_equal(feed->end, theirs)) {
-        *ret_feed = feed;
-        *ret_start = FEED_GOES_ON;
+    reader->disk = disk;
+    if (entry)
+        reader->entry = *entry;
+    int rc = theirs.index ? find_common(reader, theirs, ours) : 0;
+    if (rc > 0 && log_end_equal(reader->end, theirs)) {
+        *ret_reader = reader;
+        *ret_catchup = CATCHUP_CONTINUE;
         return 0;
     }
     if (rc > 0)
-        *ret_common = feed->end;
+        *ret_common = reader->end;
     if (rc >= 0)
-        *ret_start = rc > 0 ? FEED_CUTS : FEED_COPIES;
-    feed_close(feed);
+        *ret_catchup = rc > 0 ? CATCHUP_TRUNCATE : CATCHUP_FULL_SYNC;
+    log_reader_close(reader);
     return rc < 0 ? rc : 0;
 }

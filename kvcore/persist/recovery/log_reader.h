@@ -1,22 +1,22 @@
-/* Reads the log for a replica, from the segments on disk: there is no buffer that could overflow, and none to keep for
- * a replica that is slow or away.
+/* Reads the primary's log for one replica, directly from the segments on disk. There is no replication backlog in
+ * memory that could overflow, or that a slow or disconnected replica could pin.
  *
- *   the replica's end ──feed_open──> GOES_ON: feed_read, feed_read, ...
- *                                    CUTS:    the replica cuts its log (log_truncate.h), and asks again with its new end
- *                                    COPIES:  the replica takes a whole copy (full_sync.h), and asks again behind that
+ *    replica's log end ──log_reader_open──> CONTINUE:  log_reader_read ...
+ *                                           TRUNCATE:  the replica truncates its log (log_truncate.h) and retries
+ *                                           FULL_SYNC: the replica loads a snapshot (full_sync.h) and retries
  *
- * WHERE THE LOGS PART. Two logs that have a record of the same epoch and index are equal up to there. So feed_open
- * looks for the last own record that the replica can have as well. If that is not the replica's last one, the replica
- * has records that were never committed, and this log has others in their place. The segments themselves tell all this;
- * no table of epochs is kept.
+ * Divergence: two logs that share a record of the same epoch and index are identical up to it. log_reader_open
+ * therefore searches for the last local record that the replica can also have. If that is not the replica's last
+ * record, the replica has uncommitted records that differ from this log. The segments alone provide this information,
+ * so no table of epochs is kept.
  *
- * THE STORE GOES ON WRITING. The current segment is read while the store's thread appends to it. Up to the last record
- * that was written everything is whole; what follows may be half there and is not looked at. One feed is used by one
- * thread at a time, but that need not be the store's. Old segments may be removed meanwhile, unless aof_retain_from
- * prevents that: the feed reads on in the one that it has open.
+ * Concurrency: the current segment is read while the store's thread appends to it. Everything up to the last written
+ * record is complete, and the reader ignores what follows. A reader may be used by any thread, but by only one at a
+ * time. Old segments may be removed concurrently unless aof_retain_from prevents it; the reader can still finish the
+ * segment that it has open.
  *
- * DAMAGE. feed_read looks only at the heads of records, so the replica has to check what it gets. feed_open checks the
- * next record. So a replica that was sent a damaged one, and asks again, is told to take a copy.
+ * Corruption: log_reader_read decodes only record headers, so the replica must verify the checksums. log_reader_open
+ * does verify the next record, so a replica that has received a corrupt record and reconnects gets a full sync.
  */
 #ifndef KV_PERSIST_RECOVERY_LOG_READER_H
 #define KV_PERSIST_RECOVERY_LOG_READER_H
@@ -26,44 +26,51 @@
 #include "kvcore/persist/aof/log_end.h"
 #include "kvcore/persist/aof/offset_index.h"
 
-struct feed;
+struct log_reader;
 
-enum feed_start { FEED_GOES_ON, FEED_CUTS, FEED_COPIES };
+enum catchup { CATCHUP_CONTINUE, CATCHUP_TRUNCATE, CATCHUP_FULL_SYNC };
 
-/* `theirs`: the end of the replica's log. `ours`: the last record that was written to this one.
+/* Determines how a replica catches up. `theirs` is the end of the replica's log, and `ours` is the last record written
+ * to this log. *ret_catchup is set to one of:
  *
- * FEED_GOES_ON: *ret_feed reads what follows `theirs`.
- * FEED_CUTS: the replica has to end its log at *ret_common by log_cut, and to ask again. That may take more than one
- * turn, since the replica may have had records of several epochs that this log does not know.
- * FEED_COPIES: this log does not reach back that far, or cannot tell, or is damaged there. A replica without any record
- * takes a copy too, since a log does not say how the store began (struct origin).
+ * - CATCHUP_CONTINUE: *ret_reader reads the records after `theirs`.
+ * - CATCHUP_TRUNCATE: the replica must truncate its log at *ret_common (log_truncate) and retry. This may take several
+ *   attempts, because the replica may have records of several epochs that this log lacks.
+ * - CATCHUP_FULL_SYNC: this log does not reach back far enough, is corrupt at that point, or cannot prove a common
+ *   record. An empty replica also needs a full sync, because the log does not contain the store's initial state (struct
+ *   initial_state).
  *
- * -ESTALE: the replica has records behind `ours`, and this log has no later epoch: it must not be cut for that. -errno,
- * -ENOMEM.
+ * Returns -ESTALE if the replica is ahead of `ours` and this log has no later epoch, in which case the replica must not
+ * truncate. Returns -errno or -ENOMEM on other failures.
  *
- * `hint` is from offset_index_find, or NULL: the search reads on from there (log_seek.h). Without one it may take as
- * long as reading a segment. If the log is cut or replaced after the hint was picked, the result must be dropped. */
-int feed_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *hint,
-              struct feed **ret_feed, enum feed_start *ret_start, struct log_end *ret_common);
+ * `entry` comes from offset_index_find, or is NULL. The search starts there (log_seek.h), and without an entry it may
+ * read a whole segment. If the log is truncated or replaced after the entry was found, the caller must discard the
+ * result.
+ */
+int log_reader_open(struct disk *disk, struct log_end theirs, struct log_end ours, const struct offset_entry *entry,
+                    struct log_reader **ret_reader, enum catchup *ret_catchup, struct log_end *ret_common);
 
-/* Appends whole records to `out`, byte for byte as they are in the log, without marks: those up to index `until`, which
- * must be written, until about max_bytes are there; at least one record. *ret_index is the last one; 0: there were
- * none.
+/* Appends complete records to `out`, exactly as stored but without sync markers. Stops after index `until`, which must
+ * already be written, or at about max_bytes, but reads at least one record if there is one. Sets *ret_index to the last
+ * record read, or to 0.
  *
- * -ENODATA: what follows is not in the log any more, because old segments were removed, or because the log was broken
- * and mended (aof_repair): open a new feed. -errno, -ENOMEM. After an error nothing was read. */
-int feed_read(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index);
+ * Returns -ENODATA if the next record is no longer in the log, because old segments were removed or the log was
+ * repaired (aof_repair); the caller must then open a new reader. Returns -errno or -ENOMEM on other failures. Reads
+ * nothing on failure.
+ */
+int log_reader_read(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out, uint64_t *ret_index);
 
-/* Like feed_read, but stops before a record of more than max_bytes. If that record is the next one, appends up to
- * max_bytes of it instead, and sets *ret_offset to the position of this part in the record. For whole records
- * *ret_offset is FEED_WHOLE. A record counts as read after its last part. Do not mix with feed_read on one feed. */
-enum { FEED_WHOLE = -1 };
-int feed_read_parts(struct feed *feed, uint64_t until, size_t max_bytes, struct buf *out, int64_t *ret_offset);
+/* Like log_reader_read, but stops before a record larger than max_bytes. If that record is the next one, appends up to
+ * max_bytes of it, and sets *ret_offset to the position of this part in the record. For complete records, *ret_offset
+ * is LOG_READER_WHOLE. A record counts as read after its last part. Do not mix with log_reader_read on one reader. */
+enum { LOG_READER_WHOLE = -1 };
+int log_reader_read_parts(struct log_reader *reader, uint64_t until, size_t max_bytes, struct buf *out,
+                          int64_t *ret_offset);
 
-/* The last record that was read. */
-uint64_t feed_index(const struct feed *feed);
+/* Returns the index of the last record that was read. */
+uint64_t log_reader_index(const struct log_reader *reader);
 
 /* Accepts NULL. */
-void feed_close(struct feed *feed);
+void log_reader_close(struct log_reader *reader);
 
 #endif

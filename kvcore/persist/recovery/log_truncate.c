@@ -1,12 +1,12 @@
-/* THE STEPS
+/* A truncation has four steps:
  *
- *   find_held    the newest good snapshot that stays
- *   find_place   the log behind it, up to the first record that goes
- *   keep         all records from there on, into the file
- *   finish       removes them from the log: whole snapshots and segments, and the end of one segment
+ *    find_snapshot     finds the newest valid snapshot that is kept
+ *    find_divergence   reads the log after it, up to the first divergent record
+ *    save_tail         copies all records from there on to the `cutting-` file
+ *    finish            removes them: whole snapshots and segments, and the tail of one segment
  *
- * Only the last one changes the store, and it needs to know nothing but the index in the file's name. So it can be
- * repeated from any point.
+ * Only the last step modifies the store. It needs nothing but the index in the file's name, so it can be repeated after
+ * a crash at any point.
  */
 #include "kvcore/persist/recovery/log_truncate.h"
 
@@ -22,147 +22,149 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#define BEGUN "cutting-"
-#define DONE  "cut-"
+#define PENDING_PREFIX "cutting-"
+#define FINAL_PREFIX   "cut-"
 
 /* --- names -------------------------------------------------------------------------------------------------------- */
 
-static void begun_name(uint64_t index, char name[LOG_NAME_BYTES])
+static void pending_name(uint64_t index, char name[LOG_NAME_BYTES])
 {
-    snprintf(name, LOG_NAME_BYTES, BEGUN "%020" PRIu64 ".aof", index);
+    snprintf(name, LOG_NAME_BYTES, PENDING_PREFIX "%020" PRIu64 ".aof", index);
 }
 
-static void done_name(uint64_t index, unsigned nth, char name[LOG_NAME_BYTES])
+static void final_name(uint64_t index, unsigned nth, char name[LOG_NAME_BYTES])
 {
     if (nth == 1)
-        snprintf(name, LOG_NAME_BYTES, DONE "%020" PRIu64 ".aof", index);
+        snprintf(name, LOG_NAME_BYTES, FINAL_PREFIX "%020" PRIu64 ".aof", index);
     else
-        snprintf(name, LOG_NAME_BYTES, DONE "%020" PRIu64 "-%u.aof", index, nth);
+        snprintf(name, LOG_NAME_BYTES, FINAL_PREFIX "%020" PRIu64 "-%u.aof", index, nth);
 }
 
-static bool is_begun(const char *name, uint64_t *ret_index)
+static bool is_pending_name(const char *name, uint64_t *ret_index)
 {
-    char again[LOG_NAME_BYTES];
+    char canonical[LOG_NAME_BYTES];
     uint64_t index;
-    if (sscanf(name, BEGUN "%" SCNu64 ".aof", &index) != 1)
+    if (sscanf(name, PENDING_PREFIX "%" SCNu64 ".aof", &index) != 1)
         return false;
-    begun_name(index, again);
-    if (strcmp(name, again) != 0)
+    pending_name(index, canonical);
+    if (strcmp(name, canonical) != 0)
         return false;
     *ret_index = index;
     return true;
 }
 
-bool cut_index_of(const char *name, uint64_t *ret_index)
+bool log_truncate_index_of(const char *name, uint64_t *ret_index)
 {
-    char again[LOG_NAME_BYTES];
+    char canonical[LOG_NAME_BYTES];
     uint64_t index;
     unsigned nth = 1;
-    if (is_begun(name, ret_index))
+    if (is_pending_name(name, ret_index))
         return true;
-    if (sscanf(name, DONE "%" SCNu64 "-%u.aof", &index, &nth) < 1)
+    if (sscanf(name, FINAL_PREFIX "%" SCNu64 "-%u.aof", &index, &nth) < 1)
         return false;
-    done_name(index, nth, again);
-    if (strcmp(name, again) != 0)
+    final_name(index, nth, canonical);
+    if (strcmp(name, canonical) != 0)
         return false;
     *ret_index = index;
     return true;
 }
 
-/* --- finding the place -------------------------------------------------------------------------------------------- */
+/* --- finding the divergence --- */
 
-struct cut {
+struct truncation {
     struct disk *disk;
     struct log_end end;
     struct recovery_files files;
-    struct log_end last; /* the last record that stays */
-    size_t segment;      /* the first one that goes is in this one of `files` */
+    struct log_end last; /* last record that is kept */
+    size_t segment;      /* index in `files` of the segment with the first divergent record */
 };
 
-static int find_held(struct cut *cut)
+static int find_snapshot(struct truncation *truncation)
 {
-    for (size_t i = cut->files.snapshot_count; i-- > 0;) {
+    for (size_t i = truncation->files.snapshot_count; i-- > 0;) {
         char name[LOG_NAME_BYTES];
         struct snapshot_info info;
-        struct log_corruption damage;
-        if (cut->files.snapshots[i] > cut->end.index)
+        struct log_corruption corruption;
+        if (truncation->files.snapshots[i] > truncation->end.index)
             continue;
-        snapshot_name(cut->files.snapshots[i], name);
-        int rc = snapshot_check(cut->disk, name, NULL, &info, &damage);
+        snapshot_name(truncation->files.snapshots[i], name);
+        int rc = snapshot_check(truncation->disk, name, NULL, &info, &corruption);
         if (rc < 0 && rc != -EBADMSG)
             return rc;
-        struct log_end held = {info.epoch, info.index};
-        if (rc == 0 && log_end_reaches(cut->end, held)) {
-            cut->last = held;
+        struct log_end position = {info.epoch, info.index};
+        if (rc == 0 && log_end_reaches(truncation->end, position)) {
+            truncation->last = position;
             return 0;
         }
     }
     return 0;
 }
 
-/* 1: the first record that goes is in this segment; 0: none of it does. `last_index`: of the record before. */
-static int search_segment(struct cut *cut, uint64_t first_index, uint64_t *last_index)
+/* Returns 1 if the first divergent record is in this segment, and otherwise 0. *last_index tracks the preceding
+ * record. */
+static int search_segment(struct truncation *truncation, uint64_t first_index, uint64_t *last_index)
 {
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
     struct segment_header header;
     struct segment_frame frame;
     segment_name(first_index, name);
-    int rc = segment_reader_open(&reader, cut->disk, name);
+    int rc = segment_reader_open(&reader, truncation->disk, name);
     if (rc < 0)
         return rc;
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct record_header *head = &frame.record.head;
-        const struct log_end place = {head->epoch, head->index};
+        const struct log_end position = {head->epoch, head->index};
         if (frame.kind == FRAME_MARKER)
             continue;
         if (!epoch_can_follow(&frame.record, *last_index))
             rc = -EBADMSG;
-        else if (!log_end_reaches(cut->end, place))
+        else if (!log_end_reaches(truncation->end, position))
             break;
-        *last_index = place.index;
-        if (place.index > cut->last.index)
-            cut->last = place;
+        *last_index = position.index;
+        if (position.index > truncation->last.index)
+            truncation->last = position;
     }
     segment_reader_close(&reader);
     return rc;
 }
 
-/* 1; 0: no record has to go; -ENODATA: the log does not lead up to the place. */
-static int find_place(struct cut *cut)
+/* Returns 1 if there is a divergent record, 0 if there is none, and -ENODATA if the log has a gap before it. */
+static int find_divergence(struct truncation *truncation)
 {
-    const struct recovery_files *files = &cut->files;
-    size_t at = plan_first_segment(files->segments, files->segment_count, cut->last.index);
+    const struct recovery_files *files = &truncation->files;
+    size_t at = recovery_plan_first_segment(files->segments, files->segment_count, truncation->last.index);
     uint64_t last_index = at < files->segment_count ? files->segments[at] - 1 : 0;
-    int rc = last_index > cut->last.index ? -ENODATA : 0;
+    int rc = last_index > truncation->last.index ? -ENODATA : 0;
     for (; rc == 0 && at < files->segment_count; at++) {
-        cut->segment = at;
-        rc = files->segments[at] == last_index + 1 ? search_segment(cut, files->segments[at], &last_index) : -ENODATA;
+        truncation->segment = at;
+        rc = files->segments[at] == last_index + 1 ? search_segment(truncation, files->segments[at], &last_index)
+                                                   : -ENODATA;
     }
-    if (rc == 0 && files->snapshot_count && files->snapshots[files->snapshot_count - 1] > cut->last.index)
-        return -ENODATA; /* a snapshot has more, but not the log */
+    if (rc == 0 && files->snapshot_count && files->snapshots[files->snapshot_count - 1] > truncation->last.index)
+        return -ENODATA; /* a snapshot has later records that the log lacks */
     return rc == -EBADMSG ? -ENODATA : rc;
 }
 
-/* --- keeping the records ------------------------------------------------------------------------------------------ */
+/* --- saving the tail --- */
 
-struct kept {
+struct tail_file {
     struct disk_file *file;
     uint64_t offset;
     struct buf pending;
 };
 
-static int write_pending(struct kept *kept)
+static int write_pending(struct tail_file *tail)
 {
-    int rc = disk_write(kept->file, kept->offset, kept->pending.data, kept->pending.len);
-    kept->offset += kept->pending.len;
-    kept->pending.len = 0;
+    int rc = disk_write(tail->file, tail->offset, tail->pending.data, tail->pending.len);
+    tail->offset += tail->pending.len;
+    tail->pending.len = 0;
     return rc;
 }
 
-/* Adds those records of a segment that go, up to its end or the first damage. */
-static int keep_segment(const struct cut *cut, uint64_t first_index, struct kept *kept)
+/* Copies a segment's divergent records, up to its end or the first corruption. */
+static int save_segment(const struct truncation *truncation, uint64_t first_index, struct tail_file *tail)
 {
     enum { PENDING_BYTES = 1 << 20 };
     char name[LOG_NAME_BYTES];
@@ -170,55 +172,55 @@ static int keep_segment(const struct cut *cut, uint64_t first_index, struct kept
     struct segment_header header;
     struct segment_frame frame;
     segment_name(first_index, name);
-    int rc = segment_reader_open(&reader, cut->disk, name), written = 0;
+    int rc = segment_reader_open(&reader, truncation->disk, name), written = 0;
     if (rc < 0)
         return rc;
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && written == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct bytes bytes = segment_reader_bytes(&reader, &frame);
-        if (frame.kind == FRAME_MARKER || frame.record.head.index <= cut->last.index)
+        if (frame.kind == FRAME_MARKER || frame.record.head.index <= truncation->last.index)
             continue;
-        written = buf_append(&kept->pending, bytes.data, bytes.len);
-        if (written == 0 && kept->pending.len >= PENDING_BYTES)
-            written = write_pending(kept);
+        written = buf_append(&tail->pending, bytes.data, bytes.len);
+        if (written == 0 && tail->pending.len >= PENDING_BYTES)
+            written = write_pending(tail);
     }
     segment_reader_close(&reader);
     return written < 0 ? written : rc == -EBADMSG || rc == -ENODATA ? 0 : rc;
 }
 
-static int keep_all(const struct cut *cut, struct kept *kept)
+static int save_records(const struct truncation *truncation, struct tail_file *tail)
 {
-    const struct segment_header header = {.epoch = cut->end.epoch, .first_index = cut->last.index + 1};
+    const struct segment_header header = {.epoch = truncation->end.epoch, .first_index = truncation->last.index + 1};
     char bytes[SEGMENT_HEADER_BYTES];
     segment_header_encode(&header, bytes);
-    int rc = buf_append(&kept->pending, bytes, sizeof bytes);
-    for (size_t i = cut->segment; rc == 0 && i < cut->files.segment_count; i++)
-        rc = keep_segment(cut, cut->files.segments[i], kept);
+    int rc = buf_append(&tail->pending, bytes, sizeof bytes);
+    for (size_t i = truncation->segment; rc == 0 && i < truncation->files.segment_count; i++)
+        rc = save_segment(truncation, truncation->files.segments[i], tail);
     if (rc == 0)
-        rc = write_pending(kept);
-    return rc < 0 ? rc : disk_sync(kept->file);
+        rc = write_pending(tail);
+    return rc < 0 ? rc : disk_sync(tail->file);
 }
 
-static int keep(const struct cut *cut)
+static int save_tail(const struct truncation *truncation)
 {
     char name[LOG_NAME_BYTES], tmp_name[LOG_NAME_BYTES + 4];
-    struct kept kept = {0};
-    begun_name(cut->last.index + 1, name);
+    struct tail_file tail = {0};
+    pending_name(truncation->last.index + 1, name);
     snprintf(tmp_name, sizeof tmp_name, "%s.tmp", name);
-    int rc = disk_open(cut->disk, tmp_name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &kept.file);
+    int rc = disk_open(truncation->disk, tmp_name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE, &tail.file);
     if (rc < 0)
         return rc;
-    rc = keep_all(cut, &kept);
-    disk_close(kept.file);
-    buf_close(&kept.pending);
+    rc = save_records(truncation, &tail);
+    disk_close(tail.file);
+    buf_close(&tail.pending);
     if (rc == 0)
-        rc = disk_rename(cut->disk, tmp_name, name);
+        rc = disk_rename(truncation->disk, tmp_name, name);
     else
-        (void)disk_remove(cut->disk, tmp_name);
-    return rc < 0 ? rc : disk_sync_names(cut->disk);
+        (void)disk_remove(truncation->disk, tmp_name);
+    return rc < 0 ? rc : disk_sync_names(truncation->disk);
 }
 
-/* --- cutting ------------------------------------------------------------------------------------------------------ */
+/* --- truncating --- */
 
 static int remove_file(struct disk *disk, const char *name)
 {
@@ -226,8 +228,8 @@ static int remove_file(struct disk *disk, const char *name)
     return rc == -ENOENT ? 0 : rc;
 }
 
-/* Finds the end of the records before `index`. 0: nothing follows there. What follows may be damaged, since a loss of
- * power may have interrupted the cut. */
+/* Sets *ret_end to the offset after the last record before `index`, or to 0 if nothing follows that record. What
+ * follows may be corrupt, because a power loss may have interrupted an earlier attempt. */
 static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret_end)
 {
     struct segment_header header;
@@ -251,8 +253,8 @@ static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret
     return 0;
 }
 
-/* Ends a segment before the record `index`. */
-static int end_segment(struct disk *disk, uint64_t first_index, uint64_t index)
+/* Truncates a segment before the record `index`. */
+static int truncate_segment(struct disk *disk, uint64_t first_index, uint64_t index)
 {
     char name[LOG_NAME_BYTES];
     struct segment_reader reader;
@@ -276,9 +278,8 @@ static int end_segment(struct disk *disk, uint64_t first_index, uint64_t index)
     return rc;
 }
 
-/* Removes everything from the record `index` on. *ret_segment: the first index of the last segment; 0: there is none.
- * */
-static int cut_files(struct disk *disk, uint64_t index, uint64_t *ret_segment)
+/* Removes all records from `index` on. Sets *ret_segment to the first index of the last remaining segment, or to 0. */
+static int truncate_files(struct disk *disk, uint64_t index, uint64_t *ret_segment)
 {
     struct recovery_files files;
     char name[LOG_NAME_BYTES];
@@ -299,36 +300,36 @@ static int cut_files(struct disk *disk, uint64_t index, uint64_t *ret_segment)
         rc = remove_file(disk, name);
     }
     recovery_files_close(&files);
-    return rc == 0 && *ret_segment ? end_segment(disk, *ret_segment, index) : rc;
+    return rc == 0 && *ret_segment ? truncate_segment(disk, *ret_segment, index) : rc;
 }
 
-/* node.conf must not ask for what has gone. */
-static int settle_nodeconf(struct disk *disk, struct nodeconf *conf, uint64_t index, uint64_t segment)
+/* Updates node.conf, so that it refers to no removed segment or record. */
+static int update_nodeconf(struct disk *disk, struct nodeconf *conf, uint64_t index, uint64_t segment)
 {
     conf->last_segment = conf->last_segment < segment ? conf->last_segment : segment;
     conf->last_index = conf->last_index < index ? conf->last_index : index - 1;
     return conf->node_id ? nodeconf_save(disk, conf) : disk_sync_names(disk);
 }
 
-static int name_kept(struct disk *disk, uint64_t index, char name[LOG_NAME_BYTES])
+static int rename_tail(struct disk *disk, uint64_t index, char name[LOG_NAME_BYTES])
 {
-    char begun[LOG_NAME_BYTES];
+    char pending[LOG_NAME_BYTES];
     struct disk_file *file;
     int rc = 0;
-    begun_name(index, begun);
+    pending_name(index, pending);
     for (unsigned nth = 1; rc == 0; nth++) {
-        done_name(index, nth, name);
+        final_name(index, nth, name);
         rc = disk_open(disk, name, 0, &file);
         if (rc == 0)
             disk_close(file);
     }
-    rc = rc == -ENOENT ? disk_rename(disk, begun, name) : rc;
+    rc = rc == -ENOENT ? disk_rename(disk, pending, name) : rc;
     return rc < 0 ? rc : disk_sync_names(disk);
 }
 
-/* 1: a record in the file of the cut has effects, or the file is damaged; 0: the records only tell of sessions and
+/* Returns 1 if a record in the file has effects or the file is corrupt, and 0 if the records concern only sessions and
  * epochs. */
-static int has_changes(struct disk *disk, const char *name)
+static int has_effects(struct disk *disk, const char *name)
 {
     struct segment_reader reader;
     struct segment_header header;
@@ -344,22 +345,23 @@ static int has_changes(struct disk *disk, const char *name)
     return rc > 0 || rc == -EBADMSG || rc == -ENODATA ? 1 : rc;
 }
 
-/* Gives the file of the cut its last name, or removes it if it has no change. */
-static int settle_kept(struct disk *disk, uint64_t index)
+/* Renames the `cutting-` file to its final name, or removes it if no record has effects. */
+static int finalize_tail(struct disk *disk, uint64_t index)
 {
     char name[LOG_NAME_BYTES];
-    begun_name(index, name);
-    int rc = has_changes(disk, name);
+    pending_name(index, name);
+    int rc = has_effects(disk, name);
     if (rc < 0)
         return rc;
     if (rc == 0) {
         rc = remove_file(disk, name);
         return rc < 0 ? rc : disk_sync_names(disk);
     }
-    rc = name_kept(disk, index, name);
+    rc = rename_tail(disk, index, name);
     if (rc == 0)
-        log_warning("the changes from index %" PRIu64 " on are given up, since the shard never had them for certain: "
-                    "%s in the data directory keeps them, and `kv check` shows them",
+        log_warning("the writes from index %" PRIu64
+                    " on were truncated from the log, because the shard never committed them: they are saved in %s in "
+                    "the data directory, and `kv check` shows them",
                     index, name);
     return rc;
 }
@@ -371,48 +373,48 @@ static int finish(struct disk *disk, uint64_t index, struct errmsg *errmsg)
     int rc = nodeconf_load(disk, &conf, errmsg);
     if (rc < 0 && rc != -ENOENT)
         return rc;
-    rc = cut_files(disk, index, &segment);
+    rc = truncate_files(disk, index, &segment);
     if (rc == 0)
-        rc = settle_nodeconf(disk, &conf, index, segment);
+        rc = update_nodeconf(disk, &conf, index, segment);
     if (rc == 0)
-        rc = settle_kept(disk, index);
-    return rc < 0 ? errmsg_set(errmsg, rc, "cannot cut the log before record %" PRIu64 ": %s; start it again", index,
-                               error_text(rc))
+        rc = finalize_tail(disk, index);
+    return rc < 0 ? errmsg_set(errmsg, rc, "cannot truncate the log before record %" PRIu64 ": %s; restart the node",
+                               index, error_text(rc))
                   : rc;
 }
 
-static void note_begun(const char *name, void *user) { (void)is_begun(name, user); }
+static void collect_pending(const char *name, void *user) { (void)is_pending_name(name, user); }
 
-int cut_finish(struct disk *disk, struct errmsg *errmsg)
+int log_truncate_resume(struct disk *disk, struct errmsg *errmsg)
 {
     uint64_t index = 0;
-    int rc = disk_list(disk, note_begun, &index);
+    int rc = disk_list(disk, collect_pending, &index);
     if (rc < 0)
         errmsg_set(errmsg, rc, "cannot read the data directory: %s", error_text(rc));
     return rc < 0 || index == 0 ? rc : finish(disk, index, errmsg);
 }
 
-int log_cut(struct disk *disk, struct log_end end, struct errmsg *errmsg)
+int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg)
 {
-    struct cut cut = {.disk = disk, .end = end};
-    int rc = cut_finish(disk, errmsg);
+    struct truncation truncation = {.disk = disk, .end = end};
+    int rc = log_truncate_resume(disk, errmsg);
     if (rc < 0)
         return rc;
-    rc = recovery_files_list(disk, true, true, &cut.files);
+    rc = recovery_files_list(disk, true, true, &truncation.files);
     if (rc == 0)
-        rc = find_held(&cut);
+        rc = find_snapshot(&truncation);
     if (rc == 0)
-        rc = find_place(&cut);
-    bool goes = rc > 0;
-    if (goes)
-        rc = keep(&cut);
-    recovery_files_close(&cut.files);
-    if (rc == 0 && goes)
-        return finish(disk, cut.last.index + 1, errmsg);
+        rc = find_divergence(&truncation);
+    bool diverges = rc > 0;
+    if (diverges)
+        rc = save_tail(&truncation);
+    recovery_files_close(&truncation.files);
+    if (rc == 0 && diverges)
+        return finish(disk, truncation.last.index + 1, errmsg);
     if (rc == -ENODATA)
-        errmsg_set(errmsg, rc, "what is on disk does not lead up to record %" PRIu64 ": the store needs a whole copy",
+        errmsg_set(errmsg, rc, "the files on disk do not reach record %" PRIu64 ": the store needs a full sync",
                    end.index);
     else if (rc < 0)
-        errmsg_set(errmsg, rc, "cannot keep the records that are to be cut off the log: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot save the records that must be truncated from the log: %s", error_text(rc));
     return rc;
 }

@@ -1,14 +1,14 @@
-/* Ends the log of a replica earlier, because the primary has other records from there on (log_reader.h). What is given
- * up was never committed, but somebody may miss it. So it goes to a file first:
+/* Truncates the tail of a replica's log that diverges from the primary's (log_reader.h). These records were never
+ * committed, but an operator may still need them, so they are saved to a file first:
  *
- *   records behind the cut ──> cutting-<index>.aof ──> snapshots and log are cut ──> cut-<index>.aof
+ *    divergent records ──> cutting-<index>.aof ──> truncate snapshots and log ──> cut-<index>.aof
  *
- * The file is a segment (segment.h) that no store reads. `kv check` tells what its records have changed. Its name has
- * the index of the first one; a second one of the same index is called `cut-<index>-2.aof`. If no record has effects,
- * as when a mount has only read, nothing is given up, and the file is removed at the end.
+ * The file has the format of a segment (segment.h), but no store loads it; `kv check` shows what its records modified.
+ * Its name has the index of the first record, and a second file for the same index is named `cut-<index>-2.aof`. If no
+ * record has effects, for example because a mount has only read, no data is lost and the file is removed.
  *
- * WHAT A CRASH DOES. `cutting-<index>.aof` gets its name when it is complete and synced. Before that the log is whole.
- * From then on it counts as cut, since cut_finish ends what was begun, and each start calls that before it reads
+ * Crash safety: `cutting-<index>.aof` gets its name only when it is complete and synced, and until then the log is
+ * untouched. From then on the log counts as truncated, because every start calls log_truncate_resume before reading
  * anything.
  */
 #ifndef KV_PERSIST_RECOVERY_LOG_TRUNCATE_H
@@ -19,16 +19,21 @@
 #include "kvcore/persist/aof/corruption.h"
 #include "kvcore/persist/aof/log_end.h"
 
-/* Ends the log behind its last record that a log which ends at `end` may have (log_end_reaches), and removes the
- * snapshots that hold more. Does nothing if no record lies behind that. Negative with a sentence in `errmsg`; -ENODATA:
- * the rest would not lead up to that record, or not be whole, so that the store needs a whole copy (full_sync.h).
- * Nobody may be using the directory. May take as long as a start. */
-int log_cut(struct disk *disk, struct log_end end, struct errmsg *errmsg);
+/* Truncates the log after the last record that a log ending at `end` can contain (log_end_reaches), and removes the
+ * snapshots that include later records. Does nothing if there are no later records. The directory must not be in use,
+ * and the call may take as long as a start.
+ *
+ * On failure, returns a negative error and sets `errmsg`. -ENODATA means that the remaining files would not reach that
+ * record or would be incomplete, so the store needs a full sync (full_sync.h).
+ */
+int log_truncate(struct disk *disk, struct log_end end, struct errmsg *errmsg);
 
-/* Ends a cut that was interrupted. 0; negative with a sentence in `errmsg`: call it again. */
-int cut_finish(struct disk *disk, struct errmsg *errmsg);
+/* Completes an interrupted truncation, if there is one. On failure, returns a negative error and sets `errmsg`; the
+ * call must then be repeated. */
+int log_truncate_resume(struct disk *disk, struct errmsg *errmsg);
 
-/* Is this the name of a file with records that were given up, or are being so? Then *ret_index is the first one's. */
-bool cut_index_of(const char *name, uint64_t *ret_index);
+/* Parses the name of a `cut-` or `cutting-` file, and sets *ret_index to the index of its first record. Returns false
+ * for any other name. */
+bool log_truncate_index_of(const char *name, uint64_t *ret_index);
 
 #endif

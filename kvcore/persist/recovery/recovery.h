@@ -1,11 +1,12 @@
-/* Recovery makes a tree from a data directory, and reports what it has found.
+/* Crash recovery: rebuilds the tree from the snapshots and log in a data directory.
  *
- *   newest good snapshot ─> the log behind it, record by record ─> where to go on
+ *    newest valid snapshot ─> replay of the log after it ─> the position at which to append
  *
- * A torn end (records that nothing says were synced) is cut off and reported. If a snapshot is damaged, recovery uses
- * the older one, provided that the log between them is complete. It stops at any other damage, at a gap between
- * segments, or at a newer format. Then a sentence names the file, the offset, what lies behind it, and the command to
- * run. Nothing is dropped silently, and nothing on disk is changed before everything has been read.
+ * A torn tail, which consists of records not known to be synced, is reported and later truncated by aof_open. If a
+ * snapshot is corrupt, recovery falls back to an older one, provided that the log between them is complete. Any other
+ * corruption, a gap between segments or a newer format is an error. The message then names the file, the offset, what
+ * follows it, and the command to run. Nothing is dropped silently, and nothing on disk is modified before everything
+ * has been read.
  */
 #ifndef KV_PERSIST_RECOVERY_RECOVERY_H
 #define KV_PERSIST_RECOVERY_RECOVERY_H
@@ -20,39 +21,41 @@
 #include "kvcore/tree/tree.h"
 
 struct recovery_options {
-    bool log;                    /* read the log; false for a store that keeps only snapshots */
-    bool snapshots;              /* read the snapshots */
-    uint64_t log_index;          /* a segment must begin at this record or later (nodeconf.h); 0: there may be none */
-    struct initial_state origin; /* the tree's origin, if there is no snapshot */
+    bool log;       /* read the log; false for a store that keeps only snapshots */
+    bool snapshots; /* read the snapshots */
+    /* a segment must start at this index or later (nodeconf.h); 0 if none is required */
+    uint64_t last_segment;
+    struct initial_state initial; /* used if there is no snapshot */
 };
 
-/* Lets the owner recover state beside the tree. */
+/* Callbacks through which the caller recovers state other than the tree. */
 struct recovery_target {
-    /* Called first, with the notes that the owner had put into the snapshot. May be NULL. */
-    void (*take_notes)(struct recovery_target *target, struct bytes notes);
-    /* Applies a record to the tree and to the owner's state. -EBADMSG: the record does not fit; -ENOMEM. */
+    /* Called first, with the metadata that the caller has stored in the snapshot. May be NULL. */
+    void (*load_metadata)(struct recovery_target *target, struct bytes notes);
+    /* Applies a record to the tree and to the caller's state. Returns -EBADMSG if the record is inconsistent with them,
+     * or -ENOMEM. */
     int (*apply)(struct recovery_target *target, struct tree *tree, const struct record *record);
 };
 
 struct recovery {
-    struct tree *tree;             /* now belongs to the caller */
-    uint64_t epoch;                /* the highest that a record, a segment or the snapshot names */
-    uint64_t index;                /* index of the last change; 0: there was none */
-    uint64_t last_epoch;           /* epoch of the record `index`: with it, the end of the log (log_end.h) */
-    int64_t time_ns;               /* time of the last change */
-    char segment[LOG_NAME_BYTES];  /* segment in which the log continues (aof_open); "": a new one */
-    uint64_t segment_bytes;        /* offset behind the last good record in that segment */
-    struct log_offset synced;      /* everything before this place is known to be on disk */
-    struct offset_index hints;     /* where records of the log begin */
-    char snapshot[LOG_NAME_BYTES]; /* the snapshot that was loaded; "": none */
+    struct tree *tree;             /* owned by the caller */
+    uint64_t epoch;                /* highest epoch in any record, segment header or the snapshot */
+    uint64_t index;                /* index of the last record, or 0 */
+    uint64_t last_epoch;           /* epoch of that record; with `index`, the end of the log (log_end.h) */
+    int64_t time_ns;               /* time of the last write */
+    char segment[LOG_NAME_BYTES];  /* segment in which the log continues (aof_open); "" to start a new one */
+    uint64_t segment_bytes;        /* offset after the last valid record in that segment */
+    struct log_offset synced;      /* everything before this offset is known to be on disk */
+    struct offset_index offsets;   /* offsets of the replayed records */
+    char snapshot[LOG_NAME_BYTES]; /* name of the loaded snapshot, or "" */
     uint64_t records;              /* number of records replayed from the log */
-    uint64_t torn_bytes;           /* number of bytes cut from the end of `segment` */
-    char report[512];              /* what the user should know: a torn end, a skipped snapshot, ...; "": nothing */
+    uint64_t torn_bytes;           /* size of the torn tail */
+    char report[512];              /* warnings for the operator, such as a torn tail or a skipped snapshot; or "" */
 };
 
-/* Blocks until recovery is done. Uses only its arguments, so it may run in any thread. `progress` may be NULL. `target`
- * may be NULL: then only the tree is recovered. Negative with a sentence in `errmsg`: -EBADMSG (damage), KV_VERSION,
- * -errno, -ENOMEM. */
+/* Runs recovery, and blocks until it is done. Uses no global state, so it may run in any thread. `progress` may be
+ * NULL. If `target` is NULL, only the tree is recovered. On failure, sets `errmsg` and returns -EBADMSG for corruption,
+ * KV_VERSION, -errno or -ENOMEM. */
 int recovery_run(struct disk *disk, const struct recovery_options *options, struct log_progress *progress,
                  struct recovery_target *target, struct recovery *ret_recovery, struct errmsg *errmsg);
 

@@ -7,15 +7,15 @@
 
 #include <stdlib.h>
 
-struct lists {
-    struct buf snapshots, segments; /* of uint64_t */
+struct index_lists {
+    struct buf snapshots, segments; /* arrays of uint64_t */
     bool want_segments, want_snapshots;
     int rc;
 };
 
 static void on_name(const char *name, void *user)
 {
-    struct lists *lists = user;
+    struct index_lists *lists = user;
     uint64_t index;
     struct buf *into = NULL;
     if (lists->want_segments && segment_index_of(name, &index))
@@ -52,7 +52,7 @@ static int find_sizes(struct disk *disk, struct recovery_files *files)
         struct disk_file *file;
         segment_name(files->segments[i], name);
         int rc = disk_open(disk, name, 0, &file);
-        if (rc == -ENOENT) /* a running store has removed it meanwhile */
+        if (rc == -ENOENT) /* a running store has removed the segment since it was listed */
             continue;
         if (rc < 0)
             return rc;
@@ -67,7 +67,7 @@ static int find_sizes(struct disk *disk, struct recovery_files *files)
 
 int recovery_files_list(struct disk *disk, bool segments, bool snapshots, struct recovery_files *ret_files)
 {
-    struct lists lists = {.want_segments = segments, .want_snapshots = snapshots};
+    struct index_lists lists = {.want_segments = segments, .want_snapshots = snapshots};
     struct recovery_files files = {0};
     int rc = disk_list(disk, on_name, &lists);
     if (rc == 0)

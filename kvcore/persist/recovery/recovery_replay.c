@@ -11,7 +11,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-/* Notes why the log ends here, where record `bad_index` should be. Returns 1. */
+/* Records why replay stops where record `bad_index` was expected. Returns 1. */
 static int stop(struct replay *replay, uint64_t bad_index, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
@@ -26,14 +26,15 @@ static int stop(struct replay *replay, uint64_t bad_index, const char *format, .
     return 1;
 }
 
-static int misfit(struct replay *replay, const struct record *record, int rc)
+static int fail_inconsistent(struct replay *replay, const struct record *record, int rc)
 {
-    snprintf(replay->text, sizeof replay->text, "record %" PRIu64 " is whole, but does not fit what is before it: %s",
-             record->head.index, rc == -EBADMSG ? "an effect is not as it must be" : error_text(rc));
+    snprintf(replay->text, sizeof replay->text,
+             "record %" PRIu64 " has a valid checksum, but is inconsistent with the preceding data: %s",
+             record->head.index, rc == -EBADMSG ? "an effect is invalid" : error_text(rc));
     return rc == -ENOMEM ? rc : -EBADMSG;
 }
 
-/* Applies the effects, or only checks them if there is no tree. */
+/* Applies the effects, or only decodes them if there is no tree. */
 static int apply_effects(struct tree *tree, const struct record *record)
 {
     struct effect effect;
@@ -50,7 +51,7 @@ static int apply(struct replay *replay, const struct record *record)
     int rc =
         target && target->apply ? target->apply(target, replay->tree, record) : apply_effects(replay->tree, record);
     if (rc < 0)
-        return misfit(replay, record, rc);
+        return fail_inconsistent(replay, record, rc);
     replay->index = record->head.index;
     replay->last_epoch = record->head.epoch;
     replay->time_ns = record->head.time_ns;
@@ -58,86 +59,87 @@ static int apply(struct replay *replay, const struct record *record)
     return 0;
 }
 
-/* Takes one record. 0: continue; 1: replay stops here. */
-static int take_record(struct replay *replay, const struct record *record)
+/* Replays one record. Returns 0 to continue, 1 if replay stops here, or a negative error. */
+static int replay_record(struct replay *replay, const struct record *record)
 {
     if (!epoch_can_follow(record, replay->next_index - 1))
-        return stop(replay, replay->next_index, "record %" PRIu64 " stands where %" PRIu64 " belongs",
+        return stop(replay, replay->next_index, "found record %" PRIu64 " where %" PRIu64 " was expected",
                     record->head.index, replay->next_index);
     replay->next_index = record->head.index + 1;
     if (record->head.epoch > replay->epoch)
         replay->epoch = record->head.epoch;
-    return record->head.index > replay->held ? apply(replay, record) : 0;
+    return record->head.index > replay->snapshot_index ? apply(replay, record) : 0;
 }
 
-/* Notes what a mark or header at replay->end says: all records up to synced_index are synced. The end of that record is
- * not remembered, so if it is not the last one, only the log up to the previous mark counts as synced. A mark proves
- * that the records before it are synced, not that it is itself. */
-static void note_synced(struct replay *replay, uint64_t synced_index)
+/* Handles a marker or header at replay->end that reports all records up to synced_index as synced. Record offsets are
+ * not remembered, so unless that record is the last one, only the log up to the previous marker counts as synced. A
+ * marker proves that the records before it are synced, but not that the marker itself is. */
+static void update_synced(struct replay *replay, uint64_t synced_index)
 {
     struct log_offset here = {replay->first_index, replay->end};
     uint64_t last_index = replay->next_index - 1;
-    if (synced_index < replay->marked_index)
+    if (synced_index < replay->marker_index)
         return;
-    replay->synced = synced_index >= last_index ? here : replay->marked;
-    replay->marked = here;
-    replay->marked_index = last_index;
+    replay->synced = synced_index >= last_index ? here : replay->marker;
+    replay->marker = here;
+    replay->marker_index = last_index;
 }
 
-/* The record begins at replay->end. */
-static void note_hint(struct replay *replay, const struct record_header *head)
+/* Adds the record that starts at replay->end to the offset index. */
+static void add_offset_entry(struct replay *replay, const struct record_header *head)
 {
-    offset_index_add(&replay->hints,
+    offset_index_add(&replay->offsets,
                      (struct offset_entry){{head->epoch, head->index}, {replay->first_index, replay->end}});
 }
 
-static void tell_progress(struct replay *replay, const struct segment_reader *reader, uint64_t *told)
+static void report_progress(struct replay *replay, const struct segment_reader *reader, uint64_t *reported)
 {
     enum { STEP_BYTES = 1 << 20 };
     uint64_t at = segment_reader_offset(reader);
-    if (!replay->progress || (at - *told < STEP_BYTES && at < reader->size))
+    if (!replay->progress || (at - *reported < STEP_BYTES && at < reader->size))
         return;
-    *told = at;
+    *reported = at;
     replay->progress->on_progress(replay->progress, replay->done_bytes + at, replay->total_bytes);
 }
 
 static int read_frames(struct replay *replay, struct segment_reader *reader)
 {
     struct segment_frame frame;
-    uint64_t told = 0;
+    uint64_t reported = 0;
     int rc;
     while ((rc = segment_reader_next(reader, &frame)) > 0) {
-        rc = frame.kind == FRAME_RECORD ? take_record(replay, &frame.record) : 0;
+        rc = frame.kind == FRAME_RECORD ? replay_record(replay, &frame.record) : 0;
         if (rc != 0)
             return rc;
         if (frame.kind == FRAME_MARKER)
-            note_synced(replay, frame.synced_index);
+            update_synced(replay, frame.synced_index);
         else
-            note_hint(replay, &frame.record.head);
+            add_offset_entry(replay, &frame.record.head);
         replay->end = segment_reader_offset(reader);
-        tell_progress(replay, reader, &told);
+        report_progress(replay, reader, &reported);
     }
     if (rc == -ENODATA)
-        return stop(replay, replay->next_index, "the file ends within a record");
+        return stop(replay, replay->next_index, "the file ends inside a record");
     if (rc == -EBADMSG)
-        return stop(replay, replay->next_index, "this is no whole record");
+        return stop(replay, replay->next_index, "the record is invalid");
     return rc;
 }
 
-/* Does the segment's header fit its name? */
+/* Reads the segment's header, and checks that it matches the file name. */
 static int check_header(struct replay *replay, struct segment_reader *reader, uint64_t first_index)
 {
     struct segment_header header;
     int rc = segment_reader_header(reader, &header);
     if (rc == -ENODATA || rc == -EBADMSG)
-        return stop(replay, first_index, rc == -ENODATA ? "the file ends within its header" : "its header is damaged");
+        return stop(replay, first_index, rc == -ENODATA ? "the file ends inside its header" : "its header is invalid");
     if (rc < 0)
         return rc;
     if (header.first_index != first_index)
-        return stop(replay, first_index, "its header is that of the segment of record %" PRIu64, header.first_index);
+        return stop(replay, first_index, "its header belongs to the segment that starts at record %" PRIu64,
+                    header.first_index);
     if (header.epoch > replay->epoch)
         replay->epoch = header.epoch;
-    note_synced(replay, header.synced_index);
+    update_synced(replay, header.synced_index);
     replay->end = segment_reader_offset(reader);
     return 0;
 }
@@ -161,20 +163,20 @@ static int replay_segment(struct replay *replay, uint64_t first_index)
     return rc;
 }
 
-/* Does this segment follow the last one, or begin early enough if it is the first? */
+/* Checks that a segment continues the previous one or, if it is the first, that it starts early enough. */
 static int check_order(struct replay *replay, uint64_t first_index, bool is_first)
 {
-    if (is_first && first_index <= replay->held + 1) {
+    if (is_first && first_index <= replay->snapshot_index + 1) {
         replay->next_index = first_index;
-        replay->synced = replay->marked = (struct log_offset){first_index, 0};
-        replay->marked_index = first_index - 1;
+        replay->synced = replay->marker = (struct log_offset){first_index, 0};
+        replay->marker_index = first_index - 1;
         return 0;
     }
     if (first_index == replay->next_index)
         return 0;
     if (first_index < replay->next_index)
         return stop(replay, replay->next_index,
-                    "it should begin with record %" PRIu64 ", not with %" PRIu64 " which another segment has",
+                    "it should start at record %" PRIu64 ", not at %" PRIu64 ", which is in another segment",
                     replay->next_index, first_index);
     return stop(replay, replay->next_index, "records %" PRIu64 " to %" PRIu64 " before it are missing",
                 replay->next_index, first_index - 1);
@@ -182,8 +184,8 @@ static int check_order(struct replay *replay, uint64_t first_index, bool is_firs
 
 int replay_run(struct replay *replay, const uint64_t *segments, size_t from, size_t count)
 {
-    replay->index = replay->held;
-    replay->next_index = replay->held + 1;
+    replay->index = replay->snapshot_index;
+    replay->next_index = replay->snapshot_index + 1;
     for (size_t i = from; i < count; i++) {
         int rc = check_order(replay, segments[i], i == from);
         if (rc == 0) {
@@ -199,51 +201,52 @@ int replay_run(struct replay *replay, const uint64_t *segments, size_t from, siz
     return 0;
 }
 
-/* A search behind the stop. No frame there can be trusted to follow another, so one is tried at every byte. Marks are
- * short and cheap to check. Records are only counted, and checksums are limited by a budget of bytes, since a value may
- * contain any number of bytes that look like the head of a long record. */
-struct search {
+/* A scan of the log after an invalid frame. Frame boundaries are unknown there, so every offset is tried. Sync markers
+ * are short and cheap to verify. Records are only counted, and a budget limits the bytes that are checksummed, because
+ * a value can contain any number of fake headers of long records. */
+struct tail_scan {
     struct bytes bytes;
-    uint64_t offset; /* offset in the file of the first byte */
+    uint64_t offset; /* file offset of the first byte */
     uint64_t budget;
-    uint64_t salt; /* 0: unknown, or version 1; every mark counts then, so that synced records are never truncated */
-    struct beyond *beyond;
+    /* 0 if unknown or in version 1; every marker then counts, so that synced records are never truncated */
+    uint64_t salt;
+    struct log_tail *tail;
 };
 
-/* Returns the length of a valid frame at `at`; 0: there is none. */
-static size_t try_frame(struct search *search, size_t at)
+/* Returns the length of the valid frame at `at`, or 0 if there is none. */
+static size_t try_frame(struct tail_scan *scan, size_t at)
 {
-    struct bytes rest = bytes_make(search->bytes.data + at, search->bytes.len - at);
+    struct bytes rest = bytes_make(scan->bytes.data + at, scan->bytes.len - at);
     struct segment_frame frame;
     if (rest.data[8] == FRAME_RECORD) {
         uint32_t length = get_u32(rest.data + 4);
-        if (length > rest.len || length > search->budget)
+        if (length > rest.len || length > scan->budget)
             return 0;
-        search->budget -= length;
+        scan->budget -= length;
     } else if (rest.data[8] != FRAME_MARKER) {
         return 0;
     }
-    if (segment_frame_read(rest, search->offset + at, &frame) < 0)
+    if (segment_frame_read(rest, scan->offset + at, &frame) < 0)
         return 0;
-    if (frame.kind == FRAME_MARKER && search->salt && frame.salt != search->salt)
+    if (frame.kind == FRAME_MARKER && scan->salt && frame.salt != scan->salt)
         return 0;
     if (frame.kind == FRAME_RECORD)
-        search->beyond->records++;
-    else if (frame.synced_index > search->beyond->synced_index)
-        search->beyond->synced_index = frame.synced_index;
+        scan->tail->records++;
+    else if (frame.synced_index > scan->tail->synced_index)
+        scan->tail->synced_index = frame.synced_index;
     return frame.length;
 }
 
-static void search_frames(struct search *search)
+static void scan_frames(struct tail_scan *scan)
 {
-    for (size_t at = 0; at + FRAME_HEADER_BYTES <= search->bytes.len;) {
-        size_t length = try_frame(search, at);
+    for (size_t at = 0; at + FRAME_HEADER_BYTES <= scan->bytes.len;) {
+        size_t length = try_frame(scan, at);
         at += length ? length : 1;
     }
 }
 
-/* Searches a segment from `offset` to its end. */
-static int look_beyond(struct disk *disk, uint64_t first_index, uint64_t offset, struct beyond *beyond)
+/* Scans a segment from `offset` to its end. */
+static int scan_segment(struct disk *disk, uint64_t first_index, uint64_t offset, struct log_tail *tail)
 {
     enum { BUDGET_FACTOR = 64 };
     char name[LOG_NAME_BYTES];
@@ -265,26 +268,26 @@ static int look_beyond(struct disk *disk, uint64_t first_index, uint64_t offset,
     }
     disk_close(file);
     if (rc == 0 && offset == 0 && segment_header_decode(buf_bytes(&bytes), &header) == 0 &&
-        header.synced_index > beyond->synced_index)
-        beyond->synced_index = header.synced_index;
-    beyond->bytes += bytes.len;
-    struct search search = {buf_bytes(&bytes), offset, BUDGET_FACTOR * (uint64_t)bytes.len, .beyond = beyond};
+        header.synced_index > tail->synced_index)
+        tail->synced_index = header.synced_index;
+    tail->bytes += bytes.len;
+    struct tail_scan scan = {buf_bytes(&bytes), offset, BUDGET_FACTOR * (uint64_t)bytes.len, .tail = tail};
     if (rc == 0)
-        rc = salt_find(disk, first_index, &search.salt);
+        rc = salt_find(disk, first_index, &scan.salt);
     if (rc == 0)
-        search_frames(&search);
+        scan_frames(&scan);
     buf_close(&bytes);
     return rc;
 }
 
-int replay_look_beyond(const struct replay *replay, const uint64_t *segments, size_t count, struct beyond *ret_beyond)
+int replay_scan_tail(const struct replay *replay, const uint64_t *segments, size_t count, struct log_tail *ret_tail)
 {
-    struct beyond beyond = {0};
+    struct log_tail tail = {0};
     for (size_t i = replay->segment; i < count; i++) {
-        int rc = look_beyond(replay->disk, segments[i], i == replay->segment ? replay->end : 0, &beyond);
+        int rc = scan_segment(replay->disk, segments[i], i == replay->segment ? replay->end : 0, &tail);
         if (rc < 0)
             return rc;
     }
-    *ret_beyond = beyond;
+    *ret_tail = tail;
     return 0;
 }

@@ -1,51 +1,52 @@
-/* Replays the segments of a log into a tree, as far as they can be read. */
+/* Replays log segments into a tree, up to the end of the log or the first unreadable frame. */
 #ifndef KV_PERSIST_RECOVERY_RECOVERY_REPLAY_H
 #define KV_PERSIST_RECOVERY_RECOVERY_REPLAY_H
 
 #include "kvcore/persist/recovery/recovery.h"
 
 struct replay {
-    /* arguments */
+    /* Set by the caller. */
     struct disk *disk;
-    struct tree *tree;             /* NULL: only check the records, effect by effect */
-    uint64_t held;                 /* the tree has all records up to this index */
+    struct tree *tree;             /* NULL to only decode the effects */
+    uint64_t snapshot_index;       /* the tree already has all records up to this index */
     struct log_progress *progress; /* may be NULL */
     uint64_t done_bytes, total_bytes;
     struct recovery_target *target; /* may be NULL */
 
-    /* results */
+    /* Results. */
     uint64_t index;       /* index of the last record in the tree */
     uint64_t last_epoch;  /* epoch of that record */
-    uint64_t epoch;       /* the highest epoch */
+    uint64_t epoch;       /* highest epoch in any record or header */
     int64_t time_ns;      /* time of the last record */
     uint64_t records;     /* number of records applied */
-    size_t segment;       /* the segment that was read last: its place in the list, ... */
-    uint64_t first_index; /* ... its first index, ... */
-    uint64_t end;         /* ... the offset behind its last good frame, ... */
-    uint64_t size;        /* ... and the file's size */
+    size_t segment;       /* position in the list of the last segment read */
+    uint64_t first_index; /* that segment's first index */
+    uint64_t end;         /* offset after its last valid frame */
+    uint64_t size;        /* its file size */
     uint64_t next_index;
-    struct log_offset synced; /* by the marks, everything before this place is on disk */
-    struct log_offset marked; /* place of the last mark, behind record `marked_index` */
-    uint64_t marked_index;
-    struct offset_index hints;
+    struct log_offset synced; /* the sync markers prove that everything before this offset is on disk */
+    struct log_offset marker; /* offset of the last sync marker, which follows record `marker_index` */
+    uint64_t marker_index;
+    struct offset_index offsets;
 
-    bool stopped; /* replay has stopped before the end of all segments; then: */
+    bool stopped; /* replay has stopped early, where record `bad_index` was expected */
     uint64_t bad_index;
-    char text[160]; /* why it has stopped */
+    char text[160]; /* why replay has stopped */
 };
 
-/* Reads the segments (sorted first indexes) from `from` on. 0: up to the end, or until it `stopped`. -EBADMSG: an
- * intact record does not fit the tree (`text`). KV_VERSION, -errno, -ENOMEM: for the file `segment`. */
+/* Replays segments[from] and the following segments; `segments` holds sorted first indexes. Returns 0 at the end of the
+ * log, or with `stopped` set. Returns -EBADMSG and sets `text` if a valid record is inconsistent with the tree.
+ * KV_VERSION, -errno and -ENOMEM refer to the file at position `segment`. */
 int replay_run(struct replay *replay, const uint64_t *segments, size_t from, size_t count);
 
-/* What lies behind the place where replay has stopped. */
-struct beyond {
-    uint64_t records;      /* number of intact records */
-    uint64_t synced_index; /* highest synced index that a mark or header names */
-    uint64_t bytes;        /* from the stop to the end of the last segment */
+/* Summarizes the part of the log after the point at which replay has stopped. */
+struct log_tail {
+    uint64_t records;      /* number of valid records */
+    uint64_t synced_index; /* highest synced index in any marker or header */
+    uint64_t bytes;        /* size up to the end of the last segment */
 };
 
-/* -errno, -ENOMEM. */
-int replay_look_beyond(const struct replay *replay, const uint64_t *segments, size_t count, struct beyond *ret_beyond);
+/* Scans the log after the point at which replay has stopped. Returns -errno or -ENOMEM on failure. */
+int replay_scan_tail(const struct replay *replay, const uint64_t *segments, size_t count, struct log_tail *ret_tail);
 
 #endif

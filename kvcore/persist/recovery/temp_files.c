@@ -5,15 +5,15 @@
 
 #include <string.h>
 
-enum { AT_ONCE = 16 };
+enum { BATCH_NAMES = 16 };
 
-struct found {
+struct temp_names {
     const char *prefix;
-    char names[AT_ONCE][LOG_NAME_BYTES];
+    char names[BATCH_NAMES][LOG_NAME_BYTES];
     size_t count;
 };
 
-/* Does a .tmp of this name belong to us? The directory may contain other files. */
+/* Returns whether kvfs creates temporary files of this name. The directory may contain unrelated files. */
 static bool is_ours(const char *name)
 {
     static const char *const prefixes[] = {"snapshot-", "log-", "copy-", "cutting-", NODECONF_NAME};
@@ -25,21 +25,21 @@ static bool is_ours(const char *name)
 
 static void on_name(const char *name, void *user)
 {
-    struct found *found = user;
+    struct temp_names *found = user;
     size_t len = strlen(name);
-    if (found->count == AT_ONCE || len >= LOG_NAME_BYTES || len < 4 || strcmp(name + len - 4, ".tmp") != 0 ||
+    if (found->count == BATCH_NAMES || len >= LOG_NAME_BYTES || len < 4 || strcmp(name + len - 4, ".tmp") != 0 ||
         strncmp(name, found->prefix, strlen(found->prefix)) != 0 || !is_ours(name))
         return;
     memcpy(found->names[found->count++], name, len + 1);
 }
 
-void leftovers_remove(struct disk *disk, const char *prefix)
+void temp_files_remove(struct disk *disk, const char *prefix)
 {
-    struct found found;
+    struct temp_names found;
     bool more;
     do {
-        found = (struct found){.prefix = prefix};
-        more = disk_list(disk, on_name, &found) == 0 && found.count == AT_ONCE;
+        found = (struct temp_names){.prefix = prefix};
+        more = disk_list(disk, on_name, &found) == 0 && found.count == BATCH_NAMES;
         for (size_t i = 0; i < found.count; i++)
             more = disk_remove(disk, found.names[i]) == 0 && more;
     } while (more);

@@ -213,7 +213,7 @@ struct reload {
 
 static int cut(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
-    int rc = log_cut(disk, reload->end, errmsg);
+    int rc = log_truncate(disk, reload->end, errmsg);
     reload->needs_copy = rc == -ENODATA;
     return reload->needs_copy ? 0 : rc;
 }
@@ -221,7 +221,7 @@ static int cut(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 static int copy(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
     int rc = send_copy(reload->from, disk, PIECE_BYTES);
-    return rc < 0 ? rc : copy_install(disk, errmsg);
+    return rc < 0 ? rc : full_sync_install(disk, errmsg);
 }
 
 static int prepare(void *user, struct disk *disk, struct errmsg *errmsg)
@@ -249,18 +249,18 @@ static void reload_now(struct members *members, unsigned nth, struct reload *rel
 void members_reload_cut(struct members *members, unsigned nth)
 {
     const struct engine *primary = members_engine(members, members->primary), *engine = members_engine(members, nth);
-    enum feed_start start = FEED_CUTS;
-    struct feed *feed;
-    while (start == FEED_CUTS) {
+    enum catchup start = CATCHUP_TRUNCATE;
+    struct log_reader *feed;
+    while (start == CATCHUP_TRUNCATE) {
         struct reload reload = {.prepare = cut};
-        assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine), engine_log_end(primary),
-                                   NULL, &feed, &start, &reload.end),
+        assert_int_equal(log_reader_open(members_primary(members)->disk, engine_log_end(engine),
+                                         engine_log_end(primary), NULL, &feed, &start, &reload.end),
                          0);
-        if (start == FEED_CUTS)
+        if (start == CATCHUP_TRUNCATE)
             reload_now(members, nth, &reload);
     }
-    assert_int_equal(start, FEED_GOES_ON);
-    feed_close(feed);
+    assert_int_equal(start, CATCHUP_CONTINUE);
+    log_reader_close(feed);
 }
 
 void members_reload_copy(struct members *members, unsigned nth, unsigned from)
@@ -281,20 +281,20 @@ static void copy_now(struct members *members, unsigned nth)
 void members_rejoin(struct members *members, unsigned nth)
 {
     const struct engine *engine = members_engine(members, nth);
-    enum feed_start start = FEED_CUTS;
-    while (start != FEED_GOES_ON) {
+    enum catchup start = CATCHUP_TRUNCATE;
+    while (start != CATCHUP_CONTINUE) {
         struct reload reload = {.prepare = cut};
-        struct feed *feed;
+        struct log_reader *feed;
         node_sim_turn(members_primary(members));
-        assert_int_equal(feed_open(members_primary(members)->disk, engine_log_end(engine),
-                                   engine_log_end(members_engine(members, members->primary)), NULL, &feed, &start,
-                                   &reload.end),
+        assert_int_equal(log_reader_open(members_primary(members)->disk, engine_log_end(engine),
+                                         engine_log_end(members_engine(members, members->primary)), NULL, &feed, &start,
+                                         &reload.end),
                          0);
-        if (start == FEED_GOES_ON)
-            feed_close(feed);
-        if (start == FEED_CUTS)
+        if (start == CATCHUP_CONTINUE)
+            log_reader_close(feed);
+        if (start == CATCHUP_TRUNCATE)
             reload_now(members, nth, &reload);
-        if (start == FEED_COPIES || reload.needs_copy)
+        if (start == CATCHUP_FULL_SYNC || reload.needs_copy)
             copy_now(members, nth);
     }
 }

@@ -10,21 +10,21 @@
 int send_copy(struct disk *from, struct disk *to, size_t piece_bytes)
 {
     static char piece[3 << 20];
-    struct copy_source source;
-    struct copy_target *target = NULL;
-    int rc = copy_source_open(from, &source);
+    struct full_sync_source source;
+    struct full_sync_target *target = NULL;
+    int rc = full_sync_source_open(from, &source);
     assert_int_equal(rc, 0);
-    rc = copy_begin(to, source.end.index, source.bytes, &target);
+    rc = full_sync_begin(to, source.end.index, source.bytes, &target);
     for (uint64_t at = 0; rc == 0 && at < source.bytes;) {
-        int64_t got = copy_source_read(&source, at, piece, piece_bytes);
+        int64_t got = full_sync_source_read(&source, at, piece, piece_bytes);
         assert_true(got > 0);
-        rc = copy_write(target, bytes_make(piece, (size_t)got));
+        rc = full_sync_write(target, bytes_make(piece, (size_t)got));
         at += (uint64_t)got;
     }
     if (rc == 0)
-        rc = copy_end(target);
+        rc = full_sync_end(target);
     else
-        copy_drop(target);
-    copy_source_close(&source);
+        full_sync_abort(target);
+    full_sync_source_close(&source);
     return rc;
 }

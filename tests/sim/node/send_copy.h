@@ -5,7 +5,7 @@
 
 #include "kvcore/os/disk.h"
 
-/* 0: the copy is complete, and copy_install puts it in place; an error of `to`. */
+/* 0: the copy is complete, and full_sync_install puts it in place; an error of `to`. */
 int send_copy(struct disk *from, struct disk *to, size_t piece_bytes);
 
 #endif

@@ -80,8 +80,9 @@ static struct disk *synced_store(struct disk *old)
 static void note_old(const char *name, void *user)
 {
     uint64_t index;
-    *(bool *)user |= segment_index_of(name, &index) || strcmp(name, ANCHOR_NAME) == 0 || copy_index_of(name, &index) ||
-                     (snapshot_index_of(name, &index) && index != NEW_INDEX) || strstr(name, ".tmp");
+    *(bool *)user |= segment_index_of(name, &index) || strcmp(name, ANCHOR_NAME) == 0 ||
+                     full_sync_index_of(name, &index) || (snapshot_index_of(name, &index) && index != NEW_INDEX) ||
+                     strstr(name, ".tmp");
 }
 
 /* Starts as a node does. Returns whether that is the new store. */
@@ -91,8 +92,8 @@ static bool start_store(struct disk *disk)
     struct recovery recovery;
     struct nodeconf conf;
     bool has_old = false;
-    assert_int_equal(copy_install(disk, &errmsg), 0);
-    leftovers_remove(disk, "");
+    assert_int_equal(full_sync_install(disk, &errmsg), 0);
+    temp_files_remove(disk, "");
     assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
     assert_int_equal(conf.promised_epoch, PROMISED);
@@ -113,10 +114,10 @@ static void a_copy_replaces_the_store(void **state)
     for (size_t i = 0; i < sizeof pieces / sizeof pieces[0]; i++) {
         struct disk *disk = synced_store(old);
         struct errmsg errmsg;
-        assert_int_equal(copy_install(disk, &errmsg), 0);
+        assert_int_equal(full_sync_install(disk, &errmsg), 0);
         assert_int_equal(send_copy(primary, disk, pieces[i]), 0);
         assert_true(start_store(disk));
-        assert_int_equal(copy_install(disk, &errmsg), 0);
+        assert_int_equal(full_sync_install(disk, &errmsg), 0);
         disk_free(disk);
     }
     disk_free(old);
@@ -136,12 +137,12 @@ static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
             disk_sim_power_off(disk, nth);
             int rc = send_copy(primary, disk, 1 << 20);
             if (rc == 0)
-                (void)copy_install(disk, &errmsg);
+                (void)full_sync_install(disk, &errmsg);
             interrupted = disk_sim_is_off(disk);
             disk_sim_power_on(disk);
             if (again) {
                 disk_sim_power_off(disk, again);
-                (void)copy_install(disk, &errmsg);
+                (void)full_sync_install(disk, &errmsg);
                 disk_sim_power_on(disk);
             }
             bool is_new = start_store(disk);
@@ -164,7 +165,7 @@ static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
         struct errmsg errmsg = {0};
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
         int rc = send_copy(primary, disk, 1 << 20);
-        if (rc == 0 && copy_install(disk, &errmsg) < 0)
+        if (rc == 0 && full_sync_install(disk, &errmsg) < 0)
             assert_true(errmsg.text[0]);
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         disk_sim_fail(disk, 0, 0, 0, false);
@@ -176,32 +177,33 @@ static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
 
 /* Sends what the source has, with one byte changed, and perhaps fewer or more bytes; `said`: how many were
  * announced. */
-static int send_changed(struct disk *disk, struct copy_source *source, uint64_t change, int64_t more, uint64_t said)
+static int send_changed(struct disk *disk, struct full_sync_source *source, uint64_t change, int64_t more,
+                        uint64_t said)
 {
-    struct copy_target *target;
+    struct full_sync_target *target;
     uint64_t length = source->bytes + (uint64_t)more;
     char bytes[4096] = {0};
-    int rc = copy_begin(disk, source->end.index, said, &target);
+    int rc = full_sync_begin(disk, source->end.index, said, &target);
     assert_int_equal(rc, 0);
     for (uint64_t at = 0; rc == 0 && at < length; at += sizeof bytes) {
-        assert_true(copy_source_read(source, at, bytes, sizeof bytes) >= 0);
+        assert_true(full_sync_source_read(source, at, bytes, sizeof bytes) >= 0);
         if (change >= at && change < at + sizeof bytes)
             bytes[change - at] ^= 1;
-        rc = copy_write(target, bytes_make(bytes, length - at < sizeof bytes ? length - at : sizeof bytes));
+        rc = full_sync_write(target, bytes_make(bytes, length - at < sizeof bytes ? length - at : sizeof bytes));
     }
     if (rc == 0)
-        return copy_end(target);
-    copy_drop(target);
+        return full_sync_end(target);
+    full_sync_abort(target);
     return rc;
 }
 
 static void a_copy_that_is_damaged_or_of_another_length_is_refused(void **state)
 {
     (void)state;
-    struct copy_source source;
-    struct copy_target *target;
+    struct full_sync_source source;
+    struct full_sync_target *target;
     struct disk *old = old_store(), *disk = synced_store(old);
-    assert_int_equal(copy_source_open(primary, &source), 0);
+    assert_int_equal(full_sync_source_open(primary, &source), 0);
     const uint64_t said = source.bytes;
     for (uint64_t change = 0; change < source.bytes; change += 1 + source.bytes / 500)
         assert_int_equal(send_changed(disk, &source, change, 0, said), -EBADMSG);
@@ -210,14 +212,14 @@ static void a_copy_that_is_damaged_or_of_another_length_is_refused(void **state)
     assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said + 1), -EBADMSG);
     assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said), -EBADMSG);
     assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said + 1), -EBADMSG);
-    assert_int_equal(copy_begin(disk, source.end.index, 10, &target), 0);
-    assert_int_equal(copy_write(target, bytes_make("KVFSRDB\n...", 11)), -EBADMSG);
-    copy_drop(target);
-    assert_int_equal(copy_begin(disk, source.end.index, source.bytes, &target), 0);
-    assert_int_equal(copy_end(target), -EBADMSG);
+    assert_int_equal(full_sync_begin(disk, source.end.index, 10, &target), 0);
+    assert_int_equal(full_sync_write(target, bytes_make("KVFSRDB\n...", 11)), -EBADMSG);
+    full_sync_abort(target);
+    assert_int_equal(full_sync_begin(disk, source.end.index, source.bytes, &target), 0);
+    assert_int_equal(full_sync_end(target), -EBADMSG);
     assert_false(start_store(disk));
     assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said), 0);
-    copy_source_close(&source);
+    full_sync_source_close(&source);
     disk_free(disk);
     disk_free(old);
 }
@@ -225,10 +227,10 @@ static void a_copy_that_is_damaged_or_of_another_length_is_refused(void **state)
 static void a_copy_without_room_is_refused_at_once(void **state)
 {
     (void)state;
-    struct copy_target *target;
+    struct full_sync_target *target;
     struct disk *old = old_store(), *disk = synced_store(old);
     disk_sim_set_budget(disk, 1 << 20);
-    assert_int_equal(copy_begin(disk, NEW_INDEX, 1 << 20, &target), -ENOSPC);
+    assert_int_equal(full_sync_begin(disk, NEW_INDEX, 1 << 20, &target), -ENOSPC);
     assert_false(start_store(disk));
     disk_free(disk);
     disk_free(old);
@@ -246,9 +248,9 @@ static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
         struct errmsg errmsg;
         assert_int_equal(send_copy(primary, disk, 1 << 20), 0);
         disk_sim_power_off(disk, 1 + nth % 125);
-        (void)copy_install(disk, &errmsg);
+        (void)full_sync_install(disk, &errmsg);
         disk_sim_power_on(disk);
-        assert_int_equal(copy_install(disk, &errmsg), 0);
+        assert_int_equal(full_sync_install(disk, &errmsg), 0);
         assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
         assert_true(conf.is_copy);
         story_expect_recovered(disk, NEW_INDEX, NEW_INDEX, &recovery);
@@ -263,21 +265,21 @@ static void the_source_is_the_newest_good_snapshot(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(3);
-    struct copy_source source;
+    struct full_sync_source source;
     char name[LOG_NAME_BYTES], byte;
     size_t len;
-    assert_int_equal(copy_source_open(disk, &source), -ENOENT);
+    assert_int_equal(full_sync_source_open(disk, &source), -ENOENT);
     for (uint64_t index = 10; index <= 30; index += 10)
         assert_int_equal(story_snapshot(disk, index), 1);
     snapshot_name(30, name);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
-    assert_int_equal(copy_source_open(disk, &source), 0);
+    assert_int_equal(full_sync_source_open(disk, &source), 0);
     assert_int_equal(source.end.index, 20);
     assert_int_equal(source.end.epoch, 1);
     snapshot_name(20, name);
     assert_int_equal(disk_remove(disk, name), 0);
-    assert_int_equal(copy_source_read(&source, source.bytes - 1, &byte, 1), 1);
-    copy_source_close(&source);
+    assert_int_equal(full_sync_source_read(&source, source.bytes - 1, &byte, 1), 1);
+    full_sync_source_close(&source);
     disk_free(disk);
 }
 
@@ -304,22 +306,23 @@ static void act(int requests)
 static void feed_member(unsigned nth)
 {
     struct engine *from = members_engine(&f, f.primary), *to = members_engine(&f, nth);
-    struct feed *feed;
-    enum feed_start start;
+    struct log_reader *feed;
+    enum catchup start;
     struct log_end common;
     struct buf records = {0};
     uint64_t index = 1;
     node_sim_settle(&f.nodes[f.primary]);
-    assert_int_equal(
-        feed_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &feed, &start, &common), 0);
-    assert_int_equal(start, FEED_GOES_ON);
+    assert_int_equal(log_reader_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &feed,
+                                     &start, &common),
+                     0);
+    assert_int_equal(start, CATCHUP_CONTINUE);
     while (index) {
         records.len = 0;
-        assert_int_equal(feed_read(feed, engine_log_end(from).index, 5000, &records, &index), 0);
+        assert_int_equal(log_reader_read(feed, engine_log_end(from).index, 5000, &records, &index), 0);
         assert_int_equal(engine_append(to, buf_bytes(&records)), 0);
     }
     assert_int_equal(engine_apply(to, UINT64_MAX), 0);
-    feed_close(feed);
+    log_reader_close(feed);
     buf_close(&records);
 }
 

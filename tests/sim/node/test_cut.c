@@ -65,7 +65,7 @@ static void note_cut(const char *name, void *user)
 {
     uint64_t index;
     assert_null(strstr(name, ".tmp"));
-    if (cut_index_of(name, &index))
+    if (log_truncate_index_of(name, &index))
         strcpy(user, name);
 }
 
@@ -94,8 +94,8 @@ static bool start_store(struct disk *disk)
     struct recovery recovery;
     struct nodeconf conf;
     char name[LOG_NAME_BYTES] = "";
-    assert_int_equal(cut_finish(disk, &errmsg), 0);
-    leftovers_remove(disk, "");
+    assert_int_equal(log_truncate_resume(disk, &errmsg), 0);
+    temp_files_remove(disk, "");
     assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
     assert_true(conf.clean_shutdown);
@@ -115,11 +115,11 @@ static void records_that_are_cut_off_are_in_a_file(void **state)
 {
     (void)state;
     struct disk *store = make_store(), *disk = another(store);
-    assert_int_equal(log_cut(disk, at(ALL), &errmsg), 0); /* there is nothing to cut */
+    assert_int_equal(log_truncate(disk, at(ALL), &errmsg), 0); /* there is nothing to cut */
     assert_false(start_store(disk));
-    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
     assert_true(start_store(disk));
-    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
     assert_true(start_store(disk));
     disk_free(disk);
     disk_free(store);
@@ -136,12 +136,12 @@ static void a_loss_of_power_leaves_the_log_whole_or_cut(void **state)
         for (uint64_t again = 0; again < 60; again += 5) {
             struct disk *disk = another(store);
             disk_sim_power_off(disk, nth);
-            int rc = log_cut(disk, at(CUT), &errmsg);
+            int rc = log_truncate(disk, at(CUT), &errmsg);
             interrupted = disk_sim_is_off(disk);
             disk_sim_power_on(disk);
             if (again) {
                 disk_sim_power_off(disk, again);
-                (void)cut_finish(disk, &errmsg);
+                (void)log_truncate_resume(disk, &errmsg);
                 disk_sim_power_on(disk);
             }
             bool is_cut = start_store(disk);
@@ -164,7 +164,7 @@ static void a_call_that_fails_leaves_the_log_whole_or_cut(void **state)
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         errmsg.text[0] = '\0';
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
-        int rc = log_cut(disk, at(CUT), &errmsg);
+        int rc = log_truncate(disk, at(CUT), &errmsg);
         assert_true(rc == 0 || errmsg.text[0]);
         calls = disk_sim_calls(disk, DISK_SIM_ALL) - calls;
         disk_sim_fail(disk, 0, 0, 0, false);
@@ -184,9 +184,9 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
     size_t len;
     for (int i = 0; i < 3; i++) {
         struct recovery recovery;
-        assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
+        assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
         story_expect_recovered(disk, CUT, CUT, &recovery);
-        const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.hints};
+        const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.offsets};
         assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
         assert_int_equal(aof_append(aof, CUT + 1, story_record(CUT + 1)), 0);
         assert_int_equal(aof_close(aof), 0);
@@ -196,9 +196,9 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
     assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-2.aof", &len));
     assert_int_equal(len, story_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
     assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-3.aof", &len));
-    assert_true(cut_index_of("cut-00000000000000000081-3.aof", &index) && index == CUT + 1);
-    assert_false(cut_index_of("cut-00000000000000000081-1.aof", &index));
-    assert_false(cut_index_of("cut-81.aof", &index));
+    assert_true(log_truncate_index_of("cut-00000000000000000081-3.aof", &index) && index == CUT + 1);
+    assert_false(log_truncate_index_of("cut-00000000000000000081-1.aof", &index));
+    assert_false(log_truncate_index_of("cut-81.aof", &index));
     disk_free(disk);
     disk_free(store);
 }
@@ -222,7 +222,7 @@ static void records_without_effects_leave_no_file(void **state)
     assert_int_equal(aof_append(aof, ALL + 1, buf_bytes(&record)), 0);
     assert_int_equal(aof_close(aof), 0);
 
-    assert_int_equal(log_cut(disk, at(ALL), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(ALL), &errmsg), 0);
 
     assert_int_equal(disk_list(disk, note_cut, name), 0);
     assert_string_equal(name, "");
@@ -240,18 +240,18 @@ static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
     size_t len;
     snapshot_name(CUT / 2, name);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1; /* the log alone leads there, too */
-    assert_int_equal(log_cut(disk, at(CUT), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
     disk_free(disk);
     disk = another(store);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
     segment_name(1, name);
     assert_int_equal(disk_remove(disk, name), 0);
-    assert_int_equal(log_cut(disk, at(CUT), &errmsg), -ENODATA);
+    assert_int_equal(log_truncate(disk, at(CUT), &errmsg), -ENODATA);
     assert_non_null(strstr(errmsg.text, "whole copy"));
     disk_free(disk);
     disk = another(store);
-    assert_int_equal(log_cut(disk, at(CUT / 2), &errmsg), 0);
-    assert_int_equal(log_cut(disk, at(0), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(CUT / 2), &errmsg), 0);
+    assert_int_equal(log_truncate(disk, at(0), &errmsg), 0);
     disk_free(disk);
     disk_free(store);
 }
@@ -280,20 +280,20 @@ static void a_log_is_cut_until_it_leads_into_the_other(void **state)
         if (common == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
         struct disk *disk = disk_sim_new(chance_next(&chance)), *replica = disk_sim_new(chance_next(&chance));
-        struct feed *feed = NULL;
-        enum feed_start start = FEED_CUTS;
+        struct log_reader *feed = NULL;
+        enum catchup start = CATCHUP_TRUNCATE;
         log_model_write(disk, ours, &chance);
         log_model_write(replica, theirs, &chance);
-        while (start == FEED_CUTS) {
+        while (start == CATCHUP_TRUNCATE) {
             struct log_end end;
-            assert_int_equal(feed_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
-            if (start == FEED_CUTS && log_cut(replica, end, &errmsg) < 0)
+            assert_int_equal(log_reader_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
+            if (start == CATCHUP_TRUNCATE && log_truncate(replica, end, &errmsg) < 0)
                 fail_msg("%s", errmsg.text);
-            cuts += start == FEED_CUTS;
+            cuts += start == CATCHUP_TRUNCATE;
         }
-        assert_int_equal(start, FEED_GOES_ON);
+        assert_int_equal(start, CATCHUP_CONTINUE);
         assert_true(log_end_equal(end_on(replica), ours->places[common - 1]));
-        feed_close(feed);
+        log_reader_close(feed);
         disk_free(disk);
         disk_free(replica);
     }

@@ -33,7 +33,7 @@ static int open_life(struct life *life, const struct recovery *recovery)
 {
     const struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = 1};
     const struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL,
-                                recovery->segment_bytes, recovery->synced, &recovery->hints};
+                                recovery->segment_bytes, recovery->synced, &recovery->offsets};
     life->aof = NULL;
     int rc = aof_open(life->disk, &options, &end, &life->aof);
     life->tried = life->appended = life->written = life->synced = recovery->index;

@@ -37,23 +37,23 @@ static void append(struct aof *aof, uint64_t from, uint64_t to)
 
 static struct log_end at(uint64_t index) { return (struct log_end){1, index}; }
 
-static enum feed_start ask(struct disk *disk, struct log_end theirs, struct log_end ours, struct feed **ret_feed)
+static enum catchup ask(struct disk *disk, struct log_end theirs, struct log_end ours, struct log_reader **ret_feed)
 {
-    enum feed_start start;
+    enum catchup start;
     struct log_end common;
-    assert_int_equal(feed_open(disk, theirs, ours, NULL, ret_feed, &start, &common), 0);
+    assert_int_equal(log_reader_open(disk, theirs, ours, NULL, ret_feed, &start, &common), 0);
     return start;
 }
 
 /* `aof` may be NULL: then there is no hint. */
-static struct feed *go_on(struct disk *disk, const struct aof *aof, struct log_end theirs, struct log_end ours)
+static struct log_reader *go_on(struct disk *disk, const struct aof *aof, struct log_end theirs, struct log_end ours)
 {
     const struct offset_entry hint = offset_index_find(aof ? aof_offset_index(aof) : NULL, theirs, ours);
-    struct feed *feed;
-    enum feed_start start;
+    struct log_reader *feed;
+    enum catchup start;
     struct log_end common;
-    assert_int_equal(feed_open(disk, theirs, ours, &hint, &feed, &start, &common), 0);
-    assert_int_equal(start, FEED_GOES_ON);
+    assert_int_equal(log_reader_open(disk, theirs, ours, &hint, &feed, &start, &common), 0);
+    assert_int_equal(start, CATCHUP_CONTINUE);
     return feed;
 }
 
@@ -69,14 +69,14 @@ static uint64_t expect_records(struct bytes bytes, uint64_t before)
     return before;
 }
 
-static uint64_t read_on(struct feed *feed, uint64_t until, size_t max_bytes)
+static uint64_t read_on(struct log_reader *feed, uint64_t until, size_t max_bytes)
 {
     struct buf out = {0};
-    uint64_t before = feed_index(feed), index = 0;
-    assert_int_equal(feed_read(feed, until, max_bytes, &out, &index), 0);
+    uint64_t before = log_reader_index(feed), index = 0;
+    assert_int_equal(log_reader_read(feed, until, max_bytes, &out, &index), 0);
     uint64_t last = expect_records(buf_bytes(&out), before);
     assert_int_equal(index, last > before ? last : 0);
-    assert_int_equal(feed_index(feed), last);
+    assert_int_equal(log_reader_index(feed), last);
     assert_true(last > before || before == until);
     buf_close(&out);
     return last;
@@ -90,7 +90,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
     for (int i = 0; i < 200; i++) {
         struct disk *disk = disk_sim_new(chance_next(&chance));
         struct aof *aof = open_log(disk);
-        struct feed *feed = NULL;
+        struct log_reader *feed = NULL;
         uint64_t index, had = 1, appended = 1;
         append(aof, 1, 1);
         while (had < STORY_RECORDS) {
@@ -109,7 +109,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 assert_int_equal(aof_remove_until(aof, aof_written(aof)), 0);
                 break;
             case 4:
-                feed_close(feed);
+                log_reader_close(feed);
                 feed = NULL;
                 break;
             case 5:
@@ -117,7 +117,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 assert_int_equal(aof_write(aof), 0);
                 break;
             case 7:
-                if (!feed && ask(disk, at(had), at(aof_written(aof)), &feed) != FEED_GOES_ON)
+                if (!feed && ask(disk, at(had), at(aof_written(aof)), &feed) != CATCHUP_CONTINUE)
                     fail_msg("behind %llu of %llu", (unsigned long long)had, (unsigned long long)aof_written(aof));
                 had = read_on(feed, had + chance_below(&chance, aof_written(aof) - had + 1),
                               chance_below(&chance, 3 * SEGMENT_BYTES));
@@ -128,7 +128,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 appended += appended < STORY_RECORDS;
             }
         }
-        feed_close(feed);
+        log_reader_close(feed);
         assert_int_equal(aof_close(aof), 0);
         disk_free(disk);
     }
@@ -139,9 +139,9 @@ static void a_caught_up_replica_costs_one_read(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
+    struct log_reader *feed;
     append(aof, 1, 3);
-    assert_int_equal(ask(disk, at(2), at(3), &feed), FEED_GOES_ON);
+    assert_int_equal(ask(disk, at(2), at(3), &feed), CATCHUP_CONTINUE);
     assert_int_equal(read_on(feed, 3, 1 << 20), 3);
     uint64_t calls = disk_sim_calls(disk, DISK_SIM_ALL), index;
     assert_int_equal(read_on(feed, 3, 1 << 20), 3);
@@ -149,12 +149,12 @@ static void a_caught_up_replica_costs_one_read(void **state)
     append(aof, 4, 5);
     calls = disk_sim_calls(disk, DISK_SIM_ALL);
     struct buf out = {0};
-    assert_int_equal(feed_read(feed, 5, 1 << 20, &out, &index), 0);
+    assert_int_equal(log_reader_read(feed, 5, 1 << 20, &out, &index), 0);
     assert_int_equal(index, 5);
     assert_int_equal(disk_sim_calls(disk, DISK_SIM_ALL), calls + 1);
     assert_true(out.capacity < 200000); /* nor much memory */
     buf_close(&out);
-    feed_close(feed);
+    log_reader_close(feed);
     aof_close(aof);
     disk_free(disk);
 }
@@ -194,12 +194,12 @@ static uint64_t expect_to_go_on(struct disk *disk, const struct aof *aof, uint64
 {
     struct buf out = {0};
     uint64_t before = disk_sim_calls(disk, DISK_SIM_READ), index;
-    struct feed *feed = go_on(disk, aof, at(had), at(LONG_RECORDS));
+    struct log_reader *feed = go_on(disk, aof, at(had), at(LONG_RECORDS));
     uint64_t reads = disk_sim_calls(disk, DISK_SIM_READ) - before;
-    assert_int_equal(feed_read(feed, LONG_RECORDS, 1, &out, &index), 0);
+    assert_int_equal(log_reader_read(feed, LONG_RECORDS, 1, &out, &index), 0);
     assert_int_equal(index, had < LONG_RECORDS ? had + 1 : 0);
     buf_close(&out);
-    feed_close(feed);
+    log_reader_close(feed);
     return reads;
 }
 
@@ -231,7 +231,7 @@ static void a_log_that_was_loaded_again_costs_as_few_reads(void **state)
     struct errmsg errmsg;
     assert_int_equal(aof_close(aof), 0);
     assert_int_equal(recovery_run(disk, &(struct recovery_options){.log = true}, NULL, &target, &found, &errmsg), 0);
-    const struct aof_end end = {found.index, found.segment, found.segment_bytes, found.synced, &found.hints};
+    const struct aof_end end = {found.index, found.segment, found.segment_bytes, found.synced, &found.offsets};
     assert_int_equal(aof_open(disk, &(struct aof_options){64 << 20, 1}, &end, &aof), 0);
     for (uint64_t had = LONG_RECORDS; had > 0; had -= SYNC_EVERY)
         assert_in_range(expect_to_go_on(disk, aof, had), 1, 12);
@@ -290,12 +290,12 @@ static void a_value_that_looks_like_the_log_is_not_fed(void **state)
     assert_int_equal(aof_write(aof), 0);
 
     for (int hinted = 0; hinted <= 1; hinted++) {
-        struct feed *feed = go_on(disk, hinted ? aof : NULL, at(2), at(4));
+        struct log_reader *feed = go_on(disk, hinted ? aof : NULL, at(2), at(4));
         out.len = 0;
-        assert_int_equal(feed_read(feed, 3, 1, &out, &index), 0);
+        assert_int_equal(log_reader_read(feed, 3, 1, &out, &index), 0);
         assert_int_equal(out.len, records[3].len);
         assert_memory_equal(out.data, records[3].data, out.len);
-        feed_close(feed);
+        log_reader_close(feed);
     }
     for (size_t i = 1; i <= 4; i++)
         buf_close(&records[i]);
@@ -321,18 +321,18 @@ static void large_records_come_in_parts_and_small_ones_whole(void **state)
         assert_int_equal(aof_append(aof, i, bytes_make(expected.data + start, expected.len - start)), 0);
         assert_int_equal(aof_write(aof), 0);
     }
-    struct feed *feed = go_on(disk, NULL, at(1), at(COUNT));
-    for (size_t record_start = 0; feed_index(feed) < COUNT;) {
-        uint64_t next = feed_index(feed) + 1;
+    struct log_reader *feed = go_on(disk, NULL, at(1), at(COUNT));
+    for (size_t record_start = 0; log_reader_index(feed) < COUNT;) {
+        uint64_t next = log_reader_index(feed) + 1;
         size_t before = out.len;
         int64_t offset;
-        assert_int_equal(feed_read_parts(feed, COUNT, PART_BYTES, &out, &offset), 0);
+        assert_int_equal(log_reader_read_parts(feed, COUNT, PART_BYTES, &out, &offset), 0);
         assert_in_range(out.len - before, 1, PART_BYTES);
-        assert_int_equal(offset, lengths[next - 1] > PART_BYTES ? (int64_t)(before - record_start) : FEED_WHOLE);
-        record_start = feed_index(feed) >= next ? out.len : record_start;
+        assert_int_equal(offset, lengths[next - 1] > PART_BYTES ? (int64_t)(before - record_start) : LOG_READER_WHOLE);
+        record_start = log_reader_index(feed) >= next ? out.len : record_start;
     }
     assert_true(bytes_equal(buf_bytes(&out), buf_bytes(&expected)));
-    feed_close(feed);
+    log_reader_close(feed);
     buf_close(&expected);
     buf_close(&out);
     aof_close(aof);
@@ -349,7 +349,7 @@ static void long_records_come_whole(void **state)
     struct chance chance = chance_start(__func__);
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
+    struct log_reader *feed;
     struct buf all = {0}, out = {0};
     size_t ends[COUNT + 2] = {0}, start;
     uint64_t index;
@@ -363,17 +363,17 @@ static void long_records_come_whole(void **state)
         assert_int_equal(aof_write(aof), 0);
         ends[i] = all.len;
     }
-    assert_int_equal(ask(disk, at(1), at(COUNT), &feed), FEED_GOES_ON);
-    while (feed_index(feed) < COUNT) {
-        uint64_t had = feed_index(feed);
+    assert_int_equal(ask(disk, at(1), at(COUNT), &feed), CATCHUP_CONTINUE);
+    while (log_reader_index(feed) < COUNT) {
+        uint64_t had = log_reader_index(feed);
         size_t max_bytes = 1 + chance_below(&chance, 2 * sizeof value);
         out.len = 0;
-        assert_int_equal(feed_read(feed, COUNT, max_bytes, &out, &index), 0);
+        assert_int_equal(log_reader_read(feed, COUNT, max_bytes, &out, &index), 0);
         assert_int_equal(out.len, ends[index] - ends[had]);
         assert_memory_equal(out.data, all.data + ends[had], out.len);
         assert_true(index == had + 1 || ends[index - 1] - ends[had] < max_bytes);
     }
-    feed_close(feed);
+    log_reader_close(feed);
     buf_close(&all);
     buf_close(&out);
     aof_close(aof);
@@ -387,26 +387,26 @@ static void each_call_that_fails_is_reported_and_leaves_the_feed_whole(void **st
     struct aof *aof = open_log(disk);
     append(aof, 1, STORY_RECORDS);
     for (uint64_t nth = 1, calls = 1; nth <= calls; nth++) {
-        struct feed *feed = NULL;
-        enum feed_start start;
+        struct log_reader *feed = NULL;
+        enum catchup start;
         struct log_end common;
         uint64_t index, had = 40, failures = 0;
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
         for (int rc = -1; rc < 0; failures += rc < 0) {
-            rc = feed_open(disk, at(had), at(STORY_RECORDS), NULL, &feed, &start, &common);
+            rc = log_reader_open(disk, at(had), at(STORY_RECORDS), NULL, &feed, &start, &common);
             assert_true(rc == 0 || rc == -EIO);
         }
-        assert_int_equal(start, FEED_GOES_ON);
+        assert_int_equal(start, CATCHUP_CONTINUE);
         while (had < STORY_RECORDS) {
             struct buf out = {0};
-            int rc = feed_read(feed, STORY_RECORDS, SEGMENT_BYTES / 2, &out, &index);
+            int rc = log_reader_read(feed, STORY_RECORDS, SEGMENT_BYTES / 2, &out, &index);
             assert_true(rc == 0 || rc == -EIO);
             failures += rc < 0;
             had = expect_records(buf_bytes(&out), had);
             buf_close(&out);
         }
-        feed_close(feed);
+        log_reader_close(feed);
         calls = disk_sim_calls(disk, DISK_SIM_ALL) - calls;
         assert_true(failures <= 1);
     }
@@ -420,13 +420,13 @@ static void segments_that_a_replica_needs_stay_unless_there_is_no_room(void **st
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
+    struct log_reader *feed;
     append(aof, 1, STORY_RECORDS);
     assert_int_equal(aof_rotate(aof), 0);
     aof_retain_from(aof, 100);
     assert_int_equal(aof_remove_until(aof, STORY_RECORDS), 0);
-    assert_int_equal(ask(disk, at(1), at(STORY_RECORDS), &feed), FEED_COPIES);
-    assert_int_equal(ask(disk, at(99), at(STORY_RECORDS), &feed), FEED_GOES_ON);
+    assert_int_equal(ask(disk, at(1), at(STORY_RECORDS), &feed), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(99), at(STORY_RECORDS), &feed), CATCHUP_CONTINUE);
     assert_int_equal(read_on(feed, 100, 1), 100);
     assert_true(aof_removable_bytes(aof, STORY_RECORDS) > 0);
     aof_override_retention(aof);
@@ -435,12 +435,13 @@ static void segments_that_a_replica_needs_stay_unless_there_is_no_room(void **st
     struct buf out = {0};
     uint64_t index;
     int rc;
-    while ((rc = feed_read(feed, STORY_RECORDS, 1 << 20, &out, &index)) == 0) /* what it has open is still there */
+    /* what it has open is still there */
+    while ((rc = log_reader_read(feed, STORY_RECORDS, 1 << 20, &out, &index)) == 0)
         continue;
     assert_int_equal(rc, -ENODATA);
     buf_close(&out);
-    feed_close(feed);
-    assert_int_equal(ask(disk, at(100), at(STORY_RECORDS), &feed), FEED_COPIES);
+    log_reader_close(feed);
+    assert_int_equal(ask(disk, at(100), at(STORY_RECORDS), &feed), CATCHUP_FULL_SYNC);
     aof_close(aof);
     disk_free(disk);
 }
@@ -451,11 +452,11 @@ static void a_mended_log_goes_on_behind_its_snapshot(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed, *other;
+    struct log_reader *feed, *other;
     struct buf out = {0};
     uint64_t index;
     append(aof, 1, 10);
-    assert_int_equal(ask(disk, at(9), at(10), &feed), FEED_GOES_ON);
+    assert_int_equal(ask(disk, at(9), at(10), &feed), CATCHUP_CONTINUE);
     disk_sim_fail(disk, DISK_SIM_WRITE, 1, -EIO, false);
     assert_int_equal(aof_append(aof, 11, story_record(11)), 0);
     assert_int_equal(aof_write(aof), -EIO);
@@ -464,14 +465,14 @@ static void a_mended_log_goes_on_behind_its_snapshot(void **state)
     assert_int_equal(aof_repair(aof), 0);
     append(aof, 13, 14);
     assert_int_equal(read_on(feed, 14, 1 << 20), 10);
-    assert_int_equal(feed_read(feed, 14, 1 << 20, &out, &index), -ENODATA);
-    assert_int_equal(ask(disk, at(10), at(14), &other), FEED_COPIES);
-    assert_int_equal(ask(disk, at(11), at(14), &other), FEED_COPIES);
-    assert_int_equal(ask(disk, at(12), at(14), &other), FEED_GOES_ON);
+    assert_int_equal(log_reader_read(feed, 14, 1 << 20, &out, &index), -ENODATA);
+    assert_int_equal(ask(disk, at(10), at(14), &other), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(11), at(14), &other), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(12), at(14), &other), CATCHUP_CONTINUE);
     assert_int_equal(read_on(other, 14, 1 << 20), 14);
     buf_close(&out);
-    feed_close(feed);
-    feed_close(other);
+    log_reader_close(feed);
+    log_reader_close(other);
     aof_close(aof);
     disk_free(disk);
 }
@@ -482,26 +483,26 @@ static void a_replica_that_has_all_of_a_snapshot_goes_on_behind_it(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
+    struct log_reader *feed;
     struct buf record = {0};
     append(aof, 1, 20);
     assert_int_equal(aof_rotate(aof), 0);
     assert_int_equal(story_snapshot(disk, 20), 1);
     assert_int_equal(aof_remove_until(aof, 20), 0);
-    assert_int_equal(ask(disk, at(20), at(20), &feed), FEED_GOES_ON);
-    feed_close(feed);
+    assert_int_equal(ask(disk, at(20), at(20), &feed), CATCHUP_CONTINUE);
+    log_reader_close(feed);
     assert_int_equal(epoch_encode_record(&record, 2, 30, 1, 20, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 30, buf_bytes(&record)), 0);
-    assert_int_equal(ask(disk, at(20), (struct log_end){2, 30}, &feed), FEED_GOES_ON);
+    assert_int_equal(ask(disk, at(20), (struct log_end){2, 30}, &feed), CATCHUP_CONTINUE);
     struct buf out = {0};
     uint64_t index;
-    assert_int_equal(feed_read(feed, 29, 1 << 20, &out, &index), 0); /* the epoch begins behind a gap */
+    assert_int_equal(log_reader_read(feed, 29, 1 << 20, &out, &index), 0); /* the epoch begins behind a gap */
     assert_int_equal(index, 0);
-    assert_int_equal(feed_read(feed, 30, 1 << 20, &out, &index), 0);
+    assert_int_equal(log_reader_read(feed, 30, 1 << 20, &out, &index), 0);
     assert_int_equal(index, 30);
     assert_true(bytes_equal(buf_bytes(&out), buf_bytes(&record)));
-    feed_close(feed);
-    assert_int_equal(ask(disk, at(19), (struct log_end){2, 30}, &feed), FEED_COPIES);
+    log_reader_close(feed);
+    assert_int_equal(ask(disk, at(19), (struct log_end){2, 30}, &feed), CATCHUP_FULL_SYNC);
     buf_close(&out);
     buf_close(&record);
     aof_close(aof);
@@ -530,15 +531,15 @@ static void a_log_is_cut_where_a_snapshot_ends(void **state)
     const struct log_end ours = {2, 30};
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = log_behind_snapshot(disk, 20);
-    struct feed *feed;
-    enum feed_start start;
+    struct log_reader *feed;
+    enum catchup start;
     struct log_end common;
     for (uint64_t index = 21; index < 40; index++) {
-        assert_int_equal(feed_open(disk, at(index), ours, NULL, &feed, &start, &common), 0);
-        assert_int_equal(start, FEED_CUTS);
+        assert_int_equal(log_reader_open(disk, at(index), ours, NULL, &feed, &start, &common), 0);
+        assert_int_equal(start, CATCHUP_TRUNCATE);
         assert_true(log_end_equal(common, at(20)));
     }
-    assert_int_equal(ask(disk, at(19), ours, &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, at(19), ours, &feed), CATCHUP_FULL_SYNC);
     aof_close(aof);
     disk_free(disk);
 }
@@ -550,15 +551,15 @@ static void no_log_is_cut_for_damage_in_the_other(void **state)
     const struct log_end ours = {2, 30};
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = log_behind_snapshot(disk, 25);
-    struct feed *feed;
+    struct log_reader *feed;
     char name[LOG_NAME_BYTES];
     size_t len;
     segment_name(21, name);
-    assert_int_equal(ask(disk, at(27), ours, &feed), FEED_CUTS);
+    assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_TRUNCATE);
     disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + story_record(21).len + 20] ^= 1;
-    assert_int_equal(ask(disk, at(27), ours, &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_FULL_SYNC);
     disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + 20] ^= 1;
-    assert_int_equal(ask(disk, at(27), ours, &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_FULL_SYNC);
     aof_close(aof);
     disk_free(disk);
 }
@@ -568,7 +569,7 @@ static void a_damaged_record_is_not_offered_again(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
+    struct log_reader *feed;
     char name[LOG_NAME_BYTES];
     size_t len;
     append(aof, 1, 5);
@@ -576,17 +577,17 @@ static void a_damaged_record_is_not_offered_again(void **state)
     append(aof, 6, 7);
     segment_name(6, name);
     disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + story_record(6).len - 1] ^= 1;
-    assert_int_equal(ask(disk, at(4), at(7), &feed), FEED_GOES_ON);
-    feed_close(feed);
-    assert_int_equal(ask(disk, at(5), at(7), &feed), FEED_COPIES);
-    assert_int_equal(ask(disk, at(6), at(7), &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, at(4), at(7), &feed), CATCHUP_CONTINUE);
+    log_reader_close(feed);
+    assert_int_equal(ask(disk, at(5), at(7), &feed), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(6), at(7), &feed), CATCHUP_FULL_SYNC);
     segment_name(1, name);
     char *bytes = disk_sim_bytes(disk, name, &len);
     bytes[len - story_record(5).len - 1] ^= 1; /* the last byte of record 4 */
-    assert_int_equal(ask(disk, at(2), at(5), &feed), FEED_GOES_ON);
-    feed_close(feed);
-    assert_int_equal(ask(disk, at(3), at(5), &feed), FEED_COPIES);
-    assert_int_equal(ask(disk, at(4), at(5), &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, at(2), at(5), &feed), CATCHUP_CONTINUE);
+    log_reader_close(feed);
+    assert_int_equal(ask(disk, at(3), at(5), &feed), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(4), at(5), &feed), CATCHUP_FULL_SYNC);
     aof_close(aof);
     disk_free(disk);
 }
@@ -603,7 +604,7 @@ static void damage_anywhere_ends_the_feed(void **state)
     assert_int_equal(aof_close(aof), 0);
     for (int i = 0; i < 3000; i++) {
         struct disk *disk = disk_sim_clone(sound);
-        struct feed *feed;
+        struct log_reader *feed;
         struct buf out = {0};
         struct record record;
         char name[LOG_NAME_BYTES];
@@ -612,11 +613,11 @@ static void damage_anywhere_ends_the_feed(void **state)
         segment_name(1, name);
         char *bytes = disk_sim_bytes(disk, name, &len);
         bytes[chance_below(&chance, len)] ^= (char)(1 << chance_below(&chance, 8));
-        enum feed_start start = ask(disk, at(had), at(100), &feed);
-        int rc = start == FEED_GOES_ON ? 0 : -ENODATA;
+        enum catchup start = ask(disk, at(had), at(100), &feed);
+        int rc = start == CATCHUP_CONTINUE ? 0 : -ENODATA;
         while (rc == 0 && had < 100) {
             out.len = 0;
-            rc = feed_read(feed, 100, 1000, &out, &index);
+            rc = log_reader_read(feed, 100, 1000, &out, &index);
             for (size_t from = 0; rc == 0 && from < out.len; from += record.length, had++)
                 if (record_read(bytes_make(out.data + from, out.len - from), &record) < 0)
                     rc = -EBADMSG; /* as the replica finds */
@@ -625,7 +626,7 @@ static void damage_anywhere_ends_the_feed(void **state)
         }
         whole += had == 100;
         ended += had < 100;
-        feed_close(start == FEED_GOES_ON ? feed : NULL);
+        log_reader_close(start == CATCHUP_CONTINUE ? feed : NULL);
         buf_close(&out);
         disk_free(disk);
     }
@@ -641,7 +642,7 @@ static void a_wrong_length_takes_no_memory(void **state)
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log_of(disk, 1 << 20);
     struct buf record = {0}, out = {0};
-    struct feed *feed;
+    struct log_reader *feed;
     char name[LOG_NAME_BYTES];
     size_t start, offset = SEGMENT_HEADER_BYTES, len;
     uint64_t index;
@@ -657,13 +658,13 @@ static void a_wrong_length_takes_no_memory(void **state)
     assert_int_equal(aof_write(aof), 0);
     segment_name(1, name);
     disk_sim_bytes(disk, name, &len)[offset + 7] ^= 0x10; /* 256 MiB more */
-    assert_int_equal(ask(disk, at(1), at(RECORDS), &feed), FEED_GOES_ON);
+    assert_int_equal(ask(disk, at(1), at(RECORDS), &feed), CATCHUP_CONTINUE);
     while (rc == 0)
-        rc = feed_read(feed, RECORDS, 1000, &out, &index);
+        rc = log_reader_read(feed, RECORDS, 1000, &out, &index);
     assert_int_equal(rc, -ENODATA);
-    assert_int_equal(feed_index(feed), DAMAGED - 1);
+    assert_int_equal(log_reader_index(feed), DAMAGED - 1);
     assert_true(out.capacity < 8 << 20);
-    feed_close(feed);
+    log_reader_close(feed);
     buf_close(&record);
     buf_close(&out);
     aof_close(aof);
@@ -684,23 +685,24 @@ static void a_log_that_went_another_way_is_cut_where_the_logs_part(void **state)
         if (theirs->count == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
         struct disk *disk = disk_sim_new(chance_next(&chance));
-        struct feed *feed = NULL;
-        enum feed_start start = FEED_CUTS;
+        struct log_reader *feed = NULL;
+        enum catchup start = CATCHUP_TRUNCATE;
         size_t common = log_model_common(ours, theirs);
         log_model_write(disk, ours, &chance);
-        while (start == FEED_CUTS) {
+        while (start == CATCHUP_TRUNCATE) {
             struct log_end cut;
             size_t had = theirs->count;
-            assert_int_equal(feed_open(disk, log_model_end(theirs), log_model_end(ours), NULL, &feed, &start, &cut), 0);
-            while (start == FEED_CUTS && theirs->count && !log_end_reaches(cut, log_model_end(theirs)))
+            assert_int_equal(
+                log_reader_open(disk, log_model_end(theirs), log_model_end(ours), NULL, &feed, &start, &cut), 0);
+            while (start == CATCHUP_TRUNCATE && theirs->count && !log_end_reaches(cut, log_model_end(theirs)))
                 theirs->count--;
-            assert_true(start != FEED_CUTS || theirs->count < had);
-            turns += start == FEED_CUTS;
+            assert_true(start != CATCHUP_TRUNCATE || theirs->count < had);
+            turns += start == CATCHUP_TRUNCATE;
         }
-        assert_int_equal(start, common ? FEED_GOES_ON : FEED_COPIES);
-        assert_true(start == FEED_COPIES || theirs->count == common);
-        cuts += start == FEED_GOES_ON;
-        feed_close(start == FEED_GOES_ON ? feed : NULL);
+        assert_int_equal(start, common ? CATCHUP_CONTINUE : CATCHUP_FULL_SYNC);
+        assert_true(start == CATCHUP_FULL_SYNC || theirs->count == common);
+        cuts += start == CATCHUP_CONTINUE;
+        log_reader_close(start == CATCHUP_CONTINUE ? feed : NULL);
         disk_free(disk);
     }
     assert_true(cuts > 100 && turns > cuts / 2);
@@ -712,16 +714,16 @@ static void a_replica_is_not_cut_without_a_later_epoch(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    struct feed *feed;
-    enum feed_start start;
+    struct log_reader *feed;
+    enum catchup start;
     struct log_end common;
     struct buf record = {0};
     append(aof, 1, 5);
-    assert_int_equal(feed_open(disk, at(6), at(5), NULL, &feed, &start, &common), -ESTALE);
-    assert_int_equal(feed_open(disk, (struct log_end){2, 3}, at(5), NULL, &feed, &start, &common), -ESTALE);
+    assert_int_equal(log_reader_open(disk, at(6), at(5), NULL, &feed, &start, &common), -ESTALE);
+    assert_int_equal(log_reader_open(disk, (struct log_end){2, 3}, at(5), NULL, &feed, &start, &common), -ESTALE);
     assert_int_equal(epoch_encode_record(&record, 2, 6, 1, 5, 1, 0), 0);
     assert_int_equal(aof_begin_epoch(aof, 2, 6, buf_bytes(&record)), 0);
-    assert_int_equal(ask(disk, (struct log_end){2, 3}, (struct log_end){2, 6}, &feed), FEED_COPIES);
+    assert_int_equal(ask(disk, (struct log_end){2, 3}, (struct log_end){2, 6}, &feed), CATCHUP_FULL_SYNC);
     buf_close(&record);
     aof_close(aof);
     disk_free(disk);

@@ -453,7 +453,7 @@ static void progress_and_records_are_told_in_order(void **state)
     (void)state;
     struct disk *disk = make_log();
     struct watcher watcher = {.progress = {on_progress}, .target = {.apply = apply}};
-    const struct recovery_options options = {.log = true, .origin = {.hash_seed = 1, .mode = 0755}};
+    const struct recovery_options options = {.log = true, .initial = {.hash_seed = 1, .mode = 0755}};
     struct recovery recovery;
     assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, &story_errmsg), 0);
     assert_int_equal(watcher.records, RECORDS);
@@ -477,31 +477,31 @@ static void what_no_mark_covers_is_torn(void **state)
 {
     (void)state;
     const struct {
-        struct plan_stop stop;
+        struct recovery_stop stop;
         bool is_damage;
     } cases[] = {
         {{.bad_index = 5}, false},
         {{.bad_index = 5, .synced_index = 4}, false},
         {{.bad_index = 5, .synced_index = 5}, true},
-        {{.bad_index = 5, .held_index = 9, .synced_index = 9}, false}, /* the snapshot has it */
-        {{.bad_index = 5, .held_index = 9, .synced_index = 10}, true},
+        {{.bad_index = 5, .snapshot_index = 9, .synced_index = 9}, false}, /* the snapshot has it */
+        {{.bad_index = 5, .snapshot_index = 9, .synced_index = 10}, true},
         {{.bad_index = 5, .needed_index = 4}, false},
         {{.bad_index = 5, .needed_index = 5}, true},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++)
-        assert_int_equal(plan_is_damage(&cases[i].stop), cases[i].is_damage);
+        assert_int_equal(recovery_plan_is_corrupt(&cases[i].stop), cases[i].is_damage);
 }
 
 static void replay_begins_in_the_segment_behind_the_snapshot(void **state)
 {
     (void)state;
     const uint64_t segments[] = {81, 101, 140};
-    assert_int_equal(plan_first_segment(segments, 3, 0), 0);
-    assert_int_equal(plan_first_segment(segments, 3, 99), 0);
-    assert_int_equal(plan_first_segment(segments, 3, 100), 1);
-    assert_int_equal(plan_first_segment(segments, 3, 138), 1);
-    assert_int_equal(plan_first_segment(segments, 3, 1000), 2);
-    assert_int_equal(plan_first_segment(segments, 0, 7), 0);
+    assert_int_equal(recovery_plan_first_segment(segments, 3, 0), 0);
+    assert_int_equal(recovery_plan_first_segment(segments, 3, 99), 0);
+    assert_int_equal(recovery_plan_first_segment(segments, 3, 100), 1);
+    assert_int_equal(recovery_plan_first_segment(segments, 3, 138), 1);
+    assert_int_equal(recovery_plan_first_segment(segments, 3, 1000), 2);
+    assert_int_equal(recovery_plan_first_segment(segments, 0, 7), 0);
 }
 
 int main(void)

@@ -146,7 +146,7 @@ static void on_welcome(int at, const struct message *message)
     uint32_t common = sim_common(node->disk.tail, message->record);
     bool truncates = common != node->disk.tail;
     if (node->upstream.id != message->op || node->upstream.is_welcomed || (truncates && sim_is_full(at)) ||
-        (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* feed_open: -ESTALE */
+        (truncates && sim_record_at(node->disk.tail)->epoch >= message->epoch)) /* log_reader_open: -ESTALE */
         return;
     bool is_full_sync = truncates && sim_maybe(300); /* the primary no longer has that part of its log */
     struct sync_reply welcome = {.mode = is_full_sync ? SYNC_FULL

@@ -41,17 +41,17 @@ static void *write_log(void *user)
     return NULL;
 }
 
-static void read_until(struct feed *feed, uint64_t written)
+static void read_until(struct log_reader *feed, uint64_t written)
 {
     struct buf out = {0}, expected = {0};
-    uint64_t had = feed_index(feed), index;
-    assert_int_equal(feed_read(feed, written, 20000, &out, &index), 0);
+    uint64_t had = log_reader_index(feed), index;
+    assert_int_equal(log_reader_read(feed, written, 20000, &out, &index), 0);
     for (size_t at = 0; at < out.len; at += expected.len) {
         make_record(&expected, ++had);
         assert_true(out.len - at >= expected.len);
         assert_memory_equal(out.data + at, expected.data, expected.len);
     }
-    assert_int_equal(feed_index(feed), had);
+    assert_int_equal(log_reader_index(feed), had);
     buf_close(&out);
     buf_close(&expected);
 }
@@ -67,10 +67,10 @@ static void a_feed_reads_whole_records_while_they_are_written(void **state)
     const struct log_end first = {1, 1};
     struct disk *disk;
     struct aof *aof;
-    struct feed *feed;
+    struct log_reader *feed;
     struct buf record = {0};
     struct log_end common;
-    enum feed_start start;
+    enum catchup start;
     pthread_t writer;
     assert_non_null(mkdtemp(folder));
     assert_int_equal(disk_system(folder, &disk), 0);
@@ -78,13 +78,13 @@ static void a_feed_reads_whole_records_while_they_are_written(void **state)
     make_record(&record, 1);
     assert_int_equal(aof_append(aof, 1, buf_bytes(&record)), 0);
     assert_int_equal(aof_write(aof), 0);
-    assert_int_equal(feed_open(disk, first, first, NULL, &feed, &start, &common), 0);
-    assert_int_equal(start, FEED_GOES_ON);
+    assert_int_equal(log_reader_open(disk, first, first, NULL, &feed, &start, &common), 0);
+    assert_int_equal(start, CATCHUP_CONTINUE);
     assert_int_equal(pthread_create(&writer, NULL, write_log, aof), 0);
-    while (feed_index(feed) < RECORDS)
+    while (log_reader_index(feed) < RECORDS)
         read_until(feed, aof_written(aof));
     assert_int_equal(pthread_join(writer, NULL), 0);
-    feed_close(feed);
+    log_reader_close(feed);
     assert_int_equal(aof_close(aof), 0);
     assert_int_equal(disk_list(disk, remove_file, disk), 0);
     buf_close(&record);
