@@ -286,7 +286,7 @@ $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
 # tests/sim/shard/shard_flaws.c breaks the rules of a shard's members in these.
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
-	$(foreach name,promise acknowledged hand_over tick configured,-Wl,--wrap=shard_$(name))
+	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
 
 # tests/sim/models/paxos_flaws.c breaks the rules of the built-in registers in these.
 $(call test_programs,test_paxos_search test_paxos_storm): EXTRA_LIBS += \
