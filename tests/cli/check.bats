@@ -26,7 +26,7 @@ damage() {
     stop_server
     says 0 'log-.*: log, records 1 to 8, .*: sound' kv check "$T/data"
     says 0 'node.conf: node [0-9a-f]{16}, promised epoch [0-9]+: sound' kv check "$T/data"
-    says 0 'data: a store starts from it: up to record 8, 9 nodes' kv check "$T/data"
+    says 0 'data: a store can start from it: up to record 8, 9 inodes' kv check "$T/data"
     says 0 'records 1 to 8' kv check "$(the_log)"
     kv --json check "$T/data" | python3 -c 'import json, sys; assert json.load(sys.stdin)["starts"] is True'
 }
@@ -35,7 +35,7 @@ damage() {
     kill_server
     printf 'the beginning of something' >>"$(the_log)"
     says 0 'log-.*: torn at byte [0-9]+' kv check "$T/data"
-    says 0 'a store starts from it: up to record 8, 9 nodes; the log was torn' kv check "$T/data"
+    says 0 'a store can start from it: up to record 8, 9 inodes; the log was torn' kv check "$T/data"
     start_server --dir "$T/data"
     says 0 '^value8' kv get key8
 }
@@ -45,12 +45,12 @@ damage() {
     cp -r "$T/data" "$T/sound"
     damage
     cp -r "$T/data" "$T/before"
-    says 1 'log-.*records 1 to 4.*: damaged at byte [0-9]+: .*; 3 whole ones lie behind' kv check "$T/data"
-    says 1 'no store starts from it: log-.* is damaged at byte' kv check "$T/data"
+    says 1 'log-.*records 1 to 4.*: damaged at byte [0-9]+: .*; 3 valid records follow' kv check "$T/data"
+    says 1 'a store cannot start from it: log-.* is damaged at byte' kv check "$T/data"
     run start_server --dir "$T/data"
     [ "$status" -ne 0 ]
     [[ $output == *"kv check --repair"* ]]
-    says 0 'repaired: written; a store starts from it: up to record 4, 5 nodes' kv check "$T/data" --repair "$T/repaired"
+    says 0 'repaired: written; a store can start from it: up to record 4, 5 inodes' kv check "$T/data" --repair "$T/repaired"
     diff -r --exclude LOCK "$T/data" "$T/before"
     start_server --dir "$T/repaired"
     says 0 '^value4' kv get key4
@@ -62,7 +62,7 @@ damage() {
     stop_server
     rm -f "$T"/data/log-*1.aof
     truncate -s 100 "$T"/data/snapshot-*
-    says 1 'no store starts from it: snapshot-.* is damaged at byte .*Put a backup' kv check "$T/data"
+    says 1 'a store cannot start from it: snapshot-.* is damaged at byte .*Put a backup' kv check "$T/data"
     says 1 '^kvcored: snapshot-.* is damaged at byte' kvcored --unix "$T/s.sock" --dir "$T/data"
     [ -z "$(grep -e --repair "$T/said")" ]
 }
@@ -88,7 +88,7 @@ damage() {
     kv set $'new\nline' 1 >/dev/null
     stop_server
     cp "$(the_log)" "$T/data/cut-00000000000000000001.aof"
-    says 0 '^cut-.*: cut off the log, records 1 to 17, .*: sound' kv check "$T/data"
+    says 0 '^cut-.*: truncated from the log, records 1 to 17, .*: sound' kv check "$T/data"
     says 0 '^  made +key1$' kv check "$T/data"
     says 0 '^  made +dir/x$' kv check "$T/data"
     says 0 '^  written +dir/x$' kv check "$T/data"
@@ -114,8 +114,8 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     stop_server
     mv "$T"/data/snapshot-*.rdb "$T/data/copy-00000000000000000008.rdb"
     says 0 '^copy-.*: replaces the store at the next start, snapshot of record 8, .*: sound' kv check "$T/data"
-    says 0 'data: a store starts from it: up to record 8, 9 nodes; copy-.* replaces all' kv check "$T/data"
-    says 0 'repaired: written; a store starts from it: up to record 8' kv check "$T/data" --repair "$T/repaired"
+    says 0 'data: a store can start from it: up to record 8, 9 inodes; copy-.* replaces all' kv check "$T/data"
+    says 0 'repaired: written; a store can start from it: up to record 8' kv check "$T/data" --repair "$T/repaired"
     start_server --dir "$T/data"
     says 0 '^value8' kv get key8
     says 1 '' kv get later
@@ -124,8 +124,8 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
 @test "a damaged node.conf keeps a store from starting, and is made anew in a repaired copy" {
     stop_server
     printf '\377' | dd of="$T/data/node.conf" bs=1 seek=20 conv=notrunc status=none
-    says 1 'no store starts from it: .*node.conf' kv check "$T/data"
-    says 0 'written; a store starts from it' kv check "$T/data" --repair "$T/repaired"
+    says 1 'a store cannot start from it: .*node.conf' kv check "$T/data"
+    says 0 'written; a store can start from it' kv check "$T/data" --repair "$T/repaired"
     start_server --dir "$T/repaired"
 }
 
@@ -133,10 +133,10 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     says 4 'in use by a running store' kv check "$T/data"
     says 4 'No such file' kv check "$T/nothing"
     touch "$T/other"
-    says 4 'no name of a log' kv check "$T/other"
+    says 4 'not the name of a log' kv check "$T/other"
     says 2 '' kv check
     stop_server
     mkdir "$T/empty"
     says 4 'there is no store' kv check "$T/empty"
-    says 4 'nothing can be saved' kv check "$T/empty" --repair "$T/saved"
+    says 4 'nothing can be recovered' kv check "$T/empty" --repair "$T/saved"
 }

@@ -81,9 +81,9 @@ make_tree() {
     kv set z/y x
     mount_kvfs "$KV_STORE" "$T/mnt"
     mkdir "$T/mnt/m"
-    says 4 'm/copy: this is where the copy goes' kv export "$T/mnt/m/copy"
+    says 4 'm/copy: this is the destination' kv export "$T/mnt/m/copy"
     is x kv get m/copy/z/y
-    says 4 'm/again: this is where the copy goes' kv import "$T/mnt" m/again
+    says 4 'm/again: this is the destination' kv import "$T/mnt" m/again
     is x kv get m/again/m/copy/z/y
     kv export a "$T/mnt/beside"
     is c kv get beside/b
@@ -92,7 +92,7 @@ make_tree() {
 @test "a second run copies nothing but directories' attributes, and mends what was changed" {
     make_tree "$T/tree"
     kv --timeout 60s import "$T/tree" x
-    says 0 '^4 copied \(0 B\), 31[0-9] there already$' kv import "$T/tree" x
+    says 0 '^4 copied \(0 B\), 31[0-9] unchanged$' kv import "$T/tree" x
     kv set x/dir/file changed
     kv del x/long
     kv del x/dir/inner/link
@@ -137,7 +137,7 @@ make_tree() {
     is v kv get file
     kv set some/dir v
     says 4 '^[67] copied .*, 1 failed$' kv import "$T/tree" some
-    grep -q '^kv: import dir: something that is no directory is in its place (EEXIST)$' "$T/said"
+    grep -q '^kv: import dir: the target exists and is not a directory (EEXIST)$' "$T/said"
 }
 
 @test "what could not be stored does not count as copied" {
@@ -176,7 +176,7 @@ make_tree() {
     says 4 'ENOENT' kv import "$T/nowhere"
     says 1 'ENOENT|no such' kv stat nowhere
     says 4 '' kv export nowhere "$T/out2"
-    says 4 'no directory' kv export z "$T/out2"
+    says 4 'not a directory' kv export z "$T/out2"
     says 3 '' kv -s "kv+unix://$T/no.sock" export "$T/out2"
 }
 

@@ -110,9 +110,9 @@ PY
     kv set long <"$T/long"
     kv dump "$T/dump"
     printf x | dd of="$T/dump" bs=1 seek=6000000 conv=notrunc status=none
-    says 4 'damaged behind byte [0-9]+' kv load --check "$T/dump"
+    says 4 'damaged after byte [0-9]+' kv load --check "$T/dump"
     # Though what comes before the damage could be read.
-    says 4 'damaged behind byte [0-9]+' kv -s "$OTHER" load "$T/dump"
+    says 4 'damaged after byte [0-9]+' kv -s "$OTHER" load "$T/dump"
     is '' kv -s "$OTHER" ls
 }
 
@@ -131,9 +131,9 @@ PY
 
 @test "what is no dump, or one of a newer format, is refused with a reason" {
     echo hello >"$T/text"
-    says 4 'no dump of kvfs' kv load "$T/text"
+    says 4 'not a kvfs dump' kv load "$T/text"
     tar -C "$T" -cf "$T/tar" text
-    says 4 'no dump of kvfs' kv load "$T/tar"
+    says 4 'not a kvfs dump' kv load "$T/tar"
     mkdir "$T/.kvfs"
     echo 'kvfs dump 99' >"$T/.kvfs/dump"
     tar -C "$T" -cf "$T/new" .kvfs/dump

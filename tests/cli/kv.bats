@@ -84,7 +84,7 @@ json_is() {
     kv set --ttl 1d2h key v
     [ "$(kv ttl key)" -gt 93000 ]
     says 2 'duration' kv set --ttl soon key v
-    says 2 'gone at once' kv set --ttl 0 key v
+    says 2 'expire the key immediately' kv set --ttl 0 key v
 }
 
 gone() { ! kv exists "$1" >/dev/null; }
@@ -166,7 +166,7 @@ example_of_manual() {
     kv set n abc
     says 4 EINVAL kv incr n
     is abc kv get n
-    says 2 'whole number' kv incr n many
+    says 2 'not an integer' kv incr n many
 }
 
 @test "getrange and setrange work on parts, from either end, with holes" {
@@ -269,7 +269,7 @@ example_of_manual() {
     says 1 EEXIST kv mkdir one
     kv mkdir -p one a/b/c
     says 1 ENOENT kv mkdir x/y
-    grep -q 'kv mkdir -p makes' "$T/said"
+    grep -q 'kv mkdir -p also creates' "$T/said"
     kv mkdir -m 700 private
     json_is "v['mode'] == '0700'" stat private
     says 4 ENOTEMPTY kv rmdir a

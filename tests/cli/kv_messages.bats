@@ -55,7 +55,7 @@ advised() {
     kv mkdir d
     kv set f 1
     says 4 "^kv: get d: 'd' is a directory \(EISDIR\)$" kv get d
-    says 4 '^kv: kv ls shows it, kv rm -r removes it$' kv append d v
+    says 4 '^kv: list it with kv ls, or remove it with kv rm -r$' kv append d v
     says 4 "^kv: incr d: 'd' is a directory \(EISDIR\)$" kv incr d
     says_not 'rm -r'
     says 4 "^kv: del d: 'd' is a directory; use rmdir \(EISDIR\)$" kv del d
@@ -66,9 +66,9 @@ advised() {
 }
 
 @test "an empty key, which a script may send by mistake, is said to be the root" {
-    says 4 '^kv: an empty key is the root; kv ls shows what is in it$' kv get ''
+    says 4 '^kv: the empty key is the root directory; kv ls lists it$' kv get ''
     says_not 'rm -r'
-    says 4 '^kv: an empty key is the root' kv set '' v
+    says 4 '^kv: the empty key is the root' kv set '' v
 }
 
 @test "mset names the key that stood in its way" {
@@ -97,11 +97,11 @@ advised() {
     kv set file 2
     kv set dir/full 3
     kv mkdir other
-    says 1 "^kv: mv nope -> bb: there is no 'nope' \(ENOENT\)$" kv mv nope bb
-    says 1 "^kv: mv aa -> nod/x: there is no directory 'nod' \(ENOENT\)$" kv mv aa nod/x
-    says 1 "there is no directory 'dir/no'" kv mv aa dir/no/x
-    says 1 "^kv: mv aa -> bb: there is no 'bb'" kv mv --exchange aa bb
-    says 1 "^kv: mv aa -> file: 'file' exists already \(EEXIST\)$" kv mv -n aa file
+    says 1 "^kv: mv nope -> bb: no such key: 'nope' \(ENOENT\)$" kv mv nope bb
+    says 1 "^kv: mv aa -> nod/x: no such directory: 'nod' \(ENOENT\)$" kv mv aa nod/x
+    says 1 "no such directory: 'dir/no'" kv mv aa dir/no/x
+    says 1 "^kv: mv aa -> bb: no such key: 'bb'" kv mv --exchange aa bb
+    says 1 "^kv: mv aa -> file: 'file' already exists \(EEXIST\)$" kv mv -n aa file
     says 4 "'file' is not a directory" kv mv aa file/x
     says 4 "'dir' is a directory, but 'file' is not" kv mv dir file
     says 4 "^kv: mv other -> dir: the directory 'dir' is not empty" kv mv other dir
@@ -114,11 +114,11 @@ advised() {
 @test "ln and readlink say what is wrong" {
     kv set file v
     kv mkdir dir
-    says 4 "^kv: ln dir -> second: 'dir' is a directory, and there are no hard links to directories" kv ln dir second
-    says 1 "^kv: ln nope -> second: there is no 'nope'" kv ln nope second
-    says 1 "there is no directory 'nod'" kv ln file nod/x
-    says 1 "there is no directory 'nod'" kv ln -s nope nod/x
-    says 1 "'dir' exists already" kv ln -s file dir
+    says 4 "^kv: ln dir -> second: 'dir' is a directory, and directories cannot have hard links" kv ln dir second
+    says 1 "^kv: ln nope -> second: no such key: 'nope'" kv ln nope second
+    says 1 "no such directory: 'nod'" kv ln file nod/x
+    says 1 "no such directory: 'nod'" kv ln -s nope nod/x
+    says 1 "'dir' already exists" kv ln -s file dir
     says 4 "^kv: readlink file: 'file' is not a symbolic link \(EINVAL\)$" kv readlink file
     says 4 "'dir' is not a symbolic link" kv readlink dir
 }
@@ -137,8 +137,8 @@ advised() {
 }
 
 @test "an empty store is an error, and a bad one is named with its source" {
-    says 2 '^kv: ping: -s names no store: it is empty$' kv -s '' ping
-    says 2 '^kv: ping: .KV_STORE names no store: it is empty$' env KV_STORE= kv ping
+    says 2 '^kv: ping: -s is empty: it must name a store$' kv -s '' ping
+    says 2 '^kv: ping: .KV_STORE is empty: it must name a store$' env KV_STORE= kv ping
     says 2 '^kv: ping: .KV_STORE redis://x: ' env KV_STORE=redis://x kv ping
     says 2 '^kv: ping: -s redis://x: ' kv -s redis://x ping
     says 3 '^kv: \(.KV_STORE names this store\)$' env KV_STORE=kv://127.0.0.1:1 kv ping
@@ -147,11 +147,11 @@ advised() {
 }
 
 @test "a data directory that nobody serves: what it is that is missing" {
-    says 3 "^kv: there is no directory $T/none$" kv -s "$T/none" ping
-    says 3 '^kv: a server of that name is written kv://none.example$' kv -s none.example ping
+    says 3 "^kv: no such directory: $T/none$" kv -s "$T/none" ping
+    says 3 '^kv: if you mean a server, use kv://none.example$' kv -s none.example ping
     echo v >"$T/file"
     says 3 "^kv: $T/file is not a directory$" kv -s "$T/file" ping
-    says 3 "is a socket: say -s kv\+unix://$T/s.sock$" kv -s "$T/s.sock" ping
+    says 3 "is a socket: use -s kv\+unix://$T/s.sock$" kv -s "$T/s.sock" ping
     mkdir "$T/empty"
     says 3 "no kvfs or kvcored serves $T/empty; start one: .*kvcored --dir $T/empty$" kv -s "$T/empty" ping
     mkdir "$T/strange"
@@ -165,7 +165,7 @@ advised() {
 
 @test "a mount point in place of a store: kv names the store, and advises to begin none there" {
     mount_kvfs "$KV_STORE" "$T/mnt"
-    says 3 "$T/mnt is where a store is mounted; name the store itself: -s ${KV_STORE/+/\\+}\$" kv -s "$T/mnt" ping
+    says 3 "$T/mnt is a mount point; name the store itself: -s ${KV_STORE/+/\\+}\$" kv -s "$T/mnt" ping
     says_not 'start one'
     umount_kvfs "$T/mnt"
     says 3 "no kvfs or kvcored serves $T/mnt; start one" kv -s "$T/mnt" ping
@@ -194,11 +194,11 @@ for path in sys.argv[1:]:
     chmod 600 "$OTHER/open/kvfs.sock"
     for store in "$OTHER/open" "$OTHER/closed" "kv+unix://$OTHER/open/kvfs.sock"; do
         # shellcheck disable=SC2086
-        says 3 'you may not use this store: it belongs to the user root$' $as_other "$OTHER/kv" -s "$store" ping
+        says 3 'permission denied: this store belongs to the user root$' $as_other "$OTHER/kv" -s "$store" ping
         says_not 'start|serves'
     done
     # shellcheck disable=SC2086
-    says 3 'you may not use this store' $as_other "$OTHER/kv" -s "kv+unix://$OTHER/closed/kvfs.sock" ping
+    says 3 'permission denied: .*this store' $as_other "$OTHER/kv" -s "kv+unix://$OTHER/closed/kvfs.sock" ping
     says_not 'start|serves'
 }
 
@@ -214,12 +214,12 @@ for path in sys.argv[1:]:
 }
 
 @test "an address of a node that other nodes could not use is refused with the reason" {
-    says 2 '^kv: replicaof: write host and port as one word, 10.0.0.1:7400$' kv replicaof 10.0.0.1 7400
-    says 2 '^kv: replicaof: write `none`$' kv replicaof no one
+    says 2 '^kv: replicaof: give host and port as one argument, 10.0.0.1:7400$' kv replicaof 10.0.0.1 7400
+    says 2 '^kv: replicaof: use `none` instead$' kv replicaof no one
     says 2 "^kv: replicaof: a:0: '0' is not a port" kv replicaof a:0
     says 2 'all members of a shard have the same one$' kv replicaof kv://:secret@a:7400
     says 2 'by TCP: HOST:PORT$' kv replicaof kv+unix:///run/kvfs.sock
     says 2 'the host is missing: HOST:PORT$' kv failover :7400
     says 2 'too many arguments' kv promote a:7400
-    says 2 'kv://a,b names several nodes: name the one that is meant' kv -s kv://a,b promote
+    says 2 'kv://a,b names several nodes: name a single node' kv -s kv://a,b promote
 }

@@ -58,9 +58,9 @@ answers() {
     answers 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
     answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
     answers 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
-    answers 2 "name the node that is meant" -s "$WATCHED" promote
+    answers 2 "name a single node" -s "$WATCHED" promote
     answers 1 "only cache" -s "$WATCHED" sentinel status other
-    answers 2 "there is no 'cache'" -s "$WATCHED" sentinel cache
+    answers 2 "unknown subcommand 'cache'" -s "$WATCHED" sentinel cache
     for name in s1 s2 s3; do kill_node $name; done
     answers 3 "start the sentinels" -s "$WATCHED" get key
 }
@@ -81,7 +81,7 @@ answers() {
     answers 0 "^cache +$(address_of b) +replica +following +yes" -s "$WATCHED" sentinel status cache
     kv -s "$WATCHED" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
     start_node d
-    answers 1 "no sentinels watch" -s "kv://$(address_of d)" sentinel
+    answers 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
 }
 
 @test "the shell completes verbs, shards and replicas" {
@@ -173,7 +173,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     echo 'password = other' >>"$T/s4.conf"
     start_sentinel s4
     answers 4 'refuses: .*password' -s "$WATCHED" sentinel add "$(address_of s4)"
-    answers 2 'write kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
+    answers 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
     start_node d --replica-of "$(address_of s1)"
     wait_until grep -q 'needs the port of a node' "$T/d.log"
     configure_sentinel s5
@@ -205,7 +205,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     answers 4 'heard [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do kill_node $name; done
     wait_until on a sentinel release
-    answers 1 "no sentinels watch" -s "kv://$(address_of a)" sentinel
+    answers 1 "no sentinels monitor" -s "kv://$(address_of a)" sentinel
     on a set key value
 }
 
@@ -216,6 +216,6 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     mkfifo "$T/ready"
     env -u KV_STORE T="$T" unshare -rnpf --kill-child sh -c 'ip link set lo up; kv sentinel 2>"$T/before"
         kvsentinel "$T/own.conf" >"$T/ready" & read -r _ <"$T/ready"; kv sentinel >"$T/after"' 3>&-
-    grep -q 'no sentinel answers at 127.0.0.1:27400' "$T/before"
+    grep -q 'no sentinel responds at 127.0.0.1:27400' "$T/before"
     grep -qE '^127.0.0.1:27400 +this' "$T/after"
 }

@@ -57,7 +57,7 @@ whole_trees() {
     ln "$T/tree/$ONE/file" "$T/tree/$ONE/link"
     ln "$T/tree/$ONE/file" "$T/tree/$TWO/file"
     ln "$T/tree/$ONE/file" "$T/tree/$TWO/link"
-    says 0 'is a copy, and no hard link' kv import "$T/tree"
+    says 0 'copied instead of hard-linked' kv import "$T/tree"
     for n in {"$ONE","$TWO"}/{file,link}; do
         kv --json stat "$n" | is_json 'v["nlink"] == 2 and v["size"] == 200000'
     done

@@ -37,15 +37,15 @@ fill() {
     is_json 'v["1"] == v["again"] == "plain" and v["binary"] == {"base64": "YQBi/w=="}' < <(kv export --json jobs -)
 }
 
-@test "a wrong line is named, and nothing is changed" {
+@test "a wrong line is named, and nothing was changed" {
     kv mkdir dir
     kv set file x
     printf 'a 1\nb 2\nc\n' >"$T/table"
-    says 4 "$T/table: line 3: there is no value.*nothing is changed" kv import --lines "$T/table"
+    says 4 "$T/table: line 3: there is no value.*nothing was changed" kv import --lines "$T/table"
     printf 'a 1\ndir 2\n' >"$T/table"
-    says 4 "line 2: 'dir' is a directory in the store; nothing is changed" kv import --lines "$T/table"
+    says 4 "line 2: 'dir' is a directory in the store; nothing was changed" kv import --lines "$T/table"
     printf 'a 1\nfile/b 2\n' >"$T/table"
-    says 4 "line 2: 'file/b' cannot be there" kv import --lines "$T/table"
+    says 4 "line 2: 'file/b' cannot be created" kv import --lines "$T/table"
     says 4 'No such file' kv import --csv "$T/nowhere"
     is $'dir\nfile' kv ls
 }
@@ -59,7 +59,7 @@ fill() {
     [ -z "$(kv ls)" ]
     # Of several slots some have room.
     /usr/bin/python3 -c 'for i in range(200): print(f"{i}\t" + "x" * 20000)' >"$T/table"
-    says 4 '^kv: import: [0-9]+ of 200 keys are set' kv import --lines "$T/table"
+    says 4 '^kv: import: [0-9]+ of 200 keys were set' kv import --lines "$T/table"
     is "$(kv ls | wc -l)" sed -nE 's/.*import: ([0-9]+) of.*/\1/p' "$T/said"
 }
 
@@ -83,7 +83,7 @@ fill() {
     kv export --json "$T/out" | is_json 'v["copied"] >= 1'
     cmp "$T/dir/greeting" "$T/out/greeting"
     says 2 'standard output' kv export --csv "$T/file"
-    says 2 'not both' kv import --csv --lines
+    says 2 'mutually exclusive' kv import --csv --lines
     says 2 'too few' kv import
 }
 

@@ -102,7 +102,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     kill -INT $steady
     wait $steady
     cmp "$T/steady" "$T/often"
-    grep -q 'goes on when the server is back' "$T/steady.log"
+    grep -q 'will resume when the server is back' "$T/steady.log"
     # Nothing is left out: each index that there was has a line.
     [ "$(cut -d ' ' -f 1 "$T/steady" | uniq | wc -l)" -eq "$index" ]
 }
@@ -113,7 +113,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     local watcher=$!
     wait_until watchers_are 1
     kill_server
-    wait_until grep -q 'goes on when the server is back' "$T/log"
+    wait_until grep -q 'will resume when the server is back' "$T/log"
     sleep 1.3
     start_server --dir "$T/data"
     kv set key v

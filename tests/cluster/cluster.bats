@@ -46,7 +46,7 @@ interrupt() {
     KV_STORE=kv://$(address_of a)
     fill
     kv ln k1/v second-name
-    says 1 'is in no cluster' kv cluster status
+    says 1 'is not in a cluster' kv cluster status
     says 2 'is named for two shards' kv cluster create "$(address_of a)" "$(address_of a)"
     says 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
     says 2 "the key '/k1' begins with '/'" kv cluster move --to 2 --key /k1
@@ -56,18 +56,18 @@ interrupt() {
     is_filled
     says 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
     status_is '.ties[].keys | length' 1
-    says 4 'can change places' kv mv --exchange "$(key_of 1)" "$(key_of 2)"
+    says 4 'can be exchanged' kv mv --exchange "$(key_of 1)" "$(key_of 2)"
     for _ in {1..5}; do is 7 kv -s "kv://$(address_of d),$(address_of b),$(address_of c)" get k7/v; done # d is empty
-    says 0 'No shard is watched' kv sentinel status
-    says 0 'have gone along' kv cluster move --to "$(address_of c)" --key k1
+    says 0 'No shard is monitored' kv sentinel status
+    says 0 'were moved too' kv cluster move --to "$(address_of c)" --key k1
     [ "$(shard_of second-name)" = 3 ]
     says 4 'holds the slots of shard 2' on b replicaof --force "$(address_of a)"
-    says 0 'warning +shard 2 is one node' kv cluster check
-    says 0 'No shard is watched' kv -s "$(cluster_by_sentinels)" sentinel status
+    says 0 'warning +shard 2 has a single node' kv cluster check
+    says 0 'No shard is monitored' kv -s "$(cluster_by_sentinels)" sentinel status
     is 7 kv -s "$(cluster_by_sentinels)" get k7/v
 
     kv cluster add --json "$(address_of d)" | is_json 'v["moved_slots"] == 4096'
-    says 0 'nothing was to be done' kv cluster rebalance
+    says 0 'nothing to do' kv cluster rebalance
     says 4 'the cluster has 4 shards' kv cluster dissolve
     says 0 "$(address_of d) runs a sentinel" kv cluster remove 1
     [ ! -e "$T/a/sentinel" ]
@@ -82,8 +82,8 @@ interrupt() {
     for _ in once again; do says 0 "set KV_STORE=$KV_STORE" kv -s "$all" cluster dissolve; done
     KV_STORE=$all is_filled
     says 1 "the store is $KV_STORE" on b cluster status
-    says 0 "the data are in the store at $KV_STORE" on b cluster dissolve
-    says 1 'is in no cluster' kv cluster status
+    says 0 "the data is in the store at $KV_STORE" on b cluster dissolve
+    says 1 'is not in a cluster' kv cluster status
     [ ! -e "$T/d/sentinel" ]
     stop_node d
     start_node d
@@ -112,7 +112,7 @@ interrupt() {
     kv set "$key" value
     is $'shard-1\nshard-2' bash -c "kv sentinel status --json | jq -r '.shards[].name'"
     says 0 'shard-2 +ok' kv sentinel status 2
-    says 3 'write kv:// for' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
+    says 3 'use kv:// instead of' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
     start_node open
     says 4 "$(address_of open) has none" kv cluster add "$(address_of open)"
     kill_node n2a
@@ -131,15 +131,15 @@ interrupt() {
     start_node c --persistence none
     a=$(address_of a) b=$(address_of b)
     on b set key value
-    says 4 "$b has data, which only the first" kv cluster create "$a" "$b"
+    says 4 "$b has data, and only the first" kv cluster create "$a" "$b"
     says 4 "$b has data, which it would lose" kv cluster create "$a,$b"
     says 4 'are the same node' kv cluster create "$a" "localhost:${a#*:}"
-    says 4 'keeps no log' kv cluster create "$a" "$(address_of c)"
+    says 4 'writes no log' kv cluster create "$a" "$(address_of c)"
     stop_node c
     says 3 "$(address_of c): connection refused" kv cluster create "$a" "$(address_of c)"
     says 2 'an address is missing' kv cluster create "$a,"
-    says 2 'create takes no --force' kv cluster create --force "$a"
-    says 2 'a key is named by --key' on a cluster move --to 1 name
+    says 2 'create does not accept --force' kv cluster create --force "$a"
+    says 2 'use --key to name a key' on a cluster move --to 1 name
     says 2 'use .kv cluster locate' kv cluster keyslot name
     echo secret >"$T/password"
     start_node locked --password-file "$T/password"
@@ -154,8 +154,8 @@ interrupt() {
     CLUSTER_OPTIONS=--empty start_cluster 3
     hold n1a --once '["setattr", "", {"mode": 488}]' '["setxattr", "", "user.a", "b"]'
     start_shard 4
-    says 0 'the root of shard 4 has got' kv cluster add --empty "$(members_of 4)"
-    says 1 'fault +the root has another mode.* on shard 2' kv cluster check
+    says 0 'the root of shard 4 now has' kv cluster add --empty "$(members_of 4)"
+    says 1 'fault +the root.s mode.* on shard 2 differ' kv cluster check
     kv cluster rebalance
     kv cluster check
 
@@ -167,7 +167,7 @@ interrupt() {
     wait_until status_is '.moves[] | .from, .to, .stage' '4 1 sending'
     kill_node n4a
     kill_node mover
-    says 1 'fault +the move from shard 4 to shard 1 is stuck' kv cluster check
+    says 1 'fault +the migration from shard 4 to shard 1 is stuck' kv cluster check
     says 0 '4 +down' kv cluster status
     says 3 'a shard of the cluster is down' kv --timeout 300ms dump "$T/dump"
     says 0 'is cancelled' kv cluster cancel
@@ -186,7 +186,7 @@ interrupt() {
     hold n2a "[\"tmpfile\", \"$key\"]"
     kv cluster remove 2 >"$T/remove.out" 2>&1 3>&- &
     NODE_PID[remover]=$!
-    wait_until grep -q 'waiting until files without a name are closed: shard 2 has 1' "$T/remove.out"
+    wait_until grep -q 'waiting for unlinked files to be closed: shard 2 has 1' "$T/remove.out"
     kill_node holder
     wait "${NODE_PID[remover]}"
     status_is '.shards[].shard' 1
@@ -201,7 +201,7 @@ interrupt() {
     hold n2a "[\"tmpfile\", \"$key\"]"
     kv cluster remove 2 >"$T/remove.out" 2>&1 3>&- &
     NODE_PID[remover]=$!
-    wait_until grep -q 'waiting until files without a name are closed' "$T/remove.out"
+    wait_until grep -q 'waiting for unlinked files to be closed' "$T/remove.out"
     kill -STOP "${NODE_PID[remover]}"
     move_key "$other" 2
     kill -CONT "${NODE_PID[remover]}"
@@ -225,7 +225,7 @@ interrupt() {
 @test "dissolve names the node whose sentinel it cannot do without" {
     start_cluster 1 1
     stop_node n1b
-    says 3 "the node $(address_of n1b) is away: start it" kv --timeout 200ms cluster dissolve
+    says 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
 }
 
 @test "a replica that comes back after its shard was given up does not serve" {
@@ -237,9 +237,9 @@ interrupt() {
     rm -r "$T/n2a"
     start_node n2a
     start_node n2b --priority 0
-    says 3 'only when all members that have them are stopped' kv --timeout 100ms cluster add --force "$(address_of n2a)"
+    says 3 'only after all members that have it are stopped' kv --timeout 100ms cluster add --force "$(address_of n2a)"
     kill_node n2b
-    says 0 "$(address_of n2b) is shut out of shard 2" kv cluster add --force "$(address_of n2a)"
+    says 0 "$(address_of n2b) is fenced from shard 2" kv cluster add --force "$(address_of n2a)"
     kv set "$key" new
     kv mv "$key" "$other" # shard 1 has a receipt for the lost shard's rename
     is new kv get "$other"
@@ -295,7 +295,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     key=$(key_of 1)
     kv set "$key" value
     hold n1a "[\"lock\", \"$key\"]"
-    kv cluster move --to 2 --key "$key" 2>&1 | grep 'was cancelled 5 times, last because: .*lock'
+    kv cluster move --to 2 --key "$key" 2>&1 | grep 'was cancelled 5 times, most recently because: .*lock'
     kill_node holder
     move_key "$key" 2
 }
@@ -310,7 +310,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     start_node n2a --password-file "$T/password"
     export KV_PASSWORD=secret
     says 3 '' kv --timeout 500ms mv "$from" "$to"
-    says 1 'fault +shard 1 cannot end a rename' kv cluster check
+    says 1 'fault +shard 1 cannot complete a cross-shard rename' kv cluster check
 }
 
 @test "a shard with a replica is removed, comes back as a new one, and is all that is left" {
@@ -354,7 +354,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     [ -z "$(find "$T" -name duty)" ]
     fill
     kv cluster dissolve
-    says 1 'know of no cluster' kv -s "kv+sentinel://$SENTINELS" cluster status
+    says 1 'sentinels have no cluster' kv -s "kv+sentinel://$SENTINELS" cluster status
     start_shard 2
     kv cluster create --sentinels "$SENTINELS" "$(members_of 1)" "$(members_of 2)"
     kill_node n1a
@@ -373,7 +373,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     rm -r "$T/n3a"
     start_node n3a
     says 1 'is not shard 3' kv cluster check
-    says 4 'give those up' kv cluster add "$(members_of 3)"
+    says 4 'abandon the data' kv cluster add "$(members_of 3)"
     kv cluster add --force "$(members_of 3)"
     kv set "$key" value
     kv sentinel remove "$(sentinel_of n3a)"

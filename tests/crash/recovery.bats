@@ -64,7 +64,7 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
     crashed_store
     rm "$(log_file)"
     refuses 'the log is missing: by node.conf there must be log-0*1.aof'
-    says 1 'no store starts from it: the log is missing' kv check "$T/data"
+    says 1 'a store cannot start from it: the log is missing' kv check "$T/data"
 }
 
 @test "a second owner is refused, and told the first" {

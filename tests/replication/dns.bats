@@ -43,7 +43,7 @@ run_sentinel() {
 
 @test "the timeout of kv and of kv bench includes the lookup" {
     says 3 'lost1.test' timeout 10 kv --timeout 0.2 -s kv://lost1.test get key
-    says 3 'lost2.test: no answer from the name service' timeout 10 kv --timeout 0.2 -s kv://lost2.test bench
+    says 3 'lost2.test: no reply from the name service' timeout 10 kv --timeout 0.2 -s kv://lost2.test bench
 }
 
 @test "a mount and a proxy work and stop while lookups are in flight" {

@@ -48,7 +48,7 @@ has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
     says 0 '^1$' kv -s "$PRIMARY" --replica get later
     says 1 '' kv -s "$PRIMARY" --replica get alone
     end_server TERM
-    says 0 '^cut-[0-9]*.aof: cut off the log, records' kv check "$T/primary"
+    says 0 '^cut-[0-9]*.aof: truncated from the log, records' kv check "$T/primary"
     says 0 '^  made +alone$' kv check "$T/primary"
     says 0 '^  written +both$' kv check "$T/primary"
     grep 'are given up' "$T/server.log"

@@ -43,7 +43,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     wait_until in_sync a b
     kill_node a
     run on b --timeout 500ms get key
-    [[ $output == *'no primary answers'*promote* ]]
+    [[ $output == *'no primary responds'*promote* ]]
 }
 
 @test "a watcher from before the first replica refuses the emptied node, and finds the new primary" {
@@ -59,9 +59,9 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     rm -r "$T/a"
     start_node a
     sleep 1.2 # CLIENT_BACKOFF_LAST_MS: it has tried the node by now
-    fails grep 'connected again' "$T/watch.out"
+    fails grep 'reconnected' "$T/watch.out"
     on b promote --force
-    wait_until grep -q 'connected again' "$T/watch.out"
+    wait_until grep -q 'reconnected' "$T/watch.out"
 }
 
 @test "a watcher from before the first replica goes on after a hand-over" {

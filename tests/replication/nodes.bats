@@ -29,7 +29,7 @@ setup() {
     kv set key v
     is v kv --replica -s "kv://$NODE" get key
     is key kv --replica -s "kv://$DEAD,$NODE" ls
-    says 4 'leave out --replica' kv --replica -s "kv://$NODE" set key w
+    says 4 'omit --replica' kv --replica -s "kv://$NODE" set key w
     says 4 READONLY kv --replica -s "kv://$DEAD,$GONE" rm key
     is v kv get key
 }

@@ -45,7 +45,7 @@ start_shard() {
     start_node a
     start_node b
     on a set key value
-    says 0 'this node has no replicas, and is none' on a replicas
+    says 0 'this node is not a replica and has no replicas' on a replicas
     is '[]' on a --json replicas
     says 0 '' on b replicaof "$(address_of a)"
     wait_until in_sync a b
@@ -128,10 +128,10 @@ is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
 @test "where the primary is silent or dead, kv says what to do next" {
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
-    says 3 'start it again, or .* promote' on b --timeout 1s get key
+    says 3 'restart it, or .* promote' on b --timeout 1s get key
     kill_node a
-    says 3 'start it again, or .* promote' on b --timeout 1s get key
-    says 3 'start it again, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
+    says 3 'restart it, or .* promote' on b --timeout 1s get key
+    says 3 'restart it, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
 }
 
 @test "a dead primary: one of two members may lack changes, so only --force promotes it" {
@@ -271,7 +271,7 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
     is value on b get key
     is 1 on b get own
     says 1 ENOENT on a get own
-    says 0 'is none' on b replicas
+    says 0 'is not a replica' on b replicas
     wait_until forgot a b
 }
 

@@ -126,7 +126,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     start_server --dir "$T/data"
     is PONG kv ping
     grep -q "warning: .kv -s $T/data. does not work.*kvfs.sock" "$T/server.log"
-    says 3 "a process has $T/data, but no socket there" kv -s "$T/data" ping
+    says 3 "a process has locked $T/data but has no socket there" kv -s "$T/data" ping
 }
 
 @test "a data directory may lie as deep as it likes, and so may a socket" {

@@ -80,18 +80,18 @@ static void a_wrong_line_is_named(void **state)
     (void)state;
     static const struct reading cases[] = {
         {"a 1\n\nb\n", "line 3: there is no value"},
-        {"a\t1\nb\tx\ry\n", "line 2: it has a carriage return"},
-        {"a\t1\ncaf\xe9\t2\n", "line 2: this is no UTF-8"},
-        {"a\t$'x\n", "line 1: what begins with $'"},
-        {"a\t$'\\q'\n", "line 1: what begins with $'"},
+        {"a\t1\nb\tx\ry\n", "line 2: the line contains a carriage return"},
+        {"a\t1\ncaf\xe9\t2\n", "line 2: invalid UTF-8"},
+        {"a\t$'x\n", "line 1: text that starts with $'"},
+        {"a\t$'\\q'\n", "line 1: text that starts with $'"},
         {"\t1\n", "line 1: the key is empty"},
         {"a\t1\nb//c\t2\n", "line 2: the key 'b//c' has an empty component"},
         {"a\t1\n/b\t2\n", "line 2: the key '/b'"},
-        {"a\t1\nb\t2\na\t3\n", "line 3: 'a' has a value in line 1 already"},
-        {"a/b/c\t1\na\t2\n", "line 1: 'a/b/c' cannot be there, since 'a' has a value, in line 2"},
+        {"a\t1\nb\t2\na\t3\n", "line 3: 'a' already has a value in line 1"},
+        {"a/b/c\t1\na\t2\n", "line 1: 'a/b/c' cannot be created, because its ancestor 'a' has a value in line 2"},
         {"\xff\xfe"
          "a",
-         "line 1: this is UTF-16"},
+         "line 1: the text is UTF-16"},
     };
     EXPECT(TEXT_FORMAT_LINES, cases, false);
 }
@@ -123,11 +123,11 @@ static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
         {"key,value\na,\"x\ny\"\nb\n", "line 4: there is no value"},
         {"key,value\na,1,5\n", "line 2: there are more fields than columns"},
         {"a,1,5\n", "line 1: there are more fields than columns"},
-        {"a,1\nb,\"x\n\n", "line 2: the quotes that begin here do not end"},
-        {"a,\"x\"y\n", "line 1: something stands behind the quotes"},
-        {"a,x\"y\"\n", "line 1: a field with a quote in it"},
+        {"a,1\nb,\"x\n\n", "line 2: a quoted field is not terminated"},
+        {"a,\"x\"y\n", "line 1: unexpected text after a quoted field"},
+        {"a,x\"y\"\n", "line 1: a field that contains a quote"},
         {"a;1\n", "line 1: there is no value"},
-        {"Prices,\nkey,value\na,1\n", "line 2: the head, key,value, is the first line"},
+        {"Prices,\nkey,value\na,1\n", "line 2: the header key,value must be the first line"},
         {"key,value\n,1\n", "line 2: the key is empty"},
     };
     EXPECT(TEXT_FORMAT_CSV, cases, false);
@@ -146,14 +146,14 @@ static void json_is_an_object_of_keys_and_values(void **state)
     EXPECT(TEXT_FORMAT_JSON, cases, true);
     static const struct reading wrong[] = {
         {"{\"a\": 1,\n\"b\": 1.5}", "line 2: a number with a fraction"},
-        {"{\"a\": 1,\n\"b\": null}", "line 2: a value is a string"},
-        {"{\"a\": 1,\n\"b\": {\"base64\": \"?\"}}", "line 2: the value is no base64"},
+        {"{\"a\": 1,\n\"b\": null}", "line 2: a value must be a string"},
+        {"{\"a\": 1,\n\"b\": {\"base64\": \"?\"}}", "line 2: the value is not valid base64"},
         {"{\"a\": 1,\n\n\"b\" 2}", "line 3: a ':' is missing"},
         {"{\"a\": 1\n\"b\": 2}", "line 2: a ',' or '}' is missing"},
         {"{\"a\": 1,\n\"b\": x}", "line 2: "},
         {"{\"a\": 1", "line 1: a ',' or '}' is missing"},
-        {"[\"a\"]", "line 1: an object of keys and values is expected"},
-        {"{\"a\": 1,\n\"a\": 2}", "line 2: 'a' has a value in line 1 already"},
+        {"[\"a\"]", "line 1: expected an object of keys and values"},
+        {"{\"a\": 1,\n\"a\": 2}", "line 2: 'a' already has a value in line 1"},
     };
     EXPECT(TEXT_FORMAT_JSON, wrong, false);
 }
