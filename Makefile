@@ -38,7 +38,7 @@ endif
 ask = $(eval $1 := $(shell pkg-config $2))$($1)
 # msgpack-c's file is called msgpack-c since its version 6, and msgpack before.
 CORE_PACKAGES := libuv $$(pkg-config --exists msgpack-c && echo msgpack-c || echo msgpack) \
-	libconfuse jansson libxxhash libisal libarchive libssl libcrypto libcrypt
+	jansson libxxhash libisal libarchive libssl libcrypto libcrypt
 CORE_CFLAGS = $(call ask,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
 CORE_LIBS = $(call ask,CORE_LIBS,--libs $(CORE_PACKAGES))
 FUSE_CFLAGS = $(call ask,FUSE_CFLAGS,--cflags fuse3)

@@ -75,16 +75,9 @@ static const char usage[] =
     "  -o password-file=FILE\n"
     "                     the server's password is in FILE's first line\n"
     "  -o user=NAME       that password is this user's, and the mount has this user's rights\n"
-    "  -o tls             connect with TLS, as with kvs:// for kv://; so does each of these:\n"
-    "  -o tls-ca-cert-file=FILE, tls-cert-file=FILE, tls-key-file=FILE, tls-protocols=VERSIONS\n"
-    "                     who signs the server's certificate; this mount's own, and its key; as in kv(1)\n"
+    "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
     "  -o uid=N, gid=N    show every file as this user's, this group's\n"
     "  -o umask=OCTAL     show every file with these permissions taken away from 0777\n"
-    "  -o durability=LEVEL, persistence=MODE, save=RULES, keep-snapshots=N, snapshot-at-exit=yes|no\n"
-    "                     of a directory: how its data is kept, as in kvcored(8) (default: written, log+snapshots)\n"
-    "  -o maxmemory=SIZE, maxmemory-policy=POLICY\n"
-    "                     of a directory: how much its data may take (512mb; default: 2/3 of what there is), and what\n"
-    "                     happens then, as in kvcored(8)\n"
     "  -o allow_other     let other users in, as root does anyway (a user needs user_allow_other in /etc/fuse.conf)\n"
     "  -o noallow_other   let in nobody but who mounts it\n"
     "  -o nonempty        mount over a directory that is not empty\n"
@@ -92,9 +85,18 @@ static const char usage[] =
     "                     Not with soft\n"
     "  -o auto_unmount    unmount should kvfs be killed\n"
     "  -o ro, dev, suid, noexec, sync, dirsync and their opposites, as in mount(8)\n"
-    "  -o remount,...     give what is mounted these instead of its own\n"
-    "\n"
-    "umount MOUNTPOINT (or fusermount3 -u MOUNTPOINT) ends it. See kvfs(8).\n";
+    "  -o remount,...     give what is mounted these instead of its own\n";
+
+static int print_help(void)
+{
+    enum { HELP_COLUMN = 21 };
+    fputs(usage, stdout);
+    puts("\nTLS, as in kv(1):");
+    settings_print_help(stdout, &tls_client_table, "  -o ", HELP_COLUMN);
+    puts("\nFor a STORE that is a directory, as in kvcored(8):");
+    settings_print_help(stdout, &store_config_table, "  -o ", HELP_COLUMN);
+    return puts("\nTo unmount, run umount MOUNTPOINT or fusermount3 -u MOUNTPOINT. See kvfs(8).") < 0;
+}
 
 /* Prints the message, and returns `code`. */
 static int __attribute__((format(printf, 2, 3))) fail(int code, const char *format, ...)
@@ -301,7 +303,7 @@ err_feed:
     return rc;
 }
 
-/* Reads the options that say how an embedded store keeps its data. */
+/* Parses the mount options that configure an embedded store. */
 static int read_store_config(const struct options *options, struct store_config *ret_config, struct errmsg *errmsg)
 {
     char name[64];
@@ -311,7 +313,7 @@ static int read_store_config(const struct options *options, struct store_config 
          at += strlen(options->store_options.data + at) + 1) {
         const char *option = options->store_options.data + at, *equals = strchr(option, '=');
         snprintf(name, sizeof name, "%.*s", (int)(equals - option), option);
-        rc = store_config_set(ret_config, name, equals + 1, errmsg);
+        rc = settings_set(&store_config_table, ret_config, name, equals + 1, errmsg);
     }
     return rc;
 }
@@ -463,7 +465,7 @@ static int start(struct kvfs *kvfs)
     struct options *options = &kvfs->options;
     struct errmsg errmsg;
     if (options->help)
-        return fputs(usage, stdout) < 0;
+        return print_help();
     if (options->version)
         return printf("kvfs %s, FUSE library %s\n", KVFS_VERSION, fuse_pkgversion()) < 0;
     if (options->remount && !options->fake) {
@@ -508,7 +510,7 @@ int main(int argc, char **argv)
     if (!kvfs)
         return fail(1, "out of memory");
     kvfs->daemonize.ready_fd = -1;
-    int rc = options_parse(argc, argv, geteuid() == 0, &kvfs->options, &errmsg);
+    int rc = options_parse(argc, argv, geteuid() == 0, &store_config_table, &kvfs->options, &errmsg);
     int exit_code = 2;
     if (rc < 0)
         fail(2, "%s", errmsg.text);

@@ -1,7 +1,7 @@
 #include "fsd/options.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/topology/password.h"
+#include "kvcore/client/connect_options.h"
 
 #include <limits.h>
 #include <pwd.h>
@@ -16,13 +16,14 @@ enum { TIMEO_DEFAULT_S = 15, TIMEO_MAX_S = 86400 };
 
 struct parse {
     struct options *options;
+    const struct setting_table *store_table;
     bool from_mount; /* called as mount.kvfs, where -f means fake */
     bool sloppy;
     bool soft;
     uint32_t timeo_s;
-    char password_file[PATH_MAX]; /* "": none */
-    char user[USER_NAME_BYTES];   /* likewise */
-    bool wants_tls;
+    char password_file[PATH_MAX];   /* "": none */
+    char user[USER_NAME_BYTES];     /* likewise */
+    struct connect_options connect; /* points to the two fields above */
     const char *names[2];
     int name_count;
     struct errmsg *errmsg;
@@ -32,7 +33,6 @@ enum action {
     IGNORE,
     SET_MOUNT,
     CLEAR_MOUNT,
-    TO_STORE,
     SET_FLAG,
     SET_SOFT,
     SET_OTHERS,
@@ -45,7 +45,6 @@ enum action {
     SET_PASSWORD_FILE,
     SET_USER,
     SET_TLS,
-    SET_TLS_WORD
 };
 
 struct rule {
@@ -82,17 +81,9 @@ static const struct rule words[] = {
     {"password-file=", SET_PASSWORD_FILE, 0},
     {"user=", SET_USER, 0},
     {"tls", SET_TLS, 0},
-    {"tls-", SET_TLS_WORD, 0},
     {"remount", SET_FLAG, offsetof(struct options, remount)},
     {"soft", SET_SOFT, 1},
     {"hard", SET_SOFT, 0},
-    {"durability=", TO_STORE, 0},
-    {"persistence=", TO_STORE, 0},
-    {"save=", TO_STORE, 0},
-    {"keep-snapshots=", TO_STORE, 0},
-    {"snapshot-at-exit=", TO_STORE, 0},
-    {"maxmemory=", TO_STORE, 0},
-    {"maxmemory-policy=", TO_STORE, 0},
     {"allow_other", SET_OTHERS, true},
     {"noallow_other", SET_OTHERS, false},
     {"auto_unmount", SET_MOUNT, 0},
@@ -186,15 +177,17 @@ static int take_user(struct parse *parse, const char *name)
     return 0;
 }
 
-static int take_tls_word(struct parse *parse, const char *option)
+/* Takes a TLS setting, or a setting of the embedded store. The latter is only recorded; main parses its value. */
+static int take_setting(struct parse *parse, const char *option)
 {
-    char name[32];
+    char name[64];
     const char *equals = strchrnul(option, '=');
     snprintf(name, sizeof name, "%.*s", (int)(equals - option), option);
-    const struct tls_word *word = tls_word_find(name, TLS_FOR_CLIENTS);
-    if (!word)
-        return refuse_unknown(parse, option);
-    return tls_settings_set(&parse->options->tls, word, equals + (*equals == '='), parse->errmsg);
+    if (settings_find(&tls_client_table, name))
+        return settings_set(&tls_client_table, &parse->connect.tls, name, equals + (*equals == '='), parse->errmsg);
+    if (*equals && settings_find(parse->store_table, name))
+        return buf_append(&parse->options->store_options, option, strlen(option) + 1);
+    return refuse_unknown(parse, option);
 }
 
 static int take_option(struct parse *parse, const struct rule *rules, const char *option)
@@ -202,7 +195,7 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     struct options *options = parse->options;
     const struct rule *rule = rule_of(rules, option);
     if (!rule)
-        return refuse_unknown(parse, option);
+        return take_setting(parse, option);
     switch (rule->action) {
     case IGNORE:
         return 0;
@@ -212,8 +205,6 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     case CLEAR_MOUNT:
         options->mount_flags &= ~rule->flag;
         return buf_printf(&options->mount_options, ",%s", option);
-    case TO_STORE:
-        return buf_append(&options->store_options, option, strlen(option) + 1);
     case SET_FLAG:
         *((bool *)((char *)options + rule->flag)) = true;
         return 0;
@@ -246,10 +237,8 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     case SET_USER:
         return take_user(parse, strchr(option, '=') + 1);
     case SET_TLS:
-        parse->wants_tls = true;
+        parse->connect.wants_tls = true;
         return 0;
-    case SET_TLS_WORD:
-        return take_tls_word(parse, option);
     case SET_PASSWORD_FILE: {
         int len = snprintf(parse->password_file, sizeof parse->password_file, "%s", strchr(option, '=') + 1);
         return len > 0 && (size_t)len < sizeof parse->password_file
@@ -344,43 +333,24 @@ static int absolute(struct parse *parse, const char *path, char *ret_path, size_
     return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
-/* Finds the password, if the address has none. */
-static int take_password(struct parse *parse, struct address *store)
+/* Without a password and without TLS, user= is taken to be mount(8)'s own option, and is ignored. */
+static int take_credentials(struct parse *parse, struct address *store)
 {
-    const char *given = getenv("KV_PASSWORD");
-    if (parse->password_file[0] && store->kind == ADDRESS_DIRECTORY)
+    struct connect_options *connect = &parse->connect;
+    connect->user = parse->user[0] ? parse->user : NULL;
+    connect->password_file = parse->password_file[0] ? parse->password_file : NULL;
+    connect->user_needs_password = true;
+    if (connect->password_file && store->kind == ADDRESS_DIRECTORY)
         return errmsg_set(parse->errmsg, -EINVAL, "option password-file: a store in a directory has no password");
-    if (parse->password_file[0] && !store->login.password[0])
-        return password_read(parse->password_file, store->login.password, sizeof store->login.password, parse->errmsg);
-    if (given && address_set_password(store, given) < 0)
-        return errmsg_set(parse->errmsg, -EINVAL, "$KV_PASSWORD is longer than %zu bytes",
-                          sizeof store->login.password - 1);
-    return 0;
-}
-
-/* Without a password user= is mount(8)'s own word. An address with a password says all, whatever $KV_USER holds. */
-static int take_login(struct parse *parse, struct address *store)
-{
-    const char *user = parse->user[0] || store->login.password[0] ? parse->user : getenv("KV_USER");
-    int rc = take_password(parse, store);
-    if (rc == 0 && user && store->login.password[0] && address_set_user(store, user) < 0)
-        return errmsg_set(parse->errmsg, -EINVAL, "$KV_USER is longer than %d bytes", USER_NAME_BYTES - 1);
+    int rc = connect_options_resolve_tls(connect, store, parse->errmsg);
+    if (rc == 0)
+        rc = connect_options_resolve_user(connect, store, parse->errmsg);
+    if (rc == 0)
+        rc = connect_options_resolve_password(connect, store, parse->errmsg);
+    if (rc == 0 && store->is_secure && connect->user && !store->login.password[0])
+        rc = errmsg_set(parse->errmsg, -EINVAL, "option user: a user needs a password: set password-file");
+    parse->options->tls = connect->tls;
     return rc;
-}
-
-static int take_tls(struct parse *parse, struct address *store)
-{
-    struct tls_settings *tls = &parse->options->tls;
-    const char *asking = parse->wants_tls ? "tls" : tls->first_set;
-    if (asking && store->kind != ADDRESS_TCP)
-        return errmsg_set(parse->errmsg, -EINVAL,
-                          "option %s: TLS is for a server at kvs://HOST, not for a socket or a directory", asking);
-    if (asking)
-        address_make_secure(store);
-    if (store->is_secure && parse->user[0] && !store->login.password[0])
-        return errmsg_set(parse->errmsg, -EINVAL, "option user: a user needs a password: give password-file");
-    int rc = store->is_secure ? tls_settings_from_environment(tls, parse->errmsg) : 0;
-    return rc < 0 ? rc : tls_settings_check(tls, true, parse->errmsg);
 }
 
 static int take_store(struct parse *parse)
@@ -403,9 +373,7 @@ static int take_store(struct parse *parse)
                           "option submounts: not with soft, since the kernel unmounts what is mounted inside when a "
                           "request fails; leave out one of them");
     if (rc == 0)
-        rc = take_login(parse, store);
-    if (rc == 0)
-        rc = take_tls(parse, store);
+        rc = take_credentials(parse, store);
     if (rc < 0 || store->kind == ADDRESS_TCP)
         return rc;
     snprintf(text, sizeof text, "%s", store->path);
@@ -442,13 +410,15 @@ static int take_names(struct parse *parse)
     return absolute(parse, mountpoint, parse->options->mountpoint, sizeof parse->options->mountpoint);
 }
 
-int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, struct errmsg *errmsg)
+int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
+                  struct options *ret_options, struct errmsg *errmsg)
 {
     struct options options = {.allow_other = is_root, .mount_flags = MS_NOSUID | MS_NODEV}; /* FUSE's default */
     const char *slash = argc ? strrchr(argv[0], '/') : NULL;
     const char *program = slash ? slash + 1 : argc ? argv[0] : "";
     struct parse parse = {
         .options = &options,
+        .store_table = store_table,
         .from_mount = strncmp(program, "mount.", 6) == 0,
         .timeo_s = TIMEO_DEFAULT_S,
         .errmsg = errmsg,

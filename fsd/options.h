@@ -33,15 +33,15 @@ struct options {
     bool fake;                 /* mount -f: do everything but mount */
     bool help;
     bool version;
-    struct buf
-        store_options; /* of an embedded store: "word=value" each with a NUL behind it (kvcore/engine/store_config.h) */
+    struct buf store_options; /* the settings of an embedded store: each is "name=value" and a NUL */
     struct buf mount_options; /* for libfuse: each with a comma before it */
 };
 
 /* 0, or -EINVAL or -ENOMEM with a sentence in `errmsg`. Relative paths become absolute, since a daemon leaves the
  * working directory. A mount by root lets other users in, unless told not to. If help or the version is asked for,
- * nothing else is checked. */
-int options_parse(int argc, char **argv, bool is_root, struct options *ret_options, struct errmsg *errmsg);
+ * nothing else is checked. `store_table` lists the settings of an embedded store. */
+int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
+                  struct options *ret_options, struct errmsg *errmsg);
 void options_close(struct options *options);
 
 /* The options in force, one "name: value" a line, in heap memory that the caller frees; NULL: out of memory. */

@@ -30,7 +30,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
     if (key == ARGP_KEY_END && !*path)
-        argp_error(state, "name the file with its settings: kvsentinel -c /etc/kvfs/kvsentinel.conf");
+        argp_error(state, "name the configuration file: kvsentinel -c /etc/kvfs/kvsentinel.conf");
     if (key != 'c' && key != ARGP_KEY_ARG)
         return ARGP_ERR_UNKNOWN;
     if (*path)
@@ -39,19 +39,19 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
-/* Returns the path of the settings. A wrong command line ends the program. */
+/* Returns the path of the configuration file. Exits on a usage error. */
 static const char *read_command_line(int argc, char **argv)
 {
     static const struct argp_option options[] = {
-        {.name = "config", .key = 'c', .arg = "FILE", .doc = "the settings; see kvsentinel.conf(5)"},
+        {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; see kvsentinel.conf(5)"},
         {.key = 'h', .flags = OPTION_HIDDEN},
         {0}};
     static const struct argp argp = {
         .options = options,
         .parser = parse_option,
         .args_doc = "[FILE]",
-        .doc = "A kvfs sentinel: watches shards with the other sentinels, and names a new primary when one fails.\v"
-               "It stays in the foreground and stops on SIGTERM. See kvsentinel(8)."};
+        .doc = "A kvfs sentinel: monitors shards with the other sentinels, and promotes a replica if a primary fails.\v"
+               "kvsentinel stays in the foreground and stops on SIGTERM. See kvsentinel(8)."};
     const char *path = NULL;
     argp_err_exit_status = 2;
     argp_parse(&argp, argc, argv, 0, NULL, &path);

@@ -6,6 +6,8 @@
 #include <syslog.h>
 #include <time.h>
 
+const char *const log_level_names[] = {"error", "warning", "info", "debug", NULL};
+
 /* The only process-wide state of kvfs: where the log goes. */
 static const char *log_name = "kvfs";
 static enum log_level log_max = LOG_LEVEL_INFO;
@@ -25,7 +27,6 @@ void log_to_syslog(void)
 
 void log_line(enum log_level level, const char *format, ...)
 {
-    static const char *const names[] = {"error", "warning", "info", "debug"};
     static const int priorities[] = {LOG_ERR, LOG_WARNING, LOG_INFO, LOG_DEBUG};
     if (level > log_max)
         return;
@@ -43,5 +44,5 @@ void log_line(enum log_level level, const char *format, ...)
     char when[32];
     clock_gettime(CLOCK_REALTIME, &now);
     strftime(when, sizeof when, "%Y-%m-%d %H:%M:%S", localtime_r(&now.tv_sec, &local));
-    fprintf(stderr, "%s.%03ld %s %s: %s\n", when, now.tv_nsec / 1000000, log_name, names[level], line);
+    fprintf(stderr, "%s.%03ld %s %s: %s\n", when, now.tv_nsec / 1000000, log_name, log_level_names[level], line);
 }

@@ -5,6 +5,8 @@
 
 enum log_level { LOG_LEVEL_NONE = -1, LOG_LEVEL_ERROR, LOG_LEVEL_WARNING, LOG_LEVEL_INFO, LOG_LEVEL_DEBUG };
 
+extern const char *const log_level_names[]; /* indexed by level; ends with NULL */
+
 /* `name` is the program's name, static. Lines above `level` are dropped. */
 void log_open(const char *name, enum log_level level);
 /* Sends all further lines to syslog. */

@@ -11,8 +11,8 @@
 #include "kvcore/cli/cmd/commands.h"
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
+#include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
-#include "kvcore/cli/finding.h"
 #include "kvcore/cli/secure.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
@@ -274,6 +274,7 @@ static const struct command *command_find(const char *name)
 
 static void print_help(FILE *out)
 {
+    enum { HELP_COLUMN = 27 };
     fprintf(out, "usage: kv [OPTIONS] COMMAND [ARGUMENTS]\n\nCommands:\n");
     for (int i = 0; i < COMMANDS; i++)
         fprintf(out, "  %-9s %s\n", commands[i].name, commands[i].summary);
@@ -285,22 +286,20 @@ static void print_help(FILE *out)
             "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
             "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
             "      --user NAME          that password is this user's; else $KV_USER\n"
-            "      --tls                connect with TLS, as with kvs:// for kv://; so does each of these:\n"
-            "      --tls-ca-cert-file FILE   who signs servers' certificates; else $KV_TLS_CA_CERT_FILE, else the "
-            "system's\n"
-            "      --tls-cert-file FILE      this client's certificate; else $KV_TLS_CERT_FILE\n"
-            "      --tls-key-file FILE       its key; else $KV_TLS_KEY_FILE\n"
-            "      --tls-protocols VERSIONS  TLSv1.3 (default), or TLSv1.2+TLSv1.3\n"
-            "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
-            "                           whatever the server's level\n"
-            "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
-            "      --json               print JSON\n"
-            "  -h, --help               show this\n"
-            "  -V, --version            show the version\n"
-            "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
-            "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
-            "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n",
+            "      --tls                connect with TLS, like kvs:// instead of kv://; implied by each of these:\n",
             DEFAULT_TIMEOUT_MS / 1000);
+    settings_print_help(out, &tls_client_table, "      --", HELP_COLUMN);
+    fprintf(out, "                           the files default to $KV_TLS_CERT_FILE, $KV_TLS_KEY_FILE and\n"
+                 "                           $KV_TLS_CA_CERT_FILE; without a CA file, the system's CAs are used\n"
+                 "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
+                 "                           whatever the server's level\n"
+                 "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
+                 "      --json               print JSON\n"
+                 "  -h, --help               show this\n"
+                 "  -V, --version            show the version\n"
+                 "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
+                 "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
+                 "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n");
 }
 
 static int run_help(struct tool *tool, int argc, char **argv)
@@ -328,24 +327,33 @@ enum {
     OPTION_REPLICA,
     OPTION_USER,
     OPTION_TLS,
-    OPTION_TLS_WORD,
+    OPTION_TLS_SETTING,
 };
 
-static const struct option options[] = {{"store", required_argument, NULL, 's'},
-                                        {"timeout", required_argument, NULL, OPTION_TIMEOUT},
-                                        {"password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
-                                        {"user", required_argument, NULL, OPTION_USER},
-                                        {"tls", no_argument, NULL, OPTION_TLS},
-                                        {"tls-cert-file", required_argument, NULL, OPTION_TLS_WORD},
-                                        {"tls-key-file", required_argument, NULL, OPTION_TLS_WORD},
-                                        {"tls-ca-cert-file", required_argument, NULL, OPTION_TLS_WORD},
-                                        {"tls-protocols", required_argument, NULL, OPTION_TLS_WORD},
-                                        {"durability", required_argument, NULL, OPTION_DURABILITY},
-                                        {"replica", no_argument, NULL, OPTION_REPLICA},
-                                        {"json", no_argument, NULL, OPTION_JSON},
-                                        {"help", no_argument, NULL, 'h'},
-                                        {"version", no_argument, NULL, 'V'},
-                                        {0}};
+static const struct option own_options[] = {{"store", required_argument, NULL, 's'},
+                                            {"timeout", required_argument, NULL, OPTION_TIMEOUT},
+                                            {"password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
+                                            {"user", required_argument, NULL, OPTION_USER},
+                                            {"tls", no_argument, NULL, OPTION_TLS},
+                                            {"durability", required_argument, NULL, OPTION_DURABILITY},
+                                            {"replica", no_argument, NULL, OPTION_REPLICA},
+                                            {"json", no_argument, NULL, OPTION_JSON},
+                                            {"help", no_argument, NULL, 'h'},
+                                            {"version", no_argument, NULL, 'V'}};
+
+enum { OWN_OPTIONS = sizeof own_options / sizeof own_options[0], OPTIONS_MAX = OWN_OPTIONS + SETTINGS_MAX + 1 };
+
+/* Lists kv's own options, one option for each TLS setting, and the terminator. */
+static void list_options(struct option ret_options[OPTIONS_MAX])
+{
+    struct setting_ref refs[SETTINGS_MAX];
+    size_t count = settings_list(&tls_client_table, NULL, refs);
+    memcpy(ret_options, own_options, sizeof own_options);
+    for (size_t i = 0; i < count; i++)
+        ret_options[OWN_OPTIONS + i] =
+            (struct option){refs[i].setting->name, required_argument, NULL, OPTION_TLS_SETTING};
+    ret_options[OWN_OPTIONS + count] = (struct option){0};
+}
 
 static int usage_fail(const char *what, const char *which)
 {
@@ -384,41 +392,37 @@ static int timeout_parse(struct tool *tool, const char *text)
     return EXIT_OK;
 }
 
-static int tls_parse(struct given *given, const char *word, const char *text)
-{
-    struct errmsg errmsg;
-    if (tls_settings_set(&given->tls, tls_word_find(word, TLS_FOR_CLIENTS), text, &errmsg) == 0)
-        return EXIT_OK;
-    return usage_fail(errmsg.text, "");
-}
-
 /* Parses the options before the command. -1: the command is at argv[optind]; else the program ends with this exit
  * code. */
-static int options_parse(struct tool *tool, int argc, char **argv, struct given *given)
+static int options_parse(struct tool *tool, int argc, char **argv, struct connect_options *connection,
+                         const char **ret_store)
 {
+    struct option options[OPTIONS_MAX];
+    struct errmsg errmsg;
+    list_options(options);
     const char *word = argv[optind]; /* getopt stays at this argument until all its letters are read */
     opterr = 0;
     for (int option, at = 0; (option = getopt_long(argc, argv, "+:s:hV", options, &at)) != -1; word = argv[optind])
         switch (option) {
         case 's':
-            given->store = optarg;
+            *ret_store = optarg;
             break;
         case OPTION_TIMEOUT:
             if (timeout_parse(tool, optarg) != EXIT_OK)
                 return EXIT_USAGE;
             break;
         case OPTION_PASSWORD_FILE:
-            given->password_file = optarg;
+            connection->password_file = optarg;
             break;
         case OPTION_USER:
-            given->user = optarg;
+            connection->user = optarg;
             break;
         case OPTION_TLS:
-            given->wants_tls = true;
+            connection->wants_tls = true;
             break;
-        case OPTION_TLS_WORD:
-            if (tls_parse(given, options[at].name, optarg) != EXIT_OK)
-                return EXIT_USAGE;
+        case OPTION_TLS_SETTING:
+            if (settings_set(&tls_client_table, &connection->tls, options[at].name, optarg, &errmsg) < 0)
+                return usage_fail(errmsg.text, "");
             break;
         case OPTION_REPLICA:
             tool->replica = true;
@@ -450,13 +454,14 @@ static bool needs_store(const struct command *command)
     return command->run != run_help && command->run != run_passwd && !runs_elsewhere(command);
 }
 
-static int command_start(struct tool *tool, struct given *given, int argc, char **argv)
+static int command_start(struct tool *tool, const char *store, struct connect_options *connection, int argc,
+                         char **argv)
 {
     tool->command = command_find(argv[0]);
     if (!tool->command)
         return usage_fail("there is no command ", argv[0]);
     if (needs_store(tool->command)) {
-        int exit_code = finding_store(tool, given);
+        int exit_code = connect_resolve(tool, store, connection);
         if (exit_code)
             return exit_code;
     }
@@ -470,7 +475,8 @@ int main(int argc, char **argv)
 {
     static uv_loop_t loop;
     static struct tool tool = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
-    static struct given given;
+    static struct connect_options connection;
+    const char *store = NULL;
     tool.argv = argv;
     stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
@@ -480,12 +486,12 @@ int main(int argc, char **argv)
         fprintf(stderr, "kv: no resources for an event loop\n");
         return EXIT_FAILED;
     }
-    int exit_code = options_parse(&tool, argc, argv, &given);
+    int exit_code = options_parse(&tool, argc, argv, &connection, &store);
     if (exit_code >= 0)
         return output_finish(exit_code);
     if (optind == argc) {
         print_help(stderr);
         return EXIT_USAGE;
     }
-    return output_finish(command_start(&tool, &given, argc - optind, argv + optind));
+    return output_finish(command_start(&tool, store, &connection, argc - optind, argv + optind));
 }

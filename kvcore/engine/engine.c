@@ -177,7 +177,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     bool loading = engine->store.loading; /* while loading, the thread of recovery writes `recovery` */
     memory_add_info(&engine->memory, fields);
     fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
-    fields_text(fields, "persistence.durability", "%s", durability_name(engine->store.options.durability));
+    fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
     fields_text(fields, "persistence.node", "%016llx", loading ? 0 : (unsigned long long)engine->loading.conf.node_id);
     fields_number(fields, "persistence.loading", loading);
     fields_number(fields, "persistence.loaded_percent", loading ? engine->store.loaded_percent : 100);

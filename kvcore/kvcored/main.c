@@ -9,18 +9,21 @@
 #include "kvcore/base/version.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
-#include "kvcore/kvcored/command_line.h"
+#include "kvcore/kvcored/config.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
 #include "replica/migrate/migrator_io.h"
 #include "sentinel/duty.h"
 
+#include <argp.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
+
+const char *argp_program_version = "kvcored " KVFS_VERSION;
 
 struct daemon {
     uv_loop_t loop;
@@ -250,8 +253,7 @@ int main(int argc, char **argv)
     static struct config config;
     struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
-    config_init(&config);
-    command_line_read(argc, argv, &config);
+    config_load(&config, argc, argv);
     log_open("kvcored", config.log_level);
     int rc = config_check(&config, &errmsg);
     if (rc < 0) {

@@ -2,15 +2,12 @@
 
 #include <stddef.h>
 
-static const char *const levels[] = {"memory", "written", "replicated", "synced"};
-enum { LEVELS = sizeof levels / sizeof levels[0] };
-
-const char *durability_name(enum durability level) { return (int)level < LEVELS ? levels[level] : NULL; }
+const char *const durability_names[] = {"memory", "written", "replicated", "synced", NULL};
 
 bool durability_of(struct bytes name, enum durability *ret_level)
 {
-    for (int level = 0; level < LEVELS; level++)
-        if (bytes_equal(name, bytes_of(levels[level]))) {
+    for (int level = 0; durability_names[level]; level++)
+        if (bytes_equal(name, bytes_of(durability_names[level]))) {
             *ret_level = (enum durability)level;
             return true;
         }

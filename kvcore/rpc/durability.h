@@ -23,8 +23,8 @@ struct store_wait {
     bool reads; /* the request changed nothing; it waits for the changes of others that it has read */
 };
 
-/* "memory", "written", "replicated" or "synced"; NULL: there is no such level. */
-const char *durability_name(enum durability level);
+extern const char *const durability_names[]; /* indexed by level; ends with NULL */
+
 bool durability_of(struct bytes name, enum durability *ret_level);
 
 #endif

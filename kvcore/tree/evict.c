@@ -44,16 +44,13 @@ void evict_init(struct evict *evict, enum evict_policy policy)
     evict->ticks = evict->lrulfu.ticks;
 }
 
-const char *evict_policy_name(unsigned policy)
-{
-    static const char *const names[] = {
-        [EVICT_NONE] = "noeviction",
-        [EVICT_LRU] = "allkeys-lru",
-        [EVICT_LFU] = "allkeys-lfu",
-        [EVICT_TTL] = "volatile-ttl",
-    };
-    return policy < sizeof names / sizeof names[0] ? names[policy] : NULL;
-}
+const char *const evict_policy_names[] = {
+    [EVICT_NONE] = "noeviction",
+    [EVICT_LRU] = "allkeys-lru",
+    [EVICT_LFU] = "allkeys-lfu",
+    [EVICT_TTL] = "volatile-ttl",
+    NULL,
+};
 
 void evict_record_create(struct evict *evict, const struct tree *tree, struct inode *inode)
 {

@@ -78,9 +78,8 @@ struct evict {
 
 void evict_init(struct evict *evict, enum evict_policy policy);
 
-/* Returns the policy's Redis name as a static string: "noeviction", "allkeys-lru", "allkeys-lfu" or "volatile-ttl".
- * Returns NULL for an invalid policy. */
-const char *evict_policy_name(unsigned policy);
+/* The names that Redis gives these policies, indexed by policy. Ends with NULL. */
+extern const char *const evict_policy_names[];
 
 /* Record that an inode was created or accessed. Both are cheap. */
 void evict_record_create(struct evict *evict, const struct tree *tree, struct inode *inode);

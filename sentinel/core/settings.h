@@ -15,6 +15,7 @@
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/log.h"
+#include "kvcore/config/config_file.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/membership.h"
 
@@ -26,37 +27,40 @@ enum {
     DOWN_AFTER_MS_MAX = 3600000,
 };
 
-/* One shard to watch. */
+/* One shard to monitor. */
 struct monitor_settings {
     char name[REGISTER_NAME_BYTES];
-    char nodes[SHARD_MEMBERS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT of some members, to find it the first time */
+    char nodes[SHARD_MEMBERS_MAX][MEMBER_ADDRESS_BYTES]; /* HOST:PORT of some members, to discover the shard */
     uint32_t node_count;
-    uint32_t quorum; /* so many sentinels must miss the primary; 0: a majority of them */
+    uint32_t quorum;     /* how many sentinels must consider the primary down; 0: a majority */
+    uint32_t quorum_max; /* while a file is read: the number of sentinels that it names */
     uint32_t down_after_ms;
-    bool is_of_map; /* no file names it: it is a shard of the sentinels' cluster */
+    bool is_of_map; /* discovered in the slot map of the sentinels' cluster, not configured in a file */
 };
 
 struct settings {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
     char dir[4096];                                   /* for the built-in registers; "": none */
-    struct auth_config auth;                          /* the password is that of the nodes, too */
-    struct sentinel_list sentinels;                   /* this one among them */
-    char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; with any, etcd keeps the registers */
+    struct auth_config auth;                          /* the nodes have the same password */
+    struct sentinel_list sentinels;                   /* including this one */
+    char etcd[SETTINGS_ETCD_MAX][SETTINGS_URL_BYTES]; /* http://HOST:PORT; if set, etcd stores the registers */
     unsigned etcd_count;
-    char etcd_prefix[256]; /* of its keys there */
+    char etcd_prefix[256]; /* of the registers' keys in etcd */
     struct monitor_settings monitors[MONITORS_MAX];
     unsigned monitor_count;
     enum log_level log_level;
 };
 
+extern const struct config_schema sentinel_settings_schema;
+
 /* Sets the defaults. */
 void settings_init(struct settings *settings);
 
-/* Reads a file. Negative with a sentence in `errmsg`, which names file and line. */
+/* Reads a configuration file. Listens on 127.0.0.1:27400 if the file names no address. */
 int settings_read(struct settings *settings, const char *path, struct errmsg *errmsg);
 
-/* May a sentinel run with these settings? Negative with a sentence in `errmsg`. */
+/* Checks across settings: may a sentinel run with them? */
 int settings_check(const struct settings *settings, struct errmsg *errmsg);
 
 #endif

@@ -64,16 +64,16 @@ start_three() { start_node a && start_node b && start_node c; }
 
 @test "mistakes on the command line and in the file are named" {
     local store=kv+unix://$T/none
-    says 2 'which store' kvproxy
+    says 2 'no store given' kvproxy
     says 2 'takes one STORE' kvproxy "$store" "$store"
-    says 2 'no address of a server' kvproxy "$T"
+    says 2 'not a server address' kvproxy "$T"
     says 2 'a whole store' kvproxy kv://127.0.0.1:1/part
     says 2 'is for independent nodes' kvproxy --eject "$store"
     says 2 "timeout takes .* not '0'" kvproxy --timeout 0 "$store"
     says 1 'refuses to listen on 0.0.0.0:0 without a password' kvproxy --listen 0.0.0.0:0 "$store"
     echo 'eject = maybe' >"$T/conf"
     says 1 'conf:1: eject takes yes or no' kvproxy -c "$T/conf" "$store"
-    says 2 'which store' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
+    says 2 'no store given' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
 }
 
 @test "a proxy starts before its store, and listens on a Unix socket" {

@@ -380,5 +380,5 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     echo 'password = secret' >>"$T/s1.conf"
     start_sentinel s1
     says 1 NOAUTH /usr/bin/python3 "$KV_TOP/tests/lib/ask_sentinel.py" "$(address_of s1)" dismiss "$(address_of s2)"
-    says 2 'name the file' kvsentinel
+    says 2 'name the configuration file' kvsentinel
 }

@@ -33,8 +33,8 @@ is_reported_slow() { on a replicas 2>&1 | grep -q "too slow for the in-sync set.
 never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 0 ]; }
 
 @test "replica-timeout and primary-lease cannot be lower than what older versions rely on" {
-    says 2 'replica-timeout takes a time from 300ms to 60s' kvcored --replica-timeout 299ms
-    says 2 'primary-lease takes a time from 300ms to 60s' kvcored --primary-lease 61s
+    says 2 'replica-timeout takes a duration from 300ms to 1m' kvcored --replica-timeout 299ms
+    says 2 'primary-lease takes a duration from 300ms to 1m' kvcored --primary-lease 61s
 }
 
 @test "a far replica follows outside the in-sync set, and the primary names the setting to raise" {

@@ -245,7 +245,7 @@ installed() {
     grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
     grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
     says 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
-    says 2 'which store' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
+    says 2 'no store given' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
     make -s -C "$KV_TOP" uninstall PREFIX=/usr DESTDIR="$T/root" SAN="${SAN:-}" 3>&-
     is '' find "$T/root" ! -type d
 }

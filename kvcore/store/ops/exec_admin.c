@@ -72,7 +72,7 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "memory.used_bytes", store->state.tree->mem.used);
     fields_number(&fields, "memory.not_counted_bytes", store->state.tree->mem.used - store_used(store));
     fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
-    fields_text(&fields, "memory.policy", "%s", evict_policy_name(store->evict.policy));
+    fields_text(&fields, "memory.policy", "%s", evict_policy_names[store->evict.policy]);
     fields_number(&fields, "keyspace.nodes", store->state.tree->inode_count);
     fields_number(&fields, "keyspace.held", store->keepers.count);
     fields_number(&fields, "keyspace.in_use", store->open_inodes.local);

@@ -125,8 +125,8 @@ write_file() { cat >"$A/$1"; }
     rm "$M"/{1..5}
     cp "$T/big" "$M/new"
     umount_kvfs "$M"
-    says 1 "maxmemory takes a size from 1mb on" kvfs "$T/data" "$M" -o maxmemory=much
-    says 1 "maxmemory-policy takes one of" kvfs "$T/data" "$M" -o maxmemory-policy=some
+    says 1 "maxmemory takes a size of at least 1mb" kvfs "$T/data" "$M" -o maxmemory=much
+    says 1 "maxmemory-policy takes noeviction, " kvfs "$T/data" "$M" -o maxmemory-policy=some
 }
 
 @test "with a policy a store in kvfs itself gives files up, and the mount shows none of them" {

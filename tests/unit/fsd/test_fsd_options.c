@@ -3,6 +3,7 @@
 #include "fsd/host/mountpoint.h"
 #include "fsd/options.h"
 #include "kvcore/base/error.h"
+#include "kvcore/engine/store_config.h"
 
 #include <setjmp.h>
 #include <stddef.h>
@@ -31,7 +32,7 @@ static int parse(const char *line)
     options_close(&options);
     options = (struct options){0};
     errmsg.text[0] = '\0';
-    return options_parse(argc, argv, is_root, &options, &errmsg);
+    return options_parse(argc, argv, is_root, &store_config_table, &options, &errmsg);
 }
 
 static int close_options(void **state)
@@ -192,9 +193,9 @@ static void a_forgotten_empty_or_swapped_name_is_told_as_such(void **state)
     assert_non_null(strstr(errmsg.text, "the store comes first"));
     assert_null(strstr(errmsg.text, "geheim"));
     char *const no_mountpoint[] = {"kvfs", "/s", ""}, *const no_store[] = {"kvfs", "", "/mnt"};
-    assert_int_equal(options_parse(3, (char **)no_mountpoint, false, &options, &errmsg), -EINVAL);
+    assert_int_equal(options_parse(3, (char **)no_mountpoint, false, &store_config_table, &options, &errmsg), -EINVAL);
     assert_non_null(strstr(errmsg.text, "mount point's name is empty"));
-    assert_int_equal(options_parse(3, (char **)no_store, false, &options, &errmsg), -EINVAL);
+    assert_int_equal(options_parse(3, (char **)no_store, false, &store_config_table, &options, &errmsg), -EINVAL);
     assert_non_null(strstr(errmsg.text, "store's name is empty"));
 }
 

@@ -103,9 +103,9 @@ static void a_fault_is_told_with_its_line(void **state)
     expect_refused(BASE "monitor m { nodes = a }\nmonitor n {\nnodes = a:x\n}\n", ":5:", "not a port");
     expect_refused(BASE "monitor m {\ndown-after = 500\n}\n", ":4:", "500ms");
     expect_refused(BASE "monitor m { down-after = 10ms }\n", ":3:", "from 200ms");
-    expect_refused(BASE "monitor m {\nnodes = a\n", ":3:", "lacks its '}'");
-    expect_refused(BASE "monitor m { nodes = {a}, quorum = 2 }\n", ":3:", "no ','");
-    expect_refused(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is no name");
+    expect_refused(BASE "monitor m {\nnodes = a\n", ":3:", "has no matching '}'");
+    expect_refused(BASE "monitor m { nodes = {a}, quorum = 2 }\n", ":3:", "not separated by ','");
+    expect_refused(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is not a valid monitor name");
     expect_refused(BASE "monitor m { nodes = a }\nmonitor m { nodes = b }\n", ":4:", "duplicate");
     expect_refused(BASE "monitor { nodes = a }\n", ":3:", "monitor NAME {");
     expect_refused(BASE "etcd = ftp://e\n", ":3:", "http://HOST:PORT");

@@ -177,12 +177,11 @@ static void version_1_2_needs_to_be_allowed(void **state)
 {
     (void)state;
     struct tls_settings client = certificates_settings("client", "ca"), server = certificates_settings("server", "ca");
-    const struct tls_word *word = tls_word_find("tls-protocols", TLS_FOR_CLIENTS);
-    assert_int_equal(tls_settings_set(&client, word, "TLSv1.2", &errmsg), 0);
+    assert_int_equal(settings_set(&tls_client_table, &client, "tls-protocols", "TLSv1.2", &errmsg), 0);
     expect(meet_once(client, server, "localhost", 999), "no version of TLS in common", "no version of TLS in common");
-    assert_int_equal(tls_settings_set(&server, word, "TLSv1.2 TLSv1.3", &errmsg), 0);
+    assert_int_equal(settings_set(&tls_client_table, &server, "tls-protocols", "TLSv1.2 TLSv1.3", &errmsg), 0);
     expect(meet_once(client, server, "localhost", 999), NULL, NULL);
-    assert_int_equal(tls_settings_set(&server, word, "TLSv1.1+TLSv1.3", &errmsg), -EINVAL);
+    assert_int_equal(settings_set(&tls_client_table, &server, "tls-protocols", "TLSv1.1+TLSv1.3", &errmsg), -EINVAL);
 }
 
 static void a_renewed_certificate_serves_new_links_and_a_broken_one_does_not(void **state)
@@ -252,18 +251,17 @@ static void a_setting_that_would_do_nothing_is_refused(void **state)
         {"tls-ca-cert-file", "ca.pem", false, false, "tls-ca-cert-file needs a certificate"},
         {"tls-key-file", "key.pem", false, true, "tls-key-file needs a certificate"},
         {"tls-plaintext", "nowhere", false, true, "tls-plaintext needs a certificate"},
-        {"tls-auth-clients", "yes", true, false, "give tls-ca-cert-file"},
+        {"tls-auth-clients", "yes", true, false, "set tls-ca-cert-file"},
         {"tls-auth-clients", "no", true, false, NULL},
-        {"tls-client-key-file", "key.pem", true, false, "give tls-client-cert-file"},
+        {"tls-client-key-file", "key.pem", true, false, "set tls-client-cert-file"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct tls_settings settings = certificates_settings(cases[i].has_certificate ? "server" : NULL, NULL);
-        const struct tls_word *word = tls_word_find(cases[i].word, TLS_FOR_MEMBERS);
-        assert_int_equal(tls_settings_set(&settings, word, cases[i].text, &errmsg), 0);
+        assert_int_equal(settings_set(&tls_member_table, &settings, cases[i].word, cases[i].text, &errmsg), 0);
         assert_int_equal(tls_settings_check(&settings, cases[i].calls, &errmsg), cases[i].says ? -EINVAL : 0);
         assert_has(errmsg.text, cases[i].says ? cases[i].says : "");
     }
-    assert_null(tls_word_find("tls-auth-clients", TLS_FOR_CLIENTS));
+    assert_null(settings_find(&tls_client_table, "tls-auth-clients"));
 }
 
 int main(void)

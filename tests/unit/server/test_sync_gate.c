@@ -164,7 +164,7 @@ static void wrong_words_are_refused_with_a_sentence(void **state)
         struct store_config config;
         struct errmsg errmsg = {0};
         store_config_init(&config);
-        assert_int_equal(store_config_set(&config, wrong[i][0], wrong[i][1], &errmsg), -EINVAL);
+        assert_int_equal(settings_set(&store_config_table, &config, wrong[i][0], wrong[i][1], &errmsg), -EINVAL);
         assert_non_null(strstr(errmsg.text, wrong[i][0]));
     }
 }
@@ -175,10 +175,10 @@ static void snapshots_alone_take_a_last_one_unless_told_not_to(void **state)
     struct store_config config;
     struct errmsg errmsg;
     store_config_init(&config);
-    assert_int_equal(store_config_set(&config, "persistence", "snapshots", &errmsg), 0);
+    assert_int_equal(settings_set(&store_config_table, &config, "persistence", "snapshots", &errmsg), 0);
     store_config_finalize(&config);
     assert_true(config.snapshots.at_exit);
-    assert_int_equal(store_config_set(&config, "snapshot-at-exit", "no", &errmsg), 0);
+    assert_int_equal(settings_set(&store_config_table, &config, "snapshot-at-exit", "no", &errmsg), 0);
     store_config_finalize(&config);
     assert_false(config.snapshots.at_exit);
 }

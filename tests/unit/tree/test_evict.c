@@ -298,7 +298,7 @@ static void without_a_policy_nothing_goes(void **state)
     struct cache cache = cache_new(EVICT_NONE);
     use(&cache, 1);
     assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
-    assert_null(evict_policy_name(EVICT_TTL + 1));
+    assert_null(evict_policy_names[EVICT_TTL + 1]);
     cache_free(&cache);
 }
 

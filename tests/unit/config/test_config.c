@@ -29,7 +29,7 @@ static int read_text(struct config *config, const char *text)
     close(fd);
     config_init(config);
     errmsg.text[0] = '\0';
-    int rc = config_read(config, path, &errmsg);
+    int rc = config_file_read(&config_schema, path, config, &errmsg);
     unlink(path);
     return rc;
 }
@@ -156,29 +156,36 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
     assert_int_equal(config.listen[2].port, 3);
 }
 
-static void sizes_are_taken_as_people_write_them(void **state)
+static void escapes_and_variables_are_replaced(void **state)
 {
     (void)state;
-    static const struct {
-        const char *text;
-        uint64_t bytes;
-    } cases[] = {{"4194304", 4 << 20}, {"4mb", 4 << 20},        {"4M", 4 << 20},        {"4MiB", 4 << 20},
-                 {"'4 MB'", 4 << 20},  {"2.5g", 2560ull << 20}, {"1.5TiB", 3ull << 39}, {"4194304b", 4 << 20}};
+    setenv("KVFS_TEST_SET", "a\\n\"b", 1);
+    setenv("KVFS_TEST_EMPTY", "", 1);
+    static const char *const cases[][2] = {
+        {"password = \"\\\"\\\\\\n\\t\\e\\q\"", "\"\\\n\t\033q"},
+        {"password = \"\\101\\x42\\x4g\\xg\"", "AB\x04gxg"},
+        {"password = \"a\\\nb\"", "ab"},
+        {"password = \"${KVFS_TEST_SET} \\${KVFS_TEST_SET} $x\"", "a\\n\"b ${KVFS_TEST_SET} $x"},
+        {"password = <${KVFS_TEST_UNSET}${KVFS_TEST_EMPTY:-x}${KVFS_TEST_UNSET:-y z}>", "<y z>"},
+        {"password = '\\'\\\\\\n${KVFS_TEST_SET}'", "'\\\\n${KVFS_TEST_SET}"},
+        {"+ \"password\" = a", "a"},
+    };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
-        char text[64];
-        snprintf(text, sizeof text, "watch-history = %s", cases[i].text);
-        assert_int_equal(read_text(&config, text), 0);
-        assert_int_equal(config.history_bytes, cases[i].bytes);
+        if (read_text(&config, cases[i][0]) < 0)
+            fail_msg("\"%s\" of: %s", errmsg.text, cases[i][0]);
+        assert_string_equal(config.auth.password, cases[i][1]);
     }
-    static const char *const none[] = {"mb",        "4x",  "4mbb", "-4mb", "4,5mb", "99999999999999999999",
-                                       "99999999t", "4bib"};
-    for (size_t i = 0; i < sizeof none / sizeof none[0]; i++) {
-        struct config config;
-        char text[64];
-        snprintf(text, sizeof text, "watch-history = %s", none[i]);
-        assert_true(read_text(&config, text) < 0);
-    }
+}
+
+static void only_the_last_assignment_counts(void **state)
+{
+    (void)state;
+    struct config config;
+    assert_int_equal(read_text(&config, "lease = never\nlease = 2\nlisten = {a, b}\nlisten = {c:1,}\nlisten += {}"), 0);
+    assert_int_equal(config.lease_ms, 2000);
+    assert_int_equal(config.listen_count, 1);
+    assert_string_equal(config.listen[0].host, "c");
 }
 
 static void a_value_that_would_be_misread_is_refused_with_the_reason(void **state)
@@ -188,16 +195,22 @@ static void a_value_that_would_be_misread_is_refused_with_the_reason(void **stat
     static const struct {
         const char *text, *why;
     } cases[] = {
-        {"\ndir = \"/srv/data\";\n", ":2: no ';' stands behind a value"},
+        {"\ndir = \"/srv/data\";\n", ":2: a value does not end with ';'"},
         {"\ndir = ~/data\n", ":2: '~/data': only a shell knows what ~ is: write /home/a/data, or ./~/data"},
-        {"\nlisten = a:1, b:2\n", ":2: several values stand in braces"},
-        {"\nsave = 3600 1 300 100\n", ":2: words are left over behind a value"},
-        {"\ndir = /srv/data;\n", ":2: no ';' stands behind a value"},
-        {"\ndir = \xe2\x80\x9c/srv/data\xe2\x80\x9d\n", ":2: these are a typesetter's quotes"},
-        {"\ndir = \nmaxmemory = 4gb\n", ":2: dir takes a path, and is empty"},
-        {"\npassword = \"a b\nmaxmemory = 4gb\n", ":2: the quotes that begin here do not end"},
-        {"\npassword = 'a\\'\n", ":2: the quotes that begin here do not end"},
-        {"\xff\xfe", "not text in UTF-8"},
+        {"\nlisten = a:1, b:2\n", ":2: a list needs braces"},
+        {"\nsave = 3600 1 300 100\n", ":2: unexpected text after the value"},
+        {"\ndir = /srv/data;\n", ":2: a value does not end with ';'"},
+        {"\ndir = \xe2\x80\x9c/srv/data\xe2\x80\x9d\n", ":2: typographic quotes"},
+        {"\ndir = \nmaxmemory = 4gb\n", ":2: dir takes a path, but is empty"},
+        {"\npassword = \"a b\nmaxmemory = 4gb\n", ":2: the quote that opens here is not closed"},
+        {"\npassword = 'a\\'\n", ":2: the quote that opens here is not closed"},
+        {"\xff\xfe", "not UTF-8 text"},
+        {"\npassword = \"\\400\"\n", ":2: invalid octal escape"},
+        {"\nlisten = {a,\n b\n", ":2: the '{' here has no matching '}'"},
+        {"\nlisten = {a b}\n", ":2: expected ',' or '}'"},
+        {"\ndir = {a}\n", ":2: expected a single value"},
+        {"\ndir += a\n", ":2: '+=' is only for lists"},
+        {"\ndir a\n", ":2: expected '=' after 'dir'"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
@@ -226,15 +239,15 @@ static void paths_and_addresses_are_neither_empty_nor_cut(void **state)
     config_init(&config);
     memset(path, 'p', sizeof path - 1);
     path[sizeof path - 1] = '\0';
-    assert_int_equal(config_set(&config, "dir", path, &errmsg), -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "dir", path, &errmsg), -EINVAL);
     assert_non_null(strstr(errmsg.text, "longer than 4095 bytes"));
-    assert_int_equal(config_set(&config, "unix", path, &errmsg), -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "unix", path, &errmsg), -EINVAL);
     assert_string_equal(config.dir, "");
-    assert_int_equal(config_set(&config, "dir", path + 1, &errmsg), 0);
+    assert_int_equal(settings_set(config_schema.table, &config, "dir", path + 1, &errmsg), 0);
     assert_string_equal(config.dir, path + 1);
-    assert_int_equal(config_set(&config, "dir", "", &errmsg), -EINVAL);
-    assert_int_equal(config_set(&config, "unix", "", &errmsg), -EINVAL);
-    assert_int_equal(config_set(&config, "listen", "", &errmsg), -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "dir", "", &errmsg), -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "unix", "", &errmsg), -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "listen", "", &errmsg), -EINVAL);
     assert_non_null(strstr(errmsg.text, "empty"));
 }
 
@@ -306,7 +319,7 @@ static void a_node_open_to_other_machines_needs_a_password(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         config_init(&config);
-        assert_int_equal(config_set(&config, "listen", cases[i].listen, &errmsg), 0);
+        assert_int_equal(settings_set(config_schema.table, &config, "listen", cases[i].listen, &errmsg), 0);
         assert_int_equal(config_check(&config, &errmsg), cases[i].allowed ? 0 : -EACCES);
         strcpy(config.auth.password, "x");
         assert_int_equal(config_check(&config, &errmsg), 0);
@@ -324,11 +337,13 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
     assert_string_equal(config.replica_of, "10.0.0.1:7400");
     assert_string_equal(config.announce, "b:7500");
     assert_int_equal(config.min_in_sync, 16);
-    assert_int_equal(config_set(&config, "replica-of", "a, b:1,[::1]", &errmsg), 0);
+    assert_int_equal(settings_set(config_schema.table, &config, "replica-of", "a, b:1,[::1]", &errmsg), 0);
     assert_string_equal(config.replica_of, "a:7400,b:1,[::1]:7400");
-    assert_int_equal(config_set(&config, "replica-of", "a,,b", &errmsg), -EINVAL);
-    assert_int_equal(config_set(&config, "replica-of", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", &errmsg), -EINVAL);
-    assert_int_equal(config_set(&config, "replica-of", "none", &errmsg), 0);
+    assert_int_equal(settings_set(config_schema.table, &config, "replica-of", "a,,b", &errmsg), -EINVAL);
+    assert_int_equal(
+        settings_set(config_schema.table, &config, "replica-of", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", &errmsg),
+        -EINVAL);
+    assert_int_equal(settings_set(config_schema.table, &config, "replica-of", "none", &errmsg), 0);
     assert_string_equal(config.replica_of, "");
     static const struct {
         const char *word, *value;
@@ -347,7 +362,7 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
                  {"sentinel-port", "65536"},
                  {"announce-sentinel-port", "a:1"}};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        assert_int_equal(config_set(&config, wrong[i].word, wrong[i].value, &errmsg), -EINVAL);
+        assert_int_equal(settings_set(config_schema.table, &config, wrong[i].word, wrong[i].value, &errmsg), -EINVAL);
         if (strncmp(errmsg.text, wrong[i].word, strlen(wrong[i].word)) != 0)
             fail_msg("\"%s\" of: %s = %s", errmsg.text, wrong[i].word, wrong[i].value);
     }
@@ -367,13 +382,13 @@ static void what_cannot_be_a_replica_is_refused_with_the_option(void **state)
         {"unix = s\nmin-in-sync = 1", NULL},
         {"listen = 127.0.0.1\nreplica-of = 127.0.0.1:1", "replica-of needs a data directory"},
         {"dir = d\npersistence = none\nlisten = 127.0.0.1\nreplica-of = 127.0.0.1:1",
-         "replica-of needs a log, and persistence is none"},
+         "replica-of needs a log, but persistence is none"},
         {"dir = d\npersistence = snapshots\nlisten = 127.0.0.1\nmin-in-sync = 2",
-         "min-in-sync needs a log, and persistence is snapshots"},
+         "min-in-sync needs a log, but persistence is snapshots"},
         {"unix = s\nmin-in-sync = 2", "min-in-sync needs a data directory"},
         {"dir = d\nlisten = 127.0.0.1\nreplica-of = \"localhost:1,localhost:2\"\nsub-replica = yes",
-         "follows one node"},
-        {"dir = d\nunix = s\nreplica-of = 127.0.0.1:1", "give --listen, or --announce"},
+         "replicates from one node"},
+        {"dir = d\nunix = s\nreplica-of = 127.0.0.1:1", "set --listen, or --announce"},
         {"dir = d\nlisten = 127.0.0.1\nreplica-of = a:1", "which listens on 127.0.0.1"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
@@ -445,7 +460,8 @@ int main(void)
         cmocka_unit_test(each_value_of_a_list_has_its_own_line),
         cmocka_unit_test(comment_signs_in_a_value_are_part_of_it),
         cmocka_unit_test(a_value_without_quotes_is_taken_as_it_is_written),
-        cmocka_unit_test(sizes_are_taken_as_people_write_them),
+        cmocka_unit_test(escapes_and_variables_are_replaced),
+        cmocka_unit_test(only_the_last_assignment_counts),
         cmocka_unit_test(a_value_that_would_be_misread_is_refused_with_the_reason),
         cmocka_unit_test(an_empty_file_changes_nothing),
         cmocka_unit_test(paths_and_addresses_are_neither_empty_nor_cut),

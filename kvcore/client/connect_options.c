@@ -1,0 +1,63 @@
+#include "kvcore/client/connect_options.h"
+
+#include "kvcore/topology/password.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+/* NULL: the variable is unset or empty. */
+static const char *getenv_nonempty(const char *variable)
+{
+    const char *value = getenv(variable);
+    return value && value[0] ? value : NULL;
+}
+
+static int set_from_environment(struct tls_settings *tls, const char *name, const char *variable, struct errmsg *errmsg)
+{
+    const char *value = getenv_nonempty(variable);
+    return value ? settings_set(&tls_client_table, tls, name, value, errmsg) : 0;
+}
+
+int connect_options_resolve_tls(struct connect_options *options, struct address *address, struct errmsg *errmsg)
+{
+    struct tls_settings *tls = &options->tls;
+    const char *option = options->wants_tls ? "tls" : tls->first_set;
+    if (option && address->kind != ADDRESS_TCP)
+        return errmsg_set(errmsg, -EINVAL,
+                          "option %s: TLS needs a server at kvs://HOST, not a Unix socket or a directory", option);
+    if (option)
+        address_make_secure(address);
+    if (!address->is_secure)
+        return 0;
+    bool has_cert = tls->cert[0];
+    int rc = tls->ca[0] ? 0 : set_from_environment(tls, "tls-ca-cert-file", "KV_TLS_CA_CERT_FILE", errmsg);
+    if (rc == 0 && !has_cert)
+        rc = set_from_environment(tls, "tls-cert-file", "KV_TLS_CERT_FILE", errmsg);
+    if (rc == 0 && !has_cert && !tls->key[0])
+        rc = set_from_environment(tls, "tls-key-file", "KV_TLS_KEY_FILE", errmsg);
+    return rc < 0 ? rc : tls_settings_check(tls, true, errmsg);
+}
+
+int connect_options_resolve_user(const struct connect_options *options, struct address *address, struct errmsg *errmsg)
+{
+    const char *user = options->user || address->login.password[0] ? options->user : getenv("KV_USER");
+    bool has_password = address->login.password[0] || options->password_file || getenv_nonempty("KV_PASSWORD");
+    if (!user || (options->user_needs_password && !has_password) || address_set_user(address, user) == 0)
+        return 0;
+    return errmsg_set(errmsg, -EINVAL, "%s is longer than %d bytes", options->user ? "the user name" : "$KV_USER",
+                      USER_NAME_BYTES - 1);
+}
+
+int connect_options_resolve_password(const struct connect_options *options, struct address *address,
+                                     struct errmsg *errmsg)
+{
+    struct login *login = &address->login;
+    const char *password = getenv("KV_PASSWORD");
+    if (login->password[0])
+        return 0;
+    if (options->password_file)
+        return password_read(options->password_file, login->password, sizeof login->password, errmsg);
+    if (password && address_set_password(address, password) < 0)
+        return errmsg_set(errmsg, -EINVAL, "$KV_PASSWORD is longer than %zu bytes", sizeof login->password - 1);
+    return 0;
+}

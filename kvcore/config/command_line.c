@@ -1,0 +1,89 @@
+#include "kvcore/config/command_line.h"
+
+#include <argp.h>
+#include <stdlib.h>
+
+enum { STATUS_FAILED = 1, STATUS_USAGE = 2 };
+
+/* The argp key of a setting without a short option is FIRST_KEY plus its index. */
+enum { FIRST_KEY = 256 };
+
+struct parser {
+    const struct command_line *command_line;
+    void *config;
+    struct setting_ref refs[SETTINGS_MAX];
+    int keys[SETTINGS_MAX];
+    bool is_given[SETTINGS_MAX];
+    size_t count;
+    bool reads_files; /* the first pass, which applies only --config */
+};
+
+static _Noreturn void fail(const struct parser *parser, int status, const struct errmsg *errmsg)
+{
+    fprintf(stderr, "%s: %s\n", parser->command_line->program, errmsg->text);
+    exit(status);
+}
+
+static void apply_option(struct parser *parser, size_t index, const char *text)
+{
+    const struct setting_ref *ref = &parser->refs[index];
+    struct errmsg errmsg;
+    if (!parser->is_given[index])
+        setting_clear_list(ref);
+    parser->is_given[index] = true;
+    if (setting_set(ref, ref->setting->flags & SETTING_SWITCH ? "yes" : text, &errmsg) < 0)
+        fail(parser, ref->setting->flags & SETTING_READS_FILE ? STATUS_FAILED : STATUS_USAGE, &errmsg);
+}
+
+static error_t on_option(int key, char *arg, struct argp_state *state)
+{
+    struct parser *parser = state->input;
+    struct errmsg errmsg;
+    if (key == 'h')
+        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* exits */
+    if (key == 'c') {
+        if (parser->reads_files && config_file_read(parser->command_line->schema, arg, parser->config, &errmsg) < 0)
+            fail(parser, STATUS_FAILED, &errmsg);
+        return 0;
+    }
+    size_t index = 0;
+    while (index < parser->count && parser->keys[index] != key)
+        index++;
+    if (key == ARGP_KEY_ARG && index == parser->count)
+        argp_error(state, "unexpected argument '%s'", arg); /* exits */
+    if (key == ARGP_KEY_ARG && state->arg_num > 0)
+        argp_error(state, "%s", parser->command_line->extra_argument);
+    if (index == parser->count)
+        return ARGP_ERR_UNKNOWN;
+    if (!parser->reads_files)
+        apply_option(parser, index, arg);
+    return 0;
+}
+
+void command_line_parse(const struct command_line *command_line, int argc, char **argv, void *config)
+{
+    char help[SETTINGS_MAX][SETTING_HELP_BYTES];
+    struct argp_option options[SETTINGS_MAX + 3] = {
+        {.name = "config", .key = 'c', .arg = "FILE", .doc = "read settings from FILE; other options override them"},
+        {.key = 'h', .flags = OPTION_HIDDEN}};
+    struct argp_option *option = options + 2;
+    struct argp argp = {.options = options, .parser = on_option, .doc = command_line->doc};
+    struct parser parser = {.command_line = command_line, .config = config, .reads_files = true};
+    parser.count = settings_list(command_line->schema->table, config, parser.refs);
+    for (size_t i = 0; i < parser.count; i++) {
+        const struct setting *setting = parser.refs[i].setting;
+        parser.keys[i] = setting->letter ? setting->letter : FIRST_KEY + (int)i;
+        if (setting->flags & SETTING_POSITIONAL) {
+            parser.keys[i] = ARGP_KEY_ARG;
+            argp.args_doc = setting_placeholder(setting);
+        } else if (!(setting->flags & SETTING_FILE_ONLY)) {
+            setting_format_help(setting, help[i]);
+            *option++ = (struct argp_option){
+                .name = setting->name, .key = parser.keys[i], .arg = setting_placeholder(setting), .doc = help[i]};
+        }
+    }
+    argp_err_exit_status = STATUS_USAGE;
+    argp_parse(&argp, argc, argv, 0, NULL, &parser);
+    parser.reads_files = false;
+    argp_parse(&argp, argc, argv, 0, NULL, &parser);
+}

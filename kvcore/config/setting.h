@@ -1,0 +1,128 @@
+/* Declares settings as rows of a table: name, type, field, bounds, default and help text. The configuration file
+ * (config_file.h), the command line and --help (command_line.h) are all driven by these tables.
+ *
+ * To add a setting, add a field to the program's configuration struct and a row to its table:
+ *
+ *     {"lease", SETTING_DURATION, SETTING_FIELD(struct config, lease_ms), .min = 100, .max = 3600000,
+ *      .initial = 10000, .help = "how long an unresponsive mount can delay other clients"},
+ *
+ * Settings that several programs share have a struct and a table of their own, which a SETTING_INCLUDE row embeds.
+ */
+#ifndef KV_CONFIG_SETTING_H
+#define KV_CONFIG_SETTING_H
+
+#include "kvcore/base/errmsg.h"
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+enum { SETTINGS_MAX = 64 }; /* in one table, counting the included tables */
+
+enum setting_type {
+    SETTING_BOOL,     /* yes or no, into a bool */
+    SETTING_TRISTATE, /* yes or no, into an enum tristate: for a default that depends on other settings */
+    SETTING_NUMBER,   /* a decimal integer, into 32 or 64 bits */
+    SETTING_SIZE,     /* bytes, in the syntax of size.h */
+    SETTING_DURATION, /* milliseconds, in the syntax of duration.h; a bare number means seconds */
+    SETTING_ENUM,     /* one of `choices`; stores its index */
+    SETTING_STRING,   /* into a char array */
+    SETTING_PATH,     /* a string that is not empty and does not start with an unexpanded "~" */
+    SETTING_CUSTOM,   /* only `parse` knows the syntax */
+    SETTING_INCLUDE,  /* not a setting: the field is a struct that `table` describes */
+    SETTING_SECTION,  /* a list of structs that `table` describes, each written as NAME TITLE { ... } in a file */
+};
+
+enum setting_flag {
+    SETTING_FILE_ONLY = 1 << 0,  /* has no command-line option */
+    SETTING_POSITIONAL = 1 << 1, /* is the argument of the command line, not an option */
+    SETTING_SWITCH = 1 << 2,     /* the option takes no value, and means yes */
+    SETTING_READS_FILE = 1 << 3, /* the value names a file that is read at once, so a failure is not a usage error */
+    SETTING_NEEDS_UNIT = 1 << 4, /* a duration that rejects a bare number */
+};
+
+enum tristate { TRISTATE_UNSET, TRISTATE_NO, TRISTATE_YES };
+
+/* One value to parse. */
+struct setting_input {
+    const struct setting *setting;
+    void *config; /* the struct that the setting's table describes */
+    void *field;  /* where the value goes; for a list, the first unused element */
+    const char *text;
+};
+
+struct setting {
+    const char *name;
+    enum setting_type type;
+    size_t offset, bytes;          /* of the field; for a list, `bytes` is the size of one element */
+    size_t count_offset, capacity; /* of a list; capacity 0: the setting has a single value */
+    uint64_t min, max;             /* of a number, size or duration; max 0: the field is 64 bits wide and unbounded */
+    uint64_t initial;              /* the default of a number, size, duration or enum */
+    const char *initial_text;      /* the default of other types; NULL: zero bytes */
+    const char *const *choices;    /* ends with NULL; a choice "" cannot be written, and stands for "not set" */
+    int default_port;              /* of an address */
+    const struct setting_table *table;
+    /* Replaces the type's parser, and may call it (setting_parse). For a section, parses the title. */
+    int (*parse)(const struct setting_input *input, struct errmsg *errmsg);
+    unsigned flags;
+    char letter;             /* the short option; 0: none */
+    const char *placeholder; /* for the value in --help; NULL: the type's own */
+    const char *help;        /* --help appends the choices and the default */
+};
+
+#define SETTING_FIELD(type, field) .offset = offsetof(type, field), .bytes = sizeof(((type *)0)->field)
+
+/* An array, and the 32-bit field that counts its used elements. */
+#define SETTING_LIST(type, array, count)                                                                               \
+    .offset = offsetof(type, array), .bytes = sizeof(((type *)0)->array[0]), .count_offset = offsetof(type, count),    \
+    .capacity = sizeof(((type *)0)->array) / sizeof(((type *)0)->array[0])
+
+struct setting_table {
+    const struct setting *rows; /* ends with a row without a name; a file's values are applied in this order */
+    void (*on_set)(void *config, const struct setting *setting); /* called after a row was set; may be NULL */
+};
+
+/* A setting together with the struct that holds its value. */
+struct setting_ref {
+    const struct setting *setting;
+    const struct setting_table *table; /* the innermost one */
+    void *config;                      /* the struct that `table` describes */
+};
+
+/* Lists the settings of a table and of the tables that it includes, and returns their number. `config` may be NULL if
+ * the caller only reads the rows. */
+size_t settings_list(const struct setting_table *table, void *config, struct setting_ref ret_refs[SETTINGS_MAX]);
+
+/* NULL: the table has no such setting. */
+const struct setting *settings_find(const struct setting_table *table, const char *name);
+
+/* Applies the defaults to a zeroed struct. */
+void settings_set_defaults(const struct setting_table *table, void *config);
+
+/* Sets a setting from text, or appends to a list. -EINVAL for an invalid value or an unknown name; a setting that reads
+ * a file can fail with other codes. On failure the setting keeps its value. */
+int settings_set(const struct setting_table *table, void *config, const char *name, const char *text,
+                 struct errmsg *errmsg);
+int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *errmsg);
+
+/* Empties a list. Leaves other settings unchanged. */
+void setting_clear_list(const struct setting_ref *ref);
+
+/* The last element of a list that is not empty. */
+void *setting_last_element(const struct setting_ref *ref);
+
+/* The parser of the setting's type, for `parse` functions that only add a rule to it. */
+int setting_parse(const struct setting_input *input, struct errmsg *errmsg);
+
+/* The name of the setting's value in --help, such as "SIZE". NULL for a switch. */
+const char *setting_placeholder(const struct setting *setting);
+
+/* Writes the help text, followed by the choices and the default. */
+enum { SETTING_HELP_BYTES = 256 };
+void setting_format_help(const struct setting *setting, char ret_help[SETTING_HELP_BYTES]);
+
+/* Prints PREFIX NAME=VALUE for each setting, with its help text from `column` on: for programs that do not use argp. */
+void settings_print_help(FILE *file, const struct setting_table *table, const char *prefix, int column);
+
+#endif

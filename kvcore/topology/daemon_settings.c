@@ -1,0 +1,28 @@
+#include "kvcore/topology/daemon_settings.h"
+
+#include "kvcore/config/credential.h"
+#include "kvcore/topology/address.h"
+#include "kvcore/topology/member_address.h"
+#include "kvcore/topology/password.h"
+
+#include <errno.h>
+
+int daemon_settings_parse_listen(const struct setting_input *input, struct errmsg *errmsg)
+{
+    if (!input->text[0])
+        return errmsg_set(errmsg, -EINVAL, "%s takes HOST:PORT, but is empty", input->setting->name);
+    return address_parse_with_port(input->text, input->setting->default_port, input->field, errmsg);
+}
+
+int daemon_settings_parse_node(const struct setting_input *input, struct errmsg *errmsg)
+{
+    struct errmsg reason;
+    int rc = member_address_parse(input->text, input->field, &reason);
+    return rc < 0 ? errmsg_set(errmsg, rc, "%s: %s", input->setting->name, reason.text) : 0;
+}
+
+int daemon_settings_read_password(const struct setting_input *input, struct errmsg *errmsg)
+{
+    char credential[PATH_MAX];
+    return password_read(credential_path(input->text, credential), input->field, input->setting->bytes, errmsg);
+}
