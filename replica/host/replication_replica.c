@@ -231,7 +231,7 @@ void replication_update_join_status(struct replication *replication)
     const char *reason = replication->primary_link->last_error;
     if (strstr(reason, NOT_ACCEPTED_TEXT)) /* this node was redirected to itself, or to another empty node */
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
-    snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.200s",
+    snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
     store->hindrance = replication->join_status;
 }
