@@ -1,9 +1,9 @@
-/* kv: a store's keys from the command line.
+/* kv: the command-line client and administration tool.
  *
  *   kv [OPTIONS] COMMAND [ARGUMENTS]
  *
- * Options before the command are global, those behind it belong to the command. Parsing and the help pages use the
- * table below; docs/man/kv.1 has more detail.
+ * Options before the command are global; options after it belong to the command. The table below drives both dispatch
+ * and the help pages. docs/man/kv.1 has more detail.
  */
 #include "kvcore/base/version.h"
 #include "kvcore/cli/bench/bench_main.h"
@@ -25,241 +25,216 @@
 #include <unistd.h>
 
 #define VALUE_HELP                                                                                                     \
-    "Without VALUE, or when it is '-', the value is read from standard input. A script writes -- before KEY: behind\n" \
-    "it '-', and all else that begins so, is taken as it stands.\n"
-#define QUIET_HELP    "  -q, --quiet    no progress on the terminal\n"
+    "If VALUE is missing or '-', the value is read from standard input. Scripts should put -- before KEY, so\nthat "   \
+    "arguments that start with '-', including '-' itself, are taken literally.\n"
+#define QUIET_HELP    "  -q, --quiet    do not show progress\n"
 #define DURATION_HELP "A DURATION is a number with a unit: 10 (seconds), 10s, 500ms, 5m, 2h, 1d, 1h30m.\n"
-#define ASKS_HELP     "It is about the node that -s names, which need not be the primary.\n"
+#define NODE_HELP     "The command applies to the node that -s names, which need not be the primary.\n"
 
 static command_run run_help;
 
 static const struct command commands[] = {
     {"get", "KEY", "Write a key's value to standard output",
-     "The bytes go out as they are. Only on a terminal a newline is added where the value ends without one.\n",
+     "The bytes are written unchanged. On a terminal, a newline is added if the value does not end with one.\n",
      run_get},
-    {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] KEY [VALUE]", "Give a key a value",
-     VALUE_HELP "Directories that are missing are made.\n\n"
-                "  --nx              only if there is no such key\n"
-                "  --xx              only if there is one\n"
-                "  --ttl DURATION    let it expire after this time\n"
-                "  --if-version N    only if its version, as kv stat shows it, is N\n\n" DURATION_HELP,
+    {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] KEY [VALUE]", "Set the value of a key",
+     VALUE_HELP "Missing parent directories are created.\n\n  --nx              set only if the key does not exist\n  "
+                "--xx              set only if the key exists\n  --ttl DURATION    expire the key after this time\n  "
+                "--if-version N    set only if the key's version, as shown by kv stat, is N\n\n" DURATION_HELP,
      run_set},
-    {"del", "[--if-version N] KEY...", "Remove keys; prints how many there were",
-     "Directories are removed by rmdir and rm -r.\n\n"
-     "  --if-version N    one key, and only if its version, as kv set --json and kv stat tell it, is N\n",
+    {"del", "[--if-version N] KEY...", "Delete keys and print how many existed",
+     "To remove directories, use rmdir or rm -r.\n\n  --if-version N    delete a single key only if its version, as "
+     "shown by kv stat or kv set --json, is N\n",
      run_del},
     {"exists", "KEY...", "Print how many of the keys exist", NULL, run_exists},
-    {"append", "KEY [VALUE]", "Append to a value; prints its new length", VALUE_HELP, run_append},
-    {"incr", "KEY [DELTA]", "Add DELTA (1) to the number in a key; prints the sum", "DELTA may be negative.\n",
-     run_incr},
-    {"decr", "KEY [DELTA]", "Subtract DELTA (1) from the number in a key; prints the difference", NULL, run_decr},
-    {"getrange", "KEY START END", "Write a part of a value to standard output",
-     "START and END are offsets in bytes, both included; a negative one counts from the end, -1 being the last byte.\n",
+    {"append", "KEY [VALUE]", "Append to a value and print its new length", VALUE_HELP, run_append},
+    {"incr", "KEY [DELTA]", "Add DELTA (default 1) to an integer value and print the result",
+     "DELTA may be negative.\n", run_incr},
+    {"decr", "KEY [DELTA]", "Subtract DELTA (default 1) from an integer value and print the result", NULL, run_decr},
+    {"getrange", "KEY START END", "Write a byte range of a value to standard output",
+     "START and END are inclusive byte offsets. A negative offset counts from the end: -1 is the last byte.\n",
      run_getrange},
-    {"setrange", "KEY OFFSET [VALUE]", "Overwrite a part of a value; prints its new length",
+    {"setrange", "KEY OFFSET [VALUE]", "Overwrite part of a value and print its new length",
      VALUE_HELP "A gap before OFFSET reads as zeros and takes no memory.\n", run_setrange},
-    {"mget", "KEY...", "Print the values of several keys, one a line",
-     "A key that is missing is shown as (nil), in JSON as null.\n", run_mget},
-    {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Give several keys their values, all at once or none",
-     "Where the store has several shards the keys must lie on one, as they do if their first components are equal or\n"
-     "bear the same {tag}.\n\n"
-     "  --split    accept keys of several shards: each shard sets its own at once, and one may fail alone\n",
+    {"mget", "KEY...", "Print the values of several keys, one per line",
+     "A missing key is shown as (nil), or as null in JSON.\n", run_mget},
+    {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Set several keys atomically",
+     "If the store has several shards, all keys must be on the same shard. That is guaranteed if their first\npath "
+     "components are equal or have the same {tag}.\n\n  --split    accept keys on several shards; each shard's part is "
+     "atomic, but may fail on its own\n",
      run_mset},
-    {"expire", "KEY DURATION", "Let a key, or a directory with all in it, expire after this time", DURATION_HELP,
+    {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
      run_expire},
-    {"ttl", "[--ms] KEY", "Print the seconds until a key expires, -1 when it does not",
+    {"ttl", "[--ms] KEY", "Print the seconds until a key expires, or -1 if it does not expire",
      "  --ms    print milliseconds\n", run_ttl},
-    {"persist", "KEY", "Let a key not expire", NULL, run_persist},
+    {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
     {"policy", "[--evict never|unit] [--default-ttl DURATION] DIR",
      "Show or set how files below DIR are evicted and expire",
-     "Without an option it shows the settings that apply. The nearest directory's setting counts; the value inherit\n"
-     "removes one.\n\n"
-     "  --evict never             nothing below DIR is evicted\n"
-     "  --evict unit              each child of DIR is evicted whole\n"
-     "  --default-ttl DURATION    files that are created or replaced below DIR get this time to live\n\n" DURATION_HELP,
+     "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\nvalue "
+     "inherit removes a setting.\n\n  --evict never             never evict anything below DIR\n  --evict unit         "
+     "     evict each child of DIR as a whole\n  --default-ttl DURATION    time to live for files that are created or "
+     "replaced below DIR\n\n" DURATION_HELP,
      run_policy},
-    {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, in order of names",
-     "PREFIX is a directory's key, the root when it is left out.\n\n"
-     "  -l, --long      mode, links, owner, group, size, time of change, name\n"
-     "  -0, --null      raw names, each followed by a NUL byte, for xargs -0\n"
-     "  --after NAME    only names that follow NAME\n"
-     "  --limit N       only the first N names\n\n"
-     "On a terminal, and with -l, names are quoted where it needs to be; on a terminal, directories bear a '/'.\n",
+    {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, sorted by name",
+     "PREFIX is the key of a directory; the default is the root.\n\n  -l, --long      show mode, links, owner, group, "
+     "size, modification time and name\n  -0, --null      print raw names, each followed by a NUL byte, for xargs -0\n "
+     " --after NAME    list only names that sort after NAME\n  --limit N       list only the first N names\n\nOn a "
+     "terminal, and with -l, names are quoted where necessary. On a terminal, directories end with '/'.\n",
      run_ls},
-    {"tree", "[--depth N] [PREFIX]", "Draw a directory and all below it", "  --depth N    go N levels deep\n",
-     run_tree},
-    {"stat", "[-L] KEY", "Show what is known about a key",
-     "  -L, --follow    of a symbolic link: about what it leads to\n", run_stat},
-    {"mkdir", "[-p] [-m MODE] KEY...", "Make directories",
-     "  -p, --parents      make missing parents too; one that is there is no error\n"
-     "  -m, --mode MODE    permissions, octal\n",
+    {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
+     "  --depth N    descend at most N levels\n", run_tree},
+    {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat},
+    {"mkdir", "[-p] [-m MODE] KEY...", "Create directories",
+     "  -p, --parents      also create missing parents; an existing directory is not an error\n  -m, --mode MODE    "
+     "permissions, in octal\n",
      run_mkdir},
     {"rmdir", "KEY...", "Remove empty directories", NULL, run_rmdir},
-    {"rm", "[-r] [-f] KEY...", "Remove keys, with -r whole directories",
-     "  -r, --recursive    a directory with all that is in it\n"
-     "  -f, --force        a key that is not there is no error\n",
-     run_rm},
-    {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory, in one step",
-     "As rename(2): what TO was is replaced. Between two shards of a cluster only a file with one name can be "
-     "renamed.\n\n"
-     "  -n, --no-replace    fail if there is TO\n"
-     "  --exchange          let the two change places\n",
+    {"rm", "[-r] [-f] KEY...", "Remove keys, or with -r whole directories",
+     "  -r, --recursive    remove directories and their contents\n  -f, --force        ignore missing keys\n", run_rm},
+    {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
+     "As with rename(2), an existing TO is replaced. Between two shards of a cluster, only a file with a single\nlink "
+     "can be renamed.\n\n  -n, --no-replace    fail if TO exists\n  --exchange          swap FROM and TO\n",
      run_mv},
-    {"ln", "[-s] FROM TO", "Give a key a second name, or with -s make a symbolic link",
-     "FROM is a key; with -s, any text that TO shall lead to.\n\n  -s, --symbolic    a symbolic link\n", run_ln},
-    {"readlink", "KEY", "Print where a symbolic link leads", NULL, run_readlink},
+    {"ln", "[-s] FROM TO", "Create a hard link, or with -s a symbolic link",
+     "TO is the new link. FROM is an existing key, or with -s any text to use as the link's target.\n\n  -s, "
+     "--symbolic    create a symbolic link\n",
+     run_ln},
+    {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
     {"import", "[-q] DIR [KEY] | --lines|--json|--csv [FILE [KEY]]",
-     "Copy a directory of this machine, or a table, into the store",
-     "All that DIR has goes below KEY, a directory's key, or into the root: owners, modes, times, xattrs, ACLs, "
-     "symbolic\n"
-     "and hard links, special files, holes. What is there with the same type, size and time is left as it is, so an\n"
-     "import that was interrupted goes on where it was; nothing is removed.\n\n"
-     "A table has keys and values as text, in FILE or on standard input. All of it is checked before anything is\n"
-     "changed; a wrong line is named.\n\n"
-     "  --lines        KEY, a tab or a blank, VALUE\n"
-     "  --json         {\"KEY\": \"VALUE\", ...}\n"
-     "  --csv          KEY,VALUE as spreadsheets write it\n" QUIET_HELP,
+     "Copy a local directory, or a table of keys and values, into the store",
+     "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, "
+     "xattrs,\nACLs, symbolic and hard links, special files and holes. Existing files with the same type, size "
+     "and\nmodification time are skipped, so repeating an interrupted import resumes it. Nothing is removed.\n\nA "
+     "table lists keys and values as text, in FILE or on standard input. The whole table is checked before\nanything "
+     "is written, and errors name the line.\n\n  --lines        KEY, a tab or space, VALUE\n  --json         {\"KEY\": "
+     "\"VALUE\", ...}\n  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,
      run_import},
     {"export", "[-q] [KEY] DIR | --lines|--json|--csv [[KEY] -]",
-     "Copy the store, or a directory of it, to this machine, or as a table",
-     "The counterpart of import. DIR is made where it is missing. Who is not root becomes the owner of the "
-     "files.\n\n"
-     "With --lines, --json or --csv the keys and their values go to standard output, as import takes "
-     "them.\n\n" QUIET_HELP,
+     "Copy the store, or one of its directories, to a local directory or a table",
+     "The counterpart of import. DIR is created if it is missing. Owners are preserved only when run as root.\n\nWith "
+     "--lines, --json or --csv, keys and values are written to standard output in a format that import "
+     "reads.\n\n" QUIET_HELP,
      run_export},
     {"dump", "[-q] FILE", "Write the whole store to one file",
-     "FILE is a tar archive (pax, lz4) that tar can read, '-' standard output. It stands under FILE.part until it is\n"
-     "whole. What changes meanwhile is in it as it was at some moment of the dump; each short file is of one "
-     "moment.\n\n" QUIET_HELP,
+     "FILE is a tar archive (pax, lz4) that tar can read; '-' is standard output. The dump is named FILE.part "
+     "until\nit is complete. It is not a point-in-time snapshot: keys that change during the dump appear as they were "
+     "at\nsome moment during it. Each small file is read atomically.\n\n" QUIET_HELP,
      run_dump},
-    {"load", "[-q] [--merge | --check] FILE", "Fill a store from a dump",
-     "All of FILE is checked before anything is changed, unless it is '-', standard input.\n\n"
-     "  --merge    the store need not be empty: files of the dump replace those of the same name\n"
-     "  --check    only check the file; no store is needed\n" QUIET_HELP,
+    {"load", "[-q] [--merge | --check] FILE", "Restore a dump into the store",
+     "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n  --merge        "
+     "allow a store that is not empty; files from the dump replace those of the same name\n  --check        only "
+     "verify the file; needs no store\n" QUIET_HELP,
      run_load},
-    {"check", "[-q] [--repair OUT] FILE|DIR", "See whether a data directory, or a file of it, is sound",
-     "Verifies logs, snapshots and node.conf, and says whether a store would start from them. No store is asked; one\n"
-     "that runs on DIR is to be stopped first. A log that merely ends torn is no damage: a start cuts it.\n\n"
-     "  --repair OUT    write a copy that starts, with all up to the damage; what was given stays as it "
-     "is\n" QUIET_HELP,
+    {"check", "[-q] [--repair OUT] FILE|DIR", "Verify a data directory or one of its files",
+     "Verifies logs, snapshots and node.conf, and reports whether a store could start from them. The command does\nnot "
+     "connect to a store; stop any store that uses DIR first. A torn end of the log is not corruption: the\nnext start "
+     "truncates it.\n\n  --repair OUT   write a usable copy with all data up to the corruption; the original is not "
+     "modified\n" QUIET_HELP,
      run_check},
     {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
-     "Print what changes, as it happens",
-     "PREFIX is a key, or that of a directory with all that is below it; without one everything counts. Each line is\n"
-     "INDEX EVENT KEY, with -> KEY behind it where two are concerned. An EVENT is create, change (of the value), "
-     "attr,\n"
-     "rename, exchange, remove, expire or evict.\n\n"
-     "  -s, --since INDEX     begin with what followed this INDEX, which an earlier line began with\n"
-     "  -c, --count N         end after N lines\n"
-     "  --timeout DURATION    end after this time; exit code 1 if there were no lines, or fewer than N\n"
-     "  --raw                 do not quote keys for a shell, save those with a line end; for `while read`\n"
-     "  --places              behind each batch of lines print `INDEX place`, for --since\n"
-     "  --index               only print the INDEX at which the store stands, for --since\n\n"
-     "Each shard counts by itself: with several, --since takes only the longer texts that --index and --places print.\n"
-     "While the server is away it waits, and goes on where it was. Exit code 5: what followed INDEX is forgotten.\n",
+     "Print changes as they happen",
+     "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\nINDEX "
+     "EVENT KEY, followed by -> KEY if the event involves two keys. EVENT is create, change (of the value),\nattr, "
+     "rename, exchange, remove, expire or evict.\n\n  -s, --since INDEX     start after this INDEX, taken from an "
+     "earlier line\n  -c, --count N         exit after N lines\n  --timeout DURATION    exit after this time; exit "
+     "code 1 if there were no lines, or fewer than N\n  --raw                 do not quote keys for a shell unless "
+     "they contain a newline; for `while read`\n  --places              after each batch of lines, print `INDEX "
+     "place`, for --since\n  --index               only print the store's current INDEX, for --since\n\nEach shard has "
+     "its own indexes. With several shards, --since accepts only the cursors that --index and\n--places print. If the "
+     "connection is lost, the command waits for the server and then resumes. Exit code 5\nmeans that the events after "
+     "INDEX are no longer in the history.\n",
      run_watch},
-    {"info", "[--node] [SECTION]", "Show the server's figures, all or of one section",
-     "Of several shards the counts are totals, and the section shards has a line for each.\n\n"
-     "  --node    only those of the node that -s names\n",
+    {"info", "[--node] [SECTION]", "Show server information and statistics",
+     "Shows all sections, or only SECTION. If the store has several shards, counters are totals, and the "
+     "section\nshards has one line per shard.\n\n  --node    show only the counters of the node that -s names\n",
      run_info},
-    {"clients", "[--all | --kill SESSION]", "Show who is connected, or away for a moment",
-     "LEASES, LOCKS and HELD (files without a name) are what the session has.\n\n"
-     "  --all             at the primaries of all shards, not only at the node that -s names\n"
-     "  --kill SESSION    end it: it loses all that, and its connection\n",
+    {"clients", "[--all | --kill SESSION]", "List client sessions, including temporarily disconnected ones",
+     "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files.\n\n  --all             query "
+     "the primaries of all shards, not only the node that -s names\n  --kill SESSION    end the session: close its "
+     "connection and release all that it holds\n",
      run_clients},
-    {"whoami", "", "Show as which user this connects, and with which rights", NULL, run_whoami},
-    {"passwd", "[-f FILE [-k | -D]] [USER [RIGHT=PREFIX...]]", "Make the hash of a password, or a user's line",
-     "It asks for the password, or reads it from standard input, and needs no store. A RIGHT is read, write or admin:\n"
-     "kv passwd alice read=config write=jobs\n\n"
-     "  -f, --file FILE        put the line into this users file; rights replace those that are there\n"
-     "  -k, --keep-password    change only the user's rights\n"
-     "  -D, --delete           remove the user\n",
+    {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
+    {"passwd", "[-f FILE [-k | -D]] [USER [RIGHT=PREFIX...]]",
+     "Hash a password, or create or change a line of the users file",
+     "Prompts for the password, or reads it from standard input. Needs no store. RIGHT is read, write or admin:\nkv "
+     "passwd alice read=config write=jobs\n\n  -f, --file FILE        write the line to this users file; given "
+     "permissions replace the old ones\n  -k, --keep-password    change only the user's permissions\n  -D, --delete    "
+     "       remove the user\n",
      run_passwd},
-    {"locks", "[KEY]", "Show who has locks on files, and who waits for one",
-     "A LENGTH of 0 means: to the end of the file. PID is the process on the host of the client.\n", run_locks},
-    {"replicas", "", "Show the members of a node's shard, and how far each is",
-     "BEHIND are the records that a replica lacks, BEHIND_MS is since when. IN_SYNC: it has every change that was\n"
-     "acknowledged. COPIED is how much it has of a whole copy, with which a new replica begins.\n\n" ASKS_HELP,
+    {"locks", "[KEY]", "List file locks and their waiters",
+     "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n", run_locks},
+    {"replicas", "", "Show the members of a node's shard and their replication lag",
+     "BEHIND is the number of records that a replica lacks, and BEHIND_MS is its lag in milliseconds. IN_SYNC "
+     "means\nthat it has every acknowledged write. COPIED is the progress of a full sync, with which a new replica "
+     "starts.\n\n" NODE_HELP,
      run_replicas},
-    {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or let it leave its shard",
-     "ADDRESS is HOST:PORT of the primary or of any of its replicas, as the node reaches it. With none the node goes\n"
-     "on by itself, with all that it has.\n\n"
-     "  --force    give up the data that the node has, for those of the other\n"
-     "  --sub      follow that very node, even a replica, and take no part in the shard: to read from\n\n" ASKS_HELP,
+    {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or detach it from its shard",
+     "ADDRESS is the HOST:PORT of the primary or any of its replicas, as reachable from the node. With none, the\nnode "
+     "becomes standalone and keeps its data.\n\n  --force    discard the node's own data\n  --sub      follow exactly "
+     "that node, even a replica, as a read-only copy that is not a member of the shard\n\n" NODE_HELP,
      run_replicaof},
-    {"failover", "[NODE]", "Have the primary hand over to a replica; prints the new primary's address",
-     "Nothing is lost, and clients follow by themselves. NODE is a replica's number or address, as kv replicas shows\n"
-     "them; without it, the replica that is furthest on takes over.\n",
+    {"failover", "[NODE]", "Switch the primary role to a replica and print its address",
+     "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\nkv "
+     "replicas. The default is the most up-to-date replica.\n",
      run_failover},
-    {"forget", "NODE", "Drop a replica whose machine is gone for good",
-     "NODE is its number or address, as kv replicas shows them. One that can still be reached leaves by kv replicaof "
-     "none.\n",
+    {"forget", "NODE", "Remove a permanently lost replica from its shard",
+     "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\nrun "
+     "kv replicaof none against it.\n",
      run_forget},
-    {"promote", "[--force]", "Make a replica the primary after its own primary is gone",
-     "It is refused while the primary answers, and where changes could be lost that were acknowledged.\n\n"
-     "  --force    accept that they are lost\n\n" ASKS_HELP,
+    {"promote", "[--force]", "Promote a replica after its primary has been lost",
+     "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n  --force    accept the loss of "
+     "acknowledged writes\n\n" NODE_HELP,
      run_promote},
-    {"sentinel", "[status|events|check|failover|add|remove|release] [ARGUMENTS]",
-     "Show what the sentinels watch, and give them orders",
-     "  status [NAME]              the shards, their nodes and the sentinels; the default\n"
-     "  events [--follow] [NAME]   what happened, when and why; with -f, --follow also what happens from now on\n"
-     "  check [NAME]               whether the next failure would be survived; exit code 1 if not\n"
-     "  failover [NAME [NODE]]     have the primary hand over to a replica, as kv failover does\n"
-     "  add ADDRESS                take in a sentinel that has been started\n"
-     "  remove ADDRESS             drop a sentinel\n"
-     "  release [--force]          free a shard whose sentinels are gone for good, and make the node that -s names\n"
-     "                             its primary; --force: also where acknowledged changes could be lost\n\n"
-     "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, perhaps with /NAME), or by kv:// one of them, or nodes\n"
-     "that they watch. Without -s and $KV_STORE the default node is asked, and then 127.0.0.1:27400.\n",
+    {"sentinel", "[status|events|check|failover|add|remove|release] [ARGUMENTS]", "Inspect and manage the sentinels",
+     "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n  events [--follow] "
+     "[NAME]   show recent events and their causes; with -f or --follow, wait for more\n  check [NAME]               "
+     "check that the next failure would be survived; exit code 1 if not\n  failover [NAME [NODE]]     switch the "
+     "primary role to a replica, like kv failover\n  add ADDRESS                add a running sentinel\n  remove "
+     "ADDRESS             remove a sentinel\n  release [--force]          detach a shard from permanently lost "
+     "sentinels, and make the node that -s names\n                             its primary; with --force, even if "
+     "acknowledged writes could be lost\n\n-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with "
+     "/NAME), or with kv:// one sentinel or\nthe nodes that they monitor. Without -s and $KV_STORE, kv tries the "
+     "default node and then 127.0.0.1:27400.\n",
      run_sentinel},
     {"cluster", "[status|check|locate|create|add|remove|move|rebalance|cancel|dissolve] [ARGUMENTS]",
-     "Spread a store over several shards, and look after them",
-     "  status                       shards, members, slots, memory, moves and sentinels; the default\n"
-     "  check                        whether each slot has one owner that serves; exit code 1 if not\n"
-     "  locate KEY...                the slot and the shard of a key\n"
-     "  create NODES...              make a cluster of running nodes; only the first shard may have data\n"
-     "  add NODES...                 take in further shards, or replicas for a shard\n"
-     "  remove SHARD                 move a shard's slots to the others, and take it out\n"
-     "  move --to SHARD [SLOTS]...   move slots, such as 7 or 0-99,200\n"
-     "  rebalance                    give each shard an even share of the slots\n"
-     "  cancel [SHARD]               end the move of this shard, or all moves\n"
-     "  dissolve                     make the last shard, or a removed node that is named alone, a store of its own\n\n"
-     "NODES are the members of one shard, the primary first: HOST:PORT,HOST:PORT. A SHARD is named by its number, or "
-     "by\n"
-     "the address of a member. -s names any node of the cluster, or its sentinels. A command that was interrupted is\n"
-     "repeated.\n\n"
-     "  --empty             create, add: give the new shards no slots yet\n"
-     "  --sentinels LIST    create: these running sentinels keep the map, instead of new ones inside the nodes\n"
-     "  --key KEY           move: the slot of this key\n"
-     "  --force             remove: do not wait for open files without a name, nor for a dead shard without slots;\n"
-     "                      add: an empty node takes the place of a shard whose data are lost\n"
-     "  -q, --quiet         print nothing but errors\n",
+     "Create and manage a cluster of several shards",
+     "  status                       show shards, members, slots, memory, migrations and sentinels (the default)\n  "
+     "check                        check that each slot has one serving owner; exit code 1 if not\n  locate KEY...     "
+     "           show the slot and the shard of each key\n  create NODES...              create a cluster from running "
+     "nodes; only the first shard may have data\n  add NODES...                 add shards, or add replicas to a "
+     "shard\n  remove SHARD                 move a shard's slots to the other shards, and remove it\n  move --to SHARD "
+     "[SLOTS]...   move slots, such as 7 or 0-99,200\n  rebalance                    give each shard an equal share of "
+     "the slots\n  cancel [SHARD]               cancel this shard's slot migration, or all migrations\n  dissolve      "
+     "               turn the last shard into a standalone store; or a removed node, if -s names\n                     "
+     "          only that node\n\nNODES lists the members of one shard, the primary first: HOST:PORT,HOST:PORT. SHARD "
+     "is a shard number or the\naddress of a member. -s names any node of the cluster, or its sentinels. To resume an "
+     "interrupted command,\nrun it again.\n\n  --empty             create, add: give the new shards no slots yet\n  "
+     "--sentinels LIST    create: store the slot map on these running sentinels, not on new ones in the nodes\n  --key "
+     "KEY           move: select the slot of this key\n  --force             remove: do not wait for open unlinked "
+     "files, or for a dead shard without slots;\n                      add: replace a shard that has lost its data "
+     "with an empty node\n  -q, --quiet         print only errors\n",
      run_cluster},
-    {"sync", "", "Wait until all that was changed is on the server's disk", NULL, run_sync},
-    {"snapshot", "[-w] [--all]", "Have the server write a snapshot of all it holds",
-     "It prints the index of the last change that the snapshot holds, and returns while it is being written.\n\n"
-     "  -w, --wait    return when it is on disk; on a terminal with a progress bar\n"
-     "  --all         at the primaries of all shards, not only at the node that -s names\n",
+    {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},
+    {"snapshot", "[-w] [--all]", "Make the server write a snapshot",
+     "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n "
+     " -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n  --all         snapshot "
+     "the primaries of all shards, not only the node that -s names\n",
      run_snapshot},
-    {"ping", "[-c COUNT] [-i DURATION]", "See whether the server answers",
-     "  -c, --count COUNT          so many times, and print how long each took\n"
-     "  -i, --interval DURATION    between two of them (1s)\n",
+    {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server answers",
+     "  -c, --count COUNT          send COUNT pings and print their round-trip times\n  -i, --interval DURATION    "
+     "time between pings (default 1s)\n",
      run_ping},
     {"bench",
      "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
-     "Measure how much the server can take",
-     "  -t TESTS        of set, get, incr, append, mset, ls, ping; separated by commas (set,get)\n"
-     "  -c CLIENTS      connections (50)\n"
-     "  -P PIPELINE     requests that are sent together on each (1)\n"
-     "  -d BYTES        length of a value (64)\n"
-     "  -n REQUESTS     in all, for each test (100000)\n"
-     "  -r KEYSPACE     use so many keys, in random order, rather than one\n"
-     "  -k PREFIX       of every key\n"
-     "  -q, --quiet     one line for each test\n"
-     "  --seed N        of the random order (1)\n\n"
-     "The keys that it writes stay. The server is named by -s, before the command.\n",
+     "Measure the server's throughput and latency",
+     "  -t TESTS        comma-separated list of set, get, incr, append, mset, ls, ping (default set,get)\n  -c CLIENTS "
+     "     number of connections (default 50)\n  -P PIPELINE     requests sent together on each connection (default "
+     "1)\n  -d BYTES        size of a value (default 64)\n  -n REQUESTS     total requests per test (default 100000)\n "
+     " -r KEYSPACE     use this many keys in random order, instead of a single key\n  -k PREFIX       prefix for all "
+     "keys\n  -q, --quiet     print one line per test\n  --seed N        seed for the random order (default 1)\n\nThe "
+     "keys that the tests write are not removed. Name the server with -s, before the command.\n",
      run_bench},
-    {"help", "[COMMAND]", "Show what there is, or how a command is used", NULL, run_help},
+    {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help},
 };
 
 enum { COMMANDS = sizeof commands / sizeof commands[0] };
