@@ -11,7 +11,7 @@
 
 #include "kvcore/client/channel.h"
 #include "kvcore/client/link/peers.h"
-#include "kvcore/client/watch/watchers.h"
+#include "kvcore/client/watch/watch_mux.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/topology/member_address.h"
 

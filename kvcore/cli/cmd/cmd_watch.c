@@ -10,7 +10,7 @@
 #include "kvcore/cli/common/args.h"
 #include "kvcore/cli/common/output.h"
 #include "kvcore/client/watch/events.h"
-#include "kvcore/client/watch/watch_place.h"
+#include "kvcore/client/watch/watch_cursor.h"
 #include "kvcore/os/signal_state.h"
 
 #include <inttypes.h>

@@ -8,7 +8,7 @@
 #include <stdio.h>
 
 /* One row of the answer. The last row has only `index`, `history` and, from several shards, `cursor`: the position from
- * which the next request continues. A shard that is asked with the option `map` also tells marks (watch_place.h). */
+ * which the next request continues. A shard that is asked with the option `map` also tells marks (watch_cursor.h). */
 struct event {
     uint64_t index;
     uint64_t history;

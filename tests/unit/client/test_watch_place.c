@@ -1,5 +1,5 @@
 /* A watcher's place against a naive cluster: each shard is a list of all its rows, and each key counts its changes. */
-#include "kvcore/client/watch/watch_place.h"
+#include "kvcore/client/watch/watch_cursor.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/watch/events.h"

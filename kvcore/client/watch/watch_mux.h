@@ -1,7 +1,7 @@
 /* The operation `watch` over all shards of a cluster, or over the nodes of a hash ring.
  *
  * A caller's request becomes one request at each shard, and is answered as soon as one of them has something that may
- * be told (watch_place.h). The last row has the place as `cursor`. A later request names its place by, in this order:
+ * be told (watch_cursor.h). The last row has the place as `cursor`. A later request names its place by, in this order:
  *
  *   cursor           works at any client, in any process
  *   since, history   as the last row had them, while this client remembers them (recent_cursors.h)
@@ -13,8 +13,8 @@
  *
  * A request that names a place has no deadline: while a shard is down, the others go on telling their events.
  */
-#ifndef KV_CLIENT_WATCH_WATCHERS_H
-#define KV_CLIENT_WATCH_WATCHERS_H
+#ifndef KV_CLIENT_WATCH_WATCH_MUX_H
+#define KV_CLIENT_WATCH_WATCH_MUX_H
 
 #include "kvcore/client/route/router.h"
 

@@ -8,12 +8,12 @@
  * All work is done when the watcher's timer fires. So no callback fires inside a submit, and the answers that arrive in
  * one turn of the loop leave together.
  */
-#include "kvcore/client/watch/watchers.h"
+#include "kvcore/client/watch/watch_mux.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/watch/recent_cursors.h"
-#include "kvcore/client/watch/watch_place.h"
+#include "kvcore/client/watch/watch_cursor.h"
 #include "kvcore/rpc/reply_copy.h"
 
 #include <inttypes.h>

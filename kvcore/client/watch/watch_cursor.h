@@ -18,8 +18,8 @@
  * A CURSOR is a place as text, with hexadecimal numbers: CLUSTER.BEGAN, then for each part
  * -SHARD.MOVE.NAMED.EMPTIED, followed by .HISTORY.INDEX if the shard has answered.
  */
-#ifndef KV_CLIENT_WATCH_WATCH_PLACE_H
-#define KV_CLIENT_WATCH_WATCH_PLACE_H
+#ifndef KV_CLIENT_WATCH_WATCH_CURSOR_H
+#define KV_CLIENT_WATCH_WATCH_CURSOR_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"

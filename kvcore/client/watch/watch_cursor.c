@@ -1,4 +1,4 @@
-#include "kvcore/client/watch/watch_place.h"
+#include "kvcore/client/watch/watch_cursor.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
