@@ -89,7 +89,7 @@ static void add_line(struct control_watch *watch, const struct event *event)
 
 static void add_gone_line(struct control_watch *watch)
 {
-    struct event event = {.index = watch->request.offset, .what = bytes_of("gone"), .key = watch_key(watch)};
+    struct event event = {.index = watch->request.offset, .kind = bytes_of("gone"), .key = watch_key(watch)};
     add_line(watch, &event);
 }
 
@@ -135,8 +135,8 @@ static bool append_events(struct control_watch *watch, const struct kv_reply *re
         return reply->error == -ERANGE;
     }
     while (events_next(reply, &at, &event)) {
-        if (!event.what.data) {
-            event_go_on(&watch->request, &event, &watch->cursor);
+        if (!event.kind.data) {
+            event_continue(&watch->request, &event, &watch->cursor);
             continue;
         }
         watch->request.offset = event.index;

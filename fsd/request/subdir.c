@@ -40,11 +40,11 @@ bool subdir_translate_event(struct bytes subdir, struct event *event)
     bool has_key = strip_prefix(subdir, &event->key), has_to = strip_prefix(subdir, &event->to);
     if (!event->to.data || (has_key && has_to))
         return has_key;
-    bool exchanged = bytes_equal(event->what, bytes_of("exchange"));
+    bool exchanged = bytes_equal(event->kind, bytes_of("exchange"));
     if (has_to)
         event->key = event->to;
     if (has_key || has_to)
-        event->what = bytes_of(has_to || exchanged ? "create" : "remove");
+        event->kind = bytes_of(has_to || exchanged ? "create" : "remove");
     event->to = (struct bytes){0};
     return has_key || has_to;
 }

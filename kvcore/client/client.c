@@ -232,13 +232,13 @@ int client_route(struct client *client)
     int rc = router_new(&members_router_ops, client, &router_options, &client->router);
     if (rc < 0)
         return rc;
-    client->watchers = watchers_new(client->loop, client->router);
+    client->watchers = watch_mux_new(client->loop, client->router);
     if (!client->watchers) {
         router_free(client->router);
         client->router = NULL;
         return -ENOMEM;
     }
-    router_set_watch_backend(client->router, watchers_backend(client->watchers));
+    router_set_watch_backend(client->router, watch_mux_backend(client->watchers));
     router_set_root(client->router, client->root);
     return 0;
 }
@@ -339,7 +339,7 @@ void client_free(struct client *client, void (*on_closed)(void *user), void *use
     client->on_closed_user = user;
     if (client->router) {
         router_stop(client->router, -ECANCELED);
-        watchers_free(client->watchers, on_watchers_closed, client);
+        watch_mux_free(client->watchers, on_watchers_closed, client);
     }
     TAILQ_FOREACH(member, &client->members, list)
         member_close(member);

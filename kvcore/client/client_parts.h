@@ -43,18 +43,18 @@ struct client {
     char *name;
     struct address address;
     TAILQ_HEAD(, member) members;
-    struct member *seed;       /* the channel to the given address; NULL: there is none, or none any more */
-    struct router *router;     /* NULL: the client is direct */
-    struct watchers *watchers; /* the router's; NULL: there is none, or they are closed */
-    uv_timer_t timer;          /* the router's */
-    uint64_t root;             /* see subtree_root.h; 0: the store's */
-    uint64_t session;          /* the key of its sessions in a cluster; 0: none yet */
-    bool in_cluster;           /* see client_in_cluster */
-    bool by_proxy;             /* the channels are tunnels */
-    bool has_locked;           /* it has asked for a lock, which a cluster may move to any shard */
-    uint32_t left_out;         /* see ring.h */
-    struct member *restarted;  /* during on_restart: whose node it is */
-    int64_t until_ms;          /* when the first trusted lease ends; 0: none is trusted */
+    struct member *seed;        /* the channel to the given address; NULL: there is none, or none any more */
+    struct router *router;      /* NULL: the client is direct */
+    struct watch_mux *watchers; /* the router's; NULL: there is none, or they are closed */
+    uv_timer_t timer;           /* the router's */
+    uint64_t root;              /* see subtree_root.h; 0: the store's */
+    uint64_t session;           /* the key of its sessions in a cluster; 0: none yet */
+    bool in_cluster;            /* see client_in_cluster */
+    bool by_proxy;              /* the channels are tunnels */
+    bool has_locked;            /* it has asked for a lock, which a cluster may move to any shard */
+    uint32_t left_out;          /* see ring.h */
+    struct member *restarted;   /* during on_restart: whose node it is */
+    int64_t until_ms;           /* when the first trusted lease ends; 0: none is trusted */
     /* While the client is direct: the last recall and the last question, if they have no answer yet; else 0. */
     uint64_t open_ticket, open_question;
     struct map_search map_search;

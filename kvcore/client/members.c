@@ -421,7 +421,7 @@ static void on_map(void *user, bool moved)
         describe(client, entry, text, sizeof text);
         channel_describe(member->channel, text, entry->number, bytes_of(entry->addresses));
     }
-    watchers_see_map(client->watchers);
+    watch_mux_on_map(client->watchers);
     if (moved && client->until_ms)
         recall_root(client);
     if (client->options.on_map)

@@ -27,6 +27,6 @@ place = next_event(first, before)
 assert first.call("watch", before)[-1]["index"] == place["index"]
 
 second.refused("ERANGE", "read the keys anew", "watch", {"since": place["index"], "history": place["history"]})
-second.refused("EINVAL", "no cursor", "watch", {"cursor": "nonsense"})
+second.refused("EINVAL", "invalid cursor", "watch", {"cursor": "nonsense"})
 for proxy in (second, first, second):
     place = next_event(proxy, {"cursor": place["cursor"]})

@@ -37,7 +37,7 @@ static void print_json(const struct event *event)
     json_t *object = json_object();
     json_object_set_new(object, "index", json_integer((json_int_t)event->index));
     json_object_set_new(object, "time_ns", json_integer((json_int_t)event->time_ns));
-    json_object_set_new(object, "event", output_json_bytes(event->what));
+    json_object_set_new(object, "event", output_json_bytes(event->kind));
     json_object_set_new(object, "key", output_json_bytes(event->key));
     if (event->to.data)
         json_object_set_new(object, "to", output_json_bytes(event->to));
@@ -70,9 +70,9 @@ static bool print_page(struct watch_command *watch, const struct kv_reply *reply
 {
     struct event event;
     bool enough = false;
-    for (size_t at = 0; events_next(reply, &at, &event) && !(enough && event.what.data);) {
-        if (!event.what.data) {
-            event_go_on(&watch->request, &event, &watch->cursor);
+    for (size_t at = 0; events_next(reply, &at, &event) && !(enough && event.kind.data);) {
+        if (!event.kind.data) {
+            event_continue(&watch->request, &event, &watch->cursor);
             if (watch->prints_cursors)
                 print_cursor(watch, &event);
             continue;
@@ -175,10 +175,10 @@ static int print_index(struct watch_command *watch)
 /* Parses the argument of --since, which is an index or a cursor. */
 static void parse_since(const struct args *args, const char *text, struct kv_request *request)
 {
-    struct watch_place cursor = {0};
+    struct watch_cursor cursor = {0};
     request->after = bytes_of(text);
-    request->options = watch_place_decode(&cursor, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
-    watch_place_close(&cursor);
+    request->options = watch_cursor_decode(&cursor, request->after) == 0 ? KV_OPT_CURSOR : KV_OPT_SINCE;
+    watch_cursor_close(&cursor);
     if (request->options == KV_OPT_SINCE)
         request->offset = (uint64_t)args_integer(args, "--since", text, 0, INT64_MAX);
 }

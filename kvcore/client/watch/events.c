@@ -18,7 +18,7 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
         else if (strcmp(field->name, "time_ns") == 0)
             ret_event->time_ns = field->number;
         else if (strcmp(field->name, "event") == 0)
-            ret_event->what = field->text;
+            ret_event->kind = field->text;
         else if (strcmp(field->name, "key") == 0)
             ret_event->key = field->text;
         else if (strcmp(field->name, "to") == 0)
@@ -28,7 +28,7 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
         else if (strcmp(field->name, "cursor") == 0)
             ret_event->cursor = field->text;
         else if (strcmp(field->name, "move") == 0)
-            ret_event->move = field->number;
+            ret_event->migration = field->number;
         else if (strcmp(field->name, "source") == 0)
             ret_event->from_shard = (uint32_t)field->number;
         else if (strcmp(field->name, "target") == 0)
@@ -39,11 +39,11 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
     return true;
 }
 
-void event_go_on(struct kv_request *request, const struct event *last, struct buf *cursor)
+void event_continue(struct kv_request *request, const struct event *last, struct buf *cursor)
 {
     cursor->len = 0;
     request->options &= ~(uint64_t)KV_OPT_CURSOR;
-    /* Without memory for the cursor, `history` leads to the client's recent cursors. */
+    /* If memory runs out, the client still finds the cursor by `history` (recent_cursors.h). */
     if (last->cursor.len && buf_append(cursor, last->cursor.data, last->cursor.len) == 0)
         request->options |= KV_OPT_CURSOR;
     request->after = buf_bytes(cursor);
@@ -52,9 +52,9 @@ void event_go_on(struct kv_request *request, const struct event *last, struct bu
     request->if_version = last->history;
 }
 
-/* Would a shell loop over `read -r index event key` read another key? A newline splits the line, `read` strips blanks
- * at both ends, and a key that looks quoted would be unquoted. */
-static bool breaks_line(struct bytes key, bool one_of_two)
+/* Returns whether a shell loop with `read -r index event key` would misread the key: a newline splits the line, `read`
+ * strips leading and trailing whitespace, and a key that looks quoted would be unquoted. */
+static bool is_ambiguous(struct bytes key, bool one_of_two)
 {
     return memchr(key.data, '\n', key.len) || strchr(" \t", key.data[0]) || strchr(" \t", key.data[key.len - 1]) ||
            (key.len >= 2 && memcmp(key.data, "$'", 2) == 0) || (one_of_two && memmem(key.data, key.len, " -> ", 4));
@@ -64,7 +64,7 @@ static void print_key(FILE *out, struct bytes key, bool raw, bool one_of_two)
 {
     if (key.len == 0)
         fputc('/', out);
-    else if (raw && breaks_line(key, one_of_two))
+    else if (raw && is_ambiguous(key, one_of_two))
         quote_escaped(out, key);
     else if (raw)
         fwrite(key.data, 1, key.len, out);
@@ -76,7 +76,7 @@ static void print_key(FILE *out, struct bytes key, bool raw, bool one_of_two)
 
 void event_print(FILE *out, const struct event *event, bool raw)
 {
-    fprintf(out, "%" PRIu64 " %.*s ", event->index, (int)event->what.len, event->what.data);
+    fprintf(out, "%" PRIu64 " %.*s ", event->index, (int)event->kind.len, event->kind.data);
     print_key(out, event->key, raw, event->to.data);
     if (event->to.data) {
         fputs(" -> ", out);

@@ -1,7 +1,8 @@
-/* The cursors that watchers of several shards were given lately, for callers who hand back only `history`. Pure.
+/* A bounded cache of recently issued multi-shard watch cursors, for callers that resume with only `since` and
+ * `history`. Pure.
  *
- * Such a `history` is a hash of the cursor. A cursor that has been handed back is kept only for a caller who repeats
- * its request. These have a bound of their own, so a busy watcher does not push out the place of a slow one.
+ * Such a `history` is a hash of the cursor. Once a cursor has been used, it is needed only if the caller repeats its
+ * request. Used cursors have their own list and limit, so that a busy watcher does not evict the cursor of a slow one.
  */
 #ifndef KV_CLIENT_WATCH_RECENT_CURSORS_H
 #define KV_CLIENT_WATCH_RECENT_CURSORS_H
@@ -10,28 +11,29 @@
 
 #include <sys/queue.h>
 
-enum { RECENT_CURSORS_BYTES = 1 << 20 }; /* of each of the two lists */
+enum { RECENT_CURSORS_BYTES = 1 << 20 }; /* limit of each of the two lists */
 
 struct recent_cursor;
 
 struct recent_list {
-    TAILQ_HEAD(recent_head, recent_cursor) cursors; /* the newest first */
+    TAILQ_HEAD(recent_head, recent_cursor) cursors; /* newest first */
     size_t bytes;
 };
 
 struct recent_cursors {
-    struct recent_list given, used;
+    struct recent_list issued, used;
 };
 
 void recent_cursors_init(struct recent_cursors *recent);
 void recent_cursors_close(struct recent_cursors *recent);
 
-/* The number that stands for a cursor; it fits a double. */
-uint64_t recent_cursors_name(struct bytes cursor);
+/* Returns the hash that identifies a cursor. It has 53 bits, so a double can hold it. */
+uint64_t recent_cursors_hash(struct bytes cursor);
 
-/* Keeps a copy, and forgets the oldest ones beyond the bound. Without memory it keeps nothing. */
+/* Stores a copy of the cursor, evicting the oldest ones above the limit. Stores nothing if memory runs out. */
 void recent_cursors_add(struct recent_cursors *recent, struct bytes cursor);
-/* The cursor of this name, borrowed until the next call; data is NULL if it is not known. */
-struct bytes recent_cursors_use(struct recent_cursors *recent, uint64_t name);
+/* Returns the cursor with this hash, borrowed until the next call, and marks it as used. The result's `data` is NULL if
+ * the hash is unknown. */
+struct bytes recent_cursors_use(struct recent_cursors *recent, uint64_t hash);
 
 #endif

@@ -10,61 +10,61 @@
 
 /* --- parts ------------------------------------------------------------------------------------------------------ */
 
-static struct watch_part *part_of(const struct watch_place *place, uint32_t shard)
+static struct cursor_part *part_of(const struct watch_cursor *cursor, uint32_t shard)
 {
-    for (size_t i = 0; i < place->count; i++)
-        if (place->parts[i].shard == shard)
-            return &place->parts[i];
+    for (size_t i = 0; i < cursor->count; i++)
+        if (cursor->parts[i].shard == shard)
+            return &cursor->parts[i];
     return NULL;
 }
 
-static int part_add(struct watch_place *place, struct watch_part part)
+static int part_add(struct watch_cursor *cursor, struct cursor_part part)
 {
-    if (place->count == PLACE_PARTS_MAX)
+    if (cursor->count == CURSOR_PARTS_MAX)
         return -ERANGE;
-    struct watch_part *parts = reallocarray(place->parts, place->count + 1, sizeof *parts);
+    struct cursor_part *parts = reallocarray(cursor->parts, cursor->count + 1, sizeof *parts);
     if (!parts)
         return -ENOMEM;
-    place->parts = parts;
-    parts[place->count++] = part;
+    cursor->parts = parts;
+    parts[cursor->count++] = part;
     return 0;
 }
 
-/* A shard without slots has no events until a later mark names it. */
-static bool rests(const struct watch_part *part) { return part->emptied && part->named <= part->emptied; }
+/* A shard without slots has no events until a later marker mentions it. */
+static bool is_idle(const struct cursor_part *part) { return part->emptied && part->mentioned <= part->emptied; }
 
-/* What is left of a wrong guess: a shard that no mark has named yet. Move 1 does not exist, since the first version of
- * a map has no moves. */
-static struct watch_part ruled_out(uint32_t shard) { return (struct watch_part){.shard = shard, .emptied = 1}; }
+/* Returns the idle part that replaces a wrong guess. Migration 1 does not exist, because the first version of a map has
+ * no migrations. */
+static struct cursor_part ruled_out(uint32_t shard) { return (struct cursor_part){.shard = shard, .emptied = 1}; }
 
-void watch_place_close(struct watch_place *place)
+void watch_cursor_close(struct watch_cursor *cursor)
 {
-    free(place->parts);
-    *place = (struct watch_place){0};
+    free(cursor->parts);
+    *cursor = (struct watch_cursor){0};
 }
 
-bool watch_place_is_settled(const struct watch_place *place)
+bool watch_cursor_is_resolved(const struct watch_cursor *cursor)
 {
-    for (size_t i = 0; i < place->count; i++)
-        if (place->parts[i].stage == PLACE_STARTING || place->parts[i].stage == PLACE_GUESSED)
+    for (size_t i = 0; i < cursor->count; i++)
+        if (cursor->parts[i].stage == CURSOR_STARTING || cursor->parts[i].stage == CURSOR_GUESSED)
             return false;
     return true;
 }
 
-const struct watch_part *watch_place_sole_part(const struct watch_place *place)
+const struct cursor_part *watch_cursor_sole_part(const struct watch_cursor *cursor)
 {
-    const struct watch_part *sole = NULL;
-    for (size_t i = 0; i < place->count; i++) {
-        if (rests(&place->parts[i]))
+    const struct cursor_part *sole = NULL;
+    for (size_t i = 0; i < cursor->count; i++) {
+        if (is_idle(&cursor->parts[i]))
             continue;
         if (sole)
             return NULL;
-        sole = &place->parts[i];
+        sole = &cursor->parts[i];
     }
-    return sole && sole->stage == PLACE_KNOWN && sole->named <= sole->move ? sole : NULL;
+    return sole && sole->stage == CURSOR_KNOWN && sole->mentioned <= sole->passed ? sole : NULL;
 }
 
-/* --- beginning -------------------------------------------------------------------------------------------------- */
+/* --- starting --- */
 
 struct shard_set {
     uint64_t words[SHARD_NUMBER_MAX / 64 + 1];
@@ -94,132 +94,135 @@ static void find_concerned(const struct slot_map *map, const struct kv_request *
         find_owners(map, concerned);
 }
 
-/* Independent nodes leave no marks, so a place holds only while each slot has the same node. */
-static uint64_t ring_name(const struct slot_map *map) { return XXH3_64bits(map->owners, sizeof map->owners) >> 32; }
+/* Independent nodes write no markers, so a cursor is valid only while the slot assignment is unchanged. */
+static uint64_t ring_hash(const struct slot_map *map) { return XXH3_64bits(map->owners, sizeof map->owners) >> 32; }
 
-bool watch_place_fits(const struct watch_place *place, const struct slot_map *map)
+bool watch_cursor_matches_map(const struct watch_cursor *cursor, const struct slot_map *map)
 {
-    return place->cluster == map->cluster && (map->cluster || place->began == ring_name(map));
+    return cursor->cluster == map->cluster && (map->cluster || cursor->start_version == ring_hash(map));
 }
 
-int watch_place_begin(struct watch_place *place, const struct slot_map *map, const struct kv_request *request)
+int watch_cursor_begin(struct watch_cursor *cursor, const struct slot_map *map, const struct kv_request *request)
 {
     struct shard_set owners = {0}, concerned = {0};
     find_owners(map, &owners);
     find_concerned(map, request, &concerned);
-    watch_place_close(place);
-    *place = (struct watch_place){.cluster = map->cluster, .began = map->cluster ? map->version : ring_name(map)};
+    watch_cursor_close(cursor);
+    *cursor =
+        (struct watch_cursor){.cluster = map->cluster, .start_version = map->cluster ? map->version : ring_hash(map)};
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++) {
         uint32_t shard = map->shards[i].number;
-        const struct map_migration *move = slot_map_migration_of(map, shard);
-        struct watch_part part = {.shard = shard,
-                                  .stage = shard_set_has(&concerned, shard) ? PLACE_STARTING : PLACE_UNREAD,
-                                  .move = move ? move->number - 1 : map->version};
+        const struct map_migration *migration = slot_map_migration_of(map, shard);
+        struct cursor_part part = {.shard = shard,
+                                   .stage = shard_set_has(&concerned, shard) ? CURSOR_STARTING : CURSOR_UNREAD,
+                                   .passed = migration ? migration->number - 1 : map->version};
         if (shard_set_has(map->cluster ? &owners : &concerned, shard))
-            rc = part_add(place, part);
+            rc = part_add(cursor, part);
     }
     return rc;
 }
 
-int watch_place_guess(struct watch_place *place, const struct slot_map *map, const struct kv_request *request)
+int watch_cursor_guess(struct watch_cursor *cursor, const struct slot_map *map, const struct kv_request *request)
 {
     struct shard_set owners = {0};
     bool has_history = request->options & KV_OPT_HISTORY;
     find_owners(map, &owners);
-    watch_place_close(place);
-    *place = (struct watch_place){.cluster = map->cluster, .began = map->cluster ? 0 : ring_name(map)};
+    watch_cursor_close(cursor);
+    *cursor = (struct watch_cursor){.cluster = map->cluster, .start_version = map->cluster ? 0 : ring_hash(map)};
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < map->shard_count; i++)
         if (has_history || shard_set_has(&owners, map->shards[i].number))
-            rc = part_add(place, (struct watch_part){.shard = map->shards[i].number,
-                                                     .stage = PLACE_GUESSED,
-                                                     .has_history = has_history,
-                                                     .history = request->if_version,
-                                                     .index = request->offset});
-    return rc == 0 && !has_history && place->count > 1 ? -ERANGE : rc;
+            rc = part_add(cursor, (struct cursor_part){.shard = map->shards[i].number,
+                                                       .stage = CURSOR_GUESSED,
+                                                       .has_history = has_history,
+                                                       .history = request->if_version,
+                                                       .index = request->offset});
+    return rc == 0 && !has_history && cursor->count > 1 ? -ERANGE : rc;
 }
 
-/* --- asking ----------------------------------------------------------------------------------------------------- */
+/* --- requests --- */
 
-bool watch_place_ask(const struct watch_place *place, size_t number, struct kv_request *request)
+bool watch_cursor_prepare_request(const struct watch_cursor *cursor, size_t number, struct kv_request *request)
 {
-    const struct watch_part *part = &place->parts[number];
-    if (rests(part) || (part->stage == PLACE_UNREAD && !place->cluster))
+    const struct cursor_part *part = &cursor->parts[number];
+    if (is_idle(part) || (part->stage == CURSOR_UNREAD && !cursor->cluster))
         return false;
     request->options &= KV_OPT_LIMIT;
-    request->options |= (place->cluster ? KV_OPT_MAP : 0) | (part->stage == PLACE_STARTING ? 0 : KV_OPT_SINCE) |
+    request->options |= (cursor->cluster ? KV_OPT_MAP : 0) | (part->stage == CURSOR_STARTING ? 0 : KV_OPT_SINCE) |
                         (part->has_history ? KV_OPT_HISTORY : 0);
-    request->map_version = place->began;
+    request->map_version = cursor->start_version;
     request->offset = part->index;
     request->if_version = part->history;
     return true;
 }
 
-bool watch_place_rule_out(struct watch_place *place, size_t number)
+bool watch_cursor_rule_out(struct watch_cursor *cursor, size_t number)
 {
-    if (place->parts[number].stage != PLACE_GUESSED)
+    if (cursor->parts[number].stage != CURSOR_GUESSED)
         return false;
-    place->parts[number] = ruled_out(place->parts[number].shard);
-    return !watch_place_is_settled(place);
+    cursor->parts[number] = ruled_out(cursor->parts[number].shard);
+    return !watch_cursor_is_resolved(cursor);
 }
 
-/* --- answers ---------------------------------------------------------------------------------------------------- */
+/* --- replies --- */
 
-/* One guess was right, so the others are wrong. */
-static void settle_guess(struct watch_place *place, size_t right)
+/* The guess for the part `right` was correct, which rules out the others. */
+static void resolve_guess(struct watch_cursor *cursor, size_t right)
 {
-    for (size_t i = 0; i < place->count; i++)
-        if (i != right && place->parts[i].stage == PLACE_GUESSED)
-            place->parts[i] = ruled_out(place->parts[i].shard);
-    place->parts[right].stage = PLACE_KNOWN;
+    for (size_t i = 0; i < cursor->count; i++)
+        if (i != right && cursor->parts[i].stage == CURSOR_GUESSED)
+            cursor->parts[i] = ruled_out(cursor->parts[i].shard);
+    cursor->parts[right].stage = CURSOR_KNOWN;
 }
 
-/* A mark has named this shard, so it is asked until it has shown that mark. */
-static int name_shard(struct watch_place *place, uint32_t shard, uint64_t move)
+/* Records that a marker mentions this shard, so that the shard is queried until it returns that marker. */
+static int mention_shard(struct watch_cursor *cursor, uint32_t shard, uint64_t migration)
 {
-    struct watch_part *part = part_of(place, shard);
+    struct cursor_part *part = part_of(cursor, shard);
     if (!part)
-        return part_add(place, (struct watch_part){.shard = shard, .named = move});
-    if (part->named < move)
-        part->named = move;
+        return part_add(cursor, (struct cursor_part){.shard = shard, .mentioned = migration});
+    if (part->mentioned < migration)
+        part->mentioned = migration;
     return 0;
 }
 
-/* Has the watcher all that the source has told before this move? A source that the place has never asked had no slots
- * in the map `began`. */
-static bool follows_source(const struct watch_place *place, const struct event *mark)
+/* Returns whether the cursor has passed all of the source's events before this migration. A source that the cursor has
+ * never read owned no slots at start_version. */
+static bool has_passed_source(const struct watch_cursor *cursor, const struct event *marker)
 {
-    const struct watch_part *source = part_of(place, mark->from_shard);
-    if (source && source->move >= mark->move)
+    const struct cursor_part *source = part_of(cursor, marker->from_shard);
+    if (source && source->passed >= marker->migration)
         return true;
-    return mark->move <= place->began && (!source || (source->stage == PLACE_UNREAD && !source->move));
+    return marker->migration <= cursor->start_version &&
+           (!source || (source->stage == CURSOR_UNREAD && !source->passed));
 }
 
-/* 0: the mark is passed; 1: it has to wait; or an error. */
-static int pass_mark(struct watch_place *place, size_t number, const struct event *mark)
+/* Returns 0 if the marker was passed, 1 if it must wait for the source, or an error. */
+static int pass_marker(struct watch_cursor *cursor, size_t number, const struct event *marker)
 {
-    bool gains = mark->to_shard == place->parts[number].shard;
-    /* A watcher that knows a single shard has read all others to their ends, until that shard gives slots away. */
-    if (!place->began && !gains)
-        place->began = mark->move - 1;
-    if (gains && place->began && !follows_source(place, mark)) {
-        int rc = name_shard(place, mark->from_shard, mark->move);
+    bool gains = marker->to_shard == cursor->parts[number].shard;
+    /* A cursor that started at a single shard has missed nothing at the other shards until that shard gives slots
+     * away. */
+    if (!cursor->start_version && !gains)
+        cursor->start_version = marker->migration - 1;
+    if (gains && cursor->start_version && !has_passed_source(cursor, marker)) {
+        int rc = mention_shard(cursor, marker->from_shard, marker->migration);
         return rc < 0 ? rc : 1;
     }
-    int rc = name_shard(place, mark->to_shard, mark->move);
-    struct watch_part *part = &place->parts[number];
-    if (part->move < mark->move)
-        part->move = mark->move;
-    if (mark->emptied)
-        part->emptied = mark->move;
+    int rc = mention_shard(cursor, marker->to_shard, marker->migration);
+    struct cursor_part *part = &cursor->parts[number];
+    if (part->passed < marker->migration)
+        part->passed = marker->migration;
+    if (marker->emptied)
+        part->emptied = marker->migration;
     return rc;
 }
 
-static bool is_valid_mark(const struct event *mark)
+static bool is_valid_marker(const struct event *marker)
 {
-    return mark->move > 1 && mark->from_shard && mark->from_shard <= SHARD_NUMBER_MAX && mark->to_shard &&
-           mark->to_shard <= SHARD_NUMBER_MAX;
+    return marker->migration > 1 && marker->from_shard && marker->from_shard <= SHARD_NUMBER_MAX && marker->to_shard &&
+           marker->to_shard <= SHARD_NUMBER_MAX;
 }
 
 static bool last_row(const struct kv_reply *reply, struct event *ret_last)
@@ -227,27 +230,27 @@ static bool last_row(const struct kv_reply *reply, struct event *ret_last)
     size_t at = reply->count;
     while (at > 0 && !reply->fields[--at].begins)
         continue;
-    return events_next(reply, &at, ret_last) && !ret_last->what.data && !ret_last->move;
+    return events_next(reply, &at, ret_last) && !ret_last->kind.data && !ret_last->migration;
 }
 
-int watch_place_take(struct watch_place *place, size_t number, const struct kv_reply *reply, size_t *at,
-                     bool tells_root, struct buf *rows)
+int watch_cursor_consume(struct watch_cursor *cursor, size_t number, const struct kv_reply *reply, size_t *at,
+                         bool includes_root, struct buf *rows)
 {
     struct event row, last;
     if (!last_row(reply, &last))
         return -EPROTO;
-    if (place->parts[number].stage == PLACE_GUESSED)
-        settle_guess(place, number);
+    if (cursor->parts[number].stage == CURSOR_GUESSED)
+        resolve_guess(cursor, number);
     for (size_t next = *at; events_next(reply, &next, &row); *at = next) {
         int rc = 0;
-        if (row.move)
-            rc = is_valid_mark(&row) ? pass_mark(place, number, &row) : -EPROTO;
-        else if (row.what.data && (row.key.len || tells_root))
+        if (row.migration)
+            rc = is_valid_marker(&row) ? pass_marker(cursor, number, &row) : -EPROTO;
+        else if (row.kind.data && (row.key.len || includes_root))
             rc = buf_append(rows, &reply->fields[*at], (next - *at) * sizeof *reply->fields);
         if (rc != 0)
             return rc;
-        struct watch_part *part = &place->parts[number];
-        part->stage = PLACE_KNOWN;
+        struct cursor_part *part = &cursor->parts[number];
+        part->stage = CURSOR_KNOWN;
         part->has_history = true;
         part->history = last.history;
         part->index = row.index;
@@ -255,17 +258,17 @@ int watch_place_take(struct watch_place *place, size_t number, const struct kv_r
     return 0;
 }
 
-/* --- cursors ---------------------------------------------------------------------------------------------------- */
+/* --- text form --- */
 
-int watch_place_encode(const struct watch_place *place, struct buf *out)
+int watch_cursor_encode(const struct watch_cursor *cursor, struct buf *out)
 {
-    CHECK(watch_place_is_settled(place));
-    int rc = buf_printf(out, "%" PRIx64 ".%" PRIx64, place->cluster, place->began);
-    for (size_t i = 0; rc == 0 && i < place->count; i++) {
-        const struct watch_part *part = &place->parts[i];
-        rc = buf_printf(out, "-%" PRIx32 ".%" PRIx64 ".%" PRIx64 ".%" PRIx64, part->shard, part->move, part->named,
-                        part->emptied);
-        if (rc == 0 && part->stage == PLACE_KNOWN)
+    CHECK(watch_cursor_is_resolved(cursor));
+    int rc = buf_printf(out, "%" PRIx64 ".%" PRIx64, cursor->cluster, cursor->start_version);
+    for (size_t i = 0; rc == 0 && i < cursor->count; i++) {
+        const struct cursor_part *part = &cursor->parts[i];
+        rc = buf_printf(out, "-%" PRIx32 ".%" PRIx64 ".%" PRIx64 ".%" PRIx64, part->shard, part->passed,
+                        part->mentioned, part->emptied);
+        if (rc == 0 && part->stage == CURSOR_KNOWN)
             rc = buf_printf(out, ".%" PRIx64 ".%" PRIx64, part->history, part->index);
     }
     return rc;
@@ -273,7 +276,7 @@ int watch_place_encode(const struct watch_place *place, struct buf *out)
 
 enum { HEAD_NUMBERS = 2, UNREAD_NUMBERS = 4, KNOWN_NUMBERS = 6 };
 
-/* Reads numbers that dots separate, up to a dash or the end. Returns how many; 0: the text is not valid. */
+/* Reads dot-separated numbers up to a dash or the end. Returns their count, or 0 if the text is invalid. */
 static size_t read_numbers(struct bytes text, size_t *at, uint64_t numbers[KNOWN_NUMBERS])
 {
     static const char digits[] = "0123456789abcdef";
@@ -294,33 +297,33 @@ static size_t read_numbers(struct bytes text, size_t *at, uint64_t numbers[KNOWN
     return 0;
 }
 
-static int decode_part(struct watch_place *place, struct bytes cursor, size_t *at)
+static int decode_part(struct watch_cursor *cursor, struct bytes text, size_t *at)
 {
     uint64_t numbers[KNOWN_NUMBERS] = {0};
-    size_t count = read_numbers(cursor, at, numbers);
+    size_t count = read_numbers(text, at, numbers);
     if ((count != UNREAD_NUMBERS && count != KNOWN_NUMBERS) || !numbers[0] || numbers[0] > SHARD_NUMBER_MAX ||
-        part_of(place, (uint32_t)numbers[0]) || place->count == PLACE_PARTS_MAX)
+        part_of(cursor, (uint32_t)numbers[0]) || cursor->count == CURSOR_PARTS_MAX)
         return -EINVAL;
-    return part_add(place, (struct watch_part){.shard = (uint32_t)numbers[0],
-                                               .stage = count == KNOWN_NUMBERS ? PLACE_KNOWN : PLACE_UNREAD,
-                                               .has_history = count == KNOWN_NUMBERS,
-                                               .move = numbers[1],
-                                               .named = numbers[2],
-                                               .emptied = numbers[3],
-                                               .history = numbers[4],
-                                               .index = numbers[5]});
+    return part_add(cursor, (struct cursor_part){.shard = (uint32_t)numbers[0],
+                                                 .stage = count == KNOWN_NUMBERS ? CURSOR_KNOWN : CURSOR_UNREAD,
+                                                 .has_history = count == KNOWN_NUMBERS,
+                                                 .passed = numbers[1],
+                                                 .mentioned = numbers[2],
+                                                 .emptied = numbers[3],
+                                                 .history = numbers[4],
+                                                 .index = numbers[5]});
 }
 
-int watch_place_decode(struct watch_place *place, struct bytes cursor)
+int watch_cursor_decode(struct watch_cursor *cursor, struct bytes text)
 {
     uint64_t head[KNOWN_NUMBERS];
     size_t at = 0;
-    watch_place_close(place);
-    if (read_numbers(cursor, &at, head) != HEAD_NUMBERS || at == cursor.len)
+    watch_cursor_close(cursor);
+    if (read_numbers(text, &at, head) != HEAD_NUMBERS || at == text.len)
         return -EINVAL;
-    *place = (struct watch_place){.cluster = head[0], .began = head[1]};
+    *cursor = (struct watch_cursor){.cluster = head[0], .start_version = head[1]};
     int rc = 0;
-    while (rc == 0 && at++ < cursor.len)
-        rc = decode_part(place, cursor, &at);
+    while (rc == 0 && at++ < text.len)
+        rc = decode_part(cursor, text, &at);
     return rc;
 }

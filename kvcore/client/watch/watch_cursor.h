@@ -1,22 +1,23 @@
-/* Where a watcher of several shards stands, and which of their events it may be told next. Pure.
+/* The position of a watcher in the event histories of several shards, and the rules for which events it may receive
+ * next. Pure.
  *
- * Each shard has a history of its own, so a place has a part for each. A move of slots leaves a MARK with the move's
- * number in the histories of its source and its target:
+ * Each shard has its own history, so a cursor has one part per shard. A slot migration leaves a marker with the
+ * migration's number in the histories of both its source and its target:
  *
- *   source   ... set a ── mark 7 ...
- *                             \            the watcher passes the target's mark only after the source's
- *   target            ...   mark 7 ── set a ...
+ *    source   ... set a ── marker 7 ...
+ *                                \            the cursor passes the target's marker only after the source's
+ *    target            ...   marker 7 ── set a ...
  *
- * So the events of a key are told in order, however often its slot has moved since, and a shard that is down holds up
- * only those events that follow its own. No two shards wait for each other: each takes part in one move at a time, so
- * the numbers of its marks rise.
+ * The events of a key are therefore delivered in order, however often its slot has migrated, and a shard that is down
+ * delays only the events that must follow its own. Two shards never wait for each other: a shard takes part in one
+ * migration at a time, so its marker numbers increase.
  *
- * Marks also say which shards matter. A place begins with those that have slots. It takes in each shard that a mark
- * names, and lets one rest that has given away its last slot. Rejected: to compare slot maps. Two versions do not tell
- * where a slot was in between, and the older one would have to be in the cursor.
+ * Markers also determine which shards to query. A cursor starts with the shards that own slots, adds each shard that a
+ * marker mentions, and stops querying a shard that has given up its last slot. Rejected: comparing slot maps. Two
+ * versions do not show where a slot was in between, and the cursor would have to contain the older map.
  *
- * A CURSOR is a place as text, with hexadecimal numbers: CLUSTER.BEGAN, then for each part
- * -SHARD.MOVE.NAMED.EMPTIED, followed by .HISTORY.INDEX if the shard has answered.
+ * The text form of a cursor uses hexadecimal numbers: CLUSTER.START_VERSION, then for each part
+ * -SHARD.PASSED.MENTIONED.EMPTIED, followed by .HISTORY.INDEX if the shard has replied.
  */
 #ifndef KV_CLIENT_WATCH_WATCH_CURSOR_H
 #define KV_CLIENT_WATCH_WATCH_CURSOR_H
@@ -25,68 +26,71 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/topology/slot_map.h"
 
-enum { PLACE_PARTS_MAX = 2 * SHARDS_MAX }; /* removed shards keep their parts */
+enum { CURSOR_PARTS_MAX = 2 * SHARDS_MAX }; /* removed shards keep their parts */
 
-enum place_stage {
-    PLACE_UNREAD,   /* the shard is read from its first mark after the map `began` */
-    PLACE_STARTING, /* the shard has a watched key, and is asked for its present index */
-    PLACE_GUESSED,  /* `history` and `index` belong to this shard, or to another one at this stage */
-    PLACE_KNOWN,
+enum cursor_stage {
+    CURSOR_UNREAD,   /* the shard is read from its first marker after start_version */
+    CURSOR_STARTING, /* the shard owns a watched key, and is being queried for its current index */
+    CURSOR_GUESSED,  /* `history` and `index` belong to one of the parts in this stage */
+    CURSOR_KNOWN,
 };
 
-struct watch_part {
+struct cursor_part {
     uint32_t shard;
-    enum place_stage stage;
+    enum cursor_stage stage;
     bool has_history;
     uint64_t history, index;
-    uint64_t move;    /* the shard's marks up to this number are passed */
-    uint64_t named;   /* the highest number of a mark that has named the shard */
-    uint64_t emptied; /* the last passed mark that left the shard without slots; 0: none */
+    uint64_t passed;    /* number of the last marker passed in this shard's history */
+    uint64_t mentioned; /* highest number of a marker that mentions this shard */
+    uint64_t emptied;   /* last passed marker that left the shard without slots; 0 if none */
 };
 
-/* Zeroed: without parts. Parts keep their positions, and new ones are appended. */
-struct watch_place {
-    uint64_t cluster; /* 0: independent nodes */
-    /* The version of the map at which the watcher began; 0: it began at a single shard. Of independent nodes: a hash of
-     * their slots. */
-    uint64_t began;
+/* A zeroed cursor has no parts. Parts keep their indexes, and new parts are appended. */
+struct watch_cursor {
+    uint64_t cluster; /* 0 for independent nodes */
+    /* The map version at which the watch started, or 0 if it started at a single shard. For independent nodes: a hash
+     * of the slot assignment. */
+    uint64_t start_version;
     size_t count;
-    struct watch_part *parts;
+    struct cursor_part *parts;
 };
 
-/* Each of these three replaces the place. -ENOMEM. */
+/* The next three functions replace the cursor's contents, and return -ENOMEM if memory runs out. */
 
-/* The present, for a watcher of the request's keys. */
-int watch_place_begin(struct watch_place *place, const struct slot_map *map, const struct kv_request *request);
-/* The place behind the request's `since`, which stems from a time when one shard had all the watched keys. -ERANGE: the
- * request does not say which shard that was. */
-int watch_place_guess(struct watch_place *place, const struct slot_map *map, const struct kv_request *request);
-/* -EINVAL: that is no cursor. */
-int watch_place_decode(struct watch_place *place, struct bytes cursor);
+/* Starts at the current position, for the request's keys. */
+int watch_cursor_begin(struct watch_cursor *cursor, const struct slot_map *map, const struct kv_request *request);
+/* Starts after the request's `since`, an index from a time when one shard had all the watched keys. Returns -ERANGE if
+ * the request does not identify that shard. */
+int watch_cursor_guess(struct watch_cursor *cursor, const struct slot_map *map, const struct kv_request *request);
+/* Parses the text form. Returns -EINVAL if it is invalid. */
+int watch_cursor_decode(struct watch_cursor *cursor, struct bytes text);
 
-/* Appends the cursor of a settled place. -ENOMEM. */
-int watch_place_encode(const struct watch_place *place, struct buf *out);
-void watch_place_close(struct watch_place *place);
+/* Appends the text form of a resolved cursor. Returns -ENOMEM on failure. */
+int watch_cursor_encode(const struct watch_cursor *cursor, struct buf *out);
+void watch_cursor_close(struct watch_cursor *cursor);
 
-/* Is the place one in the store that has this map? */
-bool watch_place_fits(const struct watch_place *place, const struct slot_map *map);
-/* Is no part STARTING or GUESSED any more? */
-bool watch_place_is_settled(const struct watch_place *place);
-/* The only part that is asked, if it has passed all marks that have named it: its history and index then say all that
- * the cursor does. NULL: there is no such part. */
-const struct watch_part *watch_place_sole_part(const struct watch_place *place);
+/* Returns whether the cursor belongs to the store with this map. */
+bool watch_cursor_matches_map(const struct watch_cursor *cursor, const struct slot_map *map);
+/* Returns whether no part is CURSOR_STARTING or CURSOR_GUESSED. */
+bool watch_cursor_is_resolved(const struct watch_cursor *cursor);
+/* Returns the only active part, if it has passed all markers that mention it, so that its history and index are
+ * equivalent to the cursor. Otherwise returns NULL. */
+const struct cursor_part *watch_cursor_sole_part(const struct watch_cursor *cursor);
 
-/* Sets the options of the request for this part's shard. False: the shard is not to be asked now. */
-bool watch_place_ask(const struct watch_place *place, size_t part, struct kv_request *request);
+/* Sets the request's options for this part's shard. Returns false if the shard need not be queried now. */
+bool watch_cursor_prepare_request(const struct watch_cursor *cursor, size_t part, struct kv_request *request);
 
-/* The shard has answered -ERANGE. True: that was a wrong guess, and others are left. */
-bool watch_place_rule_out(struct watch_place *place, size_t part);
+/* Handles -ERANGE from the part's shard. Returns true if the part was a wrong guess and other guesses remain. */
+bool watch_cursor_rule_out(struct watch_cursor *cursor, size_t part);
 
-/* Passes the rows of the shard's answer from *at on (0 at first), and advances *at. Appends the fields of the events
- * to `rows`; they borrow from the reply. `tells_root`: events of the root itself are among them. 0: the answer is used
- * up; 1: the rest has to wait for another shard; -EPROTO; -ERANGE: too many shards; -ENOMEM. After an error the place
- * is of no use. */
-int watch_place_take(struct watch_place *place, size_t part, const struct kv_reply *reply, size_t *at, bool tells_root,
-                     struct buf *rows);
+/* Advances the cursor over the rows of a shard's reply, starting at *at (initially 0), and updates *at. Appends the
+ * events' fields, which borrow from the reply, to `rows`. Events of the root itself are skipped unless `includes_root`
+ * is set.
+ *
+ * Returns 0 if the reply is consumed, 1 if the rest must wait for another shard, -EPROTO, -ERANGE if there are too many
+ * shards, or -ENOMEM. After an error the cursor is unusable.
+ */
+int watch_cursor_consume(struct watch_cursor *cursor, size_t part, const struct kv_reply *reply, size_t *at,
+                         bool includes_root, struct buf *rows);
 
 #endif

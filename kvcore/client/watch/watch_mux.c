@@ -1,12 +1,12 @@
-/* A WATCHER is a place with one LEG for each of its parts.
+/* A watcher has a cursor, and one subrequest (struct shard_watch) for each part of the cursor.
  *
- *   watcher   asked ──answer──> lingering ──the next request──> asked ...
- *               └─ error, cancel ──┴─ time is up ──> ended: its legs are withdrawn
+ *    watcher      active ──reply──> lingering ──next request──> active ...
+ *                   └─ error, cancel ──┴─ timeout ──> ended: its subrequests are withdrawn
  *
- *   leg       IDLE ──submit──> ASKING ──reply──> HOLDING ──all rows are passed──> IDLE
+ *    subrequest   IDLE ──submit──> SENT ──reply──> REPLIED ──all rows consumed──> IDLE
  *
- * All work is done when the watcher's timer fires. So no callback fires inside a submit, and the answers that arrive in
- * one turn of the loop leave together.
+ * All work happens in the watcher's timer callback. So no callback fires inside a submit, and the replies that arrive
+ * in one loop iteration are delivered together.
  */
 #include "kvcore/client/watch/watch_mux.h"
 
@@ -21,180 +21,180 @@
 
 enum {
     RETRY_MS = 20,
-    /* A new watcher waits so long for all shards. Else the nearest of several busy ones would always be alone in its
-     * answer. */
+    /* A new watcher waits this long for all shards. Otherwise, of several busy shards, only the nearest would ever
+     * appear in the reply. */
     GATHER_MS = 5,
-    MAP_WAIT_MS = 5000, /* for a map that a shard has said to exist, before a watcher begins */
+    MAP_WAIT_MS = 5000, /* how long a starting watcher waits for a newer map that a shard has reported */
 };
 
-enum leg_state { LEG_IDLE, LEG_ASKING, LEG_HOLDING };
+enum shard_watch_state { SHARD_WATCH_IDLE, SHARD_WATCH_SENT, SHARD_WATCH_REPLIED };
 
-struct leg {
-    struct kv_call call;     /* first */
-    struct watcher *watcher; /* NULL: the leg is withdrawn, and freed by its reply */
-    enum leg_state state;
-    struct reply_copy answer;
-    size_t at;          /* in the answer: the first row that is not passed */
-    uint64_t resume_ms; /* IDLE: not to be asked before this time */
+struct shard_watch {
+    struct kv_call call;         /* must be first */
+    struct mux_watcher *watcher; /* NULL if withdrawn; the reply then frees the subrequest */
+    enum shard_watch_state state;
+    struct reply_copy result;
+    size_t at;          /* first unconsumed row of the reply */
+    uint64_t resume_ms; /* when idle: earliest time of the next request */
 };
 
-struct watcher {
-    uv_timer_t timer; /* first */
-    TAILQ_ENTRY(watcher) list;
-    struct watchers *watchers;
-    struct kv_call *call; /* NULL: the watcher lingers */
-    int ending;           /* the error with which the call is to end */
+struct mux_watcher {
+    uv_timer_t timer; /* must be first */
+    TAILQ_ENTRY(mux_watcher) list;
+    struct watch_mux *mux;
+    struct kv_call *call; /* NULL while the watcher lingers */
+    int cancel_code;      /* error to fail the call with, or 0 */
     struct kv_request request;
-    struct buf keys; /* the request's refs, then their text */
-    struct watch_place place;
-    struct leg **legs; /* by the position of their part */
-    size_t leg_count;
-    size_t turn; /* the leg that comes first in the next answer */
-    uint64_t began_ms, answered_ms;
-    uint64_t wanted_map; /* not 0: the watcher begins anew once the map has this version */
-    bool is_stale;       /* the place does not fit the map */
-    bool has_news;       /* the place is not the one that the caller has named */
+    struct buf keys; /* the request's refs, followed by their names */
+    struct watch_cursor cursor;
+    struct shard_watch **subs; /* indexed like the cursor's parts */
+    size_t sub_count;
+    size_t turn; /* rotates the shard that comes first in the reply */
+    uint64_t started_ms, replied_ms;
+    uint64_t wanted_map; /* if not 0, the watcher restarts once the map has this version */
+    bool is_stale;       /* the cursor does not match the map */
+    bool has_advanced;   /* the cursor has advanced past the caller's position */
     struct buf rows;
-    struct buf cursor;       /* as the last answer had it, ... */
-    uint64_t index, history; /* ... and these two */
+    struct buf cursor_text;  /* `cursor` in the last reply */
+    uint64_t index, history; /* `index` and `history` in the last reply */
 };
 
-TAILQ_HEAD(watcher_list, watcher);
+TAILQ_HEAD(watcher_list, mux_watcher);
 
-struct watchers {
-    struct backend backend; /* first */
+struct watch_mux {
+    struct backend backend; /* must be first */
     uv_loop_t *loop;
     struct router *router;
-    struct watcher_list asked, lingering;
+    struct watcher_list active, lingering;
     struct recent_cursors recent;
-    struct kv_reply refusal;
+    struct kv_reply error_reply;
     uv_timer_t closer;
-    size_t open; /* the closer and the watchers */
+    size_t refs; /* one for `closer` and one for each watcher */
     void (*on_closed)(void *user);
     void *on_closed_user;
 };
 
 static void on_timer(uv_timer_t *timer);
 
-static void release(struct watchers *watchers)
+static void release(struct watch_mux *mux)
 {
-    if (--watchers->open)
+    if (--mux->refs)
         return;
-    void (*on_closed)(void *user) = watchers->on_closed;
-    void *user = watchers->on_closed_user;
-    recent_cursors_close(&watchers->recent);
-    free(watchers);
+    void (*on_closed)(void *user) = mux->on_closed;
+    void *user = mux->on_closed_user;
+    recent_cursors_close(&mux->recent);
+    free(mux);
     on_closed(user);
 }
 
-static uint64_t now_ms(const struct watcher *watcher) { return uv_now(watcher->watchers->loop); }
+static uint64_t now_ms(const struct mux_watcher *watcher) { return uv_now(watcher->mux->loop); }
 
-static void wake_in(struct watcher *watcher, uint64_t ms) { uv_timer_start(&watcher->timer, on_timer, ms, 0); }
+static void wake_in(struct mux_watcher *watcher, uint64_t ms) { uv_timer_start(&watcher->timer, on_timer, ms, 0); }
 
-static const struct slot_map *map_of(const struct watchers *watchers) { return router_map(watchers->router); }
+static const struct slot_map *map_of(const struct watch_mux *mux) { return router_map(mux->router); }
 
-/* --- legs ------------------------------------------------------------------------------------------------------- */
+/* --- subrequests --- */
 
-static void leg_free(struct leg *leg)
+static void sub_free(struct shard_watch *sub)
 {
-    reply_copy_close(&leg->answer);
-    free(leg);
+    reply_copy_close(&sub->result);
+    free(sub);
 }
 
-static void leg_hold(struct leg *leg, const struct kv_reply *reply)
+static void sub_store_reply(struct shard_watch *sub, const struct kv_reply *reply)
 {
-    reply_copy_set(&leg->answer, reply);
-    leg->state = LEG_HOLDING;
-    leg->at = 0;
-    if (leg->watcher->call)
-        wake_in(leg->watcher, 0);
+    reply_copy_set(&sub->result, reply);
+    sub->state = SHARD_WATCH_REPLIED;
+    sub->at = 0;
+    if (sub->watcher->call)
+        wake_in(sub->watcher, 0);
 }
 
-static void on_leg_reply(struct kv_call *call, const struct kv_reply *reply)
+static void on_sub_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct leg *leg = (struct leg *)call;
-    if (leg->watcher)
-        leg_hold(leg, reply);
+    struct shard_watch *sub = (struct shard_watch *)call;
+    if (sub->watcher)
+        sub_store_reply(sub, reply);
     else
-        leg_free(leg);
+        sub_free(sub);
 }
 
-static void leg_drop(struct leg *leg)
+static void sub_drop(struct shard_watch *sub)
 {
-    if (leg && leg->state == LEG_ASKING) {
-        struct router *router = leg->watcher->watchers->router;
-        leg->watcher = NULL;
-        backend_withdraw(router_backend(router), &leg->call);
-    } else if (leg) {
-        leg_free(leg);
+    if (sub && sub->state == SHARD_WATCH_SENT) {
+        struct router *router = sub->watcher->mux->router;
+        sub->watcher = NULL;
+        backend_withdraw(router_backend(router), &sub->call);
+    } else if (sub) {
+        sub_free(sub);
     }
 }
 
-static void legs_drop(struct watcher *watcher)
+static void subs_drop(struct mux_watcher *watcher)
 {
-    for (size_t i = 0; i < watcher->leg_count; i++)
-        leg_drop(watcher->legs[i]);
-    free(watcher->legs);
-    watcher->legs = NULL;
-    watcher->leg_count = 0;
+    for (size_t i = 0; i < watcher->sub_count; i++)
+        sub_drop(watcher->subs[i]);
+    free(watcher->subs);
+    watcher->subs = NULL;
+    watcher->sub_count = 0;
 }
 
-/* The leg of a part, which is made if there is none. NULL: out of memory. */
-static struct leg *leg_for(struct watcher *watcher, size_t part)
+/* Returns the part's subrequest, creating it if necessary. Returns NULL if memory runs out. */
+static struct shard_watch *sub_for(struct mux_watcher *watcher, size_t part)
 {
-    if (part >= watcher->leg_count) {
-        struct leg **legs = reallocarray(watcher->legs, watcher->place.count, sizeof(struct leg *));
-        if (!legs)
+    if (part >= watcher->sub_count) {
+        struct shard_watch **subs = reallocarray(watcher->subs, watcher->cursor.count, sizeof(struct shard_watch *));
+        if (!subs)
             return NULL;
-        watcher->legs = legs;
-        while (watcher->leg_count < watcher->place.count)
-            legs[watcher->leg_count++] = NULL;
+        watcher->subs = subs;
+        while (watcher->sub_count < watcher->cursor.count)
+            subs[watcher->sub_count++] = NULL;
     }
-    if (!watcher->legs[part] && (watcher->legs[part] = malloc(sizeof(struct leg))))
-        *watcher->legs[part] = (struct leg){.watcher = watcher};
-    return watcher->legs[part];
+    if (!watcher->subs[part] && (watcher->subs[part] = malloc(sizeof(struct shard_watch))))
+        *watcher->subs[part] = (struct shard_watch){.watcher = watcher};
+    return watcher->subs[part];
 }
 
-/* Has the shard been removed? One that a mark has named may be newer than the map. */
-static bool is_removed(const struct watcher *watcher, const struct watch_part *part)
+/* Returns whether the shard has been removed. A shard that a marker mentions may instead be newer than the map. */
+static bool is_removed(const struct mux_watcher *watcher, const struct cursor_part *part)
 {
-    const struct slot_map *map = map_of(watcher->watchers);
+    const struct slot_map *map = map_of(watcher->mux);
     return !slot_map_shard(map, part->shard) && (!map->cluster || part->shard < map->next_number);
 }
 
-/* 0: the leg asks; 1: it has to try later; -ERANGE. */
-static int leg_ask(struct leg *leg, const struct watch_part *part, const struct kv_request *request,
-                   struct kv_reply *failure)
+/* Returns 0 if the request was sent, 1 if it must be retried later, or -ERANGE. */
+static int sub_send(struct shard_watch *sub, const struct cursor_part *part, const struct kv_request *request,
+                    struct kv_reply *failure)
 {
-    struct watcher *watcher = leg->watcher;
-    if (now_ms(watcher) < leg->resume_ms)
+    struct mux_watcher *watcher = sub->watcher;
+    if (now_ms(watcher) < sub->resume_ms)
         return 1;
     if (is_removed(watcher, part))
         return kv_reply_fail(failure, -ERANGE,
-                             "watch: shard %" PRIu32 " has been removed before all its events were read; read the keys "
-                             "anew and watch from there",
+                             "watch: shard %" PRIu32
+                             " was removed before all its events were read; read the keys again and watch from there",
                              part->shard);
-    leg->call =
-        (struct kv_call){.on_reply = on_leg_reply, .patient = part->stage != PLACE_STARTING || watcher->call->patient};
-    leg->state = LEG_ASKING;
-    const struct kv_reply *reply = router_submit_to(watcher->watchers->router, part->shard, request, &leg->call);
+    sub->call =
+        (struct kv_call){.on_reply = on_sub_reply, .patient = part->stage != CURSOR_STARTING || watcher->call->patient};
+    sub->state = SHARD_WATCH_SENT;
+    const struct kv_reply *reply = router_submit_to(watcher->mux->router, part->shard, request, &sub->call);
     if (reply)
-        leg_hold(leg, reply);
+        sub_store_reply(sub, reply);
     return 0;
 }
 
-/* Asks each shard that is not asked yet. 0; 1: one of them has to be tried later; or an error. */
-static int legs_ask(struct watcher *watcher, struct kv_reply *failure)
+/* Sends every idle subrequest. Returns 0, 1 if one must be retried later, or an error. */
+static int subs_send(struct mux_watcher *watcher, struct kv_reply *failure)
 {
     int later = 0;
-    for (size_t i = 0; i < watcher->place.count; i++) {
+    for (size_t i = 0; i < watcher->cursor.count; i++) {
         struct kv_request request = watcher->request;
-        if (!watch_place_ask(&watcher->place, i, &request))
+        if (!watch_cursor_prepare_request(&watcher->cursor, i, &request))
             continue;
-        struct leg *leg = leg_for(watcher, i);
-        int rc = !leg                     ? -ENOMEM
-                 : leg->state == LEG_IDLE ? leg_ask(leg, &watcher->place.parts[i], &request, failure)
-                                          : 0;
+        struct shard_watch *sub = sub_for(watcher, i);
+        int rc = !sub                             ? -ENOMEM
+                 : sub->state == SHARD_WATCH_IDLE ? sub_send(sub, &watcher->cursor.parts[i], &request, failure)
+                                                  : 0;
         if (rc < 0)
             return rc;
         later |= rc;
@@ -202,234 +202,242 @@ static int legs_ask(struct watcher *watcher, struct kv_reply *failure)
     return later;
 }
 
-static bool any_asks(const struct watcher *watcher)
+static bool any_is_sent(const struct mux_watcher *watcher)
 {
-    for (size_t i = 0; i < watcher->leg_count; i++)
-        if (watcher->legs[i] && watcher->legs[i]->state == LEG_ASKING)
+    for (size_t i = 0; i < watcher->sub_count; i++)
+        if (watcher->subs[i] && watcher->subs[i]->state == SHARD_WATCH_SENT)
             return true;
     return false;
 }
 
-/* --- the shards' answers ---------------------------------------------------------------------------------------- */
+/* --- replies from the shards --- */
 
-/* Does the error only say that the shard is out of reach for now? */
-static bool is_passing(int code)
+/* Returns whether the error only means that the shard is temporarily unavailable. */
+static bool is_transient(int code)
 {
     return code == -ECONNREFUSED || code == -ECONNRESET || code == -ETIMEDOUT || code == -ECANCELED ||
            code == KV_LOADING || code == KV_MOVED;
 }
 
-static int take_error(struct watcher *watcher, size_t part, struct kv_reply *failure)
+static int handle_error(struct mux_watcher *watcher, size_t part, struct kv_reply *failure)
 {
-    struct leg *leg = watcher->legs[part];
-    const struct kv_reply *reply = &leg->answer.reply;
-    bool starts = watcher->place.parts[part].stage == PLACE_STARTING;
-    leg->state = LEG_IDLE;
+    struct shard_watch *sub = watcher->subs[part];
+    const struct kv_reply *reply = &sub->result.reply;
+    bool starts = watcher->cursor.parts[part].stage == CURSOR_STARTING;
+    sub->state = SHARD_WATCH_IDLE;
     if (starts && reply->error == KV_MOVED && reply->stamp) {
         watcher->wanted_map = reply->stamp > watcher->wanted_map ? reply->stamp : watcher->wanted_map;
         return 0;
     }
-    if (reply->error == -ERANGE && watch_place_rule_out(&watcher->place, part))
+    if (reply->error == -ERANGE && watch_cursor_rule_out(&watcher->cursor, part))
         return 0;
-    if (!starts && is_passing(reply->error)) {
+    if (!starts && is_transient(reply->error)) {
         if (reply->error == KV_MOVED && reply->stamp) /* the shard is newer than the map */
-            router_refresh(watcher->watchers->router, 0);
-        leg->resume_ms = now_ms(watcher) + RETRY_MS;
+            router_refresh(watcher->mux->router, 0);
+        sub->resume_ms = now_ms(watcher) + RETRY_MS;
         return 0;
     }
     return kv_reply_fail(failure, reply->error, "%s", reply->text);
 }
 
-/* Withdraws the questions to the shards that have turned out not to be the guessed one. */
-static void drop_guesses(struct watcher *watcher, size_t right)
+/* Withdraws the subrequests of the wrong guesses. */
+static void drop_guesses(struct mux_watcher *watcher, size_t right)
 {
-    for (size_t i = 0; i < watcher->leg_count; i++)
+    for (size_t i = 0; i < watcher->sub_count; i++)
         if (i != right) {
-            leg_drop(watcher->legs[i]);
-            watcher->legs[i] = NULL;
+            sub_drop(watcher->subs[i]);
+            watcher->subs[i] = NULL;
         }
 }
 
-/* 1: rows were passed; 0: none; or an error. */
-static int take_rows(struct watcher *watcher, size_t part)
+/* Returns 1 if rows were consumed, 0 if none were, or an error. */
+static int consume_rows(struct mux_watcher *watcher, size_t part)
 {
-    struct leg *leg = watcher->legs[part];
-    const struct slot_map *map = map_of(watcher->watchers);
-    /* A change of the root goes to every node of a ring. The shards of a cluster know which of them tells of it. */
-    bool tells_root = watcher->place.cluster || (map->owners[0] == watcher->place.parts[part].shard);
-    size_t before = leg->at;
-    if (watcher->place.parts[part].stage == PLACE_GUESSED)
+    struct shard_watch *sub = watcher->subs[part];
+    const struct slot_map *map = map_of(watcher->mux);
+    /* A write to the root goes to every node of a ring, so report only one copy. In a cluster the shards do this
+     * filtering. */
+    bool includes_root = watcher->cursor.cluster || (map->owners[0] == watcher->cursor.parts[part].shard);
+    size_t before = sub->at;
+    if (watcher->cursor.parts[part].stage == CURSOR_GUESSED)
         drop_guesses(watcher, part);
-    int rc = watch_place_take(&watcher->place, part, &leg->answer.reply, &leg->at, tells_root, &watcher->rows);
+    int rc = watch_cursor_consume(&watcher->cursor, part, &sub->result.reply, &sub->at, includes_root, &watcher->rows);
     if (rc == 0)
-        leg->state = LEG_IDLE;
-    watcher->has_news |= leg->at != before;
-    return rc < 0 ? rc : leg->at != before;
+        sub->state = SHARD_WATCH_IDLE;
+    watcher->has_advanced |= sub->at != before;
+    return rc < 0 ? rc : sub->at != before;
 }
 
-static bool is_full(const struct watcher *watcher)
+static bool is_full(const struct mux_watcher *watcher)
 {
-    enum { FIELDS_MIN = 4 }; /* of an event */
+    enum { FIELDS_MIN = 4 }; /* minimum number of fields of an event */
     size_t limit = watcher->request.options & KV_OPT_LIMIT ? watcher->request.limit : LISTING_DEFAULT;
     size_t fields = watcher->rows.len / sizeof(struct kv_field);
     return fields && fields / FIELDS_MIN >= (limit < LISTING_MAX ? limit : LISTING_MAX);
 }
 
-/* Passes all rows that may be passed. Each one may let another shard's follow. An error of a shard waits until the
- * events of the others have been told. */
-static int take_answers(struct watcher *watcher, struct kv_reply *failure)
+/* Consumes all deliverable rows. It loops because each row may unblock those of another shard. A shard's error is
+ * reported only after the other shards' events. */
+static int consume_replies(struct mux_watcher *watcher, struct kv_reply *failure)
 {
     bool passed = true;
     watcher->turn++;
     while (passed) {
         passed = false;
-        for (size_t i = 0; i < watcher->leg_count && !is_full(watcher); i++) {
-            size_t part = (watcher->turn + i) % watcher->leg_count;
-            const struct leg *leg = watcher->legs[part];
-            int rc = leg && leg->state == LEG_HOLDING && !leg->answer.reply.error ? take_rows(watcher, part) : 0;
+        for (size_t i = 0; i < watcher->sub_count && !is_full(watcher); i++) {
+            size_t part = (watcher->turn + i) % watcher->sub_count;
+            const struct shard_watch *sub = watcher->subs[part];
+            int rc =
+                sub && sub->state == SHARD_WATCH_REPLIED && !sub->result.reply.error ? consume_rows(watcher, part) : 0;
             if (rc < 0)
                 return rc;
             passed |= rc;
         }
     }
-    for (size_t part = 0; part < watcher->leg_count && !watcher->rows.len; part++) {
-        const struct leg *leg = watcher->legs[part];
-        int rc = leg && leg->state == LEG_HOLDING && leg->answer.reply.error ? take_error(watcher, part, failure) : 0;
+    for (size_t part = 0; part < watcher->sub_count && !watcher->rows.len; part++) {
+        const struct shard_watch *sub = watcher->subs[part];
+        int rc = sub && sub->state == SHARD_WATCH_REPLIED && sub->result.reply.error
+                     ? handle_error(watcher, part, failure)
+                     : 0;
         if (rc < 0)
             return rc;
     }
     return 0;
 }
 
-/* --- answering the caller --------------------------------------------------------------------------------------- */
+/* --- replying to the caller --- */
 
 static void on_watcher_closed(uv_handle_t *timer)
 {
-    struct watcher *watcher = (struct watcher *)timer;
-    struct watchers *watchers = watcher->watchers;
-    watch_place_close(&watcher->place);
+    struct mux_watcher *watcher = (struct mux_watcher *)timer;
+    struct watch_mux *mux = watcher->mux;
+    watch_cursor_close(&watcher->cursor);
     buf_close(&watcher->keys);
     buf_close(&watcher->rows);
-    buf_close(&watcher->cursor);
+    buf_close(&watcher->cursor_text);
     free(watcher);
-    release(watchers);
+    release(mux);
 }
 
-static void watcher_end(struct watcher *watcher)
+static void watcher_end(struct mux_watcher *watcher)
 {
-    TAILQ_REMOVE(watcher->call ? &watcher->watchers->asked : &watcher->watchers->lingering, watcher, list);
-    legs_drop(watcher);
+    TAILQ_REMOVE(watcher->call ? &watcher->mux->active : &watcher->mux->lingering, watcher, list);
+    subs_drop(watcher);
     uv_close((uv_handle_t *)&watcher->timer, on_watcher_closed);
 }
 
-static void fail(struct watcher *watcher, const struct kv_reply *failure)
+static void fail(struct mux_watcher *watcher, const struct kv_reply *failure)
 {
     struct kv_call *call = watcher->call;
     watcher_end(watcher);
     call->on_reply(call, failure);
 }
 
-/* Gives the place its three names, and appends them as the last row. */
-static int add_last_row(struct watcher *watcher)
+/* Appends the last row, with the position as `index`, `history` and `cursor`. */
+static int add_last_row(struct mux_watcher *watcher)
 {
-    const struct watch_part *sole = watch_place_sole_part(&watcher->place);
-    watcher->cursor.len = 0;
-    int rc = watch_place_encode(&watcher->place, &watcher->cursor);
+    const struct cursor_part *sole = watch_cursor_sole_part(&watcher->cursor);
+    watcher->cursor_text.len = 0;
+    int rc = watch_cursor_encode(&watcher->cursor, &watcher->cursor_text);
     if (rc < 0)
         return rc;
-    struct bytes cursor = buf_bytes(&watcher->cursor);
-    watcher->history = sole ? sole->history : recent_cursors_name(cursor);
+    struct bytes text = buf_bytes(&watcher->cursor_text);
+    watcher->history = sole ? sole->history : recent_cursors_hash(text);
     watcher->index = sole ? sole->index : 0;
-    for (size_t i = 0; !sole && i < watcher->place.count; i++)
-        if (watcher->index < watcher->place.parts[i].index)
-            watcher->index = watcher->place.parts[i].index;
+    for (size_t i = 0; !sole && i < watcher->cursor.count; i++)
+        if (watcher->index < watcher->cursor.parts[i].index)
+            watcher->index = watcher->cursor.parts[i].index;
     if (!sole)
-        recent_cursors_add(&watcher->watchers->recent, cursor);
+        recent_cursors_add(&watcher->mux->recent, text);
     const struct kv_field last[] = {{.name = "index", .number = watcher->index, .begins = true},
                                     {.name = "history", .number = watcher->history},
-                                    {.name = "cursor", .text = cursor}};
+                                    {.name = "cursor", .text = text}};
     return buf_append(&watcher->rows, last, sizeof last);
 }
 
-/* The rows borrow from the legs' answers, which stay until the watcher asks again, in a later turn. */
-static void answer(struct watcher *watcher)
+/* The rows borrow from the subrequests' replies, which stay valid until the watcher sends again in a later loop
+ * iteration. */
+static void send_reply(struct mux_watcher *watcher)
 {
     struct kv_call *call = watcher->call;
     const struct kv_reply reply = {.kind = KV_REPLY_ROWS,
                                    .fields = (const struct kv_field *)(void *)watcher->rows.data,
                                    .count = watcher->rows.len / sizeof(struct kv_field)};
-    TAILQ_REMOVE(&watcher->watchers->asked, watcher, list);
-    TAILQ_INSERT_TAIL(&watcher->watchers->lingering, watcher, list);
+    TAILQ_REMOVE(&watcher->mux->active, watcher, list);
+    TAILQ_INSERT_TAIL(&watcher->mux->lingering, watcher, list);
     watcher->call = NULL;
-    watcher->has_news = false;
-    watcher->answered_ms = now_ms(watcher);
-    wake_in(watcher, WATCHERS_LINGER_MS);
+    watcher->has_advanced = false;
+    watcher->replied_ms = now_ms(watcher);
+    wake_in(watcher, WATCH_MUX_LINGER_MS);
     call->on_reply(call, &reply);
 }
 
-/* Slots have moved while the watcher was asking for the present. 0: it begins anew; 1: the map is not there yet. */
-static int begin_anew(struct watcher *watcher, struct kv_reply *failure)
+/* Restarts a watcher whose slots migrated while it was querying the current position. Returns 0, 1 if the new map has
+ * not arrived yet, or an error. */
+static int restart(struct mux_watcher *watcher, struct kv_reply *failure)
 {
-    const struct slot_map *map = map_of(watcher->watchers);
-    legs_drop(watcher);
-    if (map->version >= watcher->wanted_map && map->version > watcher->place.began) {
+    const struct slot_map *map = map_of(watcher->mux);
+    subs_drop(watcher);
+    if (map->version >= watcher->wanted_map && map->version > watcher->cursor.start_version) {
         watcher->wanted_map = 0;
-        return watch_place_begin(&watcher->place, map, &watcher->request);
+        return watch_cursor_begin(&watcher->cursor, map, &watcher->request);
     }
-    if (now_ms(watcher) - watcher->began_ms >= MAP_WAIT_MS)
-        return kv_reply_fail(failure, KV_BUSY, "watch: slots have moved, and the new slot map cannot be read");
-    router_refresh(watcher->watchers->router, watcher->wanted_map);
+    if (now_ms(watcher) - watcher->started_ms >= MAP_WAIT_MS)
+        return kv_reply_fail(failure, KV_BUSY, "watch: slots have migrated, and the new slot map cannot be read");
+    router_refresh(watcher->mux->router, watcher->wanted_map);
     return 1;
 }
 
-/* The cluster has ended, or the ring has other nodes. If one shard is left, the caller can go on there by itself. */
-static int give_up(struct watcher *watcher, struct kv_reply *failure)
+/* Ends a watch after the cluster was disbanded or the ring's nodes changed. If a single shard is left, the caller can
+ * continue there directly. */
+static int finish_stale(struct mux_watcher *watcher, struct kv_reply *failure)
 {
     watcher->rows.len = 0;
-    if (!watcher->place.cluster || !watch_place_sole_part(&watcher->place))
+    if (!watcher->cursor.cluster || !watch_cursor_sole_part(&watcher->cursor))
         return kv_reply_fail(failure, -ERANGE,
-                             "watch: the store has other nodes now; read the keys anew and watch from there");
-    legs_drop(watcher);
+                             "watch: the store has other nodes now; read the keys again and watch from there");
+    subs_drop(watcher);
     int rc = add_last_row(watcher);
     if (rc == 0)
-        answer(watcher);
+        send_reply(watcher);
     return rc;
 }
 
-/* 0: the watcher waits for its legs, or has answered; 1: it has to look again soon; or an error. */
-static int advance(struct watcher *watcher, struct kv_reply *failure)
+/* Returns 0 if the watcher has replied or is waiting for its subrequests, 1 if it must be polled again soon, or an
+ * error. */
+static int advance(struct mux_watcher *watcher, struct kv_reply *failure)
 {
-    bool gathers = watcher->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR) && !watcher->answered_ms &&
-                   now_ms(watcher) < watcher->began_ms + GATHER_MS && any_asks(watcher);
+    bool gathers = watcher->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR) && !watcher->replied_ms &&
+                   now_ms(watcher) < watcher->started_ms + GATHER_MS && any_is_sent(watcher);
     if (watcher->is_stale)
-        return give_up(watcher, failure);
+        return finish_stale(watcher, failure);
     if (gathers) {
-        wake_in(watcher, watcher->began_ms + GATHER_MS - now_ms(watcher));
+        wake_in(watcher, watcher->started_ms + GATHER_MS - now_ms(watcher));
         return 0;
     }
     watcher->rows.len = 0;
-    int rc = take_answers(watcher, failure);
+    int rc = consume_replies(watcher, failure);
     if (rc == 0 && watcher->wanted_map)
-        rc = begin_anew(watcher, failure);
+        rc = restart(watcher, failure);
     if (rc != 0)
         return rc;
-    if (!watcher->has_news || !watch_place_is_settled(&watcher->place))
-        return legs_ask(watcher, failure);
+    if (!watcher->has_advanced || !watch_cursor_is_resolved(&watcher->cursor))
+        return subs_send(watcher, failure);
     rc = add_last_row(watcher);
     if (rc == 0)
-        answer(watcher);
+        send_reply(watcher);
     return rc;
 }
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct watcher *watcher = (struct watcher *)timer;
-    struct kv_reply failure = {.error = watcher->ending};
+    struct mux_watcher *watcher = (struct mux_watcher *)timer;
+    struct kv_reply failure = {.error = watcher->cancel_code};
     if (!watcher->call) {
         watcher_end(watcher);
         return;
     }
-    int rc = watcher->ending ? watcher->ending : advance(watcher, &failure);
+    int rc = watcher->cancel_code ? watcher->cancel_code : advance(watcher, &failure);
     if (rc < 0 && !failure.error)
         kv_reply_fail(&failure, rc, "watch: %s", error_text(rc));
     if (rc < 0)
@@ -440,11 +448,11 @@ static void on_timer(uv_timer_t *timer)
 
 /* --- requests --------------------------------------------------------------------------------------------------- */
 
-static bool continues(const struct watcher *watcher, const struct kv_request *request)
+static bool continues(const struct mux_watcher *watcher, const struct kv_request *request)
 {
     const uint64_t both = KV_OPT_SINCE | KV_OPT_HISTORY;
     bool same = request->options & KV_OPT_CURSOR
-                    ? bytes_equal(request->after, buf_bytes(&watcher->cursor))
+                    ? bytes_equal(request->after, buf_bytes(&watcher->cursor_text))
                     : (request->options & both) == both && request->if_version == watcher->history &&
                           request->offset == watcher->index;
     same = same && request->node_count == watcher->request.node_count;
@@ -454,7 +462,7 @@ static bool continues(const struct watcher *watcher, const struct kv_request *re
     return same;
 }
 
-static int copy_keys(struct watcher *watcher, const struct kv_request *request)
+static int copy_keys(struct mux_watcher *watcher, const struct kv_request *request)
 {
     size_t bytes = request->node_count * sizeof(struct kv_ref);
     for (size_t i = 0; i < request->node_count; i++)
@@ -462,164 +470,164 @@ static int copy_keys(struct watcher *watcher, const struct kv_request *request)
     if (buf_reserve(&watcher->keys, bytes + 1) < 0)
         return -ENOMEM;
     struct kv_ref *refs = (struct kv_ref *)(void *)watcher->keys.data;
-    char *text = (char *)&refs[request->node_count];
+    char *names = (char *)&refs[request->node_count];
     for (size_t i = 0; i < request->node_count; i++) {
         refs[i] = request->nodes[i];
         if (refs[i].name.len)
-            memcpy(text, refs[i].name.data, refs[i].name.len);
-        refs[i].name.data = text;
-        text += refs[i].name.len;
+            memcpy(names, refs[i].name.data, refs[i].name.len);
+        refs[i].name.data = names;
+        names += refs[i].name.len;
     }
     watcher->request = (struct kv_request){.op = KV_OP_WATCH, .nodes = refs, .node_count = request->node_count};
     return 0;
 }
 
-static int find_place(struct watchers *watchers, const struct kv_request *request, struct bytes cursor,
-                      struct watch_place *place)
+static int init_cursor(struct watch_mux *mux, const struct kv_request *request, struct bytes text,
+                       struct watch_cursor *cursor)
 {
-    const struct slot_map *map = map_of(watchers);
-    struct kv_reply *refusal = &watchers->refusal;
-    if (!cursor.data && !(request->options & KV_OPT_SINCE))
-        return watch_place_begin(place, map, request);
-    int rc = cursor.data ? watch_place_decode(place, cursor) : watch_place_guess(place, map, request);
+    const struct slot_map *map = map_of(mux);
+    struct kv_reply *failure = &mux->error_reply;
+    if (!text.data && !(request->options & KV_OPT_SINCE))
+        return watch_cursor_begin(cursor, map, request);
+    int rc = text.data ? watch_cursor_decode(cursor, text) : watch_cursor_guess(cursor, map, request);
     if (rc == -EINVAL)
-        return kv_reply_fail(refusal, rc, "watch: that is no cursor which an answer has given");
+        return kv_reply_fail(failure, rc, "watch: invalid cursor; use one from an earlier reply");
     if (rc == -ERANGE)
-        return kv_reply_fail(refusal, rc,
-                             "watch: each shard has indexes of its own, so index %" PRIu64
-                             " is no place here; go on from a cursor, or read the keys anew and watch from there",
+        return kv_reply_fail(failure, rc,
+                             "watch: indexes are per shard, so index %" PRIu64
+                             " is ambiguous; continue from a cursor, or read the keys again and watch from there",
                              request->offset);
-    if (rc == 0 && !watch_place_fits(place, map))
+    if (rc == 0 && !watch_cursor_matches_map(cursor, map))
         return kv_reply_fail(
-            refusal, -ERANGE,
-            "watch: the cursor is of another store, or of other nodes; read the keys anew and watch from there");
+            failure, -ERANGE,
+            "watch: the cursor belongs to another store, or to other nodes; read the keys again and watch from there");
     return rc;
 }
 
-static int watcher_new(struct watchers *watchers, const struct kv_request *request, struct bytes cursor,
-                       struct watcher **ret_watcher)
+static int watcher_new(struct watch_mux *mux, const struct kv_request *request, struct bytes text,
+                       struct mux_watcher **ret_watcher)
 {
-    struct watcher *watcher = calloc(1, sizeof *watcher);
+    struct mux_watcher *watcher = calloc(1, sizeof *watcher);
     if (!watcher)
         return -ENOMEM;
     int rc = copy_keys(watcher, request);
     if (rc == 0)
-        rc = find_place(watchers, request, cursor, &watcher->place);
+        rc = init_cursor(mux, request, text, &watcher->cursor);
     if (rc < 0) {
-        watch_place_close(&watcher->place);
+        watch_cursor_close(&watcher->cursor);
         buf_close(&watcher->keys);
         free(watcher);
         return rc;
     }
-    watcher->watchers = watchers;
-    watcher->began_ms = uv_now(watchers->loop);
-    uv_timer_init(watchers->loop, &watcher->timer);
-    watchers->open++;
+    watcher->mux = mux;
+    watcher->started_ms = uv_now(mux->loop);
+    uv_timer_init(mux->loop, &watcher->timer);
+    mux->refs++;
     *ret_watcher = watcher;
     return 0;
 }
 
-/* The lingering watcher that the request continues, or a new one. */
-static int watcher_for(struct watchers *watchers, const struct kv_request *request, struct watcher **ret_watcher)
+/* Finds the lingering watcher that the request continues, or creates a new one. */
+static int watcher_for(struct watch_mux *mux, const struct kv_request *request, struct mux_watcher **ret_watcher)
 {
-    struct bytes cursor = {0};
-    struct watcher *watcher;
+    struct bytes text = {0};
+    struct mux_watcher *watcher;
     if (request->options & KV_OPT_CURSOR) {
-        cursor = request->after.len ? request->after : bytes_of("");
-        recent_cursors_use(&watchers->recent, recent_cursors_name(cursor)); /* it may be forgotten sooner now */
+        text = request->after.len ? request->after : bytes_of("");
+        recent_cursors_use(&mux->recent, recent_cursors_hash(text)); /* marks the cursor as used */
     } else if (request->options & KV_OPT_SINCE && request->options & KV_OPT_HISTORY) {
-        cursor = recent_cursors_use(&watchers->recent, request->if_version);
+        text = recent_cursors_use(&mux->recent, request->if_version);
     }
-    TAILQ_FOREACH(watcher, &watchers->lingering, list)
+    TAILQ_FOREACH(watcher, &mux->lingering, list)
         if (continues(watcher, request)) {
-            TAILQ_REMOVE(&watchers->lingering, watcher, list);
+            TAILQ_REMOVE(&mux->lingering, watcher, list);
             *ret_watcher = watcher;
             return 0;
         }
-    return watcher_new(watchers, request, cursor, ret_watcher);
+    return watcher_new(mux, request, text, ret_watcher);
 }
 
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
-    struct watchers *watchers = (struct watchers *)backend;
-    struct watcher *watcher = NULL;
-    CHECK(request->op == KV_OP_WATCH && !watchers->on_closed && map_of(watchers));
-    watchers->refusal = (struct kv_reply){0};
-    int rc = watcher_for(watchers, request, &watcher);
-    if (rc < 0 && !watchers->refusal.error)
-        kv_reply_fail(&watchers->refusal, rc, "watch: %s", error_text(rc));
+    struct watch_mux *mux = (struct watch_mux *)backend;
+    struct mux_watcher *watcher = NULL;
+    CHECK(request->op == KV_OP_WATCH && !mux->on_closed && map_of(mux));
+    mux->error_reply = (struct kv_reply){0};
+    int rc = watcher_for(mux, request, &watcher);
+    if (rc < 0 && !mux->error_reply.error)
+        kv_reply_fail(&mux->error_reply, rc, "watch: %s", error_text(rc));
     if (rc < 0)
-        return &watchers->refusal;
+        return &mux->error_reply;
     watcher->request.options = request->options;
     watcher->request.limit = request->limit;
     watcher->call = call;
     call->backend_state = watcher;
-    TAILQ_INSERT_TAIL(&watchers->asked, watcher, list);
+    TAILQ_INSERT_TAIL(&mux->active, watcher, list);
     wake_in(watcher, 0);
     return NULL;
 }
 
 static void cancel(struct backend *backend, struct kv_call *call, int code)
 {
-    struct watcher *watcher = call->backend_state;
+    struct mux_watcher *watcher = call->backend_state;
     (void)backend;
     CHECK(watcher->call == call);
-    watcher->ending = code;
+    watcher->cancel_code = code;
     wake_in(watcher, 0);
 }
 
 static void withdraw(struct backend *backend, struct kv_call *call) { cancel(backend, call, -EINTR); }
 
-static bool connected(struct backend *backend) { return map_of((struct watchers *)backend) != NULL; }
+static bool connected(struct backend *backend) { return map_of((struct watch_mux *)backend) != NULL; }
 
-/* --- life ------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
-struct watchers *watchers_new(uv_loop_t *loop, struct router *router)
+struct watch_mux *watch_mux_new(uv_loop_t *loop, struct router *router)
 {
     static const struct backend_ops ops = {
         .submit = submit, .cancel = cancel, .withdraw = withdraw, .connected = connected};
-    struct watchers *watchers = malloc(sizeof *watchers);
-    if (!watchers)
+    struct watch_mux *mux = malloc(sizeof *mux);
+    if (!mux)
         return NULL;
-    *watchers = (struct watchers){.backend = {.ops = &ops, .shared = true}, .loop = loop, .router = router, .open = 1};
-    TAILQ_INIT(&watchers->asked);
-    TAILQ_INIT(&watchers->lingering);
-    recent_cursors_init(&watchers->recent);
-    uv_timer_init(loop, &watchers->closer);
-    watchers->closer.data = watchers;
-    return watchers;
+    *mux = (struct watch_mux){.backend = {.ops = &ops, .shared = true}, .loop = loop, .router = router, .refs = 1};
+    TAILQ_INIT(&mux->active);
+    TAILQ_INIT(&mux->lingering);
+    recent_cursors_init(&mux->recent);
+    uv_timer_init(loop, &mux->closer);
+    mux->closer.data = mux;
+    return mux;
 }
 
-struct backend *watchers_backend(struct watchers *watchers) { return &watchers->backend; }
+struct backend *watch_mux_backend(struct watch_mux *mux) { return &mux->backend; }
 
-void watchers_see_map(struct watchers *watchers)
+void watch_mux_on_map(struct watch_mux *mux)
 {
-    struct watcher *watcher, *next;
-    if (!watchers || watchers->on_closed)
+    struct mux_watcher *watcher, *next;
+    if (!mux || mux->on_closed)
         return;
-    TAILQ_FOREACH(watcher, &watchers->asked, list) {
-        watcher->is_stale |= !watch_place_fits(&watcher->place, map_of(watchers));
+    TAILQ_FOREACH(watcher, &mux->active, list) {
+        watcher->is_stale |= !watch_cursor_matches_map(&watcher->cursor, map_of(mux));
         wake_in(watcher, 0);
     }
-    for (watcher = TAILQ_FIRST(&watchers->lingering); watcher; watcher = next) {
+    for (watcher = TAILQ_FIRST(&mux->lingering); watcher; watcher = next) {
         next = TAILQ_NEXT(watcher, list);
-        if (!watch_place_fits(&watcher->place, map_of(watchers)))
+        if (!watch_cursor_matches_map(&watcher->cursor, map_of(mux)))
             watcher_end(watcher);
     }
 }
 
 static void on_closer_closed(uv_handle_t *closer) { release(closer->data); }
 
-void watchers_free(struct watchers *watchers, void (*on_closed)(void *user), void *user)
+void watch_mux_free(struct watch_mux *mux, void (*on_closed)(void *user), void *user)
 {
-    struct watcher *watcher;
-    watchers->on_closed = on_closed;
-    watchers->on_closed_user = user;
-    while ((watcher = TAILQ_FIRST(&watchers->lingering)))
+    struct mux_watcher *watcher;
+    mux->on_closed = on_closed;
+    mux->on_closed_user = user;
+    while ((watcher = TAILQ_FIRST(&mux->lingering)))
         watcher_end(watcher);
-    TAILQ_FOREACH(watcher, &watchers->asked, list) {
-        legs_drop(watcher);
-        cancel(&watchers->backend, watcher->call, -ECANCELED);
+    TAILQ_FOREACH(watcher, &mux->active, list) {
+        subs_drop(watcher);
+        cancel(&mux->backend, watcher->call, -ECANCELED);
     }
-    uv_close((uv_handle_t *)&watchers->closer, on_closer_closed);
+    uv_close((uv_handle_t *)&mux->closer, on_closer_closed);
 }

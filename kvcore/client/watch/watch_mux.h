@@ -1,17 +1,18 @@
-/* The operation `watch` over all shards of a cluster, or over the nodes of a hash ring.
+/* Implements `watch` across all shards of a cluster, or all nodes of a hash ring.
  *
- * A caller's request becomes one request at each shard, and is answered as soon as one of them has something that may
- * be told (watch_cursor.h). The last row has the place as `cursor`. A later request names its place by, in this order:
+ * A request is fanned out to the shards, and completes as soon as one of them has a deliverable event (watch_cursor.h).
+ * The reply's last row contains the new position as `cursor`. The next request specifies its position with one of
+ * these, in order of precedence:
  *
- *   cursor           works at any client, in any process
- *   since, history   as the last row had them, while this client remembers them (recent_cursors.h)
- *   since, history   of one shard, from a time when it had all slots
+ *    cursor           valid at any client, in any process
+ *    since, history   from the last row, while this client still caches them (recent_cursors.h)
+ *    since, history   of one shard, from a time when that shard had all slots
  *
- * After an answer the requests at the other shards go on waiting for WATCHERS_LINGER_MS, and the caller's next request
- * takes them over. So an event costs one request, however many shards there are. They are withdrawn if the caller does
- * not come back.
+ * After a reply, the subrequests at the other shards stay outstanding for WATCH_MUX_LINGER_MS, and the caller's next
+ * request reuses them. An event therefore costs one request, regardless of the number of shards. The subrequests are
+ * withdrawn if the caller does not return.
  *
- * A request that names a place has no deadline: while a shard is down, the others go on telling their events.
+ * A request with a position has no deadline: while one shard is down, events from the others are still delivered.
  */
 #ifndef KV_CLIENT_WATCH_WATCH_MUX_H
 #define KV_CLIENT_WATCH_WATCH_MUX_H
@@ -20,21 +21,21 @@
 
 #include <uv.h>
 
-enum { WATCHERS_LINGER_MS = 2000 };
+enum { WATCH_MUX_LINGER_MS = 2000 };
 
-struct watchers;
+struct watch_mux;
 
-/* Borrows the router. NULL: out of memory. */
-struct watchers *watchers_new(uv_loop_t *loop, struct router *router);
+/* Borrows the router. Returns NULL if memory runs out. */
+struct watch_mux *watch_mux_new(uv_loop_t *loop, struct router *router);
 
-/* Takes KV_OP_WATCH only, and only while there is a map. */
-struct backend *watchers_backend(struct watchers *watchers);
+/* Returns a backend that accepts only KV_OP_WATCH, and only while the router has a map. */
+struct backend *watch_mux_backend(struct watch_mux *mux);
 
-/* Must be called when the router has another map. Accepts NULL. */
-void watchers_see_map(struct watchers *watchers);
+/* Must be called whenever the router's map changes. Accepts NULL. */
+void watch_mux_on_map(struct watch_mux *mux);
 
-/* Ends all requests with -ECANCELED; the router is not used after this call. on_closed fires after their replies, and
- * never inside this call. */
-void watchers_free(struct watchers *watchers, void (*on_closed)(void *user), void *user);
+/* Fails all requests with -ECANCELED and stops using the router. on_closed fires after their callbacks, never inside
+ * this call. */
+void watch_mux_free(struct watch_mux *mux, void (*on_closed)(void *user), void *user);
 
 #endif

@@ -38,7 +38,7 @@ struct world {
     struct slot_map *map;
     struct shard shards[SHARDS + 1]; /* by number */
     uint64_t changes[KEYS], told[KEYS];
-    struct watch_place place;
+    struct watch_cursor place;
 };
 
 static uint32_t pick(struct world *world, uint32_t below) { return (uint32_t)chance_below(world->chance, below); }
@@ -58,7 +58,7 @@ static void world_init(struct world *world, struct chance *chance)
 static void world_close(struct world *world)
 {
     slot_map_free(world->map);
-    watch_place_close(&world->place);
+    watch_cursor_close(&world->place);
 }
 
 static void learn(struct world *world, uint32_t number)
@@ -189,12 +189,12 @@ static bool read_part(struct world *world, size_t part)
     struct kv_request request = {.op = KV_OP_WATCH};
     struct buf rows = {0};
     if (!shard->reply.count) {
-        int rc = watch_place_ask(&world->place, part, &request) ? serve(world, number, &request) : -EAGAIN;
-        assert_true(rc == 0 || rc == -EAGAIN || (rc == -ERANGE && watch_place_rule_out(&world->place, part)));
+        int rc = watch_cursor_prepare_request(&world->place, part, &request) ? serve(world, number, &request) : -EAGAIN;
+        assert_true(rc == 0 || rc == -EAGAIN || (rc == -ERANGE && watch_cursor_rule_out(&world->place, part)));
         return rc != -EAGAIN;
     }
     size_t before = shard->at, count = world->place.count;
-    int rc = watch_place_take(&world->place, part, &shard->reply, &shard->at, true, &rows);
+    int rc = watch_cursor_consume(&world->place, part, &shard->reply, &shard->at, true, &rows);
     assert_in_range(rc, 0, 1);
     if (rc == 0)
         shard->reply.count = 0;
@@ -212,29 +212,29 @@ static void forget_answers(struct world *world)
 /* Another process goes on: from the cursor, or from a sole shard's index. */
 static void hand_over(struct world *world)
 {
-    const struct watch_part *sole = watch_place_sole_part(&world->place);
+    const struct cursor_part *sole = watch_cursor_sole_part(&world->place);
     struct buf cursor = {0};
-    if (!watch_place_is_settled(&world->place))
+    if (!watch_cursor_is_resolved(&world->place))
         return;
     forget_answers(world);
     if (sole && pick(world, 2)) {
         const struct kv_request request = {
             .options = KV_OPT_SINCE | KV_OPT_HISTORY, .offset = sole->index, .if_version = sole->history};
-        assert_int_equal(watch_place_guess(&world->place, world->map, &request), 0);
+        assert_int_equal(watch_cursor_guess(&world->place, world->map, &request), 0);
         return;
     }
-    assert_int_equal(watch_place_encode(&world->place, &cursor), 0);
-    assert_int_equal(watch_place_decode(&world->place, buf_bytes(&cursor)), 0);
+    assert_int_equal(watch_cursor_encode(&world->place, &cursor), 0);
+    assert_int_equal(watch_cursor_decode(&world->place, buf_bytes(&cursor)), 0);
     buf_close(&cursor);
 }
 
 static void begin_watching(struct world *world)
 {
     const struct kv_request everything = {.op = KV_OP_WATCH};
-    assert_int_equal(watch_place_begin(&world->place, world->map, &everything), 0);
+    assert_int_equal(watch_cursor_begin(&world->place, world->map, &everything), 0);
     for (size_t i = 0; i < world->place.count; i++)
         assert_true(read_part(world, i) && read_part(world, i));
-    assert_true(watch_place_is_settled(&world->place));
+    assert_true(watch_cursor_is_resolved(&world->place));
     memcpy(world->told, world->changes, sizeof world->told);
 }
 
@@ -314,8 +314,8 @@ static void shard_that_has_given_all_away_is_not_asked(void **state)
     begin_watching(&world);
     move_now(&world, 0, 2, true);
     read_all(&world, 0);
-    assert_false(watch_place_ask(&world.place, 0, &request));
-    assert_int_equal(watch_place_sole_part(&world.place)->shard, 2);
+    assert_false(watch_cursor_prepare_request(&world.place, 0, &request));
+    assert_int_equal(watch_cursor_sole_part(&world.place)->shard, 2);
     world_close(&world);
 }
 
@@ -326,9 +326,9 @@ static void index_without_history_is_no_place_among_several_shards(void **state)
     struct chance chance = chance_start(__func__);
     const struct kv_request request = {.options = KV_OPT_SINCE, .offset = 3};
     world_init(&world, &chance);
-    assert_int_equal(watch_place_guess(&world.place, world.map, &request), 0);
+    assert_int_equal(watch_cursor_guess(&world.place, world.map, &request), 0);
     move_now(&world, 0, 2, false);
-    assert_int_equal(watch_place_guess(&world.place, world.map, &request), -ERANGE);
+    assert_int_equal(watch_cursor_guess(&world.place, world.map, &request), -ERANGE);
     world_close(&world);
 }
 
@@ -348,11 +348,11 @@ static void text_that_is_no_cursor_is_refused(void **state)
                                         "1.2-1.0.0.0.",
                                         "1.2-1.0.0.0x",
                                         "1.2-1.0.0.12345678901234567"};
-    struct watch_place place = {0};
+    struct watch_cursor place = {0};
     for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++)
-        assert_int_equal(watch_place_decode(&place, bytes_of(texts[i])), -EINVAL);
-    assert_int_equal(watch_place_decode(&place, bytes_of("1.2-1.0.0.0-2.0.0.0.a.b")), 0);
-    watch_place_close(&place);
+        assert_int_equal(watch_cursor_decode(&place, bytes_of(texts[i])), -EINVAL);
+    assert_int_equal(watch_cursor_decode(&place, bytes_of("1.2-1.0.0.0-2.0.0.0.a.b")), 0);
+    watch_cursor_close(&place);
 }
 
 static void busy_watcher_does_not_push_out_the_place_of_a_slow_one(void **state)
@@ -365,11 +365,11 @@ static void busy_watcher_does_not_push_out_the_place_of_a_slow_one(void **state)
     for (int i = 0; i < RECENT_CURSORS_BYTES / 16; i++) {
         snprintf(text, sizeof text, "busy %d", i);
         recent_cursors_add(&recent, bytes_of(text));
-        assert_true(bytes_equal(recent_cursors_use(&recent, recent_cursors_name(bytes_of(text))), bytes_of(text)));
+        assert_true(bytes_equal(recent_cursors_use(&recent, recent_cursors_hash(bytes_of(text))), bytes_of(text)));
     }
-    assert_non_null(recent_cursors_use(&recent, recent_cursors_name(bytes_of(text))).data);
-    assert_null(recent_cursors_use(&recent, recent_cursors_name(bytes_of("busy 0"))).data);
-    assert_non_null(recent_cursors_use(&recent, recent_cursors_name(bytes_of("slow"))).data);
+    assert_non_null(recent_cursors_use(&recent, recent_cursors_hash(bytes_of(text))).data);
+    assert_null(recent_cursors_use(&recent, recent_cursors_hash(bytes_of("busy 0"))).data);
+    assert_non_null(recent_cursors_use(&recent, recent_cursors_hash(bytes_of("slow"))).data);
     recent_cursors_close(&recent);
 }
 

@@ -53,12 +53,12 @@ static void ids_are_swapped_on_the_way_to_the_server_and_back(void **state)
 static const char *told(const char *what, const char *key, const char *to)
 {
     static char text[256];
-    struct event event = {.what = bytes_of(what), .key = bytes_of(key)};
+    struct event event = {.kind = bytes_of(what), .key = bytes_of(key)};
     if (to)
         event.to = bytes_of(to);
     if (!subdir_translate_event(bytes_of("jobs"), &event))
         return "";
-    snprintf(text, sizeof text, "%.*s %.*s%s%.*s", (int)event.what.len, event.what.data, (int)event.key.len,
+    snprintf(text, sizeof text, "%.*s %.*s%s%.*s", (int)event.kind.len, event.kind.data, (int)event.key.len,
              event.key.data, event.to.data ? " " : "", (int)event.to.len, event.to.data ? event.to.data : "");
     return text;
 }
@@ -81,7 +81,7 @@ static void watcher_hears_of_what_is_below_and_no_name_from_outside(void **state
 static void a_mount_of_the_whole_store_gets_events_unchanged(void **state)
 {
     (void)state;
-    struct event event = {.what = bytes_of("rename"), .key = bytes_of("a/b"), .to = bytes_of("c")};
+    struct event event = {.kind = bytes_of("rename"), .key = bytes_of("a/b"), .to = bytes_of("c")};
     assert_true(subdir_translate_event((struct bytes){0}, &event));
     assert_true(bytes_equal(event.key, bytes_of("a/b")) && bytes_equal(event.to, bytes_of("c")));
 }
