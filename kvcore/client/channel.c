@@ -1,4 +1,4 @@
-#include "kvcore/client/channel_parts.h"
+#include "kvcore/client/channel_internal.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

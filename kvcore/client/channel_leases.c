@@ -1,6 +1,6 @@
 /* Renews a channel's leases by pings, and tells its user until when they may be trusted (lease.h). */
 #include "kvcore/base/container_of.h"
-#include "kvcore/client/channel_parts.h"
+#include "kvcore/client/channel_internal.h"
 #include "kvcore/os/clock.h"
 
 /* Leases use a clock that counts while this machine sleeps, since the server's clock goes on meanwhile. */

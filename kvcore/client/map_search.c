@@ -5,7 +5,7 @@
  * client then requests the map over separate connections, from the given nodes and those of the map in turn.
  */
 #include "kvcore/base/error.h"
-#include "kvcore/client/client_parts.h"
+#include "kvcore/client/client_internal.h"
 
 #include <stdio.h>
 

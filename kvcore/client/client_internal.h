@@ -1,13 +1,13 @@
-/* What client.c and members.c share. client.c has the client's life and its calls; members.c makes the channels, and
- * turns what they report into what the router and the client's user have to know.
+/* What client.c and shard_channel.c share. client.c has the client's life and its calls; shard_channel.c makes the
+ * channels, and turns what they report into what the router and the client's user have to know.
  *
  *   DIRECT   one channel, the seed, has the calls. There is no router, and a request costs nothing extra.
  *   ROUTED   from the start for kv+hash://; else from the moment that the seed shows a cluster or a proxy. The router
  *            takes over the seed's calls, and the seed becomes the channel of its shard. There is no way back: a
  *            cluster that has ended leaves a router with one shard.
  */
-#ifndef KV_CLIENT_CLIENT_PARTS_H
-#define KV_CLIENT_CLIENT_PARTS_H
+#ifndef KV_CLIENT_CLIENT_INTERNAL_H
+#define KV_CLIENT_CLIENT_INTERNAL_H
 
 #include "kvcore/client/channel.h"
 #include "kvcore/client/link/peers.h"
@@ -81,7 +81,7 @@ void map_search_step(struct client *client);
 /* Calls client_settle when it has finished. */
 void map_search_close(struct client *client);
 
-/* --- members.c --- */
+/* --- shard_channel.c --- */
 
 extern const struct router_ops members_router_ops;
 

@@ -1,6 +1,6 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/client/client_parts.h"
+#include "kvcore/client/client_internal.h"
 #include "kvcore/client/link/primary_conn.h"
 #include "kvcore/client/route/subtree_root.h"
 #include "kvcore/os/random.h"

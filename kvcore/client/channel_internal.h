@@ -1,6 +1,6 @@
 /* What channel.c and channel_leases.c share. */
-#ifndef KV_CLIENT_CHANNEL_PARTS_H
-#define KV_CLIENT_CHANNEL_PARTS_H
+#ifndef KV_CLIENT_CHANNEL_INTERNAL_H
+#define KV_CLIENT_CHANNEL_INTERNAL_H
 
 #include "kvcore/client/channel.h"
 #include "kvcore/client/lease.h"
