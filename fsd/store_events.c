@@ -51,7 +51,7 @@ static void acknowledge(void *user, uint64_t recall_seq)
 
 static void send_reclaim(void *user, const struct kv_request *request)
 {
-    client_tell(((struct store_events *)user)->client, request);
+    client_notify(((struct store_events *)user)->client, request);
 }
 
 static void reclaim_inodes(struct store_events *events, struct buf *refs)
@@ -60,7 +60,7 @@ static void reclaim_inodes(struct store_events *events, struct buf *refs)
                                      .nodes = (const struct kv_ref *)(const void *)refs->data,
                                      .node_count = refs->len / sizeof(struct kv_ref)};
     if (claim.node_count)
-        client_tell(events->client, &claim);
+        client_notify(events->client, &claim);
     refs->len = 0;
 }
 
@@ -190,7 +190,7 @@ static void on_state(void *user, bool connected, const char *message)
         return; /* the caller that connects waits for the first attempt, and reports how it went */
     if (connected)
         log_info("%s", message);
-    else if (strncmp(message, CLIENT_SHUT_OUT_TEXT, strlen(CLIENT_SHUT_OUT_TEXT)) == 0)
+    else if (strncmp(message, CLIENT_REJECTED_TEXT, strlen(CLIENT_REJECTED_TEXT)) == 0)
         log_error("%s; requests fail until it is let in again; a new password takes a new mount", message);
     else
         log_warning("%s; requests %s", message, events->soft ? "fail until it is back" : "wait for it");
@@ -207,13 +207,13 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
     events->overdue_timer.data = events->unpin_timer.data = events;
     options->on_state = on_state;
     options->on_lease = on_lease;
-    options->on_trust = on_trust;
+    options->on_lease_deadline = on_trust;
     options->on_recall = on_recall;
     options->on_restart = on_restart;
     options->on_connect = options->on_map = check_locks;
-    options->on_gone = on_gone;
-    options->on_inuse_query = on_inuse_query;
-    options->on_late = on_late;
+    options->on_unlinked = on_gone;
+    options->on_open_inodes_query = on_inuse_query;
+    options->on_late_reply = on_late;
     options->user = events;
 }
 
@@ -299,7 +299,7 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
     events->on_stopped = on_stopped;
     events->stopped_user = user;
     if (events->client)
-        client_give_up(events->client);
+        client_abort(events->client);
     if (!notifier_stop(&events->notifier, on_notifier_stopped))
         on_notifier_stopped(events);
 }

@@ -1,4 +1,4 @@
-/* What channel.c and channel_leases.c share. */
+/* The state of a channel, shared by channel.c and channel_leases.c. */
 #ifndef KV_CLIENT_CHANNEL_INTERNAL_H
 #define KV_CLIENT_CHANNEL_INTERNAL_H
 
@@ -8,55 +8,55 @@
 #include "kvcore/client/pending.h"
 #include "kvcore/os/boottime_timer.h"
 
-/* Two invariants between turns of the loop. While the uplink is up, a request waits only if may_send forbids appending
- * it to the connection. A request that has ended, but whose caller has not been told, is in table.ending, and the
- * `teller` timer is set: so no callback fires inside submit or cancel. */
-enum told { TOLD_NOTHING, TOLD_DOWN, TOLD_UP };
+/* Two invariants hold between loop iterations. While connected, a request stays unsent only if may_send forbids sending
+ * it. A failed request whose callback has not fired is in table.ending, and callback_timer is active; so no callback
+ * fires inside submit or cancel. */
+enum reported_state { REPORTED_NONE, REPORTED_DOWN, REPORTED_UP };
 
 struct channel {
-    struct backend backend; /* first, so that a pointer to it is one to the channel */
+    struct backend backend; /* must be first: the backend pointer is cast to the channel */
     uv_loop_t *loop;
     struct client_options options;
-    const char *(*refusal_of)(void *user, const struct identity *willing, bool is_same_node);
+    const char *(*check_node)(void *user, const struct identity *candidate, bool is_same_node);
     void (*on_identity)(void *user, const struct identity *identity, bool is_new);
-    void (*on_stamp)(void *user);
+    void (*on_redirect)(void *user);
     void (*on_down)(void *user);
-    char *text;    /* the address, for messages */
-    uint64_t root; /* see subtree_root.h; 0: the store's */
-    struct primary_conn uplink;
+    char *text;    /* the channel's name in messages */
+    uint64_t root; /* see subtree_root.h; 0 for the store's root */
+    struct primary_conn link;
     struct pending_table table;
-    uv_timer_t deadline; /* set while any request has a deadline; may fire too early, never too late */
-    uv_timer_t teller;
-    struct boottime_timer lease_alarm; /* only used if the channel asks for leases */
+    uv_timer_t deadline; /* active while any request has a deadline; may fire early, but never late */
+    uv_timer_t callback_timer;
+    struct boottime_timer lease_timer; /* initialized only if the channel requests leases */
     struct lease lease;
     struct kv_call ping; /* in flight while ping_sent_ms is not 0 */
     int64_t ping_sent_ms;
-    enum told told; /* the state that on_state was last told */
+    enum reported_state reported; /* the state last reported to on_state */
     bool ever_up;
-    unsigned gathered;  /* requests in the connection's output buffer */
-    bool is_greeted;    /* inside on_identity of a new connection: nothing may be sent before the session is seen to */
-    bool is_routed;     /* a router stands before it, whose caller may trust the leases of other channels */
-    bool has_locked;    /* see channel_mind_locks */
-    bool was_forgotten; /* the node had forgotten the session, and the caller has not checked its locks since */
-    bool given_up;      /* channel_give_up was called */
+    unsigned batched;    /* requests in the connection's output buffer */
+    bool in_on_identity; /* in on_identity for a new connection; nothing may be sent until the session is checked */
+    bool is_routed;      /* under a router, whose caller may still hold leases from other channels */
+    bool has_locked;     /* see channel_monitor_locks */
+    bool lost_session;   /* the node had lost the session, and the caller has not confirmed its locks since */
+    bool aborted;        /* channel_abort was called */
     bool closing;
     int down_code; /* error of the last failed attempt or broken connection */
-    int refused;   /* error that ends every request until a later attempt succeeds; 0: none */
-    unsigned open;
-    struct kv_reply refusal; /* the reply of submit while requests are refused */
+    int rejected;  /* error that fails every request until a later attempt succeeds, or 0 */
+    unsigned refs;
+    struct kv_reply error_reply; /* storage for an error that submit returns */
     void (*on_closed)(void *user);
     void *on_closed_user;
 };
 
 /* --- channel_leases.c --- */
 
-/* The connection is up, or gone: the leases begin, if the node grants any, or end. */
+/* Start the leases on a new connection, if the node grants any, and end them on disconnect. */
 void channel_lease_up(struct channel *channel);
 void channel_lease_down(struct channel *channel);
-/* Has the node granted leases, and may the session have expired there by now? */
-bool channel_lease_is_over(const struct channel *channel);
+/* Returns whether the node grants leases and may have expired the session by now. */
+bool channel_lease_has_expired(const struct channel *channel);
 /* Renews the leases, unless a renewal is in flight. */
 void channel_lease_ping(struct channel *channel);
-void channel_on_lease_alarm(struct boottime_timer *alarm);
+void channel_on_lease_timer(struct boottime_timer *timer);
 
 #endif

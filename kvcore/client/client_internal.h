@@ -1,10 +1,10 @@
-/* What client.c and shard_channel.c share. client.c has the client's life and its calls; shard_channel.c makes the
- * channels, and turns what they report into what the router and the client's user have to know.
+/* Internal state of the client. client.c implements its lifecycle and calls; shard_channel.c creates the channels and
+ * forwards their events to the router and the caller. A client is in one of two modes:
  *
- *   DIRECT   one channel, the seed, has the calls. There is no router, and a request costs nothing extra.
- *   ROUTED   from the start for kv+hash://; else from the moment that the seed shows a cluster or a proxy. The router
- *            takes over the seed's calls, and the seed becomes the channel of its shard. There is no way back: a
- *            cluster that has ended leaves a router with one shard.
+ * - Direct: one channel, the seed, handles all calls. There is no router, and so no routing overhead.
+ * - Routed: from the start for kv+hash://, otherwise as soon as the seed finds a cluster or a proxy. The router takes
+ *   over the seed's calls, and the seed becomes the channel of its shard. The switch is permanent: after a cluster is
+ *   disbanded, the router has one shard.
  */
 #ifndef KV_CLIENT_CLIENT_INTERNAL_H
 #define KV_CLIENT_CLIENT_INTERNAL_H
@@ -17,78 +17,77 @@
 
 #include <sys/queue.h>
 
-/* A channel of the client. It stays in the list until the loop has closed it. */
-struct member {
+/* A client's channel to one shard. It stays in the list until the loop has closed it. */
+struct shard_channel {
     struct client *client;
     struct channel *channel;
     struct router_shard *shard; /* NULL while the client is direct */
     bool connected;
-    bool held; /* its leases are trusted */
+    bool has_lease; /* its leases are valid */
     int64_t until_ms;
     bool closing;
-    TAILQ_ENTRY(member) list;
+    TAILQ_ENTRY(shard_channel) list;
 };
 
 struct map_search {
     struct peers peers;
-    bool is_open; /* `peers` is */
+    bool is_open; /* `peers` is open */
     int64_t due_ms;
     unsigned turn;
 };
 
 struct client {
-    struct backend backend; /* first, so that a pointer to it is one to the client */
+    struct backend backend; /* must be first: the backend pointer is cast to the client */
     uv_loop_t *loop;
     struct client_options options;
     char *name;
     struct address address;
-    TAILQ_HEAD(, member) members;
-    struct member *seed;        /* the channel to the given address; NULL: there is none, or none any more */
-    struct router *router;      /* NULL: the client is direct */
-    struct watch_mux *watchers; /* the router's; NULL: there is none, or they are closed */
-    uv_timer_t timer;           /* the router's */
-    uint64_t root;              /* see subtree_root.h; 0: the store's */
-    uint64_t session;           /* the key of its sessions in a cluster; 0: none yet */
-    bool in_cluster;            /* see client_in_cluster */
-    bool by_proxy;              /* the channels are tunnels */
-    bool has_locked;            /* it has asked for a lock, which a cluster may move to any shard */
-    uint32_t left_out;          /* see ring.h */
-    struct member *restarted;   /* during on_restart: whose node it is */
-    int64_t until_ms;           /* when the first trusted lease ends; 0: none is trusted */
-    /* While the client is direct: the last recall and the last question, if they have no answer yet; else 0. */
-    uint64_t open_ticket, open_question;
+    TAILQ_HEAD(, shard_channel) channels;
+    struct shard_channel *seed;      /* the channel to the given address, or NULL */
+    struct router *router;           /* NULL while the client is direct */
+    struct watch_mux *watchers;      /* the router's watch backend; NULL if absent or closed */
+    uv_timer_t timer;                /* drives router_tick */
+    uint64_t root;                   /* see subtree_root.h; 0 for the store's root */
+    uint64_t session;                /* key of the sessions at all shards of a cluster; 0 if none yet */
+    bool in_cluster;                 /* see client_in_cluster */
+    bool by_proxy;                   /* the channels are tunnels */
+    bool has_locked;                 /* the caller has requested a lock, which may migrate to any shard */
+    uint32_t ejected;                /* see ring.h */
+    struct shard_channel *restarted; /* during on_restart: the channel whose node has restarted */
+    int64_t until_ms;                /* earliest expiry of the valid leases; 0 if there are none */
+    /* While the client is direct: the last unacknowledged recall and in-use query, or 0. */
+    uint64_t open_recall, open_query;
     struct map_search map_search;
     bool reports_inuse;
-    struct buf
-        inuse; /* the last report of client_report_inuse: one struct kv_ref, with the server's id, for each inode */
-    bool given_up, closing, timer_closed;
-    struct reply_copy answer; /* the reply that client_call returned */
+    struct buf inuse; /* The last client_report_inuse: one struct kv_ref per inode, with the server's id. */
+    bool aborted, closing, timer_closed;
+    struct reply_copy result; /* the reply that client_call returned */
     void (*on_closed)(void *user);
     void *on_closed_user;
 };
 
 /* --- client.c --- */
 
-/* Makes the router, without a map. -ENOMEM. */
-int client_route(struct client *client);
-/* Frees a closing client if the loop has let go of everything. */
-void client_settle(struct client *client);
+/* Creates the router, without a map. Returns -ENOMEM on failure. */
+int client_start_router(struct client *client);
+/* Frees a closing client once the loop has released all its handles. */
+void client_finish_close(struct client *client);
 
 /* --- map_search.c --- */
 
-/* Call this when an attempt to reach a shard has failed. */
+/* Call this when a connection attempt to a shard has failed. */
 void map_search_step(struct client *client);
-/* Calls client_settle when it has finished. */
+/* Closes the search's connections, and then calls client_finish_close. */
 void map_search_close(struct client *client);
 
 /* --- shard_channel.c --- */
 
-extern const struct router_ops members_router_ops;
+extern const struct router_ops shard_channel_router_ops;
 
-/* Makes the channel to the given address. */
-int members_seed(struct client *client);
+/* Creates the channel to the given address. */
+int shard_channel_open_seed(struct client *client);
 /* Sends the last report of client_report_inuse, if there is one. */
-void member_report_inuse(const struct member *member);
-void member_close(struct member *member);
+void shard_channel_report_inuse(const struct shard_channel *conn);
+void shard_channel_close(struct shard_channel *conn);
 
 #endif

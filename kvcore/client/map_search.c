@@ -1,8 +1,8 @@
-/* Fetches the slot map when no shard of a cluster can be reached at its known addresses.
+/* Fetches the slot map when no shard of a cluster is reachable at its known addresses.
  *
  * The router reads the map through its channels, and each channel accepts only its own shard. After the nodes have
- * swapped addresses or all have moved, no channel connects, although any node could supply the corrected map. So the
- * client then requests the map over separate connections, from the given nodes and those of the map in turn.
+ * swapped addresses or have all moved, no channel connects, although any node could supply the corrected map. The
+ * client then requests the map over separate connections, in turn from the given nodes and from the nodes in the map.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/client/client_internal.h"
@@ -49,9 +49,9 @@ static void query_given_node(struct client *client, unsigned turn)
 
 static bool has_connection(const struct client *client)
 {
-    const struct member *member;
-    TAILQ_FOREACH(member, &client->members, list)
-        if (member->connected)
+    const struct shard_channel *conn;
+    TAILQ_FOREACH(conn, &client->channels, list)
+        if (conn->connected)
             return true;
     return false;
 }
@@ -61,7 +61,7 @@ void map_search_step(struct client *client)
     struct map_search *search = &client->map_search;
     const struct slot_map *map = router_map(client->router);
     int64_t now_ms = (int64_t)uv_now(client->loop);
-    if (!map || !map->cluster || client->by_proxy || client->closing || client->given_up || now_ms < search->due_ms ||
+    if (!map || !map->cluster || client->by_proxy || client->closing || client->aborted || now_ms < search->due_ms ||
         has_connection(client))
         return;
     if (!search->is_open && peers_open(&search->peers, client->loop, "kvfs client", &client->address.login) < 0)
@@ -77,7 +77,7 @@ static void on_closed(void *user)
 {
     struct client *client = user;
     client->map_search.is_open = false;
-    client_settle(client);
+    client_finish_close(client);
 }
 
 void map_search_close(struct client *client)

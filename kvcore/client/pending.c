@@ -12,8 +12,8 @@ enum {
     FRAME_KEEP_BYTES = 1024, /* a slot keeps a buffer of up to this size for its next request */
 };
 
-static_assert(CLIENT_REQUESTS_MAX <= 1 << SLOT_BITS, "an id holds every slot");
-static_assert(CLIENT_INFLIGHT_MAX <= CLIENT_REQUESTS_MAX, "what is in flight is in the table");
+static_assert(CLIENT_REQUESTS_MAX <= 1 << SLOT_BITS, "a message id must hold every slot index");
+static_assert(CLIENT_INFLIGHT_MAX <= CLIENT_REQUESTS_MAX, "every request in flight is in the table");
 
 void pending_init(struct pending_table *table)
 {
@@ -42,13 +42,13 @@ static int slots_grow(struct pending_table *table)
         return KV_BUSY;
     if (table->slot_count == table->slot_capacity) {
         size_t capacity = table->slot_capacity ? table->slot_capacity * 2 : 16;
-        struct pending **slots = realloc(table->slots, capacity * sizeof *slots);
+        struct pending_request **slots = realloc(table->slots, capacity * sizeof *slots);
         if (!slots)
             return -ENOMEM;
         table->slots = slots;
         table->slot_capacity = capacity;
     }
-    struct pending *pending = calloc(1, sizeof *pending);
+    struct pending_request *pending = calloc(1, sizeof *pending);
     if (!pending)
         return -ENOMEM;
     pending->id = 1u << SLOT_BITS | (uint32_t)table->slot_count;
@@ -57,7 +57,7 @@ static int slots_grow(struct pending_table *table)
     return 0;
 }
 
-static void frame_release(struct pending_table *table, struct pending *pending)
+static void frame_release(struct pending_table *table, struct pending_request *pending)
 {
     table->held_bytes -= pending->frame.len;
     pending->frame.len = 0;
@@ -65,39 +65,39 @@ static void frame_release(struct pending_table *table, struct pending *pending)
         buf_close(&pending->frame);
 }
 
-static void deadline_put(struct pending_table *table, struct pending *pending, int64_t deadline_ms)
+static void deadline_put(struct pending_table *table, struct pending_request *pending, int64_t deadline_ms)
 {
     pending->deadline_ms = deadline_ms;
     if (deadline_ms)
         TAILQ_INSERT_TAIL(&table->deadlines, pending, by_deadline);
 }
 
-static void deadline_drop(struct pending_table *table, struct pending *pending)
+static void deadline_drop(struct pending_table *table, struct pending_request *pending)
 {
     if (pending->deadline_ms)
         TAILQ_REMOVE(&table->deadlines, pending, by_deadline);
     pending->deadline_ms = 0;
 }
 
-static int encode(const struct pending_table *table, struct pending *pending, const struct kv_request *request)
+static int encode(const struct pending_table *table, struct pending_request *pending, const struct kv_request *request)
 {
-    if (pending->round == 0 || !table->rounds || !(kv_op_info(request->op)->flags & KV_OP_W))
+    if (pending->wrap_count == 0 || !table->supports_round || !(kv_op_info(request->op)->flags & KV_OP_W))
         return encode_request(&pending->frame, pending->id, request);
     struct kv_request numbered = *request;
     numbered.options |= KV_OPT_ROUND;
-    numbered.round = pending->round;
+    numbered.round = pending->wrap_count;
     return encode_request(&pending->frame, pending->id, &numbered);
 }
 
 int pending_add(struct pending_table *table, const struct kv_request *request, struct kv_call *call,
-                int64_t deadline_ms, struct pending **ret_pending)
+                int64_t deadline_ms, struct pending_request **ret_pending)
 {
     if (TAILQ_EMPTY(&table->free)) {
         int rc = slots_grow(table);
         if (rc < 0)
             return rc;
     }
-    struct pending *pending = TAILQ_FIRST(&table->free);
+    struct pending_request *pending = TAILQ_FIRST(&table->free);
     int rc = encode(table, pending, request);
     if (rc < 0)
         return rc;
@@ -109,8 +109,8 @@ int pending_add(struct pending_table *table, const struct kv_request *request, s
     pending->op = request->op;
     pending->options = request->options;
     pending->call = call;
-    pending->was_sent = pending->was_tried = pending->withdrawn = pending->excused = false;
-    pending->place = PENDING_WAITING;
+    pending->was_sent = pending->was_tried = pending->withdrawn = pending->is_deadline_suspended = false;
+    pending->state = PENDING_WAITING;
     TAILQ_REMOVE(&table->free, pending, queue);
     TAILQ_INSERT_TAIL(&table->waiting, pending, queue);
     deadline_put(table, pending, deadline_ms);
@@ -118,65 +118,65 @@ int pending_add(struct pending_table *table, const struct kv_request *request, s
     return 0;
 }
 
-/* May the server take any time to answer? It may for a lock that another owner has, and for a watch without news. */
-static bool takes_long(const struct pending *pending)
+/* Returns whether the request may block indefinitely, like a contended lock or a watch without events. */
+static bool may_block(const struct pending_request *pending)
 {
     return kv_op_info(pending->op)->flags & KV_OP_T &&
            (pending->options & KV_OPT_WAIT || !(kv_op_info(pending->op)->options & KV_OPT_WAIT));
 }
 
-bool pending_may_resend(const struct pending_table *table, const struct pending *pending)
+bool pending_may_resend(const struct pending_table *table, const struct pending_request *pending)
 {
     unsigned flags = kv_op_info(pending->op)->flags;
-    return flags & KV_OP_I || (table->lasting && flags & KV_OP_W);
+    return flags & KV_OP_I || (table->resumable && flags & KV_OP_W);
 }
 
-struct pending *pending_find(const struct pending_table *table, uint32_t id)
+struct pending_request *pending_find(const struct pending_table *table, uint32_t id)
 {
     uint32_t slot = id & SLOT_MASK;
     if (slot >= table->slot_count)
         return NULL;
-    struct pending *pending = table->slots[slot];
-    return pending->id == id && pending->place == PENDING_SENT ? pending : NULL;
+    struct pending_request *pending = table->slots[slot];
+    return pending->id == id && pending->state == PENDING_SENT ? pending : NULL;
 }
 
-void pending_mark_sent(struct pending_table *table, struct pending *pending)
+void pending_mark_sent(struct pending_table *table, struct pending_request *pending)
 {
-    CHECK(pending->place == PENDING_WAITING);
+    CHECK(pending->state == PENDING_WAITING);
     TAILQ_REMOVE(&table->waiting, pending, queue);
     TAILQ_INSERT_TAIL(&table->sent, pending, queue);
-    pending->place = PENDING_SENT;
+    pending->state = PENDING_SENT;
     table->sent_count++;
-    pending->excused = pending->deadline_ms && takes_long(pending);
-    if (pending->excused)
+    pending->is_deadline_suspended = pending->deadline_ms && may_block(pending);
+    if (pending->is_deadline_suspended)
         deadline_drop(table, pending);
 }
 
 /* Removes the request from the list `waiting` or `sent`. */
-static void leave_place(struct pending_table *table, struct pending *pending)
+static void unlist(struct pending_table *table, struct pending_request *pending)
 {
-    if (pending->place == PENDING_SENT) {
+    if (pending->state == PENDING_SENT) {
         TAILQ_REMOVE(&table->sent, pending, queue);
         table->sent_count--;
-    } else if (pending->place == PENDING_WAITING) {
+    } else if (pending->state == PENDING_WAITING) {
         TAILQ_REMOVE(&table->waiting, pending, queue);
     }
-    pending->place = PENDING_NOWHERE;
+    pending->state = PENDING_DONE;
 }
 
-void pending_resend(struct pending_table *table, struct pending *pending, int64_t deadline_ms)
+void pending_resend(struct pending_table *table, struct pending_request *pending, int64_t deadline_ms)
 {
-    leave_place(table, pending);
-    pending->place = PENDING_WAITING;
+    unlist(table, pending);
+    pending->state = PENDING_WAITING;
     TAILQ_INSERT_HEAD(&table->waiting, pending, queue);
-    if (pending->excused)
+    if (pending->is_deadline_suspended)
         deadline_put(table, pending, deadline_ms);
 }
 
 struct in_flight pending_in_flight(const struct pending_table *table)
 {
     struct in_flight in_flight = {0};
-    const struct pending *pending;
+    const struct pending_request *pending;
     TAILQ_FOREACH(pending, &table->sent, queue) {
         if (!pending->call || pending->ending)
             continue;
@@ -186,26 +186,26 @@ struct in_flight pending_in_flight(const struct pending_table *table)
     return in_flight;
 }
 
-/* Frees the slot when no answer is expected and no call is waiting to be told. */
-static void release_if_done(struct pending_table *table, struct pending *pending)
+/* Releases the slot once no reply is expected and no callback is due. */
+static void release_if_done(struct pending_table *table, struct pending_request *pending)
 {
-    if (pending->place != PENDING_NOWHERE || pending->ending)
+    if (pending->state != PENDING_DONE || pending->ending)
         return;
     CHECK(!pending->call);
     frame_release(table, pending);
     uint32_t generation = (pending->id >> SLOT_BITS) + 1;
     if (generation >> (32 - SLOT_BITS)) {
         generation = 1;
-        pending->round++;
+        pending->wrap_count++;
     }
     pending->id = generation << SLOT_BITS | (pending->id & SLOT_MASK);
     TAILQ_INSERT_HEAD(&table->free, pending, queue);
 }
 
-struct kv_call *pending_take_answered(struct pending_table *table, struct pending *pending)
+struct kv_call *pending_complete(struct pending_table *table, struct pending_request *pending)
 {
     struct kv_call *call = pending->ending ? NULL : pending->call;
-    leave_place(table, pending);
+    unlist(table, pending);
     if (call) {
         deadline_drop(table, pending);
         pending->call = NULL;
@@ -214,29 +214,29 @@ struct kv_call *pending_take_answered(struct pending_table *table, struct pendin
     return call;
 }
 
-void pending_end(struct pending_table *table, struct pending *pending, int code)
+void pending_end(struct pending_table *table, struct pending_request *pending, int code)
 {
     if (pending->ending || !pending->call)
         return;
     deadline_drop(table, pending);
     pending->ending = true;
     pending->code = code;
-    pending->was_sent = pending->place == PENDING_SENT;
+    pending->was_sent = pending->state == PENDING_SENT;
     frame_release(table, pending);
-    if (pending->place == PENDING_WAITING)
-        leave_place(table, pending);
+    if (pending->state == PENDING_WAITING)
+        unlist(table, pending);
     TAILQ_INSERT_TAIL(&table->ending, pending, by_ending);
 }
 
-void pending_drop(struct pending_table *table, struct pending *pending)
+void pending_drop(struct pending_table *table, struct pending_request *pending)
 {
-    CHECK(pending->place == PENDING_WAITING);
-    (void)pending_take_answered(table, pending);
+    CHECK(pending->state == PENDING_WAITING);
+    (void)pending_complete(table, pending);
 }
 
-struct kv_call *pending_take_ended(struct pending_table *table, struct pending *ret_ended)
+struct kv_call *pending_take_ended(struct pending_table *table, struct pending_request *ret_ended)
 {
-    struct pending *pending = TAILQ_FIRST(&table->ending);
+    struct pending_request *pending = TAILQ_FIRST(&table->ending);
     if (!pending)
         return NULL;
     TAILQ_REMOVE(&table->ending, pending, by_ending);
@@ -250,19 +250,19 @@ struct kv_call *pending_take_ended(struct pending_table *table, struct pending *
 void pending_connection_lost(struct pending_table *table, int resend_code, int64_t deadline_ms)
 {
     struct pending_list again = TAILQ_HEAD_INITIALIZER(again);
-    struct pending *pending;
+    struct pending_request *pending;
     while ((pending = TAILQ_FIRST(&table->sent))) {
-        bool harmless = kv_op_info(pending->op)->flags & KV_OP_I;
-        if (pending->withdrawn && (resend_code || !table->lasting))
+        bool is_idempotent = kv_op_info(pending->op)->flags & KV_OP_I;
+        if (pending->withdrawn && (resend_code || !table->resumable))
             pending_end(table, pending, -EINTR);
         else if (resend_code || !pending_may_resend(table, pending))
-            pending_end(table, pending, harmless ? resend_code : KV_UNCERTAIN);
+            pending_end(table, pending, is_idempotent ? resend_code : KV_UNCERTAIN);
         pending->was_tried = true;
-        leave_place(table, pending);
+        unlist(table, pending);
         if (pending->call && !pending->ending) {
-            pending->place = PENDING_WAITING;
+            pending->state = PENDING_WAITING;
             TAILQ_INSERT_TAIL(&again, pending, queue);
-            if (pending->excused)
+            if (pending->is_deadline_suspended)
                 deadline_put(table, pending, deadline_ms);
         } else {
             release_if_done(table, pending);
@@ -274,7 +274,7 @@ void pending_connection_lost(struct pending_table *table, int resend_code, int64
 
 void pending_session_lost(struct pending_table *table)
 {
-    for (struct pending *pending = TAILQ_FIRST(&table->waiting), *next; pending; pending = next) {
+    for (struct pending_request *pending = TAILQ_FIRST(&table->waiting), *next; pending; pending = next) {
         next = TAILQ_NEXT(pending, queue);
         if (pending->withdrawn)
             pending_end(table, pending, -EINTR);
@@ -285,14 +285,14 @@ void pending_session_lost(struct pending_table *table)
 
 void pending_end_waiting(struct pending_table *table, int code)
 {
-    struct pending *pending;
+    struct pending_request *pending;
     while ((pending = TAILQ_FIRST(&table->waiting)))
         pending_end(table, pending, code);
 }
 
 void pending_end_all(struct pending_table *table, int code)
 {
-    struct pending *pending;
+    struct pending_request *pending;
     pending_end_waiting(table, code);
     TAILQ_FOREACH(pending, &table->sent, queue)
         pending_end(table, pending, code);

@@ -92,7 +92,7 @@ static int own_begin(struct guest *guest)
     struct client_options options = proxy_client_options(proxy);
     snprintf(name, sizeof name, "kvproxy for %s", guest->visitor.peer);
     options.name = name;
-    options.on_break = on_own_break;
+    options.on_disconnect = on_own_break;
     options.user = guest;
     int rc = client_for(guest, &options, &guest->own);
     proxy->own_clients += rc == 0;

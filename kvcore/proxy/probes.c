@@ -83,6 +83,6 @@ int probes_apply(const struct probes *probes, struct client *client)
 {
     int rc = 0;
     for (unsigned i = 0; rc == 0 && i < probes->count; i++)
-        rc = client_leave_out(client, probes->all[i].shard, probes->all[i].down);
+        rc = client_eject(client, probes->all[i].shard, probes->all[i].down);
     return rc;
 }

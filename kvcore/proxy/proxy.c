@@ -60,8 +60,8 @@ struct client_options proxy_client_options(const struct proxy *proxy)
 {
     return (struct client_options){.name = "kvproxy",
                                    .timeout_ms = proxy->settings->timeout_ms,
-                                   .lasting = !proxy->settings->ejects,
-                                   .lasting_in_shard = true,
+                                   .resumable = !proxy->settings->ejects,
+                                   .resumable_in_shard = true,
                                    .parent = proxy->pool};
 }
 

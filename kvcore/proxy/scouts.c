@@ -87,7 +87,7 @@ static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
     scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
     scout->uplink.checks_store = scouts->map->cluster != 0;
     if (!scouts->map->cluster)
-        primary_conn_inherit(&scout->uplink, client_uplink(scouts->client, is_single(scouts) ? 0 : shard->number));
+        primary_conn_inherit(&scout->uplink, client_link(scouts->client, is_single(scouts) ? 0 : shard->number));
     scout->scouts = scouts;
     scout->shard = shard->number;
     strcpy(scout->addresses, shard->addresses);

@@ -121,7 +121,7 @@ int main(int argc, char **argv)
 {
     static struct load load;
     static struct address address;
-    const struct client_options options = {.name = "followload", .timeout_ms = TIMEOUT_MS, .lasting_in_shard = true};
+    const struct client_options options = {.name = "followload", .timeout_ms = TIMEOUT_MS, .resumable_in_shard = true};
     struct errmsg errmsg = {"out of memory"};
     uv_loop_t *loop = uv_default_loop();
     uv_timer_t tick = {.data = &load};

@@ -173,7 +173,7 @@ def check_loses_lock(address, node_pid):
     holder.call("lock", "")
     os.kill(int(node_pid), signal.SIGKILL)
     assert holder.answer() is None
-    other.refused("ETIMEDOUT", "no answer within", "get", "key")
+    other.refused("ETIMEDOUT", "no reply within", "get", "key")
     assert figure(other, "unanswered") == 1 and figure(other, "connected") == 0
 
 

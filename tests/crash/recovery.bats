@@ -74,7 +74,7 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
 
 # On a busy machine a short time may be over before the first answer; and the node may be ready at any time.
 says_that_it_loads() {
-    kv --timeout 300ms get wait/for 2>&1 | grep -q 'no answer within 0.3 s.*loading its data' || grep -q ' ready: ' "$T/server.out"
+    kv --timeout 300ms get wait/for 2>&1 | grep -q 'no reply within 0.3 s.*loading its data' || grep -q ' ready: ' "$T/server.out"
 }
 
 @test "while it loads, a node says how far it is, and a mount and kv wait" {

@@ -100,7 +100,7 @@ static inline void client_begin(struct fixture *f, const struct address *address
         .timeout_ms = timeout_ms,
         .fail_fast = fail_fast,
         .on_state = on_state,
-        .on_late = on_late,
+        .on_late_reply = on_late,
         .user = f,
     };
     assert_int_equal(client_new(&f->loop, address, &options, &f->client), 0);

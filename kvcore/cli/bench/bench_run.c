@@ -371,7 +371,7 @@ static void on_tracker_break(void *user) { ((struct bench *)user)->primary_chang
 static void tracker_start(struct bench *bench)
 {
     struct client_options options = routed_options(bench);
-    options.on_break = on_tracker_break;
+    options.on_disconnect = on_tracker_break;
     options.user = bench;
     routed_start(bench, &options, &bench->tracker);
     routed_await(bench, bench->tracker);

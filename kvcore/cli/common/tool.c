@@ -111,7 +111,7 @@ struct client_options tool_client_options(const struct tool *tool, enum kv_op op
         .timeout_ms = tool->timeout_ms,
         .fail_fast = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
-        .lasting_in_shard = !tool->replica && !is_node_op(op) && !is_read_only(tool->command),
+        .resumable_in_shard = !tool->replica && !is_node_op(op) && !is_read_only(tool->command),
         .from_replica = tool->replica,
         .this_node = is_node_op(op),
     };

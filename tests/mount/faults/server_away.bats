@@ -292,7 +292,7 @@ kvfs_pid() {
     says 3 '127.0.0.1:1' kv -s kv://127.0.0.1:1 ping
     start_server
     kill -STOP "$SERVER_PID"
-    says 3 'no answer' kv --timeout 300ms get key
+    says 3 'no reply' kv --timeout 300ms get key
     env --default-signal=INT kv --timeout 0 get key >"$T/out" 2>"$T/err" 3>&- &
     WAITER=$!
     wait_until grep -q epoll "/proc/$WAITER/wchan"

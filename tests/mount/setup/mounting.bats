@@ -572,7 +572,7 @@ out_of_reach() {
 @test "a server that says nothing is a warning after a second, one that answers is none" {
     start_server
     kill -STOP "$SERVER_PID"
-    out_of_reach 'cannot reach .*: no answer within 1 s' "$KV_STORE"
+    out_of_reach 'cannot reach .*: no reply within 1 s' "$KV_STORE"
     kill -CONT "$SERVER_PID"
     mount_kvfs "$KV_STORE" "$M"
     [ ! -s "$T/kvfs.log" ]

@@ -151,9 +151,9 @@ static void the_client_counts_rounds(void **state)
     const struct kv_request set = request_set("a", bytes_of("v"), NULL);
     uint64_t last = 0;
     pending_init(&table);
-    table.lasting = table.rounds = true;
+    table.resumable = table.supports_round = true;
     for (int i = 0; i < USES; i++) {
-        struct pending *pending;
+        struct pending_request *pending;
         struct message message;
         assert_int_equal(pending_add(&table, &set, &call, 0, &pending), 0);
         assert_int_equal(message_decode(decoder, buf_bytes(&pending->frame), &message), 0);
@@ -161,7 +161,7 @@ static void the_client_counts_rounds(void **state)
         assert_true((round << 32 | message.id) > last);
         last = round << 32 | message.id;
         pending_mark_sent(&table, pending);
-        assert_ptr_equal(pending_take_answered(&table, pending), &call);
+        assert_ptr_equal(pending_complete(&table, pending), &call);
     }
     assert_int_equal(last >> 32, 2);
     pending_close(&table);

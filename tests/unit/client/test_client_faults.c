@@ -35,8 +35,8 @@ static void a_deadline_says_what_was_tried(void **state)
     assert_true(uv_now(&f->loop) - begin_ms >= 200);
     assert_int_equal(call.error, -ETIMEDOUT);
     assert_non_null(strstr(call.text, address.text));
-    assert_non_null(strstr(call.text, "no answer within 0.2 s; connected "));
-    assert_non_null(strstr(call.text, "times in vain, last: connection refused"));
+    assert_non_null(strstr(call.text, "no reply within 0.2 s; "));
+    assert_non_null(strstr(call.text, "connection attempts failed, last: connection refused"));
 }
 
 static void attempts_become_fewer(void **state)
@@ -201,7 +201,7 @@ static void a_break_resends_what_may_be_and_ends_the_rest_uncertain(void **state
     assert_int_equal(f->ended, 2);
     assert_int_equal(append.error, KV_UNCERTAIN);
     assert_int_equal(set.error, KV_UNCERTAIN);
-    assert_non_null(strstr(append.text, "the change may or may not have happened"));
+    assert_non_null(strstr(append.text, "the write may or may not have been executed"));
     assert_int_equal(f->peer.requests[4].tag, 1);
     assert_int_equal(f->peer.requests[5].tag, 3);
     assert_int_equal(f->peer.requests[4].id, f->peer.requests[0].id);
@@ -291,7 +291,7 @@ static void nobody_waits_any_more_after_giving_up(void **state)
     peer_drop(&f->peer);
     run_until(f, f->downs == 1);
     call_start(f, &waiting, KV_OP_GET, 2);
-    client_give_up(f->client);
+    client_abort(f->client);
     run_until(f, sent.ended && waiting.ended);
     assert_int_equal(sent.error, -ENOTCONN);
     assert_int_equal(waiting.error, -ENOTCONN);
@@ -309,7 +309,7 @@ static void a_late_answer_is_ignored(void **state)
     call_start(f, &late, KV_OP_APPEND, 1);
     run_until(f, late.ended);
     assert_int_equal(late.error, -ETIMEDOUT);
-    assert_non_null(strstr(late.text, "the change may or may not have happened"));
+    assert_non_null(strstr(late.text, "the write may or may not have been executed"));
     peer_answer(&f->peer.requests[0]);
     call_start(f, &next, KV_OP_GET, 2);
     run_until(f, f->peer.count == 2);
@@ -411,7 +411,7 @@ static void an_answer_of_another_shape_breaks_the_connection(void **state)
     struct peer_request wrong = f->peer.requests[0];
     wrong.op = KV_OP_INCR;
     peer_answer(&wrong);
-    after_nonsense_all_goes_on(f, &get, &append, "its answer to get has another shape");
+    after_nonsense_all_goes_on(f, &get, &append, "the reply to get does not have the format");
 }
 
 static void a_request_from_the_server_breaks_the_connection(void **state)

@@ -97,7 +97,7 @@ static void begin_at(const char *a, const char *b, const char *c)
 {
     char nodes[128];
     snprintf(nodes, sizeof nodes, "%s%s%s%s%s", a, b ? "," : "", b ? b : "", c ? "," : "", c ? c : "");
-    begin(nodes, &(struct client_options){.lasting = true});
+    begin(nodes, &(struct client_options){.resumable = true});
 }
 
 static bool is_up(void) { return backend_connected(client_backend(shard->f.client)); }
@@ -217,7 +217,7 @@ static void two_addresses_of_one_node_make_one_session(void **state)
     char port[16], both[64];
     snprintf(port, sizeof port, "%d", node(0)->port);
     snprintf(both, sizeof both, "127.0.0.1:%s,127.1:%s", port, port);
-    begin(both, &(struct client_options){.lasting = true});
+    begin(both, &(struct client_options){.resumable = true});
     run_until(&shard->f, is_up());
     run_for(&shard->f, 50);
     assert_int_equal(node(0)->sessions, 1);
@@ -261,7 +261,7 @@ static void begin_at_moving_name(void)
 {
     char text[32];
     snprintf(text, sizeof text, "moving:%d", node(0)->port);
-    begin(text, &(struct client_options){.lasting = true});
+    begin(text, &(struct client_options){.resumable = true});
 }
 
 static void a_name_is_looked_up_anew_in_each_attempt(void **state)
@@ -445,14 +445,14 @@ static void an_order_to_a_node_is_not_given_twice(void **state)
 static void a_session_may_be_asked_for_in_a_shard_only(void **state)
 {
     (void)state;
-    begin(name_of(0), &(struct client_options){.lasting_in_shard = true});
+    begin(name_of(0), &(struct client_options){.resumable_in_shard = true});
     run_until(&shard->f, is_up());
     assert_int_equal(node(0)->sessions, 1);
     client_free(shard->f.client, on_client_closed, &shard->f);
     run_until(&shard->f, shard->f.client_closed);
     shard->f.client_closed = false;
     node(1)->members = node(1)->moved = NULL;
-    begin(name_of(1), &(struct client_options){.lasting_in_shard = true});
+    begin(name_of(1), &(struct client_options){.resumable_in_shard = true});
     run_until(&shard->f, is_up());
     assert_int_equal(node(1)->hellos, 1);
     assert_int_equal(node(1)->sessions, 0);
@@ -684,7 +684,7 @@ static void begin_at_sentinels(void)
     char text[128];
     snprintf(shard->members, sizeof shard->members, "%s %s", name_of(0), name_of(1));
     snprintf(text, sizeof text, "kv+sentinel://%s,%s/cache", port_text(shard->dead), name_of(2));
-    begin(text, &(struct client_options){.lasting = true});
+    begin(text, &(struct client_options){.resumable = true});
 }
 
 /* The attempt at the first primary lasts CLIENT_CONNECT_MS, and no round ends meanwhile. */

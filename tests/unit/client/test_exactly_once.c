@@ -191,7 +191,7 @@ static void make_directory(struct store *store, unsigned number)
 static void user_start(struct actor *user, unsigned number)
 {
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.cutter.port, .text = "the server"};
-    struct client_options options = {.lasting = true};
+    struct client_options options = {.resumable = true};
     *user = (struct actor){.number = number, .chance = {chance_next(&f.chance)}};
     store_session_begin(&f.model, &user->session);
     make_directory(&f.model, number);
