@@ -71,7 +71,7 @@ tests_named = $(foreach source,$(filter tests/%,$(SOURCES)),$(if $(filter $1,$(n
 # The unit tests and simulators with these names, in whichever directory they are.
 test_programs = $(patsubst %.c,$(BUILD)/%,$(call tests_named,$(addsuffix .c,$1)))
 
-MAINS := $(call objects,%/main.c kvcore/cli/kv.c kvcore/cli/elsewhere.c)
+MAINS := $(call objects,%/main.c kvcore/cli/kv.c kvcore/cli/exec_helper.c)
 CORE := $(filter-out $(MAINS),$(call objects,kvcore/% replica/% sentinel/%))
 FSD := $(filter-out $(MAINS),$(call objects,fsd/%))
 LIBKVCORE := $(BUILD)/libkvcore.a
@@ -257,7 +257,7 @@ $(LIBKVCORE) $(LIBKVFS) $(LIBTESTS): Makefile | packages
 $(BIN)/kvcored: $(BUILD)/obj/kvcore/kvcored/main.o $(LIBKVCORE)
 $(BIN)/kvsentinel: $(BUILD)/obj/sentinel/main.o $(LIBKVCORE)
 $(BIN)/kvproxy: $(BUILD)/obj/kvcore/proxy/main.o $(LIBKVCORE)
-$(BIN)/kv: $(BUILD)/obj/kvcore/cli/kv.o $(BUILD)/obj/kvcore/cli/elsewhere.o $(LIBKVCORE)
+$(BIN)/kv: $(BUILD)/obj/kvcore/cli/kv.o $(BUILD)/obj/kvcore/cli/exec_helper.o $(LIBKVCORE)
 $(LIBEXEC)/kv-copy: $(BUILD)/obj/kvcore/cli/kv.o $(LIBKVCORE)
 $(BIN)/kvfs: $(BUILD)/obj/fsd/main.o $(LIBKVFS) $(LIBKVCORE)
 $(BIN)/kvcored $(BIN)/kvproxy: EXTRA_LIBS = $(MALLOC_LIBS)

@@ -1,6 +1,6 @@
 #include "kvcore/cli/connect.h"
 
-#include "kvcore/cli/secure.h"
+#include "kvcore/cli/tls_init.h"
 
 #include <stdlib.h>
 

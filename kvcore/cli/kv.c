@@ -13,7 +13,7 @@
 #include "kvcore/cli/common/output.h"
 #include "kvcore/cli/connect.h"
 #include "kvcore/cli/copy/cmd_copy.h"
-#include "kvcore/cli/secure.h"
+#include "kvcore/cli/tls_init.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/tls/link.h"

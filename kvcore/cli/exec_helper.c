@@ -1,12 +1,12 @@
 /* In kv itself, the commands import, export, dump and load run another program, kv-copy; so does every command over
- * TLS. That is the same kv, linked with cmd_copy.c and secure.c instead of this file.
+ * TLS. That is the same kv, linked with cmd_copy.c and tls_init.c instead of this file.
  *
  * Only these need libarchive, which loads ten other libraries, or OpenSSL. Loading either takes as long as everything
  * else in `kv get`, which scripts call in loops.
  */
 
 #include "kvcore/cli/copy/cmd_copy.h"
-#include "kvcore/cli/secure.h"
+#include "kvcore/cli/tls_init.h"
 
 #include <errno.h>
 #include <libgen.h>

@@ -1,6 +1,6 @@
-/* The functions that differ between the two programs: secure.c defines them for kv-copy, elsewhere.c for kv. */
-#ifndef KV_CLI_SECURE_H
-#define KV_CLI_SECURE_H
+/* The functions that differ between the two programs: tls_init.c defines them for kv-copy, exec_helper.c for kv. */
+#ifndef KV_CLI_TLS_INIT_H
+#define KV_CLI_TLS_INIT_H
 
 #include "kvcore/cli/common/tool.h"
 

@@ -1,5 +1,5 @@
-/* The part of `kv` that needs OpenSSL. Like cmd_copy.c it is in kv-copy alone (elsewhere.c). */
-#include "kvcore/cli/secure.h"
+/* The part of `kv` that needs OpenSSL. Like cmd_copy.c it is in kv-copy alone (exec_helper.c). */
+#include "kvcore/cli/tls_init.h"
 
 #include "kvcore/tls/tls.h"
 
