@@ -20,7 +20,7 @@ int connect_resolve(struct tool *tool, const char *store, struct connect_options
         return exit_code;
     if (connect_options_resolve_tls(options, &tool->address, &errmsg) < 0)
         return fail(tool, EXIT_USAGE, errmsg.text);
-    exit_code = tool->address.is_secure ? secure_begin(tool, &options->tls) : EXIT_OK;
+    exit_code = tool->address.is_secure ? tls_init_client(tool, &options->tls) : EXIT_OK;
     if (exit_code != EXIT_OK)
         return exit_code;
     if (options->user && !options->user[0])

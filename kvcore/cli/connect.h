@@ -1,4 +1,4 @@
-/* Determines the store that `kv` connects to, and its credentials there. */
+/* Determines which store `kv` connects to, and with which credentials. */
 #ifndef KV_CLI_CONNECT_H
 #define KV_CLI_CONNECT_H
 
@@ -7,8 +7,9 @@
 
 #define DEFAULT_STORE "kv://127.0.0.1:7400"
 
-/* Sets tool->address from `store` (the value of -s; NULL: $KV_STORE or the default) and from the options. Returns
- * EXIT_OK, or prints an error and returns another exit code. With TLS, `kv` does not return but executes kv-copy. */
+/* Sets cli->address from `store` and the options. `store` is the value of -s, or NULL to use $KV_STORE or the default.
+ * Returns EXIT_OK, or prints an error and returns another exit code. With TLS, `kv` does not return but executes
+ * kv-copy. */
 int connect_resolve(struct tool *tool, const char *store, struct connect_options *options);
 
 #endif

@@ -164,7 +164,7 @@ static const struct command commands[] = {
     {"locks", "[KEY]", "List file locks and their waiters",
      "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n", run_locks},
     {"replicas", "", "Show the members of a node's shard and their replication lag",
-     "BEHIND is the number of records that a replica lacks, and BEHIND_MS is its lag in milliseconds. IN_SYNC "
+     "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC "
      "means\nthat it has every acknowledged write. COPIED is the progress of a full sync, with which a new replica "
      "starts.\n\n" NODE_HELP,
      run_replicas},
@@ -257,24 +257,24 @@ static void print_help(FILE *out)
             "\nOptions:\n"
             "  -s, --store STORE        kv://[USER@]HOST[:PORT][,HOST[:PORT]...], kv+sentinel://HOST,HOST,HOST/NAME,\n"
             "                           kv+unix://PATH, or the data directory of a running kvfs or kvcored;\n"
-            "                           else $KV_STORE, else " DEFAULT_STORE "\n"
-            "      --timeout DURATION   wait so long for each answer (%ds; 0: for ever)\n"
-            "      --password-file FILE the password is this file's first line; else $KV_PASSWORD\n"
-            "      --user NAME          that password is this user's; else $KV_USER\n"
+            "                           default: $KV_STORE, then " DEFAULT_STORE "\n"
+            "      --timeout DURATION   timeout for each reply (default %ds; 0 waits forever)\n"
+            "      --password-file FILE read the password from the file's first line; default: $KV_PASSWORD\n"
+            "      --user NAME          authenticate as this user; default: $KV_USER\n"
             "      --tls                connect with TLS, like kvs:// instead of kv://; implied by each of these:\n",
             DEFAULT_TIMEOUT_MS / 1000);
     settings_print_help(out, &tls_client_table, "      --", HELP_COLUMN);
     fprintf(out, "                           the files default to $KV_TLS_CERT_FILE, $KV_TLS_KEY_FILE and\n"
                  "                           $KV_TLS_CA_CERT_FILE; without a CA file, the system's CAs are used\n"
-                 "      --durability LEVEL   of changes: return when they are written, replicated or synced,\n"
-                 "                           whatever the server's level\n"
-                 "      --replica            read from a replica, which may be a moment behind, and change nothing\n"
+                 "      --durability LEVEL   wait until each write is written, replicated or synced,\n"
+                 "                           regardless of the server's default level\n"
+                 "      --replica            read from a replica, which may lag slightly; writes are rejected\n"
                  "      --json               print JSON\n"
-                 "  -h, --help               show this\n"
+                 "  -h, --help               show this help\n"
                  "  -V, --version            show the version\n"
-                 "\nExit codes: 0 done; 1 the answer is no (no such key, a condition not met); 2 wrong usage;\n"
-                 "3 the store does not answer; 4 another error; 5 watch cannot go on from there.\n"
-                 "`kv help COMMAND` tells more about a command, the man page kv(1) about all.\n");
+                 "\nExit codes: 0 success; 1 negative result (no such key, condition not met); 2 usage error;\n"
+                 "3 store unreachable; 4 other error; 5 watch cannot resume from the given index.\n"
+                 "See `kv help COMMAND` for one command, and the manual page kv(1) for everything.\n");
 }
 
 static int run_help(struct tool *tool, int argc, char **argv)
@@ -287,7 +287,7 @@ static int run_help(struct tool *tool, int argc, char **argv)
     }
     const struct command *command = command_find(args.operands[0]);
     if (!command)
-        args_fail(&args, "there is no command '%s'", args.operands[0]);
+        args_fail(&args, "unknown command '%s'", args.operands[0]);
     command_print_help(command, stdout);
     return EXIT_OK;
 }
@@ -305,56 +305,59 @@ enum {
     OPTION_TLS_SETTING,
 };
 
-static const struct option own_options[] = {{"store", required_argument, NULL, 's'},
-                                            {"timeout", required_argument, NULL, OPTION_TIMEOUT},
-                                            {"password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
-                                            {"user", required_argument, NULL, OPTION_USER},
-                                            {"tls", no_argument, NULL, OPTION_TLS},
-                                            {"durability", required_argument, NULL, OPTION_DURABILITY},
-                                            {"replica", no_argument, NULL, OPTION_REPLICA},
-                                            {"json", no_argument, NULL, OPTION_JSON},
-                                            {"help", no_argument, NULL, 'h'},
-                                            {"version", no_argument, NULL, 'V'}};
+static const struct option global_options[] = {{"store", required_argument, NULL, 's'},
+                                               {"timeout", required_argument, NULL, OPTION_TIMEOUT},
+                                               {"password-file", required_argument, NULL, OPTION_PASSWORD_FILE},
+                                               {"user", required_argument, NULL, OPTION_USER},
+                                               {"tls", no_argument, NULL, OPTION_TLS},
+                                               {"durability", required_argument, NULL, OPTION_DURABILITY},
+                                               {"replica", no_argument, NULL, OPTION_REPLICA},
+                                               {"json", no_argument, NULL, OPTION_JSON},
+                                               {"help", no_argument, NULL, 'h'},
+                                               {"version", no_argument, NULL, 'V'}};
 
-enum { OWN_OPTIONS = sizeof own_options / sizeof own_options[0], OPTIONS_MAX = OWN_OPTIONS + SETTINGS_MAX + 1 };
+enum {
+    GLOBAL_OPTIONS = sizeof global_options / sizeof global_options[0],
+    OPTIONS_MAX = GLOBAL_OPTIONS + SETTINGS_MAX + 1
+};
 
-/* Lists kv's own options, one option for each TLS setting, and the terminator. */
+/* Fills a getopt table with the global options, one option for each TLS setting, and the terminator. */
 static void list_options(struct option ret_options[OPTIONS_MAX])
 {
     struct setting_ref refs[SETTINGS_MAX];
     size_t count = settings_list(&tls_client_table, NULL, refs);
-    memcpy(ret_options, own_options, sizeof own_options);
+    memcpy(ret_options, global_options, sizeof global_options);
     for (size_t i = 0; i < count; i++)
-        ret_options[OWN_OPTIONS + i] =
+        ret_options[GLOBAL_OPTIONS + i] =
             (struct option){refs[i].setting->name, required_argument, NULL, OPTION_TLS_SETTING};
-    ret_options[OWN_OPTIONS + count] = (struct option){0};
+    ret_options[GLOBAL_OPTIONS + count] = (struct option){0};
 }
 
-static int usage_fail(const char *what, const char *which)
+static int usage_fail(const char *message, const char *arg)
 {
-    fprintf(stderr, "kv: %s%s\nTry 'kv help'.\n", what, which);
+    fprintf(stderr, "kv: %s%s\nTry 'kv help'.\n", message, arg);
     return EXIT_USAGE;
 }
 
-/* Tells those who know redis-cli what to write. */
-static int unknown_fail(const char *word)
+/* Reports an unknown option. For an option of redis-cli, names the equivalent. */
+static int unknown_option_fail(const char *arg)
 {
-    static const char *const ours[][2] = {{"--cacert", "--tls-ca-cert-file"},
-                                          {"--cert", "--tls-cert-file"},
-                                          {"--key", "--tls-key-file"},
-                                          {"-a", "--password-file"},
-                                          {"-u", "-s"}};
-    for (size_t i = 0; i < sizeof ours / sizeof ours[0]; i++)
-        if (strcmp(word, ours[i][0]) == 0) {
-            fprintf(stderr, "kv: unknown option %s; here it is %s\n", word, ours[i][1]);
+    static const char *const equivalents[][2] = {{"--cacert", "--tls-ca-cert-file"},
+                                                 {"--cert", "--tls-cert-file"},
+                                                 {"--key", "--tls-key-file"},
+                                                 {"-a", "--password-file"},
+                                                 {"-u", "-s"}};
+    for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
+        if (strcmp(arg, equivalents[i][0]) == 0) {
+            fprintf(stderr, "kv: unknown option %s; use %s\n", arg, equivalents[i][1]);
             return EXIT_USAGE;
         }
-    return usage_fail("unknown option ", word);
+    return usage_fail("unknown option ", arg);
 }
 
 static int timeout_fail(const char *text)
 {
-    fprintf(stderr, "kv: --timeout: '%s' is not a duration: write 10, 10s, 500ms, 5m or 1h\n", text);
+    fprintf(stderr, "kv: --timeout: '%s' is not a duration: use 10, 10s, 500ms, 5m or 1h\n", text);
     return EXIT_USAGE;
 }
 
@@ -367,17 +370,17 @@ static int timeout_parse(struct tool *tool, const char *text)
     return EXIT_OK;
 }
 
-/* Parses the options before the command. -1: the command is at argv[optind]; else the program ends with this exit
- * code. */
+/* Parses the options before the command. Returns -1 if the command at argv[optind] should run, and otherwise the
+ * program's exit code. */
 static int options_parse(struct tool *tool, int argc, char **argv, struct connect_options *connection,
                          const char **ret_store)
 {
     struct option options[OPTIONS_MAX];
     struct errmsg errmsg;
     list_options(options);
-    const char *word = argv[optind]; /* getopt stays at this argument until all its letters are read */
+    const char *arg = argv[optind]; /* getopt stays on this argument until it has read all its letters */
     opterr = 0;
-    for (int option, at = 0; (option = getopt_long(argc, argv, "+:s:hV", options, &at)) != -1; word = argv[optind])
+    for (int option, at = 0; (option = getopt_long(argc, argv, "+:s:hV", options, &at)) != -1; arg = argv[optind])
         switch (option) {
         case 's':
             *ret_store = optarg;
@@ -415,9 +418,9 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct connec
             print_help(stdout);
             return EXIT_OK;
         case ':':
-            return usage_fail("a value is missing behind ", word);
+            return usage_fail("missing value after ", arg);
         default:
-            return unknown_fail(word);
+            return unknown_option_fail(arg);
         }
     return -1;
 }
@@ -426,7 +429,7 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct connec
 
 static bool needs_store(const struct command *command)
 {
-    return command->run != run_help && command->run != run_passwd && !runs_elsewhere(command);
+    return command->run != run_help && command->run != run_passwd && !exec_helper_handles(command);
 }
 
 static int command_start(struct tool *tool, const char *store, struct connect_options *connection, int argc,
@@ -434,7 +437,7 @@ static int command_start(struct tool *tool, const char *store, struct connect_op
 {
     tool->command = command_find(argv[0]);
     if (!tool->command)
-        return usage_fail("there is no command ", argv[0]);
+        return usage_fail("unknown command ", argv[0]);
     if (needs_store(tool->command)) {
         int exit_code = connect_resolve(tool, store, connection);
         if (exit_code)
@@ -455,10 +458,10 @@ int main(int argc, char **argv)
     tool.argv = argv;
     stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
-    /* A broken pipe must be an error that can be handled, on stdout and on the socket. */
+    /* Turn a broken pipe into EPIPE, which the code handles for both stdout and the socket. */
     signal(SIGPIPE, SIG_IGN);
     if (uv_loop_init(&loop) < 0) {
-        fprintf(stderr, "kv: no resources for an event loop\n");
+        fprintf(stderr, "kv: cannot create an event loop\n");
         return EXIT_FAILED;
     }
     int exit_code = options_parse(&tool, argc, argv, &connection, &store);

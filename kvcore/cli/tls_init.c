@@ -1,9 +1,9 @@
-/* The part of `kv` that needs OpenSSL. Like cmd_copy.c it is in kv-copy alone (exec_helper.c). */
+/* The part of `kv` that needs OpenSSL. Like cmd_copy.c, it is linked only into kv-copy (see exec_helper.c). */
 #include "kvcore/cli/tls_init.h"
 
 #include "kvcore/tls/tls.h"
 
-int secure_begin(struct tool *tool, const struct tls_settings *settings)
+int tls_init_client(struct tool *tool, const struct tls_settings *settings)
 {
     struct errmsg errmsg;
     if (tls_new(settings, TLS_CLIENT, &tool->address.login.tls, &errmsg) == 0)
@@ -12,7 +12,7 @@ int secure_begin(struct tool *tool, const struct tls_settings *settings)
     return EXIT_FAILED;
 }
 
-bool runs_elsewhere(const struct command *command)
+bool exec_helper_handles(const struct command *command)
 {
     (void)command;
     return false;

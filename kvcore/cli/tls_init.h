@@ -1,4 +1,6 @@
-/* The functions that differ between the two programs: tls_init.c defines them for kv-copy, exec_helper.c for kv. */
+/* The functions that differ between kv and its helper program kv-copy. tls_init.c defines them for kv-copy, and
+ * exec_helper.c for kv.
+ */
 #ifndef KV_CLI_TLS_INIT_H
 #define KV_CLI_TLS_INIT_H
 
@@ -6,10 +8,11 @@
 
 struct tls_settings;
 
-/* Loads the certificates for tool->address. EXIT_OK, or another exit code after a message. */
-int secure_begin(struct tool *tool, const struct tls_settings *settings);
+/* Loads the certificates for cli->address; in kv, executes kv-copy instead. Returns EXIT_OK, or prints an error and
+ * returns another exit code. */
+int tls_init_client(struct tool *tool, const struct tls_settings *settings);
 
-/* Does another program run this command, and find the store for it? */
-bool runs_elsewhere(const struct command *command);
+/* Returns whether this program hands the command to kv-copy, which then locates the store itself. */
+bool exec_helper_handles(const struct command *command);
 
 #endif

@@ -404,7 +404,7 @@ example_of_manual() {
 @test "help tells about every command, on stdout" {
     local command
     kv help >"$T/help"
-    grep -q 'for each answer (15s' "$T/help"
+    grep -q 'for each reply (default 15s' "$T/help"
     kv --help | cmp - "$T/help"
     [ "$(sed -n 's/^  \([a-z]*\) .*/\1/p' "$T/help" | wc -l)" -gt 20 ]
     for command in $(sed -n '/^Commands/,/^$/s/^  \([a-z]*\) .*/\1/p' "$T/help"); do

@@ -35,7 +35,7 @@ enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
 /* --- writing --- */
 
 struct sink_archive {
-    struct copy_sink sink; /* must be first */
+    struct item_sink sink; /* must be first */
     struct tool *tool;
     const char *path;
     struct archive *archive;
@@ -103,7 +103,7 @@ static void set_holes(struct archive_entry *entry, const struct copy_item *item)
         archive_entry_sparse_add_entry(entry, 0, 0);
 }
 
-static int archive_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int archive_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     struct archive_entry *entry = archive_entry_new();
@@ -144,7 +144,7 @@ static int write_zeros(struct sink_archive *sink, uint64_t until)
     return 0;
 }
 
-static int archive_write_chunk(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+static int archive_write_chunk(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
                                struct bytes chunk)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
@@ -161,20 +161,20 @@ static int archive_write_chunk(struct copy_sink *sink, struct copy *copy, const 
 
 /* Ends a file. A file that could not be read completely is padded with zeros, because its length is already in the
  * archive. The error is still counted, so the dump is reported as incomplete. */
-static int archive_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int archive_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     (void)copy;
     int filled = write_zeros((struct sink_archive *)sink, item->size);
     return rc < 0 && rc != -ESTALE ? rc : filled;
 }
 
-static int archive_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int archive_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     (void)sink, (void)copy, (void)item;
     return 0;
 }
 
-static int archive_finish(struct copy_sink *sink, struct copy *copy)
+static int archive_finish(struct item_sink *sink, struct copy *copy)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     char text[META_TEXT_BYTES];
@@ -184,7 +184,7 @@ static int archive_finish(struct copy_sink *sink, struct copy *copy)
     return rc == 0 && is_error(archive_write_close(to->archive)) ? write_failed(to) : rc;
 }
 
-static void archive_sink_close(struct copy_sink *sink)
+static void archive_sink_close(struct item_sink *sink)
 {
     struct sink_archive *to = (struct sink_archive *)sink;
     if (to->archive)
@@ -209,12 +209,12 @@ static int begin_writing(struct sink_archive *sink)
     return write_meta_entry(sink, ENTRY_FIRST, text);
 }
 
-struct copy_sink *sink_archive_new(struct tool *tool, const char *path)
+struct item_sink *sink_archive_new(struct tool *tool, const char *path)
 {
     struct sink_archive *sink = calloc(1, sizeof *sink);
     if (!sink)
         return NULL;
-    sink->sink = (struct copy_sink){.make = archive_make,
+    sink->sink = (struct item_sink){.make = archive_make,
                                     .write = archive_write_chunk,
                                     .end = archive_end,
                                     .leave = archive_leave,
@@ -232,7 +232,7 @@ struct copy_sink *sink_archive_new(struct tool *tool, const char *path)
 /* --- reading --- */
 
 struct source_archive {
-    struct source source; /* must be first */
+    struct item_source source; /* must be first */
     struct tool *tool;
     const char *path;
     struct archive *archive;
@@ -364,7 +364,7 @@ static int parse_entry(struct source_archive *from, struct copy_item *item)
     return parse_xattrs(from, item);
 }
 
-static int archive_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
+static int archive_next(struct item_source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_archive *from = (struct source_archive *)source;
     int rc = archive_read_next_header(from->archive, &from->entry);
@@ -385,13 +385,13 @@ static int archive_next(struct source *source, struct copy *copy, struct copy_it
     return rc < 0 ? rc : 1;
 }
 
-static int archive_open(struct source *source, struct copy *copy, struct copy_item *item)
+static int archive_open(struct item_source *source, struct copy *copy, struct copy_item *item)
 {
     (void)source, (void)copy, (void)item;
     return 0;
 }
 
-static int archive_read_chunk(struct source *source, const struct copy_item *item, uint64_t *ret_offset,
+static int archive_read_chunk(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
                               struct bytes *ret_chunk)
 {
     struct source_archive *from = (struct source_archive *)source;
@@ -412,14 +412,14 @@ static int archive_read_chunk(struct source *source, const struct copy_item *ite
     return 1;
 }
 
-static uint64_t archive_position_of(struct source *source, uint64_t *ret_total)
+static uint64_t archive_position_of(struct item_source *source, uint64_t *ret_total)
 {
     struct source_archive *from = (struct source_archive *)source;
     *ret_total = from->length;
     return from->length ? (uint64_t)archive_filter_bytes(from->archive, -1) : from->bytes;
 }
 
-static void archive_source_close(struct source *source)
+static void archive_source_close(struct item_source *source)
 {
     struct source_archive *from = (struct source_archive *)source;
     if (from->archive)
@@ -450,16 +450,16 @@ static int begin_reading(struct source_archive *from)
     return check_first(from);
 }
 
-struct source *source_archive_new(struct tool *tool, const char *path)
+struct item_source *source_archive_new(struct tool *tool, const char *path)
 {
     struct source_archive *from = calloc(1, sizeof *from);
     if (!from)
         return NULL;
-    from->source = (struct source){.next = archive_next,
-                                   .open = archive_open,
-                                   .read = archive_read_chunk,
-                                   .close = archive_source_close,
-                                   .position = archive_position_of};
+    from->source = (struct item_source){.next = archive_next,
+                                        .open = archive_open,
+                                        .read = archive_read_chunk,
+                                        .close = archive_source_close,
+                                        .position = archive_position_of};
     from->tool = tool;
     from->path = path;
     if (begin_reading(from) < 0) {
@@ -471,7 +471,7 @@ struct source *source_archive_new(struct tool *tool, const char *path)
 
 int archive_verify(struct copy *copy, const char *path)
 {
-    struct source *source = source_archive_new(copy->tool, path);
+    struct item_source *source = source_archive_new(copy->tool, path);
     struct copy_item item;
     uint64_t offset, total;
     struct bytes chunk;

@@ -77,7 +77,7 @@ static void print_summary(const struct copy *copy, FILE *out)
 }
 
 /* Runs the copy and frees the source and the sink. Prints the totals to `summary` unless that is NULL. */
-static int copy_all(struct copy *copy, struct source *source, struct copy_sink *sink, FILE *summary)
+static int copy_all(struct copy *copy, struct item_source *source, struct item_sink *sink, FILE *summary)
 {
     int rc = source && sink ? copy_run(copy, source, sink) : -ENOMEM;
     if (source)
@@ -178,7 +178,7 @@ int run_dump(struct tool *tool, int argc, char **argv)
     if (dump_name(file, args.operands[0], part, in_place) < 0)
         args_fail(&args, "the file name is too long");
     progress_begin(&copy.progress, "dump", quiet);
-    struct copy_sink *sink = sink_archive_new(tool, part);
+    struct item_sink *sink = sink_archive_new(tool, part);
     if (!sink)
         return EXIT_FAILED;
     int exit_code = copy_all(&copy, source_store_new(tool, "", NULL), sink, to_stdout ? stderr : stdout);
@@ -237,6 +237,6 @@ int run_load(struct tool *tool, int argc, char **argv)
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
-    struct source *source = source_archive_new(tool, file);
+    struct item_source *source = source_archive_new(tool, file);
     return source ? copy_all(&copy, source, sink_store_new(tool, "", !has_keys, false), stdout) : EXIT_FAILED;
 }

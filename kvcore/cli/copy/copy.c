@@ -76,7 +76,7 @@ static void dir_free(struct open_dir *dir)
 }
 
 /* Finishes the open directories that do not contain `path`, or all of them if `path` is NULL. */
-static void leave_dirs(struct copy *copy, struct copy_sink *sink, struct open_dir **dirs, const char *path)
+static void leave_dirs(struct copy *copy, struct item_sink *sink, struct open_dir **dirs, const char *path)
 {
     while (*dirs && (!path || !is_below(path, (*dirs)->item.path))) {
         struct open_dir *dir = *dirs;
@@ -88,7 +88,8 @@ static void leave_dirs(struct copy *copy, struct copy_sink *sink, struct open_di
     }
 }
 
-static int copy_data(struct copy *copy, struct source *source, struct copy_sink *sink, const struct copy_item *item)
+static int copy_data(struct copy *copy, struct item_source *source, struct item_sink *sink,
+                     const struct copy_item *item)
 {
     uint64_t offset;
     struct bytes chunk;
@@ -102,7 +103,7 @@ static int copy_data(struct copy *copy, struct source *source, struct copy_sink 
     return sink->end(sink, copy, item, rc);
 }
 
-int copy_one(struct copy *copy, struct source *source, struct copy_sink *sink, struct copy_item *item)
+int copy_one(struct copy *copy, struct item_source *source, struct item_sink *sink, struct copy_item *item)
 {
     int rc = item->hard_link ? 0 : source->open(source, copy, item);
     if (rc == 0)
@@ -113,7 +114,7 @@ int copy_one(struct copy *copy, struct source *source, struct copy_sink *sink, s
 }
 
 /* Copies one item. An existing directory is still entered, because some of its contents may be missing. */
-static int process_item(struct copy *copy, struct source *source, struct copy_sink *sink, struct copy_item *item,
+static int process_item(struct copy *copy, struct item_source *source, struct item_sink *sink, struct copy_item *item,
                         struct open_dir **dirs)
 {
     bool is_dir = S_ISDIR(item->mode);
@@ -139,7 +140,7 @@ static int process_item(struct copy *copy, struct source *source, struct copy_si
     return 0;
 }
 
-int copy_run(struct copy *copy, struct source *source, struct copy_sink *sink)
+int copy_run(struct copy *copy, struct item_source *source, struct item_sink *sink)
 {
     struct open_dir *dirs = NULL;
     struct copy_item item;

@@ -47,34 +47,35 @@ struct copy;
 
 /* The interface of a source. Unless noted otherwise, its functions return 0 on success. If the whole source has failed,
  * they print a message and return a negative error. */
-struct source {
+struct item_source {
     /* Returns 1 and the next item, which is valid until the next call, or 0 at the end. */
-    int (*next)(struct source *source, struct copy *copy, struct copy_item *ret_item);
+    int (*next)(struct item_source *source, struct copy *copy, struct copy_item *ret_item);
     /* Loads the item's xattrs and extents. A negative error affects only this item. */
-    int (*open)(struct source *source, struct copy *copy, struct copy_item *item);
+    int (*open)(struct item_source *source, struct copy *copy, struct copy_item *item);
     /* Reads a file's data in order, skipping holes. Returns 1 and a chunk, which is valid until the next call, or 0 at
      * the end. A negative error affects only this item. */
-    int (*read)(struct source *source, const struct copy_item *item, uint64_t *ret_offset, struct bytes *ret_chunk);
-    void (*close)(struct source *source);
+    int (*read)(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
+                struct bytes *ret_chunk);
+    void (*close)(struct item_source *source);
     /* Returns the bytes read so far, for a progress bar. May be NULL. */
-    uint64_t (*position)(struct source *source, uint64_t *ret_total);
+    uint64_t (*position)(struct item_source *source, uint64_t *ret_total);
 };
 
-struct copy_sink {
+struct item_sink {
     /* Returns whether the sink already has an identical item. May be NULL. */
-    bool (*has)(struct copy_sink *sink, struct copy *copy, const struct copy_item *item);
+    bool (*has)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
     /* Creates the item. A regular file then needs `write` and `end`. A negative error affects only this item, except
      * that -EEXIST or -ENOTDIR for a directory (it or an ancestor exists as another type) also skips its contents. */
-    int (*make)(struct copy_sink *sink, struct copy *copy, const struct copy_item *item);
-    int (*write)(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+    int (*make)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
+    int (*write)(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
                  struct bytes chunk);
     /* Finishes a file. A negative `rc` means that the file is incomplete and must not become visible. */
-    int (*end)(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc);
+    int (*end)(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc);
     /* Finishes a directory after all its contents have been copied. */
-    int (*leave)(struct copy_sink *sink, struct copy *copy, const struct copy_item *item);
+    int (*leave)(struct item_sink *sink, struct copy *copy, const struct copy_item *item);
     /* Waits for all requests in flight, after the last item. */
-    int (*finish)(struct copy_sink *sink, struct copy *copy);
-    void (*close)(struct copy_sink *sink);
+    int (*finish)(struct item_sink *sink, struct copy *copy);
+    void (*close)(struct item_sink *sink);
 };
 
 struct copy {
@@ -86,10 +87,10 @@ struct copy {
 };
 
 /* Copies all items. Returns 0, or the negative error that ended the copy. Does not close the source or the sink. */
-int copy_run(struct copy *copy, struct source *source, struct copy_sink *sink);
+int copy_run(struct copy *copy, struct item_source *source, struct item_sink *sink);
 
 /* Copies one item that the source has returned, without counting it. A negative error affects only this item. */
-int copy_one(struct copy *copy, struct source *source, struct copy_sink *sink, struct copy_item *item);
+int copy_one(struct copy *copy, struct item_source *source, struct item_sink *sink, struct copy_item *item);
 
 /* Reports and counts a failed item. */
 void copy_report_error(struct copy *copy, const char *path, int rc, const char *text);
@@ -98,18 +99,18 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
 
 /* Creates a source for the tree below `key` in the store; "" is the root. `destination` is the local directory that
  * receives the copy, or NULL. It is skipped if it is on a mount of the same store. */
-struct source *source_store_new(struct tool *tool, const char *key, const char *destination);
+struct item_source *source_store_new(struct tool *tool, const char *key, const char *destination);
 /* Returns the key of a new store source, which must not be a directory, as a single item. Use this instead of
  * `next`. */
-int source_store_single(struct source *source, struct copy_item *ret_item);
+int source_store_single(struct item_source *source, struct copy_item *ret_item);
 /* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
  * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents. */
-struct copy_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted);
+struct item_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted);
 
 /* Creates a source for a local directory. `destination` is the key that receives the copy. It is skipped if the
  * directory is on a mount of the same store. */
-struct source *source_disk_new(struct tool *tool, const char *path, const char *destination);
-struct copy_sink *sink_disk_new(const char *path);
+struct item_source *source_disk_new(struct tool *tool, const char *path, const char *destination);
+struct item_sink *sink_disk_new(const char *path);
 
 /* Import and export of keys and values as text (text_format.h). Keys are relative to `directory`; "" is the root. */
 
@@ -117,12 +118,12 @@ struct copy_sink *sink_disk_new(const char *path);
  * the keys in `copy` and returns an exit code. */
 int text_format_import(struct copy *copy, enum text_format format, const char *file, const char *directory);
 /* Creates a sink that writes a table to standard output. */
-struct copy_sink *sink_text_new(enum text_format format, const char *directory);
+struct item_sink *sink_text_new(enum text_format format, const char *directory);
 
 /* Create a source or a sink for a dump, whose format archive.c describes. A `path` of "-" is standard input or
  * output. */
-struct source *source_archive_new(struct tool *tool, const char *path);
-struct copy_sink *sink_archive_new(struct tool *tool, const char *path);
+struct item_source *source_archive_new(struct tool *tool, const char *path);
+struct item_sink *sink_archive_new(struct tool *tool, const char *path);
 /* Reads a whole dump and verifies its checksums and entry count. Returns 0, or a negative error after printing a
  * message. */
 int archive_verify(struct copy *copy, const char *path);

@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 struct sink_disk {
-    struct copy_sink sink; /* must be first */
+    struct item_sink sink; /* must be first */
     const char *top;
     unsigned temp_count; /* number of temporary names used */
     int fd;              /* the file being written, or -1 */
@@ -83,7 +83,7 @@ static int set_attributes(const char *path, const struct copy_item *item)
     return rc;
 }
 
-static bool disk_has(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static bool disk_has(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
     struct stat existing, first;
@@ -137,7 +137,7 @@ static int make_other(struct sink_disk *disk, const struct copy_item *item)
     return rc < 0 ? rc : set_attributes(disk->path, item);
 }
 
-static int disk_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int disk_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
     (void)copy;
@@ -149,7 +149,7 @@ static int disk_make(struct copy_sink *sink, struct copy *copy, const struct cop
     return S_ISREG(item->mode) && !item->hard_link ? begin_temporary(disk) : make_other(disk, item);
 }
 
-static int disk_write(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+static int disk_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
                       struct bytes chunk)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
@@ -163,7 +163,7 @@ static int disk_write(struct copy_sink *sink, struct copy *copy, const struct co
     return 0;
 }
 
-static int disk_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int disk_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
     (void)copy;
@@ -181,7 +181,7 @@ static int disk_end(struct copy_sink *sink, struct copy *copy, const struct copy
     return rc;
 }
 
-static int disk_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int disk_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_disk *disk = (struct sink_disk *)sink;
     (void)copy;
@@ -189,20 +189,20 @@ static int disk_leave(struct copy_sink *sink, struct copy *copy, const struct co
     return rc < 0 ? rc : set_attributes(disk->path, item);
 }
 
-static int disk_finish(struct copy_sink *sink, struct copy *copy)
+static int disk_finish(struct item_sink *sink, struct copy *copy)
 {
     (void)sink, (void)copy;
     return 0;
 }
 
-static void disk_close(struct copy_sink *sink) { free(sink); }
+static void disk_close(struct item_sink *sink) { free(sink); }
 
-struct copy_sink *sink_disk_new(const char *path)
+struct item_sink *sink_disk_new(const char *path)
 {
     struct sink_disk *disk = calloc(1, sizeof *disk);
     if (!disk)
         return NULL;
-    disk->sink = (struct copy_sink){.has = disk_has,
+    disk->sink = (struct item_sink){.has = disk_has,
                                     .make = disk_make,
                                     .write = disk_write,
                                     .end = disk_end,

@@ -58,7 +58,7 @@ struct target_dir {
 };
 
 struct sink_store {
-    struct copy_sink sink; /* must be first */
+    struct item_sink sink; /* must be first */
     struct tool *tool;
     struct copy *copy;
     const char *top; /* the key that receives the copy */
@@ -204,7 +204,7 @@ static void dir_leave(struct sink_store *store)
 
 /* --- the sink --- */
 
-static bool store_has(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static bool store_has(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     const struct kv_attr *attr = &store->existing;
@@ -289,7 +289,7 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
 /* Makes the current key a copy of `first`. */
 static int make_copy(struct sink_store *store, const struct copy_item *item, const char *first)
 {
-    struct source *source = source_store_new(store->tool, first, NULL);
+    struct item_source *source = source_store_new(store->tool, first, NULL);
     struct copy_item original;
     if (!source)
         return -ENOMEM;
@@ -352,7 +352,7 @@ static int make_other(struct sink_store *store, const struct copy_item *item)
     return rc < 0 ? rc : put_attributes(store, item, store->key);
 }
 
-static int store_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int store_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     store->copy = copy;
@@ -393,7 +393,7 @@ static int begin_temporary(struct sink_store *store, const struct copy_item *ite
     return rc;
 }
 
-static int store_write(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+static int store_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
                        struct bytes chunk)
 {
     struct sink_store *store = (struct sink_store *)sink;
@@ -425,7 +425,7 @@ static int end_temporary(struct sink_store *store, const struct copy_item *item)
     return put_unlink(store, item, store->temp_key);
 }
 
-static int store_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int store_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
@@ -449,7 +449,7 @@ static int store_end(struct copy_sink *sink, struct copy *copy, const struct cop
     return rc < 0 ? rc : end_temporary(store, item);
 }
 
-static int store_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int store_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
@@ -459,14 +459,14 @@ static int store_leave(struct copy_sink *sink, struct copy *copy, const struct c
     return rc;
 }
 
-static int store_finish(struct copy_sink *sink, struct copy *copy)
+static int store_finish(struct item_sink *sink, struct copy *copy)
 {
     (void)copy;
     wait_for((struct sink_store *)sink, 0, 0);
     return 0;
 }
 
-static void store_close(struct copy_sink *sink)
+static void store_close(struct item_sink *sink)
 {
     struct sink_store *store = (struct sink_store *)sink;
     wait_for(store, 0, 0);
@@ -476,12 +476,12 @@ static void store_close(struct copy_sink *sink)
     free(store);
 }
 
-struct copy_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
+struct item_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
 {
     struct sink_store *store = calloc(1, sizeof *store);
     if (!store)
         return NULL;
-    store->sink = (struct copy_sink){.has = store_has,
+    store->sink = (struct item_sink){.has = store_has,
                                      .make = store_make,
                                      .write = store_write,
                                      .end = store_end,

@@ -20,7 +20,7 @@
 enum { READ_CHUNK_BYTES = 1 << 20, XATTRS_MAX = 1024 };
 
 struct source_disk {
-    struct source source; /* must be first */
+    struct item_source source; /* must be first */
     struct tool *tool;
     const char *top;
     const char *destination; /* key to skip; NULL once `skipped` is set, or if there is none */
@@ -109,7 +109,7 @@ static bool is_skipped(const struct source_disk *disk)
     return disk->skipped && disk->entry->fts_level > 0 && stat->st_ino == disk->skipped && stat->st_dev == disk->mount;
 }
 
-static int disk_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
+static int disk_next(struct item_source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_disk *disk = (struct source_disk *)source;
     int rc = 0;
@@ -176,7 +176,7 @@ static int find_xattrs(struct source_disk *disk, struct copy_item *item)
     return 0;
 }
 
-static int disk_open(struct source *source, struct copy *copy, struct copy_item *item)
+static int disk_open(struct item_source *source, struct copy *copy, struct copy_item *item)
 {
     struct source_disk *disk = (struct source_disk *)source;
     (void)copy;
@@ -193,7 +193,8 @@ static int disk_open(struct source *source, struct copy *copy, struct copy_item 
 }
 
 /* Reads up to the size that the file had when it was listed. The next import copies any bytes appended since. */
-static int disk_read(struct source *source, const struct copy_item *item, uint64_t *ret_offset, struct bytes *ret_chunk)
+static int disk_read(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
+                     struct bytes *ret_chunk)
 {
     struct source_disk *disk = (struct source_disk *)source;
     off_t size = (off_t)item->size;
@@ -217,7 +218,7 @@ static int disk_read(struct source *source, const struct copy_item *item, uint64
     return got > 0;
 }
 
-static void disk_close(struct source *source)
+static void disk_close(struct item_source *source)
 {
     struct source_disk *disk = (struct source_disk *)source;
     if (disk->fd >= 0)
@@ -228,12 +229,12 @@ static void disk_close(struct source *source)
     free(disk);
 }
 
-struct source *source_disk_new(struct tool *tool, const char *path, const char *destination)
+struct item_source *source_disk_new(struct tool *tool, const char *path, const char *destination)
 {
     struct source_disk *disk = calloc(1, sizeof *disk);
     if (!disk)
         return NULL;
-    disk->source = (struct source){.next = disk_next, .open = disk_open, .read = disk_read, .close = disk_close};
+    disk->source = (struct item_source){.next = disk_next, .open = disk_open, .read = disk_read, .close = disk_close};
     disk->tool = tool;
     disk->top = path;
     disk->destination = destination;

@@ -36,7 +36,7 @@ struct dir_level {
 };
 
 struct source_store {
-    struct source source; /* must be first */
+    struct item_source source; /* must be first */
     struct tool *tool;
     const char *key;
     const char *destination; /* path to skip; NULL once `skipped` is set, or if there is none */
@@ -248,7 +248,7 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
     return 1;
 }
 
-int source_store_single(struct source *source, struct copy_item *ret_item)
+int source_store_single(struct item_source *source, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
     int rc = tool_stat(store->tool, store->key, 0, &store->attr);
@@ -264,7 +264,7 @@ int source_store_single(struct source *source, struct copy_item *ret_item)
 
 static bool is_gone(int code) { return code == -ENOENT || code == -ESTALE; }
 
-static int store_next(struct source *source, struct copy *copy, struct copy_item *ret_item)
+static int store_next(struct item_source *source, struct copy *copy, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
     if (!store->is_started)
@@ -398,7 +398,7 @@ static int find_extents(struct source_store *store)
     return 0;
 }
 
-static int store_open(struct source *source, struct copy *copy, struct copy_item *item)
+static int store_open(struct item_source *source, struct copy *copy, struct copy_item *item)
 {
     struct source_store *store = (struct source_store *)source;
     (void)copy;
@@ -422,7 +422,7 @@ static struct bytes prefetched_chunk(const struct source_store *store, uint64_t 
     return bytes_make(value.data + store->offset, length < left ? length : left);
 }
 
-static int store_read(struct source *source, const struct copy_item *item, uint64_t *ret_offset,
+static int store_read(struct item_source *source, const struct copy_item *item, uint64_t *ret_offset,
                       struct bytes *ret_chunk)
 {
     struct source_store *store = (struct source_store *)source;
@@ -456,7 +456,7 @@ static int store_read(struct source *source, const struct copy_item *item, uint6
     return 0;
 }
 
-static void store_close(struct source *source)
+static void store_close(struct item_source *source)
 {
     struct source_store *store = (struct source_store *)source;
     while (store->level)
@@ -468,12 +468,13 @@ static void store_close(struct source *source)
     free(store);
 }
 
-struct source *source_store_new(struct tool *tool, const char *key, const char *destination)
+struct item_source *source_store_new(struct tool *tool, const char *key, const char *destination)
 {
     struct source_store *store = calloc(1, sizeof *store);
     if (!store)
         return NULL;
-    store->source = (struct source){.next = store_next, .open = store_open, .read = store_read, .close = store_close};
+    store->source =
+        (struct item_source){.next = store_next, .open = store_open, .read = store_read, .close = store_close};
     store->tool = tool;
     store->key = key;
     store->destination = destination;

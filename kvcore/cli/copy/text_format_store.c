@@ -224,7 +224,7 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
 /* --- export ------------------------------------------------------------------------------------------------------- */
 
 struct sink_text {
-    struct copy_sink sink; /* must be first */
+    struct item_sink sink; /* must be first */
     enum text_format format;
     const char *directory; /* the key to which all paths are relative */
     struct buf value;      /* value of the current file */
@@ -252,7 +252,7 @@ static int write_link(struct sink_text *to, struct copy *copy, const struct copy
     return reply->error == -ENOENT ? 0 : reply->error;
 }
 
-static int text_make(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int text_make(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     struct sink_text *to = (struct sink_text *)sink;
     to->value.len = 0;
@@ -275,7 +275,7 @@ static int fill(struct buf *value, uint64_t until)
     return rc;
 }
 
-static int text_write(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
+static int text_write(struct item_sink *sink, struct copy *copy, const struct copy_item *item, uint64_t offset,
                       struct bytes chunk)
 {
     struct sink_text *to = (struct sink_text *)sink;
@@ -284,7 +284,7 @@ static int text_write(struct copy_sink *sink, struct copy *copy, const struct co
     return rc < 0 ? rc : buf_append(&to->value, chunk.data, chunk.len);
 }
 
-static int text_end(struct copy_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
+static int text_end(struct item_sink *sink, struct copy *copy, const struct copy_item *item, int rc)
 {
     struct sink_text *to = (struct sink_text *)sink;
     rc = rc < 0 ? rc : fill(&to->value, item->size);
@@ -293,13 +293,13 @@ static int text_end(struct copy_sink *sink, struct copy *copy, const struct copy
     return rc;
 }
 
-static int text_leave(struct copy_sink *sink, struct copy *copy, const struct copy_item *item)
+static int text_leave(struct item_sink *sink, struct copy *copy, const struct copy_item *item)
 {
     (void)sink, (void)copy, (void)item;
     return 0;
 }
 
-static int text_finish(struct copy_sink *sink, struct copy *copy)
+static int text_finish(struct item_sink *sink, struct copy *copy)
 {
     struct sink_text *to = (struct sink_text *)sink;
     if (to->is_started)
@@ -312,18 +312,18 @@ static int text_finish(struct copy_sink *sink, struct copy *copy)
     return 0;
 }
 
-static void text_sink_close(struct copy_sink *sink)
+static void text_sink_close(struct item_sink *sink)
 {
     buf_close(&((struct sink_text *)sink)->value);
     free(sink);
 }
 
-struct copy_sink *sink_text_new(enum text_format format, const char *directory)
+struct item_sink *sink_text_new(enum text_format format, const char *directory)
 {
     struct sink_text *sink = calloc(1, sizeof *sink);
     if (!sink)
         return NULL;
-    sink->sink = (struct copy_sink){.make = text_make,
+    sink->sink = (struct item_sink){.make = text_make,
                                     .write = text_write,
                                     .end = text_end,
                                     .leave = text_leave,
