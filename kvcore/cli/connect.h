@@ -2,7 +2,7 @@
 #ifndef KV_CLI_CONNECT_H
 #define KV_CLI_CONNECT_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/client/connect_options.h"
 
 #define DEFAULT_STORE "kv://127.0.0.1:7400"

@@ -4,7 +4,7 @@
 #ifndef KV_CLI_TLS_INIT_H
 #define KV_CLI_TLS_INIT_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 struct tls_settings;
 

@@ -19,7 +19,7 @@
 #define KV_CLI_CLUSTER_CLUSTER_ADMIN_H
 
 #include "kvcore/cli/cluster/cluster_plan.h"
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/rpc/reply_copy.h"
 #include "kvcore/text/progress.h"

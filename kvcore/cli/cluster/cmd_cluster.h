@@ -2,7 +2,7 @@
 #ifndef KV_CLI_CLUSTER_CMD_CLUSTER_H
 #define KV_CLI_CLUSTER_CMD_CLUSTER_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 command_run run_cluster;
 

@@ -4,7 +4,7 @@
 #ifndef KV_CLI_CMD_COMMANDS_H
 #define KV_CLI_CMD_COMMANDS_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 /* cmd_values.c */
 command_run run_get, run_set, run_append, run_getrange, run_setrange, run_mget, run_mset;

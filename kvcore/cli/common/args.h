@@ -5,7 +5,7 @@
 #ifndef KV_CLI_COMMON_ARGS_H
 #define KV_CLI_COMMON_ARGS_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 #include <getopt.h>
 

@@ -2,7 +2,7 @@
 #ifndef KV_CLI_COMMON_BATCH_H
 #define KV_CLI_COMMON_BATCH_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/rpc/reply_copy.h"
 
 struct batch;

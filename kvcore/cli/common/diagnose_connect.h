@@ -6,7 +6,7 @@
 #ifndef KV_CLI_COMMON_DIAGNOSE_CONNECT_H
 #define KV_CLI_COMMON_DIAGNOSE_CONNECT_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 /* Prints `message`, which starts with the address, and then the advice, to stderr. */
 void diagnose_connect_failure(const struct tool *tool, const char *message);

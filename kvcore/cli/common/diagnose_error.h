@@ -7,7 +7,7 @@
 #ifndef KV_CLI_COMMON_DIAGNOSE_ERROR_H
 #define KV_CLI_COMMON_DIAGNOSE_ERROR_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 #include <stdio.h>
 

@@ -1,7 +1,7 @@
 #include "kvcore/cli/common/output.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/text/base64.h"
 #include "kvcore/text/quote.h"
 

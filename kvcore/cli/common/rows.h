@@ -5,8 +5,8 @@
 #define KV_CLI_COMMON_ROWS_H
 
 #include "kvcore/base/buf.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/cli/common/output.h"
-#include "kvcore/cli/common/tool.h"
 
 /* A zeroed struct has no rows. */
 struct rows {

@@ -9,7 +9,7 @@
 #ifndef KV_CLI_COMMON_SHARDS_H
 #define KV_CLI_COMMON_SHARDS_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 struct shards {
     struct tool *tool;

@@ -2,7 +2,7 @@
 #ifndef KV_CLI_COPY_CMD_COPY_H
 #define KV_CLI_COPY_CMD_COPY_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 command_run run_import, run_export, run_dump, run_load;
 

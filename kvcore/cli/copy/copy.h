@@ -13,7 +13,7 @@
 #ifndef KV_CLI_COPY_COPY_H
 #define KV_CLI_COPY_COPY_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 #include "kvcore/cli/copy/text_format.h"
 #include "kvcore/text/progress.h"
 

@@ -4,7 +4,7 @@
 #ifndef KV_CLI_COPY_SELF_COPY_H
 #define KV_CLI_COPY_SELF_COPY_H
 
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 #define SELF_COPY_MESSAGE "this is the destination, and is not copied into itself"
 

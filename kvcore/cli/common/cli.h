@@ -1,8 +1,8 @@
 /* The context shared by all `kv` commands: locates the store, sends requests, and turns an error into a message and an
  * exit code.
  */
-#ifndef KV_CLI_COMMON_TOOL_H
-#define KV_CLI_COMMON_TOOL_H
+#ifndef KV_CLI_COMMON_CLI_H
+#define KV_CLI_COMMON_CLI_H
 
 #include "kvcore/client/client.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/cli/common/tool.h"
+#include "kvcore/cli/common/cli.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
