@@ -10,6 +10,6 @@
 /* Sets cli->address from `store` and the options. `store` is the value of -s, or NULL to use $KV_STORE or the default.
  * Returns EXIT_OK, or prints an error and returns another exit code. With TLS, `kv` does not return but executes
  * kv-copy. */
-int connect_resolve(struct tool *tool, const char *store, struct connect_options *options);
+int connect_resolve(struct cli *cli, const char *store, struct connect_options *options);
 
 #endif

@@ -15,32 +15,32 @@
 #include <string.h>
 #include <unistd.h>
 
-static int exec_kv_copy(struct tool *tool)
+static int exec_kv_copy(struct cli *cli)
 {
     char kv[PATH_MAX] = "", program[PATH_MAX + 32];
     size_t len = sizeof kv;
     int rc = uv_exepath(kv, &len);
     if (rc < 0) {
-        tool_complain(tool, "cannot locate kv-copy, which runs this command: %s (is /proc mounted?)", uv_strerror(rc));
+        cli_error(cli, "cannot locate kv-copy, which runs this command: %s (is /proc mounted?)", uv_strerror(rc));
         return EXIT_FAILED;
     }
     snprintf(program, sizeof program, "%s/../libexec/kvfs/kv-copy", dirname(kv));
-    execv(program, tool->argv);
-    tool_complain(tool, "cannot run %s, which is installed together with kv: %s", program, strerror(errno));
+    execv(program, cli->argv);
+    cli_error(cli, "cannot run %s, which is installed together with kv: %s", program, strerror(errno));
     return EXIT_FAILED;
 }
 
-int run_import(struct tool *tool, int argc, char **argv)
+int run_import(struct cli *cli, int argc, char **argv)
 {
     (void)argc, (void)argv;
-    return exec_kv_copy(tool);
+    return exec_kv_copy(cli);
 }
 
-int run_export(struct tool *tool, int argc, char **argv) { return run_import(tool, argc, argv); }
+int run_export(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
 
-int run_dump(struct tool *tool, int argc, char **argv) { return run_import(tool, argc, argv); }
+int run_dump(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
 
-int run_load(struct tool *tool, int argc, char **argv) { return run_import(tool, argc, argv); }
+int run_load(struct cli *cli, int argc, char **argv) { return run_import(cli, argc, argv); }
 
 bool exec_helper_handles(const struct command *command)
 {
@@ -48,8 +48,8 @@ bool exec_helper_handles(const struct command *command)
     return run == run_import || run == run_export || run == run_dump || run == run_load;
 }
 
-int tls_init_client(struct tool *tool, const struct tls_settings *settings)
+int tls_init_client(struct cli *cli, const struct tls_settings *settings)
 {
     (void)settings;
-    return exec_kv_copy(tool);
+    return exec_kv_copy(cli);
 }

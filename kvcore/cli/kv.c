@@ -277,10 +277,10 @@ static void print_help(FILE *out)
                  "See `kv help COMMAND` for one command, and the manual page kv(1) for everything.\n");
 }
 
-static int run_help(struct tool *tool, int argc, char **argv)
+static int run_help(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, cli, argc, argv, 0, 1);
     if (args.count == 0) {
         print_help(stdout);
         return EXIT_OK;
@@ -361,18 +361,18 @@ static int timeout_fail(const char *text)
     return EXIT_USAGE;
 }
 
-static int timeout_parse(struct tool *tool, const char *text)
+static int timeout_parse(struct cli *cli, const char *text)
 {
     int64_t ms;
     if (duration_parse(text, &ms) < 0 || ms > UINT32_MAX)
         return timeout_fail(text);
-    tool->timeout_ms = (uint32_t)ms;
+    cli->timeout_ms = (uint32_t)ms;
     return EXIT_OK;
 }
 
 /* Parses the options before the command. Returns -1 if the command at argv[optind] should run, and otherwise the
  * program's exit code. */
-static int options_parse(struct tool *tool, int argc, char **argv, struct connect_options *connection,
+static int options_parse(struct cli *cli, int argc, char **argv, struct connect_options *connection,
                          const char **ret_store)
 {
     struct option options[OPTIONS_MAX];
@@ -386,7 +386,7 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct connec
             *ret_store = optarg;
             break;
         case OPTION_TIMEOUT:
-            if (timeout_parse(tool, optarg) != EXIT_OK)
+            if (timeout_parse(cli, optarg) != EXIT_OK)
                 return EXIT_USAGE;
             break;
         case OPTION_PASSWORD_FILE:
@@ -403,13 +403,13 @@ static int options_parse(struct tool *tool, int argc, char **argv, struct connec
                 return usage_fail(errmsg.text, "");
             break;
         case OPTION_REPLICA:
-            tool->replica = true;
+            cli->replica = true;
             break;
         case OPTION_JSON:
-            tool->json = true;
+            cli->json = true;
             break;
         case OPTION_DURABILITY:
-            tool->durability = optarg;
+            cli->durability = optarg;
             break;
         case 'V':
             puts("kv (kvfs) " KVFS_VERSION);
@@ -432,30 +432,29 @@ static bool needs_store(const struct command *command)
     return command->run != run_help && command->run != run_passwd && !exec_helper_handles(command);
 }
 
-static int command_start(struct tool *tool, const char *store, struct connect_options *connection, int argc,
-                         char **argv)
+static int command_start(struct cli *cli, const char *store, struct connect_options *connection, int argc, char **argv)
 {
-    tool->command = command_find(argv[0]);
-    if (!tool->command)
+    cli->command = command_find(argv[0]);
+    if (!cli->command)
         return usage_fail("unknown command ", argv[0]);
-    if (needs_store(tool->command)) {
-        int exit_code = connect_resolve(tool, store, connection);
+    if (needs_store(cli->command)) {
+        int exit_code = connect_resolve(cli, store, connection);
         if (exit_code)
             return exit_code;
     }
-    int exit_code = tool->command->run(tool, argc, argv);
-    tool_close(tool);
-    tls_free(tool->address.login.tls);
+    int exit_code = cli->command->run(cli, argc, argv);
+    cli_close(cli);
+    tls_free(cli->address.login.tls);
     return exit_code;
 }
 
 int main(int argc, char **argv)
 {
     static uv_loop_t loop;
-    static struct tool tool = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
+    static struct cli cli = {.timeout_ms = DEFAULT_TIMEOUT_MS, .loop = &loop};
     static struct connect_options connection;
     const char *store = NULL;
-    tool.argv = argv;
+    cli.argv = argv;
     stdio_fds_ensure_open();
     setlocale(LC_TIME, "");
     /* Turn a broken pipe into EPIPE, which the code handles for both stdout and the socket. */
@@ -464,12 +463,12 @@ int main(int argc, char **argv)
         fprintf(stderr, "kv: cannot create an event loop\n");
         return EXIT_FAILED;
     }
-    int exit_code = options_parse(&tool, argc, argv, &connection, &store);
+    int exit_code = options_parse(&cli, argc, argv, &connection, &store);
     if (exit_code >= 0)
         return output_finish(exit_code);
     if (optind == argc) {
         print_help(stderr);
         return EXIT_USAGE;
     }
-    return output_finish(command_start(&tool, store, &connection, argc - optind, argv + optind));
+    return output_finish(command_start(&cli, store, &connection, argc - optind, argv + optind));
 }

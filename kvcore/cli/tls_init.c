@@ -3,12 +3,12 @@
 
 #include "kvcore/tls/tls.h"
 
-int tls_init_client(struct tool *tool, const struct tls_settings *settings)
+int tls_init_client(struct cli *cli, const struct tls_settings *settings)
 {
     struct errmsg errmsg;
-    if (tls_new(settings, TLS_CLIENT, &tool->address.login.tls, &errmsg) == 0)
+    if (tls_new(settings, TLS_CLIENT, &cli->address.login.tls, &errmsg) == 0)
         return EXIT_OK;
-    tool_complain(tool, "%s", errmsg.text);
+    cli_error(cli, "%s", errmsg.text);
     return EXIT_FAILED;
 }
 

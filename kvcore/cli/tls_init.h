@@ -10,7 +10,7 @@ struct tls_settings;
 
 /* Loads the certificates for cli->address; in kv, executes kv-copy instead. Returns EXIT_OK, or prints an error and
  * returns another exit code. */
-int tls_init_client(struct tool *tool, const struct tls_settings *settings);
+int tls_init_client(struct cli *cli, const struct tls_settings *settings);
 
 /* Returns whether this program hands the command to kv-copy, which then locates the store itself. */
 bool exec_helper_handles(const struct command *command);

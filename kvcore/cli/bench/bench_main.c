@@ -16,7 +16,7 @@
 enum { TESTS_MAX = 32, DIGITS_OF_KEY_MAX = 64 };
 
 struct bench_command {
-    struct tool *tool;
+    struct cli *cli;
     struct bench_options options;
     const struct bench_test *tests[TESTS_MAX];
     int test_count;
@@ -95,18 +95,18 @@ static void reject_host_option(const struct args *args)
             args_fail(args, "name the server with -s, before the command: kv -s kv://%s bench", args->argv[i + 1]);
 }
 
-static void arguments_parse(struct tool *tool, int argc, char **argv, struct bench_command *command)
+static void arguments_parse(struct cli *cli, int argc, char **argv, struct bench_command *command)
 {
     struct args args;
-    args_begin(&args, tool, argc, argv, "t:c:P:d:n:r:k:qp:", bench_longs);
+    args_begin(&args, cli, argc, argv, "t:c:P:d:n:r:k:qp:", bench_longs);
     reject_host_option(&args);
     tests_parse(&args, "set,get", command);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         option_parse(&args, option, command);
     args_expect(&args, 0, 0);
-    command->options.address = tool->address;
-    command->options.replica = tool->replica;
-    command->options.timeout_ms = tool->timeout_ms;
+    command->options.address = cli->address;
+    command->options.replica = cli->replica;
+    command->options.timeout_ms = cli->timeout_ms;
     command->options.progress = isatty(STDERR_FILENO);
 }
 
@@ -170,7 +170,7 @@ static void report_full(const struct bench_options *options, const struct bench_
 
 static void report(struct bench_command *command, const struct bench_test *test, const struct bench_result *result)
 {
-    if (command->tool->json)
+    if (command->cli->json)
         report_json(command, test, result);
     else if (command->quiet)
         report_line(test, result);
@@ -182,31 +182,31 @@ static void report(struct bench_command *command, const struct bench_test *test,
 /* --- tests ------------------------------------------------------------------------------------------------------ */
 
 /* Reports a run that could not be completed. */
-static int run_failed(struct tool *tool, int code, const char *message)
+static int run_failed(struct cli *cli, int code, const char *message)
 {
     bool unreachable = code == -ECONNREFUSED || code == -ECONNRESET || code == -ETIMEDOUT;
     fflush(stdout);
     if (code == -ECONNREFUSED)
-        diagnose_connect_failure(tool, message);
+        diagnose_connect_failure(cli, message);
     else
-        tool_complain(tool, "%s (%s)", message, error_name(code));
+        cli_error(cli, "%s (%s)", message, error_name(code));
     return unreachable ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
-static int batch_failed(struct tool *tool, int code)
+static int batch_failed(struct cli *cli, int code)
 {
-    tool_complain(tool, "one batch of requests needs too much memory (%s); lower -d or -P", error_name(code));
+    cli_error(cli, "one batch of requests needs too much memory (%s); lower -d or -P", error_name(code));
     return EXIT_FAILED;
 }
 
 /* Failed requests fail the test and set the exit code, but the remaining tests still run. */
-static int result_check(struct tool *tool, const char *name, const struct bench_result *result)
+static int result_check(struct cli *cli, const char *name, const struct bench_result *result)
 {
     if (result->errors == 0)
         return EXIT_OK;
-    tool_complain(tool, "%s: %" PRIu64 " of %" PRIu64 " requests failed, the first with: %s (%s)", name, result->errors,
-                  result->replied, result->first_text[0] ? result->first_text : error_text(result->first_error),
-                  error_name(result->first_error));
+    cli_error(cli, "%s: %" PRIu64 " of %" PRIu64 " requests failed, the first with: %s (%s)", name, result->errors,
+              result->replied, result->first_text[0] ? result->first_text : error_text(result->first_error),
+              error_name(result->first_error));
     return EXIT_FAILED;
 }
 
@@ -215,7 +215,7 @@ static int batch_run(struct bench_command *command, struct bench *bench, const c
 {
     struct errmsg errmsg;
     int rc = bench_run(bench, name, batch, requests, result, &errmsg);
-    return rc < 0 ? run_failed(command->tool, rc, errmsg.text) : result_check(command->tool, name, result);
+    return rc < 0 ? run_failed(command->cli, rc, errmsg.text) : result_check(command->cli, name, result);
 }
 
 static int listing_make(struct bench_command *command, struct bench *bench, struct bench_result *result)
@@ -223,7 +223,7 @@ static int listing_make(struct bench_command *command, struct bench *bench, stru
     struct bench_batch batch;
     int rc = bench_batch_build_listing(&command->options, &batch);
     if (rc < 0)
-        return batch_failed(command->tool, rc);
+        return batch_failed(command->cli, rc);
     int exit_code = batch_run(command, bench, "ls", &batch, 1, result);
     bench_batch_close(&batch);
     return exit_code;
@@ -238,7 +238,7 @@ static int test_run(struct bench_command *command, struct bench *bench, const st
         return exit_code;
     int rc = bench_batch_build(test, &command->options, &batch);
     if (rc < 0)
-        return batch_failed(command->tool, rc);
+        return batch_failed(command->cli, rc);
     exit_code = batch_run(command, bench, test->name, &batch, command->options.requests, result);
     if (result->replied == command->options.requests)
         report(command, test, result);
@@ -254,7 +254,7 @@ static int tests_run(struct bench_command *command)
     int worst = EXIT_OK;
     int rc = bench_open(&command->options, &bench, &errmsg);
     if (rc < 0)
-        return run_failed(command->tool, rc, errmsg.text);
+        return run_failed(command->cli, rc, errmsg.text);
     for (int i = 0; i < command->test_count; i++) {
         int exit_code = test_run(command, bench, command->tests[i], &result);
         worst = exit_code ? exit_code : worst;
@@ -265,15 +265,15 @@ static int tests_run(struct bench_command *command)
     return worst;
 }
 
-int run_bench(struct tool *tool, int argc, char **argv)
+int run_bench(struct cli *cli, int argc, char **argv)
 {
-    struct bench_command command = {.tool = tool};
+    struct bench_command command = {.cli = cli};
     command.options = (struct bench_options){
         .clients = 50, .pipeline = 1, .value_bytes = 64, .requests = 100000, .prefix = "", .seed = 1};
-    arguments_parse(tool, argc, argv, &command);
+    arguments_parse(cli, argc, argv, &command);
     command.list = json_array();
     int exit_code = tests_run(&command);
-    if (tool->json)
+    if (cli->json)
         output_json(json_incref(command.list));
     json_decref(command.list);
     return exit_code;

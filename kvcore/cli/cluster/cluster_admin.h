@@ -36,7 +36,7 @@ enum {
 };
 
 struct cluster_admin {
-    struct tool *tool;
+    struct cli *cli;
     bool quiet, force;
     struct sentinel_group sentinel_group; /* the sentinels that store the map's register */
     struct slot_map *map;                 /* the latest known map, or NULL */
@@ -72,7 +72,7 @@ struct node_view {
 
 /* --- cluster_calls.c --- */
 
-void cluster_init(struct cluster_admin *admin, struct tool *tool);
+void cluster_init(struct cluster_admin *admin, struct cli *cli);
 void cluster_close(struct cluster_admin *admin);
 
 /* Formats admin->last_error, which may itself be one of the arguments, and returns `code`. */

@@ -12,12 +12,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-void cluster_init(struct cluster_admin *admin, struct tool *tool)
+void cluster_init(struct cluster_admin *admin, struct cli *cli)
 {
-    *admin = (struct cluster_admin){.tool = tool, .steps = json_array()};
-    CHECK(peers_open(&admin->peers, tool->loop, "kv", &tool->address.login) == 0);
-    CHECK(peers_open(&admin->anonymous_peers, tool->loop, "kv", &(struct login){.tls = tool->address.login.tls}) == 0);
-    uv_timer_init(tool->loop, &admin->timer);
+    *admin = (struct cluster_admin){.cli = cli, .steps = json_array()};
+    CHECK(peers_open(&admin->peers, cli->loop, "kv", &cli->address.login) == 0);
+    CHECK(peers_open(&admin->anonymous_peers, cli->loop, "kv", &(struct login){.tls = cli->address.login.tls}) == 0);
+    uv_timer_init(cli->loop, &admin->timer);
     admin->timer.data = admin;
 }
 
@@ -25,11 +25,11 @@ static void on_closed(void *user) { (void)user; }
 
 void cluster_close(struct cluster_admin *admin)
 {
-    tool_disconnect(admin->tool);
+    cli_disconnect(admin->cli);
     peers_close(&admin->peers, on_closed, NULL);
     peers_close(&admin->anonymous_peers, on_closed, NULL);
     uv_close((uv_handle_t *)&admin->timer, NULL);
-    uv_run(admin->tool->loop, UV_RUN_DEFAULT);
+    uv_run(admin->cli->loop, UV_RUN_DEFAULT);
     reply_copy_close(&admin->reply);
     slot_map_free(admin->map);
     json_decref(admin->steps);
@@ -56,7 +56,7 @@ void cluster_report(struct cluster_admin *admin, const char *format, ...)
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
     json_array_append_new(admin->steps, json_string(text));
-    if (admin->tool->json || admin->quiet)
+    if (admin->cli->json || admin->quiet)
         return;
     progress_clear(&admin->progress);
     puts(text);
@@ -67,19 +67,19 @@ void cluster_report(struct cluster_admin *admin, const char *format, ...)
 
 int64_t cluster_deadline(const struct cluster_admin *admin)
 {
-    return admin->tool->timeout_ms ? clock_now_ms() + admin->tool->timeout_ms : INT64_MAX;
+    return admin->cli->timeout_ms ? clock_now_ms() + admin->cli->timeout_ms : INT64_MAX;
 }
 
 static void run_while_waiting(struct cluster_admin *admin)
 {
     for (admin->is_waiting = true; admin->is_waiting;)
-        uv_run(admin->tool->loop, UV_RUN_DEFAULT);
+        uv_run(admin->cli->loop, UV_RUN_DEFAULT);
 }
 
 static void wake(struct cluster_admin *admin)
 {
     admin->is_waiting = false;
-    uv_stop(admin->tool->loop);
+    uv_stop(admin->cli->loop);
 }
 
 static void on_timer(uv_timer_t *timer) { wake(timer->data); }
@@ -88,7 +88,7 @@ bool cluster_pause(struct cluster_admin *admin, uint32_t pause_ms, int64_t deadl
 {
     if (clock_now_ms() >= deadline_ms)
         return false;
-    uv_update_time(admin->tool->loop);
+    uv_update_time(admin->cli->loop);
     uv_timer_start(&admin->timer, on_timer, pause_ms, 0);
     run_while_waiting(admin);
     return true;
@@ -114,8 +114,8 @@ static const struct kv_reply *call(struct cluster_admin *admin, struct peers *pe
         (void)reply_copy_set(&admin->reply, &(struct kv_reply){.error = rc});
     /* exit here, because callers would treat the node as down */
     if (reply->error == -EACCES && peers->login.user[0]) {
-        tool_complain(admin->tool, "%s: the user %s may not administer the cluster, which requires admin=/ (EACCES)",
-                      address, peers->login.user);
+        cli_error(admin->cli, "%s: the user %s may not administer the cluster, which requires admin=/ (EACCES)",
+                  address, peers->login.user);
         exit(EXIT_FAILED);
     }
     if (reply->error)
@@ -161,7 +161,7 @@ bool cluster_addresses_match(const struct cluster_admin *admin, const char *addr
 {
     char one[MEMBER_ADDRESS_BYTES];
     while (addresses_next(&addresses, one))
-        if (address_match(admin->tool->loop, one, address))
+        if (address_match(admin->cli->loop, one, address))
             return true;
     return false;
 }
@@ -225,7 +225,7 @@ int cluster_query_node(struct cluster_admin *admin, const char *address, struct 
 int cluster_requires_password(struct cluster_admin *admin, const char *address, bool *ret_required)
 {
     const struct kv_request request = {.op = KV_OP_SLOT_MAP};
-    int rc = admin->tool->address.login.password[0]
+    int rc = admin->cli->address.login.password[0]
                  ? call(admin, &admin->anonymous_peers, address, &request, CLUSTER_QUERY_MS)->error
                  : 0;
     if (rc < 0 && rc != KV_NOAUTH)
@@ -353,7 +353,7 @@ static int locate_by_tcp(struct cluster_admin *admin, const char *named)
 {
     struct sentinel_list *list = &admin->sentinel_group.sentinels;
     char address[MEMBER_ADDRESS_BYTES];
-    int rc = admin->tool->address.by_sentinels ? -ENOTSUP : -ECONNREFUSED;
+    int rc = admin->cli->address.by_sentinels ? -ENOTSUP : -ECONNREFUSED;
     for (const char *rest = named; rc < 0 && rc != -ENOTSUP && addresses_next(&rest, address);)
         rc = cluster_fetch_map(admin, address, &admin->map);
     if (rc != -ENOTSUP) /* only a sentinel replies with this error */
@@ -365,19 +365,19 @@ static int locate_by_tcp(struct cluster_admin *admin, const char *named)
 
 int cluster_locate(struct cluster_admin *admin)
 {
-    struct tool *tool = admin->tool;
+    struct cli *cli = admin->cli;
     struct buf named = {0};
     int rc;
-    if (tool->address.kind == ADDRESS_TCP) {
-        cluster_format_addresses(&tool->address, &named);
+    if (cli->address.kind == ADDRESS_TCP) {
+        cluster_format_addresses(&cli->address, &named);
         rc = locate_by_tcp(admin, named.data);
         buf_close(&named);
     } else {
-        tool->replica = true;
-        const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SLOT_MAP});
+        cli->replica = true;
+        const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SLOT_MAP});
         rc = reply->error ? cluster_fail(admin, reply->error, "%s", reply->text)
-                          : decode_map_reply(admin, tool->address.text, reply, &admin->map);
-        tool_disconnect(tool);
+                          : decode_map_reply(admin, cli->address.text, reply, &admin->map);
+        cli_disconnect(cli);
     }
     if (rc == -ECONNREFUSED || rc == -ETIMEDOUT)
         cluster_fail(admin, rc, "%s; -s or $KV_STORE must name a node of the cluster, or its sentinels",

@@ -262,11 +262,11 @@ int cluster_check(struct cluster_admin *admin, const char *read_error)
     if (!state.has_fault)
         add_finding(&state, "ok", "each of the %d slots has one owner, which serves it", SLOTS);
     add_sentinel_findings(&state);
-    for (size_t i = 0; !admin->tool->json && i < json_array_size(state.findings); i++) {
+    for (size_t i = 0; !admin->cli->json && i < json_array_size(state.findings); i++) {
         const json_t *row = json_array_get(state.findings, i);
         printf("%-7s  %s\n", sentinels_text(row, "level"), sentinels_text(row, "text"));
     }
-    if (admin->tool->json)
+    if (admin->cli->json)
         output_json(json_incref(state.findings));
     json_decref(state.findings);
     json_decref(state.first_progress);

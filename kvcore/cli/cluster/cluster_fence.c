@@ -121,7 +121,7 @@ static void report_fenced(struct cluster_admin *admin, const struct shard_fence 
 int cluster_fence(struct cluster_admin *admin, uint32_t shard, const struct node_view *replacement)
 {
     struct shard_fence fence = {
-        .loop = admin->tool->loop, .shard = slot_map_shard(admin->map, shard), .replacement = replacement};
+        .loop = admin->cli->loop, .shard = slot_map_shard(admin->map, shard), .replacement = replacement};
     struct membership stored = {0};
     int rc = find_register_name(admin, &fence);
     if (rc == 0)

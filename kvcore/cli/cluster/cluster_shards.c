@@ -566,10 +566,10 @@ static int await_empty(struct cluster_admin *admin, uint32_t shard)
         if (has_slots(admin->map, shard))
             return 0;
         if (!view.purging && clock_now_ms() >= notice_ms) {
-            tool_complain(admin->tool,
-                          "waiting for unlinked files to be closed: shard %u has %llu; `kv -s kv://%s clients` shows "
-                          "who holds them, and --force discards them",
-                          shard, (unsigned long long)view.inodes - 1, view.address);
+            cli_error(admin->cli,
+                      "waiting for unlinked files to be closed: shard %u has %llu; `kv -s kv://%s clients` shows "
+                      "who holds them, and --force discards them",
+                      shard, (unsigned long long)view.inodes - 1, view.address);
             notice_ms = INT64_MAX;
         }
         cluster_pause(admin, notice_ms == INT64_MAX ? 10 * CLUSTER_POLL_MS : CLUSTER_POLL_MS, INT64_MAX);
@@ -752,7 +752,7 @@ static void report_detached(struct cluster_admin *admin, const char *address)
                    "%s had been removed, and is now an empty standalone store: remove it from the clients' addresses",
                    address);
     cluster_report(admin, "the data is %s at %s://%s", is_dissolved ? "in the store" : "in the remaining cluster",
-                   admin->tool->address.is_secure ? "kvs" : "kv", store);
+                   admin->cli->address.is_secure ? "kvs" : "kv", store);
 }
 
 /* Removed nodes are not detached here: a client that lists one alongside the store could mistake it for the store. */
@@ -762,7 +762,7 @@ static void report_dissolved(struct cluster_admin *admin, const char *members, c
     struct node_view view;
     store_of(members, store);
     cluster_report(admin, "the cluster is dissolved, and all its data is in one store: set KV_STORE=%s://%s",
-                   admin->tool->address.is_secure ? "kvs" : "kv", store);
+                   admin->cli->address.is_secure ? "kvs" : "kv", store);
     while (addresses_next(&named, address))
         if (cluster_query_node(admin, address, &view) == 0 && view.cluster && !addresses_contain(members, address) &&
             view.is_serving)

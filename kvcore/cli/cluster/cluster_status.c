@@ -275,7 +275,7 @@ int cluster_status(struct cluster_admin *admin, const char *read_error)
     json_object_set_new(status, "sentinels", sentinels_json(admin));
     json_object_set_new(status, "note",
                         json_sprintf("%s%s", read_error[0] ? "this is a node's copy of the map: " : "", read_error));
-    if (admin->tool->json)
+    if (admin->cli->json)
         output_json(json_incref(status));
     else
         print_status(admin, status);

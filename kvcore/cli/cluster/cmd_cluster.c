@@ -153,7 +153,7 @@ static int verb_create(struct cluster_admin *admin, const struct cluster_args *c
             CHECK(buf_printf(&store, "%s%s", i ? "," : "", admin->sentinel_group.sentinels.addresses[i]) == 0);
         cluster_report(
             admin, "the cluster is ready: name any of its nodes as the store, or %s+sentinel://%.*s/" CLUSTER_REGISTER,
-            admin->tool->address.is_secure ? "kvs" : "kv", (int)store.len, store.data);
+            admin->cli->address.is_secure ? "kvs" : "kv", (int)store.len, store.data);
         buf_close(&store);
     }
     return rc;
@@ -219,14 +219,14 @@ static int verb_cancel(struct cluster_admin *admin, const struct cluster_args *c
 /* A removed node is detached only if the user names it explicitly, alone and by its TCP address. */
 static int verb_dissolve(struct cluster_admin *admin, const struct cluster_args *cmdline)
 {
-    const struct tool *tool = admin->tool;
-    bool names_nodes = tool->address.kind == ADDRESS_TCP && !tool->address.by_sentinels;
-    bool is_default = strcmp(tool->store_source, TOOL_SOURCE_DEFAULT) == 0;
+    const struct cli *cli = admin->cli;
+    bool names_nodes = cli->address.kind == ADDRESS_TCP && !cli->address.by_sentinels;
+    bool is_default = strcmp(cli->store_source, CLI_SOURCE_DEFAULT) == 0;
     struct buf named = {0};
     int rc = 0;
     (void)cmdline;
     if (names_nodes) {
-        cluster_format_addresses(&tool->address, &named);
+        cluster_format_addresses(&cli->address, &named);
     } else if ((rc = open_cluster(admin)) == 0) {
         const char *first = admin->map->shards[0].addresses;
         CHECK(buf_append(&named, first, strlen(first) + 1) == 0);
@@ -234,7 +234,7 @@ static int verb_dissolve(struct cluster_admin *admin, const struct cluster_args 
         admin->map = NULL;
     }
     if (rc == 0)
-        rc = cluster_dissolve(admin, named.data, names_nodes && !tool->address.other_count && !is_default);
+        rc = cluster_dissolve(admin, named.data, names_nodes && !cli->address.other_count && !is_default);
     buf_close(&named);
     return rc;
 }
@@ -281,13 +281,13 @@ static int verb_locate(struct cluster_admin *admin, const struct cluster_args *c
         struct bytes primary = map_shard_primary(slot_map_shard(admin->map, shard));
         json_array_append_new(rows, json_pack("{sosisiso}", "key", output_json_bytes(key), "slot", (int)slot, "shard",
                                               (int)shard, "primary", output_json_bytes(primary)));
-        if (admin->tool->json)
+        if (admin->cli->json)
             continue;
         printf("slot %-5u  shard %u  %.*s  ", slot, shard, (int)primary.len, primary.data);
         output_name(stdout, key, true);
         putchar('\n');
     }
-    if (admin->tool->json)
+    if (admin->cli->json)
         output_json(json_incref(rows));
     json_decref(rows);
     return EXIT_OK;
@@ -379,7 +379,7 @@ static const struct verb *parse_verb(struct cluster_args *cmdline)
 
 static void print_done(const struct cluster_admin *admin)
 {
-    if (admin->tool->json)
+    if (admin->cli->json)
         output_json(json_pack("{sOsisI}", "done", admin->steps, "moved_slots", (int)admin->moved_slots, "map",
                               (json_int_t)admin->version));
     else if (!json_array_size(admin->steps) && !admin->quiet)
@@ -393,20 +393,20 @@ static int exit_for(int rc)
     return rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ETIMEDOUT ? EXIT_UNREACHABLE : EXIT_FAILED;
 }
 
-int run_cluster(struct tool *tool, int argc, char **argv)
+int run_cluster(struct cli *cli, int argc, char **argv)
 {
     struct cluster_args cmdline = {0};
     struct cluster_admin admin;
-    args_begin(&cmdline.args, tool, argc, argv, "q", options);
+    args_begin(&cmdline.args, cli, argc, argv, "q", options);
     parse_options(&cmdline);
     const struct verb *verb = parse_verb(&cmdline);
-    cluster_init(&admin, tool);
+    cluster_init(&admin, cli);
     admin.quiet = cmdline.options & WITH_QUIET;
     admin.force = cmdline.options & WITH_FORCE;
     int rc = verb->run(&admin, &cmdline);
     progress_clear(&admin.progress);
     if (rc < 0)
-        tool_complain(tool, "%s: %s", verb->name, admin.last_error);
+        cli_error(cli, "%s: %s", verb->name, admin.last_error);
     else if (verb->allowed_options & WITH_QUIET)
         print_done(&admin);
     cluster_close(&admin);

@@ -99,18 +99,18 @@ static json_t *shard_json(const struct shards *shards, const struct kv_reply *in
 }
 
 /* Sums the counters of all reachable shards, and adds one entry per shard to `lines`. */
-static int sum_shards(struct tool *tool, struct reply_copy *totals, json_t *lines)
+static int sum_shards(struct cli *cli, struct reply_copy *totals, json_t *lines)
 {
     const struct kv_request request = {.op = KV_OP_INFO};
     struct shards shards;
     char name[32];
-    int worst = shards_begin(&shards, tool);
+    int worst = shards_begin(&shards, cli);
     while (shards_next(&shards)) {
-        const struct kv_reply *info = tool_call(tool, &request);
-        snprintf(name, sizeof name, "shard%" PRIu32, tool->shard);
+        const struct kv_reply *info = cli_call(cli, &request);
+        snprintf(name, sizeof name, "shard%" PRIu32, cli->shard);
         json_object_set_new(lines, name, shard_json(&shards, info));
         if (info->error) {
-            int exit_code = tool_check(tool, NULL, info);
+            int exit_code = cli_check(cli, NULL, info);
             worst = exit_code > worst ? exit_code : worst;
         } else if (totals->reply.count) {
             merge_metrics(totals->items, totals->reply.count, info);
@@ -155,9 +155,9 @@ static void print_shards(json_t *lines)
 }
 
 /* Prints an info reply, followed by the per-shard `lines` unless that is NULL. */
-static void info_show(const struct tool *tool, const struct kv_reply *reply, json_t *lines)
+static void info_show(const struct cli *cli, const struct kv_reply *reply, json_t *lines)
 {
-    if (tool->json) {
+    if (cli->json) {
         json_t *root = info_json(reply);
         if (lines)
             json_object_set(root, SHARDS_SECTION, lines);
@@ -172,26 +172,26 @@ static void info_show(const struct tool *tool, const struct kv_reply *reply, jso
 }
 
 /* Prints the node's reply with its counters replaced by the totals of all shards. */
-static int info_show_all(struct tool *tool, const struct kv_reply *reply, bool with_shard_lines)
+static int info_show_all(struct cli *cli, const struct kv_reply *reply, bool with_shard_lines)
 {
     struct reply_copy local = {0}, totals = {0};
     json_t *lines = json_object();
     CHECK(reply_copy_set(&local, reply) == 0);
-    int exit_code = sum_shards(tool, &totals, lines);
+    int exit_code = sum_shards(cli, &totals, lines);
     apply_totals(&local, &totals.reply);
-    info_show(tool, &local.reply, with_shard_lines ? lines : NULL);
+    info_show(cli, &local.reply, with_shard_lines ? lines : NULL);
     json_decref(lines);
     reply_copy_close(&totals);
     reply_copy_close(&local);
     return exit_code;
 }
 
-int run_info(struct tool *tool, int argc, char **argv)
+int run_info(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"node", no_argument, NULL, 'n'}, ARGS_COMMON};
     struct args args;
     bool only_node = false;
-    args_begin(&args, tool, argc, argv, "", options);
+    args_begin(&args, cli, argc, argv, "", options);
     while (args_next(&args) != ARGS_END)
         only_node = true;
     args_expect(&args, 0, 1);
@@ -199,15 +199,15 @@ int run_info(struct tool *tool, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_INFO};
     if (args.count)
         request.name = bytes_of(args.operands[0]);
-    const struct kv_reply *reply = tool_call(tool, &request);
-    bool several = !only_node && tool->client && (tool->address.by_hash || client_in_cluster(tool->client));
+    const struct kv_reply *reply = cli_call(cli, &request);
+    bool several = !only_node && cli->client && (cli->address.by_hash || client_in_cluster(cli->client));
     if (several && only_lines)
-        return info_show_all(tool, &(struct kv_reply){.kind = KV_REPLY_MAP}, true);
+        return info_show_all(cli, &(struct kv_reply){.kind = KV_REPLY_MAP}, true);
     if (reply->error)
-        return tool_check(tool, NULL, reply);
+        return cli_check(cli, NULL, reply);
     if (several && (!args.count || has_totals(request.name)))
-        return info_show_all(tool, reply, !args.count);
-    info_show(tool, reply, NULL);
+        return info_show_all(cli, reply, !args.count);
+    info_show(cli, reply, NULL);
     return EXIT_OK;
 }
 
@@ -218,12 +218,12 @@ struct ping_times {
     double min_us, max_us, sum_us;
 };
 
-static int ping_once(struct tool *tool, struct ping_times *times, double *ret_us)
+static int ping_once(struct cli *cli, struct ping_times *times, double *ret_us)
 {
     struct kv_request request = {.op = KV_OP_PING};
     uint64_t begin_ns = uv_hrtime();
     times->sent++;
-    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    int exit_code = cli_check(cli, NULL, cli_call(cli, &request));
     if (exit_code)
         return exit_code;
     double us = (double)(uv_hrtime() - begin_ns) / 1000;
@@ -242,10 +242,10 @@ static void sleep_ms(int64_t ms)
     nanosleep(&wait, NULL);
 }
 
-static void ping_summary(const struct tool *tool, const struct ping_times *times)
+static void ping_summary(const struct cli *cli, const struct ping_times *times)
 {
     double mean_us = times->replied ? times->sum_us / (double)times->replied : 0;
-    if (tool->json)
+    if (cli->json)
         output_json(json_pack("{s:I,s:I,s:f,s:f,s:f}", "sent", (json_int_t)times->sent, "answered",
                               (json_int_t)times->replied, "min_us", times->min_us, "mean_us", mean_us, "max_us",
                               times->max_us));
@@ -255,29 +255,29 @@ static void ping_summary(const struct tool *tool, const struct ping_times *times
 }
 
 /* The first ping is not measured, because it includes connecting. */
-static int ping_many(struct tool *tool, int64_t count, int64_t interval_ms)
+static int ping_many(struct cli *cli, int64_t count, int64_t interval_ms)
 {
     struct ping_times warm_up = {0}, times = {0};
     double us;
-    int exit_code = ping_once(tool, &warm_up, &us);
+    int exit_code = ping_once(cli, &warm_up, &us);
     for (int64_t i = 0; i < count && exit_code == EXIT_OK; i++) {
         if (i)
             sleep_ms(interval_ms);
-        exit_code = ping_once(tool, &times, &us);
-        if (exit_code == EXIT_OK && !tool->json)
+        exit_code = ping_once(cli, &times, &us);
+        if (exit_code == EXIT_OK && !cli->json)
             printf("PONG %.1f us\n", us);
     }
-    ping_summary(tool, &times);
+    ping_summary(cli, &times);
     return exit_code;
 }
 
-int run_ping(struct tool *tool, int argc, char **argv)
+int run_ping(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"count", required_argument, NULL, 'c'}, {"interval", required_argument, NULL, 'i'}, ARGS_COMMON};
     struct args args;
     int64_t count = 0, interval_ms = 1000;
-    args_begin(&args, tool, argc, argv, "c:i:", options);
+    args_begin(&args, cli, argc, argv, "c:i:", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'c')
             count = args_integer(&args, "-c", optarg, 1, INT32_MAX);
@@ -285,10 +285,10 @@ int run_ping(struct tool *tool, int argc, char **argv)
             interval_ms = args_duration_ms(&args, optarg);
     args_expect(&args, 0, 0);
     if (count)
-        return ping_many(tool, count, interval_ms);
+        return ping_many(cli, count, interval_ms);
     struct kv_request request = {.op = KV_OP_PING};
-    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    int exit_code = cli_check(cli, NULL, cli_call(cli, &request));
     if (exit_code == EXIT_OK)
-        puts(tool->json ? "\"PONG\"" : "PONG");
+        puts(cli->json ? "\"PONG\"" : "PONG");
     return exit_code;
 }

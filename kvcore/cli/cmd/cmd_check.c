@@ -23,7 +23,7 @@ enum { FILES_MAX = 4096 };
 struct check_run {
     struct log_progress progress; /* must be first */
     struct progress line;
-    struct tool *tool;
+    struct cli *cli;
     struct disk *disk;
     const char *path;
     json_t *files; /* results for --json; otherwise NULL */
@@ -155,7 +155,7 @@ static void show_changes(struct check_run *check, const char *name, const struct
     }
     int rc = cut_report_read(check->disk, name, tree, on_change, changes);
     if (rc < 0) {
-        tool_complain(check->tool, "%s: %s", name, error_text(rc));
+        cli_error(check->cli, "%s: %s", name, error_text(rc));
         raise_exit_code(check, EXIT_FAILED);
     }
 }
@@ -235,7 +235,7 @@ static void check_directory(struct check_run *check)
     bool found = false; /* a newly created store has only its LOCK file */
     int rc = disk_list(check->disk, on_name, check);
     if (rc < 0) {
-        tool_complain(check->tool, "%s: %s", check->path, error_text(rc));
+        cli_error(check->cli, "%s: %s", check->path, error_text(rc));
         raise_exit_code(check, EXIT_FAILED);
         return;
     }
@@ -248,7 +248,7 @@ static void check_directory(struct check_run *check)
         print_result(check);
         return;
     }
-    tool_complain(check->tool, "%s: there is no store in this directory", check->path);
+    cli_error(check->cli, "%s: there is no store in this directory", check->path);
     raise_exit_code(check, EXIT_FAILED);
 }
 
@@ -257,12 +257,11 @@ static void check_directory(struct check_run *check)
 static int fail_repair(struct check_run *check, const char *out, int rc)
 {
     if (rc == -ENODATA)
-        tool_complain(
-            check->tool,
-            "%s: nothing can be recovered: there is no valid snapshot, and the log does not start at record 1",
-            check->path);
+        cli_error(check->cli,
+                  "%s: nothing can be recovered: there is no valid snapshot, and the log does not start at record 1",
+                  check->path);
     else
-        tool_complain(check->tool, "cannot write the copy %s: %s", out, error_text(rc));
+        cli_error(check->cli, "cannot write the copy %s: %s", out, error_text(rc));
     return EXIT_FAILED;
 }
 
@@ -281,10 +280,10 @@ static int repair_directory(struct check_run *check, const char *out)
     bool starts = would_start(check, to, &recovery, &errmsg);
     disk_free(to);
     if (!starts) {
-        tool_complain(check->tool, "a store cannot start from the copy %s either: %s", out, errmsg.text);
+        cli_error(check->cli, "a store cannot start from the copy %s either: %s", out, errmsg.text);
         return EXIT_NO;
     }
-    if (!check->tool->json)
+    if (!check->cli->json)
         printf("%s: written; a store can start from it: up to record %" PRIu64 ", %" PRIu64 " inodes\n", out,
                recovery.index, recovery.tree->inode_count);
     tree_free(recovery.tree);
@@ -297,10 +296,10 @@ static int repair_file(struct check_run *check, const char *name, const struct c
     struct disk *to = NULL;
     char *slash = strrchr(out, '/'), *to_name = slash ? slash + 1 : out;
     if (file->kind != CHECK_SEGMENT || file->valid_bytes == 0) {
-        tool_complain(check->tool,
-                      "%s: only a log file can be repaired on its own; repair the whole directory, whose other files "
-                      "may have the lost data",
-                      name);
+        cli_error(check->cli,
+                  "%s: only a log file can be repaired on its own; repair the whole directory, whose other files "
+                  "may have the lost data",
+                  name);
         return EXIT_NO;
     }
     if (slash)
@@ -315,7 +314,7 @@ static int repair_file(struct check_run *check, const char *name, const struct c
         *slash = '/';
     if (rc < 0)
         return fail_repair(check, out, rc);
-    if (!check->tool->json)
+    if (!check->cli->json)
         printf("%s: written, up to record %" PRIu64 "\n", out, file->last_index);
     return EXIT_OK;
 }
@@ -330,12 +329,12 @@ static int check_path_file(struct check_run *check, char *path, char *out)
         *slash = '\0';
     int rc = disk_system(!slash ? "." : slash == path ? "/" : path, &check->disk);
     if (rc < 0) {
-        tool_complain(check->tool, "%s: %s", path, error_text(rc));
+        cli_error(check->cli, "%s: %s", path, error_text(rc));
         return EXIT_FAILED;
     }
     check_one(check, name, &file);
     if (file.kind == CHECK_OTHER) {
-        tool_complain(check->tool, "%s: not the name of a log, a snapshot or node.conf", name);
+        cli_error(check->cli, "%s: not the name of a log, a snapshot or node.conf", name);
         return EXIT_FAILED;
     }
     if (file.kind == CHECK_CUT)
@@ -348,19 +347,19 @@ static int check_path_file(struct check_run *check, char *path, char *out)
 static int check_path_directory(struct check_run *check, const char *out)
 {
     if (datadir_is_in_use(check->path)) { /* files that a running store is writing would appear corrupt */
-        tool_complain(check->tool, "%s is in use by a running store: stop it first, or check a copy", check->path);
+        cli_error(check->cli, "%s is in use by a running store: stop it first, or check a copy", check->path);
         return EXIT_FAILED;
     }
     int rc = disk_system(check->path, &check->disk);
     if (rc < 0) {
-        tool_complain(check->tool, "%s: %s", check->path, error_text(rc));
+        cli_error(check->cli, "%s: %s", check->path, error_text(rc));
         return EXIT_FAILED;
     }
     check_directory(check);
     return out ? repair_directory(check, out) : check->exit_code;
 }
 
-int run_check(struct tool *tool, int argc, char **argv)
+int run_check(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"repair", required_argument, NULL, 'r'}, {"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
@@ -369,7 +368,7 @@ int run_check(struct tool *tool, int argc, char **argv)
     struct stat stat_buf;
     char *out = NULL;
     bool quiet = false;
-    args_begin(&args, tool, argc, argv, "q", options);
+    args_begin(&args, cli, argc, argv, "q", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'r')
             out = optarg;
@@ -377,13 +376,13 @@ int run_check(struct tool *tool, int argc, char **argv)
             quiet = true;
     args_expect(&args, 1, 1);
     check.progress.on_progress = on_progress;
-    check.tool = tool;
+    check.cli = cli;
     check.path = args.operands[0];
     if (stat(check.path, &stat_buf) < 0) {
-        tool_complain(tool, "%s: %s", check.path, error_text(-errno));
+        cli_error(cli, "%s: %s", check.path, error_text(-errno));
         return EXIT_FAILED;
     }
-    check.files = tool->json ? json_array() : NULL;
+    check.files = cli->json ? json_array() : NULL;
     progress_begin(&check.line, "check", quiet);
     int exit_code =
         S_ISDIR(stat_buf.st_mode) ? check_path_directory(&check, out) : check_path_file(&check, args.operands[0], out);

@@ -20,18 +20,18 @@ static void sleep_poll_interval(void)
 
 /* Requests the snapshot again. A node drops a pending request when it restarts or reloads its store, and after a
  * failover the client may be connected to another node. Lowers *index if the node has truncated its log. */
-static int request_again(struct tool *tool, uint64_t *index)
+static int request_again(struct cli *cli, uint64_t *index)
 {
-    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_SNAPSHOT});
+    const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_SNAPSHOT});
     if (reply->error == KV_LOADING)
         return EXIT_OK;
     if (reply->error == 0 && reply->uint < *index)
         *index = reply->uint;
-    return tool_check(tool, NULL, reply);
+    return cli_check(cli, NULL, reply);
 }
 
 /* Waits until a snapshot includes *index. Reports an error if a snapshot fails during the wait. */
-static int await_snapshot(struct tool *tool, uint64_t *index)
+static int await_snapshot(struct cli *cli, uint64_t *index)
 {
     struct kv_request request = {.op = KV_OP_INFO, .name = bytes_of("persistence")};
     struct progress bar;
@@ -40,22 +40,22 @@ static int await_snapshot(struct tool *tool, uint64_t *index)
     int exit_code = EXIT_OK;
     progress_begin(&bar, "snapshot", false);
     for (bool first = true; exit_code == EXIT_OK; first = false) {
-        const struct kv_reply *info = tool_call(tool, &request);
-        exit_code = tool_check(tool, NULL, info);
+        const struct kv_reply *info = cli_call(cli, &request);
+        exit_code = cli_check(cli, NULL, info);
         if (exit_code || kv_reply_number(info, "persistence.snapshot_index") >= *index)
             break;
         uint64_t failed = kv_reply_number(info, "persistence.snapshots_failed");
         failed_before = first || failed < failed_before ? failed : failed_before;
         if (failed > failed_before) {
             progress_clear(&bar);
-            tool_complain(tool, "the snapshot failed; see the server's log and `kv info persistence` for the cause");
+            cli_error(cli, "the snapshot failed; see the server's log and `kv info persistence` for the cause");
             return EXIT_FAILED;
         }
         progress_show_part(&bar, kv_reply_number(info, "persistence.snapshot_done"),
                            kv_reply_number(info, "persistence.snapshot_total"));
         idle_polls = kv_reply_number(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
         if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
-            exit_code = request_again(tool, index);
+            exit_code = request_again(cli, index);
         sleep_poll_interval();
     }
     progress_clear(&bar);
@@ -64,15 +64,15 @@ static int await_snapshot(struct tool *tool, uint64_t *index)
 
 /* Requests a snapshot and prints its index, after `address` unless that is "" (a single node). With --json and an
  * address, adds the index to `all` instead. */
-static int take_snapshot(struct tool *tool, bool wait, const char *address, json_t *all)
+static int take_snapshot(struct cli *cli, bool wait, const char *address, json_t *all)
 {
     struct kv_request request = {.op = KV_OP_SNAPSHOT};
-    const struct kv_reply *reply = tool_call(tool, &request);
+    const struct kv_reply *reply = cli_call(cli, &request);
     uint64_t index = reply->uint;
-    int exit_code = tool_check(tool, NULL, reply);
+    int exit_code = cli_check(cli, NULL, reply);
     if (exit_code == EXIT_OK && wait)
-        exit_code = await_snapshot(tool, &index);
-    if (exit_code == EXIT_OK && *address && tool->json)
+        exit_code = await_snapshot(cli, &index);
+    if (exit_code == EXIT_OK && *address && cli->json)
         json_object_set_new(all, address, json_integer((json_int_t)index));
     else if (exit_code == EXIT_OK)
         printf("%s%s%" PRIu64 "\n", address, *address ? " " : "", index);
@@ -80,44 +80,44 @@ static int take_snapshot(struct tool *tool, bool wait, const char *address, json
 }
 
 /* Requests a snapshot from every shard, continuing after failures. */
-static int take_snapshots(struct tool *tool, bool wait)
+static int take_snapshots(struct cli *cli, bool wait)
 {
     struct shards shards;
     json_t *all = json_object();
-    int worst = shards_begin(&shards, tool);
+    int worst = shards_begin(&shards, cli);
     while (shards_next(&shards)) {
-        int exit_code = take_snapshot(tool, wait, shards.address, all);
+        int exit_code = take_snapshot(cli, wait, shards.address, all);
         worst = exit_code > worst ? exit_code : worst;
     }
-    if (tool->json && shards.map)
+    if (cli->json && shards.map)
         output_json(json_incref(all));
     json_decref(all);
     shards_end(&shards);
     return worst;
 }
 
-int run_snapshot(struct tool *tool, int argc, char **argv)
+int run_snapshot(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"wait", no_argument, NULL, 'w'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
     struct args args;
-    bool wait = false, all = tool->address.by_hash;
-    args_begin(&args, tool, argc, argv, "w", options);
+    bool wait = false, all = cli->address.by_hash;
+    args_begin(&args, cli, argc, argv, "w", options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         wait |= option == 'w';
         all |= option == 'a';
     }
     args_expect(&args, 0, 0);
-    return all ? take_snapshots(tool, wait) : take_snapshot(tool, wait, "", NULL);
+    return all ? take_snapshots(cli, wait) : take_snapshot(cli, wait, "", NULL);
 }
 
-int run_sync(struct tool *tool, int argc, char **argv)
+int run_sync(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 0);
+    args_parse_operands(&args, cli, argc, argv, 0, 0);
     struct kv_request request = {.op = KV_OP_SYNC};
-    int exit_code = tool_check(tool, NULL, tool_call(tool, &request));
+    int exit_code = cli_check(cli, NULL, cli_call(cli, &request));
     if (exit_code == EXIT_OK)
-        tool_print_done(tool);
+        cli_print_done(cli);
     return exit_code;
 }

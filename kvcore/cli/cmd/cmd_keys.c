@@ -9,26 +9,26 @@
 #include <stdlib.h>
 
 /* Sends a request with all operands as keys and prints the count in the reply. Returns EXIT_NO if the count is 0. */
-static int count_keys(struct tool *tool, const struct args *args, struct kv_request *request)
+static int count_keys(struct cli *cli, const struct args *args, struct kv_request *request)
 {
-    struct kv_ref *refs = tool_refs_new(args->operands, args->count, 1);
+    struct kv_ref *refs = cli_refs_new(args->operands, args->count, 1);
     request->nodes = refs;
     request->node_count = (size_t)args->count;
-    const struct kv_reply *reply = tool_call(tool, request);
+    const struct kv_reply *reply = cli_call(cli, request);
     free(refs);
-    int exit_code = tool_check(tool, args->count == 1 ? args->operands[0] : NULL, reply);
+    int exit_code = cli_check(cli, args->count == 1 ? args->operands[0] : NULL, reply);
     if (exit_code)
         return exit_code;
     printf("%" PRIu64 "\n", reply->uint);
     return reply->uint ? EXIT_OK : EXIT_NO;
 }
 
-int run_del(struct tool *tool, int argc, char **argv)
+int run_del(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"if-version", required_argument, NULL, 'v'}, ARGS_COMMON};
     struct args args;
     struct kv_request request = {.op = KV_OP_DEL};
-    args_begin(&args, tool, argc, argv, "", options);
+    args_begin(&args, cli, argc, argv, "", options);
     while (args_next(&args) != ARGS_END) {
         request.options = KV_OPT_IF_VERSION;
         request.if_version = (uint64_t)args_integer(&args, "--if-version", optarg, 1, INT64_MAX);
@@ -36,78 +36,78 @@ int run_del(struct tool *tool, int argc, char **argv)
     args_expect(&args, 1, REFS_MAX);
     if (request.options && args.count > 1)
         args_fail(&args, "--if-version accepts only one key");
-    return count_keys(tool, &args, &request);
+    return count_keys(cli, &args, &request);
 }
 
-int run_exists(struct tool *tool, int argc, char **argv)
+int run_exists(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_EXISTS};
-    args_parse_operands(&args, tool, argc, argv, 1, REFS_MAX);
-    return count_keys(tool, &args, &request);
+    args_parse_operands(&args, cli, argc, argv, 1, REFS_MAX);
+    return count_keys(cli, &args, &request);
 }
 
-static int add(struct tool *tool, int argc, char **argv, int sign)
+static int add(struct cli *cli, int argc, char **argv, int sign)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, 2);
+    args_parse_operands(&args, cli, argc, argv, 1, 2);
     /* INT64_MIN is excluded because it cannot be negated. */
     int64_t delta = args.count > 1 ? args_integer(&args, "DELTA", args.operands[1], -INT64_MAX, INT64_MAX) : 1;
-    struct kv_request request = {.op = KV_OP_INCR, .node = tool_ref(args.operands[0]), .delta = sign * delta};
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.operands[0], reply);
+    struct kv_request request = {.op = KV_OP_INCR, .node = cli_ref(args.operands[0]), .delta = sign * delta};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code == EXIT_OK)
         printf("%" PRId64 "\n", reply->integer);
     return exit_code;
 }
 
-int run_incr(struct tool *tool, int argc, char **argv) { return add(tool, argc, argv, 1); }
+int run_incr(struct cli *cli, int argc, char **argv) { return add(cli, argc, argv, 1); }
 
-int run_decr(struct tool *tool, int argc, char **argv) { return add(tool, argc, argv, -1); }
+int run_decr(struct cli *cli, int argc, char **argv) { return add(cli, argc, argv, -1); }
 
 /* Sends a single-key request and prints whether it changed anything. */
-static int send_boolean_request(struct tool *tool, const char *key, const struct kv_request *request)
+static int send_boolean_request(struct cli *cli, const char *key, const struct kv_request *request)
 {
-    const struct kv_reply *reply = tool_call(tool, request);
-    int exit_code = tool_check(tool, key, reply);
+    const struct kv_reply *reply = cli_call(cli, request);
+    int exit_code = cli_check(cli, key, reply);
     if (exit_code)
         return exit_code;
-    if (tool->json)
+    if (cli->json)
         puts(reply->uint ? "true" : "false");
     else
         puts(reply->uint ? "1" : "0");
     return reply->uint ? EXIT_OK : EXIT_NO;
 }
 
-int run_expire(struct tool *tool, int argc, char **argv)
+int run_expire(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 2, 2);
-    struct kv_request request = {.op = KV_OP_EXPIRE, .node = tool_ref(args.operands[0])};
+    args_parse_operands(&args, cli, argc, argv, 2, 2);
+    struct kv_request request = {.op = KV_OP_EXPIRE, .node = cli_ref(args.operands[0])};
     request.ttl_ms = args_duration_ms(&args, args.operands[1]);
-    return send_boolean_request(tool, args.operands[0], &request);
+    return send_boolean_request(cli, args.operands[0], &request);
 }
 
-int run_persist(struct tool *tool, int argc, char **argv)
+int run_persist(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_PERSIST, .node = tool_ref(args.operands[0])};
-    return send_boolean_request(tool, args.operands[0], &request);
+    args_parse_operands(&args, cli, argc, argv, 1, 1);
+    struct kv_request request = {.op = KV_OP_PERSIST, .node = cli_ref(args.operands[0])};
+    return send_boolean_request(cli, args.operands[0], &request);
 }
 
-int run_ttl(struct tool *tool, int argc, char **argv)
+int run_ttl(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"ms", no_argument, NULL, 'm'}, ARGS_COMMON};
     struct args args;
     bool in_ms = false;
-    args_begin(&args, tool, argc, argv, "", options);
+    args_begin(&args, cli, argc, argv, "", options);
     while (args_next(&args) != ARGS_END)
         in_ms = true;
     args_expect(&args, 1, 1);
-    struct kv_request request = {.op = KV_OP_TTL, .node = tool_ref(args.operands[0])};
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.operands[0], reply);
+    struct kv_request request = {.op = KV_OP_TTL, .node = cli_ref(args.operands[0])};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code)
         return exit_code;
     int64_t left_ms = reply->integer;

@@ -7,58 +7,58 @@
 #include <stdio.h>
 
 /* Sends a request with two keys. Prints only errors, or "true" with --json. */
-static int send_pair_request(struct tool *tool, char *const names[2], const struct kv_request *request)
+static int send_pair_request(struct cli *cli, char *const names[2], const struct kv_request *request)
 {
-    int exit_code = tool_check_pair(tool, names[0], names[1], tool_call(tool, request));
+    int exit_code = cli_check_pair(cli, names[0], names[1], cli_call(cli, request));
     if (exit_code == EXIT_OK)
-        tool_print_done(tool);
+        cli_print_done(cli);
     return exit_code;
 }
 
-int run_mv(struct tool *tool, int argc, char **argv)
+int run_mv(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"no-replace", no_argument, NULL, 'n'}, {"exchange", no_argument, NULL, 'x'}, ARGS_COMMON};
     struct args args;
     struct kv_request request = {.op = KV_OP_RENAME};
-    args_begin(&args, tool, argc, argv, "n", options);
+    args_begin(&args, cli, argc, argv, "n", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         request.options |= option == 'n' ? KV_OPT_NOREPLACE : KV_OPT_EXCHANGE;
     args_expect(&args, 2, 2);
     if ((request.options & KV_OPT_NOREPLACE) && (request.options & KV_OPT_EXCHANGE))
         args_fail(&args, "--no-replace and --exchange are mutually exclusive");
-    request.node = tool_ref(args_directory(args.operands[0]));
-    request.target = tool_ref(args_directory(args.operands[1]));
-    return send_pair_request(tool, args.operands, &request);
+    request.node = cli_ref(args_directory(args.operands[0]));
+    request.target = cli_ref(args_directory(args.operands[1]));
+    return send_pair_request(cli, args.operands, &request);
 }
 
-int run_ln(struct tool *tool, int argc, char **argv)
+int run_ln(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"symbolic", no_argument, NULL, 's'}, ARGS_COMMON};
     struct args args;
     bool symbolic = false;
-    args_begin(&args, tool, argc, argv, "s", options);
+    args_begin(&args, cli, argc, argv, "s", options);
     while (args_next(&args) != ARGS_END)
         symbolic = true;
     args_expect(&args, 2, 2);
     struct kv_request request = {
-        .op = KV_OP_LINK, .node = tool_ref(args.operands[0]), .target = tool_ref(args.operands[1])};
+        .op = KV_OP_LINK, .node = cli_ref(args.operands[0]), .target = cli_ref(args.operands[1])};
     if (symbolic)
         request = (struct kv_request){
-            .op = KV_OP_SYMLINK, .node = tool_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
-    return send_pair_request(tool, args.operands, &request);
+            .op = KV_OP_SYMLINK, .node = cli_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
+    return send_pair_request(cli, args.operands, &request);
 }
 
-int run_readlink(struct tool *tool, int argc, char **argv)
+int run_readlink(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_READLINK, .node = tool_ref(args.operands[0])};
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.operands[0], reply);
+    args_parse_operands(&args, cli, argc, argv, 1, 1);
+    struct kv_request request = {.op = KV_OP_READLINK, .node = cli_ref(args.operands[0])};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code)
         return exit_code;
-    if (tool->json) {
+    if (cli->json) {
         output_json(output_json_bytes(kv_reply_bytes(reply)));
         return EXIT_OK;
     }

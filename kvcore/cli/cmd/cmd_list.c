@@ -16,12 +16,12 @@
 #include <time.h>
 
 /* Prints ` -> target` after a symlink, or nothing if the symlink has been removed. */
-static void print_target(struct tool *tool, const struct kv_attr *attr, bool quoted)
+static void print_target(struct cli *cli, const struct kv_attr *attr, bool quoted)
 {
     if (!S_ISLNK(attr->mode))
         return;
     struct kv_request request = {.op = KV_OP_READLINK, .node = kv_ref_id(attr->id)};
-    const struct kv_reply *reply = tool_call(tool, &request);
+    const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error)
         return;
     fputs(" -> ", stdout);
@@ -31,7 +31,7 @@ static void print_target(struct tool *tool, const struct kv_attr *attr, bool quo
 /* --- ls --------------------------------------------------------------------------------------------------------- */
 
 struct ls {
-    struct tool *tool;
+    struct cli *cli;
     bool long_form;
     bool quoted;     /* quote names: on a terminal and with -l */
     char terminator; /* '\n', or '\0' for -0 */
@@ -72,7 +72,7 @@ static void print_long(struct ls *ls, const struct widths *widths, const struct 
         printf("%*" PRIu64 " ", widths->size, attr->size);
     printf("%s ", attr_time_short(attr->mtime_ns, ls->now_s).text);
     output_name(stdout, entry->name, ls->quoted);
-    print_target(ls->tool, attr, ls->quoted);
+    print_target(ls->cli, attr, ls->quoted);
     fputc(ls->terminator, stdout);
 }
 
@@ -99,7 +99,7 @@ static void print_page(struct ls *ls, const struct kv_reply *page)
 {
     struct widths widths = ls->long_form ? widths_of(page) : (struct widths){0};
     for (size_t i = 0; i < page->count; i++)
-        if (ls->tool->json)
+        if (ls->cli->json)
             print_json(ls, &page->entries[i]);
         else if (ls->long_form)
             print_long(ls, &widths, &page->entries[i]);
@@ -109,16 +109,16 @@ static void print_page(struct ls *ls, const struct kv_reply *page)
 
 static void print_end(struct ls *ls)
 {
-    if (ls->tool->json)
+    if (ls->cli->json)
         fputs(ls->json_open ? "\n]\n" : "[]\n", stdout);
 }
 
 /* Lists a single file, as ls(1) does when its argument is not a directory. */
 static int ls_file(struct ls *ls, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
-    const struct kv_reply *reply = tool_call(ls->tool, &request);
-    int exit_code = tool_check(ls->tool, key, reply);
+    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    const struct kv_reply *reply = cli_call(ls->cli, &request);
+    int exit_code = cli_check(ls->cli, key, reply);
     if (exit_code)
         return exit_code;
     struct kv_entry entry = {.name = bytes_of(key), .attr = reply->attr};
@@ -133,7 +133,7 @@ static int ls_directory(struct ls *ls, const char *key)
     struct listing listing;
     const struct kv_entry *entry;
     int rc;
-    listing_begin(&listing, ls->tool, tool_ref(key), ls->long_form || ls->quoted);
+    listing_begin(&listing, ls->cli, cli_ref(key), ls->long_form || ls->quoted);
     if (ls->limit)
         listing_limit(&listing, ls->limit);
     if (ls->after)
@@ -145,14 +145,14 @@ static int ls_directory(struct ls *ls, const char *key)
     if (rc == -ENOTDIR && !ls->after)
         rc = ls_file(ls, key);
     else if (rc < 0)
-        rc = tool_check(ls->tool, key, &listing.page.reply);
+        rc = cli_check(ls->cli, key, &listing.page.reply);
     else
         print_end(ls);
     listing_end(&listing);
     return rc;
 }
 
-int run_ls(struct tool *tool, int argc, char **argv)
+int run_ls(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"long", no_argument, NULL, 'l'},
                                             {"null", no_argument, NULL, '0'},
@@ -160,8 +160,8 @@ int run_ls(struct tool *tool, int argc, char **argv)
                                             {"limit", required_argument, NULL, 'n'},
                                             ARGS_COMMON};
     struct args args;
-    struct ls ls = {.tool = tool, .terminator = '\n', .now_s = time(NULL)};
-    args_begin(&args, tool, argc, argv, "l0", options);
+    struct ls ls = {.cli = cli, .terminator = '\n', .now_s = time(NULL)};
+    args_begin(&args, cli, argc, argv, "l0", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         switch (option) {
         case 'l':
@@ -185,7 +185,7 @@ int run_ls(struct tool *tool, int argc, char **argv)
 /* --- tree ------------------------------------------------------------------------------------------------------- */
 
 struct tree_print {
-    struct tool *tool;
+    struct cli *cli;
     int depth_max;
     uint64_t directories, files;
     struct buf indent; /* "│   " for each ancestor level that has more entries */
@@ -199,7 +199,7 @@ static int tree_entry(struct tree_print *tree, const struct kv_entry *entry, boo
     output_bytes(buf_bytes(&tree->indent));
     fputs(last ? "└── " : "├── ", stdout);
     output_name(stdout, entry->name, true);
-    print_target(tree->tool, &attr, true);
+    print_target(tree->cli, &attr, true);
     fputc('\n', stdout);
     if (!S_ISDIR(attr.mode)) {
         tree->files++;
@@ -222,7 +222,7 @@ static int tree_level(struct tree_print *tree, uint64_t id, int depth)
     const struct kv_entry *found, *next;
     int exit_code = EXIT_OK, rc;
     char name[NAME_BYTES_MAX];
-    listing_begin(&listing, tree->tool, kv_ref_id(id), true);
+    listing_begin(&listing, tree->cli, kv_ref_id(id), true);
     while ((rc = listing_next(&listing, &found)) > 0 && exit_code == EXIT_OK && !output_failed()) {
         struct kv_entry entry = *found;
         CHECK(entry.name.len <= sizeof name);
@@ -232,20 +232,20 @@ static int tree_level(struct tree_print *tree, uint64_t id, int depth)
     }
     /* A directory that was removed concurrently is not an error. */
     if (rc < 0 && rc != -ENOENT && rc != -ESTALE)
-        exit_code = tool_check(tree->tool, NULL, &listing.page.reply);
+        exit_code = cli_check(tree->cli, NULL, &listing.page.reply);
     listing_end(&listing);
     return exit_code;
 }
 
 static int print_tree(struct tree_print *tree, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
-    const struct kv_reply *reply = tool_call(tree->tool, &request);
-    int exit_code = tool_check(tree->tool, key, reply);
+    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    const struct kv_reply *reply = cli_call(tree->cli, &request);
+    int exit_code = cli_check(tree->cli, key, reply);
     if (exit_code)
         return exit_code;
     if (!S_ISDIR(reply->attr.mode)) {
-        tool_complain(tree->tool, "%s is not a directory (ENOTDIR)", key);
+        cli_error(tree->cli, "%s is not a directory (ENOTDIR)", key);
         return EXIT_FAILED;
     }
     output_name(stdout, bytes_of(*key ? key : "/"), true);
@@ -257,16 +257,16 @@ static int print_tree(struct tree_print *tree, const char *key)
     return exit_code;
 }
 
-int run_tree(struct tool *tool, int argc, char **argv)
+int run_tree(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"depth", required_argument, NULL, 'd'}, ARGS_COMMON};
     struct args args;
-    struct tree_print tree = {.tool = tool, .depth_max = INT32_MAX};
-    args_begin(&args, tool, argc, argv, "", options);
+    struct tree_print tree = {.cli = cli, .depth_max = INT32_MAX};
+    args_begin(&args, cli, argc, argv, "", options);
     while (args_next(&args) != ARGS_END)
         tree.depth_max = (int)args_integer(&args, "--depth", optarg, 1, INT32_MAX);
     args_expect(&args, 0, 1);
-    if (tool->json)
+    if (cli->json)
         args_fail(&args, "JSON output is not supported; use kv ls --json -l");
     int exit_code = print_tree(&tree, args.count ? args_directory(args.operands[0]) : "");
     buf_close(&tree.indent);

@@ -48,23 +48,23 @@ static void print_stat(const char *key, const struct kv_attr *attr)
     print_expiry(attr);
 }
 
-int run_stat(struct tool *tool, int argc, char **argv)
+int run_stat(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"follow", no_argument, NULL, 'L'}, ARGS_COMMON};
     struct args args;
     struct kv_request request = {.op = KV_OP_STAT};
-    args_begin(&args, tool, argc, argv, "L", options);
+    args_begin(&args, cli, argc, argv, "L", options);
     while (args_next(&args) != ARGS_END)
         request.options |= KV_OPT_FOLLOW;
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
-    request.node = tool_ref(key);
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, key, reply);
+    request.node = cli_ref(key);
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, key, reply);
     if (exit_code)
         return exit_code;
     struct bytes name = bytes_of(key);
-    if (tool->json)
+    if (cli->json)
         output_json(attr_json(&reply->attr, "key", &name));
     else
         print_stat(key, &reply->attr);
@@ -74,19 +74,19 @@ int run_stat(struct tool *tool, int argc, char **argv)
 /* --- mkdir, rmdir ----------------------------------------------------------------------------------------------- */
 
 /* Sends one request per operand, continuing after failures. Returns the highest exit code. */
-static int for_each_key(struct tool *tool, const struct args *args, struct kv_request *request)
+static int for_each_key(struct cli *cli, const struct args *args, struct kv_request *request)
 {
     int worst = EXIT_OK;
     for (int i = 0; i < args->count; i++) {
         const char *key = args_directory(args->operands[i]);
-        request->node = tool_ref(key);
-        int exit_code = tool_check(tool, key, tool_call(tool, request));
+        request->node = cli_ref(key);
+        int exit_code = cli_check(cli, key, cli_call(cli, request));
         if (exit_code == EXIT_UNREACHABLE)
             return exit_code;
         worst = exit_code > worst ? exit_code : worst;
     }
     if (worst == EXIT_OK)
-        tool_print_done(tool);
+        cli_print_done(cli);
     return worst;
 }
 
@@ -99,13 +99,13 @@ static uint32_t mode_parse(const struct args *args, const char *text)
     return (uint32_t)mode;
 }
 
-int run_mkdir(struct tool *tool, int argc, char **argv)
+int run_mkdir(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"parents", no_argument, NULL, 'p'}, {"mode", required_argument, NULL, 'm'}, ARGS_COMMON};
     struct args args;
     struct kv_request request = {.op = KV_OP_MKDIR};
-    args_begin(&args, tool, argc, argv, "pm:", options);
+    args_begin(&args, cli, argc, argv, "pm:", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'p') {
             request.options |= KV_OPT_PARENTS;
@@ -114,13 +114,13 @@ int run_mkdir(struct tool *tool, int argc, char **argv)
             request.mode = mode_parse(&args, optarg);
         }
     args_expect(&args, 1, -1);
-    return for_each_key(tool, &args, &request);
+    return for_each_key(cli, &args, &request);
 }
 
-int run_rmdir(struct tool *tool, int argc, char **argv)
+int run_rmdir(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, -1);
+    args_parse_operands(&args, cli, argc, argv, 1, -1);
     struct kv_request request = {.op = KV_OP_RMDIR};
-    return for_each_key(tool, &args, &request);
+    return for_each_key(cli, &args, &request);
 }

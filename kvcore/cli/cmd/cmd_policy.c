@@ -18,26 +18,26 @@ static const struct {
 
 static bool is_inherit(const char *value) { return strcmp(value, "inherit") == 0; }
 
-static int change_setting(struct tool *tool, const char *key, const char *xattr, const char *value)
+static int change_setting(struct cli *cli, const char *key, const char *xattr, const char *value)
 {
     struct kv_request request = {
-        .op = is_inherit(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
+        .op = is_inherit(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = cli_ref(key), .name = bytes_of(xattr)};
     if (!is_inherit(value))
         request.value = bytes_of(value);
-    const struct kv_reply *reply = tool_call(tool, &request);
+    const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error != -EPERM)
-        return reply->error == -ENODATA ? EXIT_OK : tool_check(tool, key, reply);
-    tool_complain(tool, "the server is too old for directory policies; upgrade it");
+        return reply->error == -ENODATA ? EXIT_OK : cli_check(cli, key, reply);
+    cli_error(cli, "the server is too old for directory policies; upgrade it");
     return EXIT_FAILED;
 }
 
 /* Finds the setting on the directory `key` or its nearest ancestor, and truncates `key` to that directory. The reply is
  * ENODATA if no directory has it. A directory that the user may not read counts as not having the setting. */
-static const struct kv_reply *find_setting(struct tool *tool, char *key, const char *xattr)
+static const struct kv_reply *find_setting(struct cli *cli, char *key, const char *xattr)
 {
     for (;;) {
-        const struct kv_request request = {.op = KV_OP_GETXATTR, .node = tool_ref(key), .name = bytes_of(xattr)};
-        const struct kv_reply *reply = tool_call(tool, &request);
+        const struct kv_request request = {.op = KV_OP_GETXATTR, .node = cli_ref(key), .name = bytes_of(xattr)};
+        const struct kv_reply *reply = cli_call(cli, &request);
         char *slash = strrchr(key, '/');
         if (reply->error != -ENODATA || !*key)
             return reply;
@@ -57,17 +57,17 @@ static void print_setting(const char *name, const struct kv_reply *reply, const 
     fputc('\n', stdout);
 }
 
-static int show_settings(struct tool *tool, const char *key)
+static int show_settings(struct cli *cli, const char *key)
 {
     json_t *all = json_object();
     int exit_code = EXIT_OK;
     for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++) {
         char *from = strdup(key);
         CHECK(from);
-        const struct kv_reply *reply = find_setting(tool, from, settings[i].xattr);
+        const struct kv_reply *reply = find_setting(cli, from, settings[i].xattr);
         if (reply->error && reply->error != -ENODATA)
-            exit_code = tool_check(tool, from, reply);
-        else if (!tool->json)
+            exit_code = cli_check(cli, from, reply);
+        else if (!cli->json)
             print_setting(settings[i].name, reply, strcmp(from, key) ? from : NULL);
         else
             json_object_set_new(all, settings[i].name,
@@ -76,19 +76,19 @@ static int show_settings(struct tool *tool, const char *key)
                                                          "from", output_json_bytes(bytes_of(from))));
         free(from);
     }
-    if (exit_code == EXIT_OK && tool->json)
+    if (exit_code == EXIT_OK && cli->json)
         output_json(json_incref(all));
     json_decref(all);
     return exit_code;
 }
 
-int run_policy(struct tool *tool, int argc, char **argv)
+int run_policy(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"evict", required_argument, NULL, 'e'}, {"default-ttl", required_argument, NULL, 't'}, ARGS_COMMON};
     const char *values[SETTINGS] = {NULL};
     struct args args;
-    args_begin(&args, tool, argc, argv, "", options);
+    args_begin(&args, cli, argc, argv, "", options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         size_t i = option == 't';
         values[i] = optarg;
@@ -99,12 +99,12 @@ int run_policy(struct tool *tool, int argc, char **argv)
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
     if (!values[0] && !values[1])
-        return show_settings(tool, key);
+        return show_settings(cli, key);
     int exit_code = EXIT_OK;
     for (size_t i = 0; exit_code == EXIT_OK && i < SETTINGS; i++)
         if (values[i])
-            exit_code = change_setting(tool, key, settings[i].xattr, values[i]);
+            exit_code = change_setting(cli, key, settings[i].xattr, values[i]);
     if (exit_code == EXIT_OK)
-        tool_print_done(tool);
+        cli_print_done(cli);
     return exit_code;
 }

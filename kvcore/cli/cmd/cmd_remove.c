@@ -21,7 +21,7 @@
 enum { PROGRESS_NS = 200000000 };
 
 struct remover {
-    struct tool *tool;
+    struct cli *cli;
     bool recursive;
     bool force;
     bool progress;    /* stderr is a terminal */
@@ -57,7 +57,7 @@ static int check_reply(struct remover *remover, const char *key, const struct kv
         return EXIT_OK;
     if (reply->error)
         progress_clear(remover);
-    int exit_code = tool_check(remover->tool, key, reply);
+    int exit_code = cli_check(remover->cli, key, reply);
     remover->unreachable |= exit_code == EXIT_UNREACHABLE;
     return exit_code;
 }
@@ -67,7 +67,7 @@ static int remove_files(struct remover *remover, const struct kv_ref *refs, size
     struct kv_request request = {.op = KV_OP_DEL, .nodes = refs, .node_count = count};
     if (count == 0 || remover->unreachable)
         return EXIT_OK;
-    const struct kv_reply *reply = tool_call(remover->tool, &request);
+    const struct kv_reply *reply = cli_call(remover->cli, &request);
     int exit_code = check_reply(remover, NULL, reply);
     if (!reply->error)
         remover->removed += reply->uint;
@@ -80,7 +80,7 @@ static int remove_directory(struct remover *remover, const struct kv_ref *ref, c
     struct kv_request request = {.op = KV_OP_RMDIR, .node = *ref};
     if (remover->unreachable)
         return EXIT_OK;
-    const struct kv_reply *reply = tool_call(remover->tool, &request);
+    const struct kv_reply *reply = cli_call(remover->cli, &request);
     int exit_code = check_reply(remover, key, reply);
     if (!reply->error)
         remover->removed++;
@@ -118,7 +118,7 @@ static int empty_directory(struct remover *remover, uint64_t id)
     struct listing listing;
     const struct kv_entry *entry;
     int exit_code = EXIT_OK, rc;
-    listing_begin(&listing, remover->tool, kv_ref_id(id), true);
+    listing_begin(&listing, remover->cli, kv_ref_id(id), true);
     while (!remover->unreachable && (rc = listing_peek(&listing, &entry)) != 0) {
         if (rc < 0) {
             exit_code = max_exit_code(exit_code, check_reply(remover, NULL, &listing.page.reply));
@@ -133,16 +133,16 @@ static int empty_directory(struct remover *remover, uint64_t id)
 
 static int remove_key(struct remover *remover, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_UNLINK, .node = tool_ref(key)};
-    const struct kv_reply *reply = tool_call(remover->tool, &request);
+    struct kv_request request = {.op = KV_OP_UNLINK, .node = cli_ref(key)};
+    const struct kv_reply *reply = cli_call(remover->cli, &request);
     if ((reply->error == -ENOENT || reply->error == -ENOTDIR) && remover->force)
         return EXIT_OK;
     if (reply->error != -EISDIR || !remover->recursive) {
         remover->removed += !reply->error;
-        return tool_check(remover->tool, key, reply);
+        return cli_check(remover->cli, key, reply);
     }
     request.op = KV_OP_STAT;
-    reply = tool_call(remover->tool, &request);
+    reply = cli_call(remover->cli, &request);
     if (reply->error)
         return check_reply(remover, key, reply);
     int exit_code = empty_directory(remover, reply->attr.id);
@@ -152,13 +152,13 @@ static int remove_key(struct remover *remover, const char *key)
     return exit_code;
 }
 
-int run_rm(struct tool *tool, int argc, char **argv)
+int run_rm(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {
         {"recursive", no_argument, NULL, 'r'}, {"force", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
-    struct remover remover = {.tool = tool, .progress = isatty(STDERR_FILENO), .shown_ns = uv_hrtime()};
-    args_begin(&args, tool, argc, argv, "rRf", options);
+    struct remover remover = {.cli = cli, .progress = isatty(STDERR_FILENO), .shown_ns = uv_hrtime()};
+    args_begin(&args, cli, argc, argv, "rRf", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'f')
             remover.force = true;
@@ -172,7 +172,7 @@ int run_rm(struct tool *tool, int argc, char **argv)
             args_fail(&args, "cannot remove the root; name the keys in it");
         exit_code = max_exit_code(exit_code, remove_key(&remover, key));
     }
-    if (tool->json)
+    if (cli->json)
         output_json(json_pack("{s:I}", "removed", (json_int_t)remover.removed));
     return exit_code;
 }

@@ -70,17 +70,17 @@ static void print_status(const json_t *status)
     rows_print_notes(sentinels, "address", &notes);
 }
 
-static int run_status(struct tool *tool, int argc, char **argv)
+static int run_status(struct cli *cli, int argc, char **argv)
 {
     static const enum kv_op ops[] = {KV_OP_SHARDS, KV_OP_NODES, KV_OP_SENTINELS};
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, cli, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     json_t *status = json_object(), *rows;
     for (size_t i = 0; exit_code == EXIT_OK && i < sizeof ops / sizeof ops[0]; i++)
-        if ((exit_code = sentinels_query(tool, ops[i], &rows)) == EXIT_OK)
+        if ((exit_code = sentinels_query(cli, ops[i], &rows)) == EXIT_OK)
             json_object_set_new(status, kv_op_info(ops[i])->name, rows);
-    if (exit_code == EXIT_OK && tool->json)
+    if (exit_code == EXIT_OK && cli->json)
         output_json(json_incref(status));
     else if (exit_code == EXIT_OK)
         print_status(status);
@@ -90,25 +90,25 @@ static int run_status(struct tool *tool, int argc, char **argv)
 
 /* --- check -------------------------------------------------------------------------------------------------------- */
 
-static int run_health_check(struct tool *tool, int argc, char **argv)
+static int run_health_check(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     json_t *rows;
     bool is_safe = true;
-    args_parse_operands(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, cli, argc, argv, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code == EXIT_OK)
-        exit_code = sentinels_query(tool, KV_OP_ADVICE, &rows);
+        exit_code = sentinels_query(cli, KV_OP_ADVICE, &rows);
     if (exit_code != EXIT_OK)
         return exit_code;
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
         const char *name = sentinels_text(row, "name"), *level = sentinels_text(row, "level");
         is_safe &= strcmp(level, "danger") != 0;
-        if (!tool->json)
+        if (!cli->json)
             printf("%-7s  %s%s%s\n", level, name, name[0] ? ": " : "", sentinels_text(row, "text"));
     }
-    if (tool->json)
+    if (cli->json)
         output_json(json_incref(rows));
     json_decref(rows);
     return is_safe ? EXIT_OK : EXIT_NO;
@@ -116,31 +116,31 @@ static int run_health_check(struct tool *tool, int argc, char **argv)
 
 /* --- admin commands --- */
 
-static int run_switchover(struct tool *tool, int argc, char **argv)
+static int run_switchover(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 2);
+    args_parse_operands(&args, cli, argc, argv, 0, 2);
     int exit_code = sentinels_find_named(&args, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
-    if (!tool->address.monitor[0])
+    if (!cli->address.monitor[0])
         args_fail(&args, "name the shard; `kv sentinel status` shows the names");
-    tool_disconnect(tool);
+    cli_disconnect(cli);
     char *failover_argv[] = {argv[0], args.count == 2 ? args.operands[1] : NULL, NULL};
-    return run_failover(tool, failover_argv[1] ? 2 : 1, failover_argv);
+    return run_failover(cli, failover_argv[1] ? 2 : 1, failover_argv);
 }
 
 /* Replaces `address` with its spelling in the sentinel list, if exactly one entry matches. */
-static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BYTES])
+static void use_listed_address(struct cli *cli, char address[MEMBER_ADDRESS_BYTES])
 {
-    const struct kv_reply *reply = sentinels_call(tool, KV_OP_SENTINELS, 0);
+    const struct kv_reply *reply = sentinels_call(cli, KV_OP_SENTINELS, 0);
     json_t *rows = reply->error ? NULL : rows_json(reply);
     const char *match = NULL;
     unsigned matches = 0;
-    tool_disconnect(tool);
+    cli_disconnect(cli);
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const char *listed = sentinels_text(json_array_get(rows, i), "address");
-        if (address_match(tool->loop, listed, address)) {
+        if (address_match(cli->loop, listed, address)) {
             match = listed;
             matches++;
         }
@@ -152,41 +152,38 @@ static void use_listed_address(struct tool *tool, char address[MEMBER_ADDRESS_BY
 
 /* Adds or removes a sentinel. The request goes to another sentinel, because the affected one is not yet a voter or is
  * about to stop being one. */
-static int change_sentinels(struct tool *tool, int argc, char **argv, enum kv_op op)
+static int change_sentinels(struct cli *cli, int argc, char **argv, enum kv_op op)
 {
     struct args args;
     struct address parsed;
     struct address_node node;
     char address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
-    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    args_parse_operands(&args, cli, argc, argv, 1, 1);
     if (member_address_with_port(args.operands[0], KV_SENTINEL_PORT_DEFAULT, address, &errmsg) < 0)
         args_fail(&args, "%s: %s", args.operands[0], errmsg.text);
-    int exit_code = sentinels_find(tool, NULL, SENTINELS_NODE_SHARD);
+    int exit_code = sentinels_find(cli, NULL, SENTINELS_NODE_SHARD);
     if (exit_code != EXIT_OK)
         return exit_code;
     if (op == KV_OP_DISMISS)
-        use_listed_address(tool, address);
+        use_listed_address(cli, address);
     CHECK(address_parse_host_port(address, &parsed, &errmsg) == 0);
     memcpy(node.host, parsed.host, sizeof node.host);
     node.port = parsed.port;
-    sentinels_exclude(tool, &node);
-    if (tool->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel retries for 30 s before it reports the cause */
-        tool->timeout_ms += 30000;
-    return run_admin_request(tool, &(struct kv_request){.op = op, .name = bytes_of(address)});
+    sentinels_exclude(cli, &node);
+    if (cli->timeout_ms == DEFAULT_TIMEOUT_MS) /* a sentinel retries for 30 s before it reports the cause */
+        cli->timeout_ms += 30000;
+    return run_admin_request(cli, &(struct kv_request){.op = op, .name = bytes_of(address)});
 }
 
-static int run_add(struct tool *tool, int argc, char **argv)
+static int run_add(struct cli *cli, int argc, char **argv) { return change_sentinels(cli, argc, argv, KV_OP_ENROLL); }
+
+static int run_remove(struct cli *cli, int argc, char **argv)
 {
-    return change_sentinels(tool, argc, argv, KV_OP_ENROLL);
+    return change_sentinels(cli, argc, argv, KV_OP_DISMISS);
 }
 
-static int run_remove(struct tool *tool, int argc, char **argv)
-{
-    return change_sentinels(tool, argc, argv, KV_OP_DISMISS);
-}
-
-int run_sentinel(struct tool *tool, int argc, char **argv)
+int run_sentinel(struct cli *cli, int argc, char **argv)
 {
     static const struct {
         const char *name;
@@ -198,12 +195,12 @@ int run_sentinel(struct tool *tool, int argc, char **argv)
     while (at < argc && argv[at][0] == '-') /* no option takes a value */
         at++;
     if (at == argc)
-        return run_status(tool, argc, argv);
+        return run_status(cli, argc, argv);
     const char *verb = argv[at];
     memmove(argv + 1, argv, (size_t)at * sizeof *argv);
     for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
         if (strcmp(verbs[i].name, verb) == 0)
-            return verbs[i].run(tool, argc - 1, argv + 1);
-    args_fail(&(struct args){.tool = tool}, "unknown subcommand '%s'; to show a shard, use `kv sentinel status NAME`",
+            return verbs[i].run(cli, argc - 1, argv + 1);
+    args_fail(&(struct args){.cli = cli}, "unknown subcommand '%s'; to show a shard, use `kv sentinel status NAME`",
               verb);
 }

@@ -21,7 +21,7 @@ enum {
 };
 
 struct event_tail {
-    struct tool *tool;
+    struct cli *cli;
     struct address_node sentinel; /* the sentinel that replied last */
     uint64_t since;               /* number of that sentinel's last event */
     json_t *recent;               /* the most recently printed events */
@@ -65,7 +65,7 @@ static bool is_duplicate(const json_t *recent, const json_t *event)
 static void print_new_events(struct event_tail *tail, const struct kv_reply *reply)
 {
     json_t *events = rows_json(reply), *before = tail->since ? NULL : json_copy(tail->recent);
-    tail->name_width = wider(tail->name_width, tail->tool->address.monitor);
+    tail->name_width = wider(tail->name_width, tail->cli->address.monitor);
     for (size_t i = 0; i < json_array_size(events); i++)
         tail->name_width = wider(tail->name_width, sentinels_text(json_array_get(events, i), "name"));
     for (size_t i = 0; i < json_array_size(events); i++) {
@@ -73,7 +73,7 @@ static void print_new_events(struct event_tail *tail, const struct kv_reply *rep
         tail->since = (uint64_t)json_integer_value(json_object_get(event, "number"));
         if (is_duplicate(before, event))
             continue;
-        if (tail->tool->json)
+        if (tail->cli->json)
             output_json(json_incref(event));
         else
             print_event(event, tail->name_width);
@@ -90,7 +90,7 @@ static void print_new_events(struct event_tail *tail, const struct kv_reply *rep
 static bool update_sentinel(struct event_tail *tail)
 {
     struct address_node before = tail->sentinel;
-    client_node(tail->tool->client, &tail->sentinel);
+    client_node(tail->cli->client, &tail->sentinel);
     return before.port != tail->sentinel.port || strcmp(before.host, tail->sentinel.host) != 0;
 }
 
@@ -99,21 +99,21 @@ static bool is_unreachable(int error) { return error == -ETIMEDOUT || error == -
 /* Prints the events of the first `reply`, and then polls for more. */
 static int follow(struct event_tail *tail, const struct kv_reply *reply)
 {
-    struct tool *tool = tail->tool;
+    struct cli *cli = tail->cli;
     bool is_disconnected = false;
     update_sentinel(tail);
     print_new_events(tail, reply);
-    tool->timeout_ms = REPLY_TIMEOUT_MS;
-    tool_disconnect(tool);
+    cli->timeout_ms = REPLY_TIMEOUT_MS;
+    cli_disconnect(cli);
     for (uv_sleep(POLL_MS); !output_failed(); uv_sleep(POLL_MS)) {
-        reply = sentinels_call(tool, KV_OP_EVENTS, tail->since);
+        reply = sentinels_call(cli, KV_OP_EVENTS, tail->since);
         if (reply->error && !is_unreachable(reply->error))
-            return tool_check(tool, NULL, reply);
+            return cli_check(cli, NULL, reply);
         if (reply->error && !is_disconnected)
-            tool_complain(tool, "%s; retrying", reply->text);
+            cli_error(cli, "%s; retrying", reply->text);
         is_disconnected = reply->error;
         if (is_disconnected)
-            tool_disconnect(tool);
+            cli_disconnect(cli);
         else if (update_sentinel(tail))
             tail->since = 0;
         else
@@ -122,25 +122,25 @@ static int follow(struct event_tail *tail, const struct kv_reply *reply)
     return EXIT_OK; /* output_finish reports the write error */
 }
 
-int run_events(struct tool *tool, int argc, char **argv)
+int run_events(struct cli *cli, int argc, char **argv)
 {
     static const struct option longs[] = {{"follow", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
     bool follows = false;
-    args_begin(&args, tool, argc, argv, "f", longs);
+    args_begin(&args, cli, argc, argv, "f", longs);
     while (args_next(&args) != ARGS_END)
         follows = true;
     args_expect(&args, 0, 1);
     int exit_code = sentinels_find_named(&args, SENTINELS_WHOLE_STORE);
     if (exit_code != EXIT_OK)
         return exit_code;
-    const struct kv_reply *reply = sentinels_call(tool, KV_OP_EVENTS, 0);
+    const struct kv_reply *reply = sentinels_call(cli, KV_OP_EVENTS, 0);
     if (reply->error)
-        return tool_check(tool, NULL, reply);
-    struct event_tail tail = {.tool = tool, .recent = json_array()};
+        return cli_check(cli, NULL, reply);
+    struct event_tail tail = {.cli = cli, .recent = json_array()};
     if (follows)
         exit_code = follow(&tail, reply);
-    else if (tool->json)
+    else if (cli->json)
         output_json(rows_json(reply));
     else
         print_new_events(&tail, reply);

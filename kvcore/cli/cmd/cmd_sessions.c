@@ -6,10 +6,10 @@
 #include "kvcore/cli/common/rows.h"
 #include "kvcore/cli/common/shards.h"
 
-static int run_kill(struct tool *tool, uint64_t session)
+static int run_kill(struct cli *cli, uint64_t session)
 {
     const struct kv_request request = {.op = KV_OP_KILL, .ticket = session};
-    return tool_check(tool, NULL, tool_call(tool, &request));
+    return cli_check(cli, NULL, cli_call(cli, &request));
 }
 
 /* Returns the session id of the last row, which is its first field. */
@@ -30,7 +30,7 @@ static uint32_t count_rows(const struct kv_reply *reply)
 }
 
 /* Adds the rows of a reply, with an extra `server` column unless `server` is "". */
-static void add_rows(struct rows *rows, const struct tool *tool, const struct kv_reply *reply, const char *server)
+static void add_rows(struct rows *rows, const struct cli *cli, const struct kv_reply *reply, const char *server)
 {
     const struct kv_field column = {.name = "server", .text = bytes_of(server)};
     struct buf fields = {0};
@@ -39,7 +39,7 @@ static void add_rows(struct rows *rows, const struct tool *tool, const struct kv
         if (*server && (i + 1 == reply->count || reply->fields[i + 1].begins))
             CHECK(buf_append(&fields, &column, sizeof column) == 0);
     }
-    rows_add(rows, tool,
+    rows_add(rows, cli,
              &(struct kv_reply){.fields = (const struct kv_field *)(void *)fields.data,
                                 .count = fields.len / sizeof column});
     buf_close(&fields);
@@ -47,14 +47,14 @@ static void add_rows(struct rows *rows, const struct tool *tool, const struct kv
 
 /* Reads pages until one is not full. Waiting for an empty page might never end, because new clients may keep
  * connecting. */
-static int read_clients(struct tool *tool, const char *server, struct rows *rows)
+static int read_clients(struct cli *cli, const char *server, struct rows *rows)
 {
     struct kv_request request = {.op = KV_OP_CLIENTS, .options = KV_OPT_SINCE | KV_OPT_LIMIT, .limit = LISTING_MAX};
     for (;;) {
-        const struct kv_reply *reply = tool_call(tool, &request);
+        const struct kv_reply *reply = cli_call(cli, &request);
         if (reply->error)
-            return tool_check(tool, NULL, reply);
-        add_rows(rows, tool, reply, server);
+            return cli_check(cli, NULL, reply);
+        add_rows(rows, cli, reply, server);
         if (count_rows(reply) < request.limit)
             return EXIT_OK;
         request.offset = last_session(reply);
@@ -62,13 +62,13 @@ static int read_clients(struct tool *tool, const char *server, struct rows *rows
 }
 
 /* Prints the sessions. With `all`, prints those of every reachable shard even if other shards fail. */
-static int show_clients(struct tool *tool, bool all)
+static int show_clients(struct cli *cli, bool all)
 {
     struct shards shards = {0};
     struct rows rows = {0};
-    int worst = all ? shards_begin(&shards, tool) : read_clients(tool, "", &rows);
+    int worst = all ? shards_begin(&shards, cli) : read_clients(cli, "", &rows);
     while (all && shards_next(&shards)) {
-        int exit_code = read_clients(tool, shards.address, &rows);
+        int exit_code = read_clients(cli, shards.address, &rows);
         worst = exit_code > worst ? exit_code : worst;
     }
     if (worst == EXIT_OK || shards.map)
@@ -78,14 +78,14 @@ static int show_clients(struct tool *tool, bool all)
     return worst;
 }
 
-int run_clients(struct tool *tool, int argc, char **argv)
+int run_clients(struct cli *cli, int argc, char **argv)
 {
     static const struct option longs[] = {
         {"kill", required_argument, NULL, 'k'}, {"all", no_argument, NULL, 'a'}, ARGS_COMMON};
     struct args args;
     int64_t kill = 0;
-    bool all = tool->address.by_hash;
-    args_begin(&args, tool, argc, argv, "", longs);
+    bool all = cli->address.by_hash;
+    args_begin(&args, cli, argc, argv, "", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         if (option == 'a')
             all = true;
@@ -94,26 +94,25 @@ int run_clients(struct tool *tool, int argc, char **argv)
     args_expect(&args, 0, 0);
     if (kill && all)
         args_fail(&args, "session ids are local to each node: name the session's node with -s kv://SERVER");
-    return kill ? run_kill(tool, (uint64_t)kill) : show_clients(tool, all);
+    return kill ? run_kill(cli, (uint64_t)kill) : show_clients(cli, all);
 }
 
-int run_locks(struct tool *tool, int argc, char **argv)
+int run_locks(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 1);
+    args_parse_operands(&args, cli, argc, argv, 0, 1);
     const char *key = args.count ? args.operands[0] : NULL;
     struct kv_request request = {.op = KV_OP_LOCKS, .options = KV_OPT_LIMIT, .limit = LISTING_MAX};
     struct rows rows = {0};
     if (key)
-        request.node = tool_ref(key);
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, key, reply);
+        request.node = cli_ref(key);
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, key, reply);
     if (exit_code != EXIT_OK)
         return exit_code;
-    rows_add(&rows, tool, reply);
+    rows_add(&rows, cli, reply);
     if (count_rows(reply) >= request.limit)
-        tool_complain(tool, "showing the first %u locks, there may be more; `kv info locks` shows the total",
-                      request.limit);
+        cli_error(cli, "showing the first %u locks, there may be more; `kv info locks` shows the total", request.limit);
     rows_print(&rows);
     rows_close(&rows);
     return exit_code;

@@ -48,24 +48,23 @@ static void print_notes(const struct kv_reply *reply)
     }
 }
 
-int run_replicas(struct tool *tool, int argc, char **argv)
+int run_replicas(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 0, 0);
+    args_parse_operands(&args, cli, argc, argv, 0, 0);
     const struct kv_request request = {.op = KV_OP_REPLICAS};
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, NULL, reply);
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, NULL, reply);
     if (exit_code != EXIT_OK)
         return exit_code;
     json_t *rows = rows_json(reply);
-    if (tool->json) {
+    if (cli->json) {
         output_json(rows);
         return EXIT_OK;
     }
     if (!reply->count)
-        tool_complain(
-            tool,
-            "this node is not a replica and has no replicas; to add one, run `kv replicaof` against another node");
+        cli_error(
+            cli, "this node is not a replica and has no replicas; to add one, run `kv replicaof` against another node");
     rows_print_columns(rows, columns);
     print_notes(reply);
     json_decref(rows);
@@ -75,23 +74,23 @@ int run_replicas(struct tool *tool, int argc, char **argv)
 /* --- admin commands --- */
 
 /* Parses the command's options and returns them as request options. The operands are left in `args`. */
-static uint64_t read_options(struct args *args, struct tool *tool, int argc, char **argv, const struct option *longs)
+static uint64_t read_options(struct args *args, struct cli *cli, int argc, char **argv, const struct option *longs)
 {
     uint64_t options = 0;
-    args_begin(args, tool, argc, argv, "", longs);
+    args_begin(args, cli, argc, argv, "", longs);
     for (int option; (option = args_next(args)) != ARGS_END;)
         options |= option == 's' ? KV_OPT_SUB : KV_OPT_FORCE;
     return options;
 }
 
-int run_admin_request(struct tool *tool, const struct kv_request *request)
+int run_admin_request(struct cli *cli, const struct kv_request *request)
 {
-    const struct kv_reply *reply = tool_call(tool, request);
-    int exit_code = tool_check(tool, NULL, reply);
+    const struct kv_reply *reply = cli_call(cli, request);
+    int exit_code = cli_check(cli, NULL, reply);
     if (exit_code != EXIT_OK)
         return exit_code;
     struct bytes text = kv_reply_bytes(reply);
-    if (tool->json) {
+    if (cli->json) {
         output_json(output_json_bytes(text));
     } else {
         output_bytes(text);
@@ -103,10 +102,10 @@ int run_admin_request(struct tool *tool, const struct kv_request *request)
 /* Exits unless the address names exactly one node. */
 static void expect_one_node(const struct args *args)
 {
-    if (args->tool->address.by_sentinels)
-        args_fail(args, "%s names sentinels: name a single node with -s kv://HOST:PORT", args->tool->address.text);
-    if (args->tool->address.other_count)
-        args_fail(args, "%s names several nodes: name a single node with -s", args->tool->address.text);
+    if (args->cli->address.by_sentinels)
+        args_fail(args, "%s names sentinels: name a single node with -s kv://HOST:PORT", args->cli->address.text);
+    if (args->cli->address.other_count)
+        args_fail(args, "%s names several nodes: name a single node with -s", args->cli->address.text);
 }
 
 /* Parses a member's address. Exits if it is invalid. */
@@ -117,13 +116,13 @@ static void read_address(const struct args *args, char *text, char address[MEMBE
         args_fail(args, "%s: %s", text, errmsg.text);
 }
 
-int run_replicaof(struct tool *tool, int argc, char **argv)
+int run_replicaof(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     char address[MEMBER_ADDRESS_BYTES] = "none";
     static const struct option longs[] = {
         {"force", no_argument, NULL, 'f'}, {"sub", no_argument, NULL, 's'}, ARGS_COMMON};
-    uint64_t options = read_options(&args, tool, argc, argv, longs);
+    uint64_t options = read_options(&args, cli, argc, argv, longs);
     if (args.count == 2 && strcasecmp(args.operands[0], "no") == 0 && strcasecmp(args.operands[1], "one") == 0)
         args_fail(&args, "use `none` instead");
     if (args.count == 2)
@@ -133,7 +132,7 @@ int run_replicaof(struct tool *tool, int argc, char **argv)
     if (strcmp(args.operands[0], "none") != 0)
         read_address(&args, args.operands[0], address);
     const struct kv_request request = {.op = KV_OP_REPLICAOF, .name = bytes_of(address), .options = options};
-    return run_admin_request(tool, &request);
+    return run_admin_request(cli, &request);
 }
 
 /* Returns whether `text` is a node id as `kv replicas` prints it. */
@@ -146,42 +145,39 @@ static bool is_node_id(const char *text)
 }
 
 /* Sends the primary a command about one of its members, which is optional if `min_operands` is 0. */
-static int run_member_command(struct tool *tool, int argc, char **argv, enum kv_op op, int min_operands)
+static int run_member_command(struct cli *cli, int argc, char **argv, enum kv_op op, int min_operands)
 {
     struct args args;
     char address[MEMBER_ADDRESS_BYTES];
     struct kv_request request = {.op = op};
-    args_parse_operands(&args, tool, argc, argv, min_operands, 1);
+    args_parse_operands(&args, cli, argc, argv, min_operands, 1);
     if (args.count && is_node_id(args.operands[0])) {
         request.name = bytes_of(args.operands[0]);
     } else if (args.count) {
         read_address(&args, args.operands[0], address);
         request.name = bytes_of(address);
     }
-    return run_admin_request(tool, &request);
+    return run_admin_request(cli, &request);
 }
 
-int run_failover(struct tool *tool, int argc, char **argv)
+int run_failover(struct cli *cli, int argc, char **argv)
 {
-    return run_member_command(tool, argc, argv, KV_OP_FAILOVER, 0);
+    return run_member_command(cli, argc, argv, KV_OP_FAILOVER, 0);
 }
 
-int run_forget(struct tool *tool, int argc, char **argv)
-{
-    return run_member_command(tool, argc, argv, KV_OP_FORGET, 1);
-}
+int run_forget(struct cli *cli, int argc, char **argv) { return run_member_command(cli, argc, argv, KV_OP_FORGET, 1); }
 
 /* Tells the addressed node to become the primary. */
-static int run_promotion(struct tool *tool, int argc, char **argv, enum kv_op op)
+static int run_promotion(struct cli *cli, int argc, char **argv, enum kv_op op)
 {
     static const struct option longs[] = {{"force", no_argument, NULL, 'f'}, ARGS_COMMON};
     struct args args;
-    const struct kv_request request = {.op = op, .options = read_options(&args, tool, argc, argv, longs)};
+    const struct kv_request request = {.op = op, .options = read_options(&args, cli, argc, argv, longs)};
     args_expect(&args, 0, 0);
     expect_one_node(&args);
-    return run_admin_request(tool, &request);
+    return run_admin_request(cli, &request);
 }
 
-int run_promote(struct tool *tool, int argc, char **argv) { return run_promotion(tool, argc, argv, KV_OP_PROMOTE); }
+int run_promote(struct cli *cli, int argc, char **argv) { return run_promotion(cli, argc, argv, KV_OP_PROMOTE); }
 
-int run_release(struct tool *tool, int argc, char **argv) { return run_promotion(tool, argc, argv, KV_OP_UNMONITOR); }
+int run_release(struct cli *cli, int argc, char **argv) { return run_promotion(cli, argc, argv, KV_OP_UNMONITOR); }

@@ -17,19 +17,19 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-int run_whoami(struct tool *tool, int argc, char **argv)
+int run_whoami(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct rows rows = {0};
-    args_parse_operands(&args, tool, argc, argv, 0, 0);
-    const struct kv_reply *reply = tool_call(tool, &(struct kv_request){.op = KV_OP_WHOAMI});
+    args_parse_operands(&args, cli, argc, argv, 0, 0);
+    const struct kv_reply *reply = cli_call(cli, &(struct kv_request){.op = KV_OP_WHOAMI});
     if (reply->error)
-        return tool_check(tool, NULL, reply);
-    if (!tool->json && reply->count && !reply->fields[0].text.len) {
+        return cli_check(cli, NULL, reply);
+    if (!cli->json && reply->count && !reply->fields[0].text.len) {
         puts("no user: this connection has full access");
         return EXIT_OK;
     }
-    rows_add(&rows, tool, reply);
+    rows_add(&rows, cli, reply);
     rows_print(&rows);
     rows_close(&rows);
     return EXIT_OK;
@@ -37,30 +37,30 @@ int run_whoami(struct tool *tool, int argc, char **argv)
 
 /* --- the password --- */
 
-static bool prompt_password(const struct tool *tool, const char *prompt, char ret_password[PASSWORD_BYTES])
+static bool prompt_password(const struct cli *cli, const char *prompt, char ret_password[PASSWORD_BYTES])
 {
     const char *typed = getpass(prompt);
     if (typed && typed[0] && strlen(typed) < PASSWORD_BYTES)
         return strcpy(ret_password, typed);
-    tool_complain(tool, "a password must have 1 to %d bytes", PASSWORD_BYTES - 1);
+    cli_error(cli, "a password must have 1 to %d bytes", PASSWORD_BYTES - 1);
     return false;
 }
 
 /* Reads the password from the terminal, twice, or from standard input. Returns false after printing a message. */
-static bool read_password(const struct tool *tool, char ret_password[PASSWORD_BYTES])
+static bool read_password(const struct cli *cli, char ret_password[PASSWORD_BYTES])
 {
     char again[PASSWORD_BYTES];
     struct errmsg errmsg;
     if (!isatty(STDIN_FILENO)) {
         if (password_read_stream(stdin, "standard input", ret_password, PASSWORD_BYTES, &errmsg) == 0)
             return true;
-        tool_complain(tool, "%s", errmsg.text);
+        cli_error(cli, "%s", errmsg.text);
         return false;
     }
-    if (!prompt_password(tool, "Password: ", ret_password) || !prompt_password(tool, "Retype password: ", again))
+    if (!prompt_password(cli, "Password: ", ret_password) || !prompt_password(cli, "Retype password: ", again))
         return false;
     if (strcmp(ret_password, again) != 0)
-        tool_complain(tool, "the passwords do not match; nothing was changed");
+        cli_error(cli, "the passwords do not match; nothing was changed");
     return strcmp(ret_password, again) == 0;
 }
 
@@ -187,7 +187,7 @@ static int open_locked(const char *path, int flags, char ret_path[PATH_MAX], str
     }
 }
 
-static int edit_file(const struct tool *tool, const char *file, const struct user_edit *edit)
+static int edit_file(const struct cli *cli, const char *file, const struct user_edit *edit)
 {
     char path[PATH_MAX];
     struct errmsg errmsg = {0};
@@ -204,8 +204,8 @@ static int edit_file(const struct tool *tool, const char *file, const struct use
     if (rc == 0)
         rc = replace_file(path, &found, buf_bytes(&text));
     if (rc < 0)
-        tool_complain(tool, "%s was not changed: %s", file, errmsg.text[0] ? errmsg.text : error_text(rc));
-    else if (tool->json)
+        cli_error(cli, "%s was not changed: %s", file, errmsg.text[0] ? errmsg.text : error_text(rc));
+    else if (cli->json)
         output_json(json_string(done));
     else
         printf("%s %s\n", done, name);
@@ -217,12 +217,12 @@ static int edit_file(const struct tool *tool, const char *file, const struct use
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 
-static int print_line(const struct tool *tool, const struct args *args, const char *hash)
+static int print_line(const struct cli *cli, const struct args *args, const char *hash)
 {
     struct buf line = {0};
     CHECK(buf_printf(&line, "%s%s%s", args->count ? args->operands[0] : "", args->count ? " " : "", hash) == 0);
     append_permissions(&line, args);
-    if (tool->json)
+    if (cli->json)
         output_json(json_stringn(line.data, line.len));
     else
         printf("%.*s\n", (int)line.len, line.data);
@@ -230,7 +230,7 @@ static int print_line(const struct tool *tool, const struct args *args, const ch
     return EXIT_OK;
 }
 
-int run_passwd(struct tool *tool, int argc, char **argv)
+int run_passwd(struct cli *cli, int argc, char **argv)
 {
     static const struct option longs[] = {{"file", required_argument, NULL, 'f'},
                                           {"keep-password", no_argument, NULL, 'k'},
@@ -241,7 +241,7 @@ int run_passwd(struct tool *tool, int argc, char **argv)
     bool keeps_password = false;
     struct args args;
     struct user_edit edit = {.args = &args};
-    args_begin(&args, tool, argc, argv, "f:kD", longs);
+    args_begin(&args, cli, argc, argv, "f:kD", longs);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         file = option == 'f' ? optarg : file;
         keeps_password |= option == 'k';
@@ -253,13 +253,13 @@ int run_passwd(struct tool *tool, int argc, char **argv)
     if (args.count)
         validate_operands(&args);
     if (keeps_password || edit.deletes)
-        return edit_file(tool, file, &edit);
-    if (!read_password(tool, password))
+        return edit_file(cli, file, &edit);
+    if (!read_password(cli, password))
         return EXIT_FAILED;
     int rc = hashes_make(password, hash);
     edit.hash = hash;
     if (rc == 0)
-        return file ? edit_file(tool, file, &edit) : print_line(tool, &args, hash);
-    tool_complain(tool, "cannot hash the password with crypt(3): %s", error_text(rc));
+        return file ? edit_file(cli, file, &edit) : print_line(cli, &args, hash);
+    cli_error(cli, "cannot hash the password with crypt(3): %s", error_text(rc));
     return EXIT_FAILED;
 }

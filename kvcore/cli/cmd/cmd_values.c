@@ -44,7 +44,7 @@ static void suggest_mount(const char *key, const struct kv_request *request)
 
 /* Sets the request's value to `operand`, or to the contents of stdin if that is NULL. Returns 0, or an exit code after
  * printing a message. */
-static int read_value(struct tool *tool, const char *key, const char *operand, struct kv_request *request,
+static int read_value(struct cli *cli, const char *key, const char *operand, struct kv_request *request,
                       struct buf *input)
 {
     if (operand) {
@@ -53,12 +53,12 @@ static int read_value(struct tool *tool, const char *key, const char *operand, s
     }
     int rc = is_input_too_long() ? -EFBIG : buf_read_all(input, STDIN_FILENO, READ_BYTES_MAX);
     if (rc == -EFBIG) {
-        tool_complain(tool, "the value is longer than %u bytes, the limit for one request (EFBIG)", READ_BYTES_MAX);
+        cli_error(cli, "the value is longer than %u bytes, the limit for one request (EFBIG)", READ_BYTES_MAX);
         suggest_mount(key, request);
         return EXIT_FAILED;
     }
     if (rc < 0) {
-        tool_complain(tool, "reading standard input: %s (%s)", error_text(rc), error_name(rc));
+        cli_error(cli, "reading standard input: %s (%s)", error_text(rc), error_name(rc));
         return EXIT_FAILED;
     }
     request->value = buf_bytes(input);
@@ -68,9 +68,9 @@ static int read_value(struct tool *tool, const char *key, const char *operand, s
 /* --- printing a value --------------------------------------------------------------------------------------------- */
 
 /* Prints the raw value. On a terminal, adds a missing final newline so that the prompt starts on its own line. */
-static void value_print(const struct tool *tool, struct bytes value)
+static void value_print(const struct cli *cli, struct bytes value)
 {
-    if (tool->json) {
+    if (cli->json) {
         output_json(output_json_bytes(value));
         return;
     }
@@ -79,9 +79,9 @@ static void value_print(const struct tool *tool, struct bytes value)
         fputc('\n', stdout);
 }
 
-static void count_print(const struct tool *tool, uint64_t count)
+static void count_print(const struct cli *cli, uint64_t count)
 {
-    (void)tool; /* a number looks the same in JSON */
+    (void)cli; /* a number looks the same in JSON */
     printf("%llu\n", (unsigned long long)count);
 }
 
@@ -89,23 +89,23 @@ static void count_print(const struct tool *tool, uint64_t count)
 
 /* Reads a value that is too long for one reply in chunks. The chunks are not read atomically, so a concurrent write is
  * reported as an error. */
-static int get_in_chunks(struct tool *tool, const char *key)
+static int get_in_chunks(struct cli *cli, const char *key)
 {
-    struct kv_request stat = {.op = KV_OP_STAT, .node = tool_ref(key), .options = KV_OPT_FOLLOW};
-    const struct kv_reply *reply = tool_call(tool, &stat);
-    int exit_code = tool_check(tool, key, reply);
+    struct kv_request stat = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    const struct kv_reply *reply = cli_call(cli, &stat);
+    int exit_code = cli_check(cli, key, reply);
     if (exit_code)
         return exit_code;
     struct kv_attr attr = reply->attr;
-    if (tool->json) {
-        tool_complain(tool, "%s: a value of %llu bytes is too long for JSON; omit --json", key,
-                      (unsigned long long)attr.size);
+    if (cli->json) {
+        cli_error(cli, "%s: a value of %llu bytes is too long for JSON; omit --json", key,
+                  (unsigned long long)attr.size);
         return EXIT_FAILED;
     }
     struct kv_request request = {.op = KV_OP_READ, .node = kv_ref_id(attr.id), .length = READ_CHUNK_BYTES};
     while (request.offset < attr.size && !output_failed()) {
-        reply = tool_call(tool, &request);
-        exit_code = tool_check(tool, key, reply);
+        reply = cli_call(cli, &request);
+        exit_code = cli_check(cli, key, reply);
         if (exit_code)
             return exit_code;
         struct bytes chunk = kv_reply_bytes(reply);
@@ -115,27 +115,27 @@ static int get_in_chunks(struct tool *tool, const char *key)
         request.offset += chunk.len;
     }
     stat.node = kv_ref_id(attr.id);
-    reply = tool_call(tool, &stat);
-    exit_code = tool_check(tool, key, reply);
+    reply = cli_call(cli, &stat);
+    exit_code = cli_check(cli, key, reply);
     if (exit_code == EXIT_OK && reply->attr.version != attr.version) {
-        tool_complain(tool, "%s changed while it was being read in chunks: the output may mix old and new data", key);
+        cli_error(cli, "%s changed while it was being read in chunks: the output may mix old and new data", key);
         return EXIT_FAILED;
     }
     return exit_code;
 }
 
-int run_get(struct tool *tool, int argc, char **argv)
+int run_get(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, 1);
+    args_parse_operands(&args, cli, argc, argv, 1, 1);
     const char *key = args.operands[0];
-    struct kv_request request = {.op = KV_OP_GET, .node = tool_ref(key)};
-    const struct kv_reply *reply = tool_call(tool, &request);
+    struct kv_request request = {.op = KV_OP_GET, .node = cli_ref(key)};
+    const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error == -EFBIG)
-        return get_in_chunks(tool, key);
-    int exit_code = tool_check(tool, key, reply);
+        return get_in_chunks(cli, key);
+    int exit_code = cli_check(cli, key, reply);
     if (exit_code == EXIT_OK)
-        value_print(tool, kv_reply_bytes(reply));
+        value_print(cli, kv_reply_bytes(reply));
     return exit_code;
 }
 
@@ -147,9 +147,9 @@ static const struct option set_options[] = {{"nx", no_argument, NULL, 'n'},
                                             {"if-version", required_argument, NULL, 'v'},
                                             ARGS_COMMON};
 
-static void set_parse(struct args *args, struct tool *tool, int argc, char **argv, struct kv_request *request)
+static void set_parse(struct args *args, struct cli *cli, int argc, char **argv, struct kv_request *request)
 {
-    args_begin(args, tool, argc, argv, "", set_options);
+    args_begin(args, cli, argc, argv, "", set_options);
     for (int option; (option = args_next(args)) != ARGS_END;)
         switch (option) {
         case 'n':
@@ -175,53 +175,53 @@ static void set_parse(struct args *args, struct tool *tool, int argc, char **arg
 }
 
 /* Sends a request whose value is `operand` or stdin, and prints the number in the reply with `print`. */
-static int send_value(struct tool *tool, const char *key, const char *operand, struct kv_request *request,
-                      void (*print)(const struct tool *tool, uint64_t number))
+static int send_value(struct cli *cli, const char *key, const char *operand, struct kv_request *request,
+                      void (*print)(const struct cli *cli, uint64_t number))
 {
     struct buf input = {0};
-    request->node = tool_ref(key);
-    int exit_code = read_value(tool, key, operand, request, &input);
+    request->node = cli_ref(key);
+    int exit_code = read_value(cli, key, operand, request, &input);
     if (exit_code == EXIT_OK) {
-        const struct kv_reply *reply = tool_call(tool, request);
-        exit_code = tool_check(tool, key, reply);
+        const struct kv_reply *reply = cli_call(cli, request);
+        exit_code = cli_check(cli, key, reply);
         if (exit_code == EXIT_OK)
-            print(tool, reply->uint);
+            print(cli, reply->uint);
     }
     buf_close(&input);
     return exit_code;
 }
 
-static void version_print(const struct tool *tool, uint64_t version)
+static void version_print(const struct cli *cli, uint64_t version)
 {
-    if (tool->json)
+    if (cli->json)
         output_json(json_pack("{s:I}", "version", (json_int_t)version));
     else
         puts("OK");
 }
 
-int run_set(struct tool *tool, int argc, char **argv)
+int run_set(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_SET};
-    set_parse(&args, tool, argc, argv, &request);
-    return send_value(tool, args.operands[0], args_value(&args, 1), &request, version_print);
+    set_parse(&args, cli, argc, argv, &request);
+    return send_value(cli, args.operands[0], args_value(&args, 1), &request, version_print);
 }
 
-int run_append(struct tool *tool, int argc, char **argv)
+int run_append(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_APPEND};
-    args_parse_operands(&args, tool, argc, argv, 1, 2);
-    return send_value(tool, args.operands[0], args_value(&args, 1), &request, count_print);
+    args_parse_operands(&args, cli, argc, argv, 1, 2);
+    return send_value(cli, args.operands[0], args_value(&args, 1), &request, count_print);
 }
 
-int run_setrange(struct tool *tool, int argc, char **argv)
+int run_setrange(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     struct kv_request request = {.op = KV_OP_SETRANGE};
-    args_parse_operands(&args, tool, argc, argv, 2, 3);
+    args_parse_operands(&args, cli, argc, argv, 2, 3);
     request.offset = (uint64_t)args_integer(&args, "OFFSET", args.operands[1], 0, (int64_t)VALUE_BYTES_MAX);
-    return send_value(tool, args.operands[0], args_value(&args, 2), &request, count_print);
+    return send_value(cli, args.operands[0], args_value(&args, 2), &request, count_print);
 }
 
 /* --- getrange, mget, mset --- */
@@ -236,17 +236,17 @@ static struct bytes *values_new(char **operands, int count)
     return values;
 }
 
-int run_getrange(struct tool *tool, int argc, char **argv)
+int run_getrange(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 3, 3);
-    struct kv_request request = {.op = KV_OP_GETRANGE, .node = tool_ref(args.operands[0])};
+    args_parse_operands(&args, cli, argc, argv, 3, 3);
+    struct kv_request request = {.op = KV_OP_GETRANGE, .node = cli_ref(args.operands[0])};
     request.first = args_integer(&args, "START", args.operands[1], INT64_MIN, INT64_MAX);
     request.last = args_integer(&args, "END", args.operands[2], INT64_MIN, INT64_MAX);
-    const struct kv_reply *reply = tool_call(tool, &request);
-    int exit_code = tool_check(tool, args.operands[0], reply);
+    const struct kv_reply *reply = cli_call(cli, &request);
+    int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code == EXIT_OK)
-        value_print(tool, kv_reply_bytes(reply));
+        value_print(cli, kv_reply_bytes(reply));
     return exit_code;
 }
 
@@ -267,18 +267,18 @@ static void values_print(const struct kv_reply *reply)
     }
 }
 
-int run_mget(struct tool *tool, int argc, char **argv)
+int run_mget(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    args_parse_operands(&args, tool, argc, argv, 1, REFS_MAX);
-    struct kv_ref *refs = tool_refs_new(args.operands, args.count, 1);
+    args_parse_operands(&args, cli, argc, argv, 1, REFS_MAX);
+    struct kv_ref *refs = cli_refs_new(args.operands, args.count, 1);
     struct kv_request request = {.op = KV_OP_MGET, .nodes = refs, .node_count = (size_t)args.count};
-    const struct kv_reply *reply = tool_call(tool, &request);
+    const struct kv_reply *reply = cli_call(cli, &request);
     free(refs);
-    int exit_code = tool_check(tool, NULL, reply);
+    int exit_code = cli_check(cli, NULL, reply);
     if (exit_code)
         return exit_code;
-    if (tool->json)
+    if (cli->json)
         values_print_json(reply);
     else
         values_print(reply);
@@ -293,11 +293,11 @@ static bool is_path_error(int code) { return code == -EISDIR || code == -EINVAL 
 
 /* Finds the key that made an mset fail with `code`, because the server does not report it. Returns NULL if no key
  * fits. */
-static const char *find_failed_key(struct tool *tool, char **operands, int count, int code)
+static const char *find_failed_key(struct cli *cli, char **operands, int count, int code)
 {
     for (int i = 0; i < count && is_path_error(code); i += 2) {
         struct kv_attr attr;
-        int rc = tool_stat(tool, operands[i], KV_OPT_FOLLOW, &attr);
+        int rc = cli_stat(cli, operands[i], KV_OPT_FOLLOW, &attr);
         if (rc == 0 && !S_ISREG(attr.mode))
             rc = S_ISDIR(attr.mode) ? -EISDIR : -EINVAL;
         if (rc == code)
@@ -306,30 +306,30 @@ static const char *find_failed_key(struct tool *tool, char **operands, int count
     return NULL;
 }
 
-int run_mset(struct tool *tool, int argc, char **argv)
+int run_mset(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {{"split", no_argument, NULL, 'p'}, ARGS_COMMON};
     struct args args;
     uint64_t split = 0;
-    args_begin(&args, tool, argc, argv, "", options);
+    args_begin(&args, cli, argc, argv, "", options);
     while (args_next(&args) != ARGS_END)
         split = KV_OPT_SPLIT;
     args_expect(&args, 2, 2 * REFS_MAX);
     if (args.count % 2)
         args_fail(&args, "the last key has no value");
     size_t count = (size_t)args.count / 2;
-    struct kv_ref *refs = tool_refs_new(args.operands, args.count, 2);
+    struct kv_ref *refs = cli_refs_new(args.operands, args.count, 2);
     struct bytes *values = values_new(args.operands, args.count);
     struct kv_request request = {
         .op = KV_OP_MSET, .options = split, .nodes = refs, .values = values, .node_count = count};
-    const struct kv_reply *reply = tool_call(tool, &request);
+    const struct kv_reply *reply = cli_call(cli, &request);
     free(values);
     free(refs);
     struct kv_reply saved = *reply; /* a copy, because finding the key sends further requests */
-    const char *key = saved.error ? find_failed_key(tool, args.operands, args.count, saved.error) : NULL;
-    int exit_code = tool_check(tool, key, &saved);
+    const char *key = saved.error ? find_failed_key(cli, args.operands, args.count, saved.error) : NULL;
+    int exit_code = cli_check(cli, key, &saved);
     if (exit_code == EXIT_OK)
-        puts(tool->json ? "true" : "OK");
+        puts(cli->json ? "true" : "OK");
     else if (split && count > 1)
         fputs("kv: --split: if the keys are on several shards, some may have been set\n", stderr);
     return exit_code;

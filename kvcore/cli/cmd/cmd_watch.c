@@ -18,7 +18,7 @@
 #include <stdlib.h>
 
 struct watch_command {
-    struct tool *tool;
+    struct cli *cli;
     struct kv_request request;
     struct buf cursor;
     bool prints_cursors; /* --places: print the resume position after each page */
@@ -60,7 +60,7 @@ static char *cursor_text(const struct event *last)
 static void print_cursor(const struct watch_command *watch, const struct event *last)
 {
     char *text = cursor_text(last);
-    printf(watch->tool->json ? "{\"event\":\"place\",\"place\":\"%s\"}\n" : "%s place\n", text);
+    printf(watch->cli->json ? "{\"event\":\"place\",\"place\":\"%s\"}\n" : "%s place\n", text);
     free(text);
 }
 
@@ -77,7 +77,7 @@ static bool print_page(struct watch_command *watch, const struct kv_reply *reply
                 print_cursor(watch, &event);
             continue;
         }
-        if (watch->tool->json)
+        if (watch->cli->json)
             print_json(&event);
         else
             event_print(stdout, &event, watch->raw);
@@ -110,28 +110,28 @@ static void on_state(void *user, bool is_connected, const char *reason)
     struct watch_command *watch = user;
     bool has_cursor = watch->request.options & (KV_OPT_SINCE | KV_OPT_CURSOR);
     if (is_connected && watch->is_disconnected && watch->request.options & KV_OPT_CURSOR)
-        tool_complain(watch->tool, "reconnected, resuming from the last position");
+        cli_error(watch->cli, "reconnected, resuming from the last position");
     else if (is_connected && watch->is_disconnected)
-        tool_complain(watch->tool, "reconnected, resuming after index %" PRIu64, watch->request.offset);
+        cli_error(watch->cli, "reconnected, resuming after index %" PRIu64, watch->request.offset);
     else if (!is_connected && has_cursor && !watch->is_disconnected)
-        tool_complain(watch->tool, "%s; will resume when the server is back", reason);
+        cli_error(watch->cli, "%s; will resume when the server is back", reason);
     watch->is_disconnected = !is_connected && has_cursor;
 }
 
 static int connect_to(struct watch_command *watch, int64_t timeout_ms)
 {
-    struct tool *tool = watch->tool;
-    struct client_options options = tool_client_options(tool, KV_OP_WATCH);
+    struct cli *cli = watch->cli;
+    struct client_options options = cli_client_options(cli, KV_OP_WATCH);
     options.name = "kv watch";
     options.on_state = on_state;
     options.user = watch;
-    int rc = client_new(tool->loop, &tool->address, &options, &tool->client);
+    int rc = client_new(cli->loop, &cli->address, &options, &cli->client);
     if (rc < 0) {
-        tool_complain(tool, "cannot connect: %s", uv_strerror(rc));
+        cli_error(cli, "cannot connect: %s", uv_strerror(rc));
         return EXIT_FAILED;
     }
-    uv_signal_init(tool->loop, &watch->interrupt);
-    uv_timer_init(tool->loop, &watch->timer);
+    uv_signal_init(cli->loop, &watch->interrupt);
+    uv_timer_init(cli->loop, &watch->timer);
     watch->timer.data = watch;
     if (!signal_is_ignored(SIGINT))
         uv_signal_start(&watch->interrupt, on_interrupt, SIGINT);
@@ -143,10 +143,10 @@ static int connect_to(struct watch_command *watch, int64_t timeout_ms)
 static int follow(struct watch_command *watch)
 {
     while (!output_failed()) {
-        const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
+        const struct kv_reply *reply = cli_call(watch->cli, &watch->request);
         if (reply->error == -ETIMEDOUT && watch->is_disconnected)
             continue; /* the outage may last longer than the request timeout */
-        int exit_code = tool_check(watch->tool, NULL, reply);
+        int exit_code = cli_check(watch->cli, NULL, reply);
         if (exit_code)
             return exit_code;
         if (print_page(watch, reply))
@@ -160,14 +160,14 @@ static int follow(struct watch_command *watch)
 /* Prints the store's current position, for a later --since. */
 static int print_index(struct watch_command *watch)
 {
-    const struct kv_reply *reply = tool_call(watch->tool, &watch->request);
-    int exit_code = tool_check(watch->tool, NULL, reply);
+    const struct kv_reply *reply = cli_call(watch->cli, &watch->request);
+    int exit_code = cli_check(watch->cli, NULL, reply);
     struct event last;
     size_t at = 0;
     if (exit_code != EXIT_OK || !events_next(reply, &at, &last))
         return exit_code;
     char *text = cursor_text(&last);
-    printf(watch->tool->json && last.cursor.len ? "\"%s\"\n" : "%s\n", text);
+    printf(watch->cli->json && last.cursor.len ? "\"%s\"\n" : "%s\n", text);
     free(text);
     return EXIT_OK;
 }
@@ -183,7 +183,7 @@ static void parse_since(const struct args *args, const char *text, struct kv_req
         request->offset = (uint64_t)args_integer(args, "--since", text, 0, INT64_MAX);
 }
 
-int run_watch(struct tool *tool, int argc, char **argv)
+int run_watch(struct cli *cli, int argc, char **argv)
 {
     enum { OPTION_TIMEOUT = 256, OPTION_INDEX, OPTION_RAW, OPTION_PLACES };
     static const struct option options[] = {{"since", required_argument, NULL, 's'},
@@ -194,10 +194,10 @@ int run_watch(struct tool *tool, int argc, char **argv)
                                             {"places", no_argument, NULL, OPTION_PLACES},
                                             ARGS_COMMON};
     struct args args;
-    struct watch_command watch = {.tool = tool, .request = {.op = KV_OP_WATCH}};
+    struct watch_command watch = {.cli = cli, .request = {.op = KV_OP_WATCH}};
     int64_t timeout_ms = 0;
     bool only_index = false;
-    args_begin(&args, tool, argc, argv, "s:c:", options);
+    args_begin(&args, cli, argc, argv, "s:c:", options);
     for (int option; (option = args_next(&args)) != ARGS_END;)
         switch (option) {
         case 's':
@@ -224,7 +224,7 @@ int run_watch(struct tool *tool, int argc, char **argv)
         return print_index(&watch);
     for (int i = 0; i < args.count; i++)
         args_directory(args.operands[i]);
-    struct kv_ref *prefixes = args.count ? tool_refs_new(args.operands, args.count, 1) : NULL;
+    struct kv_ref *prefixes = args.count ? cli_refs_new(args.operands, args.count, 1) : NULL;
     watch.request.nodes = prefixes;
     watch.request.node_count = (size_t)args.count;
     int exit_code = connect_to(&watch, timeout_ms);
@@ -232,9 +232,9 @@ int run_watch(struct tool *tool, int argc, char **argv)
         exit_code = follow(&watch);
         uv_close((uv_handle_t *)&watch.interrupt, NULL);
         uv_close((uv_handle_t *)&watch.timer, NULL);
-        client_free(tool->client, NULL, NULL); /* also stops further on_state messages */
-        tool->client = NULL;
-        uv_run(tool->loop, UV_RUN_DEFAULT);
+        client_free(cli->client, NULL, NULL); /* also stops further on_state messages */
+        cli->client = NULL;
+        uv_run(cli->loop, UV_RUN_DEFAULT);
     }
     buf_close(&watch.cursor);
     free(prefixes);

@@ -32,7 +32,7 @@ command_run run_locks;
 /* cmd_shard.c */
 command_run run_replicas, run_replicaof, run_failover, run_forget, run_promote, run_release;
 /* Sends an admin request and prints its text reply. Returns an exit code. */
-int run_admin_request(struct tool *tool, const struct kv_request *request);
+int run_admin_request(struct cli *cli, const struct kv_request *request);
 /* cmd_sentinel.c, cmd_sentinel_events.c */
 command_run run_sentinel, run_events;
 /* cmd_disk.c */

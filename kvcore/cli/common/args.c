@@ -18,7 +18,7 @@ void command_print_help(const struct command *command, FILE *out)
 
 void args_fail(const struct args *args, const char *format, ...)
 {
-    const struct command *command = args->tool->command;
+    const struct command *command = args->cli->command;
     va_list args_list;
     va_start(args_list, format);
     fprintf(stderr, "kv: %s: ", command->name);
@@ -28,10 +28,10 @@ void args_fail(const struct args *args, const char *format, ...)
     exit(EXIT_USAGE);
 }
 
-void args_begin(struct args *args, struct tool *tool, int argc, char **argv, const char *shorts,
+void args_begin(struct args *args, struct cli *cli, int argc, char **argv, const char *shorts,
                 const struct option *longs)
 {
-    *args = (struct args){.tool = tool, .argc = argc, .argv = argv, .longs = longs, .operands = argv + 1};
+    *args = (struct args){.cli = cli, .argc = argc, .argv = argv, .longs = longs, .operands = argv + 1};
     /* With '-', getopt returns operands in order as option 1. With ':', it prints no messages. */
     int len = snprintf(args->shorts, sizeof args->shorts, "-:h%s", shorts);
     CHECK((size_t)len < sizeof args->shorts);
@@ -75,10 +75,10 @@ int args_next(struct args *args)
             add_operand(args, optarg);
             break;
         case ARGS_JSON:
-            args->tool->json = true;
+            args->cli->json = true;
             break;
         case 'h':
-            command_print_help(args->tool->command, stdout);
+            command_print_help(args->cli->command, stdout);
             exit(fflush(stdout) == 0 ? EXIT_OK : EXIT_FAILED);
         case '?':
         case ':':
@@ -95,10 +95,10 @@ int args_next(struct args *args)
     }
 }
 
-void args_parse_operands(struct args *args, struct tool *tool, int argc, char **argv, int min, int max)
+void args_parse_operands(struct args *args, struct cli *cli, int argc, char **argv, int min, int max)
 {
     static const struct option options[] = {ARGS_COMMON};
-    args_begin(args, tool, argc, argv, "", options);
+    args_begin(args, cli, argc, argv, "", options);
     CHECK(args_next(args) == ARGS_END);
     args_expect(args, min, max);
 }

@@ -17,7 +17,7 @@ enum { ARGS_END = -1 };
 enum { ARGS_JSON = 1000 };
 
 struct args {
-    struct tool *tool;
+    struct cli *cli;
     int argc;
     char **argv;
     char shorts[32];
@@ -28,14 +28,14 @@ struct args {
 };
 
 /* Starts parsing. `shorts` has the format of getopt(3) and may be "". `longs` must end with ARGS_COMMON. */
-void args_begin(struct args *args, struct tool *tool, int argc, char **argv, const char *shorts,
+void args_begin(struct args *args, struct cli *cli, int argc, char **argv, const char *shorts,
                 const struct option *longs);
 
 /* Returns the next option, with its value in optarg, or ARGS_END. */
 int args_next(struct args *args);
 
 /* Parses all arguments of a command that has no options of its own. Exits unless there are `min` to `max` operands. */
-void args_parse_operands(struct args *args, struct tool *tool, int argc, char **argv, int min, int max);
+void args_parse_operands(struct args *args, struct cli *cli, int argc, char **argv, int min, int max);
 
 /* Exits unless there are `min` to `max` operands. A `max` of -1 means no limit. */
 void args_expect(const struct args *args, int min, int max);

@@ -10,12 +10,12 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     struct batch_entry *entry = (struct batch_entry *)call;
     reply_copy_set(&entry->copy, reply);
     entry->batch->in_flight--;
-    tool_wake(entry->batch->tool);
+    cli_wake(entry->batch->cli);
 }
 
-int batch_init(struct batch *batch, struct tool *tool, size_t count)
+int batch_init(struct batch *batch, struct cli *cli, size_t count)
 {
-    *batch = (struct batch){.tool = tool, .count = count, .entries = calloc(count, sizeof *batch->entries)};
+    *batch = (struct batch){.cli = cli, .count = count, .entries = calloc(count, sizeof *batch->entries)};
     if (!batch->entries)
         return -ENOMEM;
     for (size_t i = 0; i < count; i++) {
@@ -36,12 +36,12 @@ void batch_close(struct batch *batch)
 
 void batch_submit(struct batch *batch, size_t index, const struct kv_request *request)
 {
-    CHECK(index < batch->count && batch->tool->client);
-    struct backend *backend = client_backend(batch->tool->client);
+    CHECK(index < batch->count && batch->cli->client);
+    struct backend *backend = client_backend(batch->cli->client);
     if (batch->in_flight == 0) /* deadlines use the loop's cached time, which may be stale */
-        uv_update_time(batch->tool->loop);
+        uv_update_time(batch->cli->loop);
     batch->in_flight++;
-    struct kv_request sent = tool_request(batch->tool, request);
+    struct kv_request sent = cli_request(batch->cli, request);
     const struct kv_reply *reply = backend_submit(backend, &sent, &batch->entries[index].call);
     if (reply)
         on_reply(&batch->entries[index].call, reply);
@@ -50,5 +50,5 @@ void batch_submit(struct batch *batch, size_t index, const struct kv_request *re
 void batch_wait(struct batch *batch)
 {
     while (batch->in_flight)
-        tool_wait(batch->tool);
+        cli_wait(batch->cli);
 }

@@ -14,14 +14,14 @@ struct batch_entry {
 };
 
 struct batch {
-    struct tool *tool; /* must already be connected by cli_call */
+    struct cli *cli; /* must already be connected by cli_call */
     size_t count;
     size_t in_flight;
     struct batch_entry *entries;
 };
 
 /* Allocates `count` entries. Returns -ENOMEM on failure. */
-int batch_init(struct batch *batch, struct tool *tool, size_t count);
+int batch_init(struct batch *batch, struct cli *cli, size_t count);
 void batch_close(struct batch *batch);
 
 /* Sends a request from the entry at `index`, which must not have a request in flight. Borrows `request` for the

@@ -13,35 +13,35 @@
 /* The socket that the owner of a data directory creates in it. */
 #define EMBEDDED_SOCKET "kvfs.sock"
 
-int tool_locate(struct tool *tool, const char *store, const char *source)
+int cli_locate(struct cli *cli, const char *store, const char *source)
 {
     struct errmsg errmsg;
-    tool->store_source = source;
+    cli->store_source = source;
     if (!*store) {
-        tool_complain(tool, "%s is empty: it must name a store", source);
+        cli_error(cli, "%s is empty: it must name a store", source);
         return EXIT_USAGE;
     }
     const char *at = strrchr(store, '@'); /* messages omit the part before it, which may hold a password */
-    bool needs_name = strcmp(tool->command->name, "sentinel") != 0 && strcmp(tool->command->name, "cluster") != 0;
-    if ((needs_name ? address_parse : address_parse_optional_name)(store, &tool->address, &errmsg) < 0) {
-        tool_complain(tool, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, errmsg.text);
+    bool needs_name = strcmp(cli->command->name, "sentinel") != 0 && strcmp(cli->command->name, "cluster") != 0;
+    if ((needs_name ? address_parse : address_parse_optional_name)(store, &cli->address, &errmsg) < 0) {
+        cli_error(cli, "%s %s%s: %s", source, at ? "..." : "", at ? at : store, errmsg.text);
         return EXIT_USAGE;
     }
-    if (tool->address.kind == ADDRESS_TCP && tool->address.path[0]) {
-        tool_complain(
-            tool,
+    if (cli->address.kind == ADDRESS_TCP && cli->address.path[0]) {
+        cli_error(
+            cli,
             "%s %s: keys are relative to the store's root: remove '%s' from the address and put it before each key%s",
-            source, tool->address.text, tool->address.path,
-            tool->address.by_sentinels ? "" : "; if these are sentinels, use kv+sentinel:// instead of kv://");
+            source, cli->address.text, cli->address.path,
+            cli->address.by_sentinels ? "" : "; if these are sentinels, use kv+sentinel:// instead of kv://");
         return EXIT_USAGE;
     }
-    if (tool->address.kind != ADDRESS_DIRECTORY)
+    if (cli->address.kind != ADDRESS_DIRECTORY)
         return 0;
-    struct address *address = &tool->address;
-    memcpy(tool->directory, address->path, sizeof tool->directory);
-    int len = snprintf(address->path, sizeof address->path, "%s/" EMBEDDED_SOCKET, tool->directory);
+    struct address *address = &cli->address;
+    memcpy(cli->directory, address->path, sizeof cli->directory);
+    int len = snprintf(address->path, sizeof address->path, "%s/" EMBEDDED_SOCKET, cli->directory);
     if ((size_t)len >= sizeof address->path) {
-        tool_complain(tool, "%s: the path is too long", source);
+        cli_error(cli, "%s: the path is too long", source);
         return EXIT_USAGE;
     }
     address->kind = ADDRESS_UNIX;
@@ -49,13 +49,13 @@ int tool_locate(struct tool *tool, const char *store, const char *source)
     return 0;
 }
 
-void tool_complain(const struct tool *tool, const char *format, ...)
+void cli_error(const struct cli *cli, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
     fprintf(stderr, "kv: ");
-    if (tool->command)
-        fprintf(stderr, "%s: ", tool->command->name);
+    if (cli->command)
+        fprintf(stderr, "%s: ", cli->command->name);
     vfprintf(stderr, format, args);
     fputc('\n', stderr);
     va_end(args);
@@ -104,62 +104,62 @@ static bool is_read_only(const struct command *command)
     return false;
 }
 
-struct client_options tool_client_options(const struct tool *tool, enum kv_op op)
+struct client_options cli_client_options(const struct cli *cli, enum kv_op op)
 {
     return (struct client_options){
         .name = "kv",
-        .timeout_ms = tool->timeout_ms,
+        .timeout_ms = cli->timeout_ms,
         .fail_fast = true,
         .while_loading = kv_op_info(op)->flags & KV_OP_L,
-        .resumable_in_shard = !tool->replica && !is_node_op(op) && !is_read_only(tool->command),
-        .from_replica = tool->replica,
+        .resumable_in_shard = !cli->replica && !is_node_op(op) && !is_read_only(cli->command),
+        .from_replica = cli->replica,
         .this_node = is_node_op(op),
     };
 }
 
-struct kv_request tool_request(const struct tool *tool, const struct kv_request *request)
+struct kv_request cli_request(const struct cli *cli, const struct kv_request *request)
 {
     struct kv_request sent = *request;
-    if (tool->durability && kv_op_info(request->op)->flags & KV_OP_W) {
+    if (cli->durability && kv_op_info(request->op)->flags & KV_OP_W) {
         sent.options |= KV_OPT_DURABILITY;
-        sent.durability = bytes_of(tool->durability);
+        sent.durability = bytes_of(cli->durability);
     }
     return sent;
 }
 
-const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *request)
+const struct kv_reply *cli_call(struct cli *cli, const struct kv_request *request)
 {
-    if (!tool->client) {
-        struct client_options options = tool_client_options(tool, request->op);
-        struct address address = tool->address;
+    if (!cli->client) {
+        struct client_options options = cli_client_options(cli, request->op);
+        struct address address = cli->address;
         address.by_sentinels &= !is_for_sentinels(request->op); /* the sentinels handle this request themselves */
-        int rc = client_new(tool->loop, &address, &options, &tool->client);
+        int rc = client_new(cli->loop, &address, &options, &cli->client);
         if (rc < 0)
             return client_error_reply(rc);
     }
-    tool->last_op = request->op;
-    tool->last_options = request->options;
-    struct kv_request sent = tool_request(tool, request);
-    return client_call_at(tool->client, tool->shard, &sent);
+    cli->last_op = request->op;
+    cli->last_options = request->options;
+    struct kv_request sent = cli_request(cli, request);
+    return client_call_at(cli->client, cli->shard, &sent);
 }
 
-void tool_wait(struct tool *tool)
+void cli_wait(struct cli *cli)
 {
-    tool->is_waiting = true;
-    uv_run(tool->loop, UV_RUN_ONCE);
-    tool->is_waiting = false;
+    cli->is_waiting = true;
+    uv_run(cli->loop, UV_RUN_ONCE);
+    cli->is_waiting = false;
 }
 
-void tool_wake(struct tool *tool)
+void cli_wake(struct cli *cli)
 {
-    if (tool->is_waiting)
-        uv_stop(tool->loop);
+    if (cli->is_waiting)
+        uv_stop(cli->loop);
 }
 
 /* Returns the server's error text without the leading operation name, because the message already names the command. */
-static const char *reply_message(const struct tool *tool, const struct kv_reply *reply)
+static const char *reply_message(const struct cli *cli, const struct kv_reply *reply)
 {
-    const char *op = kv_op_info(tool->last_op)->name;
+    const char *op = kv_op_info(cli->last_op)->name;
     size_t len = strlen(op);
     if (strncmp(reply->text, op, len) == 0 && strncmp(reply->text + len, ": ", 2) == 0)
         return reply->text + len + 2;
@@ -220,106 +220,106 @@ static void print_keys(const char *key, const char *to)
 }
 
 /* Prints why a request failed. Uses the server's text if there is one, and otherwise diagnoses the error code. */
-static void print_cause(struct tool *tool, const char *key, const char *to, const struct kv_reply *failed)
+static void print_cause(struct cli *cli, const char *key, const char *to, const struct kv_reply *failed)
 {
-    const char *text = reply_message(tool, failed);
+    const char *text = reply_message(cli, failed);
     bool explained = false;
     if (key && strcmp(text, error_text(failed->error)) == 0)
-        explained = to ? diagnose_error_pair(tool, key, to, failed->error, stderr)
-                       : diagnose_error_key(tool, key, failed->error, stderr);
+        explained = to ? diagnose_error_pair(cli, key, to, failed->error, stderr)
+                       : diagnose_error_key(cli, key, failed->error, stderr);
     fprintf(stderr, "%s (%s)\n", explained ? "" : text, error_name(failed->error));
 }
 
-bool tool_in_cluster(const struct tool *tool)
+bool cli_in_cluster(const struct cli *cli)
 {
-    const struct slot_map *map = tool->client ? client_map(tool->client) : NULL;
+    const struct slot_map *map = cli->client ? client_map(cli->client) : NULL;
     return map && map->cluster;
 }
 
 /* Prints the error message, if any, and returns the exit code. `to` may be NULL. */
-static int report_error(struct tool *tool, const char *key, const char *to, const struct kv_reply *reply)
+static int report_error(struct cli *cli, const char *key, const char *to, const struct kv_reply *reply)
 {
     if (!reply->error)
         return EXIT_OK;
     fflush(stdout);
     if (reply->error == -ECONNREFUSED) {
-        diagnose_connect_failure(tool, reply->text);
+        diagnose_connect_failure(cli, reply->text);
         return EXIT_UNREACHABLE;
     }
     struct kv_reply failed = *reply; /* a copy, because the diagnosis may send further requests */
-    fprintf(stderr, "kv: %s", tool->command->name);
+    fprintf(stderr, "kv: %s", cli->command->name);
     print_keys(key, to);
     fputs(": ", stderr);
-    print_cause(tool, key, to, &failed);
-    const char *advice = failed.error == KV_READONLY && !tool->replica
+    print_cause(cli, key, to, &failed);
+    const char *advice = failed.error == KV_READONLY && !cli->replica
                              ? NULL /* the server's text has the advice */
-                             : diagnose_error_advice(tool->last_op, key, failed.error);
-    if (failed.error == KV_NOAUTH && tool->address.login.user[0] && tool->address.login.password[0])
+                             : diagnose_error_advice(cli->last_op, key, failed.error);
+    if (failed.error == KV_NOAUTH && cli->address.login.user[0] && cli->address.login.password[0])
         advice = NULL;
-    if (failed.error == -EXDEV && to && tool->client && client_map(tool->client))
-        advice = diagnose_error_exdev(tool->last_op, tool->last_options, key, to);
-    if (failed.error == -ETIMEDOUT && tool->client && client_lacks_primary(tool->client))
-        advice = tool_in_cluster(tool) ? TOOL_SHARD_DOWN
-                                       : "no primary responds: restart it, or if it is permanently lost, run kv -s "
-                                         "kv://REPLICA promote; kv replicas shows the members";
-    if (failed.error == -ETIMEDOUT && tool->address.by_hash && strstr(failed.text, "belongs to a cluster"))
+    if (failed.error == -EXDEV && to && cli->client && client_map(cli->client))
+        advice = diagnose_error_exdev(cli->last_op, cli->last_options, key, to);
+    if (failed.error == -ETIMEDOUT && cli->client && client_lacks_primary(cli->client))
+        advice = cli_in_cluster(cli) ? CLI_SHARD_DOWN
+                                     : "no primary responds: restart it, or if it is permanently lost, run kv -s "
+                                       "kv://REPLICA promote; kv replicas shows the members";
+    if (failed.error == -ETIMEDOUT && cli->address.by_hash && strstr(failed.text, "belongs to a cluster"))
         advice = "use kv:// instead of kv+hash://";
-    if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && tool->address.by_sentinels)
-        advice = is_for_sentinels(tool->last_op)
+    if ((failed.error == -ETIMEDOUT || failed.error == -ENXIO) && cli->address.by_sentinels)
+        advice = is_for_sentinels(cli->last_op)
                      ? NULL
                      : "`kv sentinel status` shows what the sentinels monitor and what they are waiting for";
     if (advice)
         fprintf(stderr, "kv: %s\n", advice);
-    return exit_for(tool->last_op, failed.error);
+    return exit_for(cli->last_op, failed.error);
 }
 
-int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply)
+int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply)
 {
-    return report_error(tool, key, NULL, reply);
+    return report_error(cli, key, NULL, reply);
 }
 
-int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply)
+int cli_check_pair(struct cli *cli, const char *from, const char *to, const struct kv_reply *reply)
 {
-    return report_error(tool, from, to, reply);
+    return report_error(cli, from, to, reply);
 }
 
-int tool_stat(struct tool *tool, const char *key, uint64_t options, struct kv_attr *ret_attr)
+int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr)
 {
-    enum kv_op op = tool->last_op;
-    struct kv_request request = {.op = KV_OP_STAT, .node = tool_ref(key), .options = options};
-    const struct kv_reply *reply = tool_call(tool, &request);
-    tool->last_op = op;
+    enum kv_op op = cli->last_op;
+    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = options};
+    const struct kv_reply *reply = cli_call(cli, &request);
+    cli->last_op = op;
     if (reply->error)
         return reply->error;
     *ret_attr = reply->attr;
     return 0;
 }
 
-void tool_print_done(const struct tool *tool)
+void cli_print_done(const struct cli *cli)
 {
-    if (tool->json)
+    if (cli->json)
         puts("true");
 }
 
-struct kv_ref *tool_refs_new(char **operands, int count, int step)
+struct kv_ref *cli_refs_new(char **operands, int count, int step)
 {
     struct kv_ref *refs = calloc((size_t)(count / step), sizeof *refs);
     CHECK(refs);
     for (int i = 0; i < count / step; i++)
-        refs[i] = tool_ref(operands[i * step]);
+        refs[i] = cli_ref(operands[i * step]);
     return refs;
 }
 
-void tool_disconnect(struct tool *tool)
+void cli_disconnect(struct cli *cli)
 {
-    if (tool->client)
-        client_free(tool->client, NULL, NULL);
-    tool->client = NULL;
+    if (cli->client)
+        client_free(cli->client, NULL, NULL);
+    cli->client = NULL;
 }
 
-void tool_close(struct tool *tool)
+void cli_close(struct cli *cli)
 {
-    tool_disconnect(tool);
-    uv_run(tool->loop, UV_RUN_DEFAULT);
-    CHECK(uv_loop_close(tool->loop) == 0);
+    cli_disconnect(cli);
+    uv_run(cli->loop, UV_RUN_DEFAULT);
+    CHECK(uv_loop_close(cli->loop) == 0);
 }

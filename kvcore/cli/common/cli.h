@@ -6,7 +6,7 @@
 
 #include "kvcore/client/client.h"
 
-enum tool_exit {
+enum cli_exit {
     EXIT_OK = 0,
     EXIT_NO = 1,          /* negative result: no such key, or a condition is not met */
     EXIT_USAGE = 2,       /* invalid command line */
@@ -15,10 +15,10 @@ enum tool_exit {
     EXIT_HISTORY_LOST = 5, /* watch: the index is older than the retained history */
 };
 
-#define DEFAULT_TIMEOUT_MS  15000 /* longer than a lease, which a write may have to wait out */
-#define TOOL_SOURCE_DEFAULT "the default"
+#define DEFAULT_TIMEOUT_MS 15000 /* longer than a lease, which a write may have to wait out */
+#define CLI_SOURCE_DEFAULT "the default"
 
-struct tool;
+struct cli;
 
 /* An entry of the command table in kv.c. */
 struct command {
@@ -26,10 +26,10 @@ struct command {
     const char *usage; /* argument synopsis, such as "[-p] KEY..." */
     const char *summary;
     const char *help; /* details and options; may be NULL */
-    int (*run)(struct tool *tool, int argc, char **argv);
+    int (*run)(struct cli *cli, int argc, char **argv);
 };
 
-struct tool {
+struct cli {
     char **argv; /* the program's original arguments */
     const struct command *command;
     struct address address;   /* where to connect */
@@ -49,55 +49,55 @@ struct tool {
 
 /* Parses `store` into cli->address. `source` (borrowed) names its origin for messages. Returns 0, or EXIT_USAGE after
  * printing a message. */
-int tool_locate(struct tool *tool, const char *store, const char *source);
+int cli_locate(struct cli *cli, const char *store, const char *source);
 
 /* Returns the client options for a connection whose first request is `op`. */
-struct client_options tool_client_options(const struct tool *tool, enum kv_op op);
+struct client_options cli_client_options(const struct cli *cli, enum kv_op op);
 
 /* Returns a copy of `request` with the global options applied. */
-struct kv_request tool_request(const struct tool *tool, const struct kv_request *request);
+struct kv_request cli_request(const struct cli *cli, const struct kv_request *request);
 
 /* Sends one request, connecting first if needed, and waits for the reply. The reply is borrowed until the next call. */
-const struct kv_reply *tool_call(struct tool *tool, const struct kv_request *request);
+const struct kv_reply *cli_call(struct cli *cli, const struct kv_request *request);
 
 /* Runs one blocking loop iteration, for requests submitted directly to the client's backend. Their callbacks must call
  * cli_wake; otherwise the iteration keeps blocking after a reply that a timer has delivered. */
-void tool_wait(struct tool *tool);
-void tool_wake(struct tool *tool);
+void cli_wait(struct cli *cli);
+void cli_wake(struct cli *cli);
 
 /* Returns the exit code for a reply. On an error, prints what failed, on which key (`key` may be NULL), why, and if
  * possible what to do next. */
-int tool_check(struct tool *tool, const char *key, const struct kv_reply *reply);
+int cli_check(struct cli *cli, const char *key, const struct kv_reply *reply);
 
 /* Returns whether the client has found the store to be a cluster. CLI_SHARD_DOWN is then the advice for an unreachable
  * shard. */
-bool tool_in_cluster(const struct tool *tool);
-#define TOOL_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` shows what to do"
+bool cli_in_cluster(const struct cli *cli);
+#define CLI_SHARD_DOWN "a shard of the cluster is down: `kv cluster check` shows what to do"
 
 /* Like cli_check, for a command with two keys: "kv: mv FROM -> TO: ...". */
-int tool_check_pair(struct tool *tool, const char *from, const char *to, const struct kv_reply *reply);
+int cli_check_pair(struct cli *cli, const char *from, const char *to, const struct kv_reply *reply);
 
 /* Fetches a key's attributes without changing last_op or printing anything. `options` is KV_OPT_FOLLOW or 0. Returns 0
  * or a negative error. Invalidates the last reply. */
-int tool_stat(struct tool *tool, const char *key, uint64_t options, struct kv_attr *ret_attr);
+int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr);
 
 /* Reports the success of a write that has no other output: "true" with --json, otherwise nothing. */
-void tool_print_done(const struct tool *tool);
+void cli_print_done(const struct cli *cli);
 
 /* Prints "kv: COMMAND: ..." and a newline to stderr. */
-void tool_complain(const struct tool *tool, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void cli_error(const struct cli *cli, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Closes the connection, which invalidates the last reply. The next cli_call reconnects. */
-void tool_disconnect(struct tool *tool);
+void cli_disconnect(struct cli *cli);
 
-void tool_close(struct tool *tool);
+void cli_close(struct cli *cli);
 
-static inline struct kv_ref tool_ref(const char *key) { return kv_ref_key(bytes_of(key)); }
+static inline struct kv_ref cli_ref(const char *key) { return kv_ref_key(bytes_of(key)); }
 
 /* Returns a key reference for every `step`th operand. The caller frees the array. */
-struct kv_ref *tool_refs_new(char **operands, int count, int step);
+struct kv_ref *cli_refs_new(char **operands, int count, int step);
 
 /* Runs one command of kv. Returns the exit code. */
-typedef int command_run(struct tool *tool, int argc, char **argv);
+typedef int command_run(struct cli *cli, int argc, char **argv);
 
 #endif

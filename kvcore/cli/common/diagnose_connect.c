@@ -135,22 +135,22 @@ static void report_socket(const char *path)
     }
 }
 
-void diagnose_connect_failure(const struct tool *tool, const char *message)
+void diagnose_connect_failure(const struct cli *cli, const char *message)
 {
-    const struct address *address = &tool->address;
+    const struct address *address = &cli->address;
     fprintf(stderr, "kv: %s\n", message);
-    if (tool->directory[0])
-        report_directory(tool->directory, address->path);
+    if (cli->directory[0])
+        report_directory(cli->directory, address->path);
     else if (address->kind == ADDRESS_UNIX)
         report_socket(address->path);
     else if (address->by_sentinels)
         fprintf(stderr, "kv: start the sentinels (kvsentinel), or connect to the nodes directly: -s kv://HOST,HOST\n");
     else if (address->by_hash)
         fprintf(stderr, "kv: start that node: with kv+hash:// no other node has its keys\n");
-    else if (tool_in_cluster(tool))
-        fprintf(stderr, "kv: " TOOL_SHARD_DOWN "\n");
+    else if (cli_in_cluster(cli))
+        fprintf(stderr, "kv: " CLI_SHARD_DOWN "\n");
     else
         fprintf(stderr, "kv: start a store with kvcored, or name another with -s or $KV_STORE\n");
-    if (tool->store_source[0] == '$')
-        fprintf(stderr, "kv: (%s names this store)\n", tool->store_source);
+    if (cli->store_source[0] == '$')
+        fprintf(stderr, "kv: (%s names this store)\n", cli->store_source);
 }

@@ -9,6 +9,6 @@
 #include "kvcore/cli/common/cli.h"
 
 /* Prints `message`, which starts with the address, and then the advice, to stderr. */
-void diagnose_connect_failure(const struct tool *tool, const char *message);
+void diagnose_connect_failure(const struct cli *cli, const char *message);
 
 #endif

@@ -17,7 +17,7 @@ static bool print_key(FILE *out, const char *before, struct bytes key, const cha
 }
 
 /* Reports the first ancestor of `key` that is missing or is not a directory. Returns false if there is none. */
-static bool explain_ancestors(struct tool *tool, const char *key, FILE *out)
+static bool explain_ancestors(struct cli *cli, const char *key, FILE *out)
 {
     char *ancestor = strdup(key);
     bool explained = false;
@@ -25,7 +25,7 @@ static bool explain_ancestors(struct tool *tool, const char *key, FILE *out)
     for (char *slash = ancestor; !explained && (slash = strchr(slash, '/')); slash++) {
         struct kv_attr attr;
         *slash = '\0';
-        int rc = tool_stat(tool, ancestor, KV_OPT_FOLLOW, &attr);
+        int rc = cli_stat(cli, ancestor, KV_OPT_FOLLOW, &attr);
         if (rc == -ENOENT)
             explained = print_key(out, "no such directory: ", bytes_of(ancestor), "");
         else if (rc == 0 && !S_ISDIR(attr.mode))
@@ -38,15 +38,15 @@ static bool explain_ancestors(struct tool *tool, const char *key, FILE *out)
     return explained;
 }
 
-bool diagnose_error_key(struct tool *tool, const char *key, int code, FILE *out)
+bool diagnose_error_key(struct cli *cli, const char *key, int code, FILE *out)
 {
     switch (code) {
     case -EISDIR:
         return print_key(out, "", bytes_of(key), " is a directory");
     case -ENOTDIR:
-        return explain_ancestors(tool, key, out) || print_key(out, "", bytes_of(key), " is not a directory");
+        return explain_ancestors(cli, key, out) || print_key(out, "", bytes_of(key), " is not a directory");
     case -EINVAL:
-        return tool->last_op == KV_OP_READLINK && print_key(out, "", bytes_of(key), " is not a symbolic link");
+        return cli->last_op == KV_OP_READLINK && print_key(out, "", bytes_of(key), " is not a symbolic link");
     default:
         return false;
     }
@@ -55,36 +55,36 @@ bool diagnose_error_key(struct tool *tool, const char *key, int code, FILE *out)
 /* --- two keys --- */
 
 /* Reports which of the two keys is missing. A symlink's target need not exist. */
-static bool explain_missing(struct tool *tool, const char *from, const char *to, FILE *out)
+static bool explain_missing(struct cli *cli, const char *from, const char *to, FILE *out)
 {
     struct kv_attr attr;
-    bool symbolic = tool->last_op == KV_OP_SYMLINK;
+    bool symbolic = cli->last_op == KV_OP_SYMLINK;
     if (symbolic && !*from)
         return fputs("the target of a symbolic link cannot be empty", out) >= 0;
-    if (!symbolic && tool_stat(tool, from, 0, &attr) == -ENOENT)
+    if (!symbolic && cli_stat(cli, from, 0, &attr) == -ENOENT)
         return print_key(out, "no such key: ", bytes_of(from), "");
-    if (explain_ancestors(tool, to, out))
+    if (explain_ancestors(cli, to, out))
         return true;
-    return tool_stat(tool, to, 0, &attr) == -ENOENT && print_key(out, "no such key: ", bytes_of(to), "");
+    return cli_stat(cli, to, 0, &attr) == -ENOENT && print_key(out, "no such key: ", bytes_of(to), "");
 }
 
-static bool explain_not_directory(struct tool *tool, const char *from, const char *to, FILE *out)
+static bool explain_not_directory(struct cli *cli, const char *from, const char *to, FILE *out)
 {
-    if (tool->last_op != KV_OP_SYMLINK && explain_ancestors(tool, from, out))
+    if (cli->last_op != KV_OP_SYMLINK && explain_ancestors(cli, from, out))
         return true;
-    if (explain_ancestors(tool, to, out))
+    if (explain_ancestors(cli, to, out))
         return true;
     return print_key(out, "", bytes_of(from), " is a directory") && print_key(out, ", but ", bytes_of(to), " is not");
 }
 
-bool diagnose_error_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out)
+bool diagnose_error_pair(struct cli *cli, const char *from, const char *to, int code, FILE *out)
 {
-    bool rename = tool->last_op == KV_OP_RENAME, link = tool->last_op == KV_OP_LINK;
+    bool rename = cli->last_op == KV_OP_RENAME, link = cli->last_op == KV_OP_LINK;
     switch (code) {
     case -ENOENT:
-        return explain_missing(tool, from, to, out);
+        return explain_missing(cli, from, to, out);
     case -ENOTDIR:
-        return explain_not_directory(tool, from, to, out);
+        return explain_not_directory(cli, from, to, out);
     case -EISDIR:
         return print_key(out, "", bytes_of(to), " is a directory");
     case -EEXIST:

@@ -13,10 +13,10 @@
 
 /* Writes the cause of error `code` from cli->last_op to `out`, without a newline. Returns false, and writes nothing, if
  * the cause is unknown. */
-bool diagnose_error_key(struct tool *tool, const char *key, int code, FILE *out);
+bool diagnose_error_key(struct cli *cli, const char *key, int code, FILE *out);
 
 /* Like diagnose_error_key, for a command with two keys. */
-bool diagnose_error_pair(struct tool *tool, const char *from, const char *to, int code, FILE *out);
+bool diagnose_error_pair(struct cli *cli, const char *from, const char *to, int code, FILE *out);
 
 /* Returns static advice on what to do about an error, or NULL if there is none. `key` may be NULL. */
 const char *diagnose_error_advice(enum kv_op op, const char *key, int code);

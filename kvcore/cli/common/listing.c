@@ -2,9 +2,9 @@
 
 #include <stddef.h>
 
-void listing_begin(struct listing *listing, struct tool *tool, struct kv_ref dir, bool with_attr)
+void listing_begin(struct listing *listing, struct cli *cli, struct kv_ref dir, bool with_attr)
 {
-    *listing = (struct listing){.tool = tool, .dir = dir, .with_attr = with_attr, .limit = LISTING_DEFAULT};
+    *listing = (struct listing){.cli = cli, .dir = dir, .with_attr = with_attr, .limit = LISTING_DEFAULT};
 }
 
 int listing_after(struct listing *listing, struct bytes after)
@@ -37,7 +37,7 @@ static int fetch_page(struct listing *listing)
         request.after = buf_bytes(&listing->after);
     }
     listing->index = 0;
-    reply_copy_set(&listing->page, tool_call(listing->tool, &request));
+    reply_copy_set(&listing->page, cli_call(listing->cli, &request));
     /* Only an empty page marks the end. A page may be short because the server omits expired entries. */
     listing->is_last_page = page->error || listing->one_page || page->count == 0;
     return page->error;

@@ -8,7 +8,7 @@
 #include "kvcore/rpc/reply_copy.h"
 
 struct listing {
-    struct tool *tool;
+    struct cli *cli;
     struct kv_ref dir; /* borrowed: the key's bytes must stay valid */
     bool with_attr;
     uint32_t limit; /* maximum entries per page */
@@ -20,7 +20,7 @@ struct listing {
 };
 
 /* Prepares a listing of names, and of attributes if `with_attr` is set. Sends no request yet. */
-void listing_begin(struct listing *listing, struct tool *tool, struct kv_ref dir, bool with_attr);
+void listing_begin(struct listing *listing, struct cli *cli, struct kv_ref dir, bool with_attr);
 
 /* Call these before reading the first entry. listing_after starts the listing after the given name, and returns -ENOMEM
  * on failure. listing_limit restricts the listing to one page of `limit` entries. */

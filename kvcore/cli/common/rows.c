@@ -99,9 +99,9 @@ json_t *rows_json(const struct kv_reply *reply)
     return rows;
 }
 
-void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply *reply)
+void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *reply)
 {
-    if (tool->json) {
+    if (cli->json) {
         rows->json = rows->json ? rows->json : json_array();
         add_json(rows->json, reply);
         return;

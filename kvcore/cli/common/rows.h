@@ -15,7 +15,7 @@ struct rows {
 };
 
 /* Copies the rows of a reply. */
-void rows_add(struct rows *rows, const struct tool *tool, const struct kv_reply *reply);
+void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *reply);
 /* Prints the rows. The columns are the fields of the first row, in order. A table without rows has no header either. */
 void rows_print(const struct rows *rows);
 void rows_close(struct rows *rows);

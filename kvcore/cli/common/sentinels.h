@@ -17,22 +17,22 @@ enum sentinels_scope { SENTINELS_WHOLE_STORE, SENTINELS_NODE_SHARD };
  * "". A number that is not itself a shard name means shard-NUMBER. Returns an exit code, and prints a message unless it
  * is EXIT_OK.
  */
-int sentinels_find(struct tool *tool, const char *name, enum sentinels_scope scope);
+int sentinels_find(struct cli *cli, const char *name, enum sentinels_scope scope);
 
 /* Like sentinels_find, with the first operand, if any, as the name. Exits if the name is invalid. */
 int sentinels_find_named(const struct args *args, enum sentinels_scope scope);
 
 /* Removes a sentinel from cli->address. Returns false if it is the only one or is not in the address. */
-bool sentinels_exclude(struct tool *tool, const struct address_node *sentinel);
+bool sentinels_exclude(struct cli *cli, const struct address_node *sentinel);
 
 /* Queries the first sentinel that replies about the address's shard, or about all shards. If that sentinel does not
  * monitor the shard, tries the others. `since` is for KV_OP_EVENTS, and 0 otherwise. The reply is borrowed, as with
  * cli_call. */
-const struct kv_reply *sentinels_call(struct tool *tool, enum kv_op op, uint64_t since);
+const struct kv_reply *sentinels_call(struct cli *cli, enum kv_op op, uint64_t since);
 
 /* Like sentinels_call, but stores the rows, which the caller frees. Returns an exit code, and prints a message unless
  * it is EXIT_OK. */
-int sentinels_query(struct tool *tool, enum kv_op op, json_t **ret_rows);
+int sentinels_query(struct cli *cli, enum kv_op op, json_t **ret_rows);
 
 /* Returns a borrowed string field of a row, or "" if the field is missing. */
 const char *sentinels_text(const json_t *row, const char *field);

@@ -3,7 +3,7 @@
  *   struct shards shards;
  *   int exit_code = shards_begin(&shards, tool);
  *   while (shards_next(&shards))
- *       ... tool_call(tool, ...) ...
+ *       ... cli_call(tool, ...) ...
  *   shards_end(&shards);
  */
 #ifndef KV_CLI_COMMON_SHARDS_H
@@ -12,14 +12,14 @@
 #include "kvcore/cli/common/cli.h"
 
 struct shards {
-    struct tool *tool;
+    struct cli *cli;
     struct slot_map *map; /* NULL if the store is a single shard, which is visited once */
     uint32_t visited;
     char address[MEMBER_ADDRESS_BYTES]; /* last known primary of the current shard; "" without a map */
 };
 
 /* Reconnects to the whole store. Returns an exit code; after an error the iteration is empty. */
-int shards_begin(struct shards *shards, struct tool *tool);
+int shards_begin(struct shards *shards, struct cli *cli);
 /* Directs cli_call to the next shard. Returns false after the last shard. */
 bool shards_next(struct shards *shards);
 /* Accepts a zeroed struct. */

@@ -36,7 +36,7 @@ enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };
 
 struct sink_archive {
     struct item_sink sink; /* must be first */
-    struct tool *tool;
+    struct cli *cli;
     const char *path;
     struct archive *archive;
     uint64_t items, bytes;
@@ -48,7 +48,7 @@ struct sink_archive {
 static int write_failed(struct sink_archive *sink)
 {
     int code = archive_errno(sink->archive);
-    tool_complain(sink->tool, "%s: %s", sink->path, code > 0 ? strerror(code) : archive_error_string(sink->archive));
+    cli_error(sink->cli, "%s: %s", sink->path, code > 0 ? strerror(code) : archive_error_string(sink->archive));
     return -EIO;
 }
 
@@ -209,7 +209,7 @@ static int begin_writing(struct sink_archive *sink)
     return write_meta_entry(sink, ENTRY_FIRST, text);
 }
 
-struct item_sink *sink_archive_new(struct tool *tool, const char *path)
+struct item_sink *sink_archive_new(struct cli *cli, const char *path)
 {
     struct sink_archive *sink = calloc(1, sizeof *sink);
     if (!sink)
@@ -220,7 +220,7 @@ struct item_sink *sink_archive_new(struct tool *tool, const char *path)
                                     .leave = archive_leave,
                                     .finish = archive_finish,
                                     .close = archive_sink_close};
-    sink->tool = tool;
+    sink->cli = cli;
     sink->path = path;
     if (begin_writing(sink) < 0) {
         archive_sink_close(&sink->sink);
@@ -233,7 +233,7 @@ struct item_sink *sink_archive_new(struct tool *tool, const char *path)
 
 struct source_archive {
     struct item_source source; /* must be first */
-    struct tool *tool;
+    struct cli *cli;
     const char *path;
     struct archive *archive;
     struct archive_entry *entry; /* the current item's entry; owned by libarchive */
@@ -247,8 +247,8 @@ struct source_archive {
 
 static int read_failed(struct source_archive *from, const char *reason)
 {
-    tool_complain(from->tool, "%s: damaged after byte %lld: %s; the rest of the file cannot be trusted", from->path,
-                  (long long)archive_filter_bytes(from->archive, -1), reason);
+    cli_error(from->cli, "%s: damaged after byte %lld: %s; the rest of the file cannot be trusted", from->path,
+              (long long)archive_filter_bytes(from->archive, -1), reason);
     return -EBADMSG;
 }
 
@@ -264,10 +264,10 @@ static int read_meta_entry(struct source_archive *from, char *text)
 static int report_not_a_dump(struct source_archive *from)
 {
     const char *reason = archive_error_string(from->archive);
-    tool_complain(from->tool,
-                  "%s: not a kvfs dump, or damaged at its start%s%s; unpack a plain tar archive with tar(1), into a "
-                  "mount or into a directory for `kv import`",
-                  from->path, reason ? ": " : "", reason ? reason : "");
+    cli_error(from->cli,
+              "%s: not a kvfs dump, or damaged at its start%s%s; unpack a plain tar archive with tar(1), into a "
+              "mount or into a directory for `kv import`",
+              from->path, reason ? ": " : "", reason ? reason : "");
     return -EINVAL;
 }
 
@@ -280,8 +280,8 @@ static int check_first(struct source_archive *from)
         return report_not_a_dump(from);
     rc = read_meta_entry(from, text);
     if (rc == 0 && (sscanf(text, "kvfs dump %u", &version) != 1 || version > FORMAT_VERSION)) {
-        tool_complain(from->tool, "%s: the dump format '%.*s' is newer than this program supports (%d): use a newer kv",
-                      from->path, (int)strcspn(text, "\n"), text, FORMAT_VERSION);
+        cli_error(from->cli, "%s: the dump format '%.*s' is newer than this program supports (%d): use a newer kv",
+                  from->path, (int)strcspn(text, "\n"), text, FORMAT_VERSION);
         return KV_VERSION;
     }
     return rc;
@@ -437,7 +437,7 @@ static int begin_reading(struct source_archive *from)
     bool is_stdin = strcmp(from->path, "-") == 0;
     if (!is_stdin && stat(from->path, &stat_file) < 0) {
         int rc = -errno;
-        tool_complain(from->tool, "%s: %s (%s)", from->path, error_text(rc), error_name(rc));
+        cli_error(from->cli, "%s: %s (%s)", from->path, error_text(rc), error_name(rc));
         return rc;
     }
     from->length = S_ISREG(stat_file.st_mode) ? (uint64_t)stat_file.st_size : 0;
@@ -450,7 +450,7 @@ static int begin_reading(struct source_archive *from)
     return check_first(from);
 }
 
-struct item_source *source_archive_new(struct tool *tool, const char *path)
+struct item_source *source_archive_new(struct cli *cli, const char *path)
 {
     struct source_archive *from = calloc(1, sizeof *from);
     if (!from)
@@ -460,7 +460,7 @@ struct item_source *source_archive_new(struct tool *tool, const char *path)
                                         .read = archive_read_chunk,
                                         .close = archive_source_close,
                                         .position = archive_position_of};
-    from->tool = tool;
+    from->cli = cli;
     from->path = path;
     if (begin_reading(from) < 0) {
         archive_source_close(&from->source);
@@ -471,7 +471,7 @@ struct item_source *source_archive_new(struct tool *tool, const char *path)
 
 int archive_verify(struct copy *copy, const char *path)
 {
-    struct item_source *source = source_archive_new(copy->tool, path);
+    struct item_source *source = source_archive_new(copy->cli, path);
     struct copy_item item;
     uint64_t offset, total;
     struct bytes chunk;

@@ -20,10 +20,10 @@
 static const struct option tree_options[] = {
     {"quiet", no_argument, NULL, 'q'}, {"lines", no_argument, NULL, 'l'}, {"csv", no_argument, NULL, 'c'}, ARGS_COMMON};
 
-static enum text_format parse_tree(struct args *args, struct tool *tool, int argc, char **argv, bool *ret_quiet)
+static enum text_format parse_tree(struct args *args, struct cli *cli, int argc, char **argv, bool *ret_quiet)
 {
     enum text_format format = TEXT_FORMAT_NONE;
-    args_begin(args, tool, argc, argv, "q", tree_options);
+    args_begin(args, cli, argc, argv, "q", tree_options);
     for (int option; (option = args_next(args)) != ARGS_END;) {
         enum text_format requested = option == 'l'   ? TEXT_FORMAT_LINES
                                      : option == 'c' ? TEXT_FORMAT_CSV
@@ -46,10 +46,10 @@ static bool is_directory(const char *path)
 static const struct option quiet_options[] = {{"quiet", no_argument, NULL, 'q'}, ARGS_COMMON};
 
 /* Parses the operands and returns whether --quiet was given. */
-static bool parse_quiet(struct args *args, struct tool *tool, int argc, char **argv, int min, int max)
+static bool parse_quiet(struct args *args, struct cli *cli, int argc, char **argv, int min, int max)
 {
     bool quiet = false;
-    args_begin(args, tool, argc, argv, "q", quiet_options);
+    args_begin(args, cli, argc, argv, "q", quiet_options);
     while (args_next(args) != ARGS_END)
         quiet = true;
     args_expect(args, min, max);
@@ -59,7 +59,7 @@ static bool parse_quiet(struct args *args, struct tool *tool, int argc, char **a
 /* Prints the totals. `out` is stderr if the dump itself goes to stdout. */
 static void print_summary(const struct copy *copy, FILE *out)
 {
-    if (copy->tool->json) {
+    if (copy->cli->json) {
         json_t *object = json_pack("{s:I, s:I, s:I, s:I}", "copied", (json_int_t)copy->items, "unchanged",
                                    (json_int_t)copy->unchanged, "failed", (json_int_t)copy->failed, "bytes",
                                    (json_int_t)copy->bytes);
@@ -92,26 +92,26 @@ static int copy_all(struct copy *copy, struct item_source *source, struct item_s
 }
 
 /* Returns 1 if the store has any key, 0 if it is empty, or a negative error after printing a message. */
-static int store_has_keys(struct tool *tool)
+static int store_has_keys(struct cli *cli)
 {
     struct kv_request list = {.op = KV_OP_LS, .options = KV_OPT_LIMIT, .limit = 1};
-    const struct kv_reply *reply = tool_call(tool, &list);
+    const struct kv_reply *reply = cli_call(cli, &list);
     if (reply->error) {
         int rc = reply->error;
-        tool_check(tool, NULL, reply);
+        cli_check(cli, NULL, reply);
         return rc;
     }
     return reply->count > 0;
 }
 
-int run_import(struct tool *tool, int argc, char **argv)
+int run_import(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    struct copy copy = {.tool = tool};
+    struct copy copy = {.cli = cli};
     bool quiet = false;
-    enum text_format format = parse_tree(&args, tool, argc, argv, &quiet);
+    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet);
     char *key = args.count > 1 ? args_directory(args.operands[1]) : "";
-    if (!format && tool->json && (args.count == 0 || !is_directory(args.operands[0])))
+    if (!format && cli->json && (args.count == 0 || !is_directory(args.operands[0])))
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
     progress_begin(&copy.progress, "import", quiet);
@@ -121,32 +121,31 @@ int run_import(struct tool *tool, int argc, char **argv)
             print_summary(&copy, stdout);
         return exit_code;
     }
-    if (store_has_keys(tool) < 0)
+    if (store_has_keys(cli) < 0)
         return EXIT_UNREACHABLE;
-    return copy_all(&copy, source_disk_new(tool, args.operands[0], key), sink_store_new(tool, key, false, true),
-                    stdout);
+    return copy_all(&copy, source_disk_new(cli, args.operands[0], key), sink_store_new(cli, key, false, true), stdout);
 }
 
-int run_export(struct tool *tool, int argc, char **argv)
+int run_export(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    struct copy copy = {.tool = tool};
+    struct copy copy = {.cli = cli};
     bool quiet = false;
-    enum text_format format = parse_tree(&args, tool, argc, argv, &quiet);
+    enum text_format format = parse_tree(&args, cli, argc, argv, &quiet);
     bool to_stdout = args.count == 0 || strcmp(args.operands[args.count - 1], "-") == 0;
     char *key = args.count > 1 ? args_directory(args.operands[0]) : "";
-    if (!format && tool->json && to_stdout)
+    if (!format && cli->json && to_stdout)
         format = TEXT_FORMAT_JSON; /* for a directory, --json affects only the summary */
     args_expect(&args, format ? 0 : 1, 2);
     if (format && !to_stdout)
         args_fail(&args, "a table is written to standard output: use [KEY] - > FILE");
     progress_begin(&copy.progress, "export", quiet);
     if (format)
-        return copy_all(&copy, source_store_new(tool, key, NULL), sink_text_new(format, key), NULL);
+        return copy_all(&copy, source_store_new(cli, key, NULL), sink_text_new(format, key), NULL);
     char *dir = args.operands[args.count - 1];
     for (size_t len = strlen(dir); len > 1 && dir[len - 1] == '/'; len--)
         dir[len - 1] = '\0';
-    return copy_all(&copy, source_store_new(tool, key, dir), sink_disk_new(dir), stdout);
+    return copy_all(&copy, source_store_new(cli, key, dir), sink_disk_new(dir), stdout);
 }
 
 /* Returns whether `file` is standard output, a device or a pipe. Such a target is written in place instead of being
@@ -166,28 +165,28 @@ static int dump_name(char *file, const char *operand, char *part, bool in_place)
     return snprintf(part, PATH_MAX, "%s%s", file, in_place ? "" : ".part") < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-int run_dump(struct tool *tool, int argc, char **argv)
+int run_dump(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    struct copy copy = {.tool = tool};
+    struct copy copy = {.cli = cli};
     char file[PATH_MAX], part[PATH_MAX];
-    bool quiet = parse_quiet(&args, tool, argc, argv, 1, 1);
+    bool quiet = parse_quiet(&args, cli, argc, argv, 1, 1);
     bool to_stdout = strcmp(args.operands[0], "-") == 0, in_place = is_stream(args.operands[0]);
     if (to_stdout && isatty(STDOUT_FILENO))
         args_fail(&args, "refusing to write a dump to a terminal: name a file, or redirect standard output");
     if (dump_name(file, args.operands[0], part, in_place) < 0)
         args_fail(&args, "the file name is too long");
     progress_begin(&copy.progress, "dump", quiet);
-    struct item_sink *sink = sink_archive_new(tool, part);
+    struct item_sink *sink = sink_archive_new(cli, part);
     if (!sink)
         return EXIT_FAILED;
-    int exit_code = copy_all(&copy, source_store_new(tool, "", NULL), sink, to_stdout ? stderr : stdout);
+    int exit_code = copy_all(&copy, source_store_new(cli, "", NULL), sink, to_stdout ? stderr : stdout);
     if (exit_code == EXIT_OK && !in_place && rename(part, file) < 0) {
-        tool_complain(tool, "%s: %s", file, strerror(errno));
+        cli_error(cli, "%s: %s", file, strerror(errno));
         exit_code = EXIT_FAILED;
     }
     if (exit_code != EXIT_OK && !in_place)
-        tool_complain(tool, "%s: not written; the partial dump is in %s", file, part);
+        cli_error(cli, "%s: not written; the partial dump is in %s", file, part);
     return exit_code;
 }
 
@@ -197,25 +196,25 @@ static const struct option load_options[] = {{"merge", no_argument, NULL, 'm'},
                                              ARGS_COMMON};
 
 /* Reads and verifies the whole dump. `kv load` does this before it writes anything, if the file can be read twice. */
-static int verify(struct tool *tool, const char *file, bool quiet, bool only_check)
+static int verify(struct cli *cli, const char *file, bool quiet, bool only_check)
 {
-    struct copy copy = {.tool = tool};
+    struct copy copy = {.cli = cli};
     progress_begin(&copy.progress, "check", quiet);
     int rc = archive_verify(&copy, file);
-    if (rc == 0 && only_check && tool->json)
+    if (rc == 0 && only_check && cli->json)
         print_summary(&copy, stdout);
     else if (rc == 0 && only_check)
         printf("%s: sound: %" PRIu64 " entries (%s)\n", file, copy.items, progress_size(copy.bytes).text);
     return rc < 0 ? EXIT_FAILED : EXIT_OK;
 }
 
-int run_load(struct tool *tool, int argc, char **argv)
+int run_load(struct cli *cli, int argc, char **argv)
 {
     struct args args;
-    struct copy copy = {.tool = tool};
+    struct copy copy = {.cli = cli};
     struct stat stat_file;
     bool merge = false, check = false, quiet = false;
-    args_begin(&args, tool, argc, argv, "q", load_options);
+    args_begin(&args, cli, argc, argv, "q", load_options);
     for (int option; (option = args_next(&args)) != ARGS_END;) {
         merge |= option == 'm';
         check |= option == 'c';
@@ -225,18 +224,18 @@ int run_load(struct tool *tool, int argc, char **argv)
     const char *file = args.operands[0];
     bool can_reread = strcmp(file, "-") != 0 && stat(file, &stat_file) == 0 && S_ISREG(stat_file.st_mode);
     if (check || can_reread) {
-        int exit_code = verify(tool, file, quiet, check);
+        int exit_code = verify(cli, file, quiet, check);
         if (check || exit_code != EXIT_OK)
             return exit_code;
     }
-    int has_keys = store_has_keys(tool);
+    int has_keys = store_has_keys(cli);
     if (has_keys < 0)
         return EXIT_UNREACHABLE;
     if (has_keys && !merge) {
-        tool_complain(tool, "the store is not empty; with --merge, files from the dump replace those of the same name");
+        cli_error(cli, "the store is not empty; with --merge, files from the dump replace those of the same name");
         return EXIT_FAILED;
     }
     progress_begin(&copy.progress, "load", quiet);
-    struct item_source *source = source_archive_new(tool, file);
-    return source ? copy_all(&copy, source, sink_store_new(tool, "", !has_keys, false), stdout) : EXIT_FAILED;
+    struct item_source *source = source_archive_new(cli, file);
+    return source ? copy_all(&copy, source, sink_store_new(cli, "", !has_keys, false), stdout) : EXIT_FAILED;
 }

@@ -20,7 +20,7 @@ struct open_dir {
 void copy_report_error(struct copy *copy, const char *path, int rc, const char *text)
 {
     progress_clear(&copy->progress);
-    fprintf(stderr, "kv: %s ", copy->tool->command->name);
+    fprintf(stderr, "kv: %s ", copy->cli->command->name);
     output_name(stderr, bytes_of(*path ? path : "."), true);
     fprintf(stderr, ": %s (%s)\n", text && *text ? text : error_text(rc), error_name(rc));
     copy->failed++;

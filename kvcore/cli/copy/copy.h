@@ -79,7 +79,7 @@ struct item_sink {
 };
 
 struct copy {
-    struct tool *tool;
+    struct cli *cli;
     struct progress progress;
     uint64_t items, unchanged, failed; /* numbers of items copied, skipped as identical, and failed */
     uint64_t bytes;                    /* bytes copied, excluding holes */
@@ -99,17 +99,17 @@ void copy_report_error(struct copy *copy, const char *path, int rc, const char *
 
 /* Creates a source for the tree below `key` in the store; "" is the root. `destination` is the local directory that
  * receives the copy, or NULL. It is skipped if it is on a mount of the same store. */
-struct item_source *source_store_new(struct tool *tool, const char *key, const char *destination);
+struct item_source *source_store_new(struct cli *cli, const char *key, const char *destination);
 /* Returns the key of a new store source, which must not be a directory, as a single item. Use this instead of
  * `next`. */
 int source_store_single(struct item_source *source, struct copy_item *ret_item);
 /* Creates a sink that writes below `key` in the store. `empty` promises that nothing exists there yet, which saves the
  * lookups. `sorted` promises that items arrive in name order, each directory directly followed by all its contents. */
-struct item_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted);
+struct item_sink *sink_store_new(struct cli *cli, const char *key, bool empty, bool sorted);
 
 /* Creates a source for a local directory. `destination` is the key that receives the copy. It is skipped if the
  * directory is on a mount of the same store. */
-struct item_source *source_disk_new(struct tool *tool, const char *path, const char *destination);
+struct item_source *source_disk_new(struct cli *cli, const char *path, const char *destination);
 struct item_sink *sink_disk_new(const char *path);
 
 /* Import and export of keys and values as text (text_format.h). Keys are relative to `directory`; "" is the root. */
@@ -122,8 +122,8 @@ struct item_sink *sink_text_new(enum text_format format, const char *directory);
 
 /* Create a source or a sink for a dump, whose format archive.c describes. A `path` of "-" is standard input or
  * output. */
-struct item_source *source_archive_new(struct tool *tool, const char *path);
-struct item_sink *sink_archive_new(struct tool *tool, const char *path);
+struct item_source *source_archive_new(struct cli *cli, const char *path);
+struct item_sink *sink_archive_new(struct cli *cli, const char *path);
 /* Reads a whole dump and verifies its checksums and entry count. Returns 0, or a negative error after printing a
  * message. */
 int archive_verify(struct copy *copy, const char *path);

@@ -59,7 +59,7 @@ struct target_dir {
 
 struct sink_store {
     struct item_sink sink; /* must be first */
-    struct tool *tool;
+    struct cli *cli;
     struct copy *copy;
     const char *top; /* the key that receives the copy */
     bool empty, sorted;
@@ -91,7 +91,7 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
 {
     struct put *put = (struct put *)call;
     struct copy *copy = put->store->copy;
-    tool_wake(put->store->tool);
+    cli_wake(put->store->cli);
     put->store->puts--;
     put->store->put_bytes -= put->bytes;
     if (reply->error && reply->error != put->ignored_error) {
@@ -105,7 +105,7 @@ static void on_put(struct kv_call *call, const struct kv_reply *reply)
 static void wait_for(struct sink_store *store, size_t puts, size_t bytes)
 {
     while (store->puts > puts || store->put_bytes > bytes)
-        tool_wait(store->tool);
+        cli_wait(store->cli);
 }
 
 /* Sends a request for the item at `path`. `ignored_error` is an error to treat as success, or 0. */
@@ -124,7 +124,7 @@ static int put(struct sink_store *store, const char *path, const struct kv_reque
     wait_for(store, PUTS_MAX - 1, PUT_BYTES_MAX);
     store->puts++;
     store->put_bytes += put->bytes;
-    const struct kv_reply *reply = backend_submit(client_backend(store->tool->client), request, &put->call);
+    const struct kv_reply *reply = backend_submit(client_backend(store->cli->client), request, &put->call);
     if (reply)
         on_put(&put->call, reply);
     return 0;
@@ -172,7 +172,7 @@ static void find_existing(struct sink_store *store, const struct copy_item *item
     if (store->sorted && store->dirs)
         store->exists = find_in_listing(store->dirs, last_name(item->path), &store->existing);
     else
-        store->exists = tool_stat(store->tool, store->key, 0, &store->existing) == 0;
+        store->exists = cli_stat(store->cli, store->key, 0, &store->existing) == 0;
 }
 
 static int dir_enter(struct sink_store *store, const struct copy_item *item, bool is_new)
@@ -187,7 +187,7 @@ static int dir_enter(struct sink_store *store, const struct copy_item *item, boo
     dir->key = key;
     dir->is_new = is_new;
     dir->path_len = strlen(item->path);
-    listing_begin(&dir->listing, store->tool, tool_ref(key), true);
+    listing_begin(&dir->listing, store->cli, cli_ref(key), true);
     dir->parent = store->dirs;
     store->dirs = dir;
     return 0;
@@ -232,7 +232,7 @@ static int64_t left_ms(int64_t expires_ns)
 static int put_attributes(struct sink_store *store, const struct copy_item *item, const char *key)
 {
     struct kv_request request = {.op = KV_OP_SETATTR,
-                                 .node = tool_ref(key),
+                                 .node = cli_ref(key),
                                  .options = KV_OWNER_OPTIONS | KV_OPT_ATIME | KV_OPT_MTIME,
                                  .mode = item->mode & 07777,
                                  .uid = item->uid,
@@ -244,13 +244,13 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
         request.options &= ~KV_OPT_MODE;
     for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
         struct kv_request set = {
-            .op = KV_OP_SETXATTR, .node = tool_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+            .op = KV_OP_SETXATTR, .node = cli_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
         rc = put(store, item->path, &set, 0);
     }
     if (rc == 0)
         rc = put(store, item->path, &request, 0);
     if (rc == 0 && item->expires_ns) {
-        struct kv_request expire = {.op = KV_OP_EXPIRE, .node = tool_ref(key), .ttl_ms = left_ms(item->expires_ns)};
+        struct kv_request expire = {.op = KV_OP_EXPIRE, .node = cli_ref(key), .ttl_ms = left_ms(item->expires_ns)};
         rc = put(store, item->path, &expire, 0);
     }
     return rc;
@@ -258,13 +258,13 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
 
 static int put_unlink(struct sink_store *store, const struct copy_item *item, const char *key)
 {
-    struct kv_request unlink = {.op = KV_OP_UNLINK, .node = tool_ref(key)};
+    struct kv_request unlink = {.op = KV_OP_UNLINK, .node = cli_ref(key)};
     return put(store, item->path, &unlink, -ENOENT);
 }
 
 static int make_dir(struct sink_store *store, const struct copy_item *item)
 {
-    struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = tool_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
+    struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = cli_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
     bool is_new = !store->exists;
     if (store->exists && !S_ISDIR(store->existing.mode))
         return -EEXIST;
@@ -273,7 +273,7 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
         rc = put(store, item->path, &mkdir, 0);
     } else if (is_new && *store->key) { /* the top directory, on which everything else depends */
         mkdir.options |= KV_OPT_PARENTS;
-        rc = tool_call(store->tool, &mkdir)->error;
+        rc = cli_call(store->cli, &mkdir)->error;
     }
     /* Other xattrs are set after the contents, but the eviction policy must protect the contents while the store
      * fills. */
@@ -289,7 +289,7 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
 /* Makes the current key a copy of `first`. */
 static int make_copy(struct sink_store *store, const struct copy_item *item, const char *first)
 {
-    struct item_source *source = source_store_new(store->tool, first, NULL);
+    struct item_source *source = source_store_new(store->cli, first, NULL);
     struct copy_item original;
     if (!source)
         return -ENOMEM;
@@ -301,7 +301,7 @@ static int make_copy(struct sink_store *store, const struct copy_item *item, con
     if (rc < 0)
         return rc;
     progress_clear(&store->copy->progress);
-    fprintf(stderr, "kv: %s ", store->tool->command->name);
+    fprintf(stderr, "kv: %s ", store->cli->command->name);
     output_name(stderr, bytes_of(store->key), true);
     fputs(": copied instead of hard-linked, because ", stderr);
     output_name(stderr, bytes_of(first), true);
@@ -315,13 +315,13 @@ static int link_across(struct sink_store *store, const struct copy_item *item, c
 {
     struct kv_attr attr;
     wait_for(store, 0, 0);
-    int rc = tool_call(store->tool, link)->error;
-    if (rc != -EXDEV || (rc = tool_stat(store->tool, first, 0, &attr)) < 0)
+    int rc = cli_call(store->cli, link)->error;
+    if (rc != -EXDEV || (rc = cli_stat(store->cli, first, 0, &attr)) < 0)
         return rc;
     const char *copy = id_paths_find_or_add(&store->copies, key_slot(link->target.name), attr.id, store->key);
     if (!copy)
         return make_copy(store, item, first);
-    link->node = tool_ref(copy);
+    link->node = cli_ref(copy);
     return put(store, item->path, link, 0);
 }
 
@@ -332,7 +332,7 @@ static int make_link(struct sink_store *store, const struct copy_item *item)
     int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->hard_link);
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
-    struct kv_request link = {.op = KV_OP_LINK, .node = tool_ref(first), .target = tool_ref(store->key)};
+    struct kv_request link = {.op = KV_OP_LINK, .node = cli_ref(first), .target = cli_ref(store->key)};
     if (key_slot(link.node.name) != key_slot(link.target.name))
         return link_across(store, item, first, &link);
     return put(store, item->path, &link, 0);
@@ -341,12 +341,12 @@ static int make_link(struct sink_store *store, const struct copy_item *item)
 static int make_other(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request make = {.op = KV_OP_MKNOD,
-                              .node = tool_ref(store->key),
+                              .node = cli_ref(store->key),
                               .options = KV_OPT_MODE | KV_OPT_RDEV,
                               .mode = item->mode,
                               .rdev = item->rdev};
     if (S_ISLNK(item->mode)) {
-        make = (struct kv_request){.op = KV_OP_SYMLINK, .node = tool_ref(store->key), .value = bytes_of(item->target)};
+        make = (struct kv_request){.op = KV_OP_SYMLINK, .node = cli_ref(store->key), .value = bytes_of(item->target)};
     }
     int rc = put(store, item->path, &make, 0);
     return rc < 0 ? rc : put_attributes(store, item, store->key);
@@ -387,7 +387,7 @@ static int begin_temporary(struct sink_store *store, const struct copy_item *ite
                  store->temp_count++);
     while (key_slot(bytes_of(store->temp_key)) != slot);
     struct kv_request create = {
-        .op = KV_OP_CREATE, .node = tool_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
+        .op = KV_OP_CREATE, .node = cli_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
     int rc = put(store, item->path, &create, 0);
     store->is_temporary = rc == 0;
     return rc;
@@ -399,20 +399,20 @@ static int store_write(struct item_sink *sink, struct copy *copy, const struct c
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
     if (offset == 0 && chunk.len == item->size) {
-        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = chunk};
+        struct kv_request set = {.op = KV_OP_SET, .node = cli_ref(store->key), .value = chunk};
         store->is_set = true;
         return put(store, item->path, &set, 0);
     }
     int rc = store->is_temporary ? 0 : begin_temporary(store, item);
-    struct kv_request write = {.op = KV_OP_WRITE, .node = tool_ref(store->temp_key), .offset = offset, .value = chunk};
+    struct kv_request write = {.op = KV_OP_WRITE, .node = cli_ref(store->temp_key), .offset = offset, .value = chunk};
     return rc < 0 ? rc : put(store, item->path, &write, 0);
 }
 
 static int end_temporary(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request size = {
-        .op = KV_OP_SETATTR, .node = tool_ref(store->temp_key), .options = KV_OPT_SIZE, .size = item->size};
-    struct kv_request rename = {.op = KV_OP_RENAME, .node = tool_ref(store->temp_key), .target = tool_ref(store->key)};
+        .op = KV_OP_SETATTR, .node = cli_ref(store->temp_key), .options = KV_OPT_SIZE, .size = item->size};
+    struct kv_request rename = {.op = KV_OP_RENAME, .node = cli_ref(store->temp_key), .target = cli_ref(store->key)};
     int rc = put(store, item->path, &size, 0);
     if (rc == 0)
         rc = put_attributes(store, item, store->temp_key);
@@ -435,7 +435,7 @@ static int store_end(struct item_sink *sink, struct copy *copy, const struct cop
         return rc;
     }
     if (!store->is_set && !store->is_temporary && item->size == 0) {
-        struct kv_request set = {.op = KV_OP_SET, .node = tool_ref(store->key), .value = bytes_of("")};
+        struct kv_request set = {.op = KV_OP_SET, .node = cli_ref(store->key), .value = bytes_of("")};
         rc = put(store, item->path, &set, 0);
         store->is_set = true;
     }
@@ -476,7 +476,7 @@ static void store_close(struct item_sink *sink)
     free(store);
 }
 
-struct item_sink *sink_store_new(struct tool *tool, const char *key, bool empty, bool sorted)
+struct item_sink *sink_store_new(struct cli *cli, const char *key, bool empty, bool sorted)
 {
     struct sink_store *store = calloc(1, sizeof *store);
     if (!store)
@@ -488,7 +488,7 @@ struct item_sink *sink_store_new(struct tool *tool, const char *key, bool empty,
                                      .leave = store_leave,
                                      .finish = store_finish,
                                      .close = store_close};
-    store->tool = tool;
+    store->cli = cli;
     store->top = key;
     store->empty = empty;
     store->sorted = sorted;

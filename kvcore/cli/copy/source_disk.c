@@ -21,7 +21,7 @@ enum { READ_CHUNK_BYTES = 1 << 20, XATTRS_MAX = 1024 };
 
 struct source_disk {
     struct item_source source; /* must be first */
-    struct tool *tool;
+    struct cli *cli;
     const char *top;
     const char *destination; /* key to skip; NULL once `skipped` is set, or if there is none */
     dev_t mount;             /* the device of the store's mount */
@@ -51,7 +51,7 @@ static int begin(struct source_disk *disk, struct copy *copy)
     if (rc == 0 && !disk->fts)
         rc = -errno;
     if (rc < 0)
-        tool_complain(copy->tool, "%s: %s (%s)", disk->top, error_text(rc), error_name(rc));
+        cli_error(copy->cli, "%s: %s (%s)", disk->top, error_text(rc), error_name(rc));
     return rc;
 }
 
@@ -95,8 +95,8 @@ static void find_skipped(struct source_disk *disk)
 {
     struct kv_attr attr;
     struct stat top;
-    if (self_copy_inode_id(disk->tool, disk->top) &&
-        tool_stat(disk->tool, disk->destination, KV_OPT_FOLLOW, &attr) == 0 && stat(disk->top, &top) == 0) {
+    if (self_copy_inode_id(disk->cli, disk->top) && cli_stat(disk->cli, disk->destination, KV_OPT_FOLLOW, &attr) == 0 &&
+        stat(disk->top, &top) == 0) {
         disk->mount = top.st_dev;
         disk->skipped = attr.id;
     }
@@ -229,13 +229,13 @@ static void disk_close(struct item_source *source)
     free(disk);
 }
 
-struct item_source *source_disk_new(struct tool *tool, const char *path, const char *destination)
+struct item_source *source_disk_new(struct cli *cli, const char *path, const char *destination)
 {
     struct source_disk *disk = calloc(1, sizeof *disk);
     if (!disk)
         return NULL;
     disk->source = (struct item_source){.next = disk_next, .open = disk_open, .read = disk_read, .close = disk_close};
-    disk->tool = tool;
+    disk->cli = cli;
     disk->top = path;
     disk->destination = destination;
     disk->fd = -1;

@@ -37,7 +37,7 @@ struct dir_level {
 
 struct source_store {
     struct item_source source; /* must be first */
-    struct tool *tool;
+    struct cli *cli;
     const char *key;
     const char *destination; /* path to skip; NULL once `skipped` is set, or if there is none */
     uint64_t skipped;        /* id of the directory to skip, or 0 */
@@ -71,11 +71,11 @@ static void level_free(struct dir_level *level)
 static int level_enter(struct source_store *store, struct kv_ref dir, size_t path_len)
 {
     struct dir_level *level = calloc(1, sizeof *level);
-    if (!level || batch_init(&level->batch, store->tool, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
+    if (!level || batch_init(&level->batch, store->cli, PAGE_ENTRIES * SLOTS_PER_ENTRY) < 0) {
         free(level);
         return -ENOMEM;
     }
-    listing_begin(&level->listing, store->tool, dir, true);
+    listing_begin(&level->listing, store->cli, dir, true);
     level->listing.limit = PAGE_ENTRIES;
     level->path_len = path_len;
     level->parent = store->level;
@@ -164,17 +164,17 @@ static int fill_item(struct source_store *store, struct copy_item *item)
 
 static int first_item(struct source_store *store, struct copy *copy, struct copy_item *ret_item)
 {
-    struct kv_request stat = {.op = KV_OP_STAT, .node = tool_ref(store->key), .options = KV_OPT_FOLLOW};
-    const struct kv_reply *reply = tool_call(store->tool, &stat);
+    struct kv_request stat = {.op = KV_OP_STAT, .node = cli_ref(store->key), .options = KV_OPT_FOLLOW};
+    const struct kv_reply *reply = cli_call(store->cli, &stat);
     store->is_started = true;
     if (!reply->error && !S_ISDIR(reply->attr.mode)) {
-        tool_complain(store->tool, "%s is not a directory; use `kv get` for a single value", store->key);
+        cli_error(store->cli, "%s is not a directory; use `kv get` for a single value", store->key);
         return -ENOTDIR;
     }
     if (reply->error) {
         int rc = reply->error;
         progress_clear(&copy->progress);
-        tool_check(store->tool, store->key, reply);
+        cli_check(store->cli, store->key, reply);
         return rc;
     }
     store->attr = reply->attr;
@@ -212,7 +212,7 @@ static int update_size(struct source_store *store)
     if (size <= PAGE_VALUE_BYTES)
         return 0;
     struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(attr->id)}; /* now too large: read in chunks */
-    const struct kv_reply *reply = tool_call(store->tool, &stat);
+    const struct kv_reply *reply = cli_call(store->cli, &stat);
     if (reply->error == 0)
         *attr = reply->attr;
     return reply->error;
@@ -251,13 +251,13 @@ static int entry_to_item(struct source_store *store, struct copy *copy, size_t a
 int source_store_single(struct item_source *source, struct copy_item *ret_item)
 {
     struct source_store *store = (struct source_store *)source;
-    int rc = tool_stat(store->tool, store->key, 0, &store->attr);
+    int rc = cli_stat(store->cli, store->key, 0, &store->attr);
     if (rc < 0)
         return rc;
     struct kv_request value = {.op = S_ISLNK(store->attr.mode) ? KV_OP_READLINK : KV_OP_READ,
                                .node = kv_ref_id(store->attr.id),
                                .length = PAGE_VALUE_BYTES};
-    reply_copy_set(&store->single, tool_call(store->tool, &value));
+    reply_copy_set(&store->single, cli_call(store->cli, &value));
     store->value = &store->single.reply;
     return fill_item(store, ret_item);
 }
@@ -270,7 +270,7 @@ static int store_next(struct item_source *source, struct copy *copy, struct copy
     if (!store->is_started)
         return first_item(store, copy, ret_item);
     if (store->destination) { /* the sink has created the directory to skip by now */
-        store->skipped = self_copy_inode_id(store->tool, store->destination);
+        store->skipped = self_copy_inode_id(store->cli, store->destination);
         store->destination = NULL;
     }
     while (store->level) {
@@ -322,7 +322,7 @@ static int find_xattrs(struct source_store *store)
     const struct kv_reply *names = store->names;
     xattrs_clear(store);
     if (!names) {
-        reply_copy_set(&fetched, tool_call(store->tool, &list));
+        reply_copy_set(&fetched, cli_call(store->cli, &list));
         names = &fetched.reply;
     }
     int rc = names->error;
@@ -331,7 +331,7 @@ static int find_xattrs(struct source_store *store)
     for (size_t i = 0; rc == 0 && i < names->count; i++) {
         struct kv_request get = {
             .op = KV_OP_GETXATTR, .node = kv_ref_id(store->attr.id), .name = names->entries[i].name};
-        const struct kv_reply *reply = tool_call(store->tool, &get);
+        const struct kv_reply *reply = cli_call(store->cli, &get);
         if (reply->error == -ENODATA)
             continue;
         rc = reply->error;
@@ -363,7 +363,7 @@ static int seek(struct source_store *store, uint64_t offset, bool hole, uint64_t
 {
     struct kv_request request = {
         .op = KV_OP_SEEK, .node = kv_ref_id(store->attr.id), .offset = offset, .options = hole ? KV_OPT_HOLE : 0};
-    const struct kv_reply *reply = tool_call(store->tool, &request);
+    const struct kv_reply *reply = cli_call(store->cli, &request);
     if (reply->error == 0)
         *ret_offset = reply->uint;
     return reply->error;
@@ -440,7 +440,7 @@ static int store_read(struct item_source *source, const struct copy_item *item, 
         } else if (length) {
             struct kv_request read = {
                 .op = KV_OP_READ, .node = kv_ref_id(store->attr.id), .offset = store->offset, .length = length};
-            const struct kv_reply *reply = tool_call(store->tool, &read);
+            const struct kv_reply *reply = cli_call(store->cli, &read);
             if (reply->error)
                 return reply->error;
             chunk = kv_reply_bytes(reply);
@@ -468,14 +468,14 @@ static void store_close(struct item_source *source)
     free(store);
 }
 
-struct item_source *source_store_new(struct tool *tool, const char *key, const char *destination)
+struct item_source *source_store_new(struct cli *cli, const char *key, const char *destination)
 {
     struct source_store *store = calloc(1, sizeof *store);
     if (!store)
         return NULL;
     store->source =
         (struct item_source){.next = store_next, .open = store_open, .read = store_read, .close = store_close};
-    store->tool = tool;
+    store->cli = cli;
     store->key = key;
     store->destination = destination;
     return &store->source;

@@ -70,8 +70,8 @@ static int reject_row(const struct import *import, const struct text_row *row, c
 static int fail(const struct import *import, enum kv_op op, const struct kv_reply *reply)
 {
     progress_clear(&import->copy->progress);
-    import->copy->tool->last_op = op;
-    return tool_check(import->copy->tool, NULL, reply);
+    import->copy->cli->last_op = op;
+    return cli_check(import->copy->cli, NULL, reply);
 }
 
 static int check_target(const struct import *import, const struct text_row *row, const struct kv_reply *reply)
@@ -94,9 +94,9 @@ static int check_target(const struct import *import, const struct text_row *row,
 /* Checks that every row can be set in the store's current state. */
 static int check_targets(struct import *import)
 {
-    struct kv_request root = {.op = KV_OP_STAT, .node = tool_ref("")};
+    struct kv_request root = {.op = KV_OP_STAT, .node = cli_ref("")};
     size_t count = text_table_count(import->table);
-    int exit_code = tool_check(import->copy->tool, NULL, tool_call(import->copy->tool, &root)); /* connects */
+    int exit_code = cli_check(import->copy->cli, NULL, cli_call(import->copy->cli, &root)); /* connects */
     for (size_t from = 0; exit_code == EXIT_OK && from < count; from += REQUESTS_MAX) {
         size_t window = count - from < REQUESTS_MAX ? count - from : REQUESTS_MAX;
         for (size_t i = 0; i < window; i++) {
@@ -163,9 +163,8 @@ static int set_all(struct import *import)
     }
     progress_clear(&import->copy->progress);
     if (exit_code != EXIT_OK && import->copy->items)
-        tool_complain(import->copy->tool,
-                      "%" PRIu64 " of %zu keys were set; repeating the import sets all of them again",
-                      import->copy->items, count);
+        cli_error(import->copy->cli, "%" PRIu64 " of %zu keys were set; repeating the import sets all of them again",
+                  import->copy->items, count);
     return exit_code;
 }
 
@@ -182,7 +181,7 @@ static int import_rows(struct import *import)
     struct text_row *rows = text_table_rows(import->table);
     import->refs = calloc(count, sizeof *import->refs);
     import->values = calloc(count, sizeof *import->values);
-    CHECK(import->refs && import->values && batch_init(&import->batch, import->copy->tool, REQUESTS_MAX) == 0);
+    CHECK(import->refs && import->values && batch_init(&import->batch, import->copy->cli, REQUESTS_MAX) == 0);
     qsort(rows, count, sizeof *rows, compare_slots);
     int exit_code = EXIT_OK;
     for (size_t i = 0; i < count && exit_code == EXIT_OK; i++) {
@@ -213,8 +212,8 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
     if (rc == 0)
         rc = text_table_prepare(&table, bytes_of(directory), &errmsg);
     if (rc < 0)
-        tool_complain(copy->tool, "%s: %s%s", import.file, errmsg.text[0] ? errmsg.text : error_text(rc),
-                      errmsg.text[0] ? "; nothing was changed" : "");
+        cli_error(copy->cli, "%s: %s%s", import.file, errmsg.text[0] ? errmsg.text : error_text(rc),
+                  errmsg.text[0] ? "; nothing was changed" : "");
     else
         exit_code = text_table_count(&table) ? import_rows(&import) : EXIT_OK;
     text_table_close(&table);
@@ -245,8 +244,8 @@ static int write_link(struct sink_text *to, struct copy *copy, const struct copy
 {
     char key[KEY_BYTES_MAX + 1];
     snprintf(key, sizeof key, "%s%s%s", to->directory, *to->directory ? "/" : "", item->path);
-    struct kv_request get = {.op = KV_OP_GET, .node = tool_ref(key)};
-    const struct kv_reply *reply = tool_call(copy->tool, &get);
+    struct kv_request get = {.op = KV_OP_GET, .node = cli_ref(key)};
+    const struct kv_reply *reply = cli_call(copy->cli, &get);
     if (!reply->error)
         write_row(to, copy, item, kv_reply_bytes(reply));
     return reply->error == -ENOENT ? 0 : reply->error;
@@ -306,9 +305,8 @@ static int text_finish(struct item_sink *sink, struct copy *copy)
         text_format_write_end(stdout, to->format);
     progress_clear(&copy->progress);
     if (to->skipped)
-        tool_complain(copy->tool,
-                      "%" PRIu64 " symbolic links, pipes, sockets and devices were skipped: they have no value",
-                      to->skipped);
+        cli_error(copy->cli, "%" PRIu64 " symbolic links, pipes, sockets and devices were skipped: they have no value",
+                  to->skipped);
     return 0;
 }
 
