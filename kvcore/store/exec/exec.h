@@ -127,7 +127,7 @@ bool store_may_shrink(struct store *store, uint64_t record_bytes);
 /* The most that a record takes, about, for a removed name or a changed node. */
 enum { RECORD_NAME_BYTES = 512 };
 
-/* --- room for a request (room.c) --- */
+/* --- room for a request (admission.c) --- */
 
 /* Is there memory for the request? A handler calls it with its whole need before its first effect, so that it can run
  * again after an eviction (eviction.h). Later calls for the same request check only the size of its record. -ENOSPC;

@@ -31,7 +31,7 @@
 #include "kvcore/rpc/request.h"
 #include "kvcore/store/exec/eviction.h"
 #include "kvcore/store/exec/open_inodes.h"
-#include "kvcore/store/exec/touched.h"
+#include "kvcore/store/exec/post_op_attrs.h"
 #include "kvcore/store/state/deferred.h"
 #include "kvcore/store/state/expiry_clock.h"
 #include "kvcore/store/state/shard_runtime.h"

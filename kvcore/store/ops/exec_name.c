@@ -4,7 +4,7 @@
 #include "kvcore/base/fetch.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/key.h"
-#include "kvcore/store/exec/view.h"
+#include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/store/ops/handlers.h"
 
 enum {

@@ -10,7 +10,7 @@
  *                                              nodes that are gone, so a hidden node must have it too
  *   an id that the session has lost            EACCES (logins.h)
  *
- * What the answers of allowed requests show is limited by view.h, by watches.c and by exec_lock.c.
+ * What the answers of allowed requests show is limited by dir_filter.h, by watches.c and by exec_lock.c.
  */
 #ifndef KV_STORE_OPS_WARDEN_H
 #define KV_STORE_OPS_WARDEN_H

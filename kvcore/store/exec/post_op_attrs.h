@@ -1,8 +1,8 @@
 /* The other nodes that a request has changed, beside the one in its result. A client that caches attributes learns from
  * the answer what its own changes have done to them, as it learns from recalls about the changes of others
  * (docs/reference/protocol.md, "Leases"). */
-#ifndef KV_STORE_EXEC_TOUCHED_H
-#define KV_STORE_EXEC_TOUCHED_H
+#ifndef KV_STORE_EXEC_POST_OP_ATTRS_H
+#define KV_STORE_EXEC_POST_OP_ATTRS_H
 
 #include "kvcore/rpc/request.h"
 

@@ -1,5 +1,5 @@
 #include "kvcore/base/error.h"
-#include "kvcore/store/exec/view.h"
+#include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/tree/dir_policy.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/store/exec/touched.h"
+#include "kvcore/store/exec/post_op_attrs.h"
 
 #include "kvcore/coherence/invalidations.h"
 #include "kvcore/store/exec/exec.h"

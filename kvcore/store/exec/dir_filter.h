@@ -1,7 +1,7 @@
 /* What a restricted user sees of a directory on the way to their prefixes (traverse_dirs.h): only the entries that lead
  * to or lie in these, and attributes that tell nothing of the others. Internal to the store. */
-#ifndef KV_STORE_EXEC_VIEW_H
-#define KV_STORE_EXEC_VIEW_H
+#ifndef KV_STORE_EXEC_DIR_FILTER_H
+#define KV_STORE_EXEC_DIR_FILTER_H
 
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"

@@ -5,7 +5,7 @@
  * cheaper to take all by name and sort them. With V visible entries of N, a page of P costs P * N / V steps the one way
  * and V the other, so the better way never takes more than the square root of P * N. Both give the same page.
  */
-#include "kvcore/store/exec/view.h"
+#include "kvcore/store/exec/dir_filter.h"
 
 #include "kvcore/store/state/effective_perm.h"
 
