@@ -30,7 +30,7 @@ static void on_expiry_timer(uv_timer_t *timer);
 static void set_expiry_timer(struct engine *engine, uint64_t least_ms)
 {
     uint64_t next_ms = store_expires_in_ms(&engine->store);
-    if (engine->closing || engine->store.follows || (next_ms == UINT64_MAX && !store_reaps(&engine->store))) {
+    if (engine->closing || engine->store.is_replica || (next_ms == UINT64_MAX && !store_is_reaping(&engine->store))) {
         uv_timer_stop(&engine->expiry_timer);
         return;
     }
@@ -42,10 +42,10 @@ void engine_mind_clock(struct engine *engine)
 {
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
-    expiry_clock_update(&store->timeline, clock_mono_ms(clock), clock_real_ns(clock));
-    if (!engine->disk || store->loading || engine->anchor.clock.wall_offset_ns == store->timeline.wall_offset_ns)
+    expiry_clock_update(&store->expiry_clock, clock_mono_ms(clock), clock_real_ns(clock));
+    if (!engine->disk || store->loading || engine->anchor.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
         return;
-    engine->anchor.clock = store->timeline;
+    engine->anchor.clock = store->expiry_clock;
     engine->anchor.index = store->state.index;
     anchor_save(engine->disk, &engine->anchor);
 }
@@ -81,11 +81,12 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     marks_note(&engine->marks, effect);
     if (effect->kind == EFFECT_ALIGN && engine->follower.member)
         watches_rename(&engine->watches, engine_history_id(engine));
-    if (effect->kind == EFFECT_CREATE && engine->store.follows) /* so that a promoted replica evicts the oldest first */
+    /* so that a promoted replica evicts the oldest first */
+    if (effect->kind == EFFECT_CREATE && engine->store.is_replica)
         evict_record_create(&engine->store.evict, engine->store.state.tree, effect->ret_inode);
     if (effect->kind == EFFECT_DETACH && effect->flags & EFFECT_EVICTED)
         set_expiry_timer(engine, 0);
-    if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.follows)
+    if (effect->kind != EFFECT_EXPIRE || effect->expires_ns == INT64_MAX || engine->store.is_replica)
         return;
     if (!uv_is_active((uv_handle_t *)&engine->expiry_timer) ||
         store_expires_in_ms(&engine->store) < uv_timer_get_due_in(&engine->expiry_timer))
@@ -112,9 +113,10 @@ static int make_store(struct engine *engine, const struct engine_options *option
         .durability = persistence_logs(engine->config.persistence) ? engine->config.durability : DURABILITY_MEMORY,
     };
     if (options->mode && strcmp(options->mode, "embedded") == 0)
-        store.stays_alone = "this store runs in the process that has mounted it; a cluster is made of kvcored";
+        store.standalone_reason = "this store runs in the process that has mounted it; a cluster is made of kvcored";
     else if (!persistence_logs(engine->config.persistence))
-        store.stays_alone = "a node of a cluster needs a log: give it a data directory, and a persistence with log";
+        store.standalone_reason =
+            "a node of a cluster needs a log: give it a data directory, and a persistence with log";
     store.hash_seed = random_nonzero();
     uint64_t chance = random_nonzero();
     engine->loading.origin = (struct initial_state){
@@ -141,9 +143,9 @@ static int make_store(struct engine *engine, const struct engine_options *option
 
 /* --- the store's backing: log, snapshots, disk -------------------------------------------------------------------- */
 
-static struct engine *engine_of(struct store_backing *backing) { return container_of(backing, struct engine, backing); }
+static struct engine *engine_of(struct store_storage *backing) { return container_of(backing, struct engine, backing); }
 
-static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     struct engine *engine = engine_of(backing);
     int rc = marks_admit(&engine->marks, need->record_bytes / RECORD_NODE_BYTES, reply);
@@ -157,14 +159,14 @@ static int admit(struct store_backing *backing, const struct store_need *need, s
     return rc;
 }
 
-static int ask_snapshot(struct store_backing *backing, struct kv_reply *reply, uint64_t *ret_index)
+static int ask_snapshot(struct store_storage *backing, struct kv_reply *reply, uint64_t *ret_index)
 {
     (void)reply;
     *ret_index = snapshots_ask(&engine_of(backing)->snapshots);
     return 0;
 }
 
-static uint64_t room(struct store_backing *backing)
+static uint64_t room(struct store_storage *backing)
 {
     const struct engine *engine = engine_of(backing);
     return engine->has_journal ? disk_budget_for_data(&engine->snapshots.budget) : UINT64_MAX;
@@ -256,7 +258,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     uv_unref((uv_handle_t *)&engine->expiry_timer); /* this timer alone does not keep the loop running */
     engine->expiry_timer.data = engine->load_timer.data = engine->load_work.data = engine;
     engine->store.loading = engine->disk != NULL;
-    engine->backing = (struct store_backing){admit, ask_snapshot, room};
+    engine->backing = (struct store_storage){admit, ask_snapshot, room};
     follower_open(engine, options->member);
     engine->info.add = add_info;
     store_add_info_source(&engine->store, &engine->info);

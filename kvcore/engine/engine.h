@@ -81,7 +81,7 @@ struct engine {
     struct memory memory;
     struct coherence coherence; /* used if leases are granted */
     struct watches watches;
-    struct store_backing backing;
+    struct store_storage backing;
     struct store_info_source info;
     uv_timer_t expiry_timer; /* runs while any node has an expiry */
     struct store_sink sink;  /* starts that timer, and watches the memory */

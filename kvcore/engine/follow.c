@@ -117,7 +117,7 @@ int engine_append(struct engine *engine, struct bytes records)
     struct follower *follower = &engine->follower;
     if (engine->store.loading)
         return follower->error ? follower->error : KV_LOADING;
-    CHECK(engine->store.follows);
+    CHECK(engine->store.is_replica);
     if (records.len == 0)
         return 0;
     drop_partial(follower);
@@ -135,7 +135,7 @@ int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part
     size_t len;
     if (engine->store.loading)
         return follower->error ? follower->error : KV_LOADING;
-    CHECK(engine->store.follows && part.len);
+    CHECK(engine->store.is_replica && part.len);
     if (offset == 0) {
         drop_partial(follower);
         if (record_peek(part, &place, &len) < 0)
@@ -160,7 +160,7 @@ struct log_end engine_log_end(const struct engine *engine)
 {
     if (!engine->has_journal)
         return (struct log_end){0};
-    if (engine->store.follows)
+    if (engine->store.is_replica)
         return engine->follower.end;
     return (struct log_end){engine->journal.recorder.epoch, aof_written(engine->journal.aof)};
 }
@@ -216,7 +216,7 @@ bool engine_is_spoilt(const struct engine *engine) { return engine->follower.err
 static int apply_first(struct engine *engine, const struct record *record)
 {
     struct store *store = &engine->store;
-    store->touched.count = 0;
+    store->post_op_attrs.count = 0;
     history_expect_reader(&store->state.history); /* for watchers who come from the last primary */
     int rc = apply_record(&store->state, record, store->sinks);
     if (rc < 0)
@@ -236,7 +236,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     while (rc == 0 && peek(follower, &record) && record.head.index <= index)
         rc = apply_first(engine, &record);
     if (index >= follower->sure_index)
-        engine->store.is_ahead = false;
+        engine->store.has_uncommitted = false;
     marks_follow(&engine->marks);
     snapshots_follow(&engine->snapshots);
     return rc;
@@ -246,13 +246,13 @@ int engine_apply(struct engine *engine, uint64_t index)
 
 int64_t engine_time_ns(const struct engine *engine)
 {
-    return expiry_clock_now_ns(&engine->store.timeline, clock_mono_ms(engine->store.options.clock));
+    return expiry_clock_now_ns(&engine->store.expiry_clock, clock_mono_ms(engine->store.options.clock));
 }
 
 void engine_heed_time(struct engine *engine, int64_t time_ns)
 {
     struct store *store = &engine->store;
-    if (store->follows && expiry_clock_sync(&store->timeline, time_ns, clock_mono_ms(store->options.clock)))
+    if (store->is_replica && expiry_clock_sync(&store->expiry_clock, time_ns, clock_mono_ms(store->options.clock)))
         engine_mind_clock(engine);
 }
 
@@ -292,12 +292,12 @@ static void end_leases(struct engine *engine)
 static void doubt(struct engine *engine)
 {
     engine->follower.sure_index = engine->store.state.index;
-    engine->store.is_ahead = engine->store.state.index > 0;
+    engine->store.has_uncommitted = engine->store.state.index > 0;
 }
 
 void engine_follow(struct engine *engine, const char *primary)
 {
-    bool led = !engine->store.follows;
+    bool led = !engine->store.is_replica;
     engine->follower.member = true;
     engine->journal.recorder.quiet = true;
     if (led)
@@ -340,14 +340,14 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
 int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
-    int rc = store->follows ? engine_apply(engine, UINT64_MAX) : journal_write(&engine->journal);
+    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : journal_write(&engine->journal);
     if (rc < 0)
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
     drop_partial(&engine->follower);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
-    bool has_covers = !lost && (store->follows || store->shared);
-    unsigned flags = (store->follows ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_SCOPES_VALID : 0);
+    bool has_covers = !lost && (store->is_replica || store->is_replicated);
+    unsigned flags = (store->is_replica ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_SCOPES_VALID : 0);
     rc = marks_lead(&engine->marks, epoch, lost, &start);
     if (rc == 0)
         rc = begin_epoch(engine, epoch, &start, flags);
@@ -356,7 +356,7 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
     *ret_index = start.index;
     engine->follower.member = true;
     watches_rename(&engine->watches, engine_history_id(engine));
-    if (!store->follows)
+    if (!store->is_replica)
         return 0;
     store_lead(store);
     engine_begin_to_lead(engine);
@@ -378,7 +378,7 @@ void engine_stand_alone(struct engine *engine) { watches_rename(&engine->watches
 void follower_open(struct engine *engine, bool member)
 {
     engine->follower = (struct follower){.member = member};
-    engine->store.follows = member;
+    engine->store.is_replica = member;
     uv_prepare_init(engine->loop, &engine->follower.news);
     engine->follower.news.data = engine;
 }

@@ -272,12 +272,12 @@ static void continue_timeline(struct engine *engine)
     if (anchor_load(engine->disk, anchor)) {
         int64_t ahead_ns = anchor->clock.wall_offset_ns, last_ns = recovery->time_ns;
         last_ns = recovery->index > anchor->index ? last_ns : INT64_MIN;
-        store->timeline = expiry_clock_resume(anchor, run, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
-        if (last_ns == INT64_MIN || store->timeline.wall_offset_ns != ahead_ns)
+        store->expiry_clock = expiry_clock_resume(anchor, run, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
+        if (last_ns == INT64_MIN || store->expiry_clock.wall_offset_ns != ahead_ns)
             anchor->index = store->state.index;
     }
     anchor->boot_id = run;
-    anchor->clock = store->timeline;
+    anchor->clock = store->expiry_clock;
     anchor_save(engine->disk, anchor);
 }
 
@@ -344,7 +344,7 @@ static int take_over(struct engine *engine, struct errmsg *errmsg)
                    engine->has_journal ? &engine->journal : NULL, &engine->config.snapshots, &last,
                    engine->has_journal ? aof_bytes(engine->journal.aof) : 0);
     engine->has_snapshots = true;
-    engine->store.backing = &engine->backing;
+    engine->store.storage = &engine->backing;
     engine->store.loading = false;
     if (loading->reloads)
         watches_go_on(&engine->watches);
@@ -431,7 +431,7 @@ static void on_journal_closed(void *user)
     if (engine->has_journal && engine->end_error == 0)
         engine->end_error = engine->journal.end_error;
     engine->has_journal = false;
-    engine->store.backing = NULL;
+    engine->store.storage = NULL;
     marks_close(&engine->marks, engine->last_index, ended && engine->end_error == 0, on_marks_closed, engine);
 }
 

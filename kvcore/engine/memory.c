@@ -34,15 +34,15 @@ static void look_again(struct memory *memory)
 static void tell_refused(struct memory *memory, int64_t now_ms)
 {
     const struct store *store = memory->store;
-    if (store->refused == memory->told_refused ||
-        (store->refused_advice == memory->told_advice && now_ms - memory->told_ms < MEMORY_TELL_AGAIN_MS))
+    if (store->rejected == memory->told_refused ||
+        (store->rejected_advice == memory->told_advice && now_ms - memory->told_ms < MEMORY_TELL_AGAIN_MS))
         return;
     log_warning("the store is full and refuses changes (%llu): it takes %llu of %llu bytes; %s",
-                (unsigned long long)(store->refused - memory->told_refused), (unsigned long long)store_used(store),
-                (unsigned long long)store->options.memory_bytes_max, store->refused_advice);
-    memory->told_refused = store->refused;
+                (unsigned long long)(store->rejected - memory->told_refused), (unsigned long long)store_used(store),
+                (unsigned long long)store->options.memory_bytes_max, store->rejected_advice);
+    memory->told_refused = store->rejected;
     memory->told_ms = now_ms;
-    memory->told_advice = store->refused_advice;
+    memory->told_advice = store->rejected_advice;
 }
 
 static void on_timer(uv_timer_t *timer)

@@ -20,7 +20,7 @@ struct local {
     struct session session;
     struct kv_reply reply;
     struct store_sink sink;
-    struct store_keeper keeper;
+    struct store_holder keeper;
     struct local_watcher *watcher;
     struct buf changes;  /* changes of the running request: each a struct kv_change followed by its name */
     uv_idle_t canceller; /* runs while there are cancelled calls */
@@ -180,7 +180,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     struct store_outcome outcome = store_execute(store, &local->session, request, &local->reply);
     if (outcome.deferred)
         return answer_deferred(local, request->op, call, outcome.deferred);
-    return settle(local, request->op, call, &outcome.safe);
+    return settle(local, request->op, call, &outcome.commit_wait);
 }
 
 static void on_canceller(uv_idle_t *canceller)
@@ -253,13 +253,13 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
         local->watcher->on_change(local->watcher, changes, count);
 }
 
-static bool wants(struct store_keeper *keeper, uint64_t id)
+static bool wants(struct store_holder *keeper, uint64_t id)
 {
     struct local *local = container_of(keeper, struct local, keeper);
     return local->watcher && local->watcher->wants(local->watcher, id);
 }
 
-static bool is_cached(struct store_keeper *keeper, uint64_t id, bool recall)
+static bool is_cached(struct store_holder *keeper, uint64_t id, bool recall)
 {
     struct local_watcher *watcher = container_of(keeper, struct local, keeper)->watcher;
     if (!watcher || !watcher->knows(watcher, id))
@@ -269,7 +269,7 @@ static bool is_cached(struct store_keeper *keeper, uint64_t id, bool recall)
     return true;
 }
 
-static void query_open_inodes(struct store_keeper *keeper)
+static void query_open_inodes(struct store_holder *keeper)
 {
     struct local *local = container_of(keeper, struct local, keeper);
     if (local->watcher)
@@ -338,8 +338,8 @@ int local_open(uv_loop_t *loop, const char *dir, const struct store_config *conf
     store_session_begin(&local->engine.store, &local->session);
     local->sink.on_effect = on_effect;
     store_add_sink(&local->engine.store, &local->sink);
-    local->keeper = (struct store_keeper){wants, is_cached, query_open_inodes, &local->session};
-    local->engine.store.keeper = &local->keeper;
+    local->keeper = (struct store_holder){wants, is_cached, query_open_inodes, &local->session};
+    local->engine.store.holder = &local->keeper;
     *ret_local = local;
     return 0;
 

@@ -107,7 +107,7 @@ void replies_send_recalls(struct server *server)
     struct buf messages;
     if (!coherence)
         return;
-    store_part(server->store);
+    store_release_unused(server->store);
     if (inuse_queries_has_unsent(&coherence->inuse_queries) && !server->closing &&
         !uv_is_active((uv_handle_t *)&server->ask_timer))
         uv_timer_start(&server->ask_timer, on_ask_timer, FAREWELL_GATHER_MS, 0);

@@ -257,7 +257,7 @@ void server_hold_answers(struct server *server, bool held) { conn_hub_cork(&serv
 static void gather_unwritten(struct server *server)
 {
     const struct journal *journal = server->outboxes.journal;
-    if (journal && !server->store->shared && journal_has_unwritten(journal))
+    if (journal && !server->store->is_replicated && journal_has_unwritten(journal))
         server->hub.gathers = true;
 }
 
@@ -315,7 +315,7 @@ static void pass_on(struct peer *peer, const struct message *message)
 /* Does the answer tell of the store's contents? */
 static bool tells(const struct message *message, const struct store_outcome *outcome)
 {
-    return !(kv_op_info(message->request.op)->flags & KV_OP_L) || outcome->safe.index;
+    return !(kv_op_info(message->request.op)->flags & KV_OP_L) || outcome->commit_wait.index;
 }
 
 /* What tells a request from all others of its session (sessions.h); 0: nothing does. */
@@ -327,8 +327,8 @@ static uint64_t number_of(const struct message *message)
 
 static void count_parked(struct server *server)
 {
-    server->store->cluster.parked = server->parked.count;
-    server->store->cluster.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
+    server->store->runtime.parked = server->parked.count;
+    server->store->runtime.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
 }
 
 /* An error would be no true answer, since a rename may be under way. */
@@ -397,9 +397,10 @@ static bool execute(struct peer *peer, const struct message *message, bool may_y
     else if (outcome.yields || message->type != MESSAGE_REQUEST)
         return outcome.yields;
     else if (outcome.recalls)
-        replies_send_when_recalled(peer, message->id, &server->reply, outcome.repeated, outcome.recalls, &outcome.safe);
+        replies_send_when_recalled(peer, message->id, &server->reply, outcome.replayed, outcome.recalls,
+                                   &outcome.commit_wait);
     else
-        replies_send(peer, message->id, &server->reply, outcome.repeated, &outcome.safe);
+        replies_send(peer, message->id, &server->reply, outcome.replayed, &outcome.commit_wait);
     return false;
 }
 
@@ -407,7 +408,7 @@ static void run_parked(void *owner, const struct message *message)
 {
     struct peer *peer = owner;
     peer->parked_count--;
-    peer->server->store->cluster.is_parking_full = false; /* it has had its room */
+    peer->server->store->runtime.is_parking_full = false; /* it has had its room */
     if (peer->conn.closing)                               /* its session may have gone on over another connection */
         return;
     if (message)
@@ -441,7 +442,7 @@ static void run_next_parked(struct server *server)
         parked_run_next(&server->parked, run_parked);
     count_parked(server);
     if (!parked_is_running(&server->parked))
-        store_unparked(server->store);
+        store_finish_unparking(server->store);
 }
 
 /* `is_behind`: earlier requests of this connection are still to be replayed. */
@@ -565,7 +566,7 @@ static void on_session_timer(uv_timer_t *timer)
     store_review_covers(server->store);
     open_inodes_refresh(server->store);
     replies_send_recalls(server);
-    if (!server->store->coherence && !server->store->keeper &&
+    if (!server->store->coherence && !server->store->holder &&
         !sessions_any_disconnected(&server->store->state.sessions))
         uv_timer_stop(timer);
 }

@@ -16,10 +16,10 @@ int store_init(struct store *store, const struct store_options *options)
     TAILQ_INIT(&store->all_sessions);
     store->started_ms = clock_mono_ms(options->clock);
     store->state.last_time_ns = clock_real_ns(options->clock);
-    store->timeline = expiry_clock_start(store->started_ms, store->state.last_time_ns);
+    store->expiry_clock = expiry_clock_start(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
     locks_init(&store->expired_locks);
-    TAILQ_INIT(&store->early_locks);
+    TAILQ_INIT(&store->grace_lock_requests);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,
                                  store->state.last_time_ns);
     return store->state.tree ? 0 : -ENOMEM;
@@ -33,9 +33,9 @@ void store_close(struct store *store)
     locks_close(&store->locks);
     locks_close(&store->expired_locks);
     eviction_close(&store->eviction);
-    buf_close(&store->cluster.rename_results);
-    radix_close(&store->keepers, &store->state.tree->mem);
-    radix_close(&store->parting, &store->state.tree->mem);
+    buf_close(&store->runtime.rename_results);
+    radix_close(&store->holder_counts, &store->state.tree->mem);
+    radix_close(&store->queried_inodes, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
     radix_close(&store->open_inodes.counts, &store->open_inodes.mem);
     state_close(&store->state);
@@ -57,9 +57,9 @@ void store_adopt(struct store *store, struct store_state *from)
     state->ownership = from->ownership;
     state->index = from->index;
     state->names_index = from->names_index;
-    if (store->follows || from->last_time_ns > state->last_time_ns)
+    if (store->is_replica || from->last_time_ns > state->last_time_ns)
         state->last_time_ns = from->last_time_ns;
-    if (store->follows)
+    if (store->is_replica)
         sessions_move(&state->sessions, &from->sessions);
     else
         store_expect_sessions(store, &from->sessions);
@@ -72,7 +72,7 @@ int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_s
     struct store_state *state = &store->state, old = *state;
     struct history history;
     int64_t now_ns = clock_real_ns(options->clock);
-    CHECK(store->follows);
+    CHECK(store->is_replica);
     int rc = history_init(&history, history_bytes);
     if (rc < 0)
         return rc;

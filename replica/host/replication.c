@@ -36,7 +36,7 @@ void replication_publish_addresses(struct replication *replication)
     replication->engine->store.members = replication->members;
     replication->engine->store.shard_id = membership->shard;
     replication->engine->store.shard_epoch = membership->config.epoch;
-    if (replication->engine->store.follows)
+    if (replication->engine->store.is_replica)
         engine_follow(replication->engine, replication_primary_address(replication));
 }
 
@@ -203,7 +203,7 @@ static void release_replies(struct replication *replication)
 {
     const struct member *member = &replication->member;
     struct store *store = &replication->engine->store;
-    store->refusal = member->rejects_writes ? replication->min_in_sync_error : NULL;
+    store->readonly_reason = member->rejects_writes ? replication->min_in_sync_error : NULL;
     uint64_t committed = member_releasable_index(member, store_minor_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
@@ -220,7 +220,7 @@ void replication_finish_step(struct replication *replication)
         replication->lease_expired = false;
         replication->server.on_lease_renewed(replication->server.server);
     }
-    replication->engine->store.hindrance =
+    replication->engine->store.blocked_reason =
         replication->member.blocked_reason[0] ? replication->member.blocked_reason : NULL;
     if (member_is_primary(&replication->member))
         return;
@@ -317,7 +317,7 @@ bool replication_has_shard_file(const char *dir)
 static void on_snapshot_needed(void *user)
 {
     struct replication *replication = user;
-    struct store_backing *backing = replication->engine->store.backing;
+    struct store_storage *backing = replication->engine->store.storage;
     struct kv_reply reply;
     uint64_t index;
     if (backing && backing->snapshot)
@@ -389,7 +389,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
         log_warning("this data directory is a copy of a member's: starting standalone, outside any shard");
         return start_standalone(replication, errmsg);
     }
-    if (rc == -ENOENT && replication->engine->store.follows && !(replica_of && replica_of[0]))
+    if (rc == -ENOENT && replication->engine->store.is_replica && !(replica_of && replica_of[0]))
         /* the first save of shard.conf never completed, so no replica was accepted */
         return start_standalone(replication, errmsg);
     if (rc == 0) {

@@ -197,7 +197,7 @@ static bool is_in_slot_map(const struct replication *replication)
 static void leave(struct replication *replication, struct conn *conn, uint32_t id)
 {
     const struct shard_config *config = &replication->member.file.membership.config;
-    if (replication->engine->store.suspended && !replication->is_joining) {
+    if (replication->engine->store.suspended_reason && !replication->is_joining) {
         replication_end_suspension(replication);
         reply_text(conn, id, "this node serves as a separate store now");
         return;

@@ -226,14 +226,14 @@ int replication_join(struct replication *replication, const char *address, bool 
 void replication_update_join_status(struct replication *replication)
 {
     struct store *store = &replication->engine->store;
-    if (!replication->is_joining || !store->follows || !replication->primary_link)
+    if (!replication->is_joining || !store->is_replica || !replication->primary_link)
         return;
     const char *reason = replication->primary_link->last_error;
     if (strstr(reason, NOT_ACCEPTED_TEXT)) /* this node was redirected to itself, or to another empty node */
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
-    store->hindrance = replication->join_status;
+    store->blocked_reason = replication->join_status;
 }
 
 int replication_leave(struct replication *replication)
@@ -241,7 +241,7 @@ int replication_leave(struct replication *replication)
     struct engine *engine = replication->engine;
     uint64_t index;
     int rc = shard_file_remove(engine->disk);
-    if (rc == 0 && (replication->member.in_shard || engine->store.follows))
+    if (rc == 0 && (replication->member.in_shard || engine->store.is_replica))
         rc = engine_lead(engine, engine_log_end(engine).epoch + 1, true, &index);
     if (rc < 0) {
         if (replication->member.in_shard)
@@ -252,7 +252,7 @@ int replication_leave(struct replication *replication)
     replication_close_link(replication);
     member_leave(&replication->member);
     replication->is_joining = false;
-    engine->store.members = engine->store.refusal = engine->store.hindrance = NULL;
+    engine->store.members = engine->store.readonly_reason = engine->store.blocked_reason = NULL;
     journal_share(replication_journal(replication), false);
     replication->server.set_lease_check(replication->server.server, NULL, NULL);
     return 0;

@@ -128,7 +128,8 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
         replication->is_joining = replication->joins_by_seeds = true; /* after an error, the next tick retries */
     } else if (action == JOIN_WAIT) {
         replication_close_link(replication);
-        replication->engine->store.hindrance = "replica-of names this node first; it is checking for an existing shard";
+        replication->engine->store.blocked_reason =
+            "replica-of names this node first; it is checking for an existing shard";
     } else if (replication_leave(replication) == 0) {
         log_info("replica-of leads to this node itself (%s), and no shard was found: it is the first primary",
                  replication->search.seeds[0].address);

@@ -30,9 +30,9 @@ static void suspend(struct replication *replication)
                  "`kv replicaof MEMBER` here to rejoin (last known primary: %.64s), or `kv replicaof none` for a "
                  "separate store",
                  replication->polling_primary[0] ? replication->polling_primary : "none");
-    if (store->suspended)
+    if (store->suspended_reason)
         return;
-    store->suspended = replication->suspended;
+    store->suspended_reason = replication->suspended;
     if (!replication->is_joining)
         log_warning("%s", replication->suspended);
     if (replication->engine->disk)
@@ -70,7 +70,7 @@ void replication_suspend_if_polled(struct replication *replication, const struct
     bool is_young = clock_now_ms() - replication->empty_since_ms < FIRST_POLL_MS;
     if (!replication->empty_since_ms || !membership->shard ||
         membership->shard == replication->member.file.membership.shard || status_request->leaving_node ||
-        store->state.ownership.map || (store->last_write && !is_young && !store->suspended))
+        store->state.ownership.map || (store->last_write && !is_young && !store->suspended_reason))
         return;
     if (replication->member.in_shard &&
         !(status_request->sender_is_serving && lists_a_replica(replication, membership)))
@@ -90,9 +90,9 @@ bool replication_is_polled_by_primary(const struct replication *replication)
 
 void replication_lift_suspension(struct replication *replication)
 {
-    if (replication->engine->store.suspended && replication->engine->disk)
+    if (replication->engine->store.suspended_reason && replication->engine->disk)
         (void)disk_remove(replication->engine->disk, SUSPENDED_FILE);
-    replication->engine->store.suspended = NULL;
+    replication->engine->store.suspended_reason = NULL;
 }
 
 void replication_end_suspension(struct replication *replication)

@@ -29,7 +29,7 @@ struct migrator *migrator_new(struct store *store, const struct migrator_host *h
                                       .host = host,
                                       .seed = seed,
                                       .frozen_limit_ms = MIGRATOR_FROZEN_MS,
-                                      .generation = store->cluster.promotions,
+                                      .generation = store->runtime.promotions,
                                       .register_call_ms = INT32_MIN,
                                       .swapped_ms = INT32_MIN};
     return migrator;
@@ -42,10 +42,10 @@ static void reset(struct migrator *migrator)
     migration_reset(migrator);
     for (int i = 0; i < TRANSFERS_MAX; i++)
         rename_reset(&migrator->renames[i]);
-    migrator->store->cluster.renames_paused = false;
+    migrator->store->runtime.renames_paused = false;
     migrator->notifies_left = 0;
     migrator->register_call_ms = INT32_MIN;
-    migrator->generation = migrator->store->cluster.promotions;
+    migrator->generation = migrator->store->runtime.promotions;
 }
 
 void migrator_free(struct migrator *migrator)
@@ -69,8 +69,8 @@ void migrator_set_addresses(struct migrator *migrator, const char *addresses)
 static bool is_active(struct migrator *migrator)
 {
     const struct store *store = migrator->store;
-    bool can_act = !store->follows && !store->loading && store->state.ownership.map;
-    if (!can_act || migrator->generation != store->cluster.promotions)
+    bool can_act = !store->is_replica && !store->loading && store->state.ownership.map;
+    if (!can_act || migrator->generation != store->runtime.promotions)
         reset(migrator);
     return can_act;
 }
@@ -104,7 +104,7 @@ void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t 
     request->map_version = ownership->map->version;
     request->map = buf_bytes(&map);
     request->version = state_version(&store->state, store->state.index);
-    request->timeline_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    request->timeline_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
     if (rc == 0)
         rc = carry_encode(&message, request);
     if (rc == 0)
@@ -243,12 +243,12 @@ static void poll_register(struct migrator *migrator)
         return;
     }
     int64_t period_ms = ownership->stage == STAGE_IMPORTED      ? READ_IMPORTED_MS
-                        : migrator->store->cluster.map_is_stale ? READ_BEHIND_MS
+                        : migrator->store->runtime.map_is_stale ? READ_BEHIND_MS
                         : ownership->migration                  ? READ_MIGRATING_MS
                                                                 : MIGRATOR_READ_MS;
     if (migrator->register_calls < (ownership->migration ? REGISTER_CALLS_MAX - 1 : 1) &&
         is_due(migrator, migrator->register_call_ms + period_ms)) {
-        migrator->store->cluster.map_is_stale = false;
+        migrator->store->runtime.map_is_stale = false;
         call_register(migrator, NULL);
         migrator_wake_in(migrator, period_ms);
     }
@@ -279,7 +279,7 @@ int64_t migrator_step(struct migrator *migrator, int64_t now_ms)
     if (store_drop_stalled(store, now_ms))
         migrator_wake_in(migrator, STALLED_POLL_MS);
     poll_register(migrator);
-    if (!store->cluster.is_purged)
+    if (!store->runtime.is_purged)
         migrator_wake_in(migrator, store_sweep(store, PURGE_INODES) ? purge_pause_ms(migrator) : PURGE_RETRY_MS);
     return migrator->wake_ms;
 }

@@ -86,7 +86,7 @@ static void update_addresses(struct migrator_io *io)
 static void log_changes(struct migrator_io *io)
 {
     const struct slot_ownership *ownership = &io->store->state.ownership;
-    const struct shard_runtime *runtime = &io->store->cluster;
+    const struct shard_runtime *runtime = &io->store->runtime;
     if (runtime->failed_migration && runtime->failed_migration != io->logged_failure)
         log_warning("slot migration %llu is cancelled: %s", (unsigned long long)runtime->failed_migration,
                     runtime->failure);

@@ -26,7 +26,7 @@ void rename_reset(struct rename_state *rename)
 static void finish_rename(struct migrator *migrator, struct rename_state *rename, int error, struct bytes text)
 {
     if (error == KV_BUSY || error == KV_MOVED) {
-        migrator->store->cluster.renames_paused = true;
+        migrator->store->runtime.renames_paused = true;
         migrator->paused_until_ms = migrator->now_ms + (error == KV_BUSY ? CONFLICT_PAUSE_MS : MIGRATOR_POLL_MS);
     }
     if (transfer_end(migrator->store, rename->number, error, text) == 0)
@@ -37,7 +37,7 @@ static void finish_rename(struct migrator *migrator, struct rename_state *rename
 
 static void back_off(struct migrator *migrator, struct rename_state *rename, struct bytes reason)
 {
-    struct shard_runtime *runtime = &migrator->store->cluster;
+    struct shard_runtime *runtime = &migrator->store->runtime;
     rename->pause_ms = rename->pause_ms ? 2 * rename->pause_ms : MIGRATOR_POLL_MS;
     rename->rpc.retry_ms += rename->pause_ms;
     if (rename->pause_ms < PAUSE_MAX_MS / 2)
@@ -139,7 +139,7 @@ static uint64_t send_file(struct migrator *migrator, const struct rename_intent 
 
 static void end_pause(struct migrator *migrator)
 {
-    struct shard_runtime *runtime = &migrator->store->cluster;
+    struct shard_runtime *runtime = &migrator->store->runtime;
     if (runtime->renames_paused && migrator->now_ms < migrator->paused_until_ms) {
         migrator_wake_in(migrator, migrator->paused_until_ms - migrator->now_ms);
     } else if (runtime->renames_paused) {
@@ -153,7 +153,7 @@ void renames_step(struct migrator *migrator)
     const struct slot_ownership *ownership = migrator_ownership(migrator);
     uint64_t encoded = 0;
     if (!ownership->intent_count)
-        migrator->store->cluster.rename_error[0] = '\0';
+        migrator->store->runtime.rename_error[0] = '\0';
     for (uint32_t i = ownership->intent_count; i-- > 0;) {
         const struct rename_intent *intent = &ownership->intents[i];
         struct rename_state *rename = find_or_begin(migrator, intent);

@@ -19,7 +19,7 @@ enum {
 
 void migration_reset(struct migrator *migrator)
 {
-    struct shard_runtime *runtime = &migrator->store->cluster;
+    struct shard_runtime *runtime = &migrator->store->runtime;
     wait_disown_all(&migrator->migration.recalls);
     export_free(migrator->migration.exporter);
     runtime->exporter = NULL;
@@ -40,7 +40,7 @@ static void enter(struct migrator *migrator, enum migration_phase phase)
 
 __attribute__((format(printf, 2, 3))) static void cancel(struct migrator *migrator, const char *format, ...)
 {
-    struct shard_runtime *runtime = &migrator->store->cluster;
+    struct shard_runtime *runtime = &migrator->store->runtime;
     const struct migration migration = migrator->migration;
     va_list args;
     va_start(args, format);
@@ -66,7 +66,7 @@ static void begin(struct migrator *migrator, const struct map_migration *wanted)
     enter(migrator, MIGRATION_SENDING);
     if (store->state.ownership.stage == STAGE_FROZEN)
         cancel(migrator, "the source has changed its primary during the migration");
-    else if (!(store->cluster.exporter = migration->exporter = export_new(&store->state, &wanted->slots)))
+    else if (!(store->runtime.exporter = migration->exporter = export_new(&store->state, &wanted->slots)))
         cancel(migrator, "the source is out of memory");
 }
 
@@ -144,7 +144,7 @@ static bool has_rename(const struct migrator *migrator, const struct migrating_s
 {
     const struct slot_ownership *ownership = migrator_ownership(migrator);
     for (uint32_t i = 0; i < ownership->intent_count; i++)
-        if (store_is_leaving(migrator->store, migrating, ownership->intents[i].id))
+        if (store_is_migrating(migrator->store, migrating, ownership->intents[i].id))
             return true;
     return false;
 }
@@ -176,7 +176,7 @@ static const char *freeze_blocker(struct migrator *migrator, const struct migrat
         return "a file is still being renamed to another shard";
     if (migrator->migration.has_expired)
         return "expired keys are still being removed";
-    return store_reaps(migrator->store) ? "expired directories are still being removed" : NULL;
+    return store_is_reaping(migrator->store) ? "expired directories are still being removed" : NULL;
 }
 
 static void freeze(struct migrator *migrator, const struct migrating_set *migrating)
@@ -225,7 +225,7 @@ static void advance(struct migrator *migrator, bool is_walked)
     struct migration *migration = &migrator->migration;
     const struct migrating_set migrating = {.slots = &migrator_ownership(migrator)->migration->slots};
     if (migration->phase == MIGRATION_SENDING && is_walked && migration->has_replied) {
-        migrator->store->cluster.is_freezing = true;
+        migrator->store->runtime.is_freezing = true;
         enter(migrator, MIGRATION_RECALLING);
         if (store_recall(migrator->store, &migrating, &migration->recalls) < 0)
             cancel(migrator, "the source is out of memory");
@@ -263,7 +263,7 @@ void migration_step(struct migrator *migrator)
     const struct slot_ownership *ownership = migrator_ownership(migrator);
     const struct map_migration *wanted =
         ownership->migration && ownership->migration->from == ownership->number ? ownership->migration : NULL;
-    struct shard_runtime *runtime = &migrator->store->cluster;
+    struct shard_runtime *runtime = &migrator->store->runtime;
     struct migration *migration = &migrator->migration;
     if (migration->number != (wanted ? wanted->number : 0)) {
         migration_reset(migrator);

@@ -114,7 +114,7 @@ static int run(struct target *target, struct kv_request request)
 static void tidy(struct target *target)
 {
     struct store *store = &target->store;
-    for (int left = TIDY_ROUNDS_MAX; !store->cluster.is_purged; left--)
+    for (int left = TIDY_ROUNDS_MAX; !store->runtime.is_purged; left--)
         CHECK(left && store_sweep(store, TIDY_NODES));
     for (int left = TIDY_ROUNDS_MAX; store_expire(store, TIDY_NODES) + store_reap(store, TIDY_NODES); left--)
         CHECK(left);

@@ -174,8 +174,8 @@ static inline void pair_step(struct pair *pair)
 static inline bool side_is_calm(const struct side *side)
 {
     const struct store *store = &side->store;
-    return !store->state.ownership.migration && !store->state.ownership.intent_count && store->cluster.is_purged &&
-           !store_reaps(store);
+    return !store->state.ownership.migration && !store->state.ownership.intent_count && store->runtime.is_purged &&
+           !store_is_reaping(store);
 }
 
 static inline bool pair_is_calm(const struct pair *pair)
@@ -218,7 +218,7 @@ static inline int ask(struct pair *pair, struct kv_request request)
     for (int left = 100000;; pair_step(pair)) {
         struct side *side = &pair->sides[pair->map->owners[key_slot(request.node.name)] - 1];
         int rc = run_at(side, request);
-        for (uint64_t changes; pair->outcome.parks; store_unparked(&side->store)) {
+        for (uint64_t changes; pair->outcome.parks; store_finish_unparking(&side->store)) {
             for (changes = side->store.state.ownership.generation; changes == side->store.state.ownership.generation;
                  pair_step(pair))
                 assert_true(--left);

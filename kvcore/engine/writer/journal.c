@@ -333,7 +333,7 @@ static void stand_alone(struct journal *journal)
 
 void journal_share(struct journal *journal, bool shared)
 {
-    journal->shared = journal->recorder.store->shared = shared;
+    journal->shared = journal->recorder.store->is_replicated = shared;
     journal->committed = journal->committed_synced = journal->recorder.store->committed = 0;
     if (!shared)
         stand_alone(journal);
@@ -343,7 +343,8 @@ void journal_share(struct journal *journal, bool shared)
 
 void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch)
 {
-    *journal = (struct journal){.loop = loop, .aof = aof, .news_written = aof_written(aof), .shared = store->shared};
+    *journal =
+        (struct journal){.loop = loop, .aof = aof, .news_written = aof_written(aof), .shared = store->is_replicated};
     /* Reserves room for deletes on a full disk; if there is too little, as much as there is. */
     for (uint64_t bytes = JOURNAL_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
         continue;

@@ -11,7 +11,7 @@ static struct recorder *recorder_of(struct store_sink *sink) { return container_
 
 static void begin(struct recorder *recorder, uint64_t index, int64_t time_ns)
 {
-    const struct store_note *note = &recorder->store->note;
+    const struct session_entry *note = &recorder->store->session_entry;
     struct record_header head = {.epoch = recorder->epoch,
                                  .index = index,
                                  .time_ns = time_ns,
@@ -51,11 +51,11 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
  * of it. */
 static struct bytes result_of(struct recorder *recorder)
 {
-    const struct store_note *note = &recorder->store->note;
-    if (!note->lasting)
+    const struct session_entry *note = &recorder->store->session_entry;
+    if (!note->resumable)
         return note->result;
     recorder->event.len = 0;
-    int rc = session_event_encode(&recorder->event, note->event, note->lasting);
+    int rc = session_event_encode(&recorder->event, note->event, note->resumable);
     return rc < 0 ? (struct bytes){0} : buf_bytes(&recorder->event);
 }
 

@@ -1,27 +1,28 @@
-/* Makes room for a request: in memory and on the disk. A request without room is rejected before
- * anything changes. */
+/* Admission control: checks that a request has enough memory and disk space, so that it is rejected before anything
+ * changes.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/store/exec/exec.h"
 
 enum {
-    /* About the most that a record takes: a fixed part, and a part for each byte of a key, which may name directories
-     * that have to be made. */
+    /* Approximate upper bound on a record's size: a fixed part, plus a part for each byte of a key, because missing
+     * parent directories may have to be created. */
     RECORD_BASE_BYTES = 4096,
     RECORD_KEY_FACTOR = 32,
     EVICTION_SLICE_STEPS = 4096,
 };
 
-/* --- in memory --- */
+/* --- memory --- */
 
 int exec_admit(struct exec *exec, uint64_t bytes)
 {
     /* Missing parents and inherited ACLs can make a record much longer than its request. */
     if (exec->effect_bytes > RECORD_BYTES_MAX / 2)
-        return kv_reply_fail(exec->reply, -E2BIG,
-                             "%s: the changes are too many for one request, and only the first keys were set; send "
-                             "fewer keys at a time",
-                             kv_op_info(exec->request->op)->name);
+        return kv_reply_fail(
+            exec->reply, -E2BIG,
+            "%s: too many changes for one request, so only the first keys were set; send fewer keys at a time",
+            kv_op_info(exec->request->op)->name);
     if (!exec->is_admitted && bytes > exec->granted_bytes) {
         uint64_t limit = store_limit(exec->store);
         uint64_t reserved = eviction_reserved_bytes(&exec->store->eviction, exec->session ? exec->session->id : 0);
@@ -43,7 +44,7 @@ int exec_admit_growth(struct exec *exec, const struct inode *file, uint64_t byte
 static const char *advice(const struct store *store, int cause)
 {
     if (cause == -EDQUOT)
-        return "the log has no room to record evictions; free space on the disk";
+        return "the log has no space to record evictions; free space on the disk";
     if (cause == -EFBIG && evict_protected_bytes(&store->evict) < store->options.memory_bytes_max / 4 * 3)
         return "the file or request would displace too much of the cache; raise maxmemory, or store less";
     if (store->evict.policy == EVICT_NONE)
@@ -59,39 +60,40 @@ static const char *advice(const struct store *store, int cause)
 int exec_reject_full(struct exec *exec, int cause)
 {
     struct store *store = exec->store;
-    store->refused++;
-    store->refused_advice = advice(store, cause);
+    store->rejected++;
+    store->rejected_advice = advice(store, cause);
     return kv_reply_fail(
         exec->reply, -ENOSPC,
-        "%s: the store is full: it takes %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
+        "%s: the store is full: it uses %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
         kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
         (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
-        store->refused_advice);
+        store->rejected_advice);
 }
 
 int exec_evict(struct exec *exec)
 {
     struct store *store = exec->store;
-    struct store_note note = store->note; /* belongs to the request's record, not to those of the evictions */
-    store->note = (struct store_note){0};
+    /* belongs to the request's record, not to those of the evictions */
+    struct session_entry entry = store->session_entry;
+    store->session_entry = (struct session_entry){0};
     if (exec->session) {
-        /* Each slice checks all keys of the request again, so a request with many has longer slices. */
+        /* Each slice checks all keys of the request again, so a request with many keys gets longer slices. */
         exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->node_count / 2 : 0;
         exec->need.session = exec->session->id;
     }
-    int rc = eviction_make_room(store, &exec->need);
-    store->note = note;
-    exec_renew(exec);
+    int rc = eviction_free_memory(store, &exec->need);
+    store->session_entry = entry;
+    exec_refresh(exec);
     if (rc < 0)
         return rc;
     exec->granted_bytes = exec->need.bytes;
-    exec->need = (struct room_need){0};
+    exec->need = (struct memory_need){0};
     return 0;
 }
 
-/* --- on the disk, and for the reply --- */
+/* --- disk space --- */
 
-/* Bytes of values that a request's record may hold. */
+/* Returns how many bytes of values the request's record may contain. */
 static uint64_t growth_of(const struct kv_request *request)
 {
     uint64_t bytes = request->value.len;
@@ -103,8 +105,8 @@ static uint64_t growth_of(const struct kv_request *request)
     return bytes;
 }
 
-/* A short message from another shard may use the reserve, too: that shard has frozen something until it has an
- * answer. */
+/* Returns whether the request may use the log's reserve for deletes. A short message from another shard may too,
+ * because that shard keeps data frozen until it gets a reply. */
 static bool shrinks(const struct kv_request *request)
 {
     enum kv_op op = request->op;
@@ -116,7 +118,7 @@ static bool shrinks(const struct kv_request *request)
 
 static uint64_t ref_bytes(const struct kv_ref *ref) { return RECORD_NAME_BYTES + ref->name.len * RECORD_KEY_FACTOR; }
 
-/* The most that the request's record may take. */
+/* Returns an upper bound on the size of the request's record. */
 static uint64_t record_bytes(const struct kv_request *request)
 {
     uint64_t bytes = RECORD_BASE_BYTES + growth_of(request) + request->name.len + ref_bytes(&request->node) +
@@ -125,7 +127,7 @@ static uint64_t record_bytes(const struct kv_request *request)
     for (size_t i = 0; i < request->node_count; i++) {
         struct bytes name, parent = key_parent(request->nodes[i].name, &name);
         bytes += ref_bytes(&request->nodes[i]);
-        /* Shared parents are created once. An unlinked inode may keep the beginning of its key (effective_perm.h). */
+        /* Shared parents are created once. An unlinked inode may keep the start of its key (effective_perm.h). */
         if (bytes_equal(parent, previous))
             bytes -= parent.len * RECORD_KEY_FACTOR - (parent.len < PREFIX_BYTES_MAX ? parent.len : PREFIX_BYTES_MAX);
         previous = parent;
@@ -133,8 +135,8 @@ static uint64_t record_bytes(const struct kv_request *request)
     return bytes;
 }
 
-/* How much longer a copy makes the next snapshot, beside its record: the copy shares memory with the source, but a
- * snapshot contains it whole. Mounts name the source by its id. A copy that names it by key is not counted here. */
+/* Returns how much a copy adds to the next snapshot, beyond its record: the copy shares memory with its source, but a
+ * snapshot stores it in full. Only a source named by id is counted, which is what mounts send. */
 static uint64_t shared_bytes(const struct store *store, const struct kv_request *request)
 {
     if (request->op != KV_OP_COPY || request->node.kind != KV_REF_ID)
@@ -146,11 +148,11 @@ static uint64_t shared_bytes(const struct store *store, const struct kv_request 
 
 int store_admit_record(struct store *store, const struct kv_request *request, struct kv_reply *reply)
 {
-    struct store_backing *storage = store->backing;
+    struct store_storage *storage = store->storage;
     if (!storage)
         return 0;
     uint64_t record = record_bytes(request);
-    struct store_need need = {record, record + shared_bytes(store, request), shrinks(request)};
+    struct storage_need need = {record, record + shared_bytes(store, request), shrinks(request)};
     int rc = storage->admit(storage, &need, reply);
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", kv_op_info(request->op)->name, error_text(rc));

@@ -1,9 +1,10 @@
-/* BY NAME the visible entries are found from the user's grants: each names one entry, or a run of entries with the same
- * beginning.
+/* In name order, the visible entries are found from the user's grants: each grant names one entry, or a run of entries
+ * with a common prefix.
  *
- * BY COOKIE they lie scattered among the hidden ones. If many are visible, a scan soon fills a page. If few are, it is
- * cheaper to take all by name and sort them. With V visible entries of N, a page of P costs P * N / V steps the one way
- * and V the other, so the better way never takes more than the square root of P * N. Both give the same page.
+ * In cookie order they are scattered among the hidden entries. If many are visible, a scan soon fills a page. If few
+ * are, it is cheaper to list them all by name and sort them. With V of N entries visible, a page of P entries costs P *
+ * N / V steps by scanning and V steps by name, so the cheaper method never takes more than sqrt(P * N). Both produce
+ * the same page.
  */
 #include "kvcore/store/exec/dir_filter.h"
 
@@ -14,11 +15,11 @@
 #include <stdlib.h>
 
 enum {
-    BATCH = 256,     /* entries taken from the directory at a time */
-    TRIAL_PAGES = 8, /* a scan is tried first, for so many pages of entries */
+    BATCH = 256,          /* entries read from the directory at a time */
+    FIRST_SCAN_PAGES = 8, /* a scan is tried first, over this many pages of entries */
 };
 
-void view_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
+void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv_attr *attr)
 {
     struct store *store = exec->store;
     struct key_builder path;
@@ -38,113 +39,114 @@ void view_attr(const struct exec *exec, const struct inode *dir, struct kv_attr 
 
 /* --- by name --- */
 
-/* An entry, or all whose names begin so. */
-struct span {
+/* One name, or with is_prefix all names that start with it. */
+struct name_span {
     struct bytes name;
-    bool is_open;
+    bool is_prefix;
 };
 
-struct view {
+struct dir_filter {
     const struct rights *rights;
     const struct dir *dir;
-    struct key_builder way;
+    struct key_builder path;
     size_t span_count;
-    struct span spans[USER_GRANTS_MAX]; /* in the order of their names */
+    struct name_span spans[USER_GRANTS_MAX]; /* sorted by name */
 };
 
 static int compare_spans(const void *a, const void *b)
 {
-    return bytes_compare(((const struct span *)a)->name, ((const struct span *)b)->name);
+    return bytes_compare(((const struct name_span *)a)->name, ((const struct name_span *)b)->name);
 }
 
-static void view_begin(struct view *view, const struct exec *exec, const struct inode *dir)
+static void filter_init(struct dir_filter *filter, const struct exec *exec, const struct inode *dir)
 {
-    view->rights = &exec->user->rights;
-    view->dir = inode_dir(dir);
-    view->span_count = 0;
-    bool has_key = key_builder_init_at(&view->way, dir);
-    for (size_t i = 0; has_key && i < view->rights->count; i++) {
-        struct span *span = &view->spans[view->span_count];
-        view->span_count +=
-            grant_is_below(&view->rights->grants[i], key_builder_key(&view->way), &span->name, &span->is_open);
+    filter->rights = &exec->user->rights;
+    filter->dir = inode_dir(dir);
+    filter->span_count = 0;
+    bool has_key = key_builder_init_at(&filter->path, dir);
+    for (size_t i = 0; has_key && i < filter->rights->count; i++) {
+        struct name_span *span = &filter->spans[filter->span_count];
+        filter->span_count +=
+            grant_is_below(&filter->rights->grants[i], key_builder_key(&filter->path), &span->name, &span->is_prefix);
     }
-    qsort(view->spans, view->span_count, sizeof *view->spans, compare_spans);
+    qsort(filter->spans, filter->span_count, sizeof *filter->spans, compare_spans);
 }
 
-static bool shows(struct view *view, const struct dentry *dentry)
+static bool is_visible(struct dir_filter *filter, const struct dentry *dentry)
 {
-    key_builder_push(&view->way, dentry_name(dentry));
-    enum right perm = rights_at(view->rights, key_builder_key(&view->way));
-    key_builder_pop(&view->way);
+    key_builder_push(&filter->path, dentry_name(dentry));
+    enum right perm = rights_at(filter->rights, key_builder_key(&filter->path));
+    key_builder_pop(&filter->path);
     return effective_perm_for_type(perm, dentry_inode(dentry)) != RIGHT_NONE;
 }
 
-static bool begins_with(const struct dentry *dentry, struct bytes beginning)
+static bool has_prefix(const struct dentry *dentry, struct bytes prefix)
 {
-    return dentry->name_len >= beginning.len && memcmp(dentry->name, beginning.data, beginning.len) == 0;
+    return dentry->name_len >= prefix.len && memcmp(dentry->name, prefix.data, prefix.len) == 0;
 }
 
-/* The entries behind `after` whose names go on behind the span's. */
-static size_t list_run(const struct view *view, const struct span *span, struct bytes after, struct dentry **found,
-                       size_t max)
+/* Lists the entries after `after` whose names extend the span's name. */
+static size_t list_run(const struct dir_filter *filter, const struct name_span *span, struct bytes after,
+                       struct dentry **found, size_t max)
 {
     size_t count = 0;
     if (bytes_compare(after, span->name) < 0)
         after = span->name;
     for (size_t step = 1; count < max; step = step < BATCH ? 2 * step : step) {
-        size_t end = count + dir_list(view->dir, after, found + count, max - count < step ? max - count : step);
+        size_t end = count + dir_list(filter->dir, after, found + count, max - count < step ? max - count : step);
         if (end == count)
             break;
         for (; count < end; count++)
-            if (!begins_with(found[count], span->name))
+            if (!has_prefix(found[count], span->name))
                 return count;
         after = dentry_name(found[count - 1]);
     }
     return count;
 }
 
-/* Spans may overlap, so each goes on behind the last name that was found. */
-static size_t list(struct view *view, struct bytes after, struct dentry **found, size_t max)
+/* Spans may overlap, so each continues after the last name found. */
+static size_t list(struct dir_filter *filter, struct bytes after, struct dentry **found, size_t max)
 {
     size_t count = 0;
-    for (const struct span *span = view->spans; span < view->spans + view->span_count && count < max; span++) {
-        struct dentry *dentry = bytes_compare(span->name, after) > 0 ? dir_find(view->dir, span->name) : NULL;
-        if (dentry && shows(view, dentry))
+    for (const struct name_span *span = filter->spans; span < filter->spans + filter->span_count && count < max;
+         span++) {
+        struct dentry *dentry = bytes_compare(span->name, after) > 0 ? dir_find(filter->dir, span->name) : NULL;
+        if (dentry && is_visible(filter, dentry))
             found[count++] = dentry;
-        if (span->is_open)
-            count += list_run(view, span, after, found + count, max - count);
+        if (span->is_prefix)
+            count += list_run(filter, span, after, found + count, max - count);
         if (count)
             after = dentry_name(found[count - 1]);
     }
     return count;
 }
 
-size_t view_list(const struct exec *exec, const struct inode *dir, struct bytes after, struct dentry **found,
-                 size_t max)
+size_t dir_filter_list(const struct exec *exec, const struct inode *dir, struct bytes after, struct dentry **found,
+                       size_t max)
 {
-    struct view view;
-    view_begin(&view, exec, dir);
-    return list(&view, after, found, max);
+    struct dir_filter filter;
+    filter_init(&filter, exec, dir);
+    return list(&filter, after, found, max);
 }
 
 /* --- by cookie --- */
 
-enum { GIVEN_UP = 1 };
+enum { ABORTED = 1 };
 
 static size_t count_of(const struct buf *page) { return page->len / sizeof(struct dir_scan_entry); }
 
-/* Gathers more than `max` visible entries, or all, unless that takes more than `steps`. */
-static int gather_by_scan(struct view *view, uint64_t after, size_t max, size_t steps, struct buf *page)
+/* Collects more than `max` visible entries, or all of them. Returns ABORTED if that takes more than `steps`. */
+static int gather_by_scan(struct dir_filter *filter, uint64_t after, size_t max, size_t steps, struct buf *page)
 {
     struct dir_scan_entry batch[BATCH];
     size_t count;
     page->len = 0;
-    for (size_t taken = 0; count_of(page) <= max && (count = dir_scan(view->dir, after, batch, BATCH));
+    for (size_t taken = 0; count_of(page) <= max && (count = dir_scan(filter->dir, after, batch, BATCH));
          taken += count) {
         if (taken >= steps)
-            return GIVEN_UP;
+            return ABORTED;
         for (size_t i = 0; i < count; i++)
-            if (shows(view, batch[i].dentry) && buf_append(page, &batch[i], sizeof *batch) < 0)
+            if (is_visible(filter, batch[i].dentry) && buf_append(page, &batch[i], sizeof *batch) < 0)
                 return -ENOMEM;
         after = batch[count - 1].cookie;
     }
@@ -157,18 +159,18 @@ static int compare_cookies(const void *a, const void *b)
     return (one->cookie > other->cookie) - (one->cookie < other->cookie);
 }
 
-/* Gathers all visible entries behind the cookie, unless that takes more than `steps`. */
-static int gather_by_name(struct view *view, uint64_t after, size_t steps, struct buf *page)
+/* Collects all visible entries after the cookie. Returns ABORTED if that takes more than `steps`. */
+static int gather_by_name(struct dir_filter *filter, uint64_t after, size_t steps, struct buf *page)
 {
     struct dentry *batch[BATCH];
     struct bytes last = {0};
     size_t count;
     page->len = 0;
-    for (size_t taken = 0; (count = list(view, last, batch, BATCH)); taken += count) {
+    for (size_t taken = 0; (count = list(filter, last, batch, BATCH)); taken += count) {
         if (taken >= steps)
-            return GIVEN_UP;
+            return ABORTED;
         for (size_t i = 0; i < count; i++) {
-            struct dir_scan_entry found = {dir_cookie(view->dir, dentry_name(batch[i])), batch[i]};
+            struct dir_scan_entry found = {dir_cookie(filter->dir, dentry_name(batch[i])), batch[i]};
             if (found.cookie > after && buf_append(page, &found, sizeof found) < 0)
                 return -ENOMEM;
         }
@@ -179,8 +181,8 @@ static int gather_by_name(struct view *view, uint64_t after, size_t steps, struc
     return 0;
 }
 
-/* How many of the gathered entries fit, without parting equal cookies. */
-static size_t fitting(const struct buf *page, size_t max)
+/* Returns how many collected entries fit in a page without splitting a group of equal cookies. */
+static size_t count_fitting(const struct buf *page, size_t max)
 {
     const struct dir_scan_entry *all = (const struct dir_scan_entry *)(const void *)page->data;
     if (count_of(page) <= max)
@@ -191,18 +193,18 @@ static size_t fitting(const struct buf *page, size_t max)
     return count ? count : max;
 }
 
-int view_scan(const struct exec *exec, const struct inode *dir, uint64_t after, struct dir_scan_entry *found,
-              size_t max, size_t *ret_count)
+int dir_filter_scan(const struct exec *exec, const struct inode *dir, uint64_t after, struct dir_scan_entry *found,
+                    size_t max, size_t *ret_count)
 {
-    struct view view;
+    struct dir_filter filter;
     struct buf page = {0};
-    view_begin(&view, exec, dir);
-    int rc = gather_by_scan(&view, after, max, TRIAL_PAGES * max, &page);
-    if (rc == GIVEN_UP)
-        rc = gather_by_name(&view, after, (size_t)sqrt((double)max * (double)dir_count(view.dir)), &page);
-    if (rc == GIVEN_UP)
-        rc = gather_by_scan(&view, after, max, SIZE_MAX, &page);
-    if (rc == 0 && (*ret_count = fitting(&page, max)))
+    filter_init(&filter, exec, dir);
+    int rc = gather_by_scan(&filter, after, max, FIRST_SCAN_PAGES * max, &page);
+    if (rc == ABORTED)
+        rc = gather_by_name(&filter, after, (size_t)sqrt((double)max * (double)dir_count(filter.dir)), &page);
+    if (rc == ABORTED)
+        rc = gather_by_scan(&filter, after, max, SIZE_MAX, &page);
+    if (rc == 0 && (*ret_count = count_fitting(&page, max)))
         memcpy(found, page.data, *ret_count * sizeof *found);
     buf_close(&page);
     return rc;

@@ -9,40 +9,41 @@
 #include <stdlib.h>
 
 enum {
-    DISPLACED_PERCENT = 45,    /* of the other evictable memory, for one growing file or unit */
+    DISPLACED_PERCENT = 45,    /* share of the other evictable memory that one growing file or unit may take */
     RECENT_MS = 5000,          /* see evict_owner.recent_ns */
     DRAINING_PERIOD_MS = 1000, /* a victim that is held for two periods is open somewhere, and counts again */
-    REMOVED_AT_ONCE = 100,     /* inodes that expire, are reaped or are swept in one record */
-    /* After this many steps of the hand a request is admitted up to 1/SMALL_SHARE over the limit, and later requests
-     * continue the search. So crossing a million hot or protected files stalls no request. */
+    REMOVALS_PER_RECORD = 100, /* inodes that are expired, reaped or purged in one record */
+    /* After this many steps of the clock hand, a request is admitted up to 1/SMALL_SHARE over the limit, and later
+     * requests continue the search. Passing a million hot or protected files therefore stalls no request. */
     REQUEST_STEPS = 4096,
     FRUITLESS_PASSES = 4,
     SMALL_SHARE = 64,
-    GRACE_SHARE = 4,   /* while locks are unknown, the store grows by this part before it evicts */
-    BATCH_SHARE = 512, /* this part of the limit is freed beyond the need, so that not every small write runs twice */
+    GRACE_SHARE = 4, /* while locks are unknown, the store may exceed its limit by 1/GRACE_SHARE before it evicts */
+    /* 1/BATCH_SHARE of the limit is freed beyond the need, so that not every small write runs twice */
+    BATCH_SHARE = 512,
     BATCH_BYTES_MAX = 64 << 10,
-    SURVEY_STEPS_MAX = 256,      /* after one write */
-    RECOUNT_STEPS_MAX = 1 << 17, /* before a large request is rejected */
+    SCAN_STEPS_MAX = 256,        /* for each write */
+    RECOUNT_STEPS_MAX = 1 << 17, /* steps to recount protected memory before a large request is rejected */
     UNIT_NAMES_MAX = 4096,       /* a larger unit is detached, which makes every mount look up all names again */
-    VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's marks */
+    VICTIM_RECORD_BYTES = 3 * RECORD_NAME_BYTES, /* for each name: its removal, its last key, its directory's flags */
 };
 
-/* The store as kvcore/tree/evict.h sees it. */
+/* The store's side of the interface in kvcore/tree/evict.h. */
 struct chooser {
-    struct evict_owner owner; /* first */
+    struct evict_owner owner; /* must be first */
     struct store *store;
-    const struct room_need *need; /* NULL: the hand only surveys */
-    uint64_t reserved_bytes;      /* for another request; they count as used */
-    uint64_t subject_bytes;       /* of the request's own inodes, unless they count as protected */
-    uint64_t growing_id;          /* the file or unit that the request extends; 0: none */
-    uint64_t displaced_bytes;     /* evicted for it so far */
+    const struct memory_need *need; /* NULL if the clock hand only scans */
+    uint64_t reserved_bytes;        /* reserved for another request; counts as used */
+    uint64_t request_bytes;         /* memory of the request's own inodes, unless they count as protected */
+    uint64_t growing_id;            /* the file or unit that the request extends, or 0 */
+    uint64_t displaced_bytes;       /* memory evicted for growing_id so far */
 };
 
 /* --- victims that are about to be freed --- */
 
 void eviction_close(struct eviction *eviction)
 {
-    buf_close(&eviction->subjects);
+    buf_close(&eviction->request_ids);
     radix_close(&eviction->displaced, &eviction->mem);
     radix_close(&eviction->draining[0].sizes, &eviction->mem);
     radix_close(&eviction->draining[1].sizes, &eviction->mem);
@@ -70,7 +71,7 @@ static void begin_draining(struct store *store, uint64_t id)
         draining->bytes += bytes;
 }
 
-void eviction_note_effect(struct store *store, const struct effect *effect, bool by_store)
+void eviction_after_effect(struct store *store, const struct effect *effect, bool by_store)
 {
     struct eviction *eviction = &store->eviction;
     uint64_t removed = effect->kind == EFFECT_RELEASE ? effect->id : effect->ret_other;
@@ -80,14 +81,14 @@ void eviction_note_effect(struct store *store, const struct effect *effect, bool
         store->evict.exhausted = false;
     if (effect->kind == EFFECT_CREATE)
         evict_record_create(&store->evict, store->state.tree, effect->ret_inode);
-    else if (effect->ret_held && by_store && store->keeper && store->evict.policy != EVICT_NONE)
+    else if (effect->ret_held && by_store && store->holder && store->evict.policy != EVICT_NONE)
         begin_draining(store, effect->ret_held);
     for (size_t i = 0; effect->kind == EFFECT_RELEASE && i < 2; i++)
         eviction->draining[i].bytes -=
             (uintptr_t)radix_remove(&eviction->draining[i].sizes, &eviction->mem, effect->id);
 }
 
-/* --- what the store knows about a candidate --- */
+/* --- classifying candidates --- */
 
 static int compare_ids(const void *a, const void *b)
 {
@@ -99,11 +100,11 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
 {
     const struct chooser *chooser = (struct chooser *)owner;
     const struct store *store = chooser->store;
-    const struct buf *subjects = &store->eviction.subjects;
+    const struct buf *request_ids = &store->eviction.request_ids;
     if (locks_has(&store->locks, inode->id))
         return EVICT_LOCKED;
-    if (chooser->need && subjects->len &&
-        bsearch(&inode->id, subjects->data, subjects->len / sizeof inode->id, sizeof inode->id, compare_ids))
+    if (chooser->need && request_ids->len &&
+        bsearch(&inode->id, request_ids->data, request_ids->len / sizeof inode->id, sizeof inode->id, compare_ids))
         return EVICT_NOT_NOW;
     if (!store_may_remove(store, inode))
         return EVICT_NOT_NOW;
@@ -113,29 +114,29 @@ static enum evict_priority priority_of(struct evict_owner *owner, const struct i
 }
 
 /* An embedded mount has no leases, so the inode itself records whether it was probed since its last use. */
-static bool is_cached_by_keeper(const struct store *store, const struct inode *inode, bool recall)
+static bool is_cached_by_holder(const struct store *store, const struct inode *inode, bool recall)
 {
-    return store->keeper && !(inode->flags & INODE_PROBED) &&
-           store->keeper->is_cached(store->keeper, inode->id, recall);
+    return store->holder && !(inode->flags & INODE_PROBED) &&
+           store->holder->is_cached(store->holder, inode->id, recall);
 }
 
 static bool is_cached(const struct store *store, const struct inode *inode)
 {
     return (store->coherence && leases_has(&store->coherence->leases, inode->id)) ||
-           is_cached_by_keeper(store, inode, false);
+           is_cached_by_holder(store, inode, false);
 }
 
 static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     struct store *store = ((struct chooser *)owner)->store;
     bool was_leased = store->coherence && coherence_recall_attributes(store->coherence, inode->id);
-    if (!is_cached_by_keeper(store, inode, true))
+    if (!is_cached_by_holder(store, inode, true))
         return was_leased;
     inode->flags |= INODE_PROBED;
     return true;
 }
 
-static struct chooser chooser_of(struct store *store, const struct room_need *need)
+static struct chooser chooser_of(struct store *store, const struct memory_need *need)
 {
     int64_t recent_ns = clock_real_ns(store->options.clock) - RECENT_MS * 1000000ll;
     return (struct chooser){.owner = {priority_of, probe, store_limit(store), recent_ns}, .store = store, .need = need};
@@ -143,7 +144,7 @@ static struct chooser chooser_of(struct store *store, const struct room_need *ne
 
 /* --- removing a victim --- */
 
-/* Counts the names of a victim, or those in it. Stops above UNIT_NAMES_MAX. */
+/* Counts a file's names, or the names below a directory. Stops above UNIT_NAMES_MAX. */
 static uint64_t count_names(const struct inode *victim)
 {
     uint64_t count = 0;
@@ -174,20 +175,20 @@ static int remove_subtree(struct exec *exec, const struct inode *top)
     return rc;
 }
 
-/* One record for each victim, so that a crash or a failover never leaves a part of a unit. */
+/* Writes one record for each victim, so that a crash or a failover never leaves a partial unit. */
 static int remove_victim(struct store *store, struct inode *victim)
 {
     struct inode *parent = inode_first_dentry(victim)->dir;
     uint64_t names = count_names(victim);
     bool is_dir = inode_is_dir(victim), was_cached = is_cached(store, parent);
-    if (!store_may_shrink(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
+    if (!store_has_log_space(store, (is_dir && names > UNIT_NAMES_MAX ? 1 : names) * VICTIM_RECORD_BYTES))
         return -EDQUOT;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     int rc;
     if (is_dir && names <= UNIT_NAMES_MAX) {
         rc = remove_subtree(&exec, victim);
-        exec_mark_if_emptied(&exec, parent);
+        exec_flag_if_emptied(&exec, parent);
     } else {
         rc = exec_drop(&exec, victim, EFFECT_EVICTED);
         *(is_dir ? &store->evicted_dirs : &store->evicted) += rc == 0;
@@ -200,13 +201,13 @@ static int remove_victim(struct store *store, struct inode *victim)
 
 /* --- requests that cannot fit --- */
 
-/* Sorts the subjects, sums their memory, and finds the file or unit that the request extends. */
-static void study_request(struct chooser *chooser)
+/* Sorts request_ids, sums their memory, and finds the file or unit that the request extends. */
+static void analyze_request(struct chooser *chooser)
 {
     struct store *store = chooser->store;
     const struct tree *tree = store->state.tree;
-    uint64_t *ids = (uint64_t *)store->eviction.subjects.data, small = store_limit(store) / SMALL_SHARE;
-    size_t count = store->eviction.subjects.len / sizeof *ids;
+    uint64_t *ids = (uint64_t *)store->eviction.request_ids.data, small = store_limit(store) / SMALL_SHARE;
+    size_t count = store->eviction.request_ids.len / sizeof *ids;
     const struct inode *inode = tree_find(tree, count ? ids[count - 1] : ROOT_ID), *unit = NULL;
     if (inode && (dir_policy_scope(tree, inode, &unit) == SCOPE_NEVER || !inode_is_dir(unit) ||
                   dir_policy_scope(tree, unit, &unit) != SCOPE_UNIT))
@@ -222,10 +223,10 @@ static void study_request(struct chooser *chooser)
     for (size_t i = 0; i < count; i++)
         if ((i == 0 || ids[i] != ids[i - 1]) && (inode = tree_find(tree, ids[i])) &&
             !evict_is_protected(&store->evict, tree, &chooser->owner, inode))
-            chooser->subject_bytes += inode_is_file(inode) ? inode_stored_bytes(inode) : 0;
+            chooser->request_bytes += inode_is_file(inode) ? inode_stored_bytes(inode) : 0;
 }
 
-/* The memory of the growing file or unit. Walks a unit. */
+/* Returns the memory of the growing file or unit. This walks the whole unit. */
 static uint64_t growing_bytes(const struct chooser *chooser)
 {
     const struct inode *top = tree_find(chooser->store->state.tree, chooser->growing_id);
@@ -237,8 +238,8 @@ static uint64_t growing_bytes(const struct chooser *chooser)
     return bytes;
 }
 
-/* Records that `freed` bytes were evicted for the growing file or unit. A unit is measured once, when it begins to
- * matter: memory that it took while there was room is not evictable for it, and lowers its allowance. */
+/* Records that `freed` bytes were evicted for the growing file or unit. A unit is measured once, when it first exceeds
+ * the small share: memory that it took before the store was full is not evictable for it, and lowers its allowance. */
 static void record_displaced(const struct chooser *chooser, uint64_t freed)
 {
     struct eviction *eviction = &chooser->store->eviction;
@@ -254,8 +255,9 @@ static void record_displaced(const struct chooser *chooser, uint64_t freed)
     (void)radix_set(&eviction->displaced, &eviction->mem, growing->id, (void *)displaced);
 }
 
-/* Judges by the hand's last counts, in which unlinked inodes are protected even if they are about to be freed. */
-static bool looks_too_large(const struct chooser *chooser)
+/* Uses the counts from the clock hand's last pass, in which unlinked inodes are protected even if they are about to be
+ * freed. */
+static bool seems_too_large(const struct chooser *chooser)
 {
     const struct store *store = chooser->store;
     const struct mem *mem = &store->state.tree->mem;
@@ -263,13 +265,13 @@ static bool looks_too_large(const struct chooser *chooser)
     uint64_t limit = store_limit(store), need = chooser->need->bytes, displaced = chooser->displaced_bytes;
     uint64_t protected = evict_protected_bytes(&store->evict),
              freed_soon = mem->used - mem->retained - store_used(store);
-    uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->subject_bytes;
+    uint64_t fixed = (protected > freed_soon ? protected - freed_soon : 0) + chooser->request_bytes;
     uint64_t evictable = limit > fixed ? limit - fixed : 0;
     if (displaced + need <= limit / SMALL_SHARE)
         return false;
     if (need > evictable)
         return true;
-    /* A unit's files are not among the subjects, so `evictable` still includes the memory that they have displaced. */
+    /* A unit's files are not in request_ids, so `evictable` still includes the memory that they have displaced. */
     uint64_t others = growing && inode_is_dir(growing) ? evictable : evictable + displaced;
     return displaced && displaced + need > others / 100 * DISPLACED_PERCENT;
 }
@@ -278,7 +280,7 @@ static bool is_too_large(struct chooser *chooser)
 {
     struct store *store = chooser->store;
     uint64_t two_passes = 2 * (store->state.tree->inode_count + 1);
-    if (store->evict.policy == EVICT_NONE || !looks_too_large(chooser))
+    if (store->evict.policy == EVICT_NONE || !seems_too_large(chooser))
         return false;
     uint64_t bytes = chooser->growing_id ? growing_bytes(chooser) : 0;
     if (chooser->displaced_bytes > bytes) /* the file or unit has shrunk */
@@ -286,19 +288,20 @@ static bool is_too_large(struct chooser *chooser)
     if (evict_protected_bytes(&store->evict)) /* protected files may have been removed since */
         evict_scan(&store->evict, store->state.tree, &chooser->owner,
                    two_passes < RECOUNT_STEPS_MAX ? two_passes : RECOUNT_STEPS_MAX);
-    return looks_too_large(chooser);
+    return seems_too_large(chooser);
 }
 
-/* --- making room --- */
+/* --- freeing memory --- */
 
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* Frees inodes that no request can reach any more. False: there are none. */
+/* Frees inodes that no request can reach any more. Returns false if there are none. */
 static bool free_unreachable(struct store *store)
 {
-    if (store_expire(store, REMOVED_AT_ONCE) || store_reap(store, REMOVED_AT_ONCE))
+    if (store_expire(store, REMOVALS_PER_RECORD) || store_reap(store, REMOVALS_PER_RECORD))
         return true;
-    return store->state.ownership.map && !store->cluster.is_purged && store->hooks.purge_slots(store, REMOVED_AT_ONCE);
+    return store->state.ownership.map && !store->runtime.is_purged &&
+           store->hooks.purge_slots(store, REMOVALS_PER_RECORD);
 }
 
 static uint64_t used_with_need(const struct chooser *chooser)
@@ -312,8 +315,8 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     struct store *store = chooser->store;
     int rc = 0;
     while (rc == 0 && steps > 0 && used_with_need(chooser) > goal) {
-        if (store_reap(store, REMOVED_AT_ONCE)) {
-            steps -= chooser->need->slice_steps ? lower(steps, REMOVED_AT_ONCE) : 0;
+        if (store_reap(store, REMOVALS_PER_RECORD)) {
+            steps -= chooser->need->slice_steps ? lower(steps, REMOVALS_PER_RECORD) : 0;
             continue;
         }
         if (is_too_large(chooser))
@@ -327,8 +330,8 @@ static int evict_until(struct chooser *chooser, uint64_t goal, uint64_t steps)
     return rc;
 }
 
-/* Evicts until the need fits below `goal`, or for one slice. Only a search that is not interrupted can find that there
- * is no victim at all, so after several passes without one the slice lasts until the next victim. */
+/* Evicts until the need fits below `goal`, or for one slice. Only an uninterrupted search can establish that there is
+ * no victim at all, so after several passes without a victim the slice lasts until the next one. */
 static int evict_or_yield(struct chooser *chooser, uint64_t goal)
 {
     struct store *store = chooser->store;
@@ -357,7 +360,7 @@ static int evict_for(struct chooser *chooser, uint64_t used_before)
     return rc < 0 ? rc : evict_or_yield(chooser, used_before > ceiling ? used_before : ceiling);
 }
 
-static int make_room(struct store *store, const struct room_need *need)
+static int free_memory(struct store *store, const struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
     struct chooser chooser = chooser_of(store, need);
@@ -368,7 +371,7 @@ static int make_room(struct store *store, const struct room_need *need)
     end_draining_periods(store);
     chooser.reserved_bytes = lower(eviction_reserved_bytes(eviction, need->session), limit - need->bytes);
     uint64_t before = store_used(store) + chooser.reserved_bytes;
-    for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVED_AT_ONCE)
+    for (size_t freed = 0; used_with_need(&chooser) > limit && free_unreachable(store); freed += REMOVALS_PER_RECORD)
         if (need->slice_steps && freed > need->slice_steps)
             return -EINPROGRESS;
     uint64_t used = store_used(store);
@@ -376,12 +379,12 @@ static int make_room(struct store *store, const struct room_need *need)
         return 0;
     if (evicts || store->state.tree->emptied.count)
         open_inodes_query(store);
-    /* After a restart or a failover, locks and open files are unknown until their holders are back. */
+    /* After a restart or a failover, locks and open files are unknown until their holders reconnect. */
     if (evicts && used + need->bytes <= limit + limit / GRACE_SHARE && sessions_may_reclaim_any(&store->state.sessions))
         return 0;
     store->evict.exhausted &= store->locks.held >= eviction->locks_held;
     eviction->locks_held = store->locks.held;
-    study_request(&chooser);
+    analyze_request(&chooser);
     if (!evicts) {
         store->evict.exhausted = false; /* this search is short */
         return evict_until(&chooser, limit, UINT64_MAX) < 0 ? -ENOSPC : 0;
@@ -392,10 +395,10 @@ static int make_room(struct store *store, const struct room_need *need)
     return rc;
 }
 
-int eviction_make_room(struct store *store, const struct room_need *need)
+int eviction_free_memory(struct store *store, const struct memory_need *need)
 {
     struct eviction *eviction = &store->eviction;
-    int rc = make_room(store, need);
+    int rc = free_memory(store, need);
     uint64_t limit = store_limit(store), free_bytes = limit - lower(limit, store_used(store));
     if (rc == -EINPROGRESS && (!eviction->reserved_for || eviction->reserved_for == need->session)) {
         eviction->reserved_for = need->session;
@@ -420,11 +423,10 @@ void eviction_prepare(struct store *store)
         open_inodes_query(store);
     if (store->evict.policy == EVICT_NONE)
         return;
-    if (used > peak && eviction->survey_steps < tree->inode_count) /* the pace of eviction in a full store */
-        eviction->survey_steps +=
-            (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->inode_count) + 1;
-    uint64_t steps = eviction->survey_steps < SURVEY_STEPS_MAX ? eviction->survey_steps : SURVEY_STEPS_MAX;
+    if (used > peak && eviction->scan_steps < tree->inode_count) /* same pace as eviction in a full store */
+        eviction->scan_steps += (uint64_t)((double)(used - peak) / (double)pass_bytes * (double)tree->inode_count) + 1;
+    uint64_t steps = eviction->scan_steps < SCAN_STEPS_MAX ? eviction->scan_steps : SCAN_STEPS_MAX;
     struct chooser chooser = chooser_of(store, NULL);
-    eviction->survey_steps -= steps;
+    eviction->scan_steps -= steps;
     evict_scan(&store->evict, tree, &chooser.owner, steps);
 }

@@ -3,10 +3,10 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/state/export.h"
 
-/* While more directories than this have expired and are not removed yet, a link count may still include some. */
+/* If more directories than this have expired but are not yet removed, a link count may still include some of them. */
 enum { NLINK_STEPS = 16384 };
 
-enum { EFFECT_BASE_BYTES = 64 }; /* about what an effect takes in a record, beside its name and value */
+enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, excluding its name and value */
 
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply)
@@ -18,40 +18,41 @@ struct exec exec_begin(struct store *store, struct session *session, const struc
     return exec;
 }
 
-void exec_stamp(struct exec *exec)
+void exec_set_time(struct exec *exec)
 {
     struct store *store = exec->store;
     int64_t real_ns = clock_real_ns(store->options.clock), mono_ms = clock_mono_ms(store->options.clock);
-    expiry_clock_update(&store->timeline, mono_ms, real_ns);
+    expiry_clock_update(&store->expiry_clock, mono_ms, real_ns);
     store->nlink_steps = NLINK_STEPS;
     exec->now_ns = expiry_clock_write_time(store->state.last_time_ns, real_ns);
-    exec->timeline_ns = expiry_clock_now_ns(&store->timeline, mono_ms);
+    exec->expiry_now_ns = expiry_clock_now_ns(&store->expiry_clock, mono_ms);
 }
 
-void exec_renew(struct exec *exec)
+void exec_refresh(struct exec *exec)
 {
     exec->index = exec->store->state.index + 1;
     exec->last_parent = (struct last_parent){0};
     exec->walk_generation = 0;
-    exec_stamp(exec);
+    exec_set_time(exec);
 }
 
-/* Does the record need only the members that are in sync, however few? Not the beginning of a session with leases: even
- * a primary that takes over with a loss should know whom to wait for. */
-static bool is_minor(const struct exec *exec)
+/* Returns whether this is a session-only record, which commits with the in-sync members however few they are. The start
+ * of a session with leases does not qualify: even after an unclean failover, the new primary should know which sessions
+ * to wait for. */
+static bool is_session_only(const struct exec *exec)
 {
-    const struct store_note *note = &exec->store->note;
-    bool begins_lessee = note->lasting && note->event == SESSION_STARTED && note->lasting->lease_ms;
-    return !exec->has_effects && !note->message && !begins_lessee;
+    const struct session_entry *entry = &exec->store->session_entry;
+    bool starts_with_leases = entry->resumable && entry->event == SESSION_STARTED && entry->resumable->lease_ms;
+    return !exec->has_effects && !entry->message && !starts_with_leases;
 }
 
 void exec_end(struct exec *exec)
 {
     struct store *store = exec->store;
-    if (exec->changed && is_minor(exec)) {
-        if (store->minor_run.last != store->state.index)
-            store->minor_run.after = store->state.index;
-        store->minor_run.last = exec->index;
+    if (exec->changed && is_session_only(exec)) {
+        if (store->session_only_run.last != store->state.index)
+            store->session_only_run.after = store->state.index;
+        store->session_only_run.last = exec->index;
     }
     if (exec->has_effects)
         store->last_write = exec->index;
@@ -60,13 +61,13 @@ void exec_end(struct exec *exec)
     for (struct store_sink *sink = store->sinks; exec->changed && sink; sink = sink->next)
         if (sink->on_end)
             sink->on_end(sink, exec->index);
-    store->note = (struct store_note){0};
+    store->session_entry = (struct session_entry){0};
 }
 
-bool store_may_shrink(struct store *store, uint64_t record_bytes)
+bool store_has_log_space(struct store *store, uint64_t record_bytes)
 {
-    struct store_backing *storage = store->backing;
-    struct store_need need = {.record_bytes = record_bytes, .shrinks = true};
+    struct store_storage *storage = store->storage;
+    struct storage_need need = {.record_bytes = record_bytes, .shrinks = true};
     return !storage || storage->admit(storage, &need, NULL) == 0;
 }
 
@@ -78,8 +79,8 @@ struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
 
 int exec_apply(struct exec *exec, struct effect *effect)
 {
-    struct exporter *exporter = exec->store->cluster.exporter;
-    if (exec->store->follows)
+    struct exporter *exporter = exec->store->runtime.exporter;
+    if (exec->store->is_replica)
         return KV_READONLY;
     if (exporter)
         export_before(exporter, effect);
@@ -91,12 +92,12 @@ int exec_apply(struct exec *exec, struct effect *effect)
     exec->changed = exec->has_effects = true;
     exec->effect_bytes += EFFECT_BASE_BYTES + effect->name.len + effect->value.len;
     exec->held = effect->ret_held ? effect->ret_held : exec->held;
-    effect->cached_inode = NULL; /* the effect may have moved or freed the node */
-    eviction_note_effect(exec->store, effect, !exec->session);
-    if (exec->tells_touched && exec->session)
-        touched_effect(&exec->store->touched, effect);
-    if (exec->footprint.bounded)
-        write_set_add_effect(&exec->footprint, effect);
+    effect->cached_inode = NULL; /* the effect may have moved or freed the inode */
+    eviction_after_effect(exec->store, effect, !exec->session);
+    if (exec->wants_post_op_attrs && exec->session)
+        post_op_attrs_collect(&exec->store->post_op_attrs, effect);
+    if (exec->write_set.bounded)
+        write_set_add_effect(&exec->write_set, effect);
     if (exec->store->coherence)
         coherence_recall_effect(exec->store->coherence, exec->tree, exec->session ? &exec->session->lease_client : NULL,
                                 effect);

@@ -1,6 +1,7 @@
-/* Set-id bits and POSIX ACLs, as operations meet them: a new node inherits an ACL, chmod changes the access ACL, and
- * setting the access ACL changes the mode. Such a request has one version but several effects. The effect that may run
- * out of memory comes first, and is undone if a later one fails. */
+/* Set-id bits and POSIX ACLs: a new inode inherits an ACL, chmod changes the access ACL, and setting the access ACL
+ * changes the mode. Such a request has one version but several effects. The effect that may run out of memory comes
+ * first, and is undone if a later one fails.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/acl.h"
@@ -41,7 +42,7 @@ static int set_mode(struct exec *exec, struct inode **inode, uint32_t mode)
     return rc;
 }
 
-uint32_t exec_mode_theirs(const struct exec *exec, const struct inode *inode, uint32_t mode)
+uint32_t exec_permitted_mode(const struct exec *exec, const struct inode *inode, uint32_t mode)
 {
     struct bytes groups = exec->request->groups;
     uint32_t group;
@@ -57,13 +58,13 @@ uint32_t exec_mode_theirs(const struct exec *exec, const struct inode *inode, ui
 
 int exec_drop_setid(struct exec *exec, struct inode **inode)
 {
-    uint32_t mode = (*inode)->mode, left = exec_mode_theirs(exec, *inode, kv_mode_without_setid(mode));
+    uint32_t mode = (*inode)->mode, left = exec_permitted_mode(exec, *inode, kv_mode_without_setid(mode));
     if (!(exec->request->options & KV_OPT_DROP_SETID) || S_ISDIR(mode) || left == mode)
         return 0;
     return set_mode(exec, inode, left);
 }
 
-bool exec_inherits(const struct inode *dir, uint32_t type)
+bool exec_inherits_acl(const struct inode *dir, uint32_t type)
 {
     struct bytes acl;
     return type != S_IFLNK && has_acl(dir, ACL_DEFAULT, &acl);
@@ -88,7 +89,7 @@ int exec_create_inheriting(struct exec *exec, const struct inode *dir, struct ef
     int rc = exec_apply(exec, effect);
     if (rc < 0)
         return rc;
-    /* The directory's own list of xattrs does not move while the new node gets its list. */
+    /* The directory's xattr list, into which `acl` points, does not move while the new inode gets its own. */
     struct inode *inode = effect->ret_inode;
     if (acl_is_extended(acl))
         rc = set_xattr(exec, &inode, ACL_ACCESS, bytes_make(access, acl.len));
@@ -135,10 +136,10 @@ int exec_set_acl(struct exec *exec, struct inode *inode, struct bytes name, stru
         return rc;
     if (bytes_equal(name, bytes_of(ACL_DEFAULT)))
         return inode_is_dir(inode) ? set_xattr(exec, &inode, ACL_DEFAULT, acl) : -EACCES;
-    uint32_t mode = exec_mode_theirs(exec, inode, (inode->mode & ~0777u) | acl_mode(acl));
+    uint32_t mode = exec_permitted_mode(exec, inode, (inode->mode & ~0777u) | acl_mode(acl));
     if (acl_is_extended(acl)) {
         rc = set_xattr(exec, &inode, ACL_ACCESS, acl);
-    } else if (has_acl(inode, ACL_ACCESS, &old)) { /* the ACL says no more than the mode does */
+    } else if (has_acl(inode, ACL_ACCESS, &old)) { /* the new ACL is equivalent to the mode */
         struct effect effect = exec_effect(exec, EFFECT_REMOVE_XATTR);
         effect.id = inode->id;
         effect.cached_inode = inode;

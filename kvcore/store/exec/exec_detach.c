@@ -1,69 +1,69 @@
-/* Directories that go with all their contents: because they have expired, are a large evicted unit, or because a client
- * removes or replaces a directory in which everything has expired.
+/* Removes directories together with their contents. This happens when a directory expires, when a large eviction unit
+ * is evicted, and when a client removes or replaces a directory whose entries have all expired.
  *
- *   EFFECT_DETACH ──> nobody finds it any more ──> store_reap, a slice at a time: UNLINK, RMDIR, ... RELEASE
+ *   EFFECT_DETACH ──> unreachable by name ──> store_reap, a slice at a time: UNLINK, RMDIR, ... RELEASE
  *
- * One effect removes the directory's name, and with it every key below, however many there are. So nobody ever sees
- * half of the directory, not even after a crash. Its memory is freed later, by the timer of expiry or by a request that
- * needs room, as if somebody removed its contents one by one. So a file that is open on a mount, or has another name
- * elsewhere, lives on.
+ * One effect removes the directory's name, and with it every key below. No client ever sees a partly removed directory,
+ * even after a crash. The memory is freed later, by the expiry timer or by a request that needs memory, with the same
+ * effects as removing the entries one by one. A file that is open on a mount, or has another name elsewhere, therefore
+ * survives.
  *
- * Meanwhile the nodes can be reached only by id. Open files can be used. But in such a directory no name is found, none
- * can be made, and its listing is empty (exec_is_gone).
+ * Until then the inodes are reachable only by id, so open files remain usable. In such a directory no name can be found
+ * or created, and the listing is empty (exec_is_dir_removed).
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
 
-enum { REAP_RECORD_BYTES = 512 }; /* size of the record for one node */
+enum { REAP_RECORD_BYTES = 512 }; /* record size for one inode */
 
-/* Makes the store keep the directory, and take it apart later. */
-static int adopt(struct exec *exec, uint64_t id)
+/* Makes the store hold the directory, and queues it for store_reap. */
+static int add_detached(struct exec *exec, uint64_t id)
 {
     int rc = exec_hold(exec, NULL, id);
     if (rc < 0)
         return rc;
     rc = radix_set(&exec->store->detached, &exec->tree->mem, id, exec->store);
     if (rc < 0)
-        exec_let_go(exec, id);
+        exec_drop_hold(exec, id);
     return rc;
 }
 
-static void abandon(struct exec *exec, uint64_t id)
+static void remove_detached(struct exec *exec, uint64_t id)
 {
     radix_remove(&exec->store->detached, &exec->tree->mem, id);
-    exec_let_go(exec, id);
+    exec_drop_hold(exec, id);
 }
 
 int exec_detach(struct exec *exec, struct inode *dir, uint32_t flags)
 {
     uint64_t id = dir->id;
-    int rc = adopt(exec, id);
+    int rc = add_detached(exec, id);
     if (rc < 0)
         return rc;
     rc = exec_remove_name(exec, inode_dir_dentry(dir), EFFECT_DETACH, flags);
     if (rc < 0)
-        abandon(exec, id);
+        remove_detached(exec, id);
     return rc;
 }
 
-static bool is_gone(const struct exec *exec, const struct inode *dir)
+static bool is_removed(const struct exec *exec, const struct inode *dir)
 {
     const struct dentry *dentry;
     if (!exec->store->detached.count && !exec->tree->expiry.dirs.count)
         return false;
     for (; (dentry = inode_dir_dentry(dir)); dir = dentry->dir)
-        if (inode_has_expired(dir, exec->timeline_ns))
+        if (inode_has_expired(dir, exec->expiry_now_ns))
             return true;
     return dir->id != ROOT_ID;
 }
 
-bool exec_is_gone(struct exec *exec, const struct inode *dir)
+bool exec_is_dir_removed(struct exec *exec, const struct inode *dir)
 {
-    bool gone = is_gone(exec, dir);
-    if (gone)
-        exec_saw_all(exec); /* what has ended it may be a later change of a directory above */
-    return gone;
+    bool removed = is_removed(exec, dir);
+    if (removed)
+        exec_record_read_all(exec); /* the cause may be a later write to an ancestor */
+    return removed;
 }
 
 int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode)
@@ -73,13 +73,13 @@ int64_t exec_expires_ns(const struct exec *exec, const struct inode *inode)
     for (; exec->tree->expiry.dirs.count && dentry; dentry = inode_dir_dentry(dentry->dir))
         if (inode_expires_ns(dentry->dir) < expires_ns)
             expires_ns = inode_expires_ns(dentry->dir);
-    return expires_ns > exec->timeline_ns ? expires_ns : INT64_MAX;
+    return expires_ns > exec->expiry_now_ns ? expires_ns : INT64_MAX;
 }
 
-/* --- taking directories apart --- */
+/* --- reaping --- */
 
-/* Removes one node, searching from the directory where the last one was removed. That directory's id is enough to
- * remember the way, since nothing else removes nodes there. Returns how many nodes were removed. */
+/* Removes one inode, searching from the directory of the previous removal. That directory's id suffices as a cursor,
+ * because nothing else removes inodes there. Returns the number of inodes removed. */
 static int reap_one(struct exec *exec)
 {
     struct store *store = exec->store;
@@ -93,7 +93,7 @@ static int reap_one(struct exec *exec)
         store->reaped_dir = dir->id;
         if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0) {
             bool expired =
-                inode_has_expired(inode, exec->timeline_ns) && (inode_is_dir(inode) || inode_nlink(inode) == 1);
+                inode_has_expired(inode, exec->expiry_now_ns) && (inode_is_dir(inode) || inode_nlink(inode) == 1);
             int rc = exec_remove_name(exec, first, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
             store->expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
@@ -103,18 +103,18 @@ static int reap_one(struct exec *exec)
     const struct dentry *up = inode_dir_dentry(dir);
     store->reaped_dir = up ? up->dir->id : 0;
     if (!up)
-        abandon(exec, dir->id);
+        remove_detached(exec, dir->id);
     return !up;
 }
 
-/* Are there enough open questions? The mounts are asked about each removed node (inuse_queries.h). */
-static bool is_crowded(const struct store *store)
+/* Returns whether too many in-use queries are outstanding. Each removed inode adds one (farewells.h). */
+static bool has_query_backlog(const struct store *store)
 {
     return store->coherence && store->coherence->inuse_queries.bytes >= FAREWELL_BYTES_MAX / 2;
 }
 
-/* A file on its way to another shard must keep its name, also in a directory that has gone. */
-static bool holds_transfer(const struct store *store)
+/* A file in a cross-shard rename must keep its name, even in a removed directory. */
+static bool blocks_rename(const struct store *store)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
@@ -127,12 +127,12 @@ static bool holds_transfer(const struct store *store)
 
 size_t store_reap(struct store *store, size_t max)
 {
-    if (!store->detached.count || holds_transfer(store) || !store_may_shrink(store, max * REAP_RECORD_BYTES))
+    if (!store->detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     size_t removed = 0;
-    while (removed < max && store->detached.count && !is_crowded(store)) {
+    while (removed < max && store->detached.count && !has_query_backlog(store)) {
         int rc = reap_one(&exec);
         if (rc < 0)
             break;
@@ -142,25 +142,25 @@ size_t store_reap(struct store *store, size_t max)
     return removed;
 }
 
-/* --- directories that an earlier run left half removed --- */
+/* --- directories left half removed by an earlier run --- */
 
-/* Continues with a directory that an earlier run has begun to take apart, also if a session has claimed it. False: the
- * node is not such a directory. */
-static bool adopt_again(struct exec *exec, const struct inode *inode)
+/* Resumes reaping a directory that an earlier run had detached, even if a session has reclaimed it. Returns false if
+ * the inode is not such a directory. */
+static bool resume_detached(struct exec *exec, const struct inode *inode)
 {
     return inode_is_dir(inode) && inode->id != ROOT_ID && !inode_dir_dentry(inode) && dir_count(inode_dir(inode)) &&
-           !radix_find(&exec->store->detached, inode->id) && adopt(exec, inode->id) == 0;
+           !radix_find(&exec->store->detached, inode->id) && add_detached(exec, inode->id) == 0;
 }
 
 bool store_release_orphans(struct store *store, size_t max, size_t *released)
 {
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     for (; max > 0 && store->searched_slot < SLOTS; store->searched_slot++, store->searched_sequence = 0) {
         uint64_t *at = &store->searched_sequence;
         struct inode *inode;
         for (; max > 0 && (inode = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
-            if (adopt_again(&exec, inode) || !exec_is_orphan(&exec, inode))
+            if (resume_detached(&exec, inode) || !exec_is_orphan(&exec, inode))
                 continue;
             exec_release(&exec, inode->id);
             (*released)++;
@@ -169,8 +169,8 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
             break;
     }
     exec_end(&exec);
-    bool goes_on = store->searched_slot < SLOTS;
-    if (!goes_on)
+    bool has_more = store->searched_slot < SLOTS;
+    if (!has_more)
         store->searched_slot = 0;
-    return goes_on;
+    return has_more;
 }

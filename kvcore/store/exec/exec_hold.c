@@ -1,16 +1,16 @@
-/* Keeps nodes that have lost their last name while somebody uses them.
+/* Keeps unlinked inodes alive while they are in use.
  *
- * In the tree and in the log such a node has holds (EFFECT_HOLD, EFFECT_RELEASE), which say only that somebody uses it.
- * Who that is, only the store's memory knows. `keepers` counts for each id its keepers: the sessions that hold the
- * node, and the store itself while it asks the mounts whether they use the node (inuse_queries.h). When the last keeper
- * lets go, all holds in the tree are released. So an additional keeper is no change of the tree.
+ * In the tree and the log, such an inode has holds (EFFECT_HOLD, EFFECT_RELEASE), which record only that it is in use.
+ * The holders are known only in memory. `holder_counts` counts them for each id: the sessions that hold the inode, and
+ * the store itself while it queries the mounts about the inode (farewells.h). When the last holder leaves, all holds in
+ * the tree are released. Adding a holder therefore does not change the tree.
  *
- * After a restart a client cannot claim a node that it holds by an answer which it has not received. The store cannot
- * tell such an answer from one whose node the client has released since. So the store keeps the nodes of all stored
- * answers, RESERVED for the session, which holds one only when it repeats the request. A client repeats its requests
- * as soon as it is connected, so the other reservations end a term later.
+ * After a restart, a client cannot reclaim an inode that it holds through a reply that it never received. The store
+ * cannot distinguish such a reply from one whose inode the client has since released. It therefore reserves the inodes
+ * of all cached replies for the session, and turns a reservation into a hold when the session resends the request. A
+ * client resends its requests as soon as it connects, so the remaining reservations end one lease duration later.
  *
- * If the log has no room for a release, the node stays until the next start, which finds that nobody holds it.
+ * If the log has no space for a release, the inode stays until the next start, which finds it without a holder.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
@@ -18,8 +18,8 @@
 #include "kvcore/store/exec/permission.h"
 #include "kvcore/store/state/effective_perm.h"
 
-/* For admission: the approximate memory of a node without its value, and the size of a release's record. */
-enum { NODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
+/* For admission: the approximate memory of an inode without its value, and the size of a release record. */
+enum { INODE_BYTES = 256, RELEASE_RECORD_BYTES = 64 };
 
 static int count_up(struct exec *exec, struct radix *counts, uint64_t id)
 {
@@ -27,7 +27,7 @@ static int count_up(struct exec *exec, struct radix *counts, uint64_t id)
     return radix_set(counts, &exec->tree->mem, id, (void *)(times + 1));
 }
 
-/* Counts one less. True: the count is now zero. */
+/* Decrements the count. Returns whether it is now zero. */
 static bool count_down(struct exec *exec, struct radix *counts, uint64_t id)
 {
     uintptr_t times = (uintptr_t)radix_find(counts, id);
@@ -48,38 +48,38 @@ void exec_release(struct exec *exec, uint64_t id)
         exec_apply(exec, &effect);
 }
 
-void exec_let_go(struct exec *exec, uint64_t id)
+void exec_drop_hold(struct exec *exec, uint64_t id)
 {
-    if (count_down(exec, &exec->store->keepers, id))
+    if (count_down(exec, &exec->store->holder_counts, id))
         exec_release(exec, id);
 }
 
-static void release_if_unkept(struct exec *exec, uint64_t id)
+static void release_if_unheld(struct exec *exec, uint64_t id)
 {
-    if (!radix_find(&exec->store->keepers, id))
+    if (!radix_find(&exec->store->holder_counts, id))
         exec_release(exec, id);
 }
 
 int exec_hold(struct exec *exec, struct session *session, uint64_t id)
 {
-    struct radix *keepers = &exec->store->keepers;
-    int rc = count_up(exec, keepers, id);
+    struct radix *holder_counts = &exec->store->holder_counts;
+    int rc = count_up(exec, holder_counts, id);
     if (rc == 0 && session && (rc = count_up(exec, &session->held, id)) < 0)
-        count_down(exec, keepers, id);
+        count_down(exec, holder_counts, id);
     if (rc < 0)
-        release_if_unkept(exec, id);
+        release_if_unheld(exec, id);
     return rc;
 }
 
 bool exec_is_orphan(const struct exec *exec, const struct inode *inode)
 {
-    return holds_of(inode) && !radix_find(&exec->store->keepers, inode->id) &&
+    return holds_of(inode) && !radix_find(&exec->store->holder_counts, inode->id) &&
            !slot_ownership_is_incoming(&exec->store->state.ownership, inode->id);
 }
 
 /* --- reservations --- */
 
-void exec_reserve_answered(struct exec *exec, struct resumable_session *resumable)
+void exec_reserve_cached_holds(struct exec *exec, struct resumable_session *resumable)
 {
     struct radix *reserved = &resumable->session.reserved;
     for (uint32_t i = 0; i < resumable->slot_count; i++) {
@@ -88,14 +88,14 @@ void exec_reserve_answered(struct exec *exec, struct resumable_session *resumabl
         if (!inode || inode_nlink(inode) || radix_find(reserved, inode->id) || exec_hold(exec, NULL, cached->held) < 0)
             continue;
         if (radix_set(reserved, &exec->tree->mem, cached->held, resumable) < 0)
-            exec_let_go(exec, cached->held);
+            exec_drop_hold(exec, cached->held);
     }
 }
 
 static void end_reservation(struct exec *exec, struct session *session, uint64_t id)
 {
     if (radix_remove(&session->reserved, &exec->tree->mem, id))
-        exec_let_go(exec, id);
+        exec_drop_hold(exec, id);
 }
 
 void store_take_reserved(struct store *store, struct session *session, const struct kv_request *request, uint64_t id)
@@ -104,16 +104,17 @@ void store_take_reserved(struct store *store, struct session *session, const str
         return;
     struct exec exec = exec_begin(store, session, NULL, NULL);
     if (radix_find(&session->held, id) || exec_hold(&exec, session, id) == 0)
-        end_reservation(&exec, session, id); /* the session keeps the node, so the tree does not change */
+        end_reservation(&exec, session, id); /* the session holds the inode, so the tree does not change */
 }
 
 static void release_reserved(struct exec *exec, struct session *session)
 {
     struct store *store = exec->store;
     uint64_t id;
-    bool may = session->reserved.count && store_may_shrink(store, session->reserved.count * RELEASE_RECORD_BYTES);
+    bool can_log =
+        session->reserved.count && store_has_log_space(store, session->reserved.count * RELEASE_RECORD_BYTES);
     for (uint64_t from = 0; radix_next(&session->reserved, from, &id); from = id + 1)
-        if (count_down(exec, &store->keepers, id) && may)
+        if (count_down(exec, &store->holder_counts, id) && can_log)
             exec_release(exec, id);
     radix_close(&session->reserved, &exec->tree->mem);
 }
@@ -122,10 +123,10 @@ void store_end_reservations(struct store *store, int64_t now_ms)
 {
     struct resumable_session *resumable;
     TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
-        if (!resumable->session.reserved.count || now_ms - resumable->since_ms < store_term_ms(store))
+        if (!resumable->session.reserved.count || now_ms - resumable->since_ms < store_lease_ms(store))
             continue;
         struct exec exec = exec_begin(store, NULL, NULL, NULL);
-        exec_stamp(&exec);
+        exec_set_time(&exec);
         release_reserved(&exec, &resumable->session);
         exec_end(&exec);
     }
@@ -133,12 +134,12 @@ void store_end_reservations(struct store *store, int64_t now_ms)
 
 /* --- the last key (effective_perm.h) --- */
 
-bool exec_may_see(const struct exec *exec, const struct inode *inode)
+bool exec_is_visible(const struct exec *exec, const struct inode *inode)
 {
     return !exec->user || permission_on_inode(exec->store, exec->session, inode, RIGHT_PASS) != RIGHT_NONE;
 }
 
-/* If this fails, no restricted user reaches the node any more. */
+/* If this fails, non-admin users lose access to the inode. */
 static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id, struct bytes value)
 {
     struct effect effect = exec_effect(exec, kind);
@@ -149,7 +150,7 @@ static void apply_last_key(struct exec *exec, enum effect_kind kind, uint64_t id
     (void)exec_apply(exec, &effect);
 }
 
-void exec_note_maker(struct exec *exec, const struct inode *file, const struct inode *dir)
+void exec_record_creator(struct exec *exec, const struct inode *file, const struct inode *dir)
 {
     struct key_builder path;
     char value[sizeof path.key + 1 + USER_NAME_BYTES];
@@ -162,15 +163,15 @@ void exec_note_maker(struct exec *exec, const struct inode *file, const struct i
     apply_last_key(exec, EFFECT_SET_XATTR, file->id, bytes_make(value, (size_t)(end - value)));
 }
 
-void exec_forget_maker(struct exec *exec, const struct inode *file)
+void exec_clear_creator(struct exec *exec, const struct inode *file)
 {
     struct bytes value;
     if (inode_ext(file) && xattrs_get(inode_ext(file)->xattrs, bytes_of(XATTR_LAST_KEY), &value))
         apply_last_key(exec, EFFECT_REMOVE_XATTR, file->id, (struct bytes){0});
 }
 
-/* Applies an effect that may leave a node without a name, which then keeps the key that it has lost. */
-static int apply_noting_key(struct exec *exec, struct effect *effect)
+/* Applies an effect and, if that leaves an inode unlinked, stores the lost key in the inode. */
+static int apply_saving_key(struct exec *exec, struct effect *effect)
 {
     struct key_builder path;
     bool renames = effect->kind == EFFECT_RENAME;
@@ -186,10 +187,10 @@ static int apply_noting_key(struct exec *exec, struct effect *effect)
 
 /* --- removing names --- */
 
-/* Does the keeper use the node whose last name this effect would remove? */
-static bool keeper_wants(const struct exec *exec, const struct effect *effect)
+/* Returns whether the embedded mount uses the inode whose last name this effect would remove. */
+static bool holder_wants(const struct exec *exec, const struct effect *effect)
 {
-    struct store_keeper *holder = exec->store->keeper;
+    struct store_holder *holder = exec->store->holder;
     bool renames = effect->kind == EFFECT_RENAME;
     if (!holder || holder->session == exec->session || effect->flags & EFFECT_EXCHANGE)
         return false;
@@ -198,88 +199,90 @@ static bool keeper_wants(const struct exec *exec, const struct effect *effect)
     return inode && (inode_is_dir(inode) || inode_nlink(inode) == 1) && holder->wants(holder, inode->id);
 }
 
-/* Might another mount have this file open? False for an effect that removes no name. */
-static bool concerns_mounts(const struct exec *exec, const struct effect *effect)
+/* Returns whether another mount may have the file open. Returns false for an effect that removes no name. */
+static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *effect)
 {
     const struct coherence *coherence = exec->store->coherence;
     if (!coherence || effect->flags & EFFECT_EXCHANGE)
         return false;
     if (!exec->session && coherence->inuse_queries.bytes >= FAREWELL_BYTES_MAX)
         return false;
-    bool knows_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
-    return coherence->inuse_queries.client_count > knows_itself;
+    bool holds_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
+    return coherence->inuse_queries.client_count > holds_itself;
 }
 
-/* Makes the store itself keep the node until every mount has said whether it uses it. */
-static void ask_mounts(struct exec *exec, uint64_t id)
+/* Makes the store hold the inode until every mount has reported whether it is in use. */
+static void query_mounts(struct exec *exec, uint64_t id)
 {
     const struct inode *inode = tree_find(exec->tree, id);
     struct store *store = exec->store;
-    uintptr_t question = store->coherence->inuse_queries.last_sealed + 1;
+    uintptr_t query_number = store->coherence->inuse_queries.last_sealed + 1;
     if (exec_hold(exec, NULL, id) < 0)
         return;
-    if (coherence_add_unlinked(store->coherence, id, inode_stored_bytes(inode) + NODE_BYTES) < 0)
-        exec_let_go(exec, id);
-    else if (store->users) /* without memory for this, restricted users lose the node */
-        (void)radix_set(&store->parting, &exec->tree->mem, id, (void *)question);
+    if (coherence_add_unlinked(store->coherence, id, inode_stored_bytes(inode) + INODE_BYTES) < 0)
+        exec_drop_hold(exec, id);
+    else if (store->users) /* if memory runs out here, non-admin users lose access to the inode */
+        (void)radix_set(&store->queried_inodes, &exec->tree->mem, id, (void *)query_number);
 }
 
 int exec_remove(struct exec *exec, struct effect *effect)
 {
-    bool kept = keeper_wants(exec, effect) && !(effect->flags & EFFECT_HOLD), asks = concerns_mounts(exec, effect);
-    effect->flags |= kept || asks ? EFFECT_HOLD : 0;
-    bool notes_key = exec->store->users && !(effect->flags & EFFECT_MIGRATING) &&
+    bool kept = holder_wants(exec, effect) && !(effect->flags & EFFECT_HOLD),
+         queries = may_be_open_elsewhere(exec, effect);
+    effect->flags |= kept || queries ? EFFECT_HOLD : 0;
+    bool saves_key = exec->store->users && !(effect->flags & EFFECT_MIGRATING) &&
                      (effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH);
-    int rc = notes_key ? apply_noting_key(exec, effect) : exec_apply(exec, effect);
+    int rc = saves_key ? apply_saving_key(exec, effect) : exec_apply(exec, effect);
     if (rc == 0 && kept && effect->ret_held)
-        (void)exec_hold(exec, exec->store->keeper->session, effect->ret_held);
-    if (rc == 0 && asks && effect->ret_held)
-        ask_mounts(exec, effect->ret_held);
+        (void)exec_hold(exec, exec->store->holder->session, effect->ret_held);
+    if (rc == 0 && queries && effect->ret_held)
+        query_mounts(exec, effect->ret_held);
     return rc;
 }
 
-void store_part(struct store *store)
+void store_release_unused(struct store *store)
 {
-    struct inuse_batch *farewell;
+    struct inuse_batch *batch;
     if (!store->coherence || !coherence_has_inuse_batch(store->coherence) || !store_may_log(store))
         return;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
-    while ((farewell = coherence_next_inuse_batch(store->coherence))) {
-        size_t count = inuse_batch_count(farewell);
-        bool may = store_may_shrink(store, count * RELEASE_RECORD_BYTES);
+    exec_set_time(&exec);
+    while ((batch = coherence_next_inuse_batch(store->coherence))) {
+        size_t count = inuse_batch_count(batch);
+        bool can_log = store_has_log_space(store, count * RELEASE_RECORD_BYTES);
         for (size_t i = 0; i < count; i++) {
             uint64_t id;
-            memcpy(&id, farewell->ids.data + i * sizeof id, sizeof id);
-            radix_remove(&store->parting, &exec.tree->mem, id);
-            if (count_down(&exec, &store->keepers, id) && may)
+            memcpy(&id, batch->ids.data + i * sizeof id, sizeof id);
+            radix_remove(&store->queried_inodes, &exec.tree->mem, id);
+            if (count_down(&exec, &store->holder_counts, id) && can_log)
                 exec_release(&exec, id);
         }
-        inuse_batch_free(farewell);
+        inuse_batch_free(batch);
     }
     exec_end(&exec);
 }
 
-/* A mount's answer to the question which of these nodes it still uses. Only an existing node without a name can be
- * kept. */
+/* A mount's reply to an in-use query, listing the inodes that it still uses. Only an existing, unlinked inode can be
+ * held. */
 int exec_KEEP(struct exec *exec)
 {
     struct coherence *coherence = exec->store->coherence;
     const struct kv_request *request = exec->request;
     struct session *session = exec->session;
     if (!coherence || !session->lease_client.inuse.joined)
-        return kv_reply_fail(exec->reply, -EINVAL, "keep: only a lasting session with leases is asked; see hello");
+        return kv_reply_fail(exec->reply, -EINVAL,
+                             "keep: only a resumable session with leases receives in-use queries; see hello");
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_may_see(exec, inode)
+        int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode)
                      ? exec_hold(exec, session, ref->id)
                      : 0;
         if (rc < 0)
             return rc;
     }
     if (inuse_queries_record_reply(&coherence->inuse_queries, &session->lease_client.inuse, request->ticket) < 0)
-        return kv_reply_fail(exec->reply, -EINVAL, "keep: nothing was asked under number %llu",
+        return kv_reply_fail(exec->reply, -EINVAL, "keep: there is no in-use query with number %llu",
                              (unsigned long long)request->ticket);
     return 0;
 }
@@ -292,23 +295,23 @@ int exec_RELEASE(struct exec *exec)
         if (ref->kind == KV_REF_ID)
             end_reservation(exec, exec->session, ref->id);
         if (ref->kind != KV_REF_ID || !radix_find(held, ref->id))
-            continue; /* a repeated request has nothing left to release */
+            continue; /* a resent request has nothing left to release */
         count_down(exec, held, ref->id);
-        exec_let_go(exec, ref->id);
+        exec_drop_hold(exec, ref->id);
     }
     return 0;
 }
 
-/* --- ends --- */
+/* --- ending sessions --- */
 
 size_t exec_release_held(struct exec *exec, struct radix *held, size_t max)
 {
     struct store *store = exec->store;
     size_t count = held->count < max ? held->count : max;
-    bool may = count && store_may_shrink(store, count * RELEASE_RECORD_BYTES);
+    bool can_log = count && store_has_log_space(store, count * RELEASE_RECORD_BYTES);
     for (uint64_t i = 0, id = 0; i < count && radix_next(held, id, &id); i++)
         for (uintptr_t left = (uintptr_t)radix_remove(held, &exec->tree->mem, id); left > 0; left--)
-            if (count_down(exec, &store->keepers, id) && may)
+            if (count_down(exec, &store->holder_counts, id) && can_log)
                 exec_release(exec, id);
     return count;
 }

@@ -1,5 +1,6 @@
-/* The settings and marks of directories (kvcore/tree/dir_policy.h), as requests meet them. A default time to live
- * becomes an ordinary EXPIRE effect, so replicas and recovery need not know the setting. */
+/* Applies directory settings and flags (kvcore/tree/dir_policy.h) to requests. A default time to live becomes an
+ * ordinary EXPIRE effect, so replicas and recovery need not know the setting.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
@@ -36,11 +37,11 @@ int exec_check_setting(struct exec *exec, const struct inode *inode, struct byte
                          " takes seconds or a duration such as 30m, from 1ms to 100 years");
 }
 
-/* --- marks --- */
+/* --- flags --- */
 
-void exec_mark_dir(struct exec *exec, struct inode *dir, unsigned marks)
+void exec_add_dir_flags(struct exec *exec, struct inode *dir, unsigned flags)
 {
-    const char all = (char)(dir_policy_flags(dir) | marks);
+    const char all = (char)(dir_policy_flags(dir) | flags);
     struct effect effect = exec_effect(exec, EFFECT_SET_XATTR);
     effect.flags = EFFECT_QUIET;
     effect.id = dir->id;
@@ -50,25 +51,26 @@ void exec_mark_dir(struct exec *exec, struct inode *dir, unsigned marks)
     (void)exec_apply(exec, &effect);
 }
 
-void exec_mark_if_emptied(struct exec *exec, struct inode *dir)
+void exec_flag_if_emptied(struct exec *exec, struct inode *dir)
 {
     const struct inode *unit;
     if (dir_count(inode_dir(dir)) || !inode_dir_dentry(dir) || dir_policy_scope(exec->tree, dir, &unit) == SCOPE_NEVER)
         return;
-    unsigned marks = dir_policy_flags(dir);
-    if (marks & DIR_EMPTIED)
+    unsigned flags = dir_policy_flags(dir);
+    if (flags & DIR_EMPTIED)
         dir_policy_index(exec->tree, dir);
-    else if (!(marks & DIR_IMPLICIT && exec->store->evict.lrulfu.kind != LRULFU_NONE)) /* LRU and LFU take it anyway */
-        exec_mark_dir(exec, dir, DIR_EMPTIED);
+    /* LRU and LFU evict such a directory anyway */
+    else if (!(flags & DIR_IMPLICIT && exec->store->evict.lrulfu.kind != LRULFU_NONE))
+        exec_add_dir_flags(exec, dir, DIR_EMPTIED);
 }
 
 /* --- the default time to live --- */
 
-/* An expiry removes all names of a file, so a file with several gets none that it does not have already. */
+/* Expiry removes all names of a file, so a file with hard links gets the default only if it already has an expiry. */
 static const struct inode *default_ttl_of(const struct exec *exec, const struct inode *file, int64_t *ret_ms)
 {
     if (!exec->tree->has_settings || !(inode_is_file(file) || S_ISLNK(file->mode)) || inode_nlink(file) == 0 ||
-        (inode_nlink(file) > 1 && !(file->flags & INODE_EXPIRES)) || inode_has_expired(file, exec->timeline_ns))
+        (inode_nlink(file) > 1 && !(file->flags & INODE_EXPIRES)) || inode_has_expired(file, exec->expiry_now_ns))
         return NULL;
     const struct inode *dir = NULL;
     for (const struct dentry *name = inode_first_dentry(file); name && !dir; name = inode_next_dentry(name))
@@ -83,22 +85,22 @@ bool exec_outlives_ttl(const struct exec *exec, const struct inode *file)
            dir_policy_default_ttl(exec->tree, inode_first_dentry(file)->dir, &ttl_ms);
 }
 
-int exec_prolong_ttl(struct exec *exec, struct inode *file)
+int exec_extend_ttl(struct exec *exec, struct inode *file)
 {
-    enum { PROLONGED_MS_MIN = 1000 };
+    enum { EXTENSION_MS_MIN = 1000 };
     int64_t ttl_ms = 0;
     struct effect effect = exec_effect(exec, EFFECT_EXPIRE);
     (void)dir_policy_default_ttl(exec->tree, inode_first_dentry(file)->dir, &ttl_ms);
     effect.id = file->id;
     effect.cached_inode = file;
-    effect.expires_ns = exec->timeline_ns + (ttl_ms > PROLONGED_MS_MIN ? ttl_ms : PROLONGED_MS_MIN) * 1000000;
+    effect.expires_ns = exec->expiry_now_ns + (ttl_ms > EXTENSION_MS_MIN ? ttl_ms : EXTENSION_MS_MIN) * 1000000;
     return exec_apply(exec, &effect);
 }
 
 int64_t exec_default_expiry(const struct exec *exec, const struct inode *file)
 {
     int64_t ttl_ms;
-    return default_ttl_of(exec, file, &ttl_ms) ? exec->timeline_ns + ttl_ms * 1000000 : INT64_MAX;
+    return default_ttl_of(exec, file, &ttl_ms) ? exec->expiry_now_ns + ttl_ms * 1000000 : INT64_MAX;
 }
 
 int exec_renew_ttl(struct exec *exec, struct inode **file)
@@ -107,7 +109,7 @@ int exec_renew_ttl(struct exec *exec, struct inode **file)
     return expires_ns == INT64_MAX ? 0 : exec_set_expiry(exec, file, expires_ns);
 }
 
-/* The rename or link has happened, and must not fail for lack of memory for the expiry. */
+/* The rename or link has already happened, so it must not fail if there is no memory for the expiry. */
 void exec_inherit_ttl(struct exec *exec, struct inode **file, const struct inode *from)
 {
     int64_t ttl_ms;

@@ -10,8 +10,8 @@ enum { QUERY_INTERVAL_MS = 100, REFRESH_INTERVAL_MS = 2000 };
 
 static void query_session(struct store *store, struct session *session)
 {
-    if (store->keeper && store->keeper->session == session)
-        store->keeper->query_open_inodes(store->keeper);
+    if (store->holder && store->holder->session == session)
+        store->holder->query_open_inodes(store->holder);
     else if (session->lease_client.joined)
         coherence_query_open_inodes(store->coherence, &session->lease_client);
 }
@@ -105,8 +105,8 @@ void open_inodes_end_session(struct store *store, struct session *session)
     report->received = false;
 }
 
-/* A restricted user must not protect what it could not have opened. The other sessions may name inodes of other shards,
- * which are then already protected if their slot migrates here. */
+/* A non-admin user must not protect an inode that the user could not have opened. Other sessions may name inodes of
+ * other shards, which are then already protected if their slot migrates here. */
 static bool may_report(const struct exec *exec, uint64_t id)
 {
     if (!exec->user)
@@ -116,7 +116,7 @@ static bool may_report(const struct exec *exec, uint64_t id)
     return permission_on_inode(exec->store, exec->session, inode, needed) >= needed;
 }
 
-/* The id that a report means; 0: none. A key must name a directory, without symlinks. */
+/* Returns the id that an entry of a report refers to, or 0. A key must name a directory, without symlinks. */
 static uint64_t id_of(const struct exec *exec, const struct kv_ref *ref)
 {
     if (ref->kind != KV_REF_KEY)
@@ -138,7 +138,7 @@ int exec_INUSE(struct exec *exec)
     struct session *session = exec->session;
     struct open_inodes *open = &store->open_inodes;
     struct open_report *report = &session->open_report;
-    if (!session->lease_client.joined && !(store->keeper && store->keeper->session == session))
+    if (!session->lease_client.joined && !(store->holder && store->holder->session == session))
         return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
     if (request->node_count > OPEN_INODES_MAX)
         return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);

@@ -1,12 +1,12 @@
-/* The inodes that programs on the mounts use, which eviction must spare. Pure.
+/* Tracks the inodes that programs on the mounts have open, so that eviction can spare them. Does no I/O.
  *
- * The server is not told of an open or a chdir, so while memory is short it queries the mounts:
+ * Mounts do not report an open or a chdir to the server, so while memory is short the server queries them:
  *
  *   open_inodes_query ──> inuse? [] ──> each mount scans /proc ──> inuse [id, ...] ──> open_inodes_has
  *
- * A report replaces the session's previous one, and ends with the session's leases and locks. Reports are not logged:
- * a mount repeats its last report on each new connection. Only sessions that have sent a report are queried, because
- * an older mount closes the connection on an unknown notification.
+ * A report replaces the session's previous one, and is discarded with the session's leases and locks. Reports are not
+ * logged: a mount repeats its last report on each new connection. Only sessions that have sent a report are queried,
+ * because an older mount closes the connection on an unknown notification.
  *
  * After a restart or failover every directory counts as in use until each mount has reported, or the grace period ends.
  * No request waits for a report, so an inode that was opened since the last scan is not protected yet.
@@ -22,10 +22,10 @@
 struct session;
 struct store;
 
-/* The reports of all sessions. Zeroed: there are none. */
+/* The reports of all sessions. A zeroed struct is empty. */
 struct open_inodes {
     struct mem mem;      /* separate from the tree's, so that a report never causes an eviction */
-    struct radix counts; /* id -> how often the reports name it (as a pointer) */
+    struct radix counts; /* id -> number of occurrences in the reports (as a pointer) */
     size_t total;        /* sum of the counts */
     size_t local;        /* sum of the reports' `local`, for info, which clients add up over all shards */
     LIST_HEAD(, open_report) reports;
@@ -34,19 +34,19 @@ struct open_inodes {
     int64_t queried_ms;
 };
 
-/* Memory is short: asks the mounts which inodes their programs use. Cheap enough for every write: it limits its own
- * rate, and no reply waits for it. */
+/* Asks the mounts which inodes their programs use. Call this when memory is short. It is cheap enough for every write,
+ * because it limits its own rate and no reply waits for it. */
 void open_inodes_query(struct store *store);
 
-/* Queries at a low rate while the store is nearly full, so that the first write after an idle period does not evict by
- * old reports. The owner calls it about once a second. */
+/* Queries at a low rate while the store is nearly full, so that the first write after an idle period does not evict on
+ * the basis of old reports. Call this about once a second. */
 void open_inodes_refresh(struct store *store);
 
-/* By the mounts' last reports: is this directory open or a process's working directory, or this file open for writing?
- * Cheap enough for each eviction candidate. */
+/* Returns whether, according to the last reports, this directory is open or a working directory, or this file is open
+ * for writing. Cheap enough to call for each eviction candidate. */
 bool open_inodes_has(const struct store *store, uint64_t id);
 
-/* The session had leases before a restart or failover, so it may use inodes that this store does not know of. */
+/* Records that a report is awaited from a session that had leases before a restart or failover. */
 void open_inodes_await(struct store *store, struct session *session);
 
 /* Discards the session's report, if it has one. */

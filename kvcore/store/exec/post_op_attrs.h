@@ -1,6 +1,7 @@
-/* The other nodes that a request has changed, beside the one in its result. A client that caches attributes learns from
- * the answer what its own changes have done to them, as it learns from recalls about the changes of others
- * (docs/reference/protocol.md, "Leases"). */
+/* Post-operation attributes, as in NFS: the attributes of the inodes that a request has changed, other than the one in
+ * its result. Lease recalls inform a caching client of other clients' writes; these attributes inform it of its own
+ * (docs/reference/protocol.md, "Leases").
+ */
 #ifndef KV_STORE_EXEC_POST_OP_ATTRS_H
 #define KV_STORE_EXEC_POST_OP_ATTRS_H
 
@@ -9,17 +10,17 @@
 struct effect;
 struct exec;
 
-/* Zeroed: none yet. */
-struct touched {
-    size_t count; /* more than KV_TOUCHED_MAX: too many to report */
+/* A zeroed struct is empty. */
+struct post_op_attrs {
+    size_t count; /* above KV_TOUCHED_MAX if there are too many to report */
     uint64_t ids[KV_TOUCHED_MAX];
     struct kv_attr attrs[KV_TOUCHED_MAX]; /* the reply points here */
 };
 
-/* Notes the nodes that an effect of the request has changed. */
-void touched_effect(struct touched *touched, const struct effect *effect);
-/* At the end of a request: adds the present attributes of these nodes to the reply, without the node that is the result
- * itself. */
-void touched_tell(const struct exec *exec, struct kv_reply *reply);
+/* Records the inodes that an effect of the request has changed. */
+void post_op_attrs_collect(struct post_op_attrs *post_op, const struct effect *effect);
+/* Adds the current attributes of the recorded inodes to the reply, except for the inode that is the result. Call this
+ * at the end of the request. */
+void post_op_attrs_add_to_reply(const struct exec *exec, struct kv_reply *reply);
 
 #endif

@@ -7,7 +7,7 @@ int exec_defer(struct exec *exec, struct deferred *deferred, const struct deferr
 {
     int rc = deferred_begin(&exec->store->deferred, &exec->session->deferred, deferred, kind);
     if (rc < 0)
-        return kv_reply_fail(exec->reply, rc, "%s: %u requests of this session wait for their answers already",
+        return kv_reply_fail(exec->reply, rc, "%s: this session already has %u blocked requests",
                              kv_op_info(exec->request->op)->name, DEFERRED_MAX);
     exec->outcome->deferred = deferred;
     return 0;
@@ -31,20 +31,20 @@ void exec_reply_int(struct exec *exec, int64_t number)
     exec->reply->integer = number;
 }
 
-/* The link count without expired names. */
+/* Returns the link count, excluding expired names. */
 static uint32_t nlink_of(const struct exec *exec, const struct inode *inode)
 {
-    if (inode_nlink(inode) == 0 || inode_has_expired(inode, exec->timeline_ns))
+    if (inode_nlink(inode) == 0 || inode_has_expired(inode, exec->expiry_now_ns))
         return 0; /* a detached directory may still have subdirectories */
     uint32_t hidden =
-        inode_is_dir(inode) ? expiry_due_subdirs(exec->tree, inode, exec->timeline_ns, &exec->store->nlink_steps) : 0;
+        inode_is_dir(inode) ? expiry_due_subdirs(exec->tree, inode, exec->expiry_now_ns, &exec->store->nlink_steps) : 0;
     return inode_nlink(inode) - hidden;
 }
 
 void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct kv_attr *ret_attr)
 {
     const struct inode_ext *ext = inode_ext(inode);
-    bool expires = inode->flags & INODE_EXPIRES && !inode_has_expired(inode, exec->timeline_ns);
+    bool expires = inode->flags & INODE_EXPIRES && !inode_has_expired(inode, exec->expiry_now_ns);
     bool device = S_ISBLK(inode->mode) || S_ISCHR(inode->mode);
     *ret_attr = (struct kv_attr){
         .id = inode->id,
@@ -60,11 +60,11 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
         .ctime_ns = inode_ctime_ns(inode),
         .btime_ns = inode->btime_ns,
         .rdev = device ? ext->rdev : 0,
-        .expires_ns = expires ? ext->expires_ns + exec->store->timeline.wall_offset_ns : 0,
+        .expires_ns = expires ? ext->expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
         .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
     if (exec->user && inode_is_dir(inode))
-        view_attr(exec, inode, ret_attr);
+        dir_filter_attr(exec, inode, ret_attr);
 }
 
 void exec_reply_attr(struct exec *exec, const struct inode *inode)
@@ -80,7 +80,7 @@ struct kv_fields exec_fields(struct exec *exec, struct bytes section)
     return fields;
 }
 
-/* The first scratch buffer, with room for `bytes`. */
+/* Returns the first scratch buffer with space for `bytes`, or NULL if out of memory. */
 static void *scratch(struct exec *exec, size_t bytes)
 {
     struct buf *buf = &exec->store->scratch[0];
@@ -99,9 +99,9 @@ int exec_reply_value(struct exec *exec, const struct inode *inode, uint64_t offs
     length = length < left ? length : left;
     if (length > READ_BYTES_MAX)
         return kv_reply_fail(exec->reply, -EFBIG,
-                             "%s: %llu bytes are too many for one message (at most %u); read the value in pieces",
+                             "%s: %llu bytes exceed the message limit of %u; read the value in pieces",
                              kv_op_info(exec->request->op)->name, (unsigned long long)length, READ_BYTES_MAX);
-    size_t max = 2 * ((size_t)(length / CHUNK_BYTES) + 2); /* for each chunk its data and its zeros */
+    size_t max = 2 * ((size_t)(length / CHUNK_BYTES) + 2); /* data and zero padding for each chunk */
     struct bytes *pieces = scratch(exec, max * sizeof *pieces);
     if (!pieces)
         return -ENOMEM;
@@ -124,9 +124,9 @@ int exec_reply_bytes(struct exec *exec, struct bytes bytes)
     return 0;
 }
 
-int exec_no_sentinel(struct exec *exec)
+int exec_reject_sentinel_op(struct exec *exec)
 {
     return kv_reply_fail(exec->reply, -ENOTSUP,
-                         "%s: this is a store node, not a sentinel; those listen on port %d by default",
+                         "%s: this is a store node, not a sentinel; sentinels listen on port %d by default",
                          kv_op_info(exec->request->op)->name, KV_SENTINEL_PORT_DEFAULT);
 }

@@ -6,109 +6,109 @@
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/tree/dir_policy.h"
 
-static int bad_name(struct exec *exec, const char *what, struct bytes name, int rc, const char *why)
+static int reject_name(struct exec *exec, const char *what, struct bytes name, int rc, const char *reason)
 {
     int shown = name.len < 64 ? (int)name.len : 64;
     return kv_reply_fail(exec->reply, rc, "%s: the %s '%.*s%s' %s", kv_op_info(exec->request->op)->name, what, shown,
-                         name.data ? name.data : "", name.len > 64 ? "..." : "", why);
+                         name.data ? name.data : "", name.len > 64 ? "..." : "", reason);
 }
 
-/* Notes what the request has read at a place. If there is no node, the expired node's or the directory's version
- * tells since when. If the way led through a symlink, the symlink may be newer than the node: then all changes so
- * far count. */
-static void saw_place(struct exec *exec, const struct lookup_result *place)
+/* Records the version that a lookup has read. If there is no inode, the version of the expired inode or of the
+ * directory bounds when it disappeared. A symlink on the path may be newer than the inode, so in that case all writes
+ * so far count. */
+static void record_read(struct exec *exec, const struct lookup_result *lookup)
 {
-    const struct inode *inode = place->inode ? place->inode : place->expired ? place->expired : place->dir;
-    const char *name = place->name.data;
-    if (name >= place->path && name < place->path + sizeof place->path)
-        exec_saw_all(exec);
+    const struct inode *inode = lookup->inode ? lookup->inode : lookup->expired ? lookup->expired : lookup->dir;
+    const char *name = lookup->name.data;
+    if (name >= lookup->path && name < lookup->path + sizeof lookup->path)
+        exec_record_read_all(exec);
     else
-        exec_saw(exec, inode->version);
+        exec_record_read(exec, inode->version);
 }
 
 /* A mount sends several requests for one write, so under LFU they must not count as several uses. */
-static void use(struct exec *exec, struct inode *inode, bool by_id)
+static void record_use(struct exec *exec, struct inode *inode, bool by_id)
 {
     struct evict *evict = &exec->store->evict;
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
-    if (writes) /* without memory for this, the inode may be evicted just before the write */
-        (void)buf_append(&exec->store->eviction.subjects, &inode->id, sizeof inode->id);
+    if (writes) /* if memory runs out here, the inode may be evicted just before the write */
+        (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
     if (!(evict->policy == EVICT_LFU && by_id && writes))
         evict_record_access(evict, exec->tree, inode);
 }
 
-/* Notes that the inode at a place was read and used, or else the directory that lacks it. */
-static void found(struct exec *exec, struct lookup_result *place)
+/* Records a read and a use of the inode that was found, or otherwise of its directory. */
+static void record_lookup(struct exec *exec, struct lookup_result *lookup)
 {
-    if (place->expired && !place->rest.len &&
-        exec_outlives_ttl(exec, place->expired)) { /* the timer is about to prolong it */
-        place->inode = place->expired;
-        place->expired = NULL;
+    if (lookup->expired && !lookup->rest.len &&
+        exec_outlives_ttl(exec, lookup->expired)) { /* the expiry timer is about to extend its time to live */
+        lookup->inode = lookup->expired;
+        lookup->expired = NULL;
     }
-    saw_place(exec, place);
-    use(exec, place->inode ? place->inode : place->dir, false);
+    record_read(exec, lookup);
+    record_use(exec, lookup->inode ? lookup->inode : lookup->dir, false);
 }
 
-/* Finds expired nodes too: a program may still have one open, which it goes on using like a removed file. */
+/* Also finds expired inodes: a program that has one open keeps using it, like a removed file. */
 static int find_id(struct exec *exec, uint64_t id, struct inode **ret_inode)
 {
     struct inode *inode = tree_find(exec->tree, id);
     if (!inode) {
-        exec_saw_all(exec);
+        exec_record_read_all(exec);
         return -ESTALE;
     }
-    exec_saw(exec, inode->version);
-    use(exec, inode, true);
+    exec_record_read(exec, inode->version);
+    record_use(exec, inode, true);
     *ret_inode = inode;
     return 0;
 }
 
-static void place_at(const struct exec *exec, struct inode *dir, struct bytes name, struct lookup_result *ret_place)
+static void lookup_at(const struct exec *exec, struct inode *dir, struct bytes name, struct lookup_result *ret_lookup)
 {
     struct inode *inode = tree_lookup(dir, name);
-    bool has_expired = inode && inode_has_expired(inode, exec->timeline_ns);
-    ret_place->dir = dir;
-    ret_place->name = name;
-    ret_place->rest = (struct bytes){0};
-    ret_place->inode = has_expired ? NULL : inode;
-    ret_place->expired = has_expired ? inode : NULL;
+    bool has_expired = inode && inode_has_expired(inode, exec->expiry_now_ns);
+    ret_lookup->dir = dir;
+    ret_lookup->name = name;
+    ret_lookup->rest = (struct bytes){0};
+    ret_lookup->inode = has_expired ? NULL : inode;
+    ret_lookup->expired = has_expired ? inode : NULL;
 }
 
-static int place_in_dir(struct exec *exec, const struct kv_ref *ref, struct lookup_result *ret_place)
+static int lookup_in_dir(struct exec *exec, const struct kv_ref *ref, struct lookup_result *ret_lookup)
 {
-    const char *why;
+    const char *reason;
     struct inode *dir;
-    int rc = name_check(ref->name, &why);
+    int rc = name_check(ref->name, &reason);
     if (rc < 0)
-        return bad_name(exec, "name", ref->name, rc, why);
+        return reject_name(exec, "name", ref->name, rc, reason);
     rc = find_id(exec, ref->id, &dir);
     if (rc < 0)
         return rc;
     if (!inode_is_dir(dir))
         return -ENOTDIR;
-    if (exec_is_gone(exec, dir))
+    if (exec_is_dir_removed(exec, dir))
         return -ENOENT;
-    place_at(exec, dir, ref->name, ret_place);
-    found(exec, ret_place);
+    lookup_at(exec, dir, ref->name, ret_lookup);
+    record_lookup(exec, ret_lookup);
     return 0;
 }
 
-static int walk_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_place)
+static int walk_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_lookup)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct slot_set *slots = ownership->map ? &ownership->open : NULL;
     struct walk_cache *cache = &exec->store->walk_cache;
     if (exec->request->node_count <= 1)
-        return tree_walk_within(exec->tree, slots, key, follow, exec->timeline_ns, ret_place);
+        return tree_walk_within(exec->tree, slots, key, follow, exec->expiry_now_ns, ret_lookup);
     if (!exec->walk_generation || exec->walk_generation != cache->generation) {
-        walk_cache_reset(cache, slots, exec->timeline_ns);
+        walk_cache_reset(cache, slots, exec->expiry_now_ns);
         exec->walk_generation = cache->generation;
     }
-    return tree_walk_cached(exec->tree, cache, key, follow, ret_place);
+    return tree_walk_cached(exec->tree, cache, key, follow, ret_lookup);
 }
 
-/* Finds the place without a walk if the key has the same parent as the previous one. False: the key must be walked. */
-static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct lookup_result *place)
+/* Avoids the walk if the key has the same parent as the previous one. Returns false if the key must be walked. */
+static bool lookup_in_last_parent(struct exec *exec, struct bytes key, bool follow, struct lookup_result *lookup)
 {
     struct last_parent *last = &exec->last_parent;
     struct bytes name, parent = key_parent(key, &name);
@@ -119,104 +119,108 @@ static bool place_in_last_parent(struct exec *exec, struct bytes key, bool follo
     if (key.len > KEY_BYTES_MAX || name_check(name, NULL) < 0)
         return false;
     if (!last->dir) {
-        if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, place) < 0 || !place->inode ||
-            !inode_is_dir(place->inode) || place->inode == exec->tree->root)
+        if (key_check(parent, NULL) < 0 || walk_key(exec, parent, true, lookup) < 0 || !lookup->inode ||
+            !inode_is_dir(lookup->inode) || lookup->inode == exec->tree->root)
             return false;
-        if (place->name.data + place->name.len != parent.data + parent.len) /* through a symlink: see saw_place */
-            exec_saw_all(exec);
-        last->dir = place->inode;
+        /* the path had a symlink: see record_read */
+        if (lookup->name.data + lookup->name.len != parent.data + parent.len)
+            exec_record_read_all(exec);
+        last->dir = lookup->inode;
     }
-    place_at(exec, last->dir, name, place);
-    return !(follow && place->inode && S_ISLNK(place->inode->mode));
+    lookup_at(exec, last->dir, name, lookup);
+    return !(follow && lookup->inode && S_ISLNK(lookup->inode->mode));
 }
 
-/* Writes the key that is left of a walk. False: there is none, since the way goes up again. */
-static bool write_detour(struct buf *key, const struct lookup_result *place)
+/* Writes the key for the rest of an interrupted walk. Returns false if that is not a valid key, because it contains
+ * "..". */
+static bool write_redirect_key(struct buf *key, const struct lookup_result *lookup)
 {
-    struct bytes rest = place->rest, name;
+    struct bytes rest = lookup->rest, name;
     key->len = 0;
-    bool fits = buf_append(key, place->name.data, place->name.len) == 0;
+    bool fits = buf_append(key, lookup->name.data, lookup->name.len) == 0;
     while (fits && key_next(&rest, &name))
         if (name.len && !bytes_equal(name, bytes_of(".")))
             fits = buf_append(key, "/", 1) == 0 && buf_append(key, name.data, name.len) == 0;
     return fits && key_check(buf_bytes(key), NULL) == 0;
 }
 
-/* Refuses a request whose key has led to this place by a symlink (tree_walk_within). */
-static int reject_detour(struct exec *exec, const struct lookup_result *place)
+/* Rejects a request whose key leads through a symlink to another shard (tree_walk_within). Where possible, redirects
+ * the client to the resolved key. */
+static int redirect_symlink(struct exec *exec, const struct lookup_result *lookup)
 {
     const struct kv_request *request = exec->request;
     const char *op_name = kv_op_info(request->op)->name;
     struct buf *key = &exec->store->scratch[1];
     if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->node_count > 1) ||
-        !write_detour(key, place))
+        !write_redirect_key(key, lookup))
         return kv_reply_fail(exec->reply, -EXDEV,
-                             "%s: a symlink on the way leads to another shard; name the key that it leads to", op_name);
-    kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is another shard's", op_name,
+                             "%s: a symlink in the path leads to another shard; use the key that it points to",
+                             op_name);
+    kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is on another shard", op_name,
                   key->len < 200 ? (int)key->len : 200, key->data);
     exec->reply->primary = buf_bytes(key);
     exec->reply->stamp = exec->store->state.ownership.map->version;
     return exec->reply->error;
 }
 
-static int place_of_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_place)
+static int lookup_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_lookup)
 {
-    const char *why;
-    if (exec->request->node_count > 1 && place_in_last_parent(exec, key, follow, ret_place)) {
-        found(exec, ret_place);
+    const char *reason;
+    if (exec->request->node_count > 1 && lookup_in_last_parent(exec, key, follow, ret_lookup)) {
+        record_lookup(exec, ret_lookup);
         return 0;
     }
-    int rc = key.len ? key_check(key, &why) : 0;
+    int rc = key.len ? key_check(key, &reason) : 0;
     if (rc < 0)
-        return bad_name(exec, "key", key, rc, why);
-    rc = walk_key(exec, key, follow, ret_place);
+        return reject_name(exec, "key", key, rc, reason);
+    rc = walk_key(exec, key, follow, ret_lookup);
     if (rc < 0)
-        exec_saw_all(exec);
+        exec_record_read_all(exec);
     if (rc == KV_DETOUR)
-        return reject_detour(exec, ret_place);
+        return redirect_symlink(exec, ret_lookup);
     if (rc == -EXDEV)
-        return bad_name(exec, "key", key, rc, "leads through a symlink that points out of the store");
+        return reject_name(exec, "key", key, rc, "leads through a symlink that points out of the store");
     if (rc == 0)
-        found(exec, ret_place);
+        record_lookup(exec, ret_lookup);
     return rc;
 }
 
-int exec_place(struct exec *exec, const struct kv_ref *ref, bool follow, struct lookup_result *ret_place)
+int exec_lookup(struct exec *exec, const struct kv_ref *ref, bool follow, struct lookup_result *ret_lookup)
 {
     liveness_report(LIVENESS_ITEM_BYTES);
     switch (ref->kind) {
     case KV_REF_KEY:
-        return place_of_key(exec, ref->name, follow, ret_place);
+        return lookup_key(exec, ref->name, follow, ret_lookup);
     case KV_REF_NAME:
-        return place_in_dir(exec, ref, ret_place);
+        return lookup_in_dir(exec, ref, ret_lookup);
     case KV_REF_ID:
         break;
     }
-    ret_place->dir = NULL;
-    ret_place->expired = NULL;
-    ret_place->name = ret_place->rest = (struct bytes){0};
-    return find_id(exec, ref->id, &ret_place->inode);
+    ret_lookup->dir = NULL;
+    ret_lookup->expired = NULL;
+    ret_lookup->name = ret_lookup->rest = (struct bytes){0};
+    return find_id(exec, ref->id, &ret_lookup->inode);
 }
 
-static int find_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
+static int find_inode(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     if (ref->kind == KV_REF_ID)
         return find_id(exec, ref->id, ret_inode);
-    struct lookup_result place;
+    struct lookup_result lookup;
     bool follow = kv_op_info(exec->request->op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
-    int rc = exec_place(exec, ref, follow, &place);
+    int rc = exec_lookup(exec, ref, follow, &lookup);
     if (rc < 0)
         return rc;
-    if (!place.inode)
+    if (!lookup.inode)
         return -ENOENT;
-    *ret_inode = place.inode;
+    *ret_inode = lookup.inode;
     return 0;
 }
 
-int exec_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
+int exec_find_inode(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     struct inode *inode;
-    int rc = find_node(exec, ref, &inode);
+    int rc = find_inode(exec, ref, &inode);
     if (rc < 0)
         return rc;
     if (exec->request->options & KV_OPT_IF_OWNER && inode->uid != exec->request->if_owner)
@@ -225,9 +229,9 @@ int exec_node(struct exec *exec, const struct kv_ref *ref, struct inode **ret_in
     return 0;
 }
 
-int exec_file(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
+int exec_find_file(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
-    int rc = exec_node(exec, ref, ret_inode);
+    int rc = exec_find_inode(exec, ref, ret_inode);
     if (rc < 0)
         return rc;
     if (inode_is_dir(*ret_inode))
@@ -235,82 +239,83 @@ int exec_file(struct exec *exec, const struct kv_ref *ref, struct inode **ret_in
     return inode_is_file(*ret_inode) ? 0 : -EINVAL;
 }
 
-int exec_need_parent(const struct lookup_result *place) { return place->rest.len ? -ENOENT : 0; }
+int exec_check_parent(const struct lookup_result *lookup) { return lookup->rest.len ? -ENOENT : 0; }
 
-int exec_check_key(struct exec *exec, const struct lookup_result *place)
+int exec_check_key(struct exec *exec, const struct lookup_result *lookup)
 {
-    if (place->dir->id == ROOT_ID && bytes_equal(place->name, bytes_of(OWN_NAME)))
-        return kv_reply_fail(exec->reply, -EPERM, "%s: the key " OWN_NAME " is where mounts show their own files",
+    if (lookup->dir->id == ROOT_ID && bytes_equal(lookup->name, bytes_of(OWN_NAME)))
+        return kv_reply_fail(exec->reply, -EPERM, "%s: the key " OWN_NAME " is reserved for the mounts' control files",
                              kv_op_info(exec->request->op)->name);
-    if (tree_key_fits(exec->tree, place->dir, place->name))
+    if (tree_key_fits(exec->tree, lookup->dir, lookup->name))
         return 0;
     return kv_reply_fail(exec->reply, -ENAMETOOLONG, "%s: the key would be longer than %d bytes",
                          kv_op_info(exec->request->op)->name, KEY_BYTES_MAX);
 }
 
-int exec_clear(struct exec *exec, struct lookup_result *place)
+int exec_remove_expired(struct exec *exec, struct lookup_result *lookup)
 {
-    struct inode *expired = place->expired;
-    place->expired = NULL;
+    struct inode *expired = lookup->expired;
+    lookup->expired = NULL;
     if (!expired || inode_is_dir(expired) || inode_nlink(expired) <= EXPIRED_NAMES_MAX)
         return expired ? exec_expire(exec, expired) : 0;
     struct session *session = exec->session;
     exec->session = NULL; /* as in exec_drop */
-    int rc = exec_remove_name(exec, dir_find(inode_dir(place->dir), place->name), EFFECT_UNLINK, EFFECT_EXPIRED);
+    int rc = exec_remove_name(exec, dir_find(inode_dir(lookup->dir), lookup->name), EFFECT_UNLINK, EFFECT_EXPIRED);
     exec->session = session;
     return rc;
 }
 
-uint64_t exec_parent_cost(const struct lookup_result *place, size_t name_len)
+uint64_t exec_parent_cost(const struct lookup_result *lookup, size_t name_len)
 {
-    return inode_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(place->dir, S_IFDIR);
+    return inode_cost(S_IFDIR, name_len, 0, false) + exec_inherited_cost(lookup->dir, S_IFDIR);
 }
 
-uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *place, uint32_t type, uint64_t value_len)
+uint64_t exec_create_cost(const struct exec *exec, const struct lookup_result *lookup, uint32_t type,
+                          uint64_t value_len)
 {
-    struct bytes name = place->name, rest = place->rest;
+    struct bytes name = lookup->name, rest = lookup->rest;
     int64_t ttl_ms;
-    bool expires = exec->request->options & KV_OPT_TTL || dir_policy_default_ttl(exec->tree, place->dir, &ttl_ms);
-    uint64_t bytes = exec_inherited_cost(place->dir, type);
+    bool expires = exec->request->options & KV_OPT_TTL || dir_policy_default_ttl(exec->tree, lookup->dir, &ttl_ms);
+    uint64_t bytes = exec_inherited_cost(lookup->dir, type);
     for (; rest.len; key_next(&rest, &name))
-        bytes += exec_parent_cost(place, name.len);
+        bytes += exec_parent_cost(lookup, name.len);
     return bytes + inode_cost(type, name.len, value_len, expires);
 }
 
-/* Makes the missing parent directories of the place, as mkdir -p does. */
-static int make_parents(struct exec *exec, struct lookup_result *place)
+/* Creates the missing parent directories, like mkdir -p. */
+static int make_parents(struct exec *exec, struct lookup_result *lookup)
 {
-    while (place->rest.len) {
-        CHECK(!place->inode);
+    while (lookup->rest.len) {
+        CHECK(!lookup->inode);
         struct inode *dir;
         struct effect effect = exec_effect(exec, EFFECT_CREATE);
-        effect.dir = place->dir->id;
-        effect.name = place->name;
-        effect.id = tree_next_id(exec->tree, place->dir, place->name);
-        effect.mode = S_IFDIR | 0755 | (place->dir->mode & S_ISGID);
-        effect.uid = place->dir->uid;
-        effect.gid = place->dir->gid;
+        effect.dir = lookup->dir->id;
+        effect.name = lookup->name;
+        effect.id = tree_next_id(exec->tree, lookup->dir, lookup->name);
+        effect.mode = S_IFDIR | 0755 | (lookup->dir->mode & S_ISGID);
+        effect.uid = lookup->dir->uid;
+        effect.gid = lookup->dir->gid;
         int rc = exec_admit(exec, 0);
-        if (rc == 0 && exec_inherits(place->dir, S_IFDIR))
-            rc = exec_create_inheriting(exec, place->dir, &effect, &dir);
+        if (rc == 0 && exec_inherits_acl(lookup->dir, S_IFDIR))
+            rc = exec_create_inheriting(exec, lookup->dir, &effect, &dir);
         else if (rc == 0 && (rc = exec_apply(exec, &effect)) == 0)
             dir = effect.ret_inode;
         if (rc < 0)
             return rc;
         if (exec->request->op != KV_OP_MKDIR)
-            exec_mark_dir(exec, dir, DIR_IMPLICIT);
-        place->dir = dir;
-        key_next(&place->rest, &place->name);
-        if ((rc = exec_check_key(exec, place)) < 0)
+            exec_add_dir_flags(exec, dir, DIR_IMPLICIT);
+        lookup->dir = dir;
+        key_next(&lookup->rest, &lookup->name);
+        if ((rc = exec_check_key(exec, lookup)) < 0)
             return rc;
     }
     return 0;
 }
 
-/* The effect that makes a new node in this directory. Owner and mode come from the request or the directory; the umask
- * is applied later. */
-static struct effect creation(const struct exec *exec, const struct inode *dir, struct bytes name, uint32_t type,
-                              uint32_t default_mode)
+/* Returns the effect that creates an inode in this directory. Owner and mode come from the request or the directory;
+ * the umask is applied later. */
+static struct effect create_effect(const struct exec *exec, const struct inode *dir, struct bytes name, uint32_t type,
+                                   uint32_t default_mode)
 {
     const struct kv_request *request = exec->request;
     struct effect effect = exec_effect(exec, EFFECT_CREATE);
@@ -320,12 +325,13 @@ static struct effect creation(const struct exec *exec, const struct inode *dir, 
     effect.mode = type | ((request->options & KV_OPT_MODE ? request->mode : default_mode) & 07777);
     effect.uid = request->options & KV_OPT_UID ? request->uid : dir->uid;
     effect.gid = request->options & KV_OPT_GID ? request->gid : dir->gid;
-    if (exec->clearance.is_on_the_way && type == S_IFDIR) { /* others' keys will lie in it, too */
+    /* other users' keys will be stored in this directory too */
+    if (exec->authz.is_above_writable && type == S_IFDIR) {
         effect.mode = dir->mode;
         effect.uid = dir->uid;
         effect.gid = dir->gid;
     }
-    if (dir->mode & S_ISGID) { /* inode(7): a new node belongs to the directory's group */
+    if (dir->mode & S_ISGID) { /* inode(7): a new inode gets the directory's group */
         effect.gid = dir->gid;
         effect.mode |= type == S_IFDIR ? S_ISGID : 0;
     }
@@ -335,10 +341,10 @@ static struct effect creation(const struct exec *exec, const struct inode *dir, 
 static int create(struct exec *exec, const struct inode *dir, struct effect *effect, struct inode **ret_inode)
 {
     int rc;
-    if (exec_inherits(dir, effect->mode & S_IFMT)) {
+    if (exec_inherits_acl(dir, effect->mode & S_IFMT)) {
         rc = exec_create_inheriting(exec, dir, effect, ret_inode);
     } else {
-        if (exec->request->options & KV_OPT_UMASK && !(exec->clearance.is_on_the_way && S_ISDIR(effect->mode)))
+        if (exec->request->options & KV_OPT_UMASK && !(exec->authz.is_above_writable && S_ISDIR(effect->mode)))
             effect->mode &= ~(exec->request->umask & 0777);
         rc = exec_apply(exec, effect);
         if (rc == 0)
@@ -347,24 +353,24 @@ static int create(struct exec *exec, const struct inode *dir, struct effect *eff
     return rc;
 }
 
-int exec_create(struct exec *exec, struct lookup_result *place, uint32_t type, uint32_t default_mode,
+int exec_create(struct exec *exec, struct lookup_result *lookup, uint32_t type, uint32_t default_mode,
                 struct bytes value, uint64_t rdev, struct inode **ret_inode)
 {
-    if (!place->dir) /* a ref by id, or the root: the node exists */
+    if (!lookup->dir) /* a reference by id, or the root: the inode exists */
         return -EEXIST;
-    int rc = exec_check_key(exec, place);
+    int rc = exec_check_key(exec, lookup);
     if (rc == 0)
-        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, place, type, value.len));
+        rc = exec_admit(exec, exec->is_admitted ? 0 : exec_create_cost(exec, lookup, type, value.len));
     if (rc == 0)
-        rc = exec_clear(exec, place);
+        rc = exec_remove_expired(exec, lookup);
     if (rc == 0)
-        rc = make_parents(exec, place);
+        rc = make_parents(exec, lookup);
     if (rc < 0)
         return rc;
-    struct effect effect = creation(exec, place->dir, place->name, type, default_mode);
+    struct effect effect = create_effect(exec, lookup->dir, lookup->name, type, default_mode);
     effect.value = value;
     effect.rdev = rdev;
-    rc = create(exec, place->dir, &effect, ret_inode);
+    rc = create(exec, lookup->dir, &effect, ret_inode);
     return rc < 0 || exec->request->options & KV_OPT_TTL ? rc : exec_renew_ttl(exec, ret_inode);
 }
 
@@ -374,7 +380,7 @@ int exec_create_unnamed(struct exec *exec, struct inode *dir, struct inode **ret
         exec_admit(exec, inode_cost(S_IFREG, 0, 0, false) + inode_ext_cost(NULL) + exec_inherited_cost(dir, S_IFREG));
     if (rc < 0)
         return rc;
-    struct effect effect = creation(exec, dir, (struct bytes){0}, S_IFREG, 0644);
+    struct effect effect = create_effect(exec, dir, (struct bytes){0}, S_IFREG, 0644);
     effect.flags = EFFECT_HOLD;
     return create(exec, dir, &effect, ret_inode);
 }

@@ -2,7 +2,8 @@
 
 static uint64_t lower(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* Unlinked inodes are queried on a server, and draining in an embedded store. One victim may be half of a cache. */
+/* Unlinked inodes are excluded while an in-use query is pending (server) or while they are draining (embedded store). A
+ * single victim may be half of a cache. */
 uint64_t store_used(const struct store *store)
 {
     const struct mem *mem = &store->state.tree->mem;
@@ -16,16 +17,16 @@ uint64_t store_used(const struct store *store)
     return used - lower(used, queried > draining ? queried : draining);
 }
 
-/* Arriving slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit
+/* Imported slots cannot be evicted before they open. They may displace three quarters of a cache; beyond that the limit
  * rises, so that a full shard can take over another of its size and keep its own hottest files. */
 uint64_t store_limit(const struct store *store)
 {
-    uint64_t max = store->options.memory_bytes_max, arrived = store->cluster.import.bytes, quarter = max / 4;
+    uint64_t max = store->options.memory_bytes_max, imported = store->runtime.import.bytes, quarter = max / 4;
     enum migration_stage stage = store->state.ownership.stage;
-    if (arrived <= max - quarter || store->evict.policy == EVICT_NONE ||
+    if (imported <= max - quarter || store->evict.policy == EVICT_NONE ||
         (stage != STAGE_IMPORTING && stage != STAGE_IMPORTED))
         return max;
-    return max + lower(arrived - (max - quarter), quarter);
+    return max + lower(imported - (max - quarter), quarter);
 }
 
 void store_add_sink(struct store *store, struct store_sink *sink)
@@ -68,7 +69,7 @@ bool store_may_remove(const struct store *store, const struct inode *inode)
            !slot_ownership_intent_for(ownership, inode->id);
 }
 
-bool store_is_leaving(const struct store *store, const struct migrating_set *migrating, uint64_t id)
+bool store_is_migrating(const struct store *store, const struct migrating_set *migrating, uint64_t id)
 {
     if (!migrating->slots)
         return id == migrating->id;

@@ -22,7 +22,7 @@ struct recalling {
 static bool is_recalled(void *user, uint64_t id)
 {
     const struct recalling *recalling = user;
-    return id == ROOT_ID || store_is_leaving(recalling->store, recalling->leaving, id);
+    return id == ROOT_ID || store_is_migrating(recalling->store, recalling->leaving, id);
 }
 
 int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
@@ -69,7 +69,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
 {
     struct listing *listing = user;
     const struct session *session = container_of(spec->locker, struct session, locker);
-    if (waits || !store_is_leaving(listing->store, listing->leaving, id))
+    if (waits || !store_is_migrating(listing->store, listing->leaving, id))
         return true;
     if (!session->resumable)
         listing->hindrance = session;

@@ -29,7 +29,7 @@ void store_wake(struct store *store)
 static int adopt(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;
-    struct shard_runtime *runtime = &store->cluster;
+    struct shard_runtime *runtime = &store->runtime;
     const struct slot_ownership *ownership = &store->state.ownership;
     uint64_t since = ownership->since, version = state_version(&store->state, store->state.index);
     enum migration_stage stage = ownership->stage;
@@ -59,10 +59,10 @@ int store_adopt_map(struct store *store, struct bytes bytes)
     slot_map_free(map);
     if (!is_later)
         return 0;
-    if (!store_may_shrink(store, bytes.len))
+    if (!store_has_log_space(store, bytes.len))
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     rc = adopt(&exec, ownership->number, bytes);
     exec_end(&exec);
     return rc;
@@ -71,10 +71,10 @@ int store_adopt_map(struct store *store, struct bytes bytes)
 int store_freeze(struct store *store)
 {
     struct buf note = {0};
-    if (!store_may_shrink(store, 0))
+    if (!store_has_log_space(store, 0))
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     int rc = exec_note(&exec, slot_ownership_put_stage(&note, STAGE_FROZEN, 0), &note);
     exec_end(&exec);
     return rc;
@@ -93,7 +93,7 @@ static int leave(struct exec *exec)
             exec->reply, -EBUSY,
             "join: shard %u has %u of the %d slots, or is in a move; `kv cluster remove` moves them away",
             ownership->number, slots, SLOTS);
-    if (!exec->store->cluster.is_purged)
+    if (!exec->store->runtime.is_purged)
         return kv_reply_fail(exec->reply, -EBUSY, "join: the shard is still removing what has moved away; try again");
     return adopt(exec, 0, (struct bytes){0});
 }
@@ -138,8 +138,8 @@ int exec_JOIN(struct exec *exec)
 {
     const struct store_options *options = &exec->store->options;
     struct slot_map *map;
-    if (options->stays_alone)
-        return kv_reply_fail(exec->reply, -ENOTSUP, "join: %s", options->stays_alone);
+    if (options->standalone_reason)
+        return kv_reply_fail(exec->reply, -ENOTSUP, "join: %s", options->standalone_reason);
     if (exec->request->value.len == 0)
         return leave(exec);
     int rc = slot_map_decode(exec->request->value, &map);
@@ -234,7 +234,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
 {
     static const char *const stages[] = {"none", "frozen", "arriving", "arrived"};
     const struct slot_ownership *ownership = &store->state.ownership;
-    const struct shard_runtime *runtime = &store->cluster;
+    const struct shard_runtime *runtime = &store->runtime;
     if (!ownership->map)
         return;
     bool sends =
@@ -249,7 +249,7 @@ void cluster_info(const struct store *store, struct kv_fields *fields)
     fields_number(fields, "cluster.sent_bytes", runtime->sent_bytes);
     fields_number(fields, "cluster.failed_move", runtime->failed_migration);
     fields_text(fields, "cluster.failure", "%s", runtime->failure);
-    fields_number(fields, "cluster.sweeping", !runtime->is_purged && !store->follows);
+    fields_number(fields, "cluster.sweeping", !runtime->is_purged && !store->is_replica);
     fields_number(fields, "cluster.transfers", ownership->intent_count);
     fields_text(fields, "cluster.trouble", "%s", ownership->intent_count ? runtime->rename_error : "");
     fields_number(fields, "cluster.parked", runtime->parked);

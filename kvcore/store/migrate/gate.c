@@ -118,7 +118,7 @@ static bool may_be_lapsed_name(struct exec *exec, const struct kv_ref *ref, cons
         return false;
     return ref->name.len &&
            bytes_equal(bytes_make(ref->name.data + skipped, ref->name.len - skipped), dentry_name(name)) &&
-           exec_is_gone(exec, name->dir);
+           exec_is_dir_removed(exec, name->dir);
 }
 
 /* Does the request meet a file that is on its way to another shard? */
@@ -129,12 +129,13 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
     bool only_reads = !(kv_op_info(op)->flags & KV_OP_W) && op != KV_OP_LOCK && op != KV_OP_UNLOCK;
-    struct lookup_result place;
-    int rc = exec_place(exec, ref, follows, &place);
+    struct lookup_result lookup;
+    int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
-    const struct inode *inode = rc < 0 ? NULL : place.inode ? place.inode : place.expired;
-    bool went_astray = ref->kind == KV_REF_KEY &&
-                       (rc < 0 || (place.name.data >= place.path && place.name.data < place.path + sizeof place.path));
+    const struct inode *inode = rc < 0 ? NULL : lookup.inode ? lookup.inode : lookup.expired;
+    bool went_astray =
+        ref->kind == KV_REF_KEY &&
+        (rc < 0 || (lookup.name.data >= lookup.path && lookup.name.data < lookup.path + sizeof lookup.path));
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
         if (only_reads && transfer_is_readable(exec->store, &ownership->intents[i]))
             continue;
@@ -144,7 +145,7 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
             continue; /* no request of this user's can meet it */
         if (file && (file == inode || (name && sees_entries && name->dir == inode)))
             return true;
-        if (name && (rc < 0 || !place.inode) && may_be_lapsed_name(exec, ref, name))
+        if (name && (rc < 0 || !lookup.inode) && may_be_lapsed_name(exec, ref, name))
             return true;
         if (name && op == KV_OP_RENAME && is_within(name->dir, inode)) /* the old name must stay what it is */
             return true;
@@ -193,8 +194,8 @@ static int judge_many(struct exec *exec)
     /* `del` must not stop half way for a reason that lets the client send it again. */
     for (size_t i = 0; rc == PASSES && request->op == KV_OP_DEL && request->node_count > 1 && i < request->node_count;
          i++) {
-        struct lookup_result place;
-        if (exec_place(exec, &request->nodes[i], false, &place) == KV_DETOUR)
+        struct lookup_result lookup;
+        if (exec_lookup(exec, &request->nodes[i], false, &lookup) == KV_DETOUR)
             return KV_DETOUR;
         exec->reply->error = 0;
     }
@@ -219,10 +220,10 @@ static bool is_between_owners(const struct slot_ownership *ownership)
 static bool lists_root(struct exec *exec)
 {
     const struct kv_ref *ref = &exec->request->node;
-    struct lookup_result place;
+    struct lookup_result lookup;
     if (is_root(ref) || ref->kind != KV_REF_KEY)
         return is_root(ref);
-    bool is = exec_place(exec, ref, true, &place) == 0 && place.inode == exec->tree->root;
+    bool is = exec_lookup(exec, ref, true, &lookup) == 0 && lookup.inode == exec->tree->root;
     exec->reply->error = 0;
     return is;
 }
@@ -272,13 +273,13 @@ static int judge_at_zero(struct exec *exec)
 /* The id of the new file must be of a slot whose ids this shard gives. */
 static int judge_tmpfile(struct exec *exec)
 {
-    struct lookup_result place;
+    struct lookup_result lookup;
     int rc = judge_at_zero(exec);
-    if (rc != PASSES || exec_place(exec, &exec->request->node, false, &place) < 0 || !place.inode) {
+    if (rc != PASSES || exec_lookup(exec, &exec->request->node, false, &lookup) < 0 || !lookup.inode) {
         exec->reply->error = rc < 0 ? rc : 0;
         return rc;
     }
-    return slot_set_has(&placement_of(exec)->open, tree_slot_of(exec->tree, place.inode))
+    return slot_set_has(&placement_of(exec)->open, tree_slot_of(exec->tree, lookup.inode))
                ? PASSES
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
@@ -291,8 +292,8 @@ static bool ties_move(struct exec *exec)
     struct lookup_result from, to;
     if (!ownership->migration || ownership->migration->from != ownership->number || request->op == KV_OP_COPY)
         return false;
-    bool found = exec_place(exec, &request->node, false, &from) == 0 && from.inode &&
-                 exec_place(exec, &request->target, false, &to) == 0 && to.dir;
+    bool found = exec_lookup(exec, &request->node, false, &from) == 0 && from.inode &&
+                 exec_lookup(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
     int here = found ? tree_inode_slot(exec->tree, from.inode) : -1,
         there = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
@@ -322,7 +323,7 @@ static int refuse_target(struct exec *exec)
     const struct slot_ownership *ownership = placement_of(exec);
     if (!(request->options & KV_OPT_SHARD) || request->shard < ownership->map->next_number)
         return send_away(exec, -1);
-    exec->store->cluster.map_is_stale = true;
+    exec->store->runtime.map_is_stale = true;
     kv_reply_fail(exec->reply, KV_MOVED, "%s: this shard has not heard of shard %u yet; try again", op_name(exec),
                   request->shard);
     return name_owner(exec, ownership->number);
@@ -333,7 +334,7 @@ static bool is_target_elsewhere(const struct exec *exec, int *ret_slot)
 {
     const struct kv_ref *target = &exec->request->target;
     *ret_slot = -1;
-    if (exec->user && target->kind != KV_REF_KEY && !exec_may_see(exec, tree_find(exec->tree, target->id)))
+    if (exec->user && target->kind != KV_REF_KEY && !exec_is_visible(exec, tree_find(exec->tree, target->id)))
         return true;
     return gate_judge(exec->store, target, ret_slot) == GATE_ELSEWHERE;
 }
@@ -411,12 +412,12 @@ bool gate_passes(struct store *store, struct session *session, const struct kv_r
         return true; /* the commonest case, at the least cost */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
-        exec_stamp(&exec);
+        exec_set_time(&exec);
     bool is_under_way = (op == KV_OP_RENAME || op == KV_OP_LINK) && transfer_is_open(&exec);
     int rc = is_under_way ? PARKS : judge(&exec);
     if (rc == PASSES)
         reply->text[0] = '\0';
-    outcome->parks = rc == PARKS && (is_under_way || !store->cluster.is_parking_full);
+    outcome->parks = rc == PARKS && (is_under_way || !store->runtime.is_parking_full);
     if (rc == PARKS)
         kv_reply_fail(reply, KV_BUSY, "%s: that is on its way to another shard; try again", op_name(&exec));
     return rc == PASSES;

@@ -39,13 +39,13 @@ static int remove_or_enter(struct exec *exec, const struct dentry *dentry)
     const struct inode *inode = dentry_inode(dentry);
     if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0)
         return exec_give_up(exec, inode->id, dentry, EFFECT_MIGRATING | EFFECT_QUIET);
-    exec->store->cluster.purge_dir = inode->id;
+    exec->store->runtime.purge_dir = inode->id;
     return 0;
 }
 
 static int sweep_root(struct exec *exec)
 {
-    struct shard_runtime *runtime = &exec->store->cluster;
+    struct shard_runtime *runtime = &exec->store->runtime;
     struct dir_scan_entry found[PAGE];
     size_t count = dir_scan(inode_dir(exec->tree->root), runtime->purge_cookie, found, PAGE);
     runtime->is_purged = count == 0;
@@ -61,7 +61,7 @@ static int sweep_root(struct exec *exec)
 
 static int sweep_dir(struct exec *exec, const struct inode *dir)
 {
-    struct shard_runtime *runtime = &exec->store->cluster;
+    struct shard_runtime *runtime = &exec->store->runtime;
     struct dentry *found[PAGE];
     size_t count = dir_list(inode_dir(dir), (struct bytes){0}, found, PAGE);
     const struct inode *above = inode_dir_dentry(dir)->dir;
@@ -75,10 +75,10 @@ static int sweep_dir(struct exec *exec, const struct inode *dir)
 
 bool store_sweep(struct store *store, size_t max)
 {
-    struct shard_runtime *runtime = &store->cluster;
-    int rc = store_may_shrink(store, max * SWEEP_RECORD_BYTES) ? 0 : -ENOSPC;
+    struct shard_runtime *runtime = &store->runtime;
+    int rc = store_has_log_space(store, max * SWEEP_RECORD_BYTES) ? 0 : -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     if (store->state.ownership.is_only_shard)
         runtime->is_purged = true;
     if (!slot_set_has(&store->state.ownership.owned, 0) && store->state.ownership.stage != STAGE_IMPORTED)

@@ -61,9 +61,9 @@ static bool is_early(const struct store *store, const struct inode *inode)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     bool is_closing =
-        store->cluster.is_freezing && ownership->migration &&
-        store_is_leaving(store, &(struct migrating_set){.slots = &ownership->migration->slots}, inode->id);
-    return is_closing || store->cluster.renames_paused || ownership->intent_count == TRANSFERS_MAX;
+        store->runtime.is_freezing && ownership->migration &&
+        store_is_migrating(store, &(struct migrating_set){.slots = &ownership->migration->slots}, inode->id);
+    return is_closing || store->runtime.renames_paused || ownership->intent_count == TRANSFERS_MAX;
 }
 
 /* Both parts only rise. The map's lifts it above the numbers that this shard gave before it lost its disks, whose
@@ -89,10 +89,10 @@ int transfer_begin(struct exec *exec, uint32_t to)
     struct lookup_result from;
     struct buf note = {0};
     from.inode = NULL;
-    int rc = store->cluster.is_parking_full ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
-    exec_renew(exec);
+    int rc = store->runtime.is_parking_full ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
+    exec_refresh(exec);
     if (rc == 0)
-        rc = exec_place(exec, &request->node, false, &from);
+        rc = exec_lookup(exec, &request->node, false, &from);
     if (rc == 0)
         rc = check_file(exec, &from);
     if (rc < 0 || is_early(store, from.inode))
@@ -115,17 +115,17 @@ int transfer_begin(struct exec *exec, uint32_t to)
     exec_end(exec);
     if (rc < 0)
         return rc;
-    if (store->cluster.exporter)
-        export_withdraw(store->cluster.exporter, intent.id);
+    if (store->runtime.exporter)
+        export_withdraw(store->runtime.exporter, intent.id);
     struct rename_intent *logged = &store->state.ownership.intents[store->state.ownership.intent_count - 1];
     logged->caller = exec->session->id;
-    logged->readable_promotion = is_readable ? store->cluster.promotions + 1 : 0;
+    logged->readable_promotion = is_readable ? store->runtime.promotions + 1 : 0;
     return 0;
 }
 
 bool transfer_is_readable(const struct store *store, const struct rename_intent *intent)
 {
-    return !store->follows && intent->readable_promotion == store->cluster.promotions + 1;
+    return !store->is_replica && intent->readable_promotion == store->runtime.promotions + 1;
 }
 
 void transfer_hide(struct store *store, uint64_t number)
@@ -202,7 +202,7 @@ static void remember(struct exec *exec, const struct rename_intent *intent, cons
     cached->index = exec->index;
     cached->held = 0;
     cached->write_set = WRITE_SET_EMPTY;
-    exec->store->note.result = buf_bytes(&cached->encoded);
+    exec->store->session_entry.result = buf_bytes(&cached->encoded);
 }
 
 /* Makes room for the answer. False: it cannot be stored. */
@@ -234,14 +234,14 @@ int transfer_end(struct store *store, uint64_t number, int error, struct bytes t
     struct verdict verdict = {
         .session = intent.session ? intent.session : intent.caller, .message = intent.message, .error = error};
     struct buf note = {0};
-    int rc = store_may_shrink(store, RECORD_NAME_BYTES) ? slot_ownership_put_intent_end(&note, number) : -ENOSPC;
+    int rc = store_has_log_space(store, RECORD_NAME_BYTES) ? slot_ownership_put_intent_end(&note, number) : -ENOSPC;
     if (rc == 0)
-        rc = buf_reserve(&store->cluster.rename_results, sizeof verdict);
+        rc = buf_reserve(&store->runtime.rename_results, sizeof verdict);
     bool remembers = rc == 0 && !error && prepare_answer(store, &intent);
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     if (remembers)
-        store->note = (struct store_note){.session = intent.session, .message = intent.message};
+        store->session_entry = (struct session_entry){.session = intent.session, .message = intent.message};
     if (rc == 0 && !error)
         rc = remove_own(&exec, &intent, &verdict);
     rc = exec_note(&exec, rc, &note);
@@ -250,11 +250,11 @@ int transfer_end(struct store *store, uint64_t number, int error, struct bytes t
     exec_end(&exec);
     if (rc < 0)
         return rc;
-    if (error && store->cluster.exporter)
-        export_restore(store->cluster.exporter, intent.id);
+    if (error && store->runtime.exporter)
+        export_restore(store->runtime.exporter, intent.id);
     snprintf(verdict.text, sizeof verdict.text, "%.*s", (int)text.len, text.len ? text.data : "");
     if (error != KV_MOVED && error != KV_BUSY && !remembers)
-        (void)buf_append(&store->cluster.rename_results, &verdict, sizeof verdict);
+        (void)buf_append(&store->runtime.rename_results, &verdict, sizeof verdict);
     return 0;
 }
 
@@ -280,7 +280,7 @@ bool transfer_is_open(const struct exec *exec)
 
 static struct verdict *find_verdict(const struct exec *exec)
 {
-    struct buf *all = &exec->store->cluster.rename_results;
+    struct buf *all = &exec->store->runtime.rename_results;
     if (all->len == 0) /* its data may be NULL */
         return NULL;
     struct verdict *verdict = (struct verdict *)(void *)all->data, *end = verdict + all->len / sizeof *verdict;

@@ -74,13 +74,13 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "memory.max_bytes", store->options.memory_bytes_max);
     fields_text(&fields, "memory.policy", "%s", evict_policy_names[store->evict.policy]);
     fields_number(&fields, "keyspace.nodes", store->state.tree->inode_count);
-    fields_number(&fields, "keyspace.held", store->keepers.count);
+    fields_number(&fields, "keyspace.held", store->holder_counts.count);
     fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
     fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
     fields_number(&fields, "keyspace.expired", store->expired);
     fields_number(&fields, "keyspace.evicted", store->evicted);
     fields_number(&fields, "keyspace.evicted_dirs", store->evicted_dirs);
-    fields_number(&fields, "keyspace.refused", store->refused);
+    fields_number(&fields, "keyspace.refused", store->rejected);
     fields_number(&fields, "stats.sessions", store->session_count);
     fields_number(&fields, "stats.requests", store->requests);
     sessions_info(store, &fields);
@@ -107,7 +107,7 @@ int exec_INFO(struct exec *exec)
 
 int exec_SNAPSHOT(struct exec *exec)
 {
-    struct store_backing *storage = exec->store->backing;
+    struct store_storage *storage = exec->store->storage;
     uint64_t index;
     if (!storage || !storage->snapshot)
         return kv_reply_fail(exec->reply, -ENOTSUP,
@@ -127,8 +127,8 @@ int exec_STATFS(struct exec *exec)
     enum { NODE_TYPICAL_BYTES = 256 };
     uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
     uint64_t left = used < max ? max - used : 0;
-    struct store_backing *storage = exec->store->backing;
-    uint64_t room = storage && storage->room ? storage->room(storage) : UINT64_MAX;
+    struct store_storage *storage = exec->store->storage;
+    uint64_t room = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
     if (left > room)
         left = room;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});

@@ -17,11 +17,11 @@
 int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
-    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->timeline_ns, carry->timeline_ns, &ahead_ns) ||
+    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->expiry_now_ns, carry->timeline_ns, &ahead_ns) ||
         (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
         __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
         own_ns = expires_ns;
-    return expires_ns <= carry->timeline_ns && own_ns > exec->timeline_ns ? exec->timeline_ns : own_ns;
+    return expires_ns <= carry->timeline_ns && own_ns > exec->expiry_now_ns ? exec->expiry_now_ns : own_ns;
 }
 
 uint64_t carry_lead(const struct exec *exec, const struct carry *carry)
@@ -66,14 +66,14 @@ int carry_admit(struct exec *exec, const struct carry *carry)
 {
     uint64_t cost = effects_cost(carry), arriving = carry->kind == CARRY_FILE ? 0 : cost;
     exec->need.growing_id = carry->kind == CARRY_FILE ? carry->id : 0;
-    exec->store->cluster.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
+    exec->store->runtime.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
     int rc = exec_admit(exec, cost);
     if (rc == -ENOSPC) {
         rc = exec_evict(exec);
         rc = rc < 0 ? exec_reject_full(exec, rc) : CARRY_EVICTED;
         exec->need.bytes = 0; /* `carry` must not run twice */
     }
-    exec->store->cluster.import.bytes -= arriving;
+    exec->store->runtime.import.bytes -= arriving;
     return rc;
 }
 
@@ -140,10 +140,10 @@ static int import(struct exec *exec, const struct carry *carry, struct effect *e
 
 static int import_batch(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    uint64_t *position = &exec->store->cluster.import.position;
+    uint64_t *position = &exec->store->runtime.import.position;
     if (carry->position > *position)
         return -EPROTO;
-    uint64_t *arrived = &exec->store->cluster.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
+    uint64_t *arrived = &exec->store->runtime.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
     int rc = 0;
     for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
         struct effect effect;
@@ -166,20 +166,20 @@ static int import_last(struct exec *exec, const struct carry *carry, struct carr
     int rc = import_batch(exec, carry, carried);
     if (rc != 0)
         return rc;
-    if (store_reaps(store))
+    if (store_is_reaping(store))
         return carry_later(carried, "it is still removing an expired directory");
     exec_end(exec);
     exec->changed = false;
     if (store->state.ownership.stage != STAGE_IMPORTED)
         rc = companions_receive(store, carry->companions);
-    exec_renew(exec);
+    exec_refresh(exec);
     return rc < 0 ? rc
                   : exec_note(exec, slot_ownership_put_stage(&note, STAGE_IMPORTED, carry_lead(exec, carry)), &note);
 }
 
 static int begin_import(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
-    struct shard_runtime *runtime = &exec->store->cluster;
+    struct shard_runtime *runtime = &exec->store->runtime;
     struct buf note = {0};
     if (exec->store->state.ownership.stage != STAGE_NONE || carry->position)
         return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
@@ -197,7 +197,7 @@ static int begin_import(struct exec *exec, const struct carry *carry, struct car
 static void receive_stream(struct exec *exec, const struct carry *carry, struct carried *carried)
 {
     const struct map_migration *migration = exec->store->state.ownership.migration;
-    const struct shard_runtime *runtime = &exec->store->cluster;
+    const struct shard_runtime *runtime = &exec->store->runtime;
     int rc = 0;
     if (!migration || migration->number != carry->number || migration->from != carry->from)
         rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
@@ -239,11 +239,11 @@ int exec_CARRY(struct exec *exec)
     if (!ownership->map || ownership->map->cluster != carry.cluster || ownership->number != carry.to)
         return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
     int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
-    exec_renew(exec);
+    exec_refresh(exec);
     if (rc == 0 && carry.kind == CARRY_FILE)
         rc = exec_take(exec, &carry, &carried);
     else if (rc == 0 && carry.kind != CARRY_MAP)
         receive_stream(exec, &carry, &carried);
-    exec_saw_all(exec);
+    exec_record_read_all(exec);
     return rc < 0 ? rc : answer(exec, &carry, &carried);
 }

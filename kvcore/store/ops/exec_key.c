@@ -15,22 +15,22 @@
  * empty file with its parents if there is none. */
 static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_inode)
 {
-    struct lookup_result place;
+    struct lookup_result lookup;
     uint64_t length = exec->request->value.len;
-    int rc = exec_place(exec, &exec->request->node, true, &place);
+    int rc = exec_lookup(exec, &exec->request->node, true, &lookup);
     if (rc < 0)
         return rc;
-    if (place.inode && !inode_is_file(place.inode))
-        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (lookup.inode && !inode_is_file(lookup.inode))
+        return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
     if (offset == AT_END)
-        offset = place.inode ? inode_size(place.inode) : 0;
+        offset = lookup.inode ? inode_size(lookup.inode) : 0;
     if (offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset)
         return -EFBIG;
-    *ret_inode = place.inode;
-    if (place.inode)
-        return exec_admit_growth(exec, place.inode, tree_write_cost(place.inode, offset, length));
-    rc = exec_admit(exec, exec_create_cost(exec, &place, S_IFREG, offset % CHUNK_BYTES + length));
-    return rc < 0 ? rc : exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
+    *ret_inode = lookup.inode;
+    if (lookup.inode)
+        return exec_admit_growth(exec, lookup.inode, tree_write_cost(lookup.inode, offset, length));
+    rc = exec_admit(exec, exec_create_cost(exec, &lookup, S_IFREG, offset % CHUNK_BYTES + length));
+    return rc < 0 ? rc : exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, ret_inode);
 }
 
 static int write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset,
@@ -51,7 +51,7 @@ static int write_value(struct exec *exec, enum effect_kind kind, struct inode *i
 static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 {
     int64_t ns;
-    if (__builtin_mul_overflow(ttl_ms, 1000000, &ns) || __builtin_add_overflow(ns, exec->timeline_ns, &ns) ||
+    if (__builtin_mul_overflow(ttl_ms, 1000000, &ns) || __builtin_add_overflow(ns, exec->expiry_now_ns, &ns) ||
         ns == INT64_MAX)
         return kv_reply_fail(exec->reply, -EINVAL, "%s: a time to live of %lld ms is out of range",
                              kv_op_info(exec->request->op)->name, (long long)ttl_ms);
@@ -62,7 +62,7 @@ static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 int exec_GET(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_file(exec, &exec->request->node, &inode);
+    int rc = exec_find_file(exec, &exec->request->node, &inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, 0, UINT64_MAX);
 }
 
@@ -87,14 +87,14 @@ static int check_set(struct exec *exec, const struct inode *inode)
     return exec_check_version(exec, inode);
 }
 
-int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct inode **ret_inode)
+int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes value, struct inode **ret_inode)
 {
-    if (!place->inode)
-        return exec_create(exec, place, S_IFREG, 0644, value, 0, ret_inode);
-    if (!inode_is_file(place->inode))
-        return inode_is_dir(place->inode) ? -EISDIR : -EINVAL;
-    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(place->inode, value.len));
-    return rc < 0 ? rc : write_value(exec, EFFECT_SET, place->inode, 0, value, ret_inode);
+    if (!lookup->inode)
+        return exec_create(exec, lookup, S_IFREG, 0644, value, 0, ret_inode);
+    if (!inode_is_file(lookup->inode))
+        return inode_is_dir(lookup->inode) ? -EISDIR : -EINVAL;
+    int rc = exec_admit(exec, exec->is_admitted ? 0 : tree_set_cost(lookup->inode, value.len));
+    return rc < 0 ? rc : write_value(exec, EFFECT_SET, lookup->inode, 0, value, ret_inode);
 }
 
 int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires_ns)
@@ -107,16 +107,16 @@ int exec_replace_expiry(struct exec *exec, struct inode **inode, int64_t expires
 int exec_SET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct lookup_result place;
+    struct lookup_result lookup;
     struct inode *inode;
     int64_t expires_ns = INT64_MAX;
-    int rc = exec_place(exec, &request->node, true, &place);
+    int rc = exec_lookup(exec, &request->node, true, &lookup);
     if (rc == 0)
-        rc = check_set(exec, place.inode);
+        rc = check_set(exec, lookup.inode);
     if (rc == 0 && request->options & KV_OPT_TTL)
         rc = expiry_time(exec, request->ttl_ms, &expires_ns);
     if (rc == 0)
-        rc = exec_set_at(exec, &place, request->value, &inode);
+        rc = exec_set_at(exec, &lookup, request->value, &inode);
     if (rc == 0)
         rc = exec_replace_expiry(exec, &inode, expires_ns);
     if (rc < 0)
@@ -156,21 +156,21 @@ static int integer_of(struct exec *exec, const struct inode *inode, int64_t *ret
 int exec_INCR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    struct lookup_result place;
+    struct lookup_result lookup;
     struct inode *inode;
     int64_t number = 0;
-    int rc = exec_place(exec, &request->node, true, &place);
+    int rc = exec_lookup(exec, &request->node, true, &lookup);
     if (rc < 0)
         return rc;
-    if (place.inode && !inode_is_file(place.inode))
-        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
-    if (place.inode && (rc = integer_of(exec, place.inode, &number)) < 0)
+    if (lookup.inode && !inode_is_file(lookup.inode))
+        return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
+    if (lookup.inode && (rc = integer_of(exec, lookup.inode, &number)) < 0)
         return rc;
     if (__builtin_add_overflow(number, request->delta, &number))
         return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit 64 bits");
     char text[INTEGER_BYTES];
     int len = snprintf(text, sizeof text, "%lld", (long long)number);
-    rc = exec_set_at(exec, &place, bytes_make(text, (size_t)len), &inode);
+    rc = exec_set_at(exec, &lookup, bytes_make(text, (size_t)len), &inode);
     if (rc < 0)
         return rc;
     exec_reply_int(exec, number);
@@ -180,7 +180,7 @@ int exec_INCR(struct exec *exec)
 int exec_GETRANGE(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_file(exec, &exec->request->node, &inode);
+    int rc = exec_find_file(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     int64_t size = (int64_t)inode_size(inode), first = exec->request->first, last = exec->request->last;
@@ -217,7 +217,7 @@ int exec_set_ttl(struct exec *exec, struct inode *inode, int64_t ttl_ms)
 int exec_EXPIRE(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0)
         rc = exec_set_ttl(exec, inode, exec->request->ttl_ms);
     if (rc < 0)
@@ -229,18 +229,18 @@ int exec_EXPIRE(struct exec *exec)
 int exec_TTL(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     int64_t expires_ns = exec_expires_ns(exec, inode);
-    exec_reply_int(exec, expires_ns == INT64_MAX ? -1 : (expires_ns - exec->timeline_ns) / 1000000);
+    exec_reply_int(exec, expires_ns == INT64_MAX ? -1 : (expires_ns - exec->expiry_now_ns) / 1000000);
     return 0;
 }
 
 int exec_PERSIST(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     bool expires = inode->flags & INODE_EXPIRES;

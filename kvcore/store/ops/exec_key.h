@@ -8,7 +8,7 @@
 int exec_check_version(struct exec *exec, const struct inode *inode);
 
 /* Sets the whole value of the file at a place. Makes the file and its parents if they are missing. -EISDIR, -EINVAL. */
-int exec_set_at(struct exec *exec, struct lookup_result *place, struct bytes value, struct inode **ret_inode);
+int exec_set_at(struct exec *exec, struct lookup_result *lookup, struct bytes value, struct inode **ret_inode);
 
 /* The expiry after a `set`. INT64_MAX: the request has no time to live, so the file gets its directory's default, or as
  * in Redis loses the old expiry. */

@@ -9,26 +9,26 @@
 
 static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
 {
-    struct lookup_result place;
-    int rc = exec_place(exec, ref, false, &place);
+    struct lookup_result lookup;
+    int rc = exec_lookup(exec, ref, false, &lookup);
     if (rc < 0)
         /* Below a file, or in a node that is gone: there is nothing to delete. */
         return rc == -ENOTDIR || rc == -ESTALE ? 0 : rc;
-    if (!place.inode)
+    if (!lookup.inode)
         return 0;
-    if (inode_is_dir(place.inode))
+    if (inode_is_dir(lookup.inode))
         return kv_reply_fail(exec->reply, -EISDIR, "del: '%.*s' is a directory; use rmdir", (int)ref->name.len,
                              ref->name.data ? ref->name.data : "");
-    if (!place.dir)
+    if (!lookup.dir)
         return kv_reply_fail(exec->reply, -EINVAL, "del: takes a name, not an id");
-    rc = exec_check_version(exec, place.inode);
+    rc = exec_check_version(exec, lookup.inode);
     if (rc < 0)
         return rc;
-    if (S_ISLNK(place.inode->mode))
+    if (S_ISLNK(lookup.inode->mode))
         exec->last_parent = (struct last_parent){0};
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
-    effect.dir = place.dir->id;
-    effect.name = place.name;
+    effect.dir = lookup.dir->id;
+    effect.name = lookup.name;
     rc = exec_remove(exec, &effect);
     *count += rc == 0;
     return rc;
@@ -53,7 +53,7 @@ int exec_EXISTS(struct exec *exec)
     uint64_t count = 0;
     for (size_t i = 0; i < exec->request->node_count; i++) {
         struct inode *inode;
-        int rc = exec_node(exec, &exec->request->nodes[i], &inode);
+        int rc = exec_find_inode(exec, &exec->request->nodes[i], &inode);
         if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
             return rc;
         count += rc == 0;
@@ -66,14 +66,14 @@ int exec_EXISTS(struct exec *exec)
  * invalid key is an error. */
 static int find_value(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
-    struct lookup_result place;
-    int rc = exec_place(exec, ref, true, &place);
+    struct lookup_result lookup;
+    int rc = exec_lookup(exec, ref, true, &lookup);
     *ret_inode = NULL;
     if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
     exec->reply->error = 0; /* mget does not tell why there is no value */
-    if (rc == 0 && place.inode && inode_is_file(place.inode))
-        *ret_inode = place.inode;
+    if (rc == 0 && lookup.inode && inode_is_file(lookup.inode))
+        *ret_inode = lookup.inode;
     return 0;
 }
 
@@ -141,11 +141,11 @@ struct missing_parents {
 /* The memory of a new file below the missing parents, without theirs. */
 static uint64_t file_cost(const struct exec *exec, struct inode *dir, struct bytes name, size_t value_len)
 {
-    struct lookup_result place; /* no initializer, which would clear 16 KiB */
-    place.dir = dir;
-    place.name = name;
-    place.rest = (struct bytes){0};
-    return exec_create_cost(exec, &place, S_IFREG, value_len);
+    struct lookup_result lookup; /* no initializer, which would clear 16 KiB */
+    lookup.dir = dir;
+    lookup.name = name;
+    lookup.rest = (struct bytes){0};
+    return exec_create_cost(exec, &lookup, S_IFREG, value_len);
 }
 
 /* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
@@ -159,20 +159,20 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
         ret_planned->key = key;
         return 0;
     }
-    struct lookup_result place;
-    int rc = exec_place(exec, ref, true, &place);
+    struct lookup_result lookup;
+    int rc = exec_lookup(exec, ref, true, &lookup);
     if (rc < 0)
         return rc;
-    if (place.inode && !inode_is_file(place.inode))
-        return inode_is_dir(place.inode) ? -EISDIR : -EINVAL;
+    if (lookup.inode && !inode_is_file(lookup.inode))
+        return inode_is_dir(lookup.inode) ? -EISDIR : -EINVAL;
     uint64_t cost =
-        place.inode ? tree_set_cost(place.inode, value.len) : exec_create_cost(exec, &place, S_IFREG, value.len);
+        lookup.inode ? tree_set_cost(lookup.inode, value.len) : exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
     *ret_planned = (struct planned){.key = key, .missing_from = key.len};
-    if (place.rest.len && place.name.data >= key.data && place.name.data < key.data + key.len) { /* no symlink */
-        ret_planned->missing_from = (size_t)(place.name.data - key.data);
-        ret_planned->parent_cost = exec_parent_cost(&place, 0);
-        *missing = (struct missing_parents){parent, place.dir, cost - file_cost(exec, place.dir, name, value.len),
+    if (lookup.rest.len && lookup.name.data >= key.data && lookup.name.data < key.data + key.len) { /* no symlink */
+        ret_planned->missing_from = (size_t)(lookup.name.data - key.data);
+        ret_planned->parent_cost = exec_parent_cost(&lookup, 0);
+        *missing = (struct missing_parents){parent, lookup.dir, cost - file_cost(exec, lookup.dir, name, value.len),
                                             *ret_planned};
     }
     return 0;
@@ -241,11 +241,11 @@ int exec_MSET(struct exec *exec)
     const struct kv_request *request = exec->request;
     int rc = admit_mset(exec);
     for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
-        struct lookup_result place;
+        struct lookup_result lookup;
         struct inode *inode;
-        rc = exec_place(exec, &request->nodes[i], true, &place);
+        rc = exec_lookup(exec, &request->nodes[i], true, &lookup);
         if (rc == 0)
-            rc = exec_set_at(exec, &place, request->values[i], &inode);
+            rc = exec_set_at(exec, &lookup, request->values[i], &inode);
         if (rc == 0)
             rc = exec_replace_expiry(exec, &inode, INT64_MAX);
     }

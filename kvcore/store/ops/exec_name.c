@@ -14,7 +14,7 @@ enum {
 
 static int find_directory(struct exec *exec, struct inode **ret_dir)
 {
-    int rc = exec_node(exec, &exec->request->node, ret_dir);
+    int rc = exec_find_inode(exec, &exec->request->node, ret_dir);
     if (rc < 0)
         return rc;
     return inode_is_dir(*ret_dir) ? 0 : -ENOTDIR;
@@ -25,7 +25,7 @@ static int directory_above(const struct exec *exec, const struct inode *inode, s
 {
     if (!inode_is_dir(inode))
         return -ENOTDIR; /* a file may have many names, or none */
-    if (inode_has_expired(inode, exec->timeline_ns))
+    if (inode_has_expired(inode, exec->expiry_now_ns))
         return -ENOENT;
     const struct dentry *dentry = inode_dir_dentry(inode);
     if (!dentry && inode->id != ROOT_ID)
@@ -38,7 +38,7 @@ static int directory_above(const struct exec *exec, const struct inode *inode, s
 int exec_STAT(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
         rc = directory_above(exec, inode, &inode);
     if (rc < 0)
@@ -50,13 +50,13 @@ int exec_STAT(struct exec *exec)
 /* Makes a node at an empty place and answers with its attributes. */
 static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {
-    struct lookup_result place;
+    struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_place(exec, &exec->request->node, false, &place);
+    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
     if (rc == 0)
-        rc = place.inode ? -EEXIST : exec_need_parent(&place);
+        rc = lookup.inode ? -EEXIST : exec_check_parent(&lookup);
     if (rc == 0)
-        rc = exec_create(exec, &place, type, default_mode, value, rdev, &inode);
+        rc = exec_create(exec, &lookup, type, default_mode, value, rdev, &inode);
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
@@ -65,17 +65,17 @@ static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct 
 
 int exec_CREATE(struct exec *exec)
 {
-    struct lookup_result place;
+    struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_place(exec, &exec->request->node, false, &place);
+    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
     if (rc == 0)
-        rc = exec_need_parent(&place);
+        rc = exec_check_parent(&lookup);
     if (rc < 0)
         return rc;
-    if (place.inode && (exec->request->options & KV_OPT_NX || !inode_is_file(place.inode)))
-        return inode_is_dir(place.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
-    inode = place.inode;
-    if (!inode && (rc = exec_create(exec, &place, S_IFREG, 0644, (struct bytes){0}, 0, &inode)) < 0)
+    if (lookup.inode && (exec->request->options & KV_OPT_NX || !inode_is_file(lookup.inode)))
+        return inode_is_dir(lookup.inode) && !(exec->request->options & KV_OPT_NX) ? -EISDIR : -EEXIST;
+    inode = lookup.inode;
+    if (!inode && (rc = exec_create(exec, &lookup, S_IFREG, 0644, (struct bytes){0}, 0, &inode)) < 0)
         return rc;
     exec_reply_attr(exec, inode);
     return 0;
@@ -90,7 +90,7 @@ int exec_TMPFILE(struct exec *exec)
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
-    exec_note_maker(exec, inode, dir);
+    exec_record_creator(exec, inode, dir);
     return exec_hold(exec, exec->session, inode->id);
 }
 
@@ -117,16 +117,16 @@ int exec_MKDIR(struct exec *exec)
 {
     if (!(exec->request->options & KV_OPT_PARENTS))
         return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
-    struct lookup_result place;
+    struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_place(exec, &exec->request->node, true, &place);
+    int rc = exec_lookup(exec, &exec->request->node, true, &lookup);
     if (rc < 0)
         return rc;
-    inode = place.inode;
+    inode = lookup.inode;
     if (inode && !inode_is_dir(inode))
         return -EEXIST;
     if (!inode)
-        rc = exec_create(exec, &place, S_IFDIR, 0755, (struct bytes){0}, 0, &inode);
+        rc = exec_create(exec, &lookup, S_IFDIR, 0755, (struct bytes){0}, 0, &inode);
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
@@ -148,7 +148,7 @@ int exec_SYMLINK(struct exec *exec)
 int exec_READLINK(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     return S_ISLNK(inode->mode) ? exec_reply_value(exec, inode, 0, SYMLINK_BYTES_MAX) : -EINVAL;
@@ -157,31 +157,31 @@ int exec_READLINK(struct exec *exec)
 int exec_LINK(struct exec *exec)
 {
     struct inode *inode;
-    struct lookup_result place;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    struct lookup_result lookup;
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0)
-        rc = exec_place(exec, &exec->request->target, false, &place);
+        rc = exec_lookup(exec, &exec->request->target, false, &lookup);
     if (rc == 0)
-        rc = place.inode ? -EEXIST : exec_need_parent(&place);
+        rc = lookup.inode ? -EEXIST : exec_check_parent(&lookup);
     if (rc == 0)
-        rc = exec_check_key(exec, &place);
-    if (rc == 0 && inode_has_expired(inode, exec->timeline_ns)) /* as link(2) of a file that has been removed */
+        rc = exec_check_key(exec, &lookup);
+    if (rc == 0 && inode_has_expired(inode, exec->expiry_now_ns)) /* as link(2) of a file that has been removed */
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
-                                  inode_link_cost(place.name.len));
+                                  inode_link_cost(lookup.name.len));
     if (rc < 0)
         return rc;
     struct effect effect = exec_effect(exec, EFFECT_LINK);
     effect.id = inode->id;
-    effect.dir = place.dir->id;
-    effect.name = place.name;
-    rc = exec_clear(exec, &place);
+    effect.dir = lookup.dir->id;
+    effect.name = lookup.name;
+    rc = exec_remove_expired(exec, &lookup);
     if (rc == 0)
         rc = exec_apply(exec, &effect);
     if (rc < 0)
         return rc;
-    exec_forget_maker(exec, effect.ret_inode);
+    exec_clear_creator(exec, effect.ret_inode);
     exec_inherit_ttl(exec, &effect.ret_inode, NULL);
     exec_reply_attr(exec, effect.ret_inode);
     return 0;
@@ -219,19 +219,19 @@ static int remove_or_replace(struct exec *exec, struct effect *effect, struct in
 
 static int remove_name(struct exec *exec, enum effect_kind kind)
 {
-    struct lookup_result place;
-    int rc = exec_place(exec, &exec->request->node, false, &place);
+    struct lookup_result lookup;
+    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
     if (rc < 0)
         return rc;
-    if (!place.inode)
+    if (!lookup.inode)
         return -ENOENT;
-    if (!place.dir)
-        return place.inode->id == ROOT_ID ? -EBUSY : -EINVAL;
+    if (!lookup.dir)
+        return lookup.inode->id == ROOT_ID ? -EBUSY : -EINVAL;
     struct effect effect = exec_effect(exec, kind);
-    effect.dir = place.dir->id;
-    effect.name = place.name;
+    effect.dir = lookup.dir->id;
+    effect.name = lookup.name;
     effect.flags = exec->request->options & KV_OPT_HOLD ? EFFECT_HOLD : 0;
-    rc = remove_or_replace(exec, &effect, place.inode);
+    rc = remove_or_replace(exec, &effect, lookup.inode);
     return rc < 0 ? rc : reply_held(exec, effect.ret_held);
 }
 
@@ -243,16 +243,16 @@ int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result from, to;
-    int rc = exec_place(exec, &request->node, false, &from);
+    int rc = exec_lookup(exec, &request->node, false, &from);
     if (rc == 0)
-        rc = exec_place(exec, &request->target, false, &to);
+        rc = exec_lookup(exec, &request->target, false, &to);
     if (rc < 0)
         return rc;
     if (!from.inode)
         return -ENOENT;
     if (!from.dir || !to.dir) /* the root, or a ref by id, has no name that could change */
         return from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID) ? -EBUSY : -EINVAL;
-    rc = exec_need_parent(&to);
+    rc = exec_check_parent(&to);
     if (rc == 0)
         rc = exec_check_key(exec, &to);
     if (rc < 0)
@@ -269,7 +269,7 @@ int exec_RENAME(struct exec *exec)
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
         return reply_held(exec, 0); /* rename(2): if both names belong to one node, nothing happens */
-    rc = exec_clear(exec, &to);
+    rc = exec_remove_expired(exec, &to);
     if (rc == 0)
         rc = remove_or_replace(exec, &effect, to.inode);
     if (rc < 0)
@@ -301,8 +301,8 @@ static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie,
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     if (ownership->map && dentry->dir->id == ROOT_ID && !slot_set_has(&ownership->open, key_slot(dentry_name(dentry))))
         return; /* it is arriving, or has left */
-    if (inode_has_expired(inode, exec->timeline_ns)) {
-        exec_saw(exec, inode->version); /* that is why it is left out */
+    if (inode_has_expired(inode, exec->expiry_now_ns)) {
+        exec_record_read(exec, inode->version); /* that is why it is left out */
         return;
     }
     struct kv_entry *entry = &entries[(*filled)++];
@@ -335,7 +335,7 @@ int exec_LS(struct exec *exec)
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
-    if (exec_is_gone(exec, dir)) {
+    if (exec_is_dir_removed(exec, dir)) {
         reply_entries(exec, NULL, 0, KV_ENTRY_NAME);
         return 0;
     }
@@ -347,8 +347,8 @@ int exec_LS(struct exec *exec)
     enum kv_entry_shape shape = request->options & KV_OPT_LONG ? KV_ENTRY_ATTR : KV_ENTRY_NAME;
     struct bytes after = request->options & KV_OPT_AFTER ? request->after : (struct bytes){0};
     for (size_t count = 1; count && !filled;) { /* an empty page would mean the end of the listing */
-        count = exec->clearance.is_passage ? view_list(exec, dir, after, found, max)
-                                           : dir_list(inode_dir(dir), after, found, max);
+        count = exec->authz.is_traverse_only ? dir_filter_list(exec, dir, after, found, max)
+                                             : dir_list(inode_dir(dir), after, found, max);
         for (size_t i = 0; i < count; i++)
             add_entry(exec, found[i], 0, shape == KV_ENTRY_ATTR, entries, &filled);
         if (count)
@@ -376,7 +376,7 @@ int exec_READDIR(struct exec *exec)
     int rc = find_directory(exec, &dir);
     if (rc < 0)
         return rc;
-    if (exec_is_gone(exec, dir)) {
+    if (exec_is_dir_removed(exec, dir)) {
         reply_entries(exec, NULL, 0, KV_ENTRY_COOKIE_ATTR);
         return 0;
     }
@@ -388,9 +388,9 @@ int exec_READDIR(struct exec *exec)
     bool whole = !(exec->request->options & KV_OPT_SHORT);
     uint64_t after = exec->request->cookie;
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
-        if (!exec->clearance.is_passage)
+        if (!exec->authz.is_traverse_only)
             count = dir_scan(inode_dir(dir), after, found, max);
-        else if (view_scan(exec, dir, after, found, max, &count) < 0)
+        else if (dir_filter_scan(exec, dir, after, found, max, &count) < 0)
             return -ENOMEM;
         for (size_t i = 0; i < count; i++) {
             fetch_ahead(found, i, count, whole);

@@ -26,7 +26,7 @@ int exec_SETATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
-    int rc = exec_node(exec, &request->node, &inode);
+    int rc = exec_find_inode(exec, &request->node, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
         rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
     if (rc == 0)
@@ -40,7 +40,7 @@ int exec_SETATTR(struct exec *exec)
     struct effect effect = exec_effect(exec, EFFECT_ATTR);
     effect.id = inode->id;
     effect.cached_inode = inode;
-    effect.mode = exec_mode_theirs(exec, inode, request->mode);
+    effect.mode = exec_permitted_mode(exec, inode, request->mode);
     effect.uid = request->uid;
     effect.gid = request->gid;
     effect.atime_ns = request->options & KV_OPT_ATIME_NOW ? exec->now_ns : request->atime_ns;
@@ -78,7 +78,7 @@ static int get_virtual(struct exec *exec, const struct inode *inode, struct byte
     int64_t expires_ns = bytes_equal(name, bytes_of(XATTR_TTL)) ? exec_expires_ns(exec, inode) : INT64_MAX;
     if (expires_ns == INT64_MAX)
         return -ENODATA;
-    return reply_number(exec, (unsigned long long)((expires_ns - exec->timeline_ns + 999999999) / 1000000000));
+    return reply_number(exec, (unsigned long long)((expires_ns - exec->expiry_now_ns + 999999999) / 1000000000));
 }
 
 static bool is_virtual(struct bytes name)
@@ -110,7 +110,7 @@ static int check_xattr_name(struct bytes name)
 /* Of a passage a user sees only the ACLs, which a kernel needs to let anybody through. */
 static bool is_shown(const struct exec *exec, struct bytes name)
 {
-    return !exec->clearance.is_passage || exec_is_acl(name);
+    return !exec->authz.is_traverse_only || exec_is_acl(name);
 }
 
 int exec_GETXATTR(struct exec *exec)
@@ -119,7 +119,7 @@ int exec_GETXATTR(struct exec *exec)
     struct bytes value, name = exec->request->name;
     int rc = check_xattr_name(name);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     if (!is_shown(exec, name))
@@ -139,7 +139,7 @@ int exec_SETXATTR(struct exec *exec)
     struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
-        rc = exec_node(exec, &request->node, &inode);
+        rc = exec_find_inode(exec, &request->node, &inode);
     if (rc < 0)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
@@ -170,7 +170,7 @@ int exec_SETXATTR(struct exec *exec)
 int exec_LISTXATTR(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     const struct xattrs *xattrs = inode_ext(inode) ? inode_ext(inode)->xattrs : NULL;
@@ -196,7 +196,7 @@ int exec_REMOVEXATTR(struct exec *exec)
     struct inode *inode;
     int rc = check_xattr_name(exec->request->name);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc < 0)
         return rc;
     if (is_virtual(exec->request->name)) {

@@ -22,13 +22,13 @@ int exec_PROMOTE(struct exec *exec) { return refuse(exec); }
 int exec_DUTY(struct exec *exec) { return refuse(exec); }
 int exec_UNMONITOR(struct exec *exec) { return refuse(exec); }
 
-int exec_SHARDS(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_NODES(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_SENTINELS(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_EVENTS(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_ADVICE(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_ENROLL(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_DISMISS(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_REGISTER(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_ACCEPTOR(struct exec *exec) { return exec_no_sentinel(exec); }
-int exec_OPINION(struct exec *exec) { return exec_no_sentinel(exec); }
+int exec_SHARDS(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_NODES(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_SENTINELS(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_EVENTS(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_ADVICE(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_ENROLL(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_DISMISS(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_REGISTER(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_ACCEPTOR(struct exec *exec) { return exec_reject_sentinel_op(exec); }
+int exec_OPINION(struct exec *exec) { return exec_reject_sentinel_op(exec); }

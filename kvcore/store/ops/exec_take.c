@@ -19,15 +19,15 @@ static int meet_intent(const struct carry *carry, struct carried *carried)
 }
 
 /* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
-static int find_place(struct exec *exec, const struct carry *carry, struct lookup_result *ret_place)
+static int find_place(struct exec *exec, const struct carry *carry, struct lookup_result *ret_lookup)
 {
     const struct user *user = carry->user.len ? logins_restricted(exec->store, carry->user) : NULL;
     int rc = user ? warden_judge_new_name(exec, user, &carry->target) : 0;
-    return rc < 0 ? rc : exec_place(exec, &carry->target, false, ret_place);
+    return rc < 0 ? rc : exec_lookup(exec, &carry->target, false, ret_lookup);
 }
 
 /* May the file have this name? 0, CARRY_LATER, CARRY_EVICTED (check again), or the error to refuse it with. */
-static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *place,
+static int check(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *lookup,
                  struct carried *carried)
 {
     int slot;
@@ -38,19 +38,19 @@ static int check(struct exec *exec, const struct carry *carry, uint64_t id, stru
         return carry_later(carried, "the slot of the new name is moving");
     if (carry->position == 0 && tree_find(exec->tree, id))
         return carry_later(carried, "it has not yet removed the file from when it had it before");
-    int rc = find_place(exec, carry, place);
+    int rc = find_place(exec, carry, lookup);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
-    const struct inode *old = place->inode ? place->inode : place->expired;
+    const struct inode *old = lookup->inode ? lookup->inode : lookup->expired;
     if (old && slot_ownership_intent_for(&exec->store->state.ownership, old->id))
         return meet_intent(carry, carried);
-    if (!place->dir)
+    if (!lookup->dir)
         return -EINVAL;
-    if (place->inode && (carry->noreplace || inode_is_dir(place->inode)))
+    if (lookup->inode && (carry->noreplace || inode_is_dir(lookup->inode)))
         return carry->noreplace ? -EEXIST : -EISDIR;
-    rc = exec_need_parent(place);
+    rc = exec_check_parent(lookup);
     if (rc == 0)
-        rc = exec_check_key(exec, place);
+        rc = exec_check_key(exec, lookup);
     return rc < 0 ? rc : carry_admit(exec, carry);
 }
 
@@ -74,18 +74,18 @@ static int unpack(struct exec *exec, const struct carry *carry, uint64_t id)
 }
 
 /* Takes the name from the node that has it, and gives it to the file. */
-static int name_file(struct exec *exec, uint64_t id, struct lookup_result *place)
+static int name_file(struct exec *exec, uint64_t id, struct lookup_result *lookup)
 {
     char name[NAME_BYTES_MAX];
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
     struct session *session = exec->session;
-    effect.dir = place->dir->id;
-    effect.name = bytes_make(memcpy(name, place->name.data, place->name.len), place->name.len);
+    effect.dir = lookup->dir->id;
+    effect.name = bytes_make(memcpy(name, lookup->name.data, lookup->name.len), lookup->name.len);
     struct effect link = effect;
     link.kind = EFFECT_LINK;
     link.id = id;
     exec->session = NULL;
-    int rc = place->inode ? exec_remove(exec, &effect) : exec_clear(exec, place);
+    int rc = lookup->inode ? exec_remove(exec, &effect) : exec_remove_expired(exec, lookup);
     exec->session = session;
     return rc < 0 ? rc : exec_apply(exec, &link);
 }
@@ -98,23 +98,23 @@ static int note_receipt(struct exec *exec, const struct carry *carry, int error)
                      &note);
 }
 
-static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *place)
+static int install(struct exec *exec, const struct carry *carry, uint64_t id, struct lookup_result *lookup)
 {
     struct buf note = {0};
     int rc = companions_receive(exec->store, carry->companions);
-    exec_renew(exec);
+    exec_refresh(exec);
     if (rc == 0) /* before the effects that give versions */
         rc = exec_note(
             exec, slot_ownership_put_stage(&note, exec->store->state.ownership.stage, carry_lead(exec, carry)), &note);
     if (rc == 0)
         rc = unpack(exec, carry, id);
     if (rc == 0) /* the sessions may have let go of nodes */
-        rc = find_place(exec, carry, place);
+        rc = find_place(exec, carry, lookup);
     if (rc == 0)
-        rc = name_file(exec, id, place);
+        rc = name_file(exec, id, lookup);
     struct inode *inode = tree_find(exec->tree, id);
     if (rc == 0)
-        exec_forget_maker(exec, inode);
+        exec_clear_creator(exec, inode);
     if (rc == 0 && carry->expires_ns != INT64_MAX)
         (void)exec_set_expiry(exec, &inode, carry_expiry(exec, carry, carry->expires_ns));
     if (rc == 0)
@@ -154,13 +154,13 @@ static uint64_t position_of(struct exec *exec, const struct carry *carry)
     struct incoming_file *incoming = slot_ownership_incoming(&exec->store->state.ownership, carry->from, carry->number);
     if (!incoming)
         return 0;
-    if (incoming->promotion != exec->store->cluster.promotions || !tree_find(exec->tree, incoming->id))
+    if (incoming->promotion != exec->store->runtime.promotions || !tree_find(exec->tree, incoming->id))
         incoming->position = 0;
     if (incoming->position == 0) {
         drop_pieces(exec, incoming);
         exec_end(exec);
         exec->changed = false;
-        exec_renew(exec);
+        exec_refresh(exec);
     }
     return incoming->position;
 }
@@ -179,7 +179,7 @@ static int take_piece(struct exec *exec, const struct carry *carry, struct carri
     if (rc < 0)
         return rc;
     struct incoming_file *incoming = slot_ownership_incoming(ownership, carry->from, carry->number);
-    incoming->promotion = exec->store->cluster.promotions;
+    incoming->promotion = exec->store->runtime.promotions;
     incoming->position = carry->next;
     incoming->deadline_ms = 0;
     return ask_from(carried, carry->next);
@@ -188,13 +188,13 @@ static int take_piece(struct exec *exec, const struct carry *carry, struct carri
 /* To refuse is always safe. A source that is still there hears KV_BUSY, and begins anew. */
 static int give_up(struct store *store, const struct incoming_file *incoming)
 {
-    if (!store_may_shrink(store, RECORD_NAME_BYTES))
+    if (!store_has_log_space(store, RECORD_NAME_BYTES))
         return -ENOSPC;
     struct buf note = {0};
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     const struct commit_record commit = {incoming->from, incoming->number,
                                          is_installed(exec.tree, incoming) ? 0 : KV_BUSY, false};
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     drop_pieces(&exec, incoming);
     int rc = exec_note(&exec, slot_ownership_put_commit(&note, &commit, 0, 0), &note);
     exec_end(&exec);
@@ -221,7 +221,7 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct incoming_file *incoming = slot_ownership_incoming(ownership, carry->from, carry->number);
-    struct lookup_result place;
+    struct lookup_result lookup;
     if (ownership->commit_count + ownership->incoming_count >= RECEIPTS_MAX && !incoming)
         return carry_later(carried, "it remembers too many renames");
     if (is_installed(exec->tree, incoming))
@@ -233,12 +233,12 @@ static int decide(struct exec *exec, const struct carry *carry, struct carried *
     uint64_t position = position_of(exec, carry);
     if (carry->position != position)
         return ask_from(carried, position);
-    int rc = position == 0 || !carry->next ? check(exec, carry, carry->id, &place, carried) : 0;
+    int rc = position == 0 || !carry->next ? check(exec, carry, carry->id, &lookup, carried) : 0;
     if (rc == CARRY_EVICTED)
-        rc = check(exec, carry, carry->id, &place, carried);
+        rc = check(exec, carry, carry->id, &lookup, carried);
     if (rc != 0)
         return rc;
-    return carry->next ? take_piece(exec, carry, carried) : install(exec, carry, carry->id, &place);
+    return carry->next ? take_piece(exec, carry, carried) : install(exec, carry, carry->id, &lookup);
 }
 
 int exec_take(struct exec *exec, const struct carry *carry, struct carried *ret_carried)

@@ -45,9 +45,9 @@ static uint64_t newest_told(const struct exec *exec)
 {
     const struct store *store = exec->store;
     const struct kv_reply *reply = exec->reply;
-    if (!exec->seen)
-        return store->shared ? store->state.index : 0;
-    uint64_t newest = exec->seen;
+    if (!exec->read_version)
+        return store->is_replicated ? store->state.index : 0;
+    uint64_t newest = exec->read_version;
     if (reply->kind == KV_REPLY_ATTR && reply->attr.version > newest)
         newest = reply->attr.version; /* `stat` with the option `parent` */
     if (reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME)
@@ -68,13 +68,13 @@ static bool ping_needs_lease(const struct session *session)
 static struct store_wait wait_of(const struct exec *exec, enum durability level)
 {
     const struct store *store = exec->store;
-    if (!store->backing || store->follows)
+    if (!store->storage || store->is_replica)
         return (struct store_wait){0};
     if (exec->request->op == KV_OP_SYNC)
         return (struct store_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
         return store_wait_least(store, (struct store_wait){exec->index, level, false});
-    if (store->shared && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
+    if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct store_wait){0, DURABILITY_REPLICATED, true};
     if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L) /* not about the contents */
         return (struct store_wait){0};
@@ -86,7 +86,7 @@ static struct store_wait wait_of(const struct exec *exec, enum durability level)
 /* The answer that the session has been given to this request before; NULL: the request is new. */
 static const struct cached_reply *find_answer(struct store *store, struct session *session, enum kv_op op)
 {
-    if (!exec_can_repeat(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
+    if (!exec_can_replay(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
         return NULL;
     if (kv_op_info(op)->flags & KV_OP_W)
         return session_find_reply(&store->state.sessions, session->resumable, session->message);
@@ -112,9 +112,9 @@ static void repeat(struct store *store, const struct cached_reply *cached, enum 
                    struct store_outcome *outcome)
 {
     store->state.sessions.replayed++;
-    outcome->repeated = buf_bytes(&cached->encoded);
-    if (store->backing)
-        outcome->safe = store_wait_least(store, (struct store_wait){cached->index, level, false});
+    outcome->replayed = buf_bytes(&cached->encoded);
+    if (store->storage)
+        outcome->commit_wait = store_wait_least(store, (struct store_wait){cached->index, level, false});
     if (store->coherence)
         outcome->recalls = coherence_end_replay(store->coherence, &cached->write_set);
 }
@@ -130,8 +130,8 @@ static void remember(struct exec *exec)
     cached->message = session->message;
     cached->index = exec->index;
     cached->held = exec->held;
-    cached->write_set = exec->footprint;
-    exec->store->note.result = buf_bytes(&cached->encoded);
+    cached->write_set = exec->write_set;
+    exec->store->session_entry.result = buf_bytes(&cached->encoded);
 }
 
 /* --- the whole request --- */
@@ -161,19 +161,19 @@ static int check(struct store *store, const struct session *session, const struc
                  struct kv_reply *reply)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
-    if (store->follows && session->authenticated && !(info->flags & KV_OP_L) &&
+    if (store->is_replica && session->authenticated && !(info->flags & KV_OP_L) &&
         store_check_role(store, session->reads_replica, request->op, reply) < 0)
         return reply->error;
     if (store->loading && !(info->flags & KV_OP_L))
         return kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% are done; try again soon",
                              info->name, store->loaded_percent);
-    if (store->is_ahead && !(info->flags & KV_OP_L))
+    if (store->has_uncommitted && !(info->flags & KV_OP_L))
         return kv_reply_fail(reply, KV_LOADING,
                              "%s: this replica has yet to hear what of its data counts; try again soon", info->name);
     if (!session->authenticated && !(info->flags & KV_OP_A))
         return kv_reply_fail(reply, KV_NOAUTH, "%s: this node has a password: send it by hello first", info->name);
-    if (store->suspended && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
-        return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended);
+    if (store->suspended_reason && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
+        return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended_reason);
     if (info->flags & KV_OP_M && !store_may_administer(session))
         return kv_reply_fail(reply, -EACCES, "%s: that needs the right admin=/", info->name);
     return 0;
@@ -181,28 +181,28 @@ static int check(struct store *store, const struct session *session, const struc
 
 /* Asks the warden about a restricted user's request. */
 static bool is_cleared(struct store *store, struct session *session, const struct kv_request *request,
-                       struct kv_reply *reply, struct clearance *ret_clearance)
+                       struct kv_reply *reply, struct authz_result *ret_authz)
 {
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
-        exec_stamp(&exec);
+        exec_set_time(&exec);
     int rc = warden_judge(&exec);
     if (rc == -EACCES && request->options & KV_OPT_LOCKED)
         fencing_explain_denial(&exec);
-    *ret_clearance = exec.clearance;
+    *ret_authz = exec.authz;
     return rc == 0;
 }
 
 static int judge_again(struct exec *exec)
 {
-    exec->clearance = (struct clearance){.is_past_gate = true};
+    exec->authz = (struct authz_result){.is_recheck = true};
     return warden_judge(exec);
 }
 
 static int call_handler(struct exec *exec)
 {
-    exec->store->eviction.subjects.len = 0;
-    int rc = exec->clearance.may_lapse ? judge_again(exec) : 0;
+    exec->store->eviction.request_ids.len = 0;
+    int rc = exec->authz.needs_recheck ? judge_again(exec) : 0;
     if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
         rc = fencing_check(exec);
     return rc < 0 ? rc : handlers[exec->request->op](exec);
@@ -212,13 +212,13 @@ static int call_handler(struct exec *exec)
  * have used the room in the log, so that is checked again. */
 static int call_after_eviction(struct exec *exec)
 {
-    bool is_rechecked = exec->clearance.may_lapse || exec->clearance.is_past_gate;
+    bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
     for (int round = 0; round < EVICTION_ROUNDS && !exec->changed; round++) {
         int rc = exec_evict(exec);
         if (rc < 0)
             return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
         rc = store_admit(exec->store, exec->session, exec->request, exec->reply);
-        exec->clearance.may_lapse = is_rechecked;
+        exec->authz.needs_recheck = is_rechecked;
         if (rc == 0)
             rc = call_handler(exec);
         if (rc != -ENOSPC || exec->reply->error || !exec->need.bytes)
@@ -235,13 +235,13 @@ static void run(struct exec *exec, enum durability level)
     const struct kv_request *request = exec->request;
     const struct kv_op_info *info = kv_op_info(request->op);
     if (info->flags & KV_OP_W || expiry_count(&store->state.tree->expiry))
-        exec_stamp(exec);
-    bool remembers = info->flags & KV_OP_W && exec_can_repeat(exec->session);
+        exec_set_time(exec);
+    bool remembers = info->flags & KV_OP_W && exec_can_replay(exec->session);
     if (remembers)
-        store->note = (struct store_note){.session = exec->session->id, .message = exec->session->message};
-    exec->footprint.bounded = remembers && store->shared;
-    exec->tells_touched = reply->tells_touched = kv_tells_touched(request->op, request->options);
-    store->touched.count = 0;
+        store->session_entry = (struct session_entry){.session = exec->session->id, .message = exec->session->message};
+    exec->write_set.bounded = remembers && store->is_replicated;
+    exec->wants_post_op_attrs = reply->tells_touched = kv_tells_touched(request->op, request->options);
+    store->post_op_attrs.count = 0;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
         rc = call_after_eviction(exec);
@@ -257,9 +257,9 @@ static void run(struct exec *exec, enum durability level)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
     if (reply->error == -ESTALE)
         reply->stamp = gate_stale_stamp(store);
-    if (exec->tells_touched)
-        touched_tell(exec, reply);
-    exec->outcome->safe = wait_of(exec, level);
+    if (exec->wants_post_op_attrs)
+        post_op_attrs_add_to_reply(exec, reply);
+    exec->outcome->commit_wait = wait_of(exec, level);
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
@@ -286,19 +286,20 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         repeat(store, cached, level, &outcome);
         return outcome;
     }
-    struct clearance clearance = {0};
-    bool is_allowed = !session->non_admin || is_cleared(store, session, request, reply, &clearance);
+    struct authz_result authz = {0};
+    bool is_allowed = !session->non_admin || is_cleared(store, session, request, reply, &authz);
     bool passes = is_allowed && (!store->state.ownership.map || gate_passes(store, session, request, reply, &outcome));
     if (!is_allowed) {
-        if (clearance.has_looked && store_reads_wait(store, level))
-            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, true});
+        if (authz.used_tree && store_reads_wait(store, level))
+            outcome.commit_wait = store_wait_least(store, (struct store_wait){store->state.index, level, true});
     } else if (!passes) {
-        if (store->backing && !store->follows) /* the answer may rest on any change so far */
-            outcome.safe = store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
+        if (store->storage && !store->is_replica) /* the answer may rest on any change so far */
+            outcome.commit_wait =
+                store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;
-        exec.clearance = clearance;
+        exec.authz = authz;
         store->request_value = request->value;
         run(&exec, level);
         store->request_value = (struct bytes){0};
@@ -311,7 +312,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
     session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
-        store_cover_leases(store, session->resumable, request, reply, &outcome.safe);
+        store_cover_leases(store, session->resumable, request, reply, &outcome.commit_wait);
     if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;

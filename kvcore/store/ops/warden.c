@@ -114,7 +114,7 @@ static int on_step(struct tree_walk_hook *guard, enum tree_step step, struct byt
     } else if (step == TREE_STEP_LINK && trial->right < RIGHT_READ) {
         return -EACCES;
     } else {
-        trial->exec->clearance.may_lapse = true;
+        trial->exec->authz.needs_recheck = true;
         key_builder_pop(&trial->way);
     }
     trial->right = rights_at(&trial->user->rights, key_builder_key(&trial->way));
@@ -141,7 +141,7 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
 {
     struct exec *exec = trial->exec;
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    struct lookup_result place;
+    struct lookup_result lookup;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
     trial->right = rights_at(&trial->user->rights, ref->name);
@@ -151,19 +151,19 @@ static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow
         go_down(trial, ref->name);
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
     }
-    exec->clearance.has_looked = true;
+    exec->authz.used_tree = true;
     int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &trial->guard, ref->name, follow,
-                              exec->timeline_ns, &place);
+                              exec->expiry_now_ns, &lookup);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
     if (rc < 0 && trial->right == RIGHT_PASS)
         trial->right = RIGHT_NONE;
     if (rc < 0)
         return 0;
-    if (place.rest.len)
-        go_down(trial, place.rest);
-    trial->node = place.inode;
-    trial->right = effective_perm_for_type(trial->right, place.inode);
+    if (lookup.rest.len)
+        go_down(trial, lookup.rest);
+    trial->node = lookup.inode;
+    trial->right = effective_perm_for_type(trial->right, lookup.inode);
     return 0;
 }
 
@@ -172,7 +172,7 @@ static int follow_id(struct trial *trial, uint64_t id, enum right enough)
     struct exec *exec = trial->exec;
     const struct kv_ref ref = kv_ref_id(id);
     const struct inode *inode = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
-    exec->clearance.has_looked |= id != ROOT_ID;
+    exec->authz.used_tree |= id != ROOT_ID;
     if (trial->user == exec->user)
         trial->right = permission_on_inode(exec->store, exec->session, inode, enough);
     else
@@ -202,9 +202,9 @@ static int follow_name(struct trial *trial, const struct kv_ref *ref)
         return 0;
     if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
         return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
-    exec->clearance.has_looked = true;
+    exec->authz.used_tree = true;
     const struct inode *inode = tree_lookup(dir, ref->name);
-    trial->node = inode && !inode_has_expired(inode, exec->timeline_ns) ? inode : NULL;
+    trial->node = inode && !inode_has_expired(inode, exec->expiry_now_ns) ? inode : NULL;
     trial->right = effective_perm_for_type(trial->right, trial->node);
     return 0;
 }
@@ -310,13 +310,13 @@ static bool is_on_the_way(const struct trial *trial)
 static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum right perm, unsigned flags)
 {
     const struct kv_request *request = trial->exec->request;
-    struct clearance *clearance = &trial->exec->clearance;
+    struct authz_result *authz = &trial->exec->authz;
     if (!has_right(trial, perm, flags)) {
         if (!(flags & ON_THE_WAY && is_on_the_way(trial)))
             return refuse(trial, ref, perm);
-        clearance->is_on_the_way = true;
+        authz->is_above_writable = true;
     }
-    clearance->is_passage = trial->right == RIGHT_PASS;
+    authz->is_traverse_only = trial->right == RIGHT_PASS;
     if (perm < RIGHT_WRITE)
         return 0;
     if (gives_power(request, flags, trial->node) && !has_right(trial, RIGHT_ADMIN, 0))
@@ -327,7 +327,7 @@ static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum
                              "name instead",
                              kv_op_info(request->op)->name, trial->user->name);
     /* A file that is removed meanwhile, by expiry or eviction, takes the right of its other name along. */
-    clearance->may_lapse |= trial->right < perm || gives_power(request, flags, NULL);
+    authz->needs_recheck |= trial->right < perm || gives_power(request, flags, NULL);
     return 0;
 }
 
@@ -335,7 +335,7 @@ static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum
  * the same with a hidden one, so that the two cannot be told apart. */
 static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
 {
-    if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->clearance.is_past_gate)
+    if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->authz.is_recheck)
         return false;
     return is_elsewhere(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
 }
@@ -350,7 +350,7 @@ static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right per
         return judge_place(&trial, ref, perm, flags);
     if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
         return refuse_unknown(&trial, ref, perm);
-    exec->clearance.may_lapse = true;
+    exec->authz.needs_recheck = true;
     return 0;
 }
 
@@ -392,7 +392,7 @@ static bool is_for_gate(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct slot_map *map = exec->store->state.ownership.map;
-    if (!map || exec->clearance.is_past_gate)
+    if (!map || exec->authz.is_recheck)
         return false;
     if (request->op == KV_OP_STAT)
         return request->options & KV_OPT_MAP && request->map_version < map->version;
@@ -422,7 +422,7 @@ int warden_judge(struct exec *exec)
     if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
         return 0;
     if (is_for_gate(exec)) {
-        exec->clearance.may_lapse = true;
+        exec->authz.needs_recheck = true;
         return 0;
     }
     if (request->op == KV_OP_LOCK && !(request->options & KV_OPT_SHARED))

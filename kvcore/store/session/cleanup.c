@@ -15,7 +15,7 @@ static bool has_work(const struct store *store)
 {
     return locks_has_abandoned(&store->locks) || locks_has_abandoned(&store->expired_locks) ||
            !LIST_EMPTY(&store->expiring_sessions) || (store->coherence && store->coherence->leases.abandoned) ||
-           (store->ended_holds.len && !store->follows && store_may_log(store));
+           (store->ended_holds.len && !store->is_replica && store_may_log(store));
 }
 
 void cleanup_schedule(struct store *store)

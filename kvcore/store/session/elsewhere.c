@@ -6,9 +6,9 @@
 
 static int tell_moved(const struct store *store, const char *name, struct kv_reply *reply)
 {
-    reply->primary = bytes_of(store->hindrance ? "" : store->primary);
-    if (store->hindrance)
-        return kv_reply_fail(reply, KV_MOVED, "%s: %s", name, store->hindrance);
+    reply->primary = bytes_of(store->blocked_reason ? "" : store->primary);
+    if (store->blocked_reason)
+        return kv_reply_fail(reply, KV_MOVED, "%s: %s", name, store->blocked_reason);
     if (store->primary[0])
         return kv_reply_fail(reply, KV_MOVED, "%s: this node is a replica; the primary is %s", name, store->primary);
     return kv_reply_fail(reply, KV_MOVED, "%s: " ERROR_NO_PRIMARY_TEXT, name);
@@ -24,7 +24,8 @@ int store_check_role(const struct store *store, bool reads_replica, enum kv_op o
 {
     const char *name = kv_op_info(op)->name;
     bool writes = kv_op_info(op)->flags & KV_OP_W;
-    if (!store->follows || (store->loading && !store->primary[0])) /* this node may lead when it has loaded its data */
+    /* this node may lead when it has loaded its data */
+    if (!store->is_replica || (store->loading && !store->primary[0]))
         return 0;
     if (!reads_replica)
         return tell_moved(store, name, reply);

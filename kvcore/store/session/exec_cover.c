@@ -50,19 +50,19 @@ static void add_lease(struct lease_scope *cover, const struct tree *tree, uint64
 
 uint64_t store_minor_end(const struct store *store)
 {
-    bool adjoins = store->minor_run.after <= store->committed && store->committed < store->minor_run.last;
-    return adjoins ? store->minor_run.last : store->committed;
+    bool adjoins = store->session_only_run.after <= store->committed && store->committed < store->session_only_run.last;
+    return adjoins ? store->session_only_run.last : store->committed;
 }
 
 /* Would an answer that waits for this record wait until more members are in sync? */
 static bool is_stalled(const struct store *store, uint64_t index)
 {
-    return store->refusal && index > store_minor_end(store);
+    return store->readonly_reason && index > store_minor_end(store);
 }
 
 static bool may_record(struct store *store)
 {
-    return !is_stalled(store, store->state.index) && store_may_shrink(store, SESSION_SCOPES_BYTES_MAX);
+    return !is_stalled(store, store->state.index) && store_has_log_space(store, SESSION_SCOPES_BYTES_MAX);
 }
 
 /* Records that the session's covers have grown by these, or were replaced by them. */
@@ -71,9 +71,9 @@ static uint64_t record(struct store *store, const struct resumable_session *resu
 {
     char event[SESSION_SCOPES_BYTES_MAX];
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
-    store->note = (struct store_note){.session = resumable->session.id,
-                                      .result = session_scopes_encode(event, cached, locked, replaces)};
+    exec_set_time(&exec);
+    store->session_entry = (struct session_entry){.session = resumable->session.id,
+                                                  .result = session_scopes_encode(event, cached, locked, replaces)};
     exec.changed = true;
     exec_end(&exec);
     return exec.index;
@@ -136,7 +136,8 @@ int exec_cover_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
         return 0;
     if (!lease_scope_has(&resumable->lock_scope, id) && !grow(store, resumable, &resumable->lock_scope, &more))
         return kv_reply_fail(exec->reply, -ENOLCK, "lock: the replicas cannot be told of it: %s",
-                             store->refusal ? store->refusal : "the log takes no record; see `kv info persistence`");
+                             store->readonly_reason ? store->readonly_reason
+                                                    : "the log takes no record; see `kv info persistence`");
     if (resumable->scope_index)
         await_covers(store, resumable, wait);
     return 0;
@@ -179,7 +180,7 @@ static size_t review_covers(struct store *store, struct resumable_session *resum
     else if (session->lease_client.joined)
         leases_each_inode(&store->coherence->leases, &session->lease_client.holder, on_leased, &review);
     /* Early locks are not in the table of locks yet. */
-    if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->early_locks))
+    if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->grace_lock_requests))
         lease_scope_add_all(&review.locked, &resumable->lock_scope);
     else
         locker_each_inode(&session->locker, on_locked, &review);
@@ -201,13 +202,13 @@ void store_review_covers(struct store *store)
 {
     struct resumable_session *resumable;
     size_t seen = 0;
-    if (!store->shared || store->follows || !store_may_log(store))
+    if (!store->is_replicated || store->is_replica || !store_may_log(store))
         return;
     int64_t now_ms = clock_mono_ms(store->options.clock);
     TAILQ_FOREACH(resumable, &store->state.sessions.connected, list) {
         if (resumable->awaiting_reclaim || resumable->expired || now_ms < resumable->review_ms)
             continue;
-        resumable->review_ms = now_ms + store_term_ms(store);
+        resumable->review_ms = now_ms + store_lease_ms(store);
         seen += review_covers(store, resumable);
         if (seen >= COVER_REVIEW_MAX)
             return;

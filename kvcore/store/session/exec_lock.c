@@ -24,7 +24,7 @@ struct lock_request {
     bool early, waits;
     uint64_t node;
     struct lock_spec claim;
-    TAILQ_ENTRY(lock_request) list; /* link in store->early_locks */
+    TAILQ_ENTRY(lock_request) list; /* link in store->grace_lock_requests */
 };
 
 static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
@@ -77,7 +77,7 @@ static int lock_node(struct exec *exec, uint64_t *ret_id)
         *ret_id = ref->id;
         return 0;
     }
-    int rc = exec_node(exec, ref, &inode);
+    int rc = exec_find_inode(exec, ref, &inode);
     if (rc == 0)
         *ret_id = inode->id;
     return rc;
@@ -114,7 +114,7 @@ static void leave(struct deferred *deferred)
 {
     struct lock_request *request = (struct lock_request *)deferred;
     if (request->early)
-        TAILQ_REMOVE(&request->store->early_locks, request, list);
+        TAILQ_REMOVE(&request->store->grace_lock_requests, request, list);
     else
         locks_cancel(&request->store->locks, &request->wait);
 }
@@ -171,17 +171,17 @@ static int ask_later(struct exec *exec, uint64_t id, const struct lock_spec *spe
     request->waits = exec->request->options & KV_OPT_WAIT;
     request->node = id;
     request->claim = *spec;
-    TAILQ_INSERT_TAIL(&exec->store->early_locks, request, list);
+    TAILQ_INSERT_TAIL(&exec->store->grace_lock_requests, request, list);
     return 0;
 }
 
 static void serve_early(struct store *store)
 {
-    for (struct lock_request *request = TAILQ_FIRST(&store->early_locks), *next; request; request = next) {
+    for (struct lock_request *request = TAILQ_FIRST(&store->grace_lock_requests), *next; request; request = next) {
         next = TAILQ_NEXT(request, list);
         if (sessions_may_reclaim_lock(&store->state.sessions, request->node))
             continue;
-        TAILQ_REMOVE(&store->early_locks, request, list);
+        TAILQ_REMOVE(&store->grace_lock_requests, request, list);
         request->early = false;
         int rc = locks_acquire(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
         if (rc != 1)
@@ -194,7 +194,7 @@ bool store_end_claims_if_due(struct store *store)
     struct sessions *sessions = &store->state.sessions;
     struct resumable_session *resumable;
     if (sessions->awaiting_reclaim &&
-        clock_mono_ms(store->options.clock) - sessions->grace_start_ms >= store_term_ms(store))
+        clock_mono_ms(store->options.clock) - sessions->grace_start_ms >= store_lease_ms(store))
         TAILQ_FOREACH(resumable, &sessions->connected, list) {
             if (resumable->awaiting_reclaim && resumable->lease_ms)
                 fencing_note_revoked(store, &resumable->session);
@@ -225,14 +225,14 @@ int exec_LOCK(struct exec *exec)
     struct lock_spec spec;
     int rc = read_claim(exec, &spec);
     if (rc == 0)
-        rc = exec_node(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0)
         rc = exec_cover_lock(exec, inode->id, &covered);
     if (rc < 0)
         return rc;
     fencing_delay_grant(exec->store, &covered);
-    if (exec->seen) /* otherwise the answer waits for all records */
-        exec_saw(exec, state_version(&exec->store->state, covered.index));
+    if (exec->read_version) /* otherwise the answer waits for all records */
+        exec_record_read(exec, state_version(&exec->store->state, covered.index));
     rc = lock(exec, inode->id, &spec);
     if (exec->outcome->deferred && covered.index)
         exec->outcome->deferred->commit_wait = covered;
@@ -243,12 +243,12 @@ void locks_dismiss_leaving(struct store *store, const struct migrating_set *migr
 {
     struct session *session;
     struct deferred *deferred;
-    if (!store->locks.waiting && TAILQ_EMPTY(&store->early_locks))
+    if (!store->locks.waiting && TAILQ_EMPTY(&store->grace_lock_requests))
         return;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         LIST_FOREACH(deferred, &session->deferred.all, in_session) {
             struct lock_request *request = (struct lock_request *)deferred;
-            if (deferred->kind != &lock_kind || deferred->ready || !store_is_leaving(store, migrating, request->node))
+            if (deferred->kind != &lock_kind || deferred->ready || !store_is_migrating(store, migrating, request->node))
                 continue;
             leave(deferred);
             on_granted(&request->wait, KV_MOVED);

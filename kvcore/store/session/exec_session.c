@@ -31,16 +31,17 @@ void store_session_begin(struct store *store, struct session *session)
 static void tell(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
 {
     struct store *store = exec->store;
-    if (!store->backing || store->follows || !store_may_shrink(store, 0))
+    if (!store->storage || store->is_replica || !store_has_log_space(store, 0))
         return;
-    store->note = (struct store_note){.session = resumable->session.id, .event = event, .lasting = resumable};
+    store->session_entry =
+        (struct session_entry){.session = resumable->session.id, .event = event, .resumable = resumable};
     exec->changed = true;
 }
 
 void store_log_session(struct store *store, const struct resumable_session *resumable)
 {
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     tell(&exec, SESSION_STARTED, resumable);
     exec_end(&exec);
 }
@@ -93,7 +94,7 @@ static void let_go(struct store *store, struct session *session, enum session_ev
     if (store->coherence)
         coherence_end_session(store->coherence, &session->lease_client);
     struct exec exec = exec_begin(store, session, NULL, NULL);
-    exec_stamp(&exec);
+    exec_set_time(&exec);
     if (session->resumable)
         tell(&exec, event, session->resumable);
     postpone_release(store, session);
@@ -120,7 +121,7 @@ static void forget(struct store *store, struct resumable_session *resumable)
 
 void store_end_postponed(struct store *store)
 {
-    if ((!store->has_postponed_ends && !store->ended_holds.len) || store->follows || !store_may_log(store))
+    if ((!store->has_postponed_ends && !store->ended_holds.len) || store->is_replica || !store_may_log(store))
         return;
     struct resumable_session *first =
         store->has_postponed_ends ? TAILQ_FIRST(&store->state.sessions.disconnected) : NULL;
@@ -133,7 +134,7 @@ void store_end_postponed(struct store *store)
     size_t left = cleanup_limit(store);
     for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
         struct exec exec = exec_begin(store, NULL, NULL, NULL);
-        exec_stamp(&exec);
+        exec_set_time(&exec);
         left -= exec_release_held(&exec, &held, left);
         exec_end(&exec);
         if (held.count)
@@ -165,12 +166,12 @@ static int make_room_for_answer(struct store *store, struct session *session)
 
 int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply)
 {
-    int rc = exec_can_repeat(session) ? make_room_for_answer(store, session) : 0;
+    int rc = exec_can_replay(session) ? make_room_for_answer(store, session) : 0;
     if (rc < 0)
         return kv_reply_fail(reply, rc, "%s: no room to keep the answer: %s", kv_op_info(request->op)->name,
                              error_text(rc));
-    if (store->refusal && request->op != KV_OP_RELEASE)
-        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->refusal);
+    if (store->readonly_reason && request->op != KV_OP_RELEASE)
+        return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->readonly_reason);
     return store_admit_record(store, request, reply);
 }
 
@@ -202,7 +203,7 @@ void store_session_leave(struct store *store, struct session *session)
     drop_deferred(store, session); /* the client sends these requests again */
     if (!resumable) {
         store_session_end(store, session);
-    } else if (store->follows) {
+    } else if (store->is_replica) {
         store_retire(store, resumable);
     } else if (resumable->is_closing && store_may_log(store)) {
         forget(store, resumable);
@@ -244,7 +245,7 @@ static struct session *next_silent(struct store *store)
 
 struct session *store_next_lost(struct store *store)
 {
-    if (store->follows || !store_may_log(store)) /* the primary decides that */
+    if (store->is_replica || !store_may_log(store)) /* the primary decides that */
         return NULL;
     fencing_log_revocations(store);
     struct session *silent = next_silent(store);
@@ -252,7 +253,7 @@ struct session *store_next_lost(struct store *store)
         return lapse(store, silent);
     int64_t now_ms = clock_mono_ms(store->options.clock);
     struct resumable_session *resumable;
-    while ((resumable = sessions_next_timed_out(&store->state.sessions, now_ms, store_term_ms(store)))) {
+    while ((resumable = sessions_next_timed_out(&store->state.sessions, now_ms, store_lease_ms(store)))) {
         if (!resumable->expired)
             return lapse(store, &resumable->session);
         forget(store, resumable);
@@ -322,7 +323,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
         cleanup_schedule(store);
         sessions_resume(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
         if (resumable->awaiting_reclaim && resumable->lease_ms)
-            exec_reserve_answered(exec, resumable);
+            exec_reserve_cached_holds(exec, resumable);
     } else {
         int rc = lasting_new(store, store->state.ownership.map ? key : 0, &resumable);
         if (rc < 0)
@@ -352,7 +353,7 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     resumable->locks_unchecked |= is_known;
     resumable->was_unknown |= !is_known;
     sessions_disconnect(sessions, resumable, now_ms);
-    session_reset_scopes(resumable, store->shared);
+    session_reset_scopes(resumable, store->is_replicated);
     set_client(&resumable->session, client);
     resumable->expired = resumable->same_host = false;
     resumable->lease_ms = lease_ms;
@@ -376,10 +377,10 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
         return;
     fields_number(fields, "shard", store->shard_id);
     fields_number(fields, "epoch", store->shard_epoch);
-    fields_text(fields, "role", "%s", store->follows ? "replica" : "primary");
+    fields_text(fields, "role", "%s", store->is_replica ? "replica" : "primary");
     fields_bytes(fields, "members", bytes_of(store->members));
-    if (store->hindrance)
-        fields_bytes(fields, "waits", bytes_of(store->hindrance));
+    if (store->blocked_reason)
+        fields_bytes(fields, "waits", bytes_of(store->blocked_reason));
     if (!store_may_log(store))
         fields_number(fields, "no_lease", 1);
 }
@@ -394,7 +395,7 @@ static void describe(struct exec *exec, struct resumable_session *resumable, boo
         return;
     resumable->same_host = same_host;
     resumable->lease_ms = lease_ms;
-    exec_renew(exec); /* a session may have been forgotten for this one, which was a record */
+    exec_refresh(exec); /* a session may have been forgotten for this one, which was a record */
     tell(exec, SESSION_STARTED, resumable);
 }
 
@@ -402,7 +403,8 @@ static void describe(struct exec *exec, struct resumable_session *resumable, boo
 static bool wants_lasting(const struct store *store, const struct kv_request *hello)
 {
     bool leases = store->coherence && hello->options & KV_OPT_LEASE;
-    return hello->options & KV_OPT_SESSION && !store->follows && (!store->refusal || leases || hello->session);
+    return hello->options & KV_OPT_SESSION && !store->is_replica &&
+           (!store->readonly_reason || leases || hello->session);
 }
 
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request)
@@ -413,7 +415,7 @@ bool store_needs_lease(const struct store *store, const struct session *session,
         return !resumable || resumable->expired ||
                (resumable->session.user_is_known && resumable->session.user != session->user);
     }
-    bool is_rejected = store->refusal && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
+    bool is_rejected = store->readonly_reason && flags & KV_OP_W && request->op != KV_OP_RELEASE; /* by store_admit */
     return !(flags & KV_OP_L) && !is_rejected;
 }
 
@@ -423,10 +425,10 @@ int exec_HELLO(struct exec *exec)
     struct store *store = exec->store;
     struct coherence *coherence = store->coherence;
     /* On a replica a session begins and ends with its connection, and has no leases. */
-    bool leases = coherence && request->options & KV_OPT_LEASE && !store->follows;
+    bool leases = coherence && request->options & KV_OPT_LEASE && !store->is_replica;
     bool lasts = wants_lasting(store, request);
     bool resumed = false, lapsed = false;
-    int rc = request->options & KV_OPT_MONITOR ? exec_no_sentinel(exec) : authenticate(exec);
+    int rc = request->options & KV_OPT_MONITOR ? exec_reject_sentinel_op(exec) : authenticate(exec);
     if (rc == 0)
         rc = store_check_role(store, request->options & KV_OPT_REPLICA, KV_OP_HELLO, exec->reply);
     /* While loading, the sessions of the last run are not known yet. */
@@ -448,8 +450,8 @@ int exec_HELLO(struct exec *exec)
         inuse_queries_join(&coherence->inuse_queries, &session->lease_client.inuse);
     if (resumable && (!resumed || lapsed)) {
         resumable->locks_unchecked = lapsed;
-        session_reset_scopes(resumable, store->shared);
-        resumable->review_ms = store->shared ? clock_mono_ms(store->options.clock) + store_term_ms(store) : 0;
+        session_reset_scopes(resumable, store->is_replicated);
+        resumable->review_ms = store->is_replicated ? clock_mono_ms(store->options.clock) + store_lease_ms(store) : 0;
     }
     if (resumable && leases)
         session->lease_client.scope = &resumable->lease_scope;
@@ -505,7 +507,7 @@ int exec_CLAIM(struct exec *exec)
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
-        bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_may_see(exec, inode);
+        bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;

@@ -27,7 +27,7 @@ static int check_id(struct exec *exec, uint64_t id)
 int fencing_check(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_node(exec, locked_ref(exec->request), &inode);
+    int rc = exec_find_inode(exec, locked_ref(exec->request), &inode);
     return rc < 0 ? rc : check_id(exec, inode->id);
 }
 

@@ -116,7 +116,7 @@ static void judge_locks(struct store *store, const struct inode *inode)
 {
     struct session *session;
     bool may_have_locks = inode_is_dir(inode) || locks_has(&store->locks, inode->id);
-    if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->early_locks))
+    if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->grace_lock_requests))
         TAILQ_FOREACH(session, &store->all_sessions, all)
             locks_dismiss_unentitled(store, session);
     if (may_have_locks)
@@ -128,7 +128,7 @@ static bool weakens_a_locker(struct store *store, const struct inode *dir, uint6
 {
     struct session *session;
     struct key_builder before, now;
-    if (!store->locks.held && TAILQ_EMPTY(&store->early_locks))
+    if (!store->locks.held && TAILQ_EMPTY(&store->grace_lock_requests))
         return false;
     if (!key_builder_init_at(&before, tree_find(store->state.tree, from_id)) || !key_builder_init_at(&now, dir))
         return true;

@@ -29,7 +29,7 @@ static void renumber(struct store *store, struct session_list *early)
 static void expect(struct store *store, struct resumable_session *resumable)
 {
     struct session *session = &resumable->session;
-    int64_t lease_ms = resumable->lease_ms > store_term_ms(store) ? resumable->lease_ms : store_term_ms(store);
+    int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
     session->resumable = resumable;
     session->authenticated = true;
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
@@ -69,11 +69,11 @@ void store_expect_sessions(struct store *store, struct sessions *sessions)
 
 void store_lead(struct store *store)
 {
-    CHECK(store->follows);
-    store->follows = store->is_ahead = false;
+    CHECK(store->is_replica);
+    store->is_replica = store->has_uncommitted = false;
     store->primary[0] = '\0';
     locks_purge(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
-    shard_runtime_reset(&store->cluster);
+    shard_runtime_reset(&store->runtime);
     expect_all(store);
 }
 
@@ -109,9 +109,9 @@ void store_follow(struct store *store, const char *primary)
     struct session *session, *next;
     if (primary != store->primary) /* snprintf onto its own argument would empty it */
         snprintf(store->primary, sizeof store->primary, "%s", primary);
-    if (store->follows)
+    if (store->is_replica)
         return;
-    store->follows = true;
+    store->is_replica = true;
     store->revoked_index = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         deferred_list_drop(&session->deferred); /* before any lock ends, which would be granted to those who wait */
@@ -126,8 +126,8 @@ void store_follow(struct store *store, const char *primary)
         inuse_queries_close(&store->coherence->inuse_queries);
     store_drop_ended_holds(store);
     cleanup_schedule(store);
-    radix_close(&store->keepers, &store->state.tree->mem);
-    radix_close(&store->parting, &store->state.tree->mem);
+    radix_close(&store->holder_counts, &store->state.tree->mem);
+    radix_close(&store->queried_inodes, &store->state.tree->mem);
     radix_close(&store->detached, &store->state.tree->mem);
     store->reaped_dir = store->searched_sequence = store->searched_slot = 0;
 }

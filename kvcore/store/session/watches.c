@@ -618,7 +618,7 @@ int exec_WATCH(struct exec *exec)
     rc = find_since(exec, &question);
     if (rc < 0 || defer_if_bulk(exec, &question))
         return rc;
-    rc = answer(watches, &question, exec->reply, &exec->seen);
+    rc = answer(watches, &question, exec->reply, &exec->read_version);
     if (rc == 1 && request->options & KV_OPT_SINCE)
         return wait_for_news(exec, &question);
     /* Without `since` the answer tells of no change. */

@@ -56,7 +56,7 @@ struct primary {
     struct sim_shard *shard;
     struct store store;
     struct coherence coherence;
-    struct store_backing backing;
+    struct store_storage backing;
     struct recorder recorder;
     struct migrator *mover;
     struct migrator_host io;

@@ -56,19 +56,19 @@ static void answer(struct line *line, uint32_t id, struct kv_reply *reply, const
 {
     struct buf message = {0};
     struct wait *wait = outcome->recalls;
-    if (outcome->safe.reads && outcome->safe.index > line->primary->store.committed)
+    if (outcome->commit_wait.reads && outcome->commit_wait.index > line->primary->store.committed)
         coherence_hide_leases(reply);
-    if (outcome->repeated.len)
-        CHECK(buf_append(&message, outcome->repeated.data, outcome->repeated.len) == 0);
+    if (outcome->replayed.len)
+        CHECK(buf_append(&message, outcome->replayed.data, outcome->replayed.len) == 0);
     else
         CHECK(encode_reply(&message, id, reply) == 0);
     if (wait) {
         wait->reply = message;
-        wait->safe = outcome->safe;
+        wait->safe = outcome->commit_wait;
         wait_set_owner(wait, line, &line->waits);
         return;
     }
-    send_when_safe(line, outcome->safe, buf_bytes(&message));
+    send_when_safe(line, outcome->commit_wait, buf_bytes(&message));
     buf_close(&message);
 }
 
@@ -78,7 +78,7 @@ static void send_deferred(struct store *store)
         struct kv_reply reply = {0};
         deferred_build_reply(deferred, &reply);
         answer(deferred->owner, deferred->id, &reply,
-               &(struct store_outcome){.safe = store_wait_least(store, deferred->commit_wait)});
+               &(struct store_outcome){.commit_wait = store_wait_least(store, deferred->commit_wait)});
     }
 }
 
@@ -96,7 +96,7 @@ static void send_each(struct line *line, struct bytes messages)
 static void send_coherence(struct primary *primary)
 {
     struct buf messages;
-    store_part(&primary->store);
+    store_release_unused(&primary->store);
     for (struct lease_client *member; (member = coherence_next_output(&primary->coherence, &messages));) {
         struct line *line = container_of(member, struct session, lease_client)->connection;
         if (line)
@@ -145,7 +145,7 @@ static void tell_request(const struct line *line, const struct kv_request *reque
     const struct kv_ref *node = request->node_count ? request->nodes : &request->node;
     const char *result = outcome->parks          ? "parked"
                          : outcome->deferred     ? "deferred"
-                         : outcome->repeated.len ? "repeated"
+                         : outcome->replayed.len ? "repeated"
                                                  : "ok";
     universe_say("  shard %u%s, index %" PRIu64 ": %s %s %" PRIx64 " %.*s %.*s -> %s %" PRIx64 "%s",
                  primary->shard->number, primary->is_deposed ? " (deposed)" : "", primary->store.state.index,
@@ -163,7 +163,7 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
     struct carry carry;
     if (request->op != KV_OP_CARRY || carry_decode(request->value, &carry) < 0 || !carry.effects.len)
         return;
-    int64_t now_ns = expiry_clock_now_ns(&store->timeline, clock_mono_ms(store->options.clock));
+    int64_t now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
     if (now_ns - carry.timeline_ns >= CARRY_SAME_TIME_NS)
         users_prolong((now_ns - carry.timeline_ns) / 1000000);
 }
@@ -194,7 +194,7 @@ static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
         take_session(line, outcome.session);
     tell_request(line, &message.request, &reply, &outcome);
     if (universe.flaw == (message.request.op == KV_OP_CARRY ? CLUSTER_CARRIES_EARLY : CLUSTER_ANSWERS_EARLY))
-        outcome.safe.index = 0;
+        outcome.commit_wait.index = 0;
     if (universe.flaw == CLUSTER_NO_STAMP && reply.error == -ESTALE)
         reply.stamp = 0;
     if (outcome.parks) {
@@ -219,7 +219,7 @@ static void unpark(struct primary *primary)
         checks_copy(primary);
         if (universe.flaw != CLUSTER_NEVER_UNPARKS)
             review(&primary->parked, execute);
-        store_unparked(&primary->store);
+        store_finish_unparking(&primary->store);
     }
 }
 
@@ -276,7 +276,7 @@ static void step_mover(struct primary *primary)
 void primary_settle(struct primary *primary)
 {
     if (!primary->is_dead) {
-        primary->is_mover_due |= primary->store.cluster.map_is_stale; /* a real node steps its mover periodically */
+        primary->is_mover_due |= primary->store.runtime.map_is_stale; /* a real node steps its mover periodically */
         for (unpark(primary); primary->is_mover_due; unpark(primary))
             step_mover(primary);
         send_deferred(&primary->store);

@@ -88,13 +88,13 @@ static void on_record(struct recorder *recorder, uint64_t index, struct bytes re
     commit_up_to(primary, index);
 }
 
-static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     (void)backing, (void)need, (void)reply;
     return 0;
 }
 
-static uint64_t room(struct store_backing *backing)
+static uint64_t room(struct store_storage *backing)
 {
     (void)backing;
     return UINT64_MAX;
@@ -154,7 +154,7 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
     CHECK(store_init(ret_store, &options) == 0);
     universe.now_ms = now_ms;
     tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
-    ret_store->follows = true;
+    ret_store->is_replica = true;
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);
         int rc = apply_record(&ret_store->state, &record, NULL);
@@ -191,15 +191,15 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     struct store *store = &primary->store;
     (void)number, (void)bytes;
     primary->shard = shard;
-    primary->backing = (struct store_backing){.admit = admit, .room = room};
+    primary->backing = (struct store_storage){.admit = admit, .free_bytes = room};
     primary->io = (struct migrator_host){carry, consult, is_safe, primary};
     STAILQ_INIT(&primary->answers);
     STAILQ_INIT(&primary->parked);
     sim_shard_load(shard, store);
     CHECK(coherence_init(&primary->coherence, SIM_TERM_MS, shard->hash_seed, &shard->clock) == 0);
     store->coherence = &primary->coherence;
-    store->backing = &primary->backing;
-    store->shared = true;
+    store->storage = &primary->backing;
+    store->is_replicated = true;
     store_use_users(store, universe.table);
     recorder_open(&primary->recorder, store, 0, on_record);
     CHECK((primary->mover = migrator_new(store, &primary->io, chance_next(&universe.chance))));

@@ -54,7 +54,7 @@ static void move_once_more(void)
     CHECK(operator_begin_move(from, to, &slots));
     sim_await(operator_is_done, "a move without faults does not end");
     if (universe.map->owners[slot] != to)
-        universe_fail("a move without faults is cancelled: %s", universe.shards[from]->primary->store.cluster.failure);
+        universe_fail("a move without faults is cancelled: %s", universe.shards[from]->primary->store.runtime.failure);
 }
 
 void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct cluster_result *ret_result)

@@ -209,8 +209,8 @@ static void a_key_lives_as_long_as_it_should_whoever_leads(void **state)
     const struct kv_request expire = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 1800000};
     const struct kv_request ttl = {.op = KV_OP_TTL, .node = kv_ref_key(bytes_of("a"))};
     struct client_sim *client = &f.mounts[0].client;
-    members_engine(&f, 0)->store.timeline.offset_ns += hour_ns;
-    members_engine(&f, 0)->store.timeline.wall_offset_ns -= hour_ns;
+    members_engine(&f, 0)->store.expiry_clock.offset_ns += hour_ns;
+    members_engine(&f, 0)->store.expiry_clock.wall_offset_ns -= hour_ns;
     create("a");
     assert_int_equal(client_sim_ask(client, members_primary(&f), &expire), 0);
     members_feed(&f, 1);

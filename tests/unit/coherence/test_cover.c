@@ -93,7 +93,7 @@ struct member_store {
 
 static struct {
     struct clock clock;
-    struct store_backing backing;
+    struct store_storage backing;
     int64_t now_ms;
     struct member_store nodes[NODES], *primary;
     struct kv_reply reply;
@@ -110,7 +110,7 @@ static int64_t real_ns(struct clock *clock)
 
 static int64_t mono_ms(struct clock *clock) { return real_ns(clock) / 1000000; }
 
-static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     (void)backing, (void)need, (void)reply;
     return 0;
@@ -146,9 +146,9 @@ static int setup(void **state)
         assert_int_equal(store_init(&node->store, &options), 0);
         assert_int_equal(coherence_init(&node->coherence, TERM_MS, 7, &f.clock), 0);
         node->store.coherence = &node->coherence;
-        node->store.backing = &f.backing;
-        node->store.shared = true;
-        node->store.follows = node != f.primary;
+        node->store.storage = &f.backing;
+        node->store.is_replicated = true;
+        node->store.is_replica = node != f.primary;
         recorder_open(&node->recorder, &node->store, 1, on_record);
         store_session_begin(&node->store, &node->writer);
     }
@@ -273,22 +273,22 @@ static void the_first_look_waits_for_one_record_and_later_ones_make_none(void **
     struct session *mount = mount_of_a();
     unsigned before = f.records;
     look(mount, "b/sub/x");
-    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
+    assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
     look(mount, "b/sub/y");
-    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
-    assert_int_equal(f.outcome.safe.level, DURABILITY_REPLICATED);
+    assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
+    assert_int_equal(f.outcome.commit_wait.level, DURABILITY_REPLICATED);
     assert_int_equal(f.records, before + 1);
 }
 
 static void without_replicas_nothing_is_recorded(void **state)
 {
     (void)state;
-    f.primary->store.shared = false;
+    f.primary->store.is_replicated = false;
     struct session *mount = mount_of_a();
     assert_int_equal(lock(mount, "a/x"), 0);
     pass(TERM_MS / 2);
     assert_int_equal(f.records, 3); /* two keys and a session */
-    f.primary->store.shared = true;
+    f.primary->store.is_replicated = true;
     pass(1);
     fail_over(WHOLE);
     assert_false(set_waits(NULL, "b/sub/x"));
@@ -335,17 +335,17 @@ static void a_repeated_change_waits_only_if_it_concerns_the_dead_mount(void **st
     assert_true(set_waits(NULL, "a/x"));
     writer->message = 0x10000;
     assert_false(set_waits(writer, "b/sub/x"));
-    assert_true(f.outcome.repeated.len > 0);
+    assert_true(f.outcome.replayed.len > 0);
     writer->message = 0x10001;
     assert_true(set_waits(writer, "a/x"));
-    assert_true(f.outcome.repeated.len > 0);
+    assert_true(f.outcome.replayed.len > 0);
 }
 
 static void only_locks_that_a_dead_mount_may_claim_wait(void **state)
 {
     (void)state;
     assert_int_equal(lock(mount_of_a(), "a/x"), 0);
-    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index);
+    assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
     pass(TERM_MS - 1);
     fail_over(WHOLE);
     assert_int_equal(lock(NULL, "b/sub/x"), 0);
@@ -382,7 +382,8 @@ static struct session *mount_that_lost_a(void)
     assert_int_equal(lock(mount, "b/sub/x"), 0);
     pass(TERM_MS + 1);
     assert_int_equal(lock(NULL, "a/x"), 0);
-    assert_int_equal(f.outcome.safe.index, f.primary->store.state.index); /* the grant waits for the expiry's record */
+    /* the grant waits for the expiry's record */
+    assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
     assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
     return hello(f.key);
 }
@@ -491,10 +492,10 @@ static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **
     struct store *store = &f.primary->store;
     struct session *mount = mount_of_a();
     store->committed = store->state.index;
-    store->refusal = "too few members are in sync";
+    store->readonly_reason = "too few members are in sync";
     assert_true(look(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), 0);
-    assert_int_equal(f.outcome.safe.index, store->committed + 2);
+    assert_int_equal(f.outcome.commit_wait.index, store->committed + 2);
     assert_int_equal(store_minor_end(store), store->committed + 2);
     fail_over(WHOLE);
     assert_int_equal(lock(NULL, "a/x"), 0);
@@ -519,7 +520,7 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     f.primary->store.committed = f.primary->store.state.index;
     set_waits(NULL, "b/sub/y");
     assert_int_equal(store_minor_end(&f.primary->store), f.primary->store.committed);
-    f.primary->store.refusal = "too few members are in sync";
+    f.primary->store.readonly_reason = "too few members are in sync";
     unsigned before = f.records;
     assert_true(look(mount, "a/x"));
     assert_false(look(mount, "b/sub/x"));
@@ -527,7 +528,7 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     assert_int_equal(f.records, before);
 }
 
-static int admit_requests_only(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit_requests_only(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     (void)backing, (void)need;
     return reply ? 0 : -ENOSPC;

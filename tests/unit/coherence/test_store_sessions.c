@@ -236,7 +236,7 @@ static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state
     mount = hello(f, f->key, "elsewhere");
     mount->message = 0x10000;
     assert_int_equal(run(f, mount, &append), 0);
-    assert_true(f->outcome.repeated.len > 0);
+    assert_true(f->outcome.replayed.len > 0);
     assert_non_null(f->outcome.recalls);
     pass(f, TERM_MS);
     assert_int_equal(answers_leave(f), 2);
@@ -342,7 +342,7 @@ static uint64_t leave_orphan(struct fixture *f)
     const struct kv_request tmpfile = {.op = KV_OP_TMPFILE, .node = kv_ref_id(ROOT_ID)};
     assert_int_equal(run(f, &f->opener, &tmpfile), 0);
     radix_close(&f->opener.held, &f->store.state.tree->mem);
-    radix_close(&f->store.keepers, &f->store.state.tree->mem);
+    radix_close(&f->store.holder_counts, &f->store.state.tree->mem);
     return f->reply.attr.id;
 }
 
@@ -398,7 +398,7 @@ static void ask_again(struct fixture *f, struct session *mount, struct kv_reques
 {
     mount->message = STORED_MESSAGE;
     assert_int_equal(run(f, mount, &request), 0);
-    assert_true(f->outcome.repeated.len);
+    assert_true(f->outcome.replayed.len);
     mount->message = 0;
 }
 

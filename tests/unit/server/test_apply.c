@@ -20,7 +20,7 @@ static struct fixture {
     struct clock clock; /* first: the clock is cast to its fixture */
     int64_t now_ns;
     struct store store;
-    struct store_backing backing;
+    struct store_storage backing;
     struct recorder recorder;
     struct store_state copy; /* made of records */
     uint64_t records;
@@ -34,7 +34,7 @@ static struct fixture {
 static int64_t real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ns; }
 static int64_t mono_ms(struct clock *clock) { return ((struct fixture *)clock)->now_ns / 1000000; }
 
-static int admit(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     (void)backing, (void)need, (void)reply;
     return 0;
@@ -60,7 +60,7 @@ static int setup(void **state)
     assert_int_equal(store_init(&f.store, &options), 0);
     assert_int_equal(history_init(&f.store.state.history, HISTORY_BYTES), 0);
     f.backing.admit = admit;
-    f.store.backing = &f.backing;
+    f.store.storage = &f.backing;
     state_init(&f.copy);
     f.copy.last_time_ns = BEGINNING_NS;
     f.copy.tree = tree_new(HASH_SEED, 0, 0, 0755, BEGINNING_NS);

@@ -444,7 +444,7 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
     for (size_t left = KEYS; left > 0; left -= CLEANUP_SLICE) {
         assert_int_equal(cache.store.locks.held, left - CLEANUP_SLICE);
         assert_int_equal(f.coherence.leases.count, left - CLEANUP_SLICE);
-        assert_int_equal(cache.store.keepers.count, left);
+        assert_int_equal(cache.store.holder_counts.count, left);
         assert_int_equal(cleanup_step(&cache.store), left > CLEANUP_SLICE);
     }
     assert_int_equal(cache.store.state.tree->inode_count, KEYS + 2);

@@ -196,7 +196,7 @@ static void all_below_a_directory_goes_when_its_time_comes(void **state)
     for (int i = 0; i < KEYS; i++)
         left += rig->keys[i].there;
     assert_int_equal(rig->store.state.tree->inode_count, left);
-    assert_int_equal(rig->store.keepers.count, 0);
+    assert_int_equal(rig->store.holder_counts.count, 0);
 }
 
 static uint64_t id_of(struct rig *rig, const char *path)
@@ -252,7 +252,7 @@ static void what_an_earlier_run_has_begun_to_remove_is_removed(void **state)
     struct effect detach = {.kind = EFFECT_DETACH, .dir = ROOT_ID, .name = bytes_of("0")};
     assert_int_equal(tree_apply(rig->store.state.tree, &detach), 0);
     assert_int_equal(release_orphans(&rig->store), 0);
-    assert_true(store_reaps(&rig->store));
+    assert_true(store_is_reaping(&rig->store));
     assert_int_equal(store_reap(&rig->store, 100), 3);
     assert_int_equal(rig->store.state.tree->inode_count, 1);
 }

@@ -153,7 +153,7 @@ static void a_large_unit_disappears_at_once_and_is_freed_as_needed(void **state)
         DO(SET, key("dir/large/%d", i));
     while (exists(key("dir/large")))
         fill(1);
-    assert_true(store_reaps(&cache.store));
+    assert_true(store_is_reaping(&cache.store));
     fill(CAPACITY / 5);
     assert_int_equal(count_filled(), cache.filled);
 }

@@ -72,7 +72,7 @@ static void every_kind_of_write_evicts_what_it_needs_and_no_more(void **state)
         DO(WRITE, key("new"), .value = ZEROS(LIMIT / 4));
         assert_in_range(cache.store.evicted, evicted, evicted + CAPACITY / 40);
         expect_just_full();
-        assert_int_equal(cache.store.refused, 0);
+        assert_int_equal(cache.store.rejected, 0);
         cache_close(state);
     }
 }

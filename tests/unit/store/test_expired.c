@@ -199,7 +199,7 @@ static void expect_left(struct rig *rig, size_t nodes)
     while (store_expire(&rig->store, 100) + store_reap(&rig->store, 100))
         continue;
     assert_int_equal(rig->store.state.tree->inode_count, nodes);
-    assert_int_equal(rig->store.keepers.count, 0);
+    assert_int_equal(rig->store.holder_counts.count, 0);
 }
 
 static void a_directory_goes_at_once_however_much_has_expired_in_it(void **state)

@@ -93,7 +93,7 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         begin_move(pair, "m");
         for (; from->store.state.ownership.migration && from->store.state.ownership.stage == STAGE_NONE;
              pair_step(pair))
-            for (uint64_t left = chance_below(&chance, 12); left && !from->store.cluster.is_freezing; left--)
+            for (uint64_t left = chance_below(&chance, 12); left && !from->store.runtime.is_freezing; left--)
                 random_change(pair, &chance);
         char *expected = describe_key(from, "m");
         bool is_frozen = from->store.state.ownership.stage == STAGE_FROZEN;
@@ -102,7 +102,7 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         if (is_frozen)
             assert_int_equal(tree_dump_compare(expected, found), 0);
         else if (owner_of(pair, "m") == from)
-            assert_non_null(strstr(from->store.cluster.failure, "hard links"));
+            assert_non_null(strstr(from->store.runtime.failure, "hard links"));
         compared += is_frozen;
         free(expected);
         free(found);
@@ -281,7 +281,7 @@ static void expect_cancelled(struct pair *pair, const char *words)
 {
     pair_settle(pair);
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
-    assert_non_null(strstr(pair->sides[0].store.cluster.failure, words));
+    assert_non_null(strstr(pair->sides[0].store.runtime.failure, words));
     assert_int_equal(pair->sides[1].store.state.tree->inode_count, 1);
     expect_contents(pair, "m/a", "x");
 }
@@ -307,7 +307,7 @@ static void a_full_target_cancels_the_move(void **state)
     expect_cancelled(pair, "the store is full");
 }
 
-static int admit_a_few_bytes(struct store_backing *backing, const struct store_need *need, struct kv_reply *reply)
+static int admit_a_few_bytes(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     (void)backing, (void)reply;
     return need->record_bytes > 1000 ? -ENOSPC : 0;
@@ -315,7 +315,7 @@ static int admit_a_few_bytes(struct store_backing *backing, const struct store_n
 
 static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_move(void **state)
 {
-    static struct store_backing full = {.admit = admit_a_few_bytes};
+    static struct store_storage full = {.admit = admit_a_few_bytes};
     struct pair *pair = *state;
     struct kv_request expire = on_key(KV_OP_EXPIRE, "m/b");
     expire.ttl_ms = 300;
@@ -325,10 +325,10 @@ static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_mov
     begin_move(pair, "m");
     pair_step(pair);
     pair->now_ms += 500;
-    pair->sides->store.backing = &full;
+    pair->sides->store.storage = &full;
     for (int left = 1000; pair->map->migration_count; pair_step(pair))
         assert_true(--left);
-    pair->sides->store.backing = NULL;
+    pair->sides->store.storage = NULL;
     expect_cancelled(pair, "expired keys");
 }
 
@@ -586,7 +586,7 @@ static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **sta
     for (int left = 1000; source->store.state.ownership.migration; pair_step(pair))
         assert_true(--left);
     assert_int_equal(migrator_step(source->mover, pair->now_ms), 1);
-    assert_false(source->store.cluster.is_purged);
+    assert_false(source->store.runtime.is_purged);
 }
 
 int main(void)

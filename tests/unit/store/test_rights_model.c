@@ -269,7 +269,7 @@ static void hear(struct side *side)
     buf_close(&messages);
     const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.inuse_queries.last_sealed};
     store_execute(&site->store, side->user, &keep, &site->reply);
-    store_part(&site->store);
+    store_release_unused(&site->store);
     struct deferred *deferred = deferred_queue_next(&site->store.deferred);
     if (deferred) {
         deferred_build_reply(deferred, &site->reply);

@@ -190,7 +190,7 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
     assert_true(bytes_for(mount));
     EXPECT(0, mount, KEEP, .ticket = 1, .nodes = ids, .node_count = 3);
     EXPECT(0, idle, KEEP, .ticket = 1);
-    store_part(&site.store);
+    store_release_unused(&site.store);
     assert_int_equal(mount->held.count, 2);
     EXPECT(0, mount, WRITE, .node = ids[0]);
     EXPECT(0, mount, LISTXATTR, .node = ids[1]);
@@ -282,7 +282,7 @@ static void a_rename_out_of_reach_counts_at_once(void **state)
     EXPECT(0, site.root, UNLINK, KEY("rw/g"));
     assert_true(bytes_for(mount));
     EXPECT(0, mount, KEEP, .ticket = 1);
-    store_part(&site.store);
+    store_release_unused(&site.store);
     EXPECT(0, mount, UNLOCK, ID(file));
     assert_int_equal(mount->locker.count, 0);
 }

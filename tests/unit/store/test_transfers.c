@@ -208,7 +208,7 @@ static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void
     expect_contents(pair, "far", "old");
     store_release_orphans(&target->store, SIZE_MAX, &released);
     assert_int_equal(released, 0);
-    shard_runtime_reset(&target->store.cluster);
+    shard_runtime_reset(&target->store.runtime);
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
     assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), 0);
     assert_int_equal(pair->reply.bytes, LONG_BYTES);
@@ -299,7 +299,7 @@ static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
 {
     struct pair *pair = *state;
     begin_long_rename(pair);
-    shard_runtime_reset(&pair->sides->store.cluster);
+    shard_runtime_reset(&pair->sides->store.runtime);
     assert_true(waits(pair, on_key(KV_OP_LS, "")));
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
@@ -309,7 +309,8 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     struct pair *pair = *state;
     struct kv_request set = on_key(KV_OP_SET, "m");
     set.value = bytes_make(long_value, LONG_BYTES);
-    pair->sides[1].store.timeline.offset_ns = pair->sides->store.timeline.offset_ns - CARRY_SAME_TIME_NS * 9 / 10;
+    pair->sides[1].store.expiry_clock.offset_ns =
+        pair->sides->store.expiry_clock.offset_ns - CARRY_SAME_TIME_NS * 9 / 10;
     move_key(pair, "far");
     assert_int_equal(ask(pair, set), 0);
     expire_in(pair, "m", 10);
