@@ -1,6 +1,6 @@
 /* A lease scope: a compact superset of the inodes that a session may have cached or locked. Scopes are replicated,
  * while the leases and locks themselves are not, so after a restart or failover only requests within a session's scope
- * have to wait for that session. kvcore/store/session/exec_cover.c maintains the scopes. No I/O.
+ * have to wait for that session. kvcore/store/session/exec_scope.c maintains the scopes. No I/O.
  *
  * A scope is a set of entries, each encoded as an id:
  *

@@ -9,9 +9,9 @@
 #include "kvcore/server/server_internal.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/cleanup.h"
-#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 
 #include <stdio.h>
 #include <stdlib.h>

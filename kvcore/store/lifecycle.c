@@ -4,8 +4,8 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/sweep.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
 #include "kvcore/store/session/role.h"
+#include "kvcore/store/session/session_auth.h"
 
 int store_init(struct store *store, const struct store_options *options)
 {

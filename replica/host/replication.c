@@ -5,7 +5,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/engine/start.h"
 #include "kvcore/os/random.h"
-#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "replica/host/replication_internal.h"
 
 #include <stdio.h>

@@ -3,7 +3,7 @@
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 
 static int64_t real_ns(struct clock *clock) { return ((struct site *)clock)->now_ms * 1000000; }
 static int64_t mono_ms(struct clock *clock) { return ((struct site *)clock)->now_ms; }

@@ -4,7 +4,7 @@
  *   a change           its record names session and message, and has the answer as its result
  *   begins, returns,   a record of its own, or of what the session had to let go: its result is an event
  *   lapses, ends
- *   its covers change  a record of its own, with an event (kvcore/store/session/exec_cover.c)
+ *   its covers change  a record of its own, with an event (kvcore/store/session/exec_scope.c)
  *   a snapshot         all sessions as they are (session_walk.h)
  */
 #ifndef KV_ENGINE_WRITER_SESSION_LOG_H

@@ -5,8 +5,8 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
 #include "kvcore/topology/peer_codec.h"

@@ -6,7 +6,7 @@
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/warden.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/inode_stream.h"
 
 enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */

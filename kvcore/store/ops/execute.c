@@ -6,11 +6,11 @@
 #include "kvcore/store/migrate/gate.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/warden.h"
-#include "kvcore/store/session/elsewhere.h"
-#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/redirect.h"
+#include "kvcore/store/session/session_auth.h"
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,

@@ -8,7 +8,7 @@
  *   a key, or a name in a visible directory    EACCES; each name is judged before it is looked up
  *   an id                                      ESTALE, as if there were no such node: a mount needs that error for
  *                                              nodes that are gone, so a hidden node must have it too
- *   an id that the session has lost            EACCES (logins.h)
+ *   an id that the session has lost            EACCES (session_auth.h)
  *
  * What the answers of allowed requests show is limited by dir_filter.h, by watches.c and by exec_lock.c.
  */

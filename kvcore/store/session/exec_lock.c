@@ -4,9 +4,9 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/cleanup.h"
-#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 
 #include <stdlib.h>

@@ -9,11 +9,11 @@
 #include "kvcore/os/host_id.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/cleanup.h"
-#include "kvcore/store/session/elsewhere.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/fencing.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/redirect.h"
 #include "kvcore/store/session/role.h"
+#include "kvcore/store/session/session_auth.h"
 
 /* --- how sessions end --- */
 

@@ -4,7 +4,7 @@
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 
 /* --- requests under a lock --- */
 

@@ -4,10 +4,10 @@
 #include "kvcore/store/migrate/carry.h"
 #include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/execute.h"
-#include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_parts.h"
 
 enum { TICK_MS = 25, SLICE = 100 };

@@ -6,8 +6,8 @@
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
-#include "kvcore/store/session/logins.h"
 #include "kvcore/store/session/role.h"
+#include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_parts.h"
 
 static const int64_t YEAR_2026_MS = 1767225600000;

@@ -9,8 +9,8 @@
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
-#include "kvcore/store/session/exec_cover.h"
 #include "kvcore/store/session/exec_lock.h"
+#include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
 

@@ -1,8 +1,8 @@
 /* Tests what users may do in a store, case by case. test_rights_model.c has random requests. */
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/session/logins.h"
 #include "kvcore/store/session/role.h"
+#include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
 #include "tests/support/rights_fixture.h"
 

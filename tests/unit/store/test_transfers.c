@@ -1,6 +1,6 @@
 /* Tests what may happen beside a rename between shards, and while its target is away. */
 #include "kvcore/store/ops/exec_carry.h"
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 #include "tests/support/two_shards.h"
 
 static void one_rename_moves_one_file_although_its_path_changes(void **state)

@@ -1,4 +1,4 @@
-#include "kvcore/store/session/logins.h"
+#include "kvcore/store/session/session_auth.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/hash_set.h"

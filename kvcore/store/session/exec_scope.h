@@ -1,15 +1,15 @@
 /* Tells the replicas where each resumable session may have leases and locks. */
-#ifndef KV_STORE_SESSION_EXEC_COVER_H
-#define KV_STORE_SESSION_EXEC_COVER_H
+#ifndef KV_STORE_SESSION_EXEC_SCOPE_H
+#define KV_STORE_SESSION_EXEC_SCOPE_H
 
 #include "kvcore/store/exec/exec.h"
 
-/* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_cover.c). The owner calls it
+/* In a shard: lets the replicas know where sessions no longer have leases or locks (exec_scope.c). The owner calls it
  * several times a term. */
 void store_review_covers(struct store *store);
 
 /* The index up to which the log has, beyond what is committed, only minor records. These tell of nothing but
- * sessions and their covers, and need only the members that are in sync (exec_cover.c). */
+ * sessions and their covers, and need only the members that are in sync (exec_scope.c). */
 uint64_t store_minor_end(const struct store *store);
 
 /* --- internal to the store --- */

@@ -1,6 +1,6 @@
 /* What a store that follows says to clients: the primary of its shard serves them. Only who has said by `hello` that it
  * reads from a replica is served here, and changes nothing. */
-#include "kvcore/store/session/elsewhere.h"
+#include "kvcore/store/session/redirect.h"
 
 #include "kvcore/base/error.h"
 

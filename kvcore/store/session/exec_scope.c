@@ -29,7 +29,7 @@
  *
  * BOUNDS. A cover takes 8 bytes for each area. Between two reviews an area costs at most one record.
  */
-#include "kvcore/store/session/exec_cover.h"
+#include "kvcore/store/session/exec_scope.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/exec.h"

@@ -1,6 +1,6 @@
 /* Redirects a replica's clients to the primary. Internal to the store. */
-#ifndef KV_STORE_SESSION_ELSEWHERE_H
-#define KV_STORE_SESSION_ELSEWHERE_H
+#ifndef KV_STORE_SESSION_REDIRECT_H
+#define KV_STORE_SESSION_REDIRECT_H
 
 #include "kvcore/store/exec/store.h"
 

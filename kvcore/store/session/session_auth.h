@@ -5,8 +5,8 @@
  * and its locks and waiting requests are judged again. The nodes that it had leased and can no longer see are noted as
  * `lost`, so that a program which has one open gets EACCES for it, and not ESTALE.
  */
-#ifndef KV_STORE_SESSION_LOGINS_H
-#define KV_STORE_SESSION_LOGINS_H
+#ifndef KV_STORE_SESSION_SESSION_AUTH_H
+#define KV_STORE_SESSION_SESSION_AUTH_H
 
 #include "kvcore/store/exec/exec.h"
 
