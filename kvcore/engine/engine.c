@@ -80,7 +80,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     memory_mind(&engine->memory);
     marks_note(&engine->marks, effect);
     if (effect->kind == EFFECT_ALIGN && engine->follower.member)
-        watches_rename(&engine->watches, engine_history_id(engine));
+        watches_set_id(&engine->watches, engine_history_id(engine));
     /* so that a promoted replica evicts the oldest first */
     if (effect->kind == EFFECT_CREATE && engine->store.is_replica)
         evict_record_create(&engine->store.evict, engine->store.state.tree, effect->ret_inode);

@@ -302,7 +302,7 @@ void engine_follow(struct engine *engine, const char *primary)
     engine->journal.recorder.quiet = true;
     if (led)
         end_leases(engine);
-    store_follow(&engine->store, primary);
+    store_become_replica(&engine->store, primary);
     if (!led || engine->store.loading)
         return;
     uv_timer_stop(&engine->load_timer);
@@ -355,10 +355,10 @@ int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_
         return rc;
     *ret_index = start.index;
     engine->follower.member = true;
-    watches_rename(&engine->watches, engine_history_id(engine));
+    watches_set_id(&engine->watches, engine_history_id(engine));
     if (!store->is_replica)
         return 0;
-    store_lead(store);
+    store_become_primary(store);
     engine_begin_to_lead(engine);
     return 0;
 }
@@ -371,7 +371,7 @@ int engine_restore_id(struct engine *engine, uint64_t node_id)
     return rc;
 }
 
-void engine_stand_alone(struct engine *engine) { watches_rename(&engine->watches, engine->loading.conf.node_id); }
+void engine_stand_alone(struct engine *engine) { watches_set_id(&engine->watches, engine->loading.conf.node_id); }
 
 /* --- life --------------------------------------------------------------------------------------------------------- */
 

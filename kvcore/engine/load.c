@@ -227,7 +227,7 @@ static void on_orphan_timer(uv_timer_t *timer)
 static void on_claim_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
-    if (store_may_log(&engine->store) && store_end_claims_if_due(&engine->store))
+    if (store_may_log(&engine->store) && store_end_grace_if_due(&engine->store))
         on_orphan_timer(timer);
     else
         uv_timer_start(timer, on_claim_timer, CLAIM_LOOK_MS, 0);
@@ -299,7 +299,7 @@ static void continue_history(struct engine *engine)
     uint64_t former_ids[HISTORY_FORMER_IDS_MAX] = {0};
     for (size_t i = 0; i < loading->former_origin_count; i++)
         former_ids[i] = history_id_at(engine, loading->former_origins[i]);
-    watches_continue(&engine->watches, engine_history_id(engine), former_ids);
+    watches_resume(&engine->watches, engine_history_id(engine), former_ids);
 }
 
 bool engine_is_copied(const struct engine *engine)
@@ -347,7 +347,7 @@ static int take_over(struct engine *engine, struct errmsg *errmsg)
     engine->store.storage = &engine->backing;
     engine->store.loading = false;
     if (loading->reloads)
-        watches_go_on(&engine->watches);
+        watches_wake_all(&engine->watches);
     if (engine->follower.member)
         follower_begin(engine);
     else

@@ -92,7 +92,7 @@ static void on_admit(struct visitor *visitor, const struct kv_request *hello)
 static void on_users(void *owner, const struct users *users)
 {
     struct server *server = owner;
-    store_use_users(server->store, users);
+    store_set_users(server->store, users);
     if (!server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
 }
@@ -103,7 +103,7 @@ int server_guard(struct server *server, const struct auth_config *settings, stru
 {
     server->store->options.needs_login = settings->password[0];
     int rc = door_guard(server->door, settings, errmsg);
-    store_use_users(server->store, door_users(server->door));
+    store_set_users(server->store, door_users(server->door));
     return rc;
 }
 
@@ -169,7 +169,7 @@ static void finish_if_closed(struct server *server)
     time_slices_close(&server->slices);
     cleanup_set_callback(server->store, NULL, NULL);
     lease_queue_close(&server->lease_queue);
-    store_use_users(server->store, NULL);
+    store_set_users(server->store, NULL);
     server->store->may_log = NULL;
     door_free(server->door);
     conn_hub_close(&server->hub);
@@ -560,10 +560,10 @@ static void on_session_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
     struct session *session;
-    while ((session = store_next_lost(server->store)))
+    while ((session = store_next_session_to_close(server->store)))
         if (session->connection)
             conn_close(&((struct peer *)session->connection)->conn, -ETIMEDOUT);
-    store_review_covers(server->store);
+    store_review_scopes(server->store);
     open_inodes_refresh(server->store);
     replies_send_recalls(server);
     if (!server->store->coherence && !server->store->holder &&
@@ -601,7 +601,7 @@ static void peer_leave(struct peer *peer)
     time_slice_drop(&peer->server->slices, &peer->slice);
     parked_drop(&peer->server->parked, peer);
     count_parked(peer->server);
-    store_session_leave(peer->server->store, peer->session);
+    store_session_disconnect(peer->server->store, peer->session);
     wait_disown_all(&peer->waits);
     peer->session = NULL;
 }

@@ -9,7 +9,7 @@
 
 int store_init(struct store *store, const struct store_options *options)
 {
-    *store = (struct store){.options = *options, .hooks = {logins_after_effect, store_sweep}};
+    *store = (struct store){.options = *options, .hooks = {session_auth_after_effect, store_sweep}};
     evict_init(&store->evict, options->eviction);
     deferred_queue_init(&store->deferred);
     state_init(&store->state);
@@ -62,7 +62,7 @@ void store_adopt(struct store *store, struct store_state *from)
     if (store->is_replica)
         sessions_move(&state->sessions, &from->sessions);
     else
-        store_expect_sessions(store, &from->sessions);
+        store_restore_sessions(store, &from->sessions);
     *from = (struct store_state){0};
 }
 

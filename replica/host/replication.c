@@ -204,7 +204,7 @@ static void release_replies(struct replication *replication)
     const struct member *member = &replication->member;
     struct store *store = &replication->engine->store;
     store->readonly_reason = member->rejects_writes ? replication->min_in_sync_error : NULL;
-    uint64_t committed = member_releasable_index(member, store_minor_end(store));
+    uint64_t committed = member_releasable_index(member, store_session_only_end(store));
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
     uint64_t synced = member_synced_by_all(member, engine_log_synced(replication->engine));

@@ -299,7 +299,8 @@ bool member_is_serving(const struct member *member, int64_t now_ms);
 bool member_has_primary(const struct member *member, int64_t now_ms);
 /* Returns the number of members that are in sync in both the current and the proposed configuration. */
 uint32_t member_count_in_sync(const struct member *member);
-/* Returns the index up to which a primary may release replies, or 0. `session_only_end` comes from store_minor_end. */
+/* Returns the index up to which a primary may release replies, or 0. `session_only_end` comes from
+ * store_session_only_end. */
 uint64_t member_releasable_index(const struct member *member, uint64_t session_only_end);
 /* Returns the index up to which every in-sync member has synced its log. `synced` is this node's own value. */
 uint64_t member_synced_by_all(const struct member *member, uint64_t synced);

@@ -100,7 +100,7 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
 {
     struct store *store = migrator->store;
     const struct exporter *exporter = migrator->migration.exporter;
-    locks_dismiss_leaving(store, &(struct migrating_set){.id = intent->id});
+    locks_cancel_migrating(store, &(struct migrating_set){.id = intent->id});
     /* that session was waiting when the intent began */
     if (companions_hindrance(store, &(struct migrating_set){.id = intent->id}))
         rename->abort_error = -EXDEV;
@@ -108,7 +108,7 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
         return false;
     if (exporter && export_progress(exporter).acknowledged < rename->position)
         return false;
-    return store_end_claims_if_due(store) || !sessions_may_reclaim_lock(&store->state.sessions, intent->id);
+    return store_end_grace_if_due(store) || !sessions_may_reclaim_lock(&store->state.sessions, intent->id);
 }
 
 /* Returns the number of bytes encoded. */

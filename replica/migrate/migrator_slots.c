@@ -168,7 +168,7 @@ static const char *freeze_blocker(struct migrator *migrator, const struct migrat
     struct export_progress progress = export_progress(migrator->migration.exporter);
     if (migrator->migration.recalls)
         return "a mount does not acknowledge the recall of its cached data";
-    if (!store_end_claims_if_due(migrator->store) && sessions_may_reclaim_any(&migrator->store->state.sessions))
+    if (!store_end_grace_if_due(migrator->store) && sessions_may_reclaim_any(&migrator->store->state.sessions))
         return "clients of the previous primary may still reclaim their state";
     if (!is_walked || progress.end - progress.acknowledged > migrator->migration.batch_bytes)
         return "the slots are written faster than the target can import them";
@@ -203,7 +203,7 @@ static void try_freeze(struct migrator *migrator, const struct migrating_set *mi
     const char *reason = freeze_blocker(migrator, migrating, is_walked);
     const struct session *locker = reason ? NULL : companions_hindrance(migrator->store, migrating);
     if (!reason && !locker) {
-        locks_dismiss_leaving(migrator->store, migrating);
+        locks_cancel_migrating(migrator->store, migrating);
         /* removing a waiter may grant the lock to another */
         locker = companions_hindrance(migrator->store, migrating);
     }

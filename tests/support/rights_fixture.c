@@ -47,7 +47,7 @@ void site_use(struct site *site, const char *lines)
     }
     if (users_parse(buf_bytes(&text), &users, &errmsg) < 0)
         fail_msg("%s", errmsg.text);
-    store_use_users(&site->store, users);
+    store_set_users(&site->store, users);
     users_free(site->users);
     site->users = users;
     buf_close(&text);

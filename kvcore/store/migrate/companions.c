@@ -118,7 +118,7 @@ void companions_forget(struct store *store, uint64_t id)
     locks_clear_inode(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
-    locks_dismiss_leaving(store, &(struct migrating_set){.id = id});
+    locks_cancel_migrating(store, &(struct migrating_set){.id = id});
     locks_clear_inode(&store->locks, id);
 }
 
@@ -142,8 +142,8 @@ static int receive_lock(struct store *store, struct decode *decode)
         return 0;
     spec.locker = &resumable->session.locker;
     struct exec exec = exec_begin(store, &resumable->session, NULL, &reply);
-    int rc = exec_cover_lock(&exec, id, &covered);
-    return rc < 0 ? rc : fencing_take(store, id, &spec, NULL);
+    int rc = exec_scope_add_lock(&exec, id, &covered);
+    return rc < 0 ? rc : fencing_acquire(store, id, &spec, NULL);
 }
 
 int companions_receive(struct store *store, struct bytes list)
@@ -154,7 +154,7 @@ int companions_receive(struct store *store, struct bytes list)
         uint64_t key = decode_varint(&decode);
         uint32_t lease_ms = (uint32_t)decode_varint_to(&decode, LEASE_TERM_MS_MAX);
         struct bytes client = decode_bytes(&decode);
-        rc = decode.bad || !key ? -EPROTO : store_session_await(store, key, lease_ms, client);
+        rc = decode.bad || !key ? -EPROTO : store_session_import(store, key, lease_ms, client);
     }
     while (rc == 0 && decode.at < decode.end)
         rc = receive_lock(store, &decode);

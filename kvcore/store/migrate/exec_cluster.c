@@ -44,7 +44,7 @@ static int adopt(struct exec *exec, uint32_t number, struct bytes map)
     if (ownership->since != since && store->coherence)
         coherence_recall_root(store->coherence);
     if (ownership->since != since && store->watches)
-        watches_go_on(store->watches);
+        watches_wake_all(store->watches);
     return 0;
 }
 

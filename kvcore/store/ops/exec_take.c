@@ -21,7 +21,7 @@ static int meet_intent(const struct carry *carry, struct carried *carried)
 /* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
 static int find_place(struct exec *exec, const struct carry *carry, struct lookup_result *ret_lookup)
 {
-    const struct user *user = carry->user.len ? logins_restricted(exec->store, carry->user) : NULL;
+    const struct user *user = carry->user.len ? session_auth_non_admin(exec->store, carry->user) : NULL;
     int rc = user ? warden_judge_new_name(exec, user, &carry->target) : 0;
     return rc < 0 ? rc : exec_lookup(exec, &carry->target, false, ret_lookup);
 }

@@ -312,7 +312,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         outcome.recalls = coherence_end(store->coherence, passes ? request : NULL, reply);
     session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
-        store_cover_leases(store, session->resumable, request, reply, &outcome.commit_wait);
+        store_scope_add_leases(store, session->resumable, request, reply, &outcome.commit_wait);
     if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;

@@ -1,4 +1,3 @@
-/* Handlers of the operations on locks. */
 #include "kvcore/store/session/exec_lock.h"
 
 #include "kvcore/base/container_of.h"
@@ -15,15 +14,15 @@ static const char *const kinds[] = {[LOCK_FLOCK] = "flock", [LOCK_POSIX] = "posi
 
 enum { KINDS = sizeof kinds / sizeof kinds[0] };
 
-/* A request that waits for its lock, or until locks are granted again after a restart (`early`). */
+/* A request that waits for a conflicting lock, or for the end of the grace period (`awaits_grace`). */
 struct lock_request {
-    struct deferred deferred; /* first */
+    struct deferred deferred; /* must be first */
     struct lock_wait wait;
     struct store *store;
     int error;
-    bool early, waits;
-    uint64_t node;
-    struct lock_spec claim;
+    bool awaits_grace, waits;
+    uint64_t id;
+    struct lock_spec spec;
     TAILQ_ENTRY(lock_request) list; /* link in store->grace_lock_requests */
 };
 
@@ -40,7 +39,7 @@ static int read_kind(struct exec *exec, enum lock_kind *ret_kind)
     return 0;
 }
 
-static int read_claim(struct exec *exec, struct lock_spec *ret_spec)
+static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
 {
     const struct kv_request *request = exec->request;
     uint64_t options = request->options;
@@ -56,11 +55,11 @@ static int read_claim(struct exec *exec, struct lock_spec *ret_spec)
     if (rc < 0)
         return rc;
     if (spec.kind == LOCK_FLOCK && options & (KV_OPT_OFFSET | KV_OPT_LENGTH))
-        return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of the kind flock has no offset and no length",
+        return kv_reply_fail(exec->reply, -EINVAL, "%s: a lock of kind flock takes no offset or length",
                              kv_op_info(request->op)->name);
     if (options & KV_OPT_LENGTH && request->length) {
         if (request->length - 1 > UINT64_MAX - spec.start)
-            return kv_reply_fail(exec->reply, -EOVERFLOW, "%s: offset and length are more than 64 bits hold",
+            return kv_reply_fail(exec->reply, -EOVERFLOW, "%s: offset plus length overflows 64 bits",
                                  kv_op_info(request->op)->name);
         spec.last = spec.start + request->length - 1;
     }
@@ -68,8 +67,9 @@ static int read_claim(struct exec *exec, struct lock_spec *ret_spec)
     return 0;
 }
 
-/* The id of the node whose locks the request is about. The node may be gone already if it still has locks. */
-static int lock_node(struct exec *exec, uint64_t *ret_id)
+/* Finds the id of the inode that the request names. An id that still has locks is accepted even if the inode has been
+ * freed. */
+static int find_lock_id(struct exec *exec, uint64_t *ret_id)
 {
     struct inode *inode;
     const struct kv_ref *ref = &exec->request->node;
@@ -90,11 +90,11 @@ static void on_granted(struct lock_wait *wait, int error)
     struct lock_request *request = container_of(wait, struct lock_request, wait);
     request->error = error;
     if (!error)
-        fencing_note_grant(request->store, request->node, &request->claim);
+        fencing_record_grant(request->store, request->id, &request->spec);
     deferred_ready(&request->deferred);
 }
 
-static void answer(struct deferred *deferred, struct kv_reply *reply)
+static void build_reply(struct deferred *deferred, struct kv_reply *reply)
 {
     const struct lock_request *request = (struct lock_request *)deferred;
     const struct slot_ownership *ownership = &request->store->state.ownership;
@@ -105,33 +105,32 @@ static void answer(struct deferred *deferred, struct kv_reply *reply)
     if (request->error != KV_MOVED || !ownership->map)
         return;
     const struct map_shard *own = slot_map_shard(ownership->map, ownership->number);
-    kv_reply_fail(reply, KV_MOVED, "lock: the file is on its way to another shard; ask again");
+    kv_reply_fail(reply, KV_MOVED, "lock: the file is migrating to another shard; try again");
     reply->primary = own ? map_shard_primary(own) : (struct bytes){0};
     reply->stamp = ownership->map->version;
 }
 
-static void leave(struct deferred *deferred)
+static void withdraw(struct deferred *deferred)
 {
     struct lock_request *request = (struct lock_request *)deferred;
-    if (request->early)
+    if (request->awaits_grace)
         TAILQ_REMOVE(&request->store->grace_lock_requests, request, list);
     else
         locks_cancel(&request->store->locks, &request->wait);
 }
 
-static void end(struct deferred *deferred) { free(deferred); }
+static void free_request(struct deferred *deferred) { free(deferred); }
 
-static const struct deferred_kind lock_kind = {answer, leave, end};
+static const struct deferred_kind lock_kind = {build_reply, withdraw, free_request};
 
-static int refuse(struct exec *exec, int rc)
+static int explain_error(struct exec *exec, int rc)
 {
     if (rc == -EAGAIN)
-        return kv_reply_fail(exec->reply, rc, "lock: somebody else has it");
+        return kv_reply_fail(exec->reply, rc, "lock: another owner holds a conflicting lock");
     if (rc == -EDEADLK)
-        return kv_reply_fail(exec->reply, rc, "lock: who has it waits for a lock of this owner's");
+        return kv_reply_fail(exec->reply, rc, "lock: deadlock: the holder is waiting for a lock of this owner");
     if (rc == -ENOLCK)
-        return kv_reply_fail(exec->reply, rc, "lock: %u are held already, more than which a node does not keep",
-                             LOCKS_MAX);
+        return kv_reply_fail(exec->reply, rc, "lock: the node has reached its limit of %u locks", LOCKS_MAX);
     return rc;
 }
 
@@ -143,9 +142,9 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_spec *
         return -ENOMEM;
     request->wait.on_granted = on_granted;
     request->store = exec->store;
-    request->node = id;
-    request->claim = *spec;
-    int rc = fencing_take(exec->store, id, spec, &request->wait);
+    request->id = id;
+    request->spec = *spec;
+    int rc = fencing_acquire(exec->store, id, spec, &request->wait);
     if (rc == 1) {
         rc = exec_defer(exec, &request->deferred, &lock_kind);
         if (rc == 0)
@@ -153,11 +152,11 @@ static int lock_or_wait(struct exec *exec, uint64_t id, const struct lock_spec *
         locks_cancel(locks, &request->wait);
     }
     free(request);
-    return refuse(exec, rc);
+    return explain_error(exec, rc);
 }
 
-/* After a restart no lock is granted before the sessions that may have had one there have claimed theirs. */
-static int ask_later(struct exec *exec, uint64_t id, const struct lock_spec *spec)
+/* After a restart, no lock is granted until the sessions that may have held a lock on the inode have reclaimed. */
+static int wait_for_grace(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct lock_request *request = calloc(1, sizeof *request);
     int rc = request ? exec_defer(exec, &request->deferred, &lock_kind) : -ENOMEM;
@@ -167,29 +166,29 @@ static int ask_later(struct exec *exec, uint64_t id, const struct lock_spec *spe
     }
     request->wait.on_granted = on_granted;
     request->store = exec->store;
-    request->early = true;
+    request->awaits_grace = true;
     request->waits = exec->request->options & KV_OPT_WAIT;
-    request->node = id;
-    request->claim = *spec;
+    request->id = id;
+    request->spec = *spec;
     TAILQ_INSERT_TAIL(&exec->store->grace_lock_requests, request, list);
     return 0;
 }
 
-static void serve_early(struct store *store)
+static void serve_grace_requests(struct store *store)
 {
     for (struct lock_request *request = TAILQ_FIRST(&store->grace_lock_requests), *next; request; request = next) {
         next = TAILQ_NEXT(request, list);
-        if (sessions_may_reclaim_lock(&store->state.sessions, request->node))
+        if (sessions_may_reclaim_lock(&store->state.sessions, request->id))
             continue;
         TAILQ_REMOVE(&store->grace_lock_requests, request, list);
-        request->early = false;
-        int rc = locks_acquire(&store->locks, request->node, &request->claim, request->waits ? &request->wait : NULL);
+        request->awaits_grace = false;
+        int rc = locks_acquire(&store->locks, request->id, &request->spec, request->waits ? &request->wait : NULL);
         if (rc != 1)
             on_granted(&request->wait, rc);
     }
 }
 
-bool store_end_claims_if_due(struct store *store)
+bool store_end_grace_if_due(struct store *store)
 {
     struct sessions *sessions = &store->state.sessions;
     struct resumable_session *resumable;
@@ -197,10 +196,10 @@ bool store_end_claims_if_due(struct store *store)
         clock_mono_ms(store->options.clock) - sessions->grace_start_ms >= store_lease_ms(store))
         TAILQ_FOREACH(resumable, &sessions->connected, list) {
             if (resumable->awaiting_reclaim && resumable->lease_ms)
-                fencing_note_revoked(store, &resumable->session);
+                fencing_record_revocation(store, &resumable->session);
             sessions_end_reclaim(sessions, resumable);
         }
-    serve_early(store); /* sessions that are away lapse by themselves */
+    serve_grace_requests(store); /* disconnected sessions expire on their own */
     return !sessions->awaiting_reclaim;
 }
 
@@ -208,38 +207,38 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 {
     struct store *store = exec->store;
     const struct resumable_session *resumable = exec->session->resumable;
-    bool claims = resumable && resumable->awaiting_reclaim;
+    bool is_reclaiming = resumable && resumable->awaiting_reclaim;
     if (exec->request->options & KV_OPT_RECLAIM)
-        return refuse(exec, fencing_reclaim(exec, id, spec));
-    if (!claims && !store_end_claims_if_due(store) && sessions_may_reclaim_lock(&store->state.sessions, id))
-        return ask_later(exec, id, spec);
+        return explain_error(exec, fencing_reclaim(exec, id, spec));
+    if (!is_reclaiming && !store_end_grace_if_due(store) && sessions_may_reclaim_lock(&store->state.sessions, id))
+        return wait_for_grace(exec, id, spec);
     if (exec->request->options & KV_OPT_WAIT)
         return lock_or_wait(exec, id, spec);
-    return refuse(exec, fencing_take(store, id, spec, NULL));
+    return explain_error(exec, fencing_acquire(store, id, spec, NULL));
 }
 
 int exec_LOCK(struct exec *exec)
 {
-    struct store_wait covered = {.reads = true};
+    struct store_wait scope_wait = {.reads = true};
     struct inode *inode;
     struct lock_spec spec;
-    int rc = read_claim(exec, &spec);
+    int rc = read_spec(exec, &spec);
     if (rc == 0)
         rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0)
-        rc = exec_cover_lock(exec, inode->id, &covered);
+        rc = exec_scope_add_lock(exec, inode->id, &scope_wait);
     if (rc < 0)
         return rc;
-    fencing_delay_grant(exec->store, &covered);
-    if (exec->read_version) /* otherwise the answer waits for all records */
-        exec_record_read(exec, state_version(&exec->store->state, covered.index));
+    fencing_delay_grant(exec->store, &scope_wait);
+    if (exec->read_version) /* otherwise the reply waits for all records */
+        exec_record_read(exec, state_version(&exec->store->state, scope_wait.index));
     rc = lock(exec, inode->id, &spec);
-    if (exec->outcome->deferred && covered.index)
-        exec->outcome->deferred->commit_wait = covered;
+    if (exec->outcome->deferred && scope_wait.index)
+        exec->outcome->deferred->commit_wait = scope_wait;
     return rc;
 }
 
-void locks_dismiss_leaving(struct store *store, const struct migrating_set *migrating)
+void locks_cancel_migrating(struct store *store, const struct migrating_set *migrating)
 {
     struct session *session;
     struct deferred *deferred;
@@ -248,28 +247,28 @@ void locks_dismiss_leaving(struct store *store, const struct migrating_set *migr
     TAILQ_FOREACH(session, &store->all_sessions, all)
         LIST_FOREACH(deferred, &session->deferred.all, in_session) {
             struct lock_request *request = (struct lock_request *)deferred;
-            if (deferred->kind != &lock_kind || deferred->ready || !store_is_migrating(store, migrating, request->node))
+            if (deferred->kind != &lock_kind || deferred->ready || !store_is_migrating(store, migrating, request->id))
                 continue;
-            leave(deferred);
+            withdraw(deferred);
             on_granted(&request->wait, KV_MOVED);
         }
 }
 
-/* --- when a right is gone --- */
+/* --- revoking locks when a permission is lost --- */
 
 static struct session *holder_of(const struct lock_spec *spec)
 {
     return container_of(spec->locker, struct session, locker);
 }
 
-static bool is_entitled(const struct store *store, const struct session *session, uint64_t id, bool shared)
+static bool is_authorized(const struct store *store, const struct session *session, uint64_t id, bool shared)
 {
     enum right perm = shared ? RIGHT_READ : RIGHT_WRITE;
     const struct inode *inode = tree_find(store->state.tree, id);
     return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
 }
 
-void locks_dismiss_unentitled(struct store *store, struct session *session)
+void locks_cancel_unauthorized(struct store *store, struct session *session)
 {
     struct deferred *deferred;
     if (!session->non_admin)
@@ -277,48 +276,48 @@ void locks_dismiss_unentitled(struct store *store, struct session *session)
     LIST_FOREACH(deferred, &session->deferred.all, in_session) {
         struct lock_request *request = (struct lock_request *)deferred;
         if (deferred->kind != &lock_kind || deferred->ready ||
-            is_entitled(store, session, request->node, request->claim.shared))
+            is_authorized(store, session, request->id, request->spec.shared))
             continue;
-        leave(deferred);
+        withdraw(deferred);
         on_granted(&request->wait, -EACCES);
     }
 }
 
 struct held_lock {
-    uint64_t node;
-    struct lock_spec claim;
+    uint64_t id;
+    struct lock_spec spec;
 };
 
-struct unentitled {
+struct unauthorized_locks {
     const struct store *store;
-    struct buf locks; /* struct held_lock each */
+    struct buf locks; /* array of struct held_lock */
     int rc;
 };
 
 static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
-    struct unentitled *found = user;
+    struct unauthorized_locks *found = user;
     const struct held_lock lock = {id, *spec};
-    if (!waits && holder_of(spec)->non_admin && !is_entitled(found->store, holder_of(spec), id, spec->shared))
+    if (!waits && holder_of(spec)->non_admin && !is_authorized(found->store, holder_of(spec), id, spec->shared))
         found->rc = buf_append(&found->locks, &lock, sizeof lock);
     return found->rc == 0;
 }
 
-/* Without memory for the list, the locks that are not in it stay until they are given back. */
-void locks_end_unentitled(struct store *store, uint64_t only)
+/* If memory for the list runs out, the remaining locks stay until their holders release them. */
+void locks_revoke_unauthorized(struct store *store, uint64_t only)
 {
-    struct unentitled found = {.store = store};
+    struct unauthorized_locks found = {.store = store};
     struct held_lock lock;
     if (store->locks.held)
         locks_each(&store->locks, only, on_held, &found);
     for (size_t at = 0; at < found.locks.len; at += sizeof lock) {
         memcpy(&lock, found.locks.data + at, sizeof lock);
-        struct session *holder = holder_of(&lock.claim);
+        struct session *holder = holder_of(&lock.spec);
         if (holder->resumable && holder->resumable->lease_ms) /* a mount loses all its locks on a file, or none */
-            locks_drop_on_inode(&store->locks, lock.node, &holder->locker);
+            locks_drop_on_inode(&store->locks, lock.id, &holder->locker);
         else
-            (void)locks_release(&store->locks, lock.node, &lock.claim); /* a whole lock: none is split */
-        fencing_note_revoked(store, holder);
+            (void)locks_release(&store->locks, lock.id, &lock.spec); /* releases a whole lock, so no split can fail */
+        fencing_record_revocation(store, holder);
     }
     buf_close(&found.locks);
 }
@@ -329,17 +328,17 @@ int exec_UNLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
-    int rc = read_claim(exec, &spec);
+    int rc = read_spec(exec, &spec);
     if (rc == 0)
-        rc = lock_node(exec, &id);
+        rc = find_lock_id(exec, &id);
     if (rc == 0)
         rc = locks_release_some(&exec->store->locks, id, &spec, exec->session->may_yield ? CLEANUP_SLICE : SIZE_MAX);
-    return rc > 0 ? -EINPROGRESS : refuse(exec, rc);
+    return rc > 0 ? -EINPROGRESS : explain_error(exec, rc);
 }
 
 /* --- listing locks --- */
 
-/* `session` NULL: who holds the lock is not told. */
+/* If `session` is NULL, the holder is not disclosed. */
 static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, const struct session *session)
 {
     fields_text(fields, "kind", "%s", kinds[spec->kind]);
@@ -360,17 +359,17 @@ int exec_GETLOCK(struct exec *exec)
 {
     struct lock_spec spec;
     uint64_t id = 0;
-    int rc = read_claim(exec, &spec);
+    int rc = read_spec(exec, &spec);
     if (rc == 0)
-        rc = lock_node(exec, &id);
+        rc = find_lock_id(exec, &id);
     if (rc < 0)
         return rc;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     const struct lock_spec *lock = locks_test(&exec->store->locks, id, &spec);
     if (lock) {
-        bool tells_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
+        bool shows_holder = lock->locker && (holder_of(lock)->user == exec->session->user ||
                                              is_admin_of(exec, tree_find(exec->tree, id)));
-        add_lock(&fields, lock, tells_holder ? holder_of(lock) : NULL);
+        add_lock(&fields, lock, shows_holder ? holder_of(lock) : NULL);
     }
     return fields_finish(&fields, exec->reply);
 }
@@ -384,7 +383,7 @@ struct lock_list {
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
     struct lock_list *list = user;
-    const struct user *restricted = list->exec->user;
+    const struct user *non_admin = list->exec->user;
     struct key_builder path;
     const struct inode *inode = tree_find(list->exec->tree, id);
     if (!list->left)
@@ -392,8 +391,8 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
     if (!is_admin_of(list->exec, inode))
         return true;
     int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
-    if (restricted && len >= 0) /* the first name may be a hidden one */
-        len = effective_perm_find_key(restricted, inode, RIGHT_ADMIN, &path) ? (int)path.len : 0;
+    if (non_admin && len >= 0) /* the first name may be hidden from this user */
+        len = effective_perm_find_key(non_admin, inode, RIGHT_ADMIN, &path) ? (int)path.len : 0;
     list->left--;
     fields_row(&list->fields);
     fields_bytes(&list->fields, "key", bytes_make(path.key, len < 0 ? 0 : (size_t)len));
@@ -410,7 +409,7 @@ int exec_LOCKS(struct exec *exec)
     struct lock_list list = {.exec = exec, .left = limit};
     bool one = request->node.kind != KV_REF_KEY || request->node.name.len;
     uint64_t only = 0;
-    int rc = one ? lock_node(exec, &only) : 0;
+    int rc = one ? find_lock_id(exec, &only) : 0;
     if (rc < 0)
         return rc;
     list.fields = exec_fields(exec, (struct bytes){0});

@@ -4,20 +4,21 @@
 
 #include "kvcore/store/exec/exec.h"
 
-/* Ends the wait for claims when each expected session has claimed what it had, or has had a term to do so. Serves those
- * who have asked for locks that nobody can claim any more. True: the wait is over. */
-bool store_end_claims_if_due(struct store *store);
+/* Ends the grace period once every session has reclaimed its state or has had a lease duration to do so. Also serves
+ * the waiting requests for locks that can no longer be reclaimed. Returns whether the grace period is over. */
+bool store_end_grace_if_due(struct store *store);
 
 /* --- internal to the store --- */
 
 exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
-/* Answers the session's waiting requests for locks with EACCES where the right is gone. */
-void locks_dismiss_unentitled(struct store *store, struct session *session);
-/* Ends the locks that are held without the right for them. `only`: the one node to look at; 0: all. */
-void locks_end_unentitled(struct store *store, uint64_t only);
-/* Ends the requests that wait for a lock on a leaving inode with KV_MOVED: their clients ask again, and are
+/* Fails the session's waiting lock requests with EACCES where its user has lost the permission. */
+void locks_cancel_unauthorized(struct store *store, struct session *session);
+/* Revokes the locks whose holders have lost the permission for them. Checks only the inode `only`, or all inodes if
+ * that is 0. */
+void locks_revoke_unauthorized(struct store *store, uint64_t only);
+/* Fails the waiting lock requests for migrating inodes with KV_MOVED. Their clients resend them, and they are then
  * parked. */
-void locks_dismiss_leaving(struct store *store, const struct migrating_set *migrating);
+void locks_cancel_migrating(struct store *store, const struct migrating_set *migrating);
 
 #endif

@@ -1,5 +1,3 @@
-/* Sessions: how they begin, are resumed, lose what they held, and end (sessions.h has the picture). Also the handlers
- * of hello and bye. */
 #include "kvcore/store/session/exec_session.h"
 
 #include "kvcore/base/check.h"
@@ -15,7 +13,7 @@
 #include "kvcore/store/session/role.h"
 #include "kvcore/store/session/session_auth.h"
 
-/* --- how sessions end --- */
+/* --- starting and ending sessions --- */
 
 void store_session_begin(struct store *store, struct session *session)
 {
@@ -26,9 +24,9 @@ void store_session_begin(struct store *store, struct session *session)
     store->session_count++;
 }
 
-/* Adds the session's event to the record of the running request. If the log has no room for that, a restarted store
- * knows nothing of the session, or still knows one that has ended. */
-static void tell(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
+/* Adds a session event to the current request's record. If the log has no space, a restarted store will lack the
+ * session, or will still have one that has ended. */
+static void log_event(struct exec *exec, enum session_event event, const struct resumable_session *resumable)
 {
     struct store *store = exec->store;
     if (!store->storage || store->is_replica || !store_has_log_space(store, 0))
@@ -42,12 +40,12 @@ void store_log_session(struct store *store, const struct resumable_session *resu
 {
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
-    tell(&exec, SESSION_STARTED, resumable);
+    log_event(&exec, SESSION_STARTED, resumable);
     exec_end(&exec);
 }
 
-/* Without the primary's lease, keeps the unlinked inodes of a session that ends, since releasing them is a record.
- * Also if they are too many to release at once. */
+/* Postpones releasing an ending session's unlinked inodes if they are too many for one step, or if the primary has lost
+ * its lease and so cannot log the release. */
 static void postpone_release(struct store *store, struct session *session)
 {
     if (session->held.count && (session->held.count > cleanup_limit(store) || !store_may_log(store)) &&
@@ -55,7 +53,7 @@ static void postpone_release(struct store *store, struct session *session)
         session->held = (struct radix){0};
 }
 
-/* Moves the last of store->ended_holds to *ret_held. False: there is none. */
+/* Pops the last entry of store->ended_holds. Returns false if there is none. */
 static bool pop_ended_holds(struct store *store, struct radix *ret_held)
 {
     if (store->ended_holds.len == 0) {
@@ -79,8 +77,8 @@ static void drop_deferred(struct store *store, struct session *session)
     deferred_list_drop(&session->deferred);
 }
 
-/* Takes everything that the session holds. */
-static void let_go(struct store *store, struct session *session, enum session_event event)
+/* Releases everything that the session holds, and logs `event`. */
+static void release_all(struct store *store, struct session *session, enum session_event event)
 {
     bool had_locks = session->locker.count || (session->resumable && session->resumable->awaiting_reclaim);
     drop_deferred(store, session);
@@ -96,7 +94,7 @@ static void let_go(struct store *store, struct session *session, enum session_ev
     struct exec exec = exec_begin(store, session, NULL, NULL);
     exec_set_time(&exec);
     if (session->resumable)
-        tell(&exec, event, session->resumable);
+        log_event(&exec, event, session->resumable);
     postpone_release(store, session);
     exec_release_session(&exec, session);
     exec_end(&exec);
@@ -107,13 +105,13 @@ static void let_go(struct store *store, struct session *session, enum session_ev
 
 void store_session_end(struct store *store, struct session *session)
 {
-    let_go(store, session, SESSION_ENDED);
+    release_all(store, session, SESSION_ENDED);
     CHECK(store->session_count > 0);
     TAILQ_REMOVE(&store->all_sessions, session, all);
     store->session_count--;
 }
 
-static void forget(struct store *store, struct resumable_session *resumable)
+static void remove_session(struct store *store, struct resumable_session *resumable)
 {
     store_session_end(store, &resumable->session);
     sessions_remove(&store->state.sessions, resumable);
@@ -129,7 +127,7 @@ void store_end_postponed(struct store *store)
     for (struct resumable_session *resumable = first, *next; resumable; resumable = next) {
         next = TAILQ_NEXT(resumable, list);
         if (resumable->is_closing)
-            forget(store, resumable);
+            remove_session(store, resumable);
     }
     size_t left = cleanup_limit(store);
     for (struct radix held; left > 0 && pop_ended_holds(store, &held);) {
@@ -138,37 +136,37 @@ void store_end_postponed(struct store *store)
         left -= exec_release_held(&exec, &held, left);
         exec_end(&exec);
         if (held.count)
-            CHECK(buf_append(&store->ended_holds, &held, sizeof held) == 0); /* into the room that it has just left */
+            CHECK(buf_append(&store->ended_holds, &held, sizeof held) == 0); /* reuses the popped entry's space */
     }
 }
 
-/* Forgets the session that has been away for longest, except those with leases, whose kernels may still show cached
- * data. False: there is none to forget. */
-static bool forget_oldest(struct store *store)
+/* Removes the session that has been disconnected longest. Skips sessions with leases, whose kernels may still serve
+ * cached data. Returns false if there is none to remove. */
+static bool remove_oldest(struct store *store)
 {
     struct resumable_session *resumable = TAILQ_FIRST(&store->state.sessions.disconnected);
     while (resumable && resumable->session.lease_client.joined)
         resumable = TAILQ_NEXT(resumable, list);
     if (resumable)
-        forget(store, resumable);
+        remove_session(store, resumable);
     return resumable;
 }
 
-/* Makes room for one more answer by forgetting the sessions that have been away for longest. */
-static int make_room_for_answer(struct store *store, struct session *session)
+/* Reserves a reply slot, removing the longest-disconnected sessions if necessary. */
+static int reserve_reply(struct store *store, struct session *session)
 {
     int rc;
     while ((rc = session_reserve_reply(&store->state.sessions, session->resumable, session->message)) == KV_BUSY)
-        if (!forget_oldest(store))
+        if (!remove_oldest(store))
             break;
     return rc;
 }
 
 int store_admit(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply)
 {
-    int rc = exec_can_replay(session) ? make_room_for_answer(store, session) : 0;
+    int rc = exec_can_replay(session) ? reserve_reply(store, session) : 0;
     if (rc < 0)
-        return kv_reply_fail(reply, rc, "%s: no room to keep the answer: %s", kv_op_info(request->op)->name,
+        return kv_reply_fail(reply, rc, "%s: no space to cache the reply: %s", kv_op_info(request->op)->name,
                              error_text(rc));
     if (store->readonly_reason && request->op != KV_OP_RELEASE)
         return kv_reply_fail(reply, KV_READONLY, "%s: %s", kv_op_info(request->op)->name, store->readonly_reason);
@@ -192,21 +190,21 @@ void store_drop_sessions(struct store *store)
     }
 }
 
-/* The client's kernel may not know yet that the connection is gone, and may show cached data. So the leases stay until
- * the client is back or a term has passed. A client on this host notices the broken connection when we do, so its
- * leases end sooner. */
-void store_session_leave(struct store *store, struct session *session)
+/* The client's kernel may not have noticed the disconnection, and may still serve cached data. The leases therefore
+ * stay until the client reconnects or a lease duration has passed. A client on this host notices at the same time as
+ * the server, so its leases end sooner. */
+void store_session_disconnect(struct store *store, struct session *session)
 {
     struct resumable_session *resumable = session->resumable;
     session->connection = NULL;
     eviction_end_reservation(&store->eviction, session->id);
-    drop_deferred(store, session); /* the client sends these requests again */
+    drop_deferred(store, session); /* the client resends these requests */
     if (!resumable) {
         store_session_end(store, session);
     } else if (store->is_replica) {
-        store_retire(store, resumable);
+        store_strip_session(store, resumable);
     } else if (resumable->is_closing && store_may_log(store)) {
-        forget(store, resumable);
+        remove_session(store, resumable);
     } else {
         store->has_postponed_ends |= resumable->is_closing;
         sessions_disconnect(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
@@ -215,9 +213,9 @@ void store_session_leave(struct store *store, struct session *session)
     }
 }
 
-static struct session *lapse(struct store *store, struct session *session)
+static struct session *expire_session(struct store *store, struct session *session)
 {
-    let_go(store, session, SESSION_EXPIRED);
+    release_all(store, session, SESSION_EXPIRED);
     if (session->resumable) {
         sessions_before_change(&store->state.sessions, session->resumable);
         session->resumable->expired = true;
@@ -228,9 +226,10 @@ static struct session *lapse(struct store *store, struct session *session)
     return session;
 }
 
-/* The next session that has been silent for too long. If a session is away, changes wait only for its leases, which end
- * here. It keeps everything else for the whole term, since the client may be on its way back. */
-static struct session *next_silent(struct store *store)
+/* Returns the next connected session that has been unresponsive for too long. A disconnected session loses only its
+ * leases here, because writes wait only for those. It keeps everything else for the whole lease duration, since the
+ * client may be reconnecting. */
+static struct session *next_unresponsive(struct store *store)
 {
     struct lease_client *client;
     while (store->coherence && (client = coherence_next_expired(store->coherence))) {
@@ -243,20 +242,20 @@ static struct session *next_silent(struct store *store)
     return NULL;
 }
 
-struct session *store_next_lost(struct store *store)
+struct session *store_next_session_to_close(struct store *store)
 {
-    if (store->is_replica || !store_may_log(store)) /* the primary decides that */
+    if (store->is_replica || !store_may_log(store)) /* only the primary expires sessions */
         return NULL;
     fencing_log_revocations(store);
-    struct session *silent = next_silent(store);
-    if (silent)
-        return lapse(store, silent);
+    struct session *unresponsive = next_unresponsive(store);
+    if (unresponsive)
+        return expire_session(store, unresponsive);
     int64_t now_ms = clock_mono_ms(store->options.clock);
     struct resumable_session *resumable;
     while ((resumable = sessions_next_timed_out(&store->state.sessions, now_ms, store_lease_ms(store)))) {
         if (!resumable->expired)
-            return lapse(store, &resumable->session);
-        forget(store, resumable);
+            return expire_session(store, &resumable->session);
+        remove_session(store, resumable);
     }
     store_end_reservations(store, now_ms);
     return fencing_next_to_disconnect(store);
@@ -273,7 +272,7 @@ static int authenticate(struct exec *exec)
                          request->options & KV_OPT_PASSWORD ? "the password is wrong" : "a password is required");
 }
 
-/* Returns whether the session had another name. */
+/* Sets the client name, and returns whether it has changed. */
 static bool set_client(struct session *session, struct bytes name)
 {
     char before[sizeof session->client];
@@ -285,13 +284,13 @@ static bool set_client(struct session *session, struct bytes name)
     return strcmp(before, session->client) != 0;
 }
 
-/* `key`: the one to use if it is free; 0: any. */
-static int lasting_new(struct store *store, uint64_t key, struct resumable_session **ret_resumable)
+/* Uses `key` if it is nonzero and unused, otherwise a random key. */
+static int add_resumable(struct store *store, uint64_t key, struct resumable_session **ret_resumable)
 {
     while (key == 0 || radix_find(&store->state.sessions.by_key, key))
         key = random_nonzero();
     if (store->state.sessions.by_key.count >= store->state.sessions.max)
-        forget_oldest(store);
+        remove_oldest(store);
     int64_t now_ms = clock_mono_ms(store->options.clock);
     int rc = sessions_add(&store->state.sessions, key, store->next_session + 1, now_ms, ret_resumable);
     if (rc < 0)
@@ -301,19 +300,19 @@ static int lasting_new(struct store *store, uint64_t key, struct resumable_sessi
     return 0;
 }
 
-/* Resumes or begins the lasting session of this connection. Its client has dropped all caches, so the session has no
- * leases left, and no change waits for it. */
-static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
+/* Resumes or starts the resumable session for this connection. The client has dropped all its caches, so the session
+ * has no leases left and no write waits for it. */
+static int attach_resumable(struct exec *exec, bool *ret_resumed, bool *ret_expired)
 {
     struct store *store = exec->store;
     uint64_t key = exec->request->session;
     struct resumable_session *resumable = key ? sessions_find(&store->state.sessions, key) : NULL;
     if (exec->session->resumable)
-        return kv_reply_fail(exec->reply, -EINVAL, "hello: this connection has a lasting session already");
+        return kv_reply_fail(exec->reply, -EINVAL, "hello: this connection already has a resumable session");
     if (resumable && resumable->session.user_is_known && resumable->session.user != exec->session->user)
-        resumable = NULL; /* another user's: its locks, nodes and answers are not for this one */
+        resumable = NULL; /* another user's session: do not hand over its locks, inodes and replies */
     *ret_resumed = resumable;
-    *ret_lapsed = resumable && resumable->expired;
+    *ret_expired = resumable && resumable->expired;
     if (resumable) {
         drop_deferred(store, &resumable->session);
         if (store->coherence)
@@ -325,7 +324,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
         if (resumable->awaiting_reclaim && resumable->lease_ms)
             exec_reserve_cached_holds(exec, resumable);
     } else {
-        int rc = lasting_new(store, store->state.ownership.map ? key : 0, &resumable);
+        int rc = add_resumable(store, store->state.ownership.map ? key : 0, &resumable);
         if (rc < 0)
             return rc;
     }
@@ -335,7 +334,7 @@ static int take_lasting(struct exec *exec, bool *ret_resumed, bool *ret_lapsed)
     return 0;
 }
 
-int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client)
+int store_session_import(struct store *store, uint64_t key, uint32_t lease_ms, struct bytes client)
 {
     struct sessions *sessions = &store->state.sessions;
     struct resumable_session *resumable = radix_find(&sessions->by_key, key);
@@ -343,7 +342,7 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     if (resumable && (!resumable->expired || !resumable->disconnected))
         return 0;
     bool is_known = resumable;
-    int rc = is_known ? 0 : lasting_new(store, key, &resumable);
+    int rc = is_known ? 0 : add_resumable(store, key, &resumable);
     if (rc < 0)
         return rc;
     if (resumable->session.is_expiring)
@@ -363,8 +362,8 @@ int store_session_await(struct store *store, uint64_t key, uint32_t lease_ms, st
     return 0;
 }
 
-/* What the answer to `hello` tells about the node and its shard. */
-static void add_shard(struct kv_fields *fields, const struct store *store)
+/* Adds the fields about the node and its shard to the reply to `hello`. */
+static void add_shard_fields(struct kv_fields *fields, const struct store *store)
 {
     if (store->node_id)
         fields_number(fields, "node", store->node_id);
@@ -385,8 +384,8 @@ static void add_shard(struct kv_fields *fields, const struct store *store)
         fields_number(fields, "no_lease", 1);
 }
 
-/* Logs what a restarted store must know of the session, unless the log knows it already. */
-static void describe(struct exec *exec, struct resumable_session *resumable, bool is_known, uint32_t lease_ms)
+/* Logs the session state that a restarted store needs, unless the log already has it. */
+static void log_if_changed(struct exec *exec, struct resumable_session *resumable, bool is_known, uint32_t lease_ms)
 {
     const struct kv_request *request = exec->request;
     bool same_host =
@@ -395,12 +394,13 @@ static void describe(struct exec *exec, struct resumable_session *resumable, boo
         return;
     resumable->same_host = same_host;
     resumable->lease_ms = lease_ms;
-    exec_refresh(exec); /* a session may have been forgotten for this one, which was a record */
-    tell(exec, SESSION_STARTED, resumable);
+    exec_refresh(exec); /* removing an old session to make space may have written a record */
+    log_event(exec, SESSION_STARTED, resumable);
 }
 
-/* While writes are rejected, a new session would wait with them. A client that needs no leases does without one. */
-static bool wants_lasting(const struct store *store, const struct kv_request *hello)
+/* While writes are rejected, a new resumable session would block too. A client that needs no leases gets a
+ * connection-bound session instead. */
+static bool wants_resumable(const struct store *store, const struct kv_request *hello)
 {
     bool leases = store->coherence && hello->options & KV_OPT_LEASE;
     return hello->options & KV_OPT_SESSION && !store->is_replica &&
@@ -410,7 +410,7 @@ static bool wants_lasting(const struct store *store, const struct kv_request *he
 bool store_needs_lease(const struct store *store, const struct session *session, const struct kv_request *request)
 {
     unsigned flags = kv_op_info(request->op)->flags;
-    if (request->op == KV_OP_HELLO && wants_lasting(store, request)) { /* resuming a session logs nothing */
+    if (request->op == KV_OP_HELLO && wants_resumable(store, request)) { /* resuming a session logs nothing */
         const struct resumable_session *resumable = sessions_find(&store->state.sessions, request->session);
         return !resumable || resumable->expired ||
                (resumable->session.user_is_known && resumable->session.user != session->user);
@@ -424,16 +424,16 @@ int exec_HELLO(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct store *store = exec->store;
     struct coherence *coherence = store->coherence;
-    /* On a replica a session begins and ends with its connection, and has no leases. */
+    /* On a replica a session is bound to its connection, and has no leases. */
     bool leases = coherence && request->options & KV_OPT_LEASE && !store->is_replica;
-    bool lasts = wants_lasting(store, request);
-    bool resumed = false, lapsed = false;
+    bool is_resumable = wants_resumable(store, request);
+    bool resumed = false, expired = false;
     int rc = request->options & KV_OPT_MONITOR ? exec_reject_sentinel_op(exec) : authenticate(exec);
     if (rc == 0)
         rc = store_check_role(store, request->options & KV_OPT_REPLICA, KV_OP_HELLO, exec->reply);
-    /* While loading, the sessions of the last run are not known yet. */
-    if (rc == 0 && lasts && !store->loading)
-        rc = take_lasting(exec, &resumed, &lapsed);
+    /* While the store is loading, the sessions of the previous run are not known yet. */
+    if (rc == 0 && is_resumable && !store->loading)
+        rc = attach_resumable(exec, &resumed, &expired);
     if (rc < 0)
         return rc;
     struct resumable_session *resumable = exec->outcome->session;
@@ -445,11 +445,11 @@ int exec_HELLO(struct exec *exec)
     rc = leases ? coherence_join(coherence, &session->lease_client) : 0;
     if (rc < 0)
         return rc;
-    /* An older client does not know the question `gone`, and would break the connection. */
+    /* An older client does not know the in-use query (`gone`), and would close the connection. */
     if (leases && session->resumable)
         inuse_queries_join(&coherence->inuse_queries, &session->lease_client.inuse);
-    if (resumable && (!resumed || lapsed)) {
-        resumable->locks_unchecked = lapsed;
+    if (resumable && (!resumed || expired)) {
+        resumable->locks_unchecked = expired;
         session_reset_scopes(resumable, store->is_replicated);
         resumable->review_ms = store->is_replicated ? clock_mono_ms(store->options.clock) + store_lease_ms(store) : 0;
     }
@@ -457,23 +457,23 @@ int exec_HELLO(struct exec *exec)
         session->lease_client.scope = &resumable->lease_scope;
     if (resumable && (resumable->was_expired || resumable->was_unknown)) {
         resumed = !resumable->was_unknown;
-        lapsed |= resumable->was_expired;
+        expired |= resumable->was_expired;
         resumable->was_expired = resumable->was_unknown = false;
     }
     if (resumable)
-        describe(exec, resumable, resumed && !lapsed && !renamed, leases ? (uint32_t)coherence->lease_ms : 0);
+        log_if_changed(exec, resumable, resumed && !expired && !renamed, leases ? (uint32_t)coherence->lease_ms : 0);
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_text(&fields, "server", "kvcored");
     fields_text(&fields, "version", "%s", KVFS_VERSION);
     fields_number(&fields, "protocol", 1);
     fields_number(&fields, "session", session->resumable ? session->resumable->key : session->id);
-    if (lasts)
+    if (is_resumable)
         fields_number(&fields, "resumed", resumed);
-    if (lasts)
+    if (is_resumable)
         fields_number(&fields, "rounds", 1);
-    if (lasts)
+    if (is_resumable)
         fields_number(&fields, "fencing", 1);
-    if (lapsed || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
+    if (expired || session->expired_locker.count || (session->resumable && session->resumable->awaiting_reclaim))
         fields_number(&fields, "restarted", 1);
     if (store->loading)
         fields_number(&fields, "loading", store->loaded_percent);
@@ -481,7 +481,7 @@ int exec_HELLO(struct exec *exec)
         fields_number(&fields, "lease_ms", (uint64_t)coherence->lease_ms);
     if (leases)
         fields_number(&fields, "traverse", 1);
-    add_shard(&fields, store);
+    add_shard_fields(&fields, store);
     return fields_finish(&fields, exec->reply);
 }
 
@@ -492,18 +492,18 @@ int exec_BYE(struct exec *exec)
     return 0;
 }
 
-/* After a restart a client names the nameless nodes that it holds, since the log does not know who holds them. An empty
- * claim says that the list is complete. */
+/* After a restart a client lists the unlinked inodes that it holds, because the log does not record the holders. An
+ * empty `claim` ends the list. */
 int exec_CLAIM(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct session *session = exec->session;
     if (request->options & KV_OPT_CHECKED)
-        return fencing_note_checked(exec);
+        return fencing_clear_unchecked(exec);
     if (!request->node_count)
         fencing_end_expired_locks(exec->store, session);
     if (!session->resumable || !session->resumable->awaiting_reclaim)
-        return 0; /* a repeated claim, or a session that has lost nothing */
+        return 0; /* a resent claim, or a session that has lost nothing */
     for (size_t i = 0; i < request->node_count; i++) {
         const struct kv_ref *ref = &request->nodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
@@ -515,7 +515,7 @@ int exec_CLAIM(struct exec *exec)
     if (request->node_count)
         return 0;
     sessions_end_reclaim(&exec->store->state.sessions, session->resumable);
-    (void)store_end_claims_if_due(exec->store);
+    (void)store_end_grace_if_due(exec->store);
     return 0;
 }
 
@@ -561,10 +561,11 @@ int exec_KILL(struct exec *exec)
     if (session->resumable)
         session->resumable->is_closing = true;
     if (!session->connection && !session->resumable)
-        return kv_reply_fail(exec->reply, -EPERM, "kill: that is the mount which runs this store; unmount it");
+        return kv_reply_fail(exec->reply, -EPERM,
+                             "kill: that session is the mount that runs this store; unmount it instead");
     exec->outcome->killed = session->connection;
     if (!session->connection)
-        forget(store, session->resumable);
+        remove_session(store, session->resumable);
     return 0;
 }
 

@@ -41,18 +41,18 @@ void fencing_explain_denial(struct exec *exec)
 
 /* --- grants --- */
 
-void fencing_note_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
+void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
 {
     const struct lock_spec *expired;
     while ((expired = locks_test(&store->expired_locks, id, spec)))
         locks_drop_on_inode(&store->expired_locks, id, expired->locker);
 }
 
-int fencing_take(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait)
+int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait)
 {
     int rc = locks_acquire(&store->locks, id, spec, wait);
     if (rc == 0)
-        fencing_note_grant(store, id, spec);
+        fencing_record_grant(store, id, spec);
     return rc;
 }
 
@@ -71,7 +71,7 @@ static int reclaim_in_grace_period(struct exec *exec, uint64_t id, const struct 
     struct store *store = exec->store;
     struct resumable_session *resumable = exec->session->resumable;
     bool is_rejected = resumable->rejects_reclaims || radix_find(&resumable->failed_reclaims, id);
-    int rc = is_rejected ? -EAGAIN : fencing_take(store, id, spec, NULL);
+    int rc = is_rejected ? -EAGAIN : fencing_acquire(store, id, spec, NULL);
     if (rc == 0)
         return 0;
     locks_drop_on_inode(&store->locks, id, &exec->session->locker);
@@ -89,12 +89,12 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec
     if (locks_is_held_by(&store->expired_locks, id, &session->expired_locker)) {
         locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
         if (session->non_admin)
-            locks_end_unentitled(store, id);
+            locks_revoke_unauthorized(store, id);
     }
     return locks_has_own(&store->locks, id, spec) ? 0 : fail_as_lost(exec);
 }
 
-int fencing_note_checked(struct exec *exec)
+int fencing_clear_unchecked(struct exec *exec)
 {
     struct resumable_session *resumable = exec->session->resumable;
     if (exec->request->node_count)
@@ -152,7 +152,7 @@ void fencing_end_expired_locks(struct store *store, struct session *session)
     cleanup_schedule(store);
 }
 
-void fencing_note_revoked(struct store *store, struct session *session)
+void fencing_record_revocation(struct store *store, struct session *session)
 {
     struct resumable_session *resumable = session->resumable;
     if (!resumable)

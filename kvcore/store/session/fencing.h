@@ -1,28 +1,29 @@
-/* Fences a session that has lost a lock: it cannot write under the lock, and cannot reclaim it. Pure. Internal to the
- * store.
+/* Fences a session that has lost a lock, so that it can neither write under the lock nor reclaim it. Does no I/O.
+ * Internal to the store.
  *
  * A session loses locks when it expires, when it is killed, and when its user loses the permission for them.
  *
- * REQUESTS IN FLIGHT. A request with the option `locked` fails with KV_LOCKLOST unless its session holds a lock on the
- * file. The check needs no history, so it also holds for a request that is resent to a new primary or to another shard.
+ * Requests in flight: a request with the option `locked` fails with KV_LOCKLOST unless its session holds a lock on the
+ * file. The check needs no history, so it also works for a request that is resent to a new primary or to another shard.
  * A mount loses all its locks on a file or none, so the request need not name a lock.
  *
- * EXPIRY. The locks of an expired session move to store->expired_locks, where they block no request. When a conflicting
- * lock is granted, the session's expired locks on that file are dropped. The client can reclaim the others when it is
- * back. The table is only in memory, so a restart, a failover or a slot migration makes the loss permanent.
+ * Expiry: the locks of an expired session move to store->expired_locks, where they block no request. When a conflicting
+ * lock is granted, the session's expired locks on that file are dropped. The client can reclaim the others when it
+ * reconnects. The table is only in memory, so a restart, a failover or a slot migration makes the loss permanent.
  *
- * GRACE PERIOD. A new primary does not know the locks, and has to trust a reclaim. That is safe only if the client
- * knows of all its losses (RFC 8881, 8.4.3). The log therefore has a flag for each session, `locks_unchecked`:
+ * Grace period: a new primary does not know the locks, and has to trust a reclaim. That is safe only if the client
+ * knows about every lock that it has lost (RFC 8881, 8.4.3). The log therefore has a flag for each session,
+ * `locks_unchecked`:
  *
- *   the session loses a lock ──> the flag is logged ──> committed ──> a grant to another session may leave
+ *   the session loses a lock ──> the flag is logged ──> committed ──> a grant to another session may be sent
  *   the client reconnects ──> checks each lock ──> claim {checked} ──> the flag is cleared
  *
  * While the flag is set, a new primary rejects all reclaims of the session. An expired session gets the flag when its
- * client returns; until then no primary expects it. After a revocation the store closes the connection of a mount, so
- * that the mount checks its locks, and so that an earlier check cannot clear the flag. A killed session leaves no
- * record to flag, so its client withholds the reclaims (kvcore/client/channel.c).
+ * client reconnects; until then no primary awaits its reclaim. After a revocation the store closes a mount's
+ * connection, so that the mount checks its locks, and so that an earlier check cannot clear the flag. A killed session
+ * leaves no record to flag, so its client withholds the reclaims (kvcore/client/channel.c).
  *
- * Rejected: a notification for each lost lock. An older mount would break the connection on it, and it could be lost
+ * Rejected: a notification for each lost lock. An older mount would close the connection on it, and it could be lost
  * with the primary, so the flag would be needed anyway.
  */
 #ifndef KV_STORE_SESSION_FENCING_H
@@ -30,33 +31,35 @@
 
 #include "kvcore/store/exec/exec.h"
 
-/* For a request with the option `locked`. KV_LOCKLOST, or the error of the lookup. */
+/* Checks a request that has the option `locked`. Returns KV_LOCKLOST if the session has no lock on the file, or the
+ * error of the lookup. */
 int fencing_check(struct exec *exec);
-/* Such a request was denied with -EACCES. Replaces the error by KV_LOCKLOST if the session has no lock. */
+/* Call this when such a request is denied with -EACCES. Replaces the error by KV_LOCKLOST if the session has no
+ * lock. */
 void fencing_explain_denial(struct exec *exec);
 
-/* locks_acquire on the store's table. If it returns 1, wait->on_granted must call fencing_note_grant. */
-int fencing_take(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait);
-void fencing_note_grant(struct store *store, uint64_t id, const struct lock_spec *spec);
-/* Extends the wait of a grant's reply until every earlier loss of a lock is safe in the log. */
+/* Wraps locks_take for the store's lock table. If it returns 1, wait->on_granted must call fencing_record_grant. */
+int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait);
+void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec);
+/* Makes the reply to a grant wait until every earlier loss of a lock is durable in the log. */
 void fencing_delay_grant(const struct store *store, struct store_wait *wait);
 
-/* Runs `lock` with the option `reclaim`. KV_LOCKLOST, -ENOLCK, -ENOMEM. */
+/* Executes `lock` with the option `reclaim`. Returns KV_LOCKLOST, -ENOLCK or -ENOMEM on failure. */
 int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec);
-/* Runs `claim` with the option `checked`. */
-int fencing_note_checked(struct exec *exec);
+/* Executes `claim` with the option `checked`. */
+int fencing_clear_unchecked(struct exec *exec);
 
-/* These end the locks of a session that has no waiting request; cleanup.h continues with a large number. After
- * fencing_expire_locks, which handles `max` locks at once, the session may reclaim them. */
+/* These functions release the locks of a session that has no waiting request; cleanup.h finishes the work if there are
+ * many. fencing_expire_locks handles up to `max` locks in one call, and leaves them reclaimable. */
 void fencing_expire_locks(struct store *store, struct session *session, size_t max);
 void fencing_end_expired_locks(struct store *store, struct session *session);
 void fencing_end_locks(struct store *store, struct session *session);
 
-/* The session has lost a lock and continues. May be called inside a request, so the record is written later, by
- * fencing_log_revocations. */
-void fencing_note_revoked(struct store *store, struct session *session);
+/* Records that a session that stays alive has lost a lock. This may be called inside a request, so the log record is
+ * written later, by fencing_log_revocations. */
+void fencing_record_revocation(struct store *store, struct session *session);
 void fencing_log_revocations(struct store *store);
-/* The next session whose connection the caller must close. NULL: none. */
+/* Returns the next session whose connection the caller must close, or NULL. */
 struct session *fencing_next_to_disconnect(struct store *store);
 
 #endif

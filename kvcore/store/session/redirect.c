@@ -1,10 +1,9 @@
-/* What a store that follows says to clients: the primary of its shard serves them. Only who has said by `hello` that it
- * reads from a replica is served here, and changes nothing. */
+/* Fails the request with KV_MOVED, and includes the primary's address if it is known. */
 #include "kvcore/store/session/redirect.h"
 
 #include "kvcore/base/error.h"
 
-static int tell_moved(const struct store *store, const char *name, struct kv_reply *reply)
+static int redirect_to_primary(const struct store *store, const char *name, struct kv_reply *reply)
 {
     reply->primary = bytes_of(store->blocked_reason ? "" : store->primary);
     if (store->blocked_reason)
@@ -14,8 +13,8 @@ static int tell_moved(const struct store *store, const char *name, struct kv_rep
     return kv_reply_fail(reply, KV_MOVED, "%s: " ERROR_NO_PRIMARY_TEXT, name);
 }
 
-/* The table of locks is the primary's, too. */
-static bool is_primarys(enum kv_op op)
+/* Only the primary has the lock table. */
+static bool needs_primary(enum kv_op op)
 {
     return kv_op_info(op)->flags & KV_OP_W || op == KV_OP_LOCK || op == KV_OP_GETLOCK || op == KV_OP_LOCKS;
 }
@@ -24,14 +23,14 @@ int store_check_role(const struct store *store, bool reads_replica, enum kv_op o
 {
     const char *name = kv_op_info(op)->name;
     bool writes = kv_op_info(op)->flags & KV_OP_W;
-    /* this node may lead when it has loaded its data */
+    /* this node may become primary once it has loaded its data */
     if (!store->is_replica || (store->loading && !store->primary[0]))
         return 0;
     if (!reads_replica)
-        return tell_moved(store, name, reply);
-    if (!is_primarys(op))
+        return redirect_to_primary(store, name, reply);
+    if (!needs_primary(op))
         return 0;
     return kv_reply_fail(reply, KV_READONLY, "%s: this node is a replica, which %s; the primary is %s", name,
-                         writes ? "changes nothing by itself" : "does not have the locks",
-                         store->primary[0] ? store->primary : "not known now");
+                         writes ? "is read-only" : "does not have the locks",
+                         store->primary[0] ? store->primary : "currently unknown");
 }

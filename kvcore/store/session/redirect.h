@@ -4,8 +4,8 @@
 
 #include "kvcore/store/exec/store.h"
 
-/* Refuses what another node of the shard has to answer: KV_MOVED to clients who have not said that they read from a
- * replica, KV_READONLY to changes by those who have. */
+/* On a replica, rejects requests that only the primary may serve. Returns KV_MOVED unless the client has opted to read
+ * from a replica, and otherwise KV_READONLY for writes and lock operations. */
 int store_check_role(const struct store *store, bool reads_replica, enum kv_op op, struct kv_reply *reply);
 
 #endif

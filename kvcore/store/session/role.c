@@ -1,10 +1,10 @@
-/* What a restart and a change of the store's role do to its sessions.
+/* How a restart and a role change affect the sessions:
  *
- *   store_adopt    a table of sessions from log and snapshots ─┐    FOLLOWS: nobody is connected, no session ends
- *   store_follow   keeps only what those describe ─────────────┴─>       │
- *                                                                        └─ store_lead ─> clients are expected back
+ *   store_adopt            loads sessions from log and snapshots ─┐   replica: no session is connected, and none ends
+ *   store_become_replica   keeps only their logged state ─────────┴─>    │
+ *                                                                        └─ store_become_primary ─> grace period
  *
- * Both ways lead to the same state, so a store that has stepped down goes on as one that was started anew.
+ * Both paths lead to the same state, so a demoted store behaves like one that was restarted.
  */
 #include "kvcore/store/session/role.h"
 
@@ -15,10 +15,10 @@
 
 #include <stdio.h>
 
-/* --- clients are expected back ----------------------------------------------------------------------------------- */
+/* --- starting the grace period --- */
 
-/* Gives new ids to the sessions that began while the store was loading, or followed. Sessions of the last run may have
- * the same ids, and the log knows them by these. */
+/* Assigns new ids to the sessions that started while the store was loading or a replica. Sessions of the previous run
+ * may have the same ids, and the log identifies them by those. */
 static void renumber(struct store *store, struct session_list *early)
 {
     struct session *session;
@@ -26,7 +26,7 @@ static void renumber(struct store *store, struct session_list *early)
         session->id = ++store->next_session;
 }
 
-static void expect(struct store *store, struct resumable_session *resumable)
+static void await_reclaim(struct store *store, struct resumable_session *resumable)
 {
     struct session *session = &resumable->session;
     int64_t lease_ms = resumable->lease_ms > store_lease_ms(store) ? resumable->lease_ms : store_lease_ms(store);
@@ -35,18 +35,18 @@ static void expect(struct store *store, struct resumable_session *resumable)
     session->started_ms = session->last_recv_ms = clock_mono_ms(store->options.clock);
     TAILQ_INSERT_TAIL(&store->all_sessions, session, all);
     store->session_count++;
-    /* What this node has inherited is committed with the first record of its epoch. */
+    /* The inherited scopes are committed with the first record of this node's epoch. */
     resumable->scope_index = resumable->lease_scope.bounded || resumable->lock_scope.bounded ? store->state.index : 0;
     store->next_session = session->id > store->next_session ? session->id : store->next_session;
     if (resumable->awaiting_reclaim && resumable->lease_ms)
         open_inodes_await(store, session);
-    /* Without memory for this, changes do not wait for the client's kernel. */
+    /* If memory runs out here, writes do not wait for the client's kernel. */
     if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
         (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope,
                                       resumable->same_host ? SESSION_NEARBY_MS : lease_ms);
 }
 
-static void expect_all(struct store *store)
+static void start_grace_period(struct store *store)
 {
     struct session_list early = TAILQ_HEAD_INITIALIZER(early);
     struct resumable_session *resumable;
@@ -54,32 +54,32 @@ static void expect_all(struct store *store)
     TAILQ_CONCAT(&early, &store->all_sessions, all);
     sessions_start_grace(&store->state.sessions, clock_mono_ms(store->options.clock));
     for (uint64_t from = 0; (resumable = radix_next(&store->state.sessions.by_id, from, &id)); from = id + 1)
-        expect(store, resumable);
+        await_reclaim(store, resumable);
     if (sessions_any(&store->state.sessions))
         renumber(store, &early);
     TAILQ_CONCAT(&store->all_sessions, &early, all);
 }
 
-void store_expect_sessions(struct store *store, struct sessions *sessions)
+void store_restore_sessions(struct store *store, struct sessions *sessions)
 {
     sessions_move(&store->state.sessions, sessions);
-    sessions_invalidate_scopes(&store->state.sessions); /* a node without replicas does not keep them up */
-    expect_all(store);
+    sessions_invalidate_scopes(&store->state.sessions); /* a node without replicas does not maintain the scopes */
+    start_grace_period(store);
 }
 
-void store_lead(struct store *store)
+void store_become_primary(struct store *store)
 {
     CHECK(store->is_replica);
     store->is_replica = store->has_uncommitted = false;
     store->primary[0] = '\0';
     locks_purge(&store->locks, SIZE_MAX); /* abandoned locks would conflict with reclaims */
     shard_runtime_reset(&store->runtime);
-    expect_all(store);
+    start_grace_period(store);
 }
 
-/* --- only what the log describes is left ------------------------------------------------------------------------- */
+/* --- dropping unlogged state --- */
 
-static void take_everything(struct store *store, struct session *session)
+static void drop_unlogged_state(struct store *store, struct session *session)
 {
     fencing_end_locks(store, session);
     if (store->coherence)
@@ -90,10 +90,10 @@ static void take_everything(struct store *store, struct session *session)
     open_inodes_end_session(store, session);
 }
 
-void store_retire(struct store *store, struct resumable_session *resumable)
+void store_strip_session(struct store *store, struct resumable_session *resumable)
 {
     struct session *session = &resumable->session, bare = {.id = session->id};
-    take_everything(store, session);
+    drop_unlogged_state(store, session);
     TAILQ_REMOVE(&store->all_sessions, session, all);
     store->session_count--;
     memcpy(bare.client, session->client, sizeof bare.client);
@@ -104,7 +104,7 @@ void store_retire(struct store *store, struct resumable_session *resumable)
         sessions_disconnect(&store->state.sessions, resumable, 0);
 }
 
-void store_follow(struct store *store, const char *primary)
+void store_become_replica(struct store *store, const char *primary)
 {
     struct session *session, *next;
     if (primary != store->primary) /* snprintf onto its own argument would empty it */
@@ -114,13 +114,14 @@ void store_follow(struct store *store, const char *primary)
     store->is_replica = true;
     store->revoked_index = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
-        deferred_list_drop(&session->deferred); /* before any lock ends, which would be granted to those who wait */
+        /* before any lock is released, or it would be granted to a waiting request */
+        deferred_list_drop(&session->deferred);
     for (session = TAILQ_FIRST(&store->all_sessions); session; session = next) {
         next = TAILQ_NEXT(session, all);
         if (session->resumable && !session->connection)
-            store_retire(store, session->resumable);
+            store_strip_session(store, session->resumable);
         else
-            take_everything(store, session);
+            drop_unlogged_state(store, session);
     }
     if (store->coherence)
         inuse_queries_close(&store->coherence->inuse_queries);

@@ -4,18 +4,18 @@
 
 #include "kvcore/store/exec/store.h"
 
-/* The store follows another node from now on, or follows `primary` now. Its tree stays. All sessions lose what the log
- * does not describe: connections, leases, locks, nodes without a name. Nothing of this is recorded. Sessions that still
- * have a connection keep it until store_session_leave. */
-void store_follow(struct store *store, const char *primary);
-/* Ends that: the clients of the lasting sessions are expected back, as after a restart. */
-void store_lead(struct store *store);
+/* Makes the store a replica of `primary`, or changes a replica's primary. The tree is kept. All sessions lose their
+ * unlogged state (connections, leases, locks and holds on unlinked inodes), and nothing is logged. A session that still
+ * has a connection keeps it until store_session_disconnect. */
+void store_become_replica(struct store *store, const char *primary);
+/* Makes a replica the primary, and starts the grace period for the resumable sessions, as after a restart. */
+void store_become_primary(struct store *store);
 
 /* --- internal to the store --- */
 
-/* Takes over the lasting sessions of an earlier run, and expects their clients back. */
-void store_expect_sessions(struct store *store, struct sessions *sessions);
-/* In a store that follows: leaves of the session what the log describes, and records nothing. */
-void store_retire(struct store *store, struct resumable_session *resumable);
+/* Takes over the resumable sessions of an earlier run, and starts the grace period. */
+void store_restore_sessions(struct store *store, struct sessions *sessions);
+/* On a replica, reduces the session to its logged state, without logging anything. */
+void store_strip_session(struct store *store, struct resumable_session *resumable);
 
 #endif

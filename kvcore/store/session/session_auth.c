@@ -10,15 +10,15 @@
 /* Stands in for a user who is no longer in the table. */
 static const struct user removed_user = {.name = "(removed)"};
 
-static const struct user *restricted_of(const struct user *user)
+static const struct user *non_admin_of(const struct user *user)
 {
     return user && !rights_is_admin(&user->rights) ? user : NULL;
 }
 
-const struct user *logins_restricted(const struct store *store, struct bytes name)
+const struct user *session_auth_non_admin(const struct store *store, struct bytes name)
 {
     const struct user *user = users_find(store->users, name);
-    return user ? restricted_of(user) : &removed_user;
+    return user ? non_admin_of(user) : &removed_user;
 }
 
 static struct session *session_of(const struct lease_client *client)
@@ -26,7 +26,7 @@ static struct session *session_of(const struct lease_client *client)
     return container_of(client, struct session, lease_client);
 }
 
-/* --- what mounts are not told --- */
+/* --- hiding names and inodes from recalls --- */
 
 static bool hides_name(void *owner, const struct lease_client *client, uint64_t dir, struct bytes name)
 {
@@ -36,7 +36,7 @@ static bool hides_name(void *owner, const struct lease_client *client, uint64_t 
     return inode && inode_is_dir(inode) && effective_perm_of_name(user, inode, name) == RIGHT_NONE;
 }
 
-static bool hides_node(void *owner, const struct lease_client *client, uint64_t id)
+static bool hides_inode(void *owner, const struct lease_client *client, uint64_t id)
 {
     const struct store *store = owner;
     const struct user *user = session_of(client)->non_admin;
@@ -44,26 +44,27 @@ static bool hides_node(void *owner, const struct lease_client *client, uint64_t 
     return user && (!inode || effective_perm_of_inode(user, inode, RIGHT_PASS) == RIGHT_NONE);
 }
 
-/* --- what a session loses --- */
+/* --- revocation --- */
 
-struct loss {
+struct revocation {
     struct store *store;
     struct session *session;
-    const struct inode *below; /* only the nodes in and below this directory are concerned; NULL: all */
+    /* limits the revocation to this directory and the inodes below it; NULL for all inodes */
+    const struct inode *below;
 };
 
-/* A set that is full begins anew: the error for the nodes in it is ESTALE then. */
-static void note_if_lost(const struct loss *loss, uint64_t id)
+/* A full set is cleared, after which its inodes give ESTALE instead of EACCES. */
+static void record_if_revoked(const struct revocation *revocation, uint64_t id)
 {
-    struct session *session = loss->session;
-    if (!session->non_admin || !hides_node(loss->store, &session->lease_client, id))
+    struct session *session = revocation->session;
+    if (!session->non_admin || !hides_inode(revocation->store, &session->lease_client, id))
         return;
     if (session->revoked_ids && session->revoked_ids->count >= SESSION_LOST_MAX)
         hash_set_free(&session->revoked_ids);
     (void)hash_set_add(&session->revoked_ids, session_revoked_hash(id));
 }
 
-/* True for every file with several names, since these may be too many to look at. */
+/* Returns true for every file with several names, because there may be too many to check. */
 static bool may_be_within(const struct inode *inode, const struct inode *top)
 {
     if (inode == top || (!inode_is_dir(inode) && inode_nlink(inode) > 1))
@@ -76,24 +77,24 @@ static bool may_be_within(const struct inode *inode, const struct inode *top)
 
 static bool is_recalled(void *user, uint64_t id)
 {
-    const struct loss *loss = user;
-    const struct inode *inode = tree_find(loss->store->state.tree, id);
-    if (loss->below && !(inode && may_be_within(inode, loss->below)))
+    const struct revocation *revocation = user;
+    const struct inode *inode = tree_find(revocation->store->state.tree, id);
+    if (revocation->below && !(inode && may_be_within(inode, revocation->below)))
         return false;
     if (inode)
-        note_if_lost(loss, id);
+        record_if_revoked(revocation, id);
     return true;
 }
 
 static void recall(struct store *store, struct session *session, const struct inode *below)
 {
-    struct loss loss = {store, session, below};
+    struct revocation revocation = {store, session, below};
     if (session->lease_client.joined)
-        leases_recall_holder(&store->coherence->leases, &session->lease_client.holder, is_recalled, &loss);
+        leases_recall_holder(&store->coherence->leases, &session->lease_client.holder, is_recalled, &revocation);
 }
 
-/* A node has got another key. */
-static void after_move(struct store *store, const struct inode *inode, uint64_t from_id, struct bytes from)
+/* Revokes leases after an inode's key has changed. */
+static void after_key_change(struct store *store, const struct inode *inode, uint64_t from_id, struct bytes from)
 {
     const struct inode *from_dir = tree_find(store->state.tree, from_id);
     struct lease_client *client;
@@ -106,25 +107,27 @@ static void after_move(struct store *store, const struct inode *inode, uint64_t 
             continue;
         if (inode_is_dir(inode))
             recall(store, session, inode);
-        else if (leases_has_record(&store->coherence->leases, &client->holder, inode->id)) /* the effect recalls it */
-            note_if_lost(&(struct loss){store, session, NULL}, inode->id);
+        /* the effect recalls the lease */
+        else if (leases_has_record(&store->coherence->leases, &client->holder, inode->id))
+            record_if_revoked(&(struct revocation){store, session, NULL}, inode->id);
     }
 }
 
-/* The node has other keys than before, and so has all that lies below it. */
-static void judge_locks(struct store *store, const struct inode *inode)
+/* Checks the locks on and below an inode whose keys have changed. */
+static void recheck_locks(struct store *store, const struct inode *inode)
 {
     struct session *session;
     bool may_have_locks = inode_is_dir(inode) || locks_has(&store->locks, inode->id);
     if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->grace_lock_requests))
         TAILQ_FOREACH(session, &store->all_sessions, all)
-            locks_dismiss_unentitled(store, session);
+            locks_cancel_unauthorized(store, session);
     if (may_have_locks)
-        locks_end_unentitled(store, inode_is_dir(inode) ? 0 : inode->id);
+        locks_revoke_unauthorized(store, inode_is_dir(inode) ? 0 : inode->id);
 }
 
-/* Has a session with locks or waiting requests fewer rights in this directory than under its old name? */
-static bool weakens_a_locker(struct store *store, const struct inode *dir, uint64_t from_id, struct bytes from)
+/* Returns whether a session with locks or waiting requests has fewer permissions in this directory than under its old
+ * name. */
+static bool reduces_lock_holder_perms(struct store *store, const struct inode *dir, uint64_t from_id, struct bytes from)
 {
     struct session *session;
     struct key_builder before, now;
@@ -142,24 +145,25 @@ static bool weakens_a_locker(struct store *store, const struct inode *dir, uint6
     return false;
 }
 
-/* The node of this id has lost a name. */
+/* Call this when the inode `id` has lost a name. */
 static void after_name_loss(struct store *store, uint64_t id, uint64_t dir, struct bytes name)
 {
     const struct inode *inode = id ? tree_find(store->state.tree, id) : NULL;
     if (!inode || inode_nlink(inode) == 0)
         return;
     if (store->coherence)
-        after_move(store, inode, dir, name);
-    if (!inode_is_dir(inode) || weakens_a_locker(store, inode, dir, name)) /* for a directory all locks are looked at */
-        judge_locks(store, inode);
+        after_key_change(store, inode, dir, name);
+    /* for a directory, this checks all locks */
+    if (!inode_is_dir(inode) || reduces_lock_holder_perms(store, inode, dir, name))
+        recheck_locks(store, inode);
 }
 
-void logins_after_effect(struct store *store, const struct effect *effect)
+void session_auth_after_effect(struct store *store, const struct effect *effect)
 {
     if (effect->flags & EFFECT_MIGRATING)
         return;
     if (effect->kind == EFFECT_LINK) /* a file from another shard brings its locks */
-        judge_locks(store, effect->ret_inode);
+        recheck_locks(store, effect->ret_inode);
     if (effect->kind == EFFECT_UNLINK)
         after_name_loss(store, effect->ret_other, effect->dir, effect->name);
     if (effect->kind != EFFECT_RENAME || !effect->ret_inode)
@@ -170,27 +174,27 @@ void logins_after_effect(struct store *store, const struct effect *effect)
 
 /* --- logins --- */
 
-static bool has_same_rights(const struct user *one, const struct user *other)
+static bool has_same_perms(const struct user *one, const struct user *other)
 {
     if (!one || !other)
         return one == other;
     return strcmp(one->name, other->name) == 0 && rights_equal(&one->rights, &other->rights);
 }
 
-/* Returns whether that changes its rights. */
+/* Returns whether the session's permissions have changed. */
 static bool set_user(struct session *session, const struct user *user)
 {
     const struct user *before = session->non_admin;
     session->user = user;
-    session->non_admin = restricted_of(user);
-    return !has_same_rights(before, session->non_admin);
+    session->non_admin = non_admin_of(user);
+    return !has_same_perms(before, session->non_admin);
 }
 
-/* Call it before locks end, which the session's waiting requests could be granted. */
-static void take_back(struct store *store, struct session *session)
+/* Call this before revoking locks, which could otherwise be granted to the session's waiting requests. */
+static void revoke_session(struct store *store, struct session *session)
 {
     watches_wake_session(session);
-    locks_dismiss_unentitled(store, session);
+    locks_cancel_unauthorized(store, session);
     recall(store, session, NULL);
 }
 
@@ -198,15 +202,15 @@ void store_session_login(struct store *store, struct session *session, const str
 {
     session->authenticated = session->user_is_known = true;
     if (user && store->coherence)
-        store->coherence->visibility = (struct lease_visibility){hides_name, hides_node, store};
+        store->coherence->visibility = (struct lease_visibility){hides_name, hides_inode, store};
     if (!set_user(session, user))
         return;
-    take_back(store, session);
+    revoke_session(store, session);
     if (session->locker.count)
-        locks_end_unentitled(store, 0);
+        locks_revoke_unauthorized(store, 0);
 }
 
-void store_use_users(struct store *store, const struct users *users)
+void store_set_users(struct store *store, const struct users *users)
 {
     struct session *session;
     traverse_dirs_set_users(&store->state.traverse_dirs, users);
@@ -214,15 +218,15 @@ void store_use_users(struct store *store, const struct users *users)
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         const struct user *user = session->user ? users_find(users, bytes_of(session->user->name)) : NULL;
         if (set_user(session, session->user && !user ? &removed_user : user))
-            take_back(store, session);
+            revoke_session(store, session);
     }
-    locks_end_unentitled(store, 0);
+    locks_revoke_unauthorized(store, 0);
     fencing_log_revocations(store);
 }
 
 bool store_may_administer(const struct session *session) { return session->authenticated && !session->non_admin; }
 
-static void add_right(struct kv_fields *fields, const char *user, enum right perm, const char *prefix)
+static void add_perm(struct kv_fields *fields, const char *user, enum right perm, const char *prefix)
 {
     fields_row(fields);
     fields_bytes(fields, "user", bytes_of(user));
@@ -235,10 +239,10 @@ int exec_WHOAMI(struct exec *exec)
     const struct user *user = exec->session->user;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     if (!user)
-        add_right(&fields, "", RIGHT_ADMIN, "/");
+        add_perm(&fields, "", RIGHT_ADMIN, "/");
     else if (user->rights.count == 0)
-        add_right(&fields, user->name, RIGHT_NONE, "");
+        add_perm(&fields, user->name, RIGHT_NONE, "");
     for (size_t i = 0; user && i < user->rights.count; i++)
-        add_right(&fields, user->name, user->rights.grants[i].right, user->rights.grants[i].text);
+        add_perm(&fields, user->name, user->rights.grants[i].right, user->rights.grants[i].text);
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -116,7 +116,7 @@ void primary_hang_up(struct line *line)
     if (!line->session)
         return;
     LIST_REMOVE(line, of_primary);
-    store_session_leave(&line->primary->store, line->session);
+    store_session_disconnect(&line->primary->store, line->session);
     wait_disown_all(&line->waits);
     line->session = NULL;
     line_to_client(line, (struct bytes){0});
@@ -294,12 +294,12 @@ static void on_tick(void *subject, uint64_t number, struct bytes bytes)
     (void)number, (void)bytes;
     if (primary->is_dead)
         return;
-    for (struct session *session; (session = store_next_lost(store));) {
+    for (struct session *session; (session = store_next_session_to_close(store));) {
         universe_say("  shard %u has lost the session of %s", primary->shard->number, session->client);
         if (session->connection)
             primary_hang_up(session->connection);
     }
-    store_review_covers(store);
+    store_review_scopes(store);
     store_expire(store, SLICE);
     store_reap(store, SLICE);
     coherence_send_inuse_queries(&primary->coherence);
@@ -313,7 +313,7 @@ static void on_claim_timer(void *subject, uint64_t epoch, struct bytes bytes)
     size_t released = 0;
     if (primary->is_dead || primary->recorder.epoch != epoch)
         return;
-    if (!store_end_claims_if_due(&primary->store) || store_release_orphans(&primary->store, SIZE_MAX, &released))
+    if (!store_end_grace_if_due(&primary->store) || store_release_orphans(&primary->store, SIZE_MAX, &released))
         sim_after(TICK_MS, on_claim_timer, primary, epoch, bytes);
     primary_settle(primary);
 }

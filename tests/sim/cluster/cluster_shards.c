@@ -179,7 +179,7 @@ static void lead(struct primary *primary, bool is_first)
     CHECK(apply_record(state, &record, NULL) == 0);
     on_record(&primary->recorder, state->index, buf_bytes(&first));
     buf_close(&first);
-    store_lead(store);
+    store_become_primary(store);
     primary->is_mover_due = true;
     primary_start_timers(primary, is_first);
 }
@@ -200,7 +200,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->coherence = &primary->coherence;
     store->storage = &primary->backing;
     store->is_replicated = true;
-    store_use_users(store, universe.table);
+    store_set_users(store, universe.table);
     recorder_open(&primary->recorder, store, 0, on_record);
     CHECK((primary->mover = migrator_new(store, &primary->io, chance_next(&universe.chance))));
     universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
@@ -209,7 +209,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
 
 static void step_down(struct primary *primary)
 {
-    store_follow(&primary->store, "");
+    store_become_replica(&primary->store, "");
     while (!LIST_EMPTY(&primary->lines))
         primary_hang_up(LIST_FIRST(&primary->lines));
     migrator_step(primary->mover, universe.now_ms);

@@ -84,7 +84,7 @@ void users_restrict(struct primary *primary)
     }
     CHECK(users_parse(buf_bytes(&text), &universe.table, &errmsg) == 0);
     buf_close(&text);
-    store_use_users(&primary->store, universe.table);
+    store_set_users(&primary->store, universe.table);
     for (unsigned dir = 0; dir < DIRS; dir++)
         universe.dir_ids[dir] = tree_lookup(primary->store.state.tree->root, bytes_of(sim_tops[TOP_PLACES + dir]))->id;
 }

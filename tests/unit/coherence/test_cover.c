@@ -161,7 +161,7 @@ static int teardown(void **state)
     f.primary = f.nodes + NODES - 1;
     for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
         recorder_close(&node->recorder);
-        store_follow(&node->store, "");
+        store_become_replica(&node->store, "");
         store_session_end(&node->store, &node->writer);
         store_close(&node->store);
         coherence_close(&node->coherence);
@@ -176,7 +176,7 @@ static void fail_over(unsigned flags)
     assert_int_equal(epoch_encode_record(&bytes, 2, state->index + 1, state->last_time_ns, state->index, 0, flags), 0);
     apply_from(f.primary, buf_bytes(&bytes));
     buf_close(&bytes);
-    store_lead(&f.primary->store);
+    store_become_primary(&f.primary->store);
 }
 
 /* NULL: by a key client. */
@@ -225,10 +225,10 @@ static int lock(struct session *session, const char *text)
 static void pass(int64_t ms)
 {
     f.now_ms += ms;
-    while (store_next_lost(&f.primary->store))
+    while (store_next_session_to_close(&f.primary->store))
         continue;
-    store_review_covers(&f.primary->store);
-    (void)store_end_claims_if_due(&f.primary->store);
+    store_review_scopes(&f.primary->store);
+    (void)store_end_grace_if_due(&f.primary->store);
 }
 
 static unsigned answers_leave(void)
@@ -477,11 +477,11 @@ static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks
     assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
     buf_close(&messages);
     f.now_ms += TERM_MS;
-    store_review_covers(&f.primary->store);
+    store_review_scopes(&f.primary->store);
     assert_true(lease_scope_has(&known->lease_scope, id_of("a/x")));
     assert_int_equal(coherence_acknowledge(&f.primary->coherence, &mount->lease_client, 1), 0);
     f.now_ms += TERM_MS;
-    store_review_covers(&f.primary->store);
+    store_review_scopes(&f.primary->store);
     assert_false(lease_scope_has(&known->lease_scope, id_of("a/x")));
     assert_true(lease_scope_has(&known->lock_scope, id_of("b/sub/x")));
 }
@@ -496,7 +496,7 @@ static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **
     assert_true(look(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(f.outcome.commit_wait.index, store->committed + 2);
-    assert_int_equal(store_minor_end(store), store->committed + 2);
+    assert_int_equal(store_session_only_end(store), store->committed + 2);
     fail_over(WHOLE);
     assert_int_equal(lock(NULL, "a/x"), 0);
     assert_non_null(f.outcome.deferred);
@@ -509,7 +509,7 @@ static void a_lock_cover_outlasts_idle_terms(void **state)
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
     f.now_ms += 2 * TERM_MS;
-    store_review_covers(&f.primary->store);
+    store_review_scopes(&f.primary->store);
     assert_true(lease_scope_has(&mount->resumable->lock_scope, id_of("a/x")));
 }
 
@@ -519,7 +519,7 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     struct session *mount = mount_of_a();
     f.primary->store.committed = f.primary->store.state.index;
     set_waits(NULL, "b/sub/y");
-    assert_int_equal(store_minor_end(&f.primary->store), f.primary->store.committed);
+    assert_int_equal(store_session_only_end(&f.primary->store), f.primary->store.committed);
     f.primary->store.readonly_reason = "too few members are in sync";
     unsigned before = f.records;
     assert_true(look(mount, "a/x"));
@@ -590,7 +590,7 @@ static void whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered
             if (step % 20 == 19 && (cached[count] = id_of(any_key(text))))
                 count += look(mount, text);
             f.now_ms += TERM_MS / 4;
-            store_review_covers(&f.primary->store);
+            store_review_scopes(&f.primary->store);
         }
         fail_over(WHOLE);
         for (int step = 0; step < 60; step++) {

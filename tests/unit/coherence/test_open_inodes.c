@@ -70,7 +70,7 @@ static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
     assert_int_equal(report(a, NULL, 0), 0);
     assert_true(has(dir) && !has(file));
     b->resumable->is_closing = true;
-    store_session_leave(&site.store, b);
+    store_session_disconnect(&site.store, b);
     assert_false(has(dir));
     assert_int_equal(site.store.open_inodes.mem.used, 0);
 }
@@ -138,8 +138,8 @@ static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_rep
 {
     uint64_t keys[] = {site_mount(&site, NULL, 0)->resumable->key, site_mount(&site, NULL, 0)->resumable->key};
     (void)state;
-    store_follow(&site.store, "");
-    store_lead(&site.store);
+    store_become_replica(&site.store, "");
+    store_become_primary(&site.store);
     for (size_t i = 0; i < 2; i++) {
         struct session *mount = site_mount(&site, NULL, keys[i]);
         assert_true(has(dir) && !has(file));
@@ -152,8 +152,8 @@ static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void
 {
     uint64_t key = site_mount(&site, NULL, 0)->resumable->key;
     (void)state;
-    store_follow(&site.store, "");
-    store_lead(&site.store);
+    store_become_replica(&site.store, "");
+    store_become_primary(&site.store);
     struct session *mount = site_mount(&site, NULL, key);
     assert_true(has(dir));
     assert_int_equal(site_run(&site, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);

@@ -117,7 +117,7 @@ static unsigned answers_leave(struct fixture *f)
 static void pass(struct fixture *f, int64_t ms)
 {
     f->now_ms += ms;
-    while (store_next_lost(&f->store))
+    while (store_next_session_to_close(&f->store))
         continue;
 }
 
@@ -158,7 +158,7 @@ static void a_session_whose_kernel_may_show_the_old_makes_no_room(void **state)
     change_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
     look(f, mount, "seen");
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     f->store.state.sessions.max = 1;
     assert_int_equal(run(f, &f->opener, &another), KV_BUSY);
     assert_true(change_waits(f, "seen"));
@@ -173,7 +173,7 @@ static void a_session_that_is_away_keeps_its_leases_until_it_is_back(void **stat
     change_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
     look(f, mount, "seen");
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     assert_false(change_waits(f, "unseen"));
     assert_true(change_waits(f, "seen"));
     pass(f, TERM_MS / 2);
@@ -189,7 +189,7 @@ static void nobody_waits_for_it_longer_than_a_term(void **state)
     change_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
     look(f, mount, "seen");
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     assert_true(change_waits(f, "seen"));
     pass(f, TERM_MS);
     assert_int_equal(answers_leave(f), 1);
@@ -203,7 +203,7 @@ static void of_one_on_this_host_for_a_moment_only(void **state)
     change_waits(f, "seen");
     struct session *mount = hello(f, 0, host_boot_id());
     look(f, mount, "seen");
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     assert_true(change_waits(f, "seen"));
     pass(f, SESSION_NEARBY_MS);
     assert_int_equal(answers_leave(f), 1);
@@ -217,7 +217,7 @@ static void who_said_bye_is_not_waited_for(void **state)
     struct session *mount = hello(f, 0, "elsewhere");
     look(f, mount, "seen");
     assert_int_equal(run(f, mount, &bye), 0);
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     assert_false(change_waits(f, "seen"));
     assert_null(sessions_find(&f->store.state.sessions, f->key));
 }
@@ -232,7 +232,7 @@ static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state
     mount->message = 0x10000;
     assert_int_equal(run(f, mount, &append), 0);
     assert_non_null(f->outcome.recalls);
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     mount = hello(f, f->key, "elsewhere");
     mount->message = 0x10000;
     assert_int_equal(run(f, mount, &append), 0);
@@ -284,7 +284,7 @@ static void start_anew(struct fixture *f, uint64_t key)
     assert_int_equal(sessions_add(&sessions, key, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
     sessions_disconnect(&sessions, lasting, 0);
-    store_expect_sessions(&f->store, &sessions);
+    store_restore_sessions(&f->store, &sessions);
 }
 
 static void a_snapshot_has_the_name_that_its_client_had_when_it_began(void **state)
@@ -308,17 +308,17 @@ static void after_a_restart_every_change_waits_for_those_who_had_leases(void **s
     struct fixture *f = *state;
     start_anew(f, 5);
     assert_true(change_waits(f, "any"));
-    assert_false(store_end_claims_if_due(&f->store));
+    assert_false(store_end_grace_if_due(&f->store));
     const struct kv_request get = {.op = KV_OP_GET, .node = kv_ref_key(bytes_of("any"))};
     assert_int_equal(run(f, &f->writer, &get), 0);
     assert_null(f->outcome.recalls);
     struct session *mount = hello(f, 5, "elsewhere");
     assert_int_equal(answers_leave(f), 1);
     assert_false(change_waits(f, "any"));
-    assert_false(store_end_claims_if_due(&f->store));
+    assert_false(store_end_grace_if_due(&f->store));
     const struct kv_request claim = {.op = KV_OP_CLAIM};
     assert_int_equal(run(f, mount, &claim), 0);
-    assert_true(store_end_claims_if_due(&f->store));
+    assert_true(store_end_grace_if_due(&f->store));
 }
 
 static void after_a_restart_each_session_has_a_number_of_its_own(void **state)
@@ -331,7 +331,7 @@ static void after_a_restart_each_session_has_a_number_of_its_own(void **state)
         assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
         sessions_disconnect(&sessions, lasting, 0);
     }
-    store_expect_sessions(&f->store, &sessions);
+    store_restore_sessions(&f->store, &sessions);
     assert_int_equal(count_clients_in_order(f), 5);
     assert_int_equal(f->store.session_count, 5);
 }
@@ -358,15 +358,15 @@ static void what_is_claimed_stays_and_the_rest_goes(void **state)
                                         {.op = KV_OP_CLAIM, .nodes = &more, .node_count = 1},
                                         {.op = KV_OP_CLAIM}};
     for (int i = 0; i < 3; i++) {
-        assert_false(store_end_claims_if_due(&f->store));
+        assert_false(store_end_grace_if_due(&f->store));
         assert_int_equal(run(f, mount, &claims[i]), 0);
     }
-    assert_true(store_end_claims_if_due(&f->store));
+    assert_true(store_end_grace_if_due(&f->store));
     assert_int_equal(release_orphans(&f->store), 1);
     assert_non_null(tree_find(f->store.state.tree, claimed));
     assert_non_null(tree_find(f->store.state.tree, second));
     assert_null(tree_find(f->store.state.tree, left));
-    store_session_leave(&f->store, mount);
+    store_session_disconnect(&f->store, mount);
     pass(f, TERM_MS);
     assert_null(tree_find(f->store.state.tree, claimed));
 }
@@ -385,7 +385,7 @@ static struct session *return_to(struct fixture *f, uint64_t id, struct bytes an
     lasting->lease_ms = TERM_MS;
     sessions_disconnect(&sessions, lasting, 0);
     assert_int_equal(sessions_replay(&sessions, &record, id, NULL), 0);
-    store_expect_sessions(&f->store, &sessions);
+    store_restore_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
     assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
     assert_int_equal(release_orphans(&f->store), 0);
@@ -407,7 +407,7 @@ static void stay_for_a_term(struct fixture *f, struct session *mount)
     for (int half = 0; half < 2; half++) {
         f->now_ms += TERM_MS / 2;
         coherence_renew(&f->coherence, &mount->lease_client);
-        assert_null(store_next_lost(&f->store));
+        assert_null(store_next_session_to_close(&f->store));
     }
 }
 
@@ -471,7 +471,7 @@ static void the_node_of_a_stored_answer_goes_with_its_session(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    store_session_leave(&f->store, return_to_answer(f, id));
+    store_session_disconnect(&f->store, return_to_answer(f, id));
     pass(f, TERM_MS);
     assert_null(tree_find(f->store.state.tree, id));
 }

@@ -177,7 +177,7 @@ static void change_sessions(void)
     if (*mount) {
         if (chance_below(&f.chance, 2))
             (*mount)->resumable->is_closing = true;
-        store_session_leave(&f.store, *mount);
+        store_session_disconnect(&f.store, *mount);
         *mount = NULL;
         return;
     }

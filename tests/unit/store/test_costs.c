@@ -455,9 +455,9 @@ TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
     struct resumable_session *lasting = run_as(&f.sessions[0], hello).session;
     lock_all(&lasting->session);
-    store_session_leave(&cache.store, &lasting->session);
+    store_session_disconnect(&cache.store, &lasting->session);
     cache.now_ms += 2 * TERM_MS;
-    assert_ptr_equal(store_next_lost(&cache.store), &lasting->session);
+    assert_ptr_equal(store_next_session_to_close(&cache.store), &lasting->session);
     assert_true(cleanup_step(&cache.store));
     assert_int_equal(cache.store.locks.held, CLEANUP_SLICE);
     hello.session = lasting->key;
@@ -491,9 +491,9 @@ static struct session *expire_with_ranges(void)
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
     struct session *session = &run_as(&f.sessions[0], hello).session->session;
     lock_ranges(session);
-    store_session_leave(&cache.store, session);
+    store_session_disconnect(&cache.store, session);
     cache.now_ms += 2 * TERM_MS;
-    assert_ptr_equal(store_next_lost(&cache.store), session);
+    assert_ptr_equal(store_next_session_to_close(&cache.store), session);
     assert_int_equal(cache.store.locks.held, KEYS - CLEANUP_SLICE);
     return session;
 }

@@ -199,8 +199,8 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
     EXPECT(0, idle, KEEP, .ticket = 1, .nodes = ids, .node_count = 1);
     EXPECT(-ESTALE, idle, READ, .node = ids[0]);
 
-    store_follow(&site.store, "");
-    store_lead(&site.store);
+    store_become_replica(&site.store, "");
+    store_become_primary(&site.store);
     mount = site_mount(&site, "al", ((struct resumable_session *)mount)->key);
     idle = site_mount(&site, "bo", ((struct resumable_session *)idle)->key);
     EXPECT(0, idle, CLAIM, .nodes = ids + 1, .node_count = 1);

@@ -83,7 +83,7 @@ static struct side *leave_second(struct pair *pair)
     put(pair, "m/a", "x");
     put(pair, "m/b", "x");
     assert_int_equal(run_as(first, lasting_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
-    store_session_leave(&second->store, lasting_session(second, 42));
+    store_session_disconnect(&second->store, lasting_session(second, 42));
     return second;
 }
 
@@ -91,7 +91,7 @@ static void a_session_learns_of_its_lapse_although_it_has_come_along_since(void 
 {
     struct pair *pair = *state;
     struct side *second = leave_second(pair);
-    while (!store_next_lost(&second->store))
+    while (!store_next_session_to_close(&second->store))
         pair->now_ms += 1000;
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
     lasting_session(second, 42);
@@ -103,7 +103,7 @@ static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(
     struct pair *pair = *state;
     struct side *second = leave_second(pair);
     for (; sessions_find(&second->store.state.sessions, 42); pair->now_ms += 1000)
-        store_next_lost(&second->store);
+        store_next_session_to_close(&second->store);
     assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
     assert_non_null(sessions_find(&second->store.state.sessions, 42));
     lasting_session(second, 42);

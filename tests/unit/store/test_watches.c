@@ -189,7 +189,7 @@ static void the_number_of_the_history_fits_a_double(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request watch = {.op = KV_OP_WATCH};
-    watches_continue(&fixture->watches, UINT64_MAX - 1, (uint64_t[HISTORY_FORMER_IDS_MAX]){0});
+    watches_resume(&fixture->watches, UINT64_MAX - 1, (uint64_t[HISTORY_FORMER_IDS_MAX]){0});
     store_execute(&fixture->store, &fixture->session, &watch, &fixture->reply);
     assert_string_equal(fixture->reply.fields[1].name, "history");
     assert_int_equal(fixture->reply.fields[1].number, (1ull << 53) - 2);
