@@ -1,11 +1,11 @@
 /* Internal interface of `kv cluster`, which creates, reshards, inspects and dissolves clusters.
  *
- *  cmd_cluster.c      command line                     cluster_status.c      status
- *  cluster_shards.c   create, add, remove, dissolve    cluster_check.c       check
- *  cluster_plan.h     pure planning                    cluster_sentinels.c   sentinels hosted by nodes
- *  cluster_migrate.c  runs a plan's migrations         cluster_root.c        attributes of the root directory
- *  cluster_calls.c    requests to nodes and sentinels  cluster_fence.c       fences a lost shard's members
- *  cluster_takeover.c gives a lost shard's slots to a new shard
+ *   cmd_cluster.c       command line                     cluster_migrate.c    runs a plan's migrations
+ *   cluster_shards.c    create, add, remove              cluster_calls.c      requests to nodes and sentinels
+ *   cluster_dissolve.c  dissolve                         cluster_sentinels.c  sentinels hosted by nodes
+ *   cluster_status.c    status                           cluster_root.c       attributes of the root directory
+ *   cluster_check.c     check                            cluster_fence.c      fences a lost shard's members
+ *   cluster_plan.c      plans migrations, without I/O    cluster_takeover.c   reassigns a lost shard's slots
  *
  * The authoritative slot map is stored in a compare-and-swap register on the sentinels; nodes hold copies.
  *
@@ -97,6 +97,7 @@ bool addresses_contain(const char *addresses, const char *address);
 /* Like addresses_contain, but also matches other spellings of the address (address_match.h). */
 bool cluster_addresses_match(const struct cluster_admin *admin, const char *addresses, const char *address);
 
+/* Reads a node's state. Returns -ENOTSUP if the address is not that of a node. */
 int cluster_query_node(struct cluster_admin *admin, const char *address, struct node_view *ret_view);
 /* Checks whether a reachable node requires a password. */
 int cluster_requires_password(struct cluster_admin *admin, const char *address, bool *ret_required);
@@ -188,22 +189,32 @@ int cluster_copy_root(struct cluster_admin *admin, uint32_t only);
 
 /* --- cluster_shards.c --- */
 
+/* Lists the addresses of a primary's shard, separated by spaces, the primary first. */
+void cluster_list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES]);
+/* Returns whether the node belongs to a shard in the map. */
+bool cluster_has_node(const struct cluster_admin *admin, const struct node_view *view);
+
 /* Creates a cluster. Each of `shards` lists its members' addresses, the primary first; they are numbered from 1. If
  * `sentinels` is not empty, those sentinels store the map instead of hosted ones. */
 int cluster_create(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count,
                    const struct sentinel_list *sentinels);
+/* Adds shards without slots, or adds replicas to existing shards. */
 int cluster_add(struct cluster_admin *admin, const struct map_shard *shards, uint32_t count);
 /* Completes an interrupted `add`, and corrects the placement of sentinels and the root's attributes. */
 int cluster_repair(struct cluster_admin *admin);
+/* Migrates a shard's slots to the other shards and removes it from the map. */
 int cluster_remove(struct cluster_admin *admin, uint32_t shard);
+/* Ends the monitoring of a shard that has left the map and that the sentinels have dropped. */
+int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
+
+/* --- cluster_dissolve.c --- */
+
 /* Dissolves the cluster of the nodes in `named`. With `detaches`, a node that has been removed from its cluster becomes
  * standalone instead, and the cluster stays. */
 int cluster_dissolve(struct cluster_admin *admin, const char *named, bool detaches);
 /* For use when the register cannot be read: updates admin->map from the nodes. Returns true, with a message in
  * admin->last_error, if the last shard has left the cluster. */
 bool cluster_is_dissolved(struct cluster_admin *admin);
-/* Ends the monitoring of a shard that has left the map and that the sentinels have dropped. */
-int cluster_unmonitor(struct cluster_admin *admin, const char *addresses);
 
 /* --- cluster_status.c, cluster_check.c --- */
 

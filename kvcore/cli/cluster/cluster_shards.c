@@ -1,9 +1,8 @@
 /* Adds shards to a cluster and removes them. The steps of each command are:
  *
- *  create     check all nodes; attach replicas; start sentinels; write the first map; continue as add
- *  add        check all nodes; attach replicas; add to the map without slots; join; copy the root's attributes
- *  remove     drain; wait until it is empty; move its sentinels; remove it from the map; end its monitoring
- *  dissolve   clear the register; end the last shard's monitoring; make it leave the cluster; stop its sentinels
+ *   create     check all nodes; attach replicas; start sentinels; write the first map; continue as add
+ *   add        check all nodes; attach replicas; add to the map without slots; join; copy the root's attributes
+ *   remove     drain; wait until it is empty; move its sentinels; remove it from the map; end its monitoring
  *
  * A removed shard keeps replying with MOVED. As an empty standalone store it would accept writes from clients that
  * still have its address.
@@ -19,8 +18,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Lists the addresses of a primary's shard, the primary first. */
-static void list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES])
+void cluster_list_members(const struct node_view *primary, char ret_addresses[CLUSTER_ADDRESSES_BYTES])
 {
     const struct membership *membership = &primary->status.membership;
     const char *self = membership_address(membership, primary->status.node);
@@ -31,8 +29,7 @@ static void list_members(const struct node_view *primary, char ret_addresses[CLU
                 snprintf(ret_addresses + len, (size_t)(CLUSTER_ADDRESSES_BYTES - len), " %s", membership->addresses[i]);
 }
 
-/* Returns whether the node belongs to a shard in the map. */
-static bool is_in_map(const struct cluster_admin *admin, const struct node_view *view)
+bool cluster_has_node(const struct cluster_admin *admin, const struct node_view *view)
 {
     return admin->map && view->cluster == admin->map->cluster && slot_map_shard(admin->map, (uint32_t)view->number);
 }
@@ -97,7 +94,7 @@ static int check_primary(struct cluster_admin *admin, const struct node_view *vi
             admin, -EEXIST,
             "%s belongs to another cluster; remove it there, then detach it with `kv -s kv://%s cluster dissolve`",
             view->address, view->address);
-    if (is_in_map(admin, view))
+    if (cluster_has_node(admin, view))
         return 0;
     if (view->inodes > 1 && !may_have_data)
         return cluster_fail(admin, -ENOTEMPTY,
@@ -124,7 +121,7 @@ static int check_replica(struct cluster_admin *admin, const struct node_view *vi
     if (is_member(view, primary) || (!view->is_serving && !view->status.membership.shard))
         return 0;
     if (view->status.membership.shard ||
-        (view->cluster && (view->cluster != primary->cluster || is_in_map(admin, view))))
+        (view->cluster && (view->cluster != primary->cluster || cluster_has_node(admin, view))))
         return cluster_fail(admin, -EEXIST,
                             "%s cannot follow %s because it belongs to another shard: start it with an empty directory",
                             view->address, primary->address);
@@ -319,7 +316,7 @@ static int await_monitoring(struct cluster_admin *admin, uint32_t shard)
 static uint32_t number_by_address(const struct cluster_admin *admin, const struct node_view *primary, uint32_t after)
 {
     char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
-    list_members(primary, members);
+    cluster_list_members(primary, members);
     for (uint32_t i = 0; admin->map && i < admin->map->shard_count; i++)
         for (const char *rest = members; admin->map->shards[i].number > after && addresses_next(&rest, address);)
             if (cluster_addresses_match(admin, admin->map->shards[i].addresses, address))
@@ -330,7 +327,7 @@ static uint32_t number_by_address(const struct cluster_admin *admin, const struc
 /* Returns the number of the shard that has this primary or one of its members' addresses, or 0. */
 static uint32_t number_in_map(const struct cluster_admin *admin, const struct node_view *primary)
 {
-    return is_in_map(admin, primary) ? (uint32_t)primary->number : number_by_address(admin, primary, 0);
+    return cluster_has_node(admin, primary) ? (uint32_t)primary->number : number_by_address(admin, primary, 0);
 }
 
 static struct slot_map *first_map(const struct cluster_admin *admin)
@@ -357,7 +354,7 @@ static int add_to_map(struct cluster_admin *admin, const struct node_view *prima
         if ((rc = cluster_register_version(admin, name, &version)) < 0 || !version)
             break;
     }
-    list_members(primary, members);
+    cluster_list_members(primary, members);
     if (rc == 0 && slot_map_add(next, members) < 0)
         rc = cluster_fail(admin, -ENOSPC, "a cluster can have at most %d shards at a time, and %d over its lifetime",
                           SHARDS_MAX, SHARD_NUMBER_MAX);
@@ -381,7 +378,7 @@ static int update_addresses(struct cluster_admin *admin, uint32_t shard, const s
     char members[CLUSTER_ADDRESSES_BYTES];
     const struct map_shard *found;
     int rc = 0;
-    list_members(primary, members);
+    cluster_list_members(primary, members);
     while (rc == 0 && (found = slot_map_shard(admin->map, shard)) && strcmp(found->addresses, members) != 0) {
         struct slot_map *next = cluster_next_map(admin);
         CHECK(slot_map_set_addresses(next, shard, members) == 0);
@@ -419,12 +416,12 @@ static int add_shard(struct cluster_admin *admin, const struct map_shard *shard,
     struct node_view primary, listed;
     uint32_t number = 0;
     int rc = find_named_primary(admin, shard, &primary);
-    if (rc == 0 && !is_in_map(admin, &primary) && !number_in_map(admin, &primary))
+    if (rc == 0 && !cluster_has_node(admin, &primary) && !number_in_map(admin, &primary))
         rc = cluster_unmonitor(admin, primary.address);
     while (rc == 0 && !(number = number_in_map(admin, &primary)))
         if ((rc = check_primary(admin, &primary, is_first && !admin->map)) == 0)
             rc = add_to_map(admin, &primary);
-    if (rc == 0 && is_in_map(admin, &primary) && cluster_primary(admin, number, 0, &listed) < 0)
+    if (rc == 0 && cluster_has_node(admin, &primary) && cluster_primary(admin, number, 0, &listed) < 0)
         rc = update_addresses(admin, number, &primary); /* the shard's addresses have changed */
     if (rc == 0)
         rc = join_shard(admin, number, is_first && admin->map->shard_count == 1);
@@ -514,7 +511,7 @@ static int replace_lost(struct cluster_admin *admin, const struct map_shard *nam
     struct node_view replacement;
     int rc = find_named_primary(admin, named, &replacement);
     uint32_t lost = rc < 0 ? 0 : number_by_address(admin, &replacement, 0), number = 0;
-    if (!lost || (is_in_map(admin, &replacement) && replacement.number <= lost) ||
+    if (!lost || (cluster_has_node(admin, &replacement) && replacement.number <= lost) ||
         (rc = cluster_primary(admin, lost, cluster_deadline(admin), &replacement)) != -ENXIO)
         return rc;
     rc = cluster_fence(admin, lost, &replacement);
@@ -644,174 +641,5 @@ int cluster_remove(struct cluster_admin *admin, uint32_t shard)
         rc = cluster_unmonitor(admin, addresses);
     }
     cluster_report(admin, "shard %u is removed from the cluster; its nodes may be stopped", shard);
-    return rc;
-}
-
-/* Sends the final map to the named nodes that were removed, so that they redirect clients directly to the last
- * shard. */
-static void push_map_to_removed(struct cluster_admin *admin, const char *named)
-{
-    char address[MEMBER_ADDRESS_BYTES];
-    struct node_view view;
-    while (addresses_next(&named, address))
-        if (cluster_query_node(admin, address, &view) == 0 && view.is_serving && view.cluster == admin->map->cluster &&
-            !is_in_map(admin, &view))
-            (void)cluster_join(admin, address, admin->map, 0);
-}
-
-/* Removes the map from the register. If the node's shard is no longer in the map, only sets admin->map. */
-static int clear_register(struct cluster_admin *admin, const struct node_view *view, const char *named)
-{
-    int rc = cluster_fetch_map(admin, view->address, &admin->map);
-    if (rc < 0 || !is_in_map(admin, view))
-        return rc;
-    admin->sentinel_group = admin->map->group;
-    for (rc = cluster_read_map(admin, cluster_deadline(admin)); rc == 0 && is_in_map(admin, view);) {
-        if (admin->map->shard_count > 1)
-            return cluster_fail(admin, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
-                                admin->map->shard_count);
-        push_map_to_removed(admin, named);
-        if ((rc = cluster_join(admin, view->address, admin->map, 0)) == 0)
-            rc = cluster_cas_map(admin, NULL);
-    }
-    if (rc != -ENOENT)
-        return rc;
-    slot_map_free(admin->map);
-    admin->map = NULL;
-    return 0;
-}
-
-/* Retries, because a primary rejects the request while it is still purging migrated slots. */
-static int leave_cluster(struct cluster_admin *admin, const char *members, struct node_view *ret_view)
-{
-    int64_t deadline_ms = cluster_deadline(admin);
-    int rc;
-    while ((rc = cluster_find_serving(admin, members, deadline_ms, ret_view)) == 0 &&
-           (rc = cluster_join(admin, ret_view->address, NULL, 0)) < 0 &&
-           cluster_pause(admin, CLUSTER_POLL_MS, ret_view->purging ? INT64_MAX : deadline_ms))
-        continue;
-    return rc;
-}
-
-/* Replaces admin->map with the newest map that any of its shards uses. */
-static void refresh_map(struct cluster_admin *admin)
-{
-    struct node_view view;
-    for (uint32_t i = 0; i < admin->map->shard_count; i++) {
-        struct slot_map *newer = NULL;
-        if (cluster_primary(admin, admin->map->shards[i].number, 0, &view) < 0 || view.map <= admin->map->version ||
-            cluster_fetch_map(admin, view.address, &newer) < 0)
-            continue;
-        slot_map_free(admin->map);
-        admin->map = newer;
-        refresh_map(admin);
-        return;
-    }
-}
-
-bool cluster_is_dissolved(struct cluster_admin *admin)
-{
-    struct node_view view;
-    refresh_map(admin);
-    if (admin->map->shard_count > 1 || cluster_primary(admin, admin->map->shards[0].number, 0, &view) != -ENXIO)
-        return false;
-    cluster_fail(admin, 0,
-                 "the cluster has been dissolved: its last shard has left, and the store is kv://%s. A removed node "
-                 "only redirects clients there: stop it, or detach it with `kv -s kv://NODE cluster dissolve`",
-                 view.address);
-    return true;
-}
-
-/* Finds a primary that is in the map, or the last shard after it has left the cluster. */
-static int find_mapped_primary(struct cluster_admin *admin, struct node_view *ret_view)
-{
-    int rc = 0;
-    refresh_map(admin);
-    for (uint32_t i = 0; i < admin->map->shard_count; i++) {
-        bool is_last = i + 1 == admin->map->shard_count;
-        rc = cluster_primary(admin, admin->map->shards[i].number, is_last ? cluster_deadline(admin) : 0, ret_view);
-        if (rc == 0 || (rc == -ENXIO && admin->map->shard_count == 1 && !ret_view->cluster))
-            return 0;
-    }
-    return rc;
-}
-
-static void store_of(const char *addresses, char ret_store[CLUSTER_ADDRESSES_BYTES])
-{
-    snprintf(ret_store, CLUSTER_ADDRESSES_BYTES, "%s", addresses);
-    for (char *space = ret_store; (space = strchr(space, ' '));)
-        *space = ',';
-}
-
-static void report_detached(struct cluster_admin *admin, const char *address)
-{
-    char store[CLUSTER_ADDRESSES_BYTES];
-    bool is_dissolved = cluster_is_dissolved(admin);
-    store_of(admin->map->shards[0].addresses, store);
-    cluster_report(admin,
-                   "%s had been removed, and is now an empty standalone store: remove it from the clients' addresses",
-                   address);
-    cluster_report(admin, "the data is %s at %s://%s", is_dissolved ? "in the store" : "in the remaining cluster",
-                   admin->cli->address.is_secure ? "kvs" : "kv", store);
-}
-
-/* Removed nodes are not detached here: a client that lists one alongside the store could mistake it for the store. */
-static void report_dissolved(struct cluster_admin *admin, const char *members, const char *named)
-{
-    char store[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
-    struct node_view view;
-    store_of(members, store);
-    cluster_report(admin, "the cluster is dissolved, and all its data is in one store: set KV_STORE=%s://%s",
-                   admin->cli->address.is_secure ? "kvs" : "kv", store);
-    while (addresses_next(&named, address))
-        if (cluster_query_node(admin, address, &view) == 0 && view.cluster && !addresses_contain(members, address) &&
-            view.is_serving)
-            cluster_report(admin,
-                           "%s had been removed, and only redirects clients: stop it once no client uses its address",
-                           address);
-}
-
-/* Adds the unreachable node's address to the error. The sentinels' own message has only their ports, which mean little
- * to an operator. */
-static int report_unreachable_member(struct cluster_admin *admin, int rc, const struct node_view *primary)
-{
-    char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
-    struct node_view view;
-    memcpy(reason, admin->last_error, sizeof reason);
-    list_members(primary, members);
-    for (const char *rest = members; addresses_next(&rest, address);)
-        if (cluster_query_node(admin, address, &view) < 0)
-            return cluster_fail(admin, rc, "the node %s is unreachable: start it and repeat this command (%s)", address,
-                                reason);
-    return cluster_fail(admin, rc, "%s", reason);
-}
-
-int cluster_dissolve(struct cluster_admin *admin, const char *named, bool detaches)
-{
-    char members[CLUSTER_ADDRESSES_BYTES];
-    struct node_view view;
-    int rc = cluster_find_serving(admin, named, cluster_deadline(admin), &view);
-    if (rc < 0)
-        return rc;
-    const struct node_view first = view;
-    bool had_cluster = view.cluster;
-    while (rc == 0 && view.cluster && (rc = clear_register(admin, &view, named)) == 0 && admin->map && !detaches) {
-        rc = find_mapped_primary(admin, &view);
-        slot_map_free(admin->map);
-        admin->map = NULL;
-    }
-    if (rc < 0)
-        return rc == -ETIMEDOUT ? report_unreachable_member(admin, rc, &first) : rc;
-    list_members(&view, members);
-    if (view.cluster && (rc = cluster_unmonitor(admin, members)) == 0)
-        rc = leave_cluster(admin, members, &view);
-    if (rc == 0 && !view.status.membership.group.registers_id)
-        rc = cluster_stop_sentinels(admin, members);
-    if (rc == 0 && admin->map)
-        report_detached(admin, view.address);
-    else if (rc == 0 && had_cluster)
-        report_dissolved(admin, members, named);
-    else if (rc == 0)
-        cluster_report(admin, "%s is not in a cluster", view.address);
     return rc;
 }

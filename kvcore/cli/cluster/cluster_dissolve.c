@@ -1,0 +1,178 @@
+/* kv cluster dissolve: turns the last shard of a cluster, or a node that was removed from it, into a standalone store.
+ *
+ * The steps are: clear the map's register, end the shard's monitoring, make the shard leave the cluster, and stop the
+ * sentinels that its nodes host.
+ */
+#include "kvcore/cli/cluster/cluster_admin.h"
+
+#include <stdio.h>
+#include <string.h>
+
+/* Sends the final map to the named nodes that were removed, so that they redirect clients directly to the last
+ * shard. */
+static void push_map_to_removed(struct cluster_admin *admin, const char *named)
+{
+    char address[MEMBER_ADDRESS_BYTES];
+    struct node_view view;
+    while (addresses_next(&named, address))
+        if (cluster_query_node(admin, address, &view) == 0 && view.is_serving && view.cluster == admin->map->cluster &&
+            !cluster_has_node(admin, &view))
+            (void)cluster_join(admin, address, admin->map, 0);
+}
+
+/* Removes the map from the register. If the node's shard is no longer in the map, only sets admin->map. */
+static int clear_register(struct cluster_admin *admin, const struct node_view *view, const char *named)
+{
+    int rc = cluster_fetch_map(admin, view->address, &admin->map);
+    if (rc < 0 || !cluster_has_node(admin, view))
+        return rc;
+    admin->sentinel_group = admin->map->group;
+    for (rc = cluster_read_map(admin, cluster_deadline(admin)); rc == 0 && cluster_has_node(admin, view);) {
+        if (admin->map->shard_count > 1)
+            return cluster_fail(admin, -EBUSY, "the cluster has %u shards: `kv cluster remove` all but one first",
+                                admin->map->shard_count);
+        push_map_to_removed(admin, named);
+        if ((rc = cluster_join(admin, view->address, admin->map, 0)) == 0)
+            rc = cluster_cas_map(admin, NULL);
+    }
+    if (rc != -ENOENT)
+        return rc;
+    slot_map_free(admin->map);
+    admin->map = NULL;
+    return 0;
+}
+
+/* Retries, because a primary rejects the request while it is still purging migrated slots. */
+static int leave_cluster(struct cluster_admin *admin, const char *members, struct node_view *ret_view)
+{
+    int64_t deadline_ms = cluster_deadline(admin);
+    int rc;
+    while ((rc = cluster_find_serving(admin, members, deadline_ms, ret_view)) == 0 &&
+           (rc = cluster_join(admin, ret_view->address, NULL, 0)) < 0 &&
+           cluster_pause(admin, CLUSTER_POLL_MS, ret_view->purging ? INT64_MAX : deadline_ms))
+        continue;
+    return rc;
+}
+
+/* Replaces admin->map with the newest map that any of its shards uses. */
+static void refresh_map(struct cluster_admin *admin)
+{
+    struct node_view view;
+    for (uint32_t i = 0; i < admin->map->shard_count; i++) {
+        struct slot_map *newer = NULL;
+        if (cluster_primary(admin, admin->map->shards[i].number, 0, &view) < 0 || view.map <= admin->map->version ||
+            cluster_fetch_map(admin, view.address, &newer) < 0)
+            continue;
+        slot_map_free(admin->map);
+        admin->map = newer;
+        refresh_map(admin);
+        return;
+    }
+}
+
+bool cluster_is_dissolved(struct cluster_admin *admin)
+{
+    struct node_view view;
+    refresh_map(admin);
+    if (admin->map->shard_count > 1 || cluster_primary(admin, admin->map->shards[0].number, 0, &view) != -ENXIO)
+        return false;
+    cluster_fail(admin, 0,
+                 "the cluster has been dissolved: its last shard has left, and the store is kv://%s. A removed node "
+                 "only redirects clients there: stop it, or detach it with `kv -s kv://NODE cluster dissolve`",
+                 view.address);
+    return true;
+}
+
+/* Finds a primary that is in the map, or the last shard after it has left the cluster. */
+static int find_mapped_primary(struct cluster_admin *admin, struct node_view *ret_view)
+{
+    int rc = 0;
+    refresh_map(admin);
+    for (uint32_t i = 0; i < admin->map->shard_count; i++) {
+        bool is_last = i + 1 == admin->map->shard_count;
+        rc = cluster_primary(admin, admin->map->shards[i].number, is_last ? cluster_deadline(admin) : 0, ret_view);
+        if (rc == 0 || (rc == -ENXIO && admin->map->shard_count == 1 && !ret_view->cluster))
+            return 0;
+    }
+    return rc;
+}
+
+static void store_of(const char *addresses, char ret_store[CLUSTER_ADDRESSES_BYTES])
+{
+    snprintf(ret_store, CLUSTER_ADDRESSES_BYTES, "%s", addresses);
+    for (char *space = ret_store; (space = strchr(space, ' '));)
+        *space = ',';
+}
+
+static void report_detached(struct cluster_admin *admin, const char *address)
+{
+    char store[CLUSTER_ADDRESSES_BYTES];
+    bool is_dissolved = cluster_is_dissolved(admin);
+    store_of(admin->map->shards[0].addresses, store);
+    cluster_report(admin,
+                   "%s had been removed, and is now an empty standalone store: remove it from the clients' addresses",
+                   address);
+    cluster_report(admin, "the data is %s at %s://%s", is_dissolved ? "in the store" : "in the remaining cluster",
+                   admin->cli->address.is_secure ? "kvs" : "kv", store);
+}
+
+/* Removed nodes are not detached here: a client that lists one alongside the store could mistake it for the store. */
+static void report_dissolved(struct cluster_admin *admin, const char *members, const char *named)
+{
+    char store[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES];
+    struct node_view view;
+    store_of(members, store);
+    cluster_report(admin, "the cluster is dissolved, and all its data is in one store: set KV_STORE=%s://%s",
+                   admin->cli->address.is_secure ? "kvs" : "kv", store);
+    while (addresses_next(&named, address))
+        if (cluster_query_node(admin, address, &view) == 0 && view.cluster && !addresses_contain(members, address) &&
+            view.is_serving)
+            cluster_report(admin,
+                           "%s had been removed, and only redirects clients: stop it once no client uses its address",
+                           address);
+}
+
+/* Adds the unreachable node's address to the error. The sentinels' own message has only their ports, which mean little
+ * to an operator. */
+static int report_unreachable_member(struct cluster_admin *admin, int rc, const struct node_view *primary)
+{
+    char members[CLUSTER_ADDRESSES_BYTES], address[MEMBER_ADDRESS_BYTES], reason[CLUSTER_ERROR_BYTES];
+    struct node_view view;
+    memcpy(reason, admin->last_error, sizeof reason);
+    cluster_list_members(primary, members);
+    for (const char *rest = members; addresses_next(&rest, address);)
+        if (cluster_query_node(admin, address, &view) < 0)
+            return cluster_fail(admin, rc, "the node %s is unreachable: start it and repeat this command (%s)", address,
+                                reason);
+    return cluster_fail(admin, rc, "%s", reason);
+}
+
+int cluster_dissolve(struct cluster_admin *admin, const char *named, bool detaches)
+{
+    char members[CLUSTER_ADDRESSES_BYTES];
+    struct node_view view;
+    int rc = cluster_find_serving(admin, named, cluster_deadline(admin), &view);
+    if (rc < 0)
+        return rc;
+    const struct node_view first = view;
+    bool had_cluster = view.cluster;
+    while (rc == 0 && view.cluster && (rc = clear_register(admin, &view, named)) == 0 && admin->map && !detaches) {
+        rc = find_mapped_primary(admin, &view);
+        slot_map_free(admin->map);
+        admin->map = NULL;
+    }
+    if (rc < 0)
+        return rc == -ETIMEDOUT ? report_unreachable_member(admin, rc, &first) : rc;
+    cluster_list_members(&view, members);
+    if (view.cluster && (rc = cluster_unmonitor(admin, members)) == 0)
+        rc = leave_cluster(admin, members, &view);
+    if (rc == 0 && !view.status.membership.group.registers_id)
+        rc = cluster_stop_sentinels(admin, members);
+    if (rc == 0 && admin->map)
+        report_detached(admin, view.address);
+    else if (rc == 0 && had_cluster)
+        report_dissolved(admin, members, named);
+    else if (rc == 0)
+        cluster_report(admin, "%s is not in a cluster", view.address);
+    return rc;
+}
