@@ -25,8 +25,8 @@
 #include <unistd.h>
 
 #define VALUE_HELP                                                                                                     \
-    "If VALUE is missing or '-', the value is read from standard input. Scripts should put -- before KEY, so\nthat "   \
-    "arguments that start with '-', including '-' itself, are taken literally.\n"
+    "If VALUE is missing or '-', the value is read from standard input. Scripts should put -- before KEY, so\n"        \
+    "that arguments that start with '-', including '-' itself, are taken literally.\n"
 #define QUIET_HELP    "  -q, --quiet    do not show progress\n"
 #define DURATION_HELP "A DURATION is a number with a unit: 10 (seconds), 10s, 500ms, 5m, 2h, 1d, 1h30m.\n"
 #define NODE_HELP     "The command applies to the node that -s names, which need not be the primary.\n"
@@ -38,13 +38,15 @@ static const struct command commands[] = {
      "The bytes are written unchanged. On a terminal, a newline is added if the value does not end with one.\n",
      run_get},
     {"set", "[--nx | --xx] [--ttl DURATION] [--if-version N] KEY [VALUE]", "Set the value of a key",
-     VALUE_HELP "Missing parent directories are created.\n\n  --nx              set only if the key does not exist\n  "
-                "--xx              set only if the key exists\n  --ttl DURATION    expire the key after this time\n  "
-                "--if-version N    set only if the key's version, as shown by kv stat, is N\n\n" DURATION_HELP,
+     VALUE_HELP "Missing parent directories are created.\n\n"
+                "  --nx              set only if the key does not exist\n"
+                "  --xx              set only if the key exists\n"
+                "  --ttl DURATION    expire the key after this time\n"
+                "  --if-version N    set only if the key's version, as shown by kv stat, is N\n\n" DURATION_HELP,
      run_set},
     {"del", "[--if-version N] KEY...", "Delete keys and print how many existed",
-     "To remove directories, use rmdir or rm -r.\n\n  --if-version N    delete a single key only if its version, as "
-     "shown by kv stat or kv set --json, is N\n",
+     "To remove directories, use rmdir or rm -r.\n\n"
+     "  --if-version N    delete a single key only if its version, as shown by kv stat or kv set --json, is N\n",
      run_del},
     {"exists", "KEY...", "Print how many of the keys exist", NULL, run_exists},
     {"append", "KEY [VALUE]", "Append to a value and print its new length", VALUE_HELP, run_append},
@@ -59,9 +61,9 @@ static const struct command commands[] = {
     {"mget", "KEY...", "Print the values of several keys, one per line",
      "A missing key is shown as (nil), or as null in JSON.\n", run_mget},
     {"mset", "[--split] KEY VALUE [KEY VALUE]...", "Set several keys atomically",
-     "If the store has several shards, all keys must be on the same shard. That is guaranteed if their first\npath "
-     "components are equal or have the same {tag}.\n\n  --split    accept keys on several shards; each shard's part is "
-     "atomic, but may fail on its own\n",
+     "If the store has several shards, all keys must be on the same shard. That is guaranteed if their first\n"
+     "path components are equal or have the same {tag}.\n\n"
+     "  --split    accept keys on several shards; each shard's part is atomic, but may fail on its own\n",
      run_mset},
     {"expire", "KEY DURATION", "Set the time to live of a key, or of a directory with its contents", DURATION_HELP,
      run_expire},
@@ -70,169 +72,193 @@ static const struct command commands[] = {
     {"persist", "KEY", "Remove the time to live of a key", NULL, run_persist},
     {"policy", "[--evict never|unit] [--default-ttl DURATION] DIR",
      "Show or set how files below DIR are evicted and expire",
-     "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\nvalue "
-     "inherit removes a setting.\n\n  --evict never             never evict anything below DIR\n  --evict unit         "
-     "     evict each child of DIR as a whole\n  --default-ttl DURATION    time to live for files that are created or "
-     "replaced below DIR\n\n" DURATION_HELP,
+     "Without an option, shows the settings in effect. The nearest directory with a setting determines it; the\n"
+     "value inherit removes a setting.\n\n"
+     "  --evict never             never evict anything below DIR\n"
+     "  --evict unit              evict each child of DIR as a whole\n"
+     "  --default-ttl DURATION    time to live for files that are created or replaced below DIR\n\n" DURATION_HELP,
      run_policy},
     {"ls", "[-l] [-0] [--after NAME] [--limit N] [PREFIX]", "List a directory, sorted by name",
-     "PREFIX is the key of a directory; the default is the root.\n\n  -l, --long      show mode, links, owner, group, "
-     "size, modification time and name\n  -0, --null      print raw names, each followed by a NUL byte, for xargs -0\n "
-     " --after NAME    list only names that sort after NAME\n  --limit N       list only the first N names\n\nOn a "
-     "terminal, and with -l, names are quoted where necessary. On a terminal, directories end with '/'.\n",
+     "PREFIX is the key of a directory; the default is the root.\n\n"
+     "  -l, --long      show mode, links, owner, group, size, modification time and name\n"
+     "  -0, --null      print raw names, each followed by a NUL byte, for xargs -0\n"
+     "  --after NAME    list only names that sort after NAME\n"
+     "  --limit N       list only the first N names\n\n"
+     "On a terminal, and with -l, names are quoted where necessary. On a terminal, directories end with '/'.\n",
      run_ls},
     {"tree", "[--depth N] [PREFIX]", "Show a directory and its contents as a tree",
      "  --depth N    descend at most N levels\n", run_tree},
     {"stat", "[-L] KEY", "Show the attributes of a key", "  -L, --follow    follow a symbolic link\n", run_stat},
     {"mkdir", "[-p] [-m MODE] KEY...", "Create directories",
-     "  -p, --parents      also create missing parents; an existing directory is not an error\n  -m, --mode MODE    "
-     "permissions, in octal\n",
+     "  -p, --parents      also create missing parents; an existing directory is not an error\n"
+     "  -m, --mode MODE    permissions, in octal\n",
      run_mkdir},
     {"rmdir", "KEY...", "Remove empty directories", NULL, run_rmdir},
     {"rm", "[-r] [-f] KEY...", "Remove keys, or with -r whole directories",
-     "  -r, --recursive    remove directories and their contents\n  -f, --force        ignore missing keys\n", run_rm},
+     "  -r, --recursive    remove directories and their contents\n"
+     "  -f, --force        ignore missing keys\n",
+     run_rm},
     {"mv", "[--no-replace | --exchange] FROM TO", "Rename a key or a directory atomically",
-     "As with rename(2), an existing TO is replaced. Between two shards of a cluster, only a file with a single\nlink "
-     "can be renamed.\n\n  -n, --no-replace    fail if TO exists\n  --exchange          swap FROM and TO\n",
+     "As with rename(2), an existing TO is replaced. Between two shards of a cluster, only a file with a single\n"
+     "link can be renamed.\n\n"
+     "  -n, --no-replace    fail if TO exists\n"
+     "  --exchange          swap FROM and TO\n",
      run_mv},
     {"ln", "[-s] FROM TO", "Create a hard link, or with -s a symbolic link",
-     "TO is the new link. FROM is an existing key, or with -s any text to use as the link's target.\n\n  -s, "
-     "--symbolic    create a symbolic link\n",
+     "TO is the new link. FROM is an existing key, or with -s any text to use as the link's target.\n\n"
+     "  -s, --symbolic    create a symbolic link\n",
      run_ln},
     {"readlink", "KEY", "Print the target of a symbolic link", NULL, run_readlink},
     {"import", "[-q] DIR [KEY] | --lines|--json|--csv [FILE [KEY]]",
      "Copy a local directory, or a table of keys and values, into the store",
-     "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, "
-     "xattrs,\nACLs, symbolic and hard links, special files and holes. Existing files with the same type, size "
-     "and\nmodification time are skipped, so repeating an interrupted import resumes it. Nothing is removed.\n\nA "
-     "table lists keys and values as text, in FILE or on standard input. The whole table is checked before\nanything "
-     "is written, and errors name the line.\n\n  --lines        KEY, a tab or space, VALUE\n  --json         {\"KEY\": "
-     "\"VALUE\", ...}\n  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,
+     "The contents of DIR are copied into the directory KEY, or into the root, with owners, modes, times, xattrs,\n"
+     "ACLs, symbolic and hard links, special files and holes. Existing files with the same type, size and\n"
+     "modification time are skipped, so repeating an interrupted import resumes it. Nothing is removed.\n\n"
+     "A table lists keys and values as text, in FILE or on standard input. The whole table is checked before\n"
+     "anything is written, and errors name the line.\n\n"
+     "  --lines        KEY, a tab or space, VALUE\n"
+     "  --json         {\"KEY\": \"VALUE\", ...}\n"
+     "  --csv          KEY,VALUE as written by spreadsheets\n" QUIET_HELP,
      run_import},
     {"export", "[-q] [KEY] DIR | --lines|--json|--csv [[KEY] -]",
      "Copy the store, or one of its directories, to a local directory or a table",
-     "The counterpart of import. DIR is created if it is missing. Owners are preserved only when run as root.\n\nWith "
-     "--lines, --json or --csv, keys and values are written to standard output in a format that import "
+     "The counterpart of import. DIR is created if it is missing. Owners are preserved only when run as root.\n\n"
+     "With --lines, --json or --csv, keys and values go to standard output in a format that import "
      "reads.\n\n" QUIET_HELP,
      run_export},
     {"dump", "[-q] FILE", "Write the whole store to one file",
-     "FILE is a tar archive (pax, lz4) that tar can read; '-' is standard output. The dump is named FILE.part "
-     "until\nit is complete. It is not a point-in-time snapshot: keys that change during the dump appear as they were "
-     "at\nsome moment during it. Each small file is read atomically.\n\n" QUIET_HELP,
+     "FILE is a tar archive (pax, lz4) that tar can read; '-' is standard output. The dump is named FILE.part until\n"
+     "it is complete. It is not a point-in-time snapshot: keys that change during the dump appear as they were at\n"
+     "some moment during it. Each small file is read atomically.\n\n" QUIET_HELP,
      run_dump},
     {"load", "[-q] [--merge | --check] FILE", "Restore a dump into the store",
-     "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n  --merge        "
-     "allow a store that is not empty; files from the dump replace those of the same name\n  --check        only "
-     "verify the file; needs no store\n" QUIET_HELP,
+     "The whole FILE is verified before anything is written, unless it is '-' (standard input).\n\n"
+     "  --merge        allow a store that is not empty; files from the dump replace those of the same name\n"
+     "  --check        only verify the file; needs no store\n" QUIET_HELP,
      run_load},
     {"check", "[-q] [--repair OUT] FILE|DIR", "Verify a data directory or one of its files",
-     "Verifies logs, snapshots and node.conf, and reports whether a store could start from them. The command does\nnot "
-     "connect to a store; stop any store that uses DIR first. A torn end of the log is not corruption: the\nnext start "
-     "truncates it.\n\n  --repair OUT   write a usable copy with all data up to the corruption; the original is not "
-     "modified\n" QUIET_HELP,
+     "Verifies logs, snapshots and node.conf, and reports whether a store could start from them. The command does\n"
+     "not connect to a store; stop any store that uses DIR first. A torn end of the log is not corruption: the\n"
+     "next start truncates it.\n\n"
+     "  --repair OUT   write a usable copy with all data up to the corruption; the original is unchanged\n" QUIET_HELP,
      run_check},
     {"watch", "[--since INDEX] [--count N] [--timeout DURATION] [--raw] [--places] [--index] [PREFIX]...",
      "Print changes as they happen",
-     "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\nINDEX "
-     "EVENT KEY, followed by -> KEY if the event involves two keys. EVENT is create, change (of the value),\nattr, "
-     "rename, exchange, remove, expire or evict.\n\n  -s, --since INDEX     start after this INDEX, taken from an "
-     "earlier line\n  -c, --count N         exit after N lines\n  --timeout DURATION    exit after this time; exit "
-     "code 1 if there were no lines, or fewer than N\n  --raw                 do not quote keys for a shell unless "
-     "they contain a newline; for `while read`\n  --places              after each batch of lines, print `INDEX "
-     "place`, for --since\n  --index               only print the store's current INDEX, for --since\n\nEach shard has "
-     "its own indexes. With several shards, --since accepts only the cursors that --index and\n--places print. If the "
-     "connection is lost, the command waits for the server and then resumes. Exit code 5\nmeans that the events after "
-     "INDEX are no longer in the history.\n",
+     "PREFIX is a key, or a directory with everything below it; the default is the whole store. Each line is\n"
+     "INDEX EVENT KEY, followed by -> KEY if the event involves two keys. EVENT is create, change (of the value),\n"
+     "attr, rename, exchange, remove, expire or evict.\n\n"
+     "  -s, --since INDEX     start after this INDEX, taken from an earlier line\n"
+     "  -c, --count N         exit after N lines\n"
+     "  --timeout DURATION    exit after this time; exit code 1 if there were no lines, or fewer than N\n"
+     "  --raw                 do not quote keys for a shell unless they contain a newline; for `while read`\n"
+     "  --places              after each batch of lines, print `INDEX place`, for --since\n"
+     "  --index               only print the store's current INDEX, for --since\n\n"
+     "Each shard has its own indexes. With several shards, --since accepts only the cursors that --index and\n"
+     "--places print. If the connection is lost, the command waits for the server and then resumes. Exit code 5\n"
+     "means that the events after INDEX are no longer in the history.\n",
      run_watch},
     {"info", "[--node] [SECTION]", "Show server information and statistics",
-     "Shows all sections, or only SECTION. If the store has several shards, counters are totals, and the "
-     "section\nshards has one line per shard.\n\n  --node    show only the counters of the node that -s names\n",
+     "Shows all sections, or only SECTION. If the store has several shards, counters are totals, and the section\n"
+     "shards has one line per shard.\n\n"
+     "  --node    show only the counters of the node that -s names\n",
      run_info},
     {"clients", "[--all | --kill SESSION]", "List client sessions, including temporarily disconnected ones",
-     "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files.\n\n  --all             query "
-     "the primaries of all shards, not only the node that -s names\n  --kill SESSION    end the session: close its "
-     "connection and release all that it holds\n",
+     "LEASES, LOCKS and HELD count the session's leases, locks and open unlinked files.\n\n"
+     "  --all             query the primaries of all shards, not only the node that -s names\n"
+     "  --kill SESSION    end the session: close its connection and release all that it holds\n",
      run_clients},
     {"whoami", "", "Show the current user and its permissions", NULL, run_whoami},
     {"passwd", "[-f FILE [-k | -D]] [USER [RIGHT=PREFIX...]]",
      "Hash a password, or create or change a line of the users file",
-     "Prompts for the password, or reads it from standard input. Needs no store. RIGHT is read, write or admin:\nkv "
-     "passwd alice read=config write=jobs\n\n  -f, --file FILE        write the line to this users file; given "
-     "permissions replace the old ones\n  -k, --keep-password    change only the user's permissions\n  -D, --delete    "
-     "       remove the user\n",
+     "Prompts for the password, or reads it from standard input. Needs no store. RIGHT is read, write or admin:\n"
+     "kv passwd alice read=config write=jobs\n\n"
+     "  -f, --file FILE        write the line to this users file; given permissions replace the old ones\n"
+     "  -k, --keep-password    change only the user's permissions\n"
+     "  -D, --delete           remove the user\n",
      run_passwd},
     {"locks", "[KEY]", "List file locks and their waiters",
      "A LENGTH of 0 extends to the end of the file. PID is the process id on the client's host.\n", run_locks},
     {"replicas", "", "Show the members of a node's shard and their replication lag",
-     "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC "
-     "means\nthat it has every acknowledged write. COPIED is the progress of a full sync, with which a new replica "
-     "starts.\n\n" NODE_HELP,
+     "BEHIND is the number of records that a replica lacks, and BEHIND_MS is how long it has lagged. IN_SYNC means\n"
+     "that it has every acknowledged write. COPIED is the progress of a full sync, which a new replica "
+     "needs.\n\n" NODE_HELP,
      run_replicas},
     {"replicaof", "[--force] [--sub] ADDRESS | none", "Make a node a replica of another, or detach it from its shard",
-     "ADDRESS is the HOST:PORT of the primary or any of its replicas, as reachable from the node. With none, the\nnode "
-     "becomes standalone and keeps its data.\n\n  --force    discard the node's own data\n  --sub      follow exactly "
-     "that node, even a replica, as a read-only copy that is not a member of the shard\n\n" NODE_HELP,
+     "ADDRESS is the HOST:PORT of the primary or any of its replicas, as reachable from the node. With none, the\n"
+     "node becomes standalone and keeps its data.\n\n"
+     "  --force    discard the node's own data\n"
+     "  --sub      follow exactly that node, even a replica, as a read-only copy outside the shard\n\n" NODE_HELP,
      run_replicaof},
     {"failover", "[NODE]", "Switch the primary role to a replica and print its address",
-     "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\nkv "
-     "replicas. The default is the most up-to-date replica.\n",
+     "No writes are lost, and clients reconnect automatically. NODE is a replica's id or address, as shown by\n"
+     "kv replicas. The default is the most up-to-date replica.\n",
      run_failover},
     {"forget", "NODE", "Remove a permanently lost replica from its shard",
-     "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\nrun "
-     "kv replicaof none against it.\n",
+     "NODE is the replica's id or address, as shown by kv replicas. To remove a replica that is still reachable,\n"
+     "run kv replicaof none against it.\n",
      run_forget},
     {"promote", "[--force]", "Promote a replica after its primary has been lost",
-     "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n  --force    accept the loss of "
-     "acknowledged writes\n\n" NODE_HELP,
+     "Fails if the primary still responds, or if acknowledged writes could be lost.\n\n"
+     "  --force    accept the loss of acknowledged writes\n\n" NODE_HELP,
      run_promote},
     {"sentinel", "[status|events|check|failover|add|remove|release] [ARGUMENTS]", "Inspect and manage the sentinels",
-     "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n  events [--follow] "
-     "[NAME]   show recent events and their causes; with -f or --follow, wait for more\n  check [NAME]               "
-     "check that the next failure would be survived; exit code 1 if not\n  failover [NAME [NODE]]     switch the "
-     "primary role to a replica, like kv failover\n  add ADDRESS                add a running sentinel\n  remove "
-     "ADDRESS             remove a sentinel\n  release [--force]          detach a shard from permanently lost "
-     "sentinels, and make the node that -s names\n                             its primary; with --force, even if "
-     "acknowledged writes could be lost\n\n-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with "
-     "/NAME), or with kv:// one sentinel or\nthe nodes that they monitor. Without -s and $KV_STORE, kv tries the "
-     "default node and then 127.0.0.1:27400.\n",
+     "  status [NAME]              show the shards, their nodes and the sentinels (the default)\n"
+     "  events [--follow] [NAME]   show recent events and their causes; with -f or --follow, wait for more\n"
+     "  check [NAME]               check that the next failure would be survived; exit code 1 if not\n"
+     "  failover [NAME [NODE]]     switch the primary role to a replica, like kv failover\n"
+     "  add ADDRESS                add a running sentinel\n"
+     "  remove ADDRESS             remove a sentinel\n"
+     "  release [--force]          detach a shard from permanently lost sentinels, and make the node that -s names\n"
+     "                             its primary; with --force, even if acknowledged writes could be lost\n\n"
+     "-s names the sentinels (kv+sentinel://HOST,HOST,HOST, optionally with /NAME), or with kv:// one sentinel or\n"
+     "the nodes that they monitor. Without -s and $KV_STORE, kv tries the default node and then 127.0.0.1:27400.\n",
      run_sentinel},
     {"cluster", "[status|check|locate|create|add|remove|move|rebalance|cancel|dissolve] [ARGUMENTS]",
      "Create and manage a cluster of several shards",
-     "  status                       show shards, members, slots, memory, migrations and sentinels (the default)\n  "
-     "check                        check that each slot has one serving owner; exit code 1 if not\n  locate KEY...     "
-     "           show the slot and the shard of each key\n  create NODES...              create a cluster from running "
-     "nodes; only the first shard may have data\n  add NODES...                 add shards, or add replicas to a "
-     "shard\n  remove SHARD                 move a shard's slots to the other shards, and remove it\n  move --to SHARD "
-     "[SLOTS]...   move slots, such as 7 or 0-99,200\n  rebalance                    give each shard an equal share of "
-     "the slots\n  cancel [SHARD]               cancel this shard's slot migration, or all migrations\n  dissolve      "
-     "               turn the last shard into a standalone store; or a removed node, if -s names\n                     "
-     "          only that node\n\nNODES lists the members of one shard, the primary first: HOST:PORT,HOST:PORT. SHARD "
-     "is a shard number or the\naddress of a member. -s names any node of the cluster, or its sentinels. To resume an "
-     "interrupted command,\nrun it again.\n\n  --empty             create, add: give the new shards no slots yet\n  "
-     "--sentinels LIST    create: store the slot map on these running sentinels, not on new ones in the nodes\n  --key "
-     "KEY           move: select the slot of this key\n  --force             remove: do not wait for open unlinked "
-     "files, or for a dead shard without slots;\n                      add: replace a shard that has lost its data "
-     "with an empty node\n  -q, --quiet         print only errors\n",
+     "  status                       show shards, members, slots, memory, migrations and sentinels (the default)\n"
+     "  check                        check that each slot has one serving owner; exit code 1 if not\n"
+     "  locate KEY...                show the slot and the shard of each key\n"
+     "  create NODES...              create a cluster from running nodes; only the first shard may have data\n"
+     "  add NODES...                 add shards, or add replicas to a shard\n"
+     "  remove SHARD                 move a shard's slots to the other shards, and remove it\n"
+     "  move --to SHARD [SLOTS]...   move slots, such as 7 or 0-99,200\n"
+     "  rebalance                    give each shard an equal share of the slots\n"
+     "  cancel [SHARD]               cancel this shard's slot migration, or all migrations\n"
+     "  dissolve                     turn the last shard into a standalone store; or a removed node, if -s names\n"
+     "                               only that node\n\n"
+     "NODES lists the members of one shard, the primary first: HOST:PORT,HOST:PORT. SHARD is a shard number or the\n"
+     "address of a member. -s names any node of the cluster, or its sentinels. To resume an interrupted command,\n"
+     "run it again.\n\n"
+     "  --empty             create, add: give the new shards no slots yet\n"
+     "  --sentinels LIST    create: store the slot map on these running sentinels, not on new ones in the nodes\n"
+     "  --key KEY           move: select the slot of this key\n"
+     "  --force             remove: do not wait for open unlinked files, or for a dead shard without slots;\n"
+     "                      add: replace a shard that has lost its data with an empty node\n"
+     "  -q, --quiet         print only errors\n",
      run_cluster},
     {"sync", "", "Wait until all earlier writes are on the server's disk", NULL, run_sync},
     {"snapshot", "[-w] [--all]", "Make the server write a snapshot",
-     "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n "
-     " -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n  --all         snapshot "
-     "the primaries of all shards, not only the node that -s names\n",
+     "Prints the index of the last write that the snapshot includes, and returns without waiting for the snapshot.\n\n"
+     "  -w, --wait    wait until the snapshot is on disk, with a progress bar on a terminal\n"
+     "  --all         snapshot the primaries of all shards, not only the node that -s names\n",
      run_snapshot},
     {"ping", "[-c COUNT] [-i DURATION]", "Check whether the server answers",
-     "  -c, --count COUNT          send COUNT pings and print their round-trip times\n  -i, --interval DURATION    "
-     "time between pings (default 1s)\n",
+     "  -c, --count COUNT          send COUNT pings and print their round-trip times\n"
+     "  -i, --interval DURATION    time between pings (default 1s)\n",
      run_ping},
     {"bench",
      "[-t TESTS] [-c CLIENTS] [-P PIPELINE] [-d BYTES] [-n REQUESTS] [-r KEYSPACE] [-k PREFIX] [-q] [--seed N]",
      "Measure the server's throughput and latency",
-     "  -t TESTS        comma-separated list of set, get, incr, append, mset, ls, ping (default set,get)\n  -c CLIENTS "
-     "     number of connections (default 50)\n  -P PIPELINE     requests sent together on each connection (default "
-     "1)\n  -d BYTES        size of a value (default 64)\n  -n REQUESTS     total requests per test (default 100000)\n "
-     " -r KEYSPACE     use this many keys in random order, instead of a single key\n  -k PREFIX       prefix for all "
-     "keys\n  -q, --quiet     print one line per test\n  --seed N        seed for the random order (default 1)\n\nThe "
-     "keys that the tests write are not removed. Name the server with -s, before the command.\n",
+     "  -t TESTS        comma-separated list of set, get, incr, append, mset, ls, ping (default set,get)\n"
+     "  -c CLIENTS      number of connections (default 50)\n"
+     "  -P PIPELINE     requests sent together on each connection (default 1)\n"
+     "  -d BYTES        size of a value (default 64)\n"
+     "  -n REQUESTS     total requests per test (default 100000)\n"
+     "  -r KEYSPACE     use this many keys in random order, instead of a single key\n"
+     "  -k PREFIX       prefix for all keys\n"
+     "  -q, --quiet     print one line per test\n"
+     "  --seed N        seed for the random order (default 1)\n\n"
+     "The keys that the tests write are not removed. Name the server with -s, before the command.\n",
      run_bench},
     {"help", "[COMMAND]", "List the commands, or show the usage of one", NULL, run_help},
 };
@@ -292,7 +318,7 @@ static int run_help(struct cli *cli, int argc, char **argv)
     return EXIT_OK;
 }
 
-/* --- global options ----------------------------------------------------------------------------------------------- */
+/* --- global options --- */
 
 enum {
     OPTION_TIMEOUT = 256,
@@ -425,7 +451,7 @@ static int options_parse(struct cli *cli, int argc, char **argv, struct connect_
     return -1;
 }
 
-/* --- main ------------------------------------------------------------------------------------------------------- */
+/* --- main --- */
 
 static bool needs_store(const struct command *command)
 {

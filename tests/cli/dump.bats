@@ -53,7 +53,7 @@ fill() {
     printf '#!/bin/sh\ntouch "%s"\n' "$T/ran" >"$T/libexec/kvfs/kv-copy"
     chmod +x "$T/libexec/kvfs/kv-copy"
     cd "$T/here"
-    says 4 'where kv-copy is' unshare -rm sh -c "mount -t tmpfs none /proc && exec '$KV_BIN/kv' dump x"
+    says 4 'cannot locate kv-copy' unshare -rm sh -c "mount -t tmpfs none /proc && exec '$KV_BIN/kv' dump x"
     [ ! -e "$T/ran" ]
 }
 

@@ -110,7 +110,7 @@ static void arguments_parse(struct cli *cli, int argc, char **argv, struct bench
     command->options.progress = isatty(STDERR_FILENO);
 }
 
-/* --- reports ---------------------------------------------------------------------------------------------------- */
+/* --- reports --- */
 
 static double ops_per_s(const struct bench_result *result)
 {
@@ -179,7 +179,7 @@ static void report(struct bench_command *command, const struct bench_test *test,
     fflush(stdout);
 }
 
-/* --- tests ------------------------------------------------------------------------------------------------------ */
+/* --- tests --- */
 
 /* Reports a run that could not be completed. */
 static int run_failed(struct cli *cli, int code, const char *message)

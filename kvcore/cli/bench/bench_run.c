@@ -80,7 +80,7 @@ __attribute__((format(printf, 3, 4))) static void abort_run(struct bench *bench,
     uv_stop(&bench->loop);
 }
 
-/* --- a run ------------------------------------------------------------------------------------------------------ */
+/* --- a run --- */
 
 static void on_routed_reply(struct kv_call *call, const struct kv_reply *reply);
 
@@ -182,7 +182,7 @@ static void on_routed_reply(struct kv_call *call, const struct kv_reply *reply)
         count_reply(client, reply, uv_hrtime());
 }
 
-/* --- connections ------------------------------------------------------------------------------------------------ */
+/* --- connections --- */
 
 static void connect_more(struct bench *bench);
 static void follow_failover(struct bench *bench);
@@ -353,7 +353,7 @@ static void connect_routed(struct bench *bench)
     }
 }
 
-/* --- failovers -------------------------------------------------------------------------------------------------- */
+/* --- failovers --- */
 
 /* Switches to routed clients. Requests that the old primary has not replied to are replaced by new ones. */
 static void follow_failover(struct bench *bench)
@@ -440,7 +440,7 @@ static int run_loop(struct bench *bench)
     return bench->error;
 }
 
-/* --- public ----------------------------------------------------------------------------------------------------- */
+/* --- public --- */
 
 int bench_open(const struct bench_options *options, struct bench **ret_bench, struct errmsg *errmsg)
 {

@@ -63,7 +63,7 @@ void cluster_report(struct cluster_admin *admin, const char *format, ...)
     fflush(stdout);
 }
 
-/* --- time --------------------------------------------------------------------------------------------------------- */
+/* --- time --- */
 
 int64_t cluster_deadline(const struct cluster_admin *admin)
 {
@@ -94,7 +94,7 @@ bool cluster_pause(struct cluster_admin *admin, uint32_t pause_ms, int64_t deadl
     return true;
 }
 
-/* --- calls -------------------------------------------------------------------------------------------------------- */
+/* --- calls --- */
 
 static void on_reply(void *user, const struct kv_reply *reply)
 {
@@ -166,7 +166,7 @@ bool cluster_addresses_match(const struct cluster_admin *admin, const char *addr
     return false;
 }
 
-/* --- nodes -------------------------------------------------------------------------------------------------------- */
+/* --- nodes --- */
 
 static void parse_info(const struct kv_reply *info, struct node_view *view)
 {
@@ -337,7 +337,7 @@ void cluster_push_map(struct cluster_admin *admin, uint32_t shard)
         (void)cluster_join(admin, view.address, admin->map, 0);
 }
 
-/* --- the register ------------------------------------------------------------------------------------------------- */
+/* --- the register --- */
 
 void cluster_format_addresses(const struct address *address, struct buf *out)
 {

@@ -45,7 +45,7 @@ __attribute__((format(printf, 3, 4))) static void add_finding(struct check_state
     state->has_fault |= strcmp(level, "fault") == 0;
 }
 
-/* --- owners ------------------------------------------------------------------------------------------------------- */
+/* --- owners --- */
 
 static void report_slots(struct check_state *state, const struct slot_set *slots, const char *problem)
 {
@@ -86,7 +86,7 @@ static void check_owners(struct check_state *state)
     report_slots(state, &several, "are claimed by more than one shard");
 }
 
-/* --- shards ------------------------------------------------------------------------------------------------------- */
+/* --- shards --- */
 
 /* `source` is NULL if the source shard is unreachable. */
 static void check_migration(struct check_state *state, const struct map_migration *migration,

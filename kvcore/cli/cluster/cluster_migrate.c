@@ -39,7 +39,7 @@ struct migration_run {
     uint32_t source_end; /* one more than the highest shard number in `sources` */
 };
 
-/* --- planning ----------------------------------------------------------------------------------------------------- */
+/* --- planning --- */
 
 static uint64_t parse_link_groups(const struct kv_reply *reply, struct link_groups *links, json_t *keys)
 {

@@ -26,7 +26,7 @@ void link_groups_union(struct link_groups *links, unsigned slot, unsigned other)
     links->parents[a > b ? a : b] = (uint16_t)(a > b ? b : a);
 }
 
-/* --- shares ------------------------------------------------------------------------------------------------------- */
+/* --- shares --- */
 
 /* A plan under construction. Shards are identified by their index in the map. */
 struct plan_builder {
@@ -247,7 +247,7 @@ bool plan_next(const struct plan *plan, const struct slot_map *map, struct link_
     return true;
 }
 
-/* --- sentinels ---------------------------------------------------------------------------------------------------- */
+/* --- sentinels --- */
 
 /* Rates how close a node is to the nodes already chosen. Lower is better. */
 static unsigned colocation_score(const struct plan_node *node, const struct plan_node *const *chosen, size_t count)
@@ -291,7 +291,7 @@ void plan_sentinels(struct plan_node *nodes, size_t count, uint32_t others)
     }
 }
 
-/* --- slots as text ------------------------------------------------------------------------------------------------ */
+/* --- slots as text --- */
 
 /* Returns SLOTS if the text is not a valid slot. */
 static unsigned read_slot(const char **text)

@@ -185,7 +185,7 @@ static int check_shards(struct cluster_admin *admin, const struct map_shard *sha
     return rc;
 }
 
-/* --- replicas ----------------------------------------------------------------------------------------------------- */
+/* --- replicas --- */
 
 /* Returns a replica's progress as its primary reports it: -1 if disconnected, 0 to 100 while syncing, 101 if in
  * sync. */

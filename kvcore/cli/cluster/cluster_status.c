@@ -160,7 +160,7 @@ static json_t *sentinels_json(struct cluster_admin *admin)
     return rows;
 }
 
-/* --- printing ----------------------------------------------------------------------------------------------------- */
+/* --- printing --- */
 
 /* Formats a size such as "1.4MiB", without a space so that the cell stays one word. */
 static void format_size(struct buf *out, const json_t *value, const json_t *row)

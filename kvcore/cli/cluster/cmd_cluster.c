@@ -27,7 +27,7 @@ struct cluster_args {
     struct slot_set slots; /* slots of the keys given with --key */
 };
 
-/* --- arguments ---------------------------------------------------------------------------------------------------- */
+/* --- arguments --- */
 
 /* Appends a comma-separated address list to `out` as a space-separated one, and returns the number of addresses. */
 static unsigned parse_addresses(const struct args *args, const char *list, int default_port, struct buf *out)
@@ -129,7 +129,7 @@ static int find_shard(struct cluster_admin *admin, const struct cluster_args *cm
     return 0;
 }
 
-/* --- verbs; each returns an exit code, or a negative error ------------------------------------------------------- */
+/* --- verbs; each returns an exit code, or a negative error --- */
 
 static int open_cluster(struct cluster_admin *admin)
 {
@@ -293,7 +293,7 @@ static int verb_locate(struct cluster_admin *admin, const struct cluster_args *c
     return EXIT_OK;
 }
 
-/* --- the command -------------------------------------------------------------------------------------------------- */
+/* --- the command --- */
 
 /* The verbs that accept WITH_QUIET are those that modify the cluster. */
 static const struct verb {

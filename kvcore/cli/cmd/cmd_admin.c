@@ -14,7 +14,7 @@
 #include <stdlib.h>
 #include <time.h>
 
-/* --- info ------------------------------------------------------------------------------------------------------- */
+/* --- info --- */
 
 /* Returns the length of the section in "section.field", or 0 if the name has no section. */
 static size_t section_len(const char *name)
@@ -211,7 +211,7 @@ int run_info(struct cli *cli, int argc, char **argv)
     return EXIT_OK;
 }
 
-/* --- ping ------------------------------------------------------------------------------------------------------- */
+/* --- ping --- */
 
 struct ping_times {
     int64_t sent, replied;

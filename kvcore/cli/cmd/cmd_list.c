@@ -28,7 +28,7 @@ static void print_target(struct cli *cli, const struct kv_attr *attr, bool quote
     output_name(stdout, kv_reply_bytes(reply), quoted);
 }
 
-/* --- ls --------------------------------------------------------------------------------------------------------- */
+/* --- ls --- */
 
 struct ls {
     struct cli *cli;
@@ -182,7 +182,7 @@ int run_ls(struct cli *cli, int argc, char **argv)
     return ls_directory(&ls, args.count ? args_directory(args.operands[0]) : "");
 }
 
-/* --- tree ------------------------------------------------------------------------------------------------------- */
+/* --- tree --- */
 
 struct tree_print {
     struct cli *cli;

@@ -12,7 +12,7 @@
 #include <sys/sysmacros.h>
 #include <time.h>
 
-/* --- stat ----------------------------------------------------------------------------------------------------- */
+/* --- stat --- */
 
 static void print_expiry(const struct kv_attr *attr)
 {
@@ -71,7 +71,7 @@ int run_stat(struct cli *cli, int argc, char **argv)
     return EXIT_OK;
 }
 
-/* --- mkdir, rmdir ----------------------------------------------------------------------------------------------- */
+/* --- mkdir, rmdir --- */
 
 /* Sends one request per operand, continuing after failures. Returns the highest exit code. */
 static int for_each_key(struct cli *cli, const struct args *args, struct kv_request *request)

@@ -9,7 +9,7 @@
 
 #include <stdio.h>
 
-/* --- status ------------------------------------------------------------------------------------------------------- */
+/* --- status --- */
 
 static void format_duration(struct buf *out, const json_t *value, const json_t *row)
 {
@@ -88,7 +88,7 @@ static int run_status(struct cli *cli, int argc, char **argv)
     return exit_code;
 }
 
-/* --- check -------------------------------------------------------------------------------------------------------- */
+/* --- check --- */
 
 static int run_health_check(struct cli *cli, int argc, char **argv)
 {

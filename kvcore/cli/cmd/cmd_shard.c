@@ -11,7 +11,7 @@
 #include <ctype.h>
 #include <stdio.h>
 
-/* --- replicas ----------------------------------------------------------------------------------------------------- */
+/* --- replicas --- */
 
 static void format_percent(struct buf *out, const json_t *value, const json_t *row)
 {

@@ -14,7 +14,7 @@
 
 enum { READ_CHUNK_BYTES = 8 << 20 };
 
-/* --- reading a value ---------------------------------------------------------------------------------------------- */
+/* --- reading a value --- */
 
 /* Returns whether stdin is a file that is too long for one request. */
 static bool is_input_too_long(void)
@@ -65,7 +65,7 @@ static int read_value(struct cli *cli, const char *key, const char *operand, str
     return 0;
 }
 
-/* --- printing a value --------------------------------------------------------------------------------------------- */
+/* --- printing a value --- */
 
 /* Prints the raw value. On a terminal, adds a missing final newline so that the prompt starts on its own line. */
 static void value_print(const struct cli *cli, struct bytes value)
@@ -85,7 +85,7 @@ static void count_print(const struct cli *cli, uint64_t count)
     printf("%llu\n", (unsigned long long)count);
 }
 
-/* --- get ------------------------------------------------------------------------------------------------------ */
+/* --- get --- */
 
 /* Reads a value that is too long for one reply in chunks. The chunks are not read atomically, so a concurrent write is
  * reported as an error. */
@@ -139,7 +139,7 @@ int run_get(struct cli *cli, int argc, char **argv)
     return exit_code;
 }
 
-/* --- set, append, setrange ------------------------------------------------------------------------------------ */
+/* --- set, append, setrange --- */
 
 static const struct option set_options[] = {{"nx", no_argument, NULL, 'n'},
                                             {"xx", no_argument, NULL, 'x'},

@@ -30,7 +30,7 @@ struct watch_command {
     uv_timer_t timer;
 };
 
-/* --- events ----------------------------------------------------------------------------------------------------- */
+/* --- events --- */
 
 static void print_json(const struct event *event)
 {
@@ -88,7 +88,7 @@ static bool print_page(struct watch_command *watch, const struct kv_reply *reply
     return enough;
 }
 
-/* --- the connection --------------------------------------------------------------------------------------------- */
+/* --- the connection --- */
 
 /* These three callbacks fire only while waiting for a reply, so they never interrupt a line of output. */
 
@@ -155,7 +155,7 @@ static int follow(struct watch_command *watch)
     return EXIT_OK;
 }
 
-/* --- the command ------------------------------------------------------------------------------------------------ */
+/* --- the command --- */
 
 /* Prints the store's current position, for a later --since. */
 static int print_index(struct watch_command *watch)

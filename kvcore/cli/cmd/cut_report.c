@@ -27,7 +27,7 @@ struct cut_report {
     void *user;
 };
 
-/* --- keys --------------------------------------------------------------------------------------------------------- */
+/* --- keys --- */
 
 static int append_name(const struct cut_report *report, struct buf *key, uint64_t dir, struct bytes name,
                        unsigned depth);
@@ -80,7 +80,7 @@ static int remember_name(struct cut_report *report, uint64_t id, uint64_t dir, s
     return rc < 0 ? rc : radix_set(&report->ids, &report->mem, hash_name(dir, name), (void *)(uintptr_t)id);
 }
 
-/* --- changes ------------------------------------------------------------------------------------------------------ */
+/* --- changes --- */
 
 static int report_once(struct cut_report *report, const char *action, const struct buf *key, const struct buf *to)
 {

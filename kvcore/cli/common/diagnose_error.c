@@ -102,7 +102,7 @@ bool diagnose_error_pair(struct cli *cli, const char *from, const char *to, int 
     }
 }
 
-/* --- advice ------------------------------------------------------------------------------------------------------- */
+/* --- advice --- */
 
 static const char *advice_for_directory(enum kv_op op)
 {

@@ -45,7 +45,7 @@ int output_finish(int code)
     return EXIT_FAILED;
 }
 
-/* --- names ---------------------------------------------------------------------------------------------------- */
+/* --- names --- */
 
 void output_name(FILE *out, struct bytes name, bool quoted)
 {
@@ -57,7 +57,7 @@ void output_name(FILE *out, struct bytes name, bool quoted)
 
 void output_quoted(FILE *out, struct bytes name) { quote_name(out, name); }
 
-/* --- JSON ----------------------------------------------------------------------------------------------------- */
+/* --- JSON --- */
 
 json_t *output_json_bytes(struct bytes bytes)
 {

@@ -132,7 +132,7 @@ void rows_close(struct rows *rows)
     json_decref(rows->json);
 }
 
-/* --- selected columns of JSON rows -------------------------------------------------------------------------------- */
+/* --- selected columns of JSON rows --- */
 
 static const char *string_or_empty(const json_t *value)
 {

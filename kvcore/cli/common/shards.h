@@ -1,9 +1,9 @@
 /* Iterates over the shards, so that a per-node command can query each primary in turn.
  *
  *   struct shards shards;
- *   int exit_code = shards_begin(&shards, tool);
+ *   int exit_code = shards_begin(&shards, cli);
  *   while (shards_next(&shards))
- *       ... cli_call(tool, ...) ...
+ *       ... cli_call(cli, ...) ...
  *   shards_end(&shards);
  */
 #ifndef KV_CLI_COMMON_SHARDS_H

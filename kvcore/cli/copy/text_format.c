@@ -11,7 +11,7 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
-/* --- reading ------------------------------------------------------------------------------------------------------ */
+/* --- reading --- */
 
 int text_format_fail(struct text_reader *reader, size_t line, const char *format, ...)
 {
@@ -71,7 +71,7 @@ void text_table_close(struct text_table *table)
     buf_close(&table->rows);
 }
 
-/* --- checking ----------------------------------------------------------------------------------------------------- */
+/* --- checking --- */
 
 /* A key quoted for messages. */
 struct quoted_key {
@@ -166,7 +166,7 @@ int text_table_prepare(struct text_table *table, struct bytes directory, struct 
     return rc < 0 ? rc : check_conflicts(table, &reader);
 }
 
-/* --- writing ------------------------------------------------------------------------------------------------------ */
+/* --- writing --- */
 
 char *text_format_escape(struct bytes text, size_t *ret_len)
 {

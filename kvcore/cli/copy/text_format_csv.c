@@ -88,7 +88,7 @@ static void read_header(struct csv *csv)
     csv->separator = separators[0];
 }
 
-/* --- rows --------------------------------------------------------------------------------------------------------- */
+/* --- rows --- */
 
 static bool at_field_end(const struct csv *csv)
 {
@@ -191,7 +191,7 @@ int text_format_read_csv(struct text_reader *reader)
     return rc;
 }
 
-/* --- writing ------------------------------------------------------------------------------------------------------ */
+/* --- writing --- */
 
 /* Returns whether the bytes are UTF-8 without control characters other than tab and newline. */
 static bool is_text(struct bytes text)

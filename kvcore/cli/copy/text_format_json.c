@@ -151,7 +151,7 @@ int text_format_read_json(struct text_reader *reader)
     return rc;
 }
 
-/* --- writing ------------------------------------------------------------------------------------------------------ */
+/* --- writing --- */
 
 static void write_value(FILE *out, json_t *value)
 {

@@ -29,7 +29,7 @@ enum {
     ROW_BYTES = 32,               /* maximum request overhead per row, besides key and value */
 };
 
-/* --- reading ------------------------------------------------------------------------------------------------------ */
+/* --- reading --- */
 
 static int read_file(const char *file, struct buf *ret_text)
 {
@@ -40,7 +40,7 @@ static int read_file(const char *file, struct buf *ret_text)
     return rc;
 }
 
-/* --- import ------------------------------------------------------------------------------------------------------- */
+/* --- import --- */
 
 struct import {
     struct copy *copy;
@@ -220,7 +220,7 @@ int text_format_import(struct copy *copy, enum text_format format, const char *f
     return exit_code;
 }
 
-/* --- export ------------------------------------------------------------------------------------------------------- */
+/* --- export --- */
 
 struct sink_text {
     struct item_sink sink; /* must be first */
