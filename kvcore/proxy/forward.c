@@ -1,8 +1,8 @@
 /* Forwards: each is a guest's request on its way to the store and back. */
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/proxy/triage.h"
+#include "kvcore/proxy/classify.h"
 
 #include <stdlib.h>
 

@@ -4,7 +4,7 @@
  * A pool outlives its guests, for the next one. When the users change, every pool is retired: it takes no further
  * guests, and ends with its last.
  */
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 enum { STOP_MS = 2000, STOP_LOOK_MS = 5 };
 

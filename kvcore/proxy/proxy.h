@@ -22,8 +22,8 @@
 #include "kvcore/client/client.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
+#include "kvcore/proxy/primary_trackers.h"
 #include "kvcore/proxy/probes.h"
-#include "kvcore/proxy/scouts.h"
 #include "kvcore/proxy/settings.h"
 
 struct guest;

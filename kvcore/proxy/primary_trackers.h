@@ -8,8 +8,8 @@
  * from the start, which learns the members before it needs them. The map is read every CLIENT_MEMBERS_MS, which also
  * keeps the reading client's own list of members fresh, and whenever a shard is asked for in vain.
  */
-#ifndef KV_PROXY_SCOUTS_H
-#define KV_PROXY_SCOUTS_H
+#ifndef KV_PROXY_PRIMARY_TRACKERS_H
+#define KV_PROXY_PRIMARY_TRACKERS_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"

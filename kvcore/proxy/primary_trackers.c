@@ -1,4 +1,4 @@
-#include "kvcore/proxy/scouts.h"
+#include "kvcore/proxy/primary_trackers.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"

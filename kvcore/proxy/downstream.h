@@ -1,8 +1,9 @@
-/* A guest: the connection of one client to the proxy, until it ends or becomes a tunnel. guest.c takes its messages,
- * forward.c passes them on, answers.c has what the proxy answers itself, and seekers.c makes tunnels.
+/* A guest: the connection of one client to the proxy, until it ends or becomes a tunnel. downstream.c takes its
+ * messages, forward.c passes them on, local_ops.c has what the proxy answers itself, and pending_tunnel.c makes
+ * tunnels.
  *
  * SESSIONS. A guest's requests go through the pool, whose session all guests share. At its first request that belongs
- * to a session (triage.h) it gets a client of its own, which carries all its further requests and ends with it. That
+ * to a session (classify.h) it gets a client of its own, which carries all its further requests and ends with it. That
  * request is put aside until the earlier ones are answered, or it might overtake them. So is a hello with `shard`.
  *
  * If the own client loses a connection, the store may give the guest's locks to others, and nothing in the protocol
@@ -13,8 +14,8 @@
  * own bytes and with those of the guest's longest recent answer, so a client that fetches long values and does not read
  * them has few under way. Requests that wait for other clients do not count: the guest must be able to cancel them.
  */
-#ifndef KV_PROXY_GUEST_H
-#define KV_PROXY_GUEST_H
+#ifndef KV_PROXY_DOWNSTREAM_H
+#define KV_PROXY_DOWNSTREAM_H
 
 #include "kvcore/proxy/proxy.h"
 
@@ -55,7 +56,7 @@ struct asker {
     bool listens; /* false: the message was a notification */
 };
 
-/* --- guest.c --- */
+/* --- downstream.c --- */
 
 /* NULL: out of memory. The caller passes the connection to door_accept. */
 struct guest *guest_new(struct proxy *proxy, bool unix_socket);
@@ -95,7 +96,7 @@ void forwards_abandon(struct guest *guest);
 
 void forwards_free_spare(struct proxy *proxy);
 
-/* --- answers.c --- */
+/* --- local_ops.c --- */
 
 /* Checks the options of a hello. False: it has been refused. */
 bool answers_admit(struct asker asker, const struct kv_request *hello);
@@ -119,7 +120,7 @@ void pools_retire(struct proxy *proxy);
 /* The proxy closes: ends the requests of all pools. */
 void pools_close(struct proxy *proxy);
 
-/* --- seekers.c --- */
+/* --- pending_tunnel.c --- */
 
 /* Makes the guest's connection a tunnel as soon as the shard's primary is known, or refuses the hello after a while. */
 void seeker_begin(struct asker asker, const struct kv_request *hello);

@@ -1,5 +1,5 @@
 /* What the proxy answers by itself. */
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"

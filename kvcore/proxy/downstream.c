@@ -1,8 +1,8 @@
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
-#include "kvcore/proxy/triage.h"
+#include "kvcore/proxy/classify.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -1,4 +1,4 @@
-#include "kvcore/proxy/triage.h"
+#include "kvcore/proxy/classify.h"
 
 enum { REQUEST_BYTES = 256, REF_BYTES = 16 };
 

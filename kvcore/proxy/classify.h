@@ -1,6 +1,6 @@
 /* Decides what the proxy does with a request. Pure. */
-#ifndef KV_PROXY_TRIAGE_H
-#define KV_PROXY_TRIAGE_H
+#ifndef KV_PROXY_CLASSIFY_H
+#define KV_PROXY_CLASSIFY_H
 
 #include "kvcore/rpc/request.h"
 

@@ -1,5 +1,5 @@
 /* Seekers: guests that have asked for a tunnel, and wait until the scouts know where it is to lead. */
-#include "kvcore/proxy/guest.h"
+#include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
 
