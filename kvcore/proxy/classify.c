@@ -2,7 +2,7 @@
 
 enum { REQUEST_BYTES = 256, REF_BYTES = 16 };
 
-enum triage triage_of(const struct kv_request *request)
+enum request_class classify_request(const struct kv_request *request)
 {
     switch (request->op) {
     case KV_OP_HELLO:
@@ -14,32 +14,32 @@ enum triage triage_of(const struct kv_request *request)
     case KV_OP_CANCEL:
     case KV_OP_INFO:
     case KV_OP_SLOT_LIST:
-        return TRIAGE_HERE;
+        return CLASS_LOCAL;
     case KV_OP_KILL:
     case KV_OP_TIES:
     case KV_OP_JOIN:
     case KV_OP_CARRY:
-        return TRIAGE_NODE;
+        return CLASS_NODE;
     case KV_OP_LOCK:
     case KV_OP_TMPFILE:
-        return TRIAGE_HOLD;
+        return CLASS_HOLD;
     case KV_OP_WATCH:
-        return TRIAGE_WATCH; /* the first one too: its client remembers the place that it gives */
+        return CLASS_WATCH; /* even the first request, because the store client caches the returned cursor */
     default:
         break;
     }
     uint32_t flags = kv_op_info(request->op)->flags;
     if (flags & (KV_OP_M | KV_OP_S))
-        return flags & KV_OP_S ? TRIAGE_SENTINEL : TRIAGE_NODE;
-    return request->options & KV_OPT_HOLD ? TRIAGE_HOLD : TRIAGE_PASS;
+        return flags & KV_OP_S ? CLASS_SENTINEL : CLASS_NODE;
+    return request->options & KV_OPT_HOLD ? CLASS_HOLD : CLASS_FORWARD;
 }
 
-bool triage_waits(const struct kv_request *request)
+bool classify_may_block(const struct kv_request *request)
 {
     return request->options & (request->op == KV_OP_WATCH ? KV_OPT_SINCE | KV_OPT_CURSOR : KV_OPT_WAIT);
 }
 
-uint64_t triage_bytes(const struct kv_request *request)
+uint64_t classify_bytes(const struct kv_request *request)
 {
     uint64_t bytes = REQUEST_BYTES + request->node.name.len + request->target.name.len + request->value.len +
                      request->name.len + request->after.len + request->groups.len + request->durability.len;

@@ -1,24 +1,24 @@
-/* Decides what the proxy does with a request. Pure. */
+/* Classifies a request, which determines how the proxy handles it. Pure. */
 #ifndef KV_PROXY_CLASSIFY_H
 #define KV_PROXY_CLASSIFY_H
 
 #include "kvcore/rpc/request.h"
 
-enum triage {
-    TRIAGE_PASS,  /* any session can carry it out */
-    TRIAGE_WATCH, /* it may wait for long, and a session has room for few that do */
-    TRIAGE_HOLD,  /* it leaves something with its session: a lock, or a file without a name */
-    TRIAGE_HERE,  /* the proxy answers it, but for `info` about a section that only the store has */
-    TRIAGE_NODE,  /* it is meant for one node, and a proxy stands for many: refused */
-    TRIAGE_SENTINEL,
+enum request_class {
+    CLASS_FORWARD, /* any session can execute it */
+    CLASS_WATCH,   /* may block, and a session allows only a few blocking requests */
+    CLASS_HOLD,    /* creates session state: a lock, or a hold on an unlinked inode */
+    CLASS_LOCAL,   /* executed by the proxy, except `info` for a section that only the store has */
+    CLASS_NODE,    /* addresses one specific node, so the proxy rejects it */
+    CLASS_SENTINEL,
 };
 
-enum triage triage_of(const struct kv_request *request);
+enum request_class classify_request(const struct kv_request *request);
 
-/* Does the answer wait for what other clients do? */
-bool triage_waits(const struct kv_request *request);
+/* Returns whether the request may block until another client acts. */
+bool classify_may_block(const struct kv_request *request);
 
-/* About how much memory the request takes while it is under way. */
-uint64_t triage_bytes(const struct kv_request *request);
+/* Estimates the memory that the request uses while in flight. */
+uint64_t classify_bytes(const struct kv_request *request);
 
 #endif

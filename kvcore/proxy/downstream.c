@@ -9,278 +9,282 @@
 #include <stdlib.h>
 
 enum {
-    FIRST_ANSWER_BYTES = PROXY_WINDOW_BYTES / 64,
-    FIRST_OUTPUT_BYTES = 1800, /* the short answers to a pipeline fit, so the buffer need not grow for each */
+    FIRST_REPLY_ESTIMATE_BYTES = PROXY_WINDOW_BYTES / 64,
+    FIRST_OUTPUT_BYTES = 1800, /* fits the short replies to a pipeline without growing the buffer */
 };
 
-/* --- answers --- */
+/* --- replies --- */
 
-size_t guest_answer(struct asker asker, const struct kv_reply *reply)
+size_t downstream_reply(struct reply_target target, const struct kv_reply *reply)
 {
-    struct conn *conn = &asker.guest->conn;
-    if (!asker.listens || asker.guest->closed)
+    struct conn *conn = &target.downstream->conn;
+    if (!target.wants_reply || target.downstream->closed)
         return 0;
     size_t before = conn->out.len;
     int rc = conn->out.data ? 0 : buf_reserve(&conn->out, FIRST_OUTPUT_BYTES);
     if (rc == 0)
-        rc = encode_reply(&conn->out, asker.id, reply);
+        rc = encode_reply(&conn->out, target.id, reply);
     if (rc == -E2BIG)
-        guest_refuse(asker, rc, "the answer is longer than a message may be (%u bytes); ask for less at a time",
-                     MESSAGE_BYTES_MAX);
+        downstream_reject(target, rc, "the reply exceeds the maximum message size (%u bytes); request less at a time",
+                          MESSAGE_BYTES_MAX);
     else if (rc < 0)
         conn_close(conn, rc);
     conn_flush_soon(conn);
     return conn->out.len - before;
 }
 
-void guest_refuse(struct asker asker, int code, const char *format, ...)
+void downstream_reject(struct reply_target target, int code, const char *format, ...)
 {
     struct kv_reply reply = {.error = code};
     va_list args;
     va_start(args, format);
     vsnprintf(reply.text, sizeof reply.text, format, args);
     va_end(args);
-    guest_answer(asker, &reply);
+    downstream_reply(target, &reply);
 }
 
-/* --- its client --- */
+/* --- store clients --- */
 
-static int client_for(const struct guest *guest, const struct client_options *options, struct client **ret_client)
+static int client_for(const struct downstream *downstream, const struct client_options *options,
+                      struct client **ret_client)
 {
-    struct proxy *proxy = guest->proxy;
+    struct proxy *proxy = downstream->proxy;
     struct address store = proxy->settings->store;
-    store.login = *guest_login(guest);
+    store.login = *downstream_login(downstream);
     int rc = client_new(proxy->loop, &store, options, ret_client);
     if (rc == 0)
-        proxy_leave_out(proxy, *ret_client);
+        proxy_apply_ejections(proxy, *ret_client);
     return rc;
 }
 
-struct client *guest_client(struct guest *guest)
+struct client *downstream_client(struct downstream *downstream)
 {
-    if (guest->own || !guest->pool)
-        return guest->own ? guest->own : guest->proxy->pool;
-    if (!guest->pool->client) {
-        struct client_options options = proxy_client_options(guest->proxy);
-        client_for(guest, &options, &guest->pool->client);
+    if (downstream->dedicated || !downstream->pool)
+        return downstream->dedicated ? downstream->dedicated : downstream->proxy->pool;
+    if (!downstream->pool->client) {
+        struct client_options options = proxy_client_options(downstream->proxy);
+        client_for(downstream, &options, &downstream->pool->client);
     }
-    return guest->pool->client;
+    return downstream->pool->client;
 }
 
-void guest_on_admit(struct visitor *visitor, const struct kv_request *hello)
+void downstream_on_login(struct visitor *auth, const struct kv_request *hello)
 {
-    struct guest *guest = container_of(visitor, struct guest, visitor);
-    if (visitor->user && !(guest->pool = pool_join(guest->proxy, visitor->user->name, hello->value)))
-        conn_close(&guest->conn, -ENOMEM);
+    struct downstream *downstream = container_of(auth, struct downstream, auth);
+    if (auth->user && !(downstream->pool = pool_join(downstream->proxy, auth->user->name, hello->value)))
+        conn_close(&downstream->conn, -ENOMEM);
 }
 
-static void on_own_break(void *user)
+static void on_dedicated_disconnect(void *user)
 {
-    struct guest *guest = user;
-    if (!guest->holds || guest->closed)
+    struct downstream *downstream = user;
+    if (!downstream->has_session_state || downstream->closed)
         return;
-    log_warning("closing connection %llu (%s): its connection to the store broke, and its locks and nameless files may "
-                "be lost",
-                (unsigned long long)guest->number, guest->visitor.peer);
-    conn_close(&guest->conn, 0);
+    log_warning(
+        "closing connection %llu (%s): its connection to the store broke, and its locks and unlinked files may be lost",
+        (unsigned long long)downstream->number, downstream->auth.peer);
+    conn_close(&downstream->conn, 0);
 }
 
-static int own_begin(struct guest *guest)
+static int dedicated_open(struct downstream *downstream)
 {
-    struct proxy *proxy = guest->proxy;
-    char name[sizeof guest->visitor.peer + 16];
+    struct proxy *proxy = downstream->proxy;
+    char name[sizeof downstream->auth.peer + 16];
     struct client_options options = proxy_client_options(proxy);
-    snprintf(name, sizeof name, "kvproxy for %s", guest->visitor.peer);
+    snprintf(name, sizeof name, "kvproxy for %s", downstream->auth.peer);
     options.name = name;
-    options.on_disconnect = on_own_break;
-    options.user = guest;
-    int rc = client_for(guest, &options, &guest->own);
-    proxy->own_clients += rc == 0;
+    options.on_disconnect = on_dedicated_disconnect;
+    options.user = downstream;
+    int rc = client_for(downstream, &options, &downstream->dedicated);
+    proxy->dedicated_clients += rc == 0;
     return rc;
 }
 
-static void own_end(struct guest *guest)
+static void dedicated_close(struct downstream *downstream)
 {
-    if (!guest->own)
+    if (!downstream->dedicated)
         return;
-    client_free(guest->own, NULL, NULL);
-    guest->own = NULL;
-    guest->proxy->own_clients--;
+    client_free(downstream->dedicated, NULL, NULL);
+    downstream->dedicated = NULL;
+    downstream->proxy->dedicated_clients--;
 }
 
 /* --- messages --- */
 
-/* False: no request is under way, and the message can have its turn now. */
-static bool put_aside(struct guest *guest, const struct message *message)
+/* Defers the message until the requests in flight have completed. Returns false if there are none, so that the message
+ * can be handled now. */
+static bool defer_if_busy(struct downstream *downstream, const struct message *message)
 {
-    if (LIST_EMPTY(&guest->forwards))
+    if (LIST_EMPTY(&downstream->forwards))
         return false;
-    int rc = message->type == MESSAGE_REQUEST ? encode_request(&guest->aside, message->id, &message->request)
-                                              : encode_notification(&guest->aside, &message->request);
+    int rc = message->type == MESSAGE_REQUEST ? encode_request(&downstream->deferred, message->id, &message->request)
+                                              : encode_notification(&downstream->deferred, &message->request);
     if (rc < 0)
-        conn_close(&guest->conn, rc);
-    conn_hold(&guest->conn, true);
+        conn_close(&downstream->conn, rc);
+    conn_hold(&downstream->conn, true);
     return true;
 }
 
-static void take_hello(struct asker asker, const struct message *message)
+static void dispatch_hello(struct reply_target target, const struct message *message)
 {
     const struct kv_request *hello = &message->request;
-    if (!answers_admit(asker, hello))
+    if (!local_ops_check_hello(target, hello))
         return;
     if (!(hello->options & KV_OPT_SHARD))
-        answers_give(asker, hello);
-    else if (asker.guest->own || !asker.listens)
-        guest_refuse(asker, -EINVAL, "hello: this connection has locked, held or watched; take a new one for 'shard'");
-    else if (!put_aside(asker.guest, message))
-        seeker_begin(asker, hello);
+        local_ops_execute(target, hello);
+    else if (target.downstream->dedicated || !target.wants_reply)
+        downstream_reject(
+            target, -EINVAL,
+            "hello: this connection has already used locks, holds or watches; open a new one for 'shard'");
+    else if (!defer_if_busy(target.downstream, message))
+        pending_tunnel_begin(target, hello);
 }
 
-static void take_for_session(struct asker asker, const struct message *message, bool holds)
+static void dispatch_to_dedicated(struct reply_target target, const struct message *message, bool holds)
 {
-    struct guest *guest = asker.guest;
-    if (!guest->own && put_aside(guest, message))
+    struct downstream *downstream = target.downstream;
+    if (!downstream->dedicated && defer_if_busy(downstream, message))
         return;
-    int rc = guest->own ? 0 : own_begin(guest);
+    int rc = downstream->dedicated ? 0 : dedicated_open(downstream);
     if (rc < 0) {
-        guest_refuse(asker, rc, "%s: the proxy cannot begin a session: %s", kv_op_info(message->request.op)->name,
-                     error_text(rc));
+        downstream_reject(target, rc, "%s: the proxy cannot start a session: %s", kv_op_info(message->request.op)->name,
+                          error_text(rc));
         return;
     }
-    guest->holds |= holds;
+    downstream->has_session_state |= holds;
     if (message->request.op == KV_OP_LOCK)
-        conn_set_peer_timeout(&guest->conn);
-    forward_begin(asker, &message->request);
+        conn_set_peer_timeout(&downstream->conn);
+    forward_begin(target, &message->request);
 }
 
-/* A forwarded heartbeat would be queued after a large value on a slow link to the store. Its client would take the
- * proxy for dead, and start the transfer again at another one. */
-static bool is_heartbeat_in_transfer(struct asker asker, const struct kv_request *request)
+/* A forwarded heartbeat would be queued after a large value on a slow link to the store. The client would consider the
+ * proxy dead, and restart the transfer at another proxy. */
+static bool is_heartbeat_in_transfer(struct reply_target target, const struct kv_request *request)
 {
     const struct client *client =
-        request->op == KV_OP_PING && asker.id == HEARTBEAT_ID ? guest_client(asker.guest) : NULL;
+        request->op == KV_OP_PING && target.id == HEARTBEAT_ID ? downstream_client(target.downstream) : NULL;
     return client && client_is_transferring(client);
 }
 
-static void take(struct asker asker, const struct message *message)
+static void dispatch(struct reply_target target, const struct message *message)
 {
     const struct kv_request *request = &message->request;
-    enum triage triage = triage_of(request);
+    enum request_class class = classify_request(request);
     if (request->op == KV_OP_HELLO)
-        take_hello(asker, message);
-    else if (is_heartbeat_in_transfer(asker, request))
-        answers_pong(asker);
-    else if (triage == TRIAGE_PASS)
-        forward_begin(asker, request);
-    else if (triage == TRIAGE_HERE)
-        answers_give(asker, request);
-    else if (triage == TRIAGE_HOLD || triage == TRIAGE_WATCH)
-        take_for_session(asker, message, triage == TRIAGE_HOLD);
+        dispatch_hello(target, message);
+    else if (is_heartbeat_in_transfer(target, request))
+        local_ops_pong(target);
+    else if (class == CLASS_FORWARD)
+        forward_begin(target, request);
+    else if (class == CLASS_LOCAL)
+        local_ops_execute(target, request);
+    else if (class == CLASS_HOLD || class == CLASS_WATCH)
+        dispatch_to_dedicated(target, message, class == CLASS_HOLD);
     else
-        guest_refuse(asker, -ENOTSUP, "%s: this is a proxy; send that to %s of its store, %s",
-                     kv_op_info(request->op)->name, triage == TRIAGE_NODE ? "a node" : "a sentinel",
-                     asker.guest->proxy->settings->store.text);
+        downstream_reject(target, -ENOTSUP, "%s: this is a proxy; send that to %s of its store, %s",
+                          kv_op_info(request->op)->name, class == CLASS_NODE ? "a node" : "a sentinel",
+                          target.downstream->proxy->settings->store.text);
 }
 
-static struct asker asker_of(struct guest *guest, const struct message *message)
+static struct reply_target target_of(struct downstream *downstream, const struct message *message)
 {
-    bool listens = message->type == MESSAGE_REQUEST;
-    return (struct asker){guest, listens ? message->id : 0, listens};
+    bool wants_reply = message->type == MESSAGE_REQUEST;
+    return (struct reply_target){downstream, wants_reply ? message->id : 0, wants_reply};
 }
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct guest *guest = conn->owner;
-    guest->proxy->requests++;
+    struct downstream *downstream = conn->owner;
+    downstream->proxy->requests++;
     if (!message_asks(message))
         conn_close(conn, -EPROTO);
-    else if (!door_passes(&guest->visitor, message) || conn->closing)
+    else if (!door_passes(&downstream->auth, message) || conn->closing)
         return;
     else if (message->error)
-        guest_refuse(asker_of(guest, message), message->error, "%s", message->text);
+        downstream_reject(target_of(downstream, message), message->error, "%s", message->text);
     else
-        take(asker_of(guest, message), message);
-    if (guest->window_bytes >= PROXY_WINDOW_BYTES)
+        dispatch(target_of(downstream, message), message);
+    if (downstream->window_bytes >= PROXY_WINDOW_BYTES)
         conn_hold(conn, true);
 }
 
-static void take_aside(struct guest *guest)
+static void dispatch_deferred(struct downstream *downstream)
 {
-    struct buf aside = guest->aside;
+    struct buf deferred = downstream->deferred;
     struct message message;
-    guest->aside = (struct buf){0};
-    int rc = message_decode(guest->proxy->hub.decoder, buf_bytes(&aside), &message);
+    downstream->deferred = (struct buf){0};
+    int rc = message_decode(downstream->proxy->hub.decoder, buf_bytes(&deferred), &message);
     if (rc < 0 || message.error)
-        conn_close(&guest->conn, rc < 0 ? rc : message.error);
+        conn_close(&downstream->conn, rc < 0 ? rc : message.error);
     else
-        take(asker_of(guest, &message), &message);
-    buf_close(&aside);
+        dispatch(target_of(downstream, &message), &message);
+    buf_close(&deferred);
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
-static void guest_free(struct guest *guest)
+static void downstream_free(struct downstream *downstream)
 {
-    struct proxy *proxy = guest->proxy;
-    own_end(guest);
-    pool_leave(guest->pool);
-    LIST_REMOVE(guest, list);
-    buf_close(&guest->aside);
-    free(guest);
-    proxy_guest_left(proxy);
+    struct proxy *proxy = downstream->proxy;
+    dedicated_close(downstream);
+    pool_leave(downstream->pool);
+    LIST_REMOVE(downstream, list);
+    buf_close(&downstream->deferred);
+    free(downstream);
+    proxy_finish_close(proxy);
 }
 
-void guest_go_on(struct guest *guest)
+void downstream_resume(struct downstream *downstream)
 {
-    bool is_idle = LIST_EMPTY(&guest->forwards);
-    if (guest->closed) {
+    bool is_idle = LIST_EMPTY(&downstream->forwards);
+    if (downstream->closed) {
         if (is_idle)
-            guest_free(guest);
+            downstream_free(downstream);
         return;
     }
-    if (!guest->conn.held || guest->conn.closing)
+    if (!downstream->conn.held || downstream->conn.closing)
         return;
-    if (is_idle && guest->aside.len && !guest->seeks)
-        take_aside(guest);
-    if (!guest->aside.len && guest->window_bytes <= PROXY_WINDOW_BYTES / 2)
-        conn_hold(&guest->conn, false);
+    if (is_idle && downstream->deferred.len && !downstream->awaits_tunnel)
+        dispatch_deferred(downstream);
+    if (!downstream->deferred.len && downstream->window_bytes <= PROXY_WINDOW_BYTES / 2)
+        conn_hold(&downstream->conn, false);
 }
 
 static void on_close(struct conn *conn, int error)
 {
-    struct guest *guest = conn->owner;
-    door_leave(&guest->visitor, error);
-    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_TLS && error != KV_NOAUTH && guest->number &&
-        guest->visitor.is_admitted)
-        log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)guest->number, guest->visitor.peer,
-                    error_text(error), error_name(error));
-    guest->closed = true;
-    guest->proxy->connections--;
-    seeker_end(guest);
-    forwards_abandon(guest);
-    guest_go_on(guest);
+    struct downstream *downstream = conn->owner;
+    door_leave(&downstream->auth, error);
+    if (error && error != -ECONNRESET && error != -EPIPE && error != KV_TLS && error != KV_NOAUTH &&
+        downstream->number && downstream->auth.is_admitted)
+        log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)downstream->number,
+                    downstream->auth.peer, error_text(error), error_name(error));
+    downstream->closed = true;
+    downstream->proxy->connections--;
+    pending_tunnel_end(downstream);
+    forwards_abandon(downstream);
+    downstream_resume(downstream);
 }
 
-static const struct conn_handler guest_handler = {.on_message = on_message, .on_close = on_close};
+static const struct conn_handler downstream_handler = {.on_message = on_message, .on_close = on_close};
 
-struct guest *guest_new(struct proxy *proxy, bool unix_socket)
+struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {
-    struct guest *guest = calloc(1, sizeof *guest);
-    if (!guest || conn_init(&guest->conn, &proxy->hub, unix_socket, &guest_handler, guest) < 0) {
-        free(guest);
+    struct downstream *downstream = calloc(1, sizeof *downstream);
+    if (!downstream || conn_init(&downstream->conn, &proxy->hub, unix_socket, &downstream_handler, downstream) < 0) {
+        free(downstream);
         return NULL;
     }
-    guest->proxy = proxy;
-    guest->answer_bytes = FIRST_ANSWER_BYTES;
-    LIST_INSERT_HEAD(&proxy->guests, guest, list);
+    downstream->proxy = proxy;
+    downstream->reply_estimate_bytes = FIRST_REPLY_ESTIMATE_BYTES;
+    LIST_INSERT_HEAD(&proxy->downstreams, downstream, list);
     proxy->connections++;
-    return guest;
+    return downstream;
 }
 
-void guest_dismiss(struct guest *guest)
+void downstream_close(struct downstream *downstream)
 {
-    seeker_end(guest);
-    if (!guest->closed)
-        conn_close(&guest->conn, 0);
-    own_end(guest);
+    pending_tunnel_end(downstream);
+    if (!downstream->closed)
+        conn_close(&downstream->conn, 0);
+    dedicated_close(downstream);
 }

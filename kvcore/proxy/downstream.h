@@ -1,132 +1,139 @@
-/* A guest: the connection of one client to the proxy, until it ends or becomes a tunnel. downstream.c takes its
- * messages, forward.c passes them on, local_ops.c has what the proxy answers itself, and pending_tunnel.c makes
- * tunnels.
+/* A downstream is one client's connection to the proxy, until it closes or becomes a tunnel. downstream.c dispatches
+ * its messages, forward.c forwards them, local_ops.c executes those that the proxy handles itself, and pending_tunnel.c
+ * sets up tunnels.
  *
- * SESSIONS. A guest's requests go through the pool, whose session all guests share. At its first request that belongs
- * to a session (classify.h) it gets a client of its own, which carries all its further requests and ends with it. That
- * request is put aside until the earlier ones are answered, or it might overtake them. So is a hello with `shard`.
+ * Sessions: requests normally go through a pool, a store client whose session many downstreams share. On its first
+ * request that needs a session of its own (classify.h), a downstream gets a dedicated client, which carries all its
+ * further requests and is closed with it. That request is deferred until all earlier ones have their replies, so that
+ * it cannot overtake them. The same applies to a `hello` with `shard`.
  *
- * If the own client loses a connection, the store may give the guest's locks to others, and nothing in the protocol
- * could tell a thin client so. A guest that has asked for a lock or a nameless file is therefore closed then, as it
- * would be by the node itself.
+ * If the dedicated client loses a connection, the store may grant its locks to others, and the protocol has no way to
+ * report that to a thin client. The proxy therefore closes a downstream that has requested a lock or holds an unlinked
+ * inode, just as a direct connection to the node would have closed.
  *
- * BACK-PRESSURE. A guest is not read from while its requests under way fill PROXY_WINDOW_BYTES. Each counts with its
- * own bytes and with those of the guest's longest recent answer, so a client that fetches long values and does not read
- * them has few under way. Requests that wait for other clients do not count: the guest must be able to cancel them.
+ * Back-pressure: the proxy stops reading from a downstream while its requests in flight fill PROXY_WINDOW_BYTES. Each
+ * request counts with its own size plus that of the largest recent reply, so a client that fetches large values without
+ * reading them has few requests in flight. Blocking requests do not count, because the client must be able to cancel
+ * them.
  */
 #ifndef KV_PROXY_DOWNSTREAM_H
 #define KV_PROXY_DOWNSTREAM_H
 
 #include "kvcore/proxy/proxy.h"
 
-/* One user's client of the store, which that user's guests share. */
+/* A store client for one user, shared by that user's downstreams. */
 struct pool {
     LIST_ENTRY(pool) list;
     struct login login;
-    struct client *client; /* NULL: no request has needed it yet */
-    uint32_t guests;
+    struct client *client; /* NULL until the first request */
+    uint32_t refs;
     bool is_retired;
 };
 
-struct guest {
+struct downstream {
     struct conn conn;
-    struct visitor visitor;
+    struct visitor auth;
     struct proxy *proxy;
-    LIST_ENTRY(guest) list;
+    LIST_ENTRY(downstream) list;
     uint64_t number;
-    struct pool *pool;             /* its user's; NULL: it is no user, and has the proxy's */
-    struct client *own;            /* NULL: its requests go through the pool */
-    LIST_HEAD(, forward) forwards; /* its requests under way */
-    uint64_t window_bytes;         /* what they count */
-    uint64_t answer_bytes;         /* what the next answer is expected to take */
-    struct buf aside;              /* the message that was put aside, encoded; of a seeker its hello for the node */
-    bool holds;                    /* it has asked for a lock, or for a file without a name */
-    bool closed;                   /* the connection is; the guest stays until its requests are answered */
-    /* While it is a seeker: */
-    bool seeks;
-    TAILQ_ENTRY(guest) seekers;
+    struct pool *pool;             /* the user's pool; NULL without a user, to use the proxy's pool */
+    struct client *dedicated;      /* NULL while requests go through the pool */
+    LIST_HEAD(, forward) forwards; /* requests in flight */
+    uint64_t window_bytes;         /* their share of PROXY_WINDOW_BYTES */
+    uint64_t reply_estimate_bytes; /* expected size of the next reply */
+    struct buf deferred;           /* the deferred message, encoded; for a pending tunnel, the hello for the node */
+    bool has_session_state;        /* has requested a lock or a hold on an unlinked inode */
+    bool closed;                   /* the connection is closed; the struct lives until its requests complete */
+    /* While waiting for a tunnel: */
+    bool awaits_tunnel;
+    TAILQ_ENTRY(downstream) by_tunnel_deadline;
     uint32_t shard, hello_id;
-    uint64_t seek_until_ms;
+    uint64_t tunnel_deadline_ms;
 };
 
-/* Whom an answer goes to. */
-struct asker {
-    struct guest *guest;
+/* Identifies the request that a reply belongs to. */
+struct reply_target {
+    struct downstream *downstream;
     uint32_t id;
-    bool listens; /* false: the message was a notification */
+    bool wants_reply; /* false for a notification */
 };
 
 /* --- downstream.c --- */
 
-/* NULL: out of memory. The caller passes the connection to door_accept. */
-struct guest *guest_new(struct proxy *proxy, bool unix_socket);
+/* Returns NULL if memory runs out. The caller passes the connection to door_accept. */
+struct downstream *downstream_new(struct proxy *proxy, bool unix_socket);
 
-/* For the door. */
-void guest_on_admit(struct visitor *visitor, const struct kv_request *hello);
+/* Called when the connection has authenticated. */
+void downstream_on_login(struct visitor *auth, const struct kv_request *hello);
 
-/* How the guest logs in at the store. */
-static inline const struct login *guest_login(const struct guest *guest)
+/* Returns the credentials that the proxy uses at the store for this downstream. */
+static inline const struct login *downstream_login(const struct downstream *downstream)
 {
-    return guest->pool ? &guest->pool->login : &guest->proxy->settings->store.login;
+    return downstream->pool ? &downstream->pool->login : &downstream->proxy->settings->store.login;
 }
 
-/* The client that carries the guest's requests. NULL: out of memory. */
-struct client *guest_client(struct guest *guest);
+/* Returns the store client for the downstream's requests, or NULL if memory runs out. */
+struct client *downstream_client(struct downstream *downstream);
 
-/* The proxy closes: so does the guest, without waiting for the store. */
-void guest_dismiss(struct guest *guest);
+/* Closes the downstream at shutdown, without waiting for the store. */
+void downstream_close(struct downstream *downstream);
 
-/* Each sends an answer, if anybody waits for it. guest_answer returns its length. */
-size_t guest_answer(struct asker asker, const struct kv_reply *reply);
-void guest_refuse(struct asker asker, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
+/* Send a reply or an error, unless the message was a notification or the connection is closed. downstream_reply returns
+ * the number of bytes appended. */
+size_t downstream_reply(struct reply_target target, const struct kv_reply *reply);
+void downstream_reject(struct reply_target target, int code, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 
-/* A request has been answered, or the guest is no seeker any more: it goes on, if it can. May free the guest. */
-void guest_go_on(struct guest *guest);
+/* Resumes reading if possible, after a request has completed or a pending tunnel was rejected. May free the
+ * downstream. */
+void downstream_resume(struct downstream *downstream);
 
 /* --- forward.c --- */
 
-/* Passes a request on to the store, and later its answer back. */
-void forward_begin(struct asker asker, const struct kv_request *request);
+/* Forwards a request to the store, and later relays its reply. */
+void forward_begin(struct reply_target target, const struct kv_request *request);
 
-/* Takes back the guest's request with this id, if it waits for other clients. */
-void forward_withdraw(struct guest *guest, uint64_t id);
+/* Withdraws the downstream's request with this id, if it is a blocking request. */
+void forward_withdraw(struct downstream *downstream, uint64_t id);
 
-/* The connection has ended: gives up the requests that wait for other clients. The rest is still carried out. */
-void forwards_abandon(struct guest *guest);
+/* Cancels the blocking requests of a closed connection. Its other requests still execute. */
+void forwards_abandon(struct downstream *downstream);
 
 void forwards_free_spare(struct proxy *proxy);
 
 /* --- local_ops.c --- */
 
-/* Checks the options of a hello. False: it has been refused. */
-bool answers_admit(struct asker asker, const struct kv_request *hello);
+/* Checks the options of a `hello`. Returns false after sending an error reply. */
+bool local_ops_check_hello(struct reply_target target, const struct kv_request *hello);
 
-/* Answers a request of TRIAGE_HERE. */
-void answers_give(struct asker asker, const struct kv_request *request);
+/* Executes a request of CLASS_LOCAL. */
+void local_ops_execute(struct reply_target target, const struct kv_request *request);
 
 /* Replies to a ping without forwarding it. */
-void answers_pong(struct asker asker);
+void local_ops_pong(struct reply_target target);
 
 /* --- pools.c --- */
 
-/* The pool of a user who has logged in with this password. NULL: out of memory. */
+/* Returns the pool of a user who has authenticated with this password, and takes a reference. Returns NULL if memory
+ * runs out. */
 struct pool *pool_join(struct proxy *proxy, const char *user, struct bytes password);
-/* Accepts NULL. */
+/* Releases a reference. Accepts NULL. */
 void pool_leave(struct pool *pool);
 
-/* The users have changed. */
+/* Retires all pools after the users have changed: each is freed with its last reference. */
 void pools_retire(struct proxy *proxy);
 
-/* The proxy closes: ends the requests of all pools. */
+/* Cancels the requests of all pools, at shutdown. */
 void pools_close(struct proxy *proxy);
 
 /* --- pending_tunnel.c --- */
 
-/* Makes the guest's connection a tunnel as soon as the shard's primary is known, or refuses the hello after a while. */
-void seeker_begin(struct asker asker, const struct kv_request *hello);
-void seeker_end(struct guest *guest);
+/* Turns the connection into a tunnel as soon as the shard's primary is known, or rejects the `hello` after a
+ * timeout. */
+void pending_tunnel_begin(struct reply_target target, const struct kv_request *hello);
+void pending_tunnel_end(struct downstream *downstream);
 
-/* The scouts have news. */
-void seekers_review(struct proxy *proxy);
+/* Opens the pending tunnels whose primary is now known, and rejects those that have timed out. */
+void pending_tunnels_poll(struct proxy *proxy);
 
 #endif

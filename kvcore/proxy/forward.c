@@ -1,4 +1,6 @@
-/* Forwards: each is a guest's request on its way to the store and back. */
+/* Forwards a downstream's requests to the store, and relays the replies. A struct forward is one such request in
+ * flight.
+ */
 #include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
@@ -6,15 +8,15 @@
 
 #include <stdlib.h>
 
-enum { SPARE_MAX = 4096, ANSWER_BYTES_MIN = PROXY_WINDOW_BYTES / 256 };
+enum { SPARE_MAX = 4096, REPLY_ESTIMATE_MIN_BYTES = PROXY_WINDOW_BYTES / 256 };
 
 struct forward {
-    struct kv_call call; /* first, so that a pointer to it is one to the forward */
+    struct kv_call call; /* must be first: the call pointer is cast to the forward */
     LIST_ENTRY(forward) list;
-    struct asker asker;
+    struct reply_target target;
     enum kv_op op;
-    uint64_t bytes;        /* of the request */
-    uint64_t window_bytes; /* its part of the guest's; 0: it waits for other clients */
+    uint64_t bytes;        /* size of the request */
+    uint64_t window_bytes; /* share of the downstream's window; 0 for a blocking request */
     bool withdrawn;
 };
 
@@ -44,80 +46,81 @@ void forwards_free_spare(struct proxy *proxy)
         free(forward_new(proxy));
 }
 
-static void answer_single_map(struct asker asker)
+static void reply_single_map(struct reply_target target)
 {
     struct buf map = {0};
-    int rc = scouts_encode_single(&map);
+    int rc = primary_trackers_encode_single(&map);
     const struct bytes piece = buf_bytes(&map);
     const struct kv_reply reply = {.error = rc, .kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = map.len};
-    guest_answer(asker, &reply);
+    downstream_reply(target, &reply);
     buf_close(&map);
 }
 
-/* An error goes back without what leads to other nodes: a thin client has only the proxy to ask. */
-static void answer(const struct forward *forward, const struct kv_reply *reply)
+/* Errors are relayed without redirect information, because a thin client can reach only the proxy. */
+static void relay_reply(const struct forward *forward, const struct kv_reply *reply)
 {
-    struct guest *guest = forward->asker.guest;
-    uint64_t bytes = 0, remembered = guest->answer_bytes - guest->answer_bytes / 16;
-    if (forward->op == KV_OP_SLOT_MAP && scouts_means_single(reply))
-        answer_single_map(forward->asker);
+    struct downstream *downstream = forward->target.downstream;
+    uint64_t bytes = 0, remembered = downstream->reply_estimate_bytes - downstream->reply_estimate_bytes / 16;
+    if (forward->op == KV_OP_SLOT_MAP && primary_trackers_is_single_reply(reply))
+        reply_single_map(forward->target);
     else if (reply->error)
-        guest_refuse(forward->asker, reply->error, "%s", reply->text);
+        downstream_reject(forward->target, reply->error, "%s", reply->text);
     else
-        bytes = guest_answer(forward->asker, reply);
+        bytes = downstream_reply(forward->target, reply);
     bytes = bytes > remembered ? bytes : remembered;
-    guest->answer_bytes = bytes > ANSWER_BYTES_MIN ? bytes : ANSWER_BYTES_MIN;
-    guest->proxy->unanswered += reply->error == -ETIMEDOUT || reply->error == KV_UNCERTAIN;
+    downstream->reply_estimate_bytes = bytes > REPLY_ESTIMATE_MIN_BYTES ? bytes : REPLY_ESTIMATE_MIN_BYTES;
+    downstream->proxy->unanswered += reply->error == -ETIMEDOUT || reply->error == KV_UNCERTAIN;
 }
 
 static void forward_end(struct forward *forward, const struct kv_reply *reply)
 {
-    struct guest *guest = forward->asker.guest;
-    struct proxy *proxy = guest->proxy;
-    answer(forward, reply);
+    struct downstream *downstream = forward->target.downstream;
+    struct proxy *proxy = downstream->proxy;
+    relay_reply(forward, reply);
     LIST_REMOVE(forward, list);
-    guest->window_bytes -= forward->window_bytes;
+    downstream->window_bytes -= forward->window_bytes;
     proxy->request_bytes -= forward->bytes;
-    --*(forward->window_bytes ? &proxy->passing : &proxy->waiting);
+    --*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
     forward_free(proxy, forward);
 }
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct forward *forward = (struct forward *)call;
-    struct guest *guest = forward->asker.guest;
+    struct downstream *downstream = forward->target.downstream;
     forward_end(forward, reply);
-    guest_go_on(guest);
+    downstream_resume(downstream);
 }
 
-void forward_begin(struct asker asker, const struct kv_request *request)
+void forward_begin(struct reply_target target, const struct kv_request *request)
 {
-    struct guest *guest = asker.guest;
-    struct proxy *proxy = guest->proxy;
-    uint64_t bytes = triage_bytes(request);
+    struct downstream *downstream = target.downstream;
+    struct proxy *proxy = downstream->proxy;
+    uint64_t bytes = classify_bytes(request);
     if (proxy->request_bytes + bytes > PROXY_REQUEST_BYTES_MAX) {
-        guest_refuse(asker, KV_BUSY, "%s: too many requests wait for the proxy's store already; try again",
-                     kv_op_info(request->op)->name);
+        downstream_reject(target, KV_BUSY, "%s: too many requests are waiting for the proxy's store; try again",
+                          kv_op_info(request->op)->name);
         return;
     }
-    struct client *client = guest_client(guest);
+    struct client *client = downstream_client(downstream);
     struct forward *forward = client ? forward_new(proxy) : NULL;
     if (!forward) {
-        guest_refuse(asker, -ENOMEM, "%s: the proxy has no memory left", kv_op_info(request->op)->name);
+        downstream_reject(target, -ENOMEM, "%s: the proxy is out of memory", kv_op_info(request->op)->name);
         return;
     }
-    *forward = (struct forward){.call.on_reply = on_reply,
-                                .asker = asker,
-                                .op = request->op,
-                                .bytes = bytes,
-                                .window_bytes = triage_waits(request) ? 0 : bytes + guest->answer_bytes};
-    LIST_INSERT_HEAD(&guest->forwards, forward, list);
-    guest->window_bytes += forward->window_bytes;
+    *forward =
+        (struct forward){.call.on_reply = on_reply,
+                         .target = target,
+                         .op = request->op,
+                         .bytes = bytes,
+                         .window_bytes = classify_may_block(request) ? 0 : bytes + downstream->reply_estimate_bytes};
+    LIST_INSERT_HEAD(&downstream->forwards, forward, list);
+    downstream->window_bytes += forward->window_bytes;
     proxy->request_bytes += bytes;
-    proxy->passed++;
-    ++*(forward->window_bytes ? &proxy->passing : &proxy->waiting);
+    proxy->forwarded++;
+    ++*(forward->window_bytes ? &proxy->in_flight : &proxy->waiting);
     struct kv_request plain;
-    if (request->options & KV_OPT_ROUND) { /* it counts a lasting session's message ids, and the proxy has its own */
+    if (request->options & KV_OPT_ROUND) { /* `round` extends the client's message ids, and the proxy uses its own */
         plain = *request;
         plain.options &= ~(uint64_t)KV_OPT_ROUND;
         request = &plain;
@@ -127,20 +130,20 @@ void forward_begin(struct asker asker, const struct kv_request *request)
         forward_end(forward, reply);
 }
 
-void forward_withdraw(struct guest *guest, uint64_t id)
+void forward_withdraw(struct downstream *downstream, uint64_t id)
 {
     struct forward *forward;
-    LIST_FOREACH(forward, &guest->forwards, list)
-        if (!forward->window_bytes && !forward->withdrawn && forward->asker.listens && forward->asker.id == id) {
+    LIST_FOREACH(forward, &downstream->forwards, list)
+        if (!forward->window_bytes && !forward->withdrawn && forward->target.wants_reply && forward->target.id == id) {
             forward->withdrawn = true;
-            backend_withdraw(client_backend(guest->own), &forward->call);
+            backend_withdraw(client_backend(downstream->dedicated), &forward->call);
         }
 }
 
-void forwards_abandon(struct guest *guest)
+void forwards_abandon(struct downstream *downstream)
 {
     struct forward *forward;
-    LIST_FOREACH(forward, &guest->forwards, list)
-        if (!forward->window_bytes && guest->own)
-            backend_cancel(client_backend(guest->own), &forward->call, -EINTR);
+    LIST_FOREACH(forward, &downstream->forwards, list)
+        if (!forward->window_bytes && downstream->dedicated)
+            backend_cancel(client_backend(downstream->dedicated), &forward->call, -EINTR);
 }

@@ -1,7 +1,7 @@
-/* kvproxy. Reads its settings, connects to the store, listens, says that it is ready, and runs the loop until SIGTERM,
+/* kvproxy: reads the settings, connects to the store, listens, prints the ready line, and runs the loop until SIGTERM,
  * SIGINT or SIGHUP.
  *
- * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ * Exit status: 0 after a requested shutdown, 1 if startup failed, 2 for a usage error.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
@@ -17,7 +17,7 @@ const char *argp_program_version = "kvproxy " KVFS_VERSION;
 
 enum { FIRST_ATTEMPT_MS = 1000 };
 
-struct daemon {
+struct proxy_daemon {
     uv_loop_t loop;
     struct proxy_settings settings;
     struct proxy proxy;
@@ -27,14 +27,15 @@ struct daemon {
 
 static void stop(void *user)
 {
-    struct daemon *daemon = user;
+    struct proxy_daemon *daemon = user;
     if (!daemon->stopping)
         proxy_stop(&daemon->proxy);
     daemon->stopping = true;
 }
 
-/* A store that is away may come; one that refuses the proxy needs the operator. */
-static int meet_store(struct daemon *daemon, struct errmsg *errmsg)
+/* An unreachable store may come up later, so the proxy starts anyway. A store that rejects the proxy is a fatal
+ * error. */
+static int connect_store(struct proxy_daemon *daemon, struct errmsg *errmsg)
 {
     int rc = client_await(daemon->proxy.pool, FIRST_ATTEMPT_MS, errmsg);
     if (rc == KV_NOAUTH)
@@ -45,8 +46,8 @@ static int meet_store(struct daemon *daemon, struct errmsg *errmsg)
     return 0;
 }
 
-/* After a failure, everything that was opened is closed when the loop has run. */
-static int start(struct daemon *daemon, struct errmsg *errmsg)
+/* After a failure, running the loop closes everything that was opened. */
+static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
 {
     struct buf ready = {0};
     const struct proxy_settings *settings = &daemon->settings;
@@ -56,14 +57,14 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
         rc = proxy_start(&daemon->proxy, &daemon->loop, settings, errmsg);
     if (rc < 0)
         return rc;
-    rc = meet_store(daemon, errmsg);
+    rc = connect_store(daemon, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
                                auth_config_scheme(&settings->auth), &ready, errmsg);
     if (rc == 0)
         rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)
-        uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not cut the stop short */
+        uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */
     if (rc == 0) {
         printf("kvproxy %s ready:%.*s\n", KVFS_VERSION, (int)ready.len, ready.data);
         fflush(stdout);
@@ -76,7 +77,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
 
 int main(int argc, char **argv)
 {
-    static struct daemon daemon;
+    static struct proxy_daemon daemon;
     struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
     proxy_settings_read(argc, argv, &daemon.settings);

@@ -1,73 +1,77 @@
-/* Seekers: guests that have asked for a tunnel, and wait until the scouts know where it is to lead. */
+/* Holds the downstreams that have requested a tunnel until the shard's primary is known. */
 #include "kvcore/proxy/downstream.h"
 
 #include "kvcore/base/error.h"
 
-enum { SEEK_MS = 1000 }; /* covers most failovers, so the client is at the new primary as soon as the proxy is */
+/* covers most failovers, so the client reaches the new primary as soon as the proxy does */
+enum { PRIMARY_WAIT_MS = 1000 };
 
-static_assert(SEEK_MS < CLIENT_CONNECT_MS, "the client hears the reason before it gives up");
+static_assert(PRIMARY_WAIT_MS < CLIENT_CONNECT_MS, "the client must get the error before it times out");
 
-static void on_seek_timer(uv_timer_t *timer) { seekers_review(timer->data); }
+static void on_tunnel_timer(uv_timer_t *timer) { pending_tunnels_poll(timer->data); }
 
-/* The node gets the store's password instead of the proxy's, or the user's. It is not told the client's host: it would
- * count on a client there to notice at once when the connection breaks, which behind a proxy it need not. */
-static int encode_hello(struct buf *out, struct asker asker, const struct kv_request *hello)
+/* Encodes the hello for the node, with the store's password or the user's instead of the proxy's. The client's host id
+ * is removed: the node would assume that a client on its own host notices a broken connection immediately, which is not
+ * true through a proxy. */
+static int encode_hello(struct buf *out, struct reply_target target, const struct kv_request *hello)
 {
     struct kv_request passed = *hello;
     passed.options &= ~(uint64_t)KV_OPT_HOST;
-    login_fill_hello(guest_login(asker.guest), &passed);
-    return encode_request(out, asker.id, &passed);
+    login_fill_hello(downstream_login(target.downstream), &passed);
+    return encode_request(out, target.id, &passed);
 }
 
-void seeker_begin(struct asker asker, const struct kv_request *hello)
+void pending_tunnel_begin(struct reply_target target, const struct kv_request *hello)
 {
-    struct guest *guest = asker.guest;
-    struct proxy *proxy = guest->proxy;
-    int rc = encode_hello(&guest->aside, asker, hello);
+    struct downstream *downstream = target.downstream;
+    struct proxy *proxy = downstream->proxy;
+    int rc = encode_hello(&downstream->deferred, target, hello);
     if (rc < 0) {
-        conn_close(&guest->conn, rc);
+        conn_close(&downstream->conn, rc);
         return;
     }
-    conn_hold(&guest->conn, true);
-    guest->seeks = true;
-    guest->shard = hello->shard;
-    guest->hello_id = asker.id;
-    guest->seek_until_ms = uv_now(proxy->loop) + SEEK_MS;
-    TAILQ_INSERT_TAIL(&proxy->seekers, guest, seekers);
-    uv_timer_start(&proxy->seek_timer, on_seek_timer, 0, 0);
+    conn_hold(&downstream->conn, true);
+    downstream->awaits_tunnel = true;
+    downstream->shard = hello->shard;
+    downstream->hello_id = target.id;
+    downstream->tunnel_deadline_ms = uv_now(proxy->loop) + PRIMARY_WAIT_MS;
+    TAILQ_INSERT_TAIL(&proxy->pending_tunnels, downstream, by_tunnel_deadline);
+    uv_timer_start(&proxy->tunnel_timer, on_tunnel_timer, 0, 0);
 }
 
-void seeker_end(struct guest *guest)
+void pending_tunnel_end(struct downstream *downstream)
 {
-    if (guest->seeks)
-        TAILQ_REMOVE(&guest->proxy->seekers, guest, seekers);
-    guest->seeks = false;
+    if (downstream->awaits_tunnel)
+        TAILQ_REMOVE(&downstream->proxy->pending_tunnels, downstream, by_tunnel_deadline);
+    downstream->awaits_tunnel = false;
 }
 
-static void review(struct guest *guest)
+static void try_open(struct downstream *downstream)
 {
-    struct proxy *proxy = guest->proxy;
-    struct tunnel_end end;
+    struct proxy *proxy = downstream->proxy;
+    struct tunnel_target primary;
     struct errmsg errmsg;
-    if (scouts_find(&proxy->scouts, guest->shard, &end, &errmsg)) {
-        seeker_end(guest);
-        conn_set_peer_timeout(&guest->conn); /* the proxy does not see which tunnels carry locks */
-        tunnel_open(&proxy->tunnels, &guest->conn, guest->visitor.user, guest->shard, &end, &guest->aside);
-    } else if (uv_now(proxy->loop) >= guest->seek_until_ms) {
-        seeker_end(guest);
-        buf_close(&guest->aside);
-        guest_refuse((struct asker){guest, guest->hello_id, true}, KV_MOVED, "hello: %s", errmsg.text);
-        guest_go_on(guest);
+    if (primary_trackers_find(&proxy->trackers, downstream->shard, &primary, &errmsg)) {
+        pending_tunnel_end(downstream);
+        conn_set_peer_timeout(&downstream->conn); /* the proxy cannot see which tunnels carry locks */
+        tunnel_open(&proxy->tunnels, &downstream->conn, downstream->auth.user, downstream->shard, &primary,
+                    &downstream->deferred);
+    } else if (uv_now(proxy->loop) >= downstream->tunnel_deadline_ms) {
+        pending_tunnel_end(downstream);
+        buf_close(&downstream->deferred);
+        downstream_reject((struct reply_target){downstream, downstream->hello_id, true}, KV_MOVED, "hello: %s",
+                          errmsg.text);
+        downstream_resume(downstream);
     }
 }
 
-void seekers_review(struct proxy *proxy)
+void pending_tunnels_poll(struct proxy *proxy)
 {
-    for (struct guest *guest = TAILQ_FIRST(&proxy->seekers), *next; guest; guest = next) {
-        next = TAILQ_NEXT(guest, seekers);
-        review(guest);
+    for (struct downstream *downstream = TAILQ_FIRST(&proxy->pending_tunnels), *next; downstream; downstream = next) {
+        next = TAILQ_NEXT(downstream, by_tunnel_deadline);
+        try_open(downstream);
     }
-    const struct guest *first = TAILQ_FIRST(&proxy->seekers);
+    const struct downstream *first = TAILQ_FIRST(&proxy->pending_tunnels);
     if (first)
-        uv_timer_start(&proxy->seek_timer, on_seek_timer, first->seek_until_ms - uv_now(proxy->loop), 0);
+        uv_timer_start(&proxy->tunnel_timer, on_tunnel_timer, first->tunnel_deadline_ms - uv_now(proxy->loop), 0);
 }

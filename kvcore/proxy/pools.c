@@ -1,8 +1,8 @@
-/* The pools of users. A user's requests reach the store under that user's name and password, so the nodes decide on the
- * rights, and the proxy need not know what a request touches.
+/* Per-user store clients. A user's requests reach the store with that user's name and password, so the nodes enforce
+ * the permissions, and the proxy need not analyze requests.
  *
- * A pool outlives its guests, for the next one. When the users change, every pool is retired: it takes no further
- * guests, and ends with its last.
+ * A pool outlives its downstreams, for reuse. When the users change, every pool is retired: it accepts no new
+ * downstreams, and is freed with its last one.
  */
 #include "kvcore/proxy/downstream.h"
 
@@ -31,13 +31,13 @@ struct pool *pool_join(struct proxy *proxy, const char *user, struct bytes passw
         LIST_INSERT_HEAD(&proxy->pools, pool, list);
     }
     if (pool)
-        pool->guests++;
+        pool->refs++;
     return pool;
 }
 
 void pool_leave(struct pool *pool)
 {
-    if (pool && --pool->guests == 0 && pool->is_retired)
+    if (pool && --pool->refs == 0 && pool->is_retired)
         pool_free(pool);
 }
 
@@ -46,7 +46,7 @@ void pools_retire(struct proxy *proxy)
     for (struct pool *pool = LIST_FIRST(&proxy->pools), *next; pool; pool = next) {
         next = LIST_NEXT(pool, list);
         pool->is_retired = true;
-        if (!pool->guests)
+        if (!pool->refs)
             pool_free(pool);
     }
 }
@@ -59,6 +59,6 @@ void pools_close(struct proxy *proxy)
         next = LIST_NEXT(pool, list);
         pool->client = NULL;
         if (client)
-            client_free(client, NULL, NULL); /* may end the pool's last guest, and so the pool */
+            client_free(client, NULL, NULL); /* may free the pool's last downstream, and so the pool */
     }
 }

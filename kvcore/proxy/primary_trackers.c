@@ -8,105 +8,110 @@
 
 enum { SINGLE_SHARD = 1 };
 
-struct scout {
-    struct primary_conn uplink;
-    LIST_ENTRY(scout) list;
-    struct scouts *scouts;
+struct primary_tracker {
+    struct primary_conn link;
+    LIST_ENTRY(primary_tracker) list;
+    struct primary_trackers *trackers;
     uint32_t shard;
-    char addresses[]; /* as the map had them when the scout began */
+    char addresses[]; /* the map's addresses when the tracker started */
 };
 
-/* --- one scout --- */
+/* --- one tracker --- */
 
-static void on_up(struct primary_conn *uplink)
+static void on_up(struct primary_conn *link)
 {
-    struct scout *scout = uplink->owner;
-    primary_conn_reset_backoff(uplink);
-    primary_conn_expect_reply(uplink);
-    scout->scouts->on_news(scout->scouts);
+    struct primary_tracker *tracker = link->owner;
+    primary_conn_reset_backoff(link);
+    primary_conn_expect_reply(link);
+    tracker->trackers->on_update(tracker->trackers);
 }
 
-static void on_down(struct primary_conn *uplink, int code, bool was_up, bool refused)
+static void on_down(struct primary_conn *link, int code, bool was_up, bool rejected)
 {
-    (void)code, (void)refused;
-    struct scout *scout = uplink->owner;
+    (void)code, (void)rejected;
+    struct primary_tracker *tracker = link->owner;
     if (was_up)
-        scout->scouts->on_lost(scout->scouts, scout->shard, uplink->last_error);
+        tracker->trackers->on_lost(tracker->trackers, tracker->shard, link->last_error);
 }
 
-static void on_message(struct primary_conn *uplink, const struct message *message)
+static void on_message(struct primary_conn *link, const struct message *message)
 {
     (void)message;
-    primary_conn_break(uplink, -EPROTO, "it sent what nobody has asked for");
+    primary_conn_break(link, -EPROTO, "the node sent an unexpected message");
 }
 
-static bool awaits(const struct primary_conn *uplink)
+static bool is_waiting(const struct primary_conn *link)
 {
-    (void)uplink;
+    (void)link;
     return true;
 }
 
-static const char *refusal(const struct primary_conn *uplink, const struct identity *willing)
+static const char *check_node(const struct primary_conn *link, const struct identity *candidate)
 {
-    const struct scout *scout = uplink->owner;
-    uint64_t cluster = scout->scouts->map->cluster;
-    bool is_other = cluster && (willing->cluster != cluster || willing->number != scout->shard);
-    return is_other ? "is another shard than the slot map says, or of another store" : NULL;
+    const struct primary_tracker *tracker = link->owner;
+    uint64_t cluster = tracker->trackers->map->cluster;
+    bool is_other = cluster && (candidate->cluster != cluster || candidate->number != tracker->shard);
+    return is_other ? "is not the shard that the slot map lists, or is in another store" : NULL;
 }
 
-static void on_closed(struct primary_conn *uplink) { free(uplink->owner); }
+static void on_closed(struct primary_conn *link) { free(link->owner); }
 
-static const struct primary_conn_events scout_events = {.on_up = on_up,
-                                                        .on_down = on_down,
-                                                        .on_message = on_message,
-                                                        .is_waiting = awaits,
-                                                        .check_node = refusal,
-                                                        .on_closed = on_closed};
+static const struct primary_conn_events tracker_events = {.on_up = on_up,
+                                                          .on_down = on_down,
+                                                          .on_message = on_message,
+                                                          .is_waiting = is_waiting,
+                                                          .check_node = check_node,
+                                                          .on_closed = on_closed};
 
-static bool is_single(const struct scouts *scouts) { return !scouts->map->cluster && !scouts->store->by_hash; }
-
-static int address_of(const struct scouts *scouts, const struct map_shard *shard, struct address *ret_address)
+static bool is_single(const struct primary_trackers *trackers)
 {
-    if (!is_single(scouts))
-        return address_of_members(shard->addresses, &scouts->store->login, ret_address);
-    *ret_address = *scouts->store;
+    return !trackers->map->cluster && !trackers->store->by_hash;
+}
+
+static int address_of(const struct primary_trackers *trackers, const struct map_shard *shard,
+                      struct address *ret_address)
+{
+    if (!is_single(trackers))
+        return address_of_members(shard->addresses, &trackers->store->login, ret_address);
+    *ret_address = *trackers->store;
     return 0;
 }
 
-static int scout_begin(struct scouts *scouts, const struct map_shard *shard)
+static int tracker_start(struct primary_trackers *trackers, const struct map_shard *shard)
 {
     struct address address;
-    struct scout *scout = calloc(1, sizeof *scout + strlen(shard->addresses) + 1);
-    int rc = scout ? address_of(scouts, shard, &address) : -ENOMEM;
+    struct primary_tracker *tracker = calloc(1, sizeof *tracker + strlen(shard->addresses) + 1);
+    int rc = tracker ? address_of(trackers, shard, &address) : -ENOMEM;
     if (rc == 0)
-        rc = primary_conn_start(&scout->uplink, scouts->timer.loop, &address, "kvproxy scout", &scout_events, scout);
+        rc = primary_conn_start(&tracker->link, trackers->timer.loop, &address, "kvproxy scout", &tracker_events,
+                                tracker);
     if (rc < 0) {
-        free(scout);
+        free(tracker);
         return rc;
     }
-    scout->uplink.while_waiting = true; /* the client is to hear the node's own reason */
-    scout->uplink.checks_store = scouts->map->cluster != 0;
-    if (!scouts->map->cluster)
-        primary_conn_inherit(&scout->uplink, client_link(scouts->client, is_single(scouts) ? 0 : shard->number));
-    scout->scouts = scouts;
-    scout->shard = shard->number;
-    strcpy(scout->addresses, shard->addresses);
-    LIST_INSERT_HEAD(&scouts->list, scout, list);
+    tracker->link.while_waiting = true; /* the tunneled client should get the reason from the node itself */
+    tracker->link.checks_store = trackers->map->cluster != 0;
+    if (!trackers->map->cluster)
+        primary_conn_inherit(&tracker->link, client_link(trackers->client, is_single(trackers) ? 0 : shard->number));
+    tracker->trackers = trackers;
+    tracker->shard = shard->number;
+    strcpy(tracker->addresses, shard->addresses);
+    LIST_INSERT_HEAD(&trackers->list, tracker, list);
     return 0;
 }
 
-static void scout_end(struct scout *scout)
+static void tracker_stop(struct primary_tracker *tracker)
 {
-    LIST_REMOVE(scout, list);
-    primary_conn_close(&scout->uplink);
+    LIST_REMOVE(tracker, list);
+    primary_conn_close(&tracker->link);
 }
 
-static struct scout *scout_of(const struct scouts *scouts, uint32_t shard)
+static struct primary_tracker *tracker_of(const struct primary_trackers *trackers, uint32_t shard)
 {
-    struct scout *scout;
-    LIST_FOREACH(scout, &scouts->list, list)
-        if (scout->shard == shard)
-            return scout;
+    struct primary_tracker *tracker;
+    LIST_FOREACH(tracker, &trackers->list, list)
+        if (tracker->shard == shard)
+            return tracker;
     return NULL;
 }
 
@@ -121,7 +126,7 @@ static struct slot_map *single_new(void)
     return NULL;
 }
 
-int scouts_encode_single(struct buf *out)
+int primary_trackers_encode_single(struct buf *out)
 {
     struct slot_map *map = single_new();
     int rc = map ? slot_map_encode(out, map) : -ENOMEM;
@@ -129,108 +134,110 @@ int scouts_encode_single(struct buf *out)
     return rc;
 }
 
-bool scouts_means_single(const struct kv_reply *reply)
+bool primary_trackers_is_single_reply(const struct kv_reply *reply)
 {
-    return reply->error ? reply->error == -ENOSYS : reply->bytes == 0; /* an older node does not know `map` */
+    return reply->error ? reply->error == -ENOSYS : reply->bytes == 0; /* an older node does not support `map` */
 }
 
-/* Ends the scouts that a new map has overtaken. One that has its primary knows the members better than the map does. */
-static void dismiss(struct scouts *scouts, const struct slot_map *map)
+/* Stops the trackers that a new map makes obsolete. A connected tracker stays, because its member list is more current
+ * than the map. */
+static void stop_outdated(struct primary_trackers *trackers, const struct slot_map *map)
 {
-    for (struct scout *scout = LIST_FIRST(&scouts->list), *next; scout; scout = next) {
-        const struct map_shard *shard = slot_map_shard(map, scout->shard);
-        next = LIST_NEXT(scout, list);
-        if (!shard || map->cluster != scouts->map->cluster) {
-            scouts->on_lost(scouts, scout->shard, "the store has other shards now");
-            scout_end(scout);
-        } else if (!primary_conn_is_up(&scout->uplink) && strcmp(shard->addresses, scout->addresses) != 0) {
-            scout_end(scout);
+    for (struct primary_tracker *tracker = LIST_FIRST(&trackers->list), *next; tracker; tracker = next) {
+        const struct map_shard *shard = slot_map_shard(map, tracker->shard);
+        next = LIST_NEXT(tracker, list);
+        if (!shard || map->cluster != trackers->map->cluster) {
+            trackers->on_lost(trackers, tracker->shard, "the store's shards have changed");
+            tracker_stop(tracker);
+        } else if (!primary_conn_is_up(&tracker->link) && strcmp(shard->addresses, tracker->addresses) != 0) {
+            tracker_stop(tracker);
         }
     }
 }
 
 static void on_map(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct scouts *scouts = container_of(call, struct scouts, reading);
+    struct primary_trackers *trackers = container_of(call, struct primary_trackers, map_call);
     struct slot_map *map = NULL;
-    scouts->reads = false;
-    if (scouts->closing)
+    trackers->is_reading_map = false;
+    if (trackers->closing)
         return;
-    if (scouts_means_single(reply))
+    if (primary_trackers_is_single_reply(reply))
         map = single_new();
     else if (reply->error || slot_map_decode(kv_reply_bytes(reply), &map) < 0)
         return;
-    if (!map || (scouts->map && map->cluster == scouts->map->cluster && map->version < scouts->map->version)) {
+    if (!map || (trackers->map && map->cluster == trackers->map->cluster && map->version < trackers->map->version)) {
         slot_map_free(map);
         return;
     }
-    dismiss(scouts, map);
-    slot_map_free(scouts->map);
-    scouts->map = map;
-    if (is_single(scouts) && LIST_EMPTY(&scouts->list))
-        scout_begin(scouts, &map->shards[0]); /* after a failure scouts_find tries again, and tells */
-    scouts->on_news(scouts);
+    stop_outdated(trackers, map);
+    slot_map_free(trackers->map);
+    trackers->map = map;
+    if (is_single(trackers) && LIST_EMPTY(&trackers->list))
+        tracker_start(trackers, &map->shards[0]); /* on failure, primary_trackers_find retries and reports the error */
+    trackers->on_update(trackers);
 }
 
-static void read_map(struct scouts *scouts)
+static void read_map(struct primary_trackers *trackers)
 {
     const struct kv_request request = {.op = KV_OP_SLOT_MAP};
-    if (scouts->reads)
+    if (trackers->is_reading_map)
         return;
-    scouts->reads = true;
-    scouts->reading = (struct kv_call){.on_reply = on_map};
-    const struct kv_reply *reply = backend_submit(client_backend(scouts->client), &request, &scouts->reading);
+    trackers->is_reading_map = true;
+    trackers->map_call = (struct kv_call){.on_reply = on_map};
+    const struct kv_reply *reply = backend_submit(client_backend(trackers->client), &request, &trackers->map_call);
     if (reply)
-        on_map(&scouts->reading, reply);
+        on_map(&trackers->map_call, reply);
 }
 
 static void on_timer(uv_timer_t *timer) { read_map(timer->data); }
 
 /* --- public --- */
 
-void scouts_start(struct scouts *scouts, uv_loop_t *loop)
+void primary_trackers_start(struct primary_trackers *trackers, uv_loop_t *loop)
 {
-    uv_timer_init(loop, &scouts->timer);
-    scouts->timer.data = scouts;
-    uv_timer_start(&scouts->timer, on_timer, 0, CLIENT_MEMBERS_MS);
+    uv_timer_init(loop, &trackers->timer);
+    trackers->timer.data = trackers;
+    uv_timer_start(&trackers->timer, on_timer, 0, CLIENT_MEMBERS_MS);
 }
 
-void scouts_close(struct scouts *scouts)
+void primary_trackers_close(struct primary_trackers *trackers)
 {
-    scouts->closing = true;
-    while (!LIST_EMPTY(&scouts->list))
-        scout_end(LIST_FIRST(&scouts->list));
-    slot_map_free(scouts->map);
-    scouts->map = NULL;
-    uv_close((uv_handle_t *)&scouts->timer, NULL);
+    trackers->closing = true;
+    while (!LIST_EMPTY(&trackers->list))
+        tracker_stop(LIST_FIRST(&trackers->list));
+    slot_map_free(trackers->map);
+    trackers->map = NULL;
+    uv_close((uv_handle_t *)&trackers->timer, NULL);
 }
 
-static bool end_of(struct scout *scout, struct tunnel_end *ret_end)
+static bool target_of(struct primary_tracker *tracker, struct tunnel_target *ret_target)
 {
-    const struct conn *conn = primary_conn_socket(&scout->uplink);
-    ret_end->path = conn->handle.type == UV_TCP ? NULL : scout->scouts->store->path;
-    return ret_end->path || (primary_conn_node(&scout->uplink, &ret_end->node) &&
-                             socket_address_of_peer(&conn->handle, &ret_end->socket) == 0);
+    const struct conn *conn = primary_conn_socket(&tracker->link);
+    ret_target->path = conn->handle.type == UV_TCP ? NULL : tracker->trackers->store->path;
+    return ret_target->path || (primary_conn_node(&tracker->link, &ret_target->node) &&
+                                socket_address_of_peer(&conn->handle, &ret_target->socket) == 0);
 }
 
-bool scouts_find(struct scouts *scouts, uint32_t number, struct tunnel_end *ret_end, struct errmsg *errmsg)
+bool primary_trackers_find(struct primary_trackers *trackers, uint32_t number, struct tunnel_target *ret_target,
+                           struct errmsg *errmsg)
 {
     enum { SOON_MS = 50 };
-    const struct map_shard *shard = scouts->map ? slot_map_shard(scouts->map, number) : NULL;
-    struct scout *scout = scout_of(scouts, number);
-    if (scout && primary_conn_is_up(&scout->uplink) && end_of(scout, ret_end))
+    const struct map_shard *shard = trackers->map ? slot_map_shard(trackers->map, number) : NULL;
+    struct primary_tracker *tracker = tracker_of(trackers, number);
+    if (tracker && primary_conn_is_up(&tracker->link) && target_of(tracker, ret_target))
         return true;
-    int rc = shard && !scout ? scout_begin(scouts, shard) : 0;
-    if (!scouts->map)
+    int rc = shard && !tracker ? tracker_start(trackers, shard) : 0;
+    if (!trackers->map)
         errmsg_set(errmsg, KV_BUSY, "the proxy has not reached its store yet; its log says why");
     else if (!shard)
         errmsg_set(errmsg, KV_BUSY, "the proxy's store has no shard %u", number);
     else
-        errmsg_set(errmsg, KV_BUSY, "the proxy reaches no primary of shard %u: %.240s", number,
-                   rc < 0                                 ? error_text(rc)
-                   : scout && scout->uplink.last_error[0] ? scout->uplink.last_error
-                                                          : "no answer yet");
-    if (uv_timer_get_due_in(&scouts->timer) > SOON_MS)
-        uv_timer_start(&scouts->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
+        errmsg_set(errmsg, KV_BUSY, "the proxy cannot reach the primary of shard %u: %.240s", number,
+                   rc < 0                                   ? error_text(rc)
+                   : tracker && tracker->link.last_error[0] ? tracker->link.last_error
+                                                            : "no reply yet");
+    if (uv_timer_get_due_in(&trackers->timer) > SOON_MS)
+        uv_timer_start(&trackers->timer, on_timer, SOON_MS, CLIENT_MEMBERS_MS);
     return false;
 }

@@ -1,12 +1,13 @@
-/* Knows where the primary of each shard is, for tunnels.
+/* Tracks the primary of each shard, as the target for tunnels.
  *
- * A scout is an uplink (kvcore/client/link/primary_conn.h) that carries no requests. It finds the primary as any client
- * does, and always expects an answer, so it pings the primary and asks the other members when that is silent. A client
- * in a tunnel cannot do so itself: it reaches no node but through the proxy.
+ * A tracker is a primary_conn (kvcore/client/link/primary_conn.h) that carries no requests. It finds the primary as any
+ * client does, and always behaves as if a reply were outstanding, so it pings the primary and polls the other members
+ * when the primary is unresponsive. A tunneled client cannot do that itself, because it reaches the nodes only through
+ * the proxy.
  *
- * In a cluster a shard gets its scout when it is first asked for, at the addresses in the map. A single shard has one
- * from the start, which learns the members before it needs them. The map is read every CLIENT_MEMBERS_MS, which also
- * keeps the reading client's own list of members fresh, and whenever a shard is asked for in vain.
+ * In a cluster, a shard's tracker is created on first use, with the addresses from the slot map. A single shard has a
+ * tracker from the start, which discovers the members before they are needed. The map is read soon after each failed
+ * lookup, and every CLIENT_MEMBERS_MS, which also keeps the member list of the reading client fresh.
  */
 #ifndef KV_PROXY_PRIMARY_TRACKERS_H
 #define KV_PROXY_PRIMARY_TRACKERS_H
@@ -18,35 +19,38 @@
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/slot_map.h"
 
-struct scouts {
-    /* Set by the owner before scouts_start; all are borrowed. */
+struct primary_trackers {
+    /* Set by the owner before primary_trackers_start; all are borrowed. */
     const struct address *store;
-    struct client *client; /* of the store */
-    /* The map is new, or a primary was found. */
-    void (*on_news)(struct scouts *scouts);
-    /* The node that was found for this shard may not be its primary any more. */
-    void (*on_lost)(struct scouts *scouts, uint32_t shard, const char *why);
-    struct slot_map *map; /* NULL: not read yet */
+    struct client *client; /* used to read the slot map */
+    /* The map has been read, or a primary was found. */
+    void (*on_update)(struct primary_trackers *trackers);
+    /* The node that was found for this shard may no longer be its primary. */
+    void (*on_lost)(struct primary_trackers *trackers, uint32_t shard, const char *reason);
+    struct slot_map *map; /* NULL until first read */
     /* The fields below are private. */
-    LIST_HEAD(, scout) list;
+    LIST_HEAD(, primary_tracker) list;
     uv_timer_t timer;
-    struct kv_call reading;
-    bool reads;
+    struct kv_call map_call;
+    bool is_reading_map;
     bool closing;
 };
 
-void scouts_start(struct scouts *scouts, uv_loop_t *loop);
+void primary_trackers_start(struct primary_trackers *trackers, uv_loop_t *loop);
 
-/* The struct must stay until the loop has ended, and the backend must end its calls. */
-void scouts_close(struct scouts *scouts);
+/* Stops all trackers. The struct must stay valid until the loop has ended, and the owner must cancel the calls of
+ * `client`. */
+void primary_trackers_close(struct primary_trackers *trackers);
 
-/* Where the primary of a shard listens. False, with a sentence in `errmsg`: that is still being found out. */
-bool scouts_find(struct scouts *scouts, uint32_t shard, struct tunnel_end *ret_end, struct errmsg *errmsg);
+/* Gets the address of a shard's primary. Returns false and sets `errmsg` if it is not known yet. */
+bool primary_trackers_find(struct primary_trackers *trackers, uint32_t shard, struct tunnel_target *ret_target,
+                           struct errmsg *errmsg);
 
-/* Appends the map that a store outside any cluster is given: one shard, in the cluster 0. -ENOMEM. */
-int scouts_encode_single(struct buf *out);
+/* Appends the slot map that represents a store outside any cluster: one shard, with cluster id 0. Returns -ENOMEM on
+ * failure. */
+int primary_trackers_encode_single(struct buf *out);
 
-/* Does this answer to `map` say that the store is in no cluster? */
-bool scouts_means_single(const struct kv_reply *reply);
+/* Returns whether this reply to `map` means that the store is in no cluster. */
+bool primary_trackers_is_single_reply(const struct kv_reply *reply);
 
 #endif

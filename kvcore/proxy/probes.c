@@ -3,39 +3,39 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/log.h"
 
-/* `why` names the node. */
-static void note(struct probe *probe, bool down, const char *why)
+/* `reason` includes the node's address. */
+static void set_state(struct node_probe *probe, bool down, const char *reason)
 {
     if (!probe->probes->running || probe->down == down)
         return;
     probe->down = down;
     if (down)
-        log_warning("node %u is left out: %s", probe->shard, why);
+        log_warning("node %u is ejected from the hash ring: %s", probe->shard, reason);
     else
-        log_info("node %u is back, with the values that it had", probe->shard);
+        log_info("node %u is back in the hash ring, with its old values", probe->shard);
     probe->probes->on_change(probe->probes);
 }
 
-static void on_state(void *user, bool connected, const char *why)
+static void on_state(void *user, bool connected, const char *reason)
 {
     if (!connected)
-        note(user, true, why);
+        set_state(user, true, reason);
 }
 
 static void on_pong(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct probe *probe = (struct probe *)call;
-    probe->asks = false;
-    note(probe, reply->error, reply->text);
+    struct node_probe *probe = (struct node_probe *)call;
+    probe->is_pinging = false;
+    set_state(probe, reply->error, reply->text);
 }
 
 static void on_timer(uv_timer_t *timer)
 {
     struct probes *probes = timer->data;
     const struct kv_request ping = {.op = KV_OP_PING};
-    for (struct probe *probe = probes->all; probe < probes->all + probes->count; probe++)
-        if (!probe->asks)
-            probe->asks = !backend_submit(client_backend(probe->client), &ping, &probe->ping);
+    for (struct node_probe *probe = probes->all; probe < probes->all + probes->count; probe++)
+        if (!probe->is_pinging)
+            probe->is_pinging = !backend_submit(client_backend(probe->client), &ping, &probe->ping);
 }
 
 int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *ring, const struct login *login)
@@ -46,11 +46,11 @@ int probes_start(struct probes *probes, uv_loop_t *loop, const struct slot_map *
     probes->timer.data = probes;
     probes->running = true;
     for (uint32_t i = 0; i < ring->shard_count; i++) {
-        struct probe *probe = &probes->all[i];
+        struct node_probe *probe = &probes->all[i];
         struct address address;
         const struct client_options options = {
-            .name = "kvproxy probe", .timeout_ms = PROBE_SILENT_MS, .on_state = on_state, .user = probe};
-        *probe = (struct probe){.ping.on_reply = on_pong, .probes = probes, .shard = ring->shards[i].number};
+            .name = "kvproxy probe", .timeout_ms = PROBE_TIMEOUT_MS, .on_state = on_state, .user = probe};
+        *probe = (struct node_probe){.ping.on_reply = on_pong, .probes = probes, .shard = ring->shards[i].number};
         int rc = address_of_members(ring->shards[i].addresses, login, &address);
         if (rc == 0)
             rc = client_new(loop, &address, &options, &probe->client);

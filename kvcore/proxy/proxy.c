@@ -4,58 +4,61 @@
 #include "kvcore/base/error.h"
 #include "kvcore/proxy/downstream.h"
 
-enum { STOP_MS = 2000, STOP_LOOK_MS = 5 };
+enum { STOP_MS = 2000, STOP_POLL_MS = 5 };
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
     struct proxy *proxy = container_of(listeners, struct proxy, listeners);
-    struct guest *guest = guest_new(proxy, unix_socket);
-    if (!guest)
+    struct downstream *downstream = downstream_new(proxy, unix_socket);
+    if (!downstream)
         return -ENOMEM;
-    if (door_accept(proxy->door, &guest->visitor, &guest->conn, listener, proxy->connections + proxy->tunnels.count,
-                    proxy->settings->connections_max))
-        guest->number = ++proxy->accepted;
+    if (door_accept(proxy->door, &downstream->auth, &downstream->conn, listener,
+                    proxy->connections + proxy->tunnels.count, proxy->settings->connections_max))
+        downstream->number = ++proxy->accepted;
     return 0;
 }
 
-static void on_state(void *user, bool connected, const char *why)
+static void on_state(void *user, bool connected, const char *reason)
 {
     (void)user;
-    log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", why);
+    log_line(connected ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING, "%s", reason);
 }
 
-static void on_news(struct scouts *scouts) { seekers_review(container_of(scouts, struct proxy, scouts)); }
-
-static void on_lost(struct scouts *scouts, uint32_t shard, const char *why)
+static void on_tracker_update(struct primary_trackers *trackers)
 {
-    unsigned count = tunnels_close(&container_of(scouts, struct proxy, scouts)->tunnels, shard);
-    if (count)
-        log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, why);
+    pending_tunnels_poll(container_of(trackers, struct proxy, trackers));
 }
 
-void proxy_leave_out(const struct proxy *proxy, struct client *client)
+static void on_lost(struct primary_trackers *trackers, uint32_t shard, const char *reason)
+{
+    unsigned count = tunnels_close(&container_of(trackers, struct proxy, trackers)->tunnels, shard);
+    if (count)
+        log_info("closed %u tunnel%s to shard %u: %s", count, count == 1 ? "" : "s", shard, reason);
+}
+
+void proxy_apply_ejections(const struct proxy *proxy, struct client *client)
 {
     int rc = probes_apply(&proxy->probes, client);
     if (rc < 0)
-        log_error("the keys of a node that is down, or back, cannot be dealt anew: %s", error_text(rc));
+        log_error("cannot rebuild the hash ring after a node was ejected or came back: %s", error_text(rc));
 }
 
 static void on_change(struct probes *probes)
 {
     struct proxy *proxy = container_of(probes, struct proxy, probes);
-    const struct guest *guest;
+    const struct downstream *downstream;
     const struct pool *pool;
-    proxy_leave_out(proxy, proxy->pool);
+    proxy_apply_ejections(proxy, proxy->pool);
     LIST_FOREACH(pool, &proxy->pools, list)
         if (pool->client)
-            proxy_leave_out(proxy, pool->client);
-    LIST_FOREACH(guest, &proxy->guests, list)
-        if (guest->own)
-            proxy_leave_out(proxy, guest->own);
+            proxy_apply_ejections(proxy, pool->client);
+    LIST_FOREACH(downstream, &proxy->downstreams, list)
+        if (downstream->dedicated)
+            proxy_apply_ejections(proxy, downstream->dedicated);
 }
 
-/* In a lasting session a change without an answer waits for its node, and its key with it. With --eject it ends as
- * uncertain instead, unless the node has replicas. */
+/* In a resumable session, a write without a reply waits for its node, which blocks its key. With --eject the write
+ * fails with KV_UNCERTAIN instead, unless the node has replicas. */
 struct client_options proxy_client_options(const struct proxy *proxy)
 {
     return (struct client_options){.name = "kvproxy",
@@ -68,13 +71,14 @@ struct client_options proxy_client_options(const struct proxy *proxy)
 static void on_users(void *owner, const struct users *users)
 {
     struct proxy *proxy = owner;
-    tunnels_review(&proxy->tunnels, users);
+    tunnels_check_users(&proxy->tunnels, users);
     pools_retire(proxy);
 }
 
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg)
 {
-    static const struct door_events door_events = {.on_admit = guest_on_admit, .on_users = on_users, .what = "proxy"};
+    static const struct door_events door_events = {
+        .on_admit = downstream_on_login, .on_users = on_users, .what = "proxy"};
     proxy->loop = loop;
     proxy->settings = settings;
     struct client_options options = proxy_client_options(proxy);
@@ -90,19 +94,19 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {
         door_free(proxy->door);
-        tunnels_end(&proxy->tunnels);
+        tunnels_shutdown(&proxy->tunnels);
         conn_hub_close(&proxy->hub);
         return rc;
     }
     proxy->listeners = (struct listeners){.loop = loop, .on_connection = on_connection};
-    TAILQ_INIT(&proxy->seekers);
-    uv_timer_init(loop, &proxy->seek_timer);
+    TAILQ_INIT(&proxy->pending_tunnels);
+    uv_timer_init(loop, &proxy->tunnel_timer);
     uv_timer_init(loop, &proxy->stop_timer);
-    proxy->seek_timer.data = proxy->stop_timer.data = proxy;
+    proxy->tunnel_timer.data = proxy->stop_timer.data = proxy;
     proxy->started_ms = uv_now(loop);
-    proxy->scouts =
-        (struct scouts){.store = &settings->store, .client = proxy->pool, .on_news = on_news, .on_lost = on_lost};
-    scouts_start(&proxy->scouts, loop);
+    proxy->trackers = (struct primary_trackers){
+        .store = &settings->store, .client = proxy->pool, .on_update = on_tracker_update, .on_lost = on_lost};
+    primary_trackers_start(&proxy->trackers, loop);
     proxy->probes.on_change = on_change;
     rc = settings->ejects ? probes_start(&proxy->probes, loop, client_map(proxy->pool), &settings->store.login) : 0;
     if (rc < 0)
@@ -110,9 +114,9 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     return rc;
 }
 
-void proxy_guest_left(struct proxy *proxy)
+void proxy_finish_close(struct proxy *proxy)
 {
-    if (!proxy->closing || !LIST_EMPTY(&proxy->guests))
+    if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
         return;
     forwards_free_spare(proxy);
     door_free(proxy->door);
@@ -122,20 +126,20 @@ void proxy_guest_left(struct proxy *proxy)
 static void on_stop_timer(uv_timer_t *timer)
 {
     struct proxy *proxy = timer->data;
-    struct guest *guest;
-    if (proxy->passing && uv_now(proxy->loop) < proxy->stop_by_ms)
+    struct downstream *downstream;
+    if (proxy->in_flight && uv_now(proxy->loop) < proxy->stop_by_ms)
         return;
-    LIST_FOREACH(guest, &proxy->guests, list)
-        guest_dismiss(guest);
+    LIST_FOREACH(downstream, &proxy->downstreams, list)
+        downstream_close(downstream);
     pools_close(proxy);
-    tunnels_end(&proxy->tunnels);
-    scouts_close(&proxy->scouts);
+    tunnels_shutdown(&proxy->tunnels);
+    primary_trackers_close(&proxy->trackers);
     probes_close(&proxy->probes);
     client_free(proxy->pool, NULL, NULL);
-    uv_close((uv_handle_t *)&proxy->seek_timer, NULL);
+    uv_close((uv_handle_t *)&proxy->tunnel_timer, NULL);
     uv_close((uv_handle_t *)&proxy->stop_timer, NULL);
     proxy->closing = true;
-    proxy_guest_left(proxy);
+    proxy_finish_close(proxy);
 }
 
 void proxy_stop(struct proxy *proxy)
@@ -143,5 +147,5 @@ void proxy_stop(struct proxy *proxy)
     listeners_close(&proxy->listeners);
     proxy->hub.resting = true;
     proxy->stop_by_ms = uv_now(proxy->loop) + STOP_MS;
-    uv_timer_start(&proxy->stop_timer, on_stop_timer, 0, STOP_LOOK_MS);
+    uv_timer_start(&proxy->stop_timer, on_stop_timer, 0, STOP_POLL_MS);
 }

@@ -1,18 +1,18 @@
-/* kvproxy: a server for clients that know of one node only, and a client of all nodes of a store.
+/* kvproxy presents a store of many nodes as a single server, for thin clients that handle neither shards nor failover.
  *
- *   thin clients ===> guests ---+--- the pool: one client of the store, a connection to each shard ---> shards
- *                               +--- a pool for each user -------------------------------------------->
- *                               +--- a guest's own client, once it locks, holds or watches ----------->
- *   mounts =========> tunnels: one for each mount and shard, byte for byte ---------------------------->
+ *    thin clients ==> downstreams --+--- the pool: one store client, with a connection to each shard ---> shards
+ *                                   +--- a pool for each user ------------------------------------------>
+ *                                   +--- a dedicated client, after a lock, hold or watch --------------->
+ *    mounts ========> tunnels: one for each mount and shard, byte for byte ----------------------------->
  *
- * The client library routes, splits and repeats (kvcore/client/client.h). Its sessions last, so a change that is passed
- * on happens once, also across a failover. All that the guests have sent in one turn of the loop leaves in one write
- * for each shard, and the answers in one for each guest.
+ * The client library routes, splits and retries the requests (kvcore/client/client.h). Its sessions are resumable, so a
+ * forwarded write executes exactly once, even across a failover. All requests of one loop iteration are sent with one
+ * socket write per shard, and the replies with one per downstream.
  *
- * A client with a session of its own says `hello` with `shard`, and its connection becomes a tunnel to that shard's
- * primary. Its session, leases and locks are then the node's business alone, and it can go on through any other proxy.
- * Rejected: to pass such a client's requests on. The proxy would have to keep its stored answers and answer for its
- * leases, and could not be replaced.
+ * A client that has its own session sends `hello` with `shard`, and its connection becomes a tunnel to that shard's
+ * primary. Its session, leases and locks then live only at the node, so it can continue through any other proxy.
+ * Rejected: forwarding such a client's requests. The proxy would have to keep the client's reply cache and guarantee
+ * its leases, and could no longer be replaced.
  */
 #ifndef KV_PROXY_PROXY_H
 #define KV_PROXY_PROXY_H
@@ -26,52 +26,51 @@
 #include "kvcore/proxy/probes.h"
 #include "kvcore/proxy/settings.h"
 
-struct guest;
+struct downstream;
 struct forward;
 
 struct proxy {
     struct client *pool;
     struct listeners listeners;
-    /* The fields below are for the files of this folder. */
+    /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;
     struct conn_hub hub;
     struct door *door;
-    LIST_HEAD(, pool) pools; /* of users */
-    struct scouts scouts;
+    LIST_HEAD(, pool) pools; /* per-user pools */
+    struct primary_trackers trackers;
     struct probes probes; /* with --eject */
-    LIST_HEAD(, guest) guests;
-    TAILQ_HEAD(, guest) seekers; /* guests that wait for a tunnel, in the order of their deadlines */
-    uv_timer_t seek_timer;
+    LIST_HEAD(, downstream) downstreams;
+    TAILQ_HEAD(, downstream) pending_tunnels; /* downstreams that wait for a tunnel, in deadline order */
+    uv_timer_t tunnel_timer;
     uv_timer_t stop_timer;
     LIST_HEAD(, forward) spare_forwards;
     uint32_t spare_count;
-    uint32_t connections; /* of guests */
-    uint32_t own_clients;
-    uint64_t passing;                                /* requests under way that wait for nothing but the store */
-    uint64_t waiting;                                /* the others */
-    uint64_t request_bytes;                          /* of both */
-    uint64_t requests, passed, unanswered, accepted; /* so far */
+    uint32_t connections; /* number of open downstreams */
+    uint32_t dedicated_clients;
+    uint64_t in_flight;                                 /* non-blocking requests in flight */
+    uint64_t waiting;                                   /* blocking requests in flight */
+    uint64_t request_bytes;                             /* total size of both kinds */
+    uint64_t requests, forwarded, unanswered, accepted; /* totals since startup */
     uint64_t started_ms, stop_by_ms;
     bool closing;
     struct tunnels tunnels;
 };
 
-/* Prepares a zeroed proxy and begins to connect to the store. The caller adds the listeners. `settings` is borrowed,
- * and both must stay until the loop has ended. After an error, perhaps with a sentence in `errmsg`, the proxy closes by
- * itself. */
+/* Initializes a zeroed proxy and starts connecting to the store. The caller adds the listeners. Borrows `settings`;
+ * both structs must stay valid until the loop has ended. On failure the proxy closes itself, and may set `errmsg`. */
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg);
 
-/* Stops listening and reading, lets the requests under way have their answers for a moment, and closes everything. */
+/* Stops listening and reading, waits briefly for the replies to requests in flight, and closes everything. */
 void proxy_stop(struct proxy *proxy);
 
-/* For guests: the options of every client of the store. */
+/* Returns the options for every store client. */
 struct client_options proxy_client_options(const struct proxy *proxy);
 
-/* For guests: makes a client leave out the nodes that are down, with --eject. */
-void proxy_leave_out(const struct proxy *proxy, struct client *client);
+/* With --eject, makes `client` eject the nodes that are down. */
+void proxy_apply_ejections(const struct proxy *proxy, struct client *client);
 
-/* For guests: one has been freed. */
-void proxy_guest_left(struct proxy *proxy);
+/* Call this after freeing a downstream. During shutdown, the last call frees the shared state. */
+void proxy_finish_close(struct proxy *proxy);
 
 #endif

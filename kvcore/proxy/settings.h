@@ -13,10 +13,10 @@
 
 struct proxy_settings {
     struct address store;                /* includes the store's password; main adds the TLS context */
-    char store_password[PASSWORD_BYTES]; /* "": the same as the proxy's */
+    char store_password[PASSWORD_BYTES]; /* empty to use the proxy's password */
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
-    char unix_path[4096];    /* "": none */
+    char unix_path[4096];    /* empty if none */
     struct auth_config auth; /* for clients; the CA and certificate are also used to connect to a kvs:// store */
     uint32_t connections_max;
     uint32_t timeout_ms;

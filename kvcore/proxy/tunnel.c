@@ -10,10 +10,10 @@ struct tunnel {
     LIST_ENTRY(tunnel) list;
     struct tunnels *tunnels;
     uint32_t shard;
-    struct user user; /* without rights; no name: none */
+    struct user user; /* without permissions; the name is empty if there is no user */
     struct conn client, node;
     struct dialer dialer;
-    unsigned open; /* sides */
+    unsigned open_sides;
     bool closing;
 };
 
@@ -57,12 +57,12 @@ static void on_close(struct conn *conn, int error)
     struct tunnel *tunnel = conn->owner;
     struct tunnels *tunnels = tunnel->tunnels;
     if (error == KV_TLS)
-        log_warning("a tunnel to shard %u has ended: %s", tunnel->shard, conn_why(conn, error));
+        log_warning("a tunnel to shard %u was closed: %s", tunnel->shard, conn_why(conn, error));
     tunnel_close(tunnel);
-    if (--tunnel->open)
+    if (--tunnel->open_sides)
         return;
     free(tunnel);
-    if (--tunnels->unfreed == 0 && tunnels->ending)
+    if (--tunnels->allocated == 0 && tunnels->ending)
         conn_hub_close(&tunnels->hub);
 }
 
@@ -76,22 +76,23 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
         tunnel_close(tunnel);
 }
 
-static int connect_to(struct tunnel *tunnel, const struct tunnel_end *end)
+static int connect_to(struct tunnel *tunnel, const struct tunnel_target *primary)
 {
     const struct dial_target target = {
-        .path = end->path, .host = end->node.host, .address = &end->socket, .tls = tunnel->tunnels->tls};
+        .path = primary->path, .host = primary->node.host, .address = &primary->socket, .tls = tunnel->tunnels->tls};
     return dialer_start(&tunnel->dialer, &tunnel->node, &target, on_dialed);
 }
 
 static void side_init(struct tunnel *tunnel, struct conn *side, bool unix_socket)
 {
-    CHECK(conn_init(side, &tunnel->tunnels->hub, unix_socket, &handler, tunnel) == 0); /* it gets its socket later */
+    /* the socket is attached later */
+    CHECK(conn_init(side, &tunnel->tunnels->hub, unix_socket, &handler, tunnel) == 0);
     side->reads_always = true;
-    tunnel->open++;
+    tunnel->open_sides++;
 }
 
 void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user *user, uint32_t shard,
-                 const struct tunnel_end *end, struct buf *first)
+                 const struct tunnel_target *primary, struct buf *first)
 {
     struct tunnel *tunnel = calloc(1, sizeof *tunnel);
     if (!tunnel) {
@@ -105,14 +106,14 @@ void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user
         tunnel->user = *user;
     tunnel->user.rights = (struct rights){0};
     side_init(tunnel, &tunnel->client, client->handle.type != UV_TCP);
-    side_init(tunnel, &tunnel->node, end->path);
+    side_init(tunnel, &tunnel->node, primary->path);
     tunnel->node.out = *first;
     *first = (struct buf){0};
     LIST_INSERT_HEAD(&tunnels->list, tunnel, list);
     tunnels->count++;
-    tunnels->unfreed++;
+    tunnels->allocated++;
     tunnels->opened++;
-    if (conn_hand_over(client, &tunnel->client, &tunnel->node.out) < 0 || connect_to(tunnel, end) < 0)
+    if (conn_hand_over(client, &tunnel->client, &tunnel->node.out) < 0 || connect_to(tunnel, primary) < 0)
         tunnel_close(tunnel);
 }
 
@@ -127,7 +128,7 @@ unsigned tunnels_close(struct tunnels *tunnels, uint32_t shard)
     return before - tunnels->count;
 }
 
-void tunnels_review(struct tunnels *tunnels, const struct users *users)
+void tunnels_check_users(struct tunnels *tunnels, const struct users *users)
 {
     for (struct tunnel *tunnel = LIST_FIRST(&tunnels->list), *next; tunnel; tunnel = next) {
         const struct user *user = users_find(users, bytes_of(tunnel->user.name));
@@ -143,10 +144,10 @@ int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls)
     return conn_hub_init(&tunnels->hub, loop);
 }
 
-void tunnels_end(struct tunnels *tunnels)
+void tunnels_shutdown(struct tunnels *tunnels)
 {
     tunnels_close(tunnels, 0);
     tunnels->ending = true;
-    if (!tunnels->unfreed)
+    if (!tunnels->allocated)
         conn_hub_close(&tunnels->hub);
 }

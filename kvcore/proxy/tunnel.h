@@ -1,8 +1,8 @@
-/* Tunnels: each joins a client's connection to one of its own at a node, and passes bytes on without reading them. Each
- * side has its own TLS, or none.
+/* A tunnel joins a client's connection to its own connection to a node, and relays bytes without parsing them. TLS, if
+ * used, is terminated separately on each side.
  *
- * A side is not read from while the other has yet to take what was read last. So a tunnel holds at most one read in
- * each direction, and an idle one no buffer. When either side ends, both are closed.
+ * The proxy does not read from one side until the other side has taken the previous data. A tunnel therefore buffers at
+ * most one read in each direction, and an idle tunnel has no buffer. When either side closes, both are closed.
  */
 #ifndef KV_PROXY_TUNNEL_H
 #define KV_PROXY_TUNNEL_H
@@ -13,40 +13,40 @@
 
 #include <sys/queue.h>
 
-/* Where a node listens. */
-struct tunnel_end {
+/* The address of a node. */
+struct tunnel_target {
     union socket_address socket;
-    const char *path;         /* of a Unix socket, borrowed; NULL: `socket` counts */
-    struct address_node node; /* the name of `socket`, for which the node's certificate must be */
+    const char *path;         /* Unix socket path, borrowed; NULL to use `socket` */
+    struct address_node node; /* host name that the node's certificate must match */
 };
 
 struct tunnels {
-    struct tls *tls; /* towards the nodes; borrowed; NULL: plaintext */
+    struct tls *tls; /* for connections to the nodes; borrowed; NULL for plaintext */
     uint32_t count;
-    uint64_t opened, bytes; /* so far */
+    uint64_t opened, bytes; /* totals since startup */
     /* The fields below are private. */
     struct conn_hub hub;
     LIST_HEAD(, tunnel) list;
-    uint32_t unfreed; /* tunnels, also those that are closing */
+    uint32_t allocated; /* number of tunnels, including those that are closing */
     bool ending;
 };
 
-/* -ENOMEM, or libuv's error. */
+/* Returns -ENOMEM or a libuv error on failure. */
 int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls);
 
-/* Closes all. The struct must stay until the loop has ended. */
-void tunnels_end(struct tunnels *tunnels);
+/* Closes all tunnels. The struct must stay valid until the loop has ended. */
+void tunnels_shutdown(struct tunnels *tunnels);
 
-/* Takes over a client's held connection (conn_hand_over), and joins it to the primary of `shard` at `end`. That gets
- * the bytes of `first` before all else. Takes `first`, and closes `client`, also if it fails. `user`: whom the client
- * has logged in as, or NULL. */
+/* Takes over a client's paused connection (conn_hand_over), and joins it to the primary of `shard`, which receives the
+ * bytes of `first` before anything else. Takes ownership of `first` and closes `client`, even on failure. `user` is the
+ * authenticated user, or NULL. */
 void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user *user, uint32_t shard,
-                 const struct tunnel_end *end, struct buf *first);
+                 const struct tunnel_target *primary, struct buf *first);
 
-/* Closes the tunnels of users who are not in this table, or have another hash there. */
-void tunnels_review(struct tunnels *tunnels, const struct users *users);
+/* Closes the tunnels of users who were removed from `users` or whose password hash has changed. */
+void tunnels_check_users(struct tunnels *tunnels, const struct users *users);
 
-/* Closes the tunnels to a shard; 0: to all. Returns how many these were. */
+/* Closes the tunnels to a shard, or all tunnels if `shard` is 0. Returns the number closed. */
 unsigned tunnels_close(struct tunnels *tunnels, uint32_t shard);
 
 #endif

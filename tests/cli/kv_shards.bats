@@ -132,7 +132,7 @@ begin_watching() {
     diff <(sort "$T/seen") <(grep -v ' place$' "$T/again" | sort)
     kv del "$TWO"
     kv watch --since "$(tail -n 1 "$T/again" | cut -d ' ' -f 1)" --count 1 | grep -q " remove $TWO\$"
-    says 5 'indexes of its own' kv watch --since 1
+    says 5 'indexes are per shard' kv watch --since 1
     says 5 'this is one node' on n1a watch --since "$since"
 }
 

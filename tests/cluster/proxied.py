@@ -51,7 +51,7 @@ def check_one_node(address):
     for method, *params in ("failover",), ("replicas",), ("kill", 1), ("join", b""), ("carry", b""), ("promote",):
         s.refused("ENOTSUP", "send that to a node of its store, kv", method, *params)
     s.refused("ENOTSUP", "send that to a sentinel", "shards")
-    s.refused("EINVAL", "only a lasting session with leases", "keep", 0, 12345)
+    s.refused("EINVAL", "only in a resumable session with leases", "keep", 0, 12345)
 
 
 def check_sessions(address):
@@ -218,7 +218,7 @@ def check_tunnel(address):
     s.socket.close()
     until(lambda: figure(other, "tunnels") == 0)
     other.call("lock", "key")
-    other.refused("EINVAL", "take a new one", "hello", {"shard": 1})
+    other.refused("EINVAL", "open a new one", "hello", {"shard": 1})
 
 
 def check_eject(address, node, node_pid):

@@ -105,7 +105,7 @@ are_coherent() {
     kill -STOP "${NODE_PID[b]}"
     on a promote --force
     goes_on "$T/second"
-    grep -q 'closed . tunnels to shard 1: it is silent' "$T/p.log"
+    grep -q 'closed . tunnels to shard 1: unresponsive' "$T/p.log"
     are_coherent "$M" "$T/second"
     ends_well "$T/second"
     umount_all

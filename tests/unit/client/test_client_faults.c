@@ -424,7 +424,7 @@ static void a_request_from_the_server_breaks_the_connection(void **state)
     run_until(f, f->peer.count == 2);
     assert_int_equal(encode_request(&f->peer.requests[0].from->out, 1, &ping), 0);
     conn_flush_soon(f->peer.requests[0].from);
-    after_nonsense_all_goes_on(f, &get, &append, "it sent a request");
+    after_nonsense_all_goes_on(f, &get, &append, "the server sent a request");
 }
 
 static void bytes_that_are_no_message_break_the_connection(void **state)
