@@ -210,9 +210,9 @@ void channel_confirm_locks(struct channel *channel)
         channel_notify(channel, &checked);
 }
 
-void channel_recalled(struct channel *channel, uint64_t ticket)
+void channel_recalled(struct channel *channel, uint64_t recall_seq)
 {
-    const struct kv_request request = {.op = KV_OP_RECALLED, .ticket = ticket};
+    const struct kv_request request = {.op = KV_OP_RECALLED, .ticket = recall_seq};
     if (channel->lease.duration_ms) /* otherwise the connection that delivered the recall is gone */
         channel_notify(channel, &request);
 }

@@ -43,7 +43,7 @@ void channel_break(struct channel *channel, const char *reason);
 
 /* Like the corresponding functions of client.h. */
 struct backend *channel_backend(struct channel *channel);
-void channel_recalled(struct channel *channel, uint64_t ticket);
+void channel_recalled(struct channel *channel, uint64_t recall_seq);
 void channel_notify(struct channel *channel, const struct kv_request *request);
 void channel_confirm_locks(struct channel *channel);
 void channel_check_lease(struct channel *channel);

@@ -81,16 +81,16 @@ void client_set_root(struct client *client, uint64_t id)
 
 /* --- leases --------------------------------------------------------------------------------------------------- */
 
-void client_recalled(struct client *client, uint64_t ticket)
+void client_recalled(struct client *client, uint64_t recall_seq)
 {
-    if (ticket >= client->open_recall)
+    if (recall_seq >= client->open_recall)
         client->open_recall = 0;
     if (client->closing)
         return;
     if (client->router)
-        router_recalled(client->router, ticket);
+        router_recalled(client->router, recall_seq);
     else
-        channel_recalled(client->seed->channel, ticket);
+        channel_recalled(client->seed->channel, recall_seq);
 }
 
 static void reclaim_at(const struct shard_channel *conn, struct kv_request claim)

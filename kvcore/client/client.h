@@ -129,7 +129,7 @@ void client_abort(struct client *client);
 void client_free(struct client *client, void (*on_closed)(void *user), void *user);
 
 /* Acknowledges all recalls up to this sequence number. The caller must have dropped everything that they list. */
-void client_recalled(struct client *client, uint64_t ticket);
+void client_recalled(struct client *client, uint64_t recall_seq);
 
 /* Sends a notification (a request without a reply), ahead of any queued requests. Does nothing while disconnected. */
 void client_notify(struct client *client, const struct kv_request *request);

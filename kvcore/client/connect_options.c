@@ -5,7 +5,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-/* NULL: the variable is unset or empty. */
+/* Returns NULL if the variable is unset or empty. */
 static const char *getenv_nonempty(const char *variable)
 {
     const char *value = getenv(variable);

@@ -20,7 +20,7 @@
 #include "kvcore/tls/settings.h"
 #include "kvcore/topology/address.h"
 
-/* The options that were given. The strings are borrowed; NULL: not given. */
+/* The options given by the user. The strings are borrowed, and NULL if not given. */
 struct connect_options {
     const char *user;
     const char *password_file;
@@ -29,10 +29,10 @@ struct connect_options {
     bool user_needs_password; /* ignore a user from the option or the environment if there is no password */
 };
 
-/* Makes the address secure if an option asks for TLS. For a secure address, completes and checks options->tls. */
+/* Enables TLS for the address if an option requests it. For a TLS address, completes and checks options->tls. */
 int connect_options_resolve_tls(struct connect_options *options, struct address *address, struct errmsg *errmsg);
 
-/* Each fills its part of address->login. */
+/* Set the user name and the password, respectively, in address->login. */
 int connect_options_resolve_user(const struct connect_options *options, struct address *address, struct errmsg *errmsg);
 int connect_options_resolve_password(const struct connect_options *options, struct address *address,
                                      struct errmsg *errmsg);

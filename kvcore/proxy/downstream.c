@@ -213,7 +213,7 @@ static void dispatch_deferred(struct downstream *downstream)
     struct buf deferred = downstream->deferred;
     struct message message;
     downstream->deferred = (struct buf){0};
-    int rc = message_decode(downstream->proxy->hub.decoder, buf_bytes(&deferred), &message);
+    int rc = message_decode(downstream->proxy->group.decoder, buf_bytes(&deferred), &message);
     if (rc < 0 || message.error)
         conn_close(&downstream->conn, rc < 0 ? rc : message.error);
     else
@@ -270,7 +270,7 @@ static const struct conn_handler downstream_handler = {.on_message = on_message,
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket)
 {
     struct downstream *downstream = calloc(1, sizeof *downstream);
-    if (!downstream || conn_init(&downstream->conn, &proxy->hub, unix_socket, &downstream_handler, downstream) < 0) {
+    if (!downstream || conn_init(&downstream->conn, &proxy->group, unix_socket, &downstream_handler, downstream) < 0) {
         free(downstream);
         return NULL;
     }

@@ -51,9 +51,9 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_number(fields, "clients.connections", proxy->connections + proxy->tunnels.count);
     fields_number(fields, "clients.connections_max", proxy->settings->connections_max);
     fields_number(fields, "clients.accepted", proxy->accepted);
-    fields_number(fields, "clients.refused", door_rejected(proxy->door));
-    door_add_info(proxy->door, fields);
-    conn_hub_add_info(&proxy->hub, fields);
+    fields_number(fields, "clients.refused", door_rejected(proxy->auth));
+    door_add_info(proxy->auth, fields);
+    conn_hub_add_info(&proxy->group, fields);
 }
 
 /* Replies to `hello` or `info`. */

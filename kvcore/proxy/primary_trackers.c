@@ -229,7 +229,7 @@ bool primary_trackers_find(struct primary_trackers *trackers, uint32_t number, s
         return true;
     int rc = shard && !tracker ? tracker_start(trackers, shard) : 0;
     if (!trackers->map)
-        errmsg_set(errmsg, KV_BUSY, "the proxy has not reached its store yet; its log says why");
+        errmsg_set(errmsg, KV_BUSY, "the proxy has not reached its store yet; see its log for the reason");
     else if (!shard)
         errmsg_set(errmsg, KV_BUSY, "the proxy's store has no shard %u", number);
     else

@@ -12,7 +12,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct downstream *downstream = downstream_new(proxy, unix_socket);
     if (!downstream)
         return -ENOMEM;
-    if (door_accept(proxy->door, &downstream->auth, &downstream->conn, listener,
+    if (door_accept(proxy->auth, &downstream->auth, &downstream->conn, listener,
                     proxy->connections + proxy->tunnels.count, proxy->settings->connections_max))
         downstream->number = ++proxy->accepted;
     return 0;
@@ -83,19 +83,19 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     proxy->settings = settings;
     struct client_options options = proxy_client_options(proxy);
     options.on_state = on_state;
-    int rc = conn_hub_init(&proxy->hub, loop);
+    int rc = conn_hub_init(&proxy->group, loop);
     if (rc == 0)
         rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);
     if (rc == 0)
-        rc = door_new(loop, &door_events, proxy, &proxy->door);
+        rc = door_new(loop, &door_events, proxy, &proxy->auth);
     if (rc == 0)
-        rc = door_guard(proxy->door, &settings->auth, errmsg);
+        rc = door_guard(proxy->auth, &settings->auth, errmsg);
     if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {
-        door_free(proxy->door);
+        door_free(proxy->auth);
         tunnels_shutdown(&proxy->tunnels);
-        conn_hub_close(&proxy->hub);
+        conn_hub_close(&proxy->group);
         return rc;
     }
     proxy->listeners = (struct listeners){.loop = loop, .on_connection = on_connection};
@@ -119,8 +119,8 @@ void proxy_finish_close(struct proxy *proxy)
     if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
         return;
     forwards_free_spare(proxy);
-    door_free(proxy->door);
-    conn_hub_close(&proxy->hub);
+    door_free(proxy->auth);
+    conn_hub_close(&proxy->group);
 }
 
 static void on_stop_timer(uv_timer_t *timer)
@@ -145,7 +145,7 @@ static void on_stop_timer(uv_timer_t *timer)
 void proxy_stop(struct proxy *proxy)
 {
     listeners_close(&proxy->listeners);
-    proxy->hub.resting = true;
+    proxy->group.resting = true;
     proxy->stop_by_ms = uv_now(proxy->loop) + STOP_MS;
     uv_timer_start(&proxy->stop_timer, on_stop_timer, 0, STOP_POLL_MS);
 }

@@ -35,8 +35,8 @@ struct proxy {
     /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;
-    struct conn_hub hub;
-    struct door *door;
+    struct conn_hub group;
+    struct door *auth;
     LIST_HEAD(, pool) pools; /* per-user pools */
     struct primary_trackers trackers;
     struct probes probes; /* with --eject */

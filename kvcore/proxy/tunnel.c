@@ -63,7 +63,7 @@ static void on_close(struct conn *conn, int error)
         return;
     free(tunnel);
     if (--tunnels->allocated == 0 && tunnels->ending)
-        conn_hub_close(&tunnels->hub);
+        conn_hub_close(&tunnels->group);
 }
 
 static const struct conn_handler handler = {.on_bytes = on_bytes, .on_drained = on_drained, .on_close = on_close};
@@ -86,7 +86,7 @@ static int connect_to(struct tunnel *tunnel, const struct tunnel_target *primary
 static void side_init(struct tunnel *tunnel, struct conn *side, bool unix_socket)
 {
     /* the socket is attached later */
-    CHECK(conn_init(side, &tunnel->tunnels->hub, unix_socket, &handler, tunnel) == 0);
+    CHECK(conn_init(side, &tunnel->tunnels->group, unix_socket, &handler, tunnel) == 0);
     side->reads_always = true;
     tunnel->open_sides++;
 }
@@ -141,7 +141,7 @@ void tunnels_check_users(struct tunnels *tunnels, const struct users *users)
 int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls)
 {
     *tunnels = (struct tunnels){.tls = tls};
-    return conn_hub_init(&tunnels->hub, loop);
+    return conn_hub_init(&tunnels->group, loop);
 }
 
 void tunnels_shutdown(struct tunnels *tunnels)
@@ -149,5 +149,5 @@ void tunnels_shutdown(struct tunnels *tunnels)
     tunnels_close(tunnels, 0);
     tunnels->ending = true;
     if (!tunnels->allocated)
-        conn_hub_close(&tunnels->hub);
+        conn_hub_close(&tunnels->group);
 }

@@ -25,7 +25,7 @@ struct tunnels {
     uint32_t count;
     uint64_t opened, bytes; /* totals since startup */
     /* The fields below are private. */
-    struct conn_hub hub;
+    struct conn_hub group;
     LIST_HEAD(, tunnel) list;
     uint32_t allocated; /* number of tunnels, including those that are closing */
     bool ending;

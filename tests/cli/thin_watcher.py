@@ -26,7 +26,7 @@ before = {"since": place["index"], "history": place["history"]}
 place = next_event(first, before)
 assert first.call("watch", before)[-1]["index"] == place["index"]
 
-second.refused("ERANGE", "read the keys anew", "watch", {"since": place["index"], "history": place["history"]})
+second.refused("ERANGE", "read the keys again", "watch", {"since": place["index"], "history": place["history"]})
 second.refused("EINVAL", "invalid cursor", "watch", {"cursor": "nonsense"})
 for proxy in (second, first, second):
     place = next_event(proxy, {"cursor": place["cursor"]})

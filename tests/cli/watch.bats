@@ -132,7 +132,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     kill -CONT $watcher
     wait $watcher || status=$?
     [ $status -eq 5 ]
-    grep -q 'read the keys anew.*ERANGE' "$T/complaint"
+    grep -q 'read the keys again.*ERANGE' "$T/complaint"
     says 5 'no index 99999999 yet' kv watch --since 99999999
     says 5 'is gone' kv watch --since 0
 

@@ -28,8 +28,7 @@ static bool needs_lease(const struct primary_conn *link)
     return link->events->is_waiting && link->mode != CONNECT_ANY_NODE;
 }
 
-/* A client with leases need not poll for the primary's lease: the replies to its constant heartbeats already depend on
- * it. */
+/* A client with leases need not poll: the replies to its heartbeats already depend on the primary's lease. */
 static int64_t members_interval_ms(const struct primary_conn *link)
 {
     bool polls_lease = link->server.in_shard && !link->server.is_replica && !link->lease_ms;
@@ -91,8 +90,8 @@ static void follow_redirect(struct primary_conn *link, struct bytes primary)
         node->due_ms = primary_conn_now_ms(link);
 }
 
-/* Tries a sentinel's primary immediately, even if it has failed in this round. No node redirects to a sentinel, so this
- * cannot loop. */
+/* Tries a sentinel's primary immediately, even after a failure. No node redirects to a sentinel, so this cannot
+ * loop. */
 static void follow_sentinel(struct primary_conn *link, struct client_node *sentinel, struct bytes primary)
 {
     struct client_node *node = nodes_add(&link->nodes, primary, NODE_REDIRECT);
@@ -212,8 +211,7 @@ static enum identity_result check_identity(const struct node_socket *sock)
     const struct primary_conn *link = sock->link;
     if (link->mode == CONNECT_ANY_NODE)
         return IDENTITY_MEMBER;
-    /* Sentinels and the slot map may also point to a single-node shard, whose former address another shard may now
-     * have. */
+    /* Sentinels and the slot map may point to a single-node shard, whose former address may be another shard's now. */
     bool is_named = (link->address.by_sentinels || sock->node->is_whole_shard) && sock->reply.identity.cluster;
     return identity_check(&link->server, &sock->reply.identity,
                           !is_named && nodes_have_shard(&link->nodes, sock->node));
@@ -260,8 +258,7 @@ static bool can_replace(const struct node_socket *sock)
            stall_allows_reconnect(&link->stall, &in_flight, primary_conn_now_ms(link));
 }
 
-/* Fails the candidates that belong to another store or may not replace the current connection. A reply from another
- * node can change the result. */
+/* Fails the candidates of another store (which later replies may reveal), and those that can_replace rejects. */
 static void reject_candidates(struct primary_conn *link)
 {
     for (struct node_socket *sock = TAILQ_FIRST(&link->sockets), *next; sock; sock = next) {

@@ -745,7 +745,7 @@ static void a_name_that_one_sentinel_does_not_know_is_no_refusal(void **state)
     node(2)->hello_error = -ENOENT;
     begin_at_sentinels();
     assert_int_equal(client_await(shard->f.client, 5000, &errmsg), -ECONNREFUSED);
-    assert_non_null(strstr(errmsg.text, "no shard is watched under the name 'cache'"));
+    assert_non_null(strstr(errmsg.text, "no shard is monitored under the name 'cache'"));
 }
 
 int main(void)
