@@ -16,7 +16,7 @@
 #include "kvcore/engine/marks.h"
 #include "kvcore/engine/memory.h"
 #include "kvcore/engine/store_config.h"
-#include "kvcore/engine/writer/journal.h"
+#include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/recovery.h"
 #include "kvcore/store/exec/store.h"

@@ -14,7 +14,7 @@
 #ifndef KV_SERVER_OUTBOX_H
 #define KV_SERVER_OUTBOX_H
 
-#include "kvcore/engine/writer/journal.h"
+#include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/net/conn.h"
 
 struct queue;

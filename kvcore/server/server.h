@@ -9,7 +9,7 @@
 
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"
-#include "kvcore/engine/writer/journal.h"
+#include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/net/conn.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/net/service.h"

@@ -3,7 +3,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/writer/old_files.h"
+#include "kvcore/engine/writer/retention.h"
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/rpc/fields.h"
 

@@ -32,9 +32,9 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/engine/writer/disk_budget.h"
-#include "kvcore/engine/writer/journal.h"
-#include "kvcore/engine/writer/old_files.h"
+#include "kvcore/engine/writer/retention.h"
 #include "kvcore/engine/writer/session_walk.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 

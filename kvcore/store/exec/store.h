@@ -14,8 +14,8 @@
  * Memory limit: a full store rejects writes that need more memory with -ENOSPC. With an eviction policy it first
  * removes as many files as the request requires (eviction.h), in the same way as expired files.
  *
- * Durability: a sink writes the effects to disk (journal.h). The store itself only checks beforehand that the disk has
- * space (`storage`), and specifies how durable the writes must be before the reply is sent (store_outcome).
+ * Durability: a sink writes the effects to disk (aof_writer.h). The store itself only checks beforehand that the disk
+ * has space (`storage`), and specifies how durable the writes must be before the reply is sent (store_outcome).
  *
  * Replies point into the tree, and into scratch memory that the next request reuses.
  */
@@ -133,7 +133,7 @@ struct store {
     unsigned searched_slot;      /* where store_release_orphans continues */
     uint64_t searched_sequence;
     struct store_storage *storage; /* borrowed; NULL if the store is only in memory */
-    /* the log is replicated, so replies wait until the replicas have the writes that they report (journal.h) */
+    /* the log is replicated, so replies wait until the replicas have the writes that they report (aof_writer.h) */
     bool is_replicated;
     uint64_t committed; /* if is_replicated: the index up to which the replicas have the log */
     struct {

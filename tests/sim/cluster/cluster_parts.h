@@ -5,7 +5,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/client/route/router.h"
-#include "kvcore/engine/writer/recorder.h"
+#include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/rpc/message.h"
 #include "replica/migrate/migrator.h"
 #include "tests/sim/cluster/cluster_model.h"

@@ -2,7 +2,7 @@
  * a second one applies its records and takes over. The model is the list of all leases and locks that were granted. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/apply.h"
-#include "kvcore/engine/writer/recorder.h"
+#include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/os/host_id.h"
 #include "kvcore/persist/aof/epoch.h"

@@ -1,7 +1,7 @@
 /* Tests records and the function that applies them. A store gets random requests, and a second state is made only from
  * its records. Both must be the same after each request; restarts and replicas depend on that. */
 #include "kvcore/engine/apply.h"
-#include "kvcore/engine/writer/recorder.h"
+#include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"

@@ -2,7 +2,7 @@
  * due. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/store_config.h"
-#include "kvcore/engine/writer/sync_gate.h"
+#include "kvcore/engine/writer/commit_queue.h"
 
 #include <setjmp.h>
 #include <stddef.h>

@@ -1,6 +1,6 @@
 /* The journal writes the store's changes to the log, and says when an answer may leave.
  *
- *   recorder.h ──> one record ──aof_append──> [memory]
+ *   record_builder.h ──> one record ──aof_append──> [memory]
  *   once a turn of the loop, before answers leave: aof_write, one write(2)   ──> written
  *   in libuv's pool, one at a time: aof_sync                                 ──> synced ──> the gate opens
  *
@@ -21,11 +21,11 @@
  * which are committed only when the log is mended. A snapshot mends the log: when one is safely on disk,
  * journal_mend begins a new segment behind it.
  */
-#ifndef KV_ENGINE_WRITER_JOURNAL_H
-#define KV_ENGINE_WRITER_JOURNAL_H
+#ifndef KV_ENGINE_WRITER_AOF_WRITER_H
+#define KV_ENGINE_WRITER_AOF_WRITER_H
 
-#include "kvcore/engine/writer/recorder.h"
-#include "kvcore/engine/writer/sync_gate.h"
+#include "kvcore/engine/writer/commit_queue.h"
+#include "kvcore/engine/writer/record_builder.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/store/exec/store.h"
 

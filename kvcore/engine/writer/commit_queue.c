@@ -1,4 +1,4 @@
-#include "kvcore/engine/writer/sync_gate.h"
+#include "kvcore/engine/writer/commit_queue.h"
 
 #include "kvcore/base/check.h"
 

@@ -8,8 +8,8 @@
  * A READ waits too if it saw a change that may still be lost. When the disk fails, the read's answer is let out all the
  * same. The change is in memory, a snapshot will save it, and reads must go on.
  */
-#ifndef KV_ENGINE_WRITER_SYNC_GATE_H
-#define KV_ENGINE_WRITER_SYNC_GATE_H
+#ifndef KV_ENGINE_WRITER_COMMIT_QUEUE_H
+#define KV_ENGINE_WRITER_COMMIT_QUEUE_H
 
 #include <stdbool.h>
 #include <stddef.h>

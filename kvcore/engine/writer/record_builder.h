@@ -1,11 +1,11 @@
-/* The recorder turns all changes of a request into one record. Pure; the log (journal.h) takes the records.
+/* The recorder turns all changes of a request into one record. Pure; the log (aof_writer.h) takes the records.
  *
  *   store ──on_effect*, on_end──> record_begin, record_add*, record_end ──> on_record
  *
  * The store's own changes (expiry, the end of a session) are recorded in the same way.
  */
-#ifndef KV_ENGINE_WRITER_RECORDER_H
-#define KV_ENGINE_WRITER_RECORDER_H
+#ifndef KV_ENGINE_WRITER_RECORD_BUILDER_H
+#define KV_ENGINE_WRITER_RECORD_BUILDER_H
 
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/store/exec/store.h"

@@ -1,4 +1,4 @@
-#include "kvcore/engine/writer/journal.h"
+#include "kvcore/engine/writer/aof_writer.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -278,7 +278,7 @@ enum journal_answer journal_judge(const struct journal *journal, const struct st
     if (journal->shared)
         return wait->index <= (synced ? journal->committed_synced : journal->committed) ? JOURNAL_LEAVES
                                                                                         : JOURNAL_WAITS;
-    if (wait->level == DURABILITY_MEMORY || (wait->reads && journal_error(journal) < 0)) /* sync_gate.h says why */
+    if (wait->level == DURABILITY_MEMORY || (wait->reads && journal_error(journal) < 0)) /* commit_queue.h says why */
         return JOURNAL_LEAVES;
     if (synced)
         return wait->index <= aof_synced(journal->aof) ? JOURNAL_LEAVES : JOURNAL_WAITS;

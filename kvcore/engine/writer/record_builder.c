@@ -1,4 +1,4 @@
-#include "kvcore/engine/writer/recorder.h"
+#include "kvcore/engine/writer/record_builder.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"

@@ -1,4 +1,4 @@
-#include "kvcore/engine/writer/old_files.h"
+#include "kvcore/engine/writer/retention.h"
 
 #include "kvcore/base/buf.h"
 #include "kvcore/base/check.h"

@@ -1,6 +1,6 @@
 /* Finds and removes the snapshots and log segments that newer snapshots have made unneeded. */
-#ifndef KV_ENGINE_WRITER_OLD_FILES_H
-#define KV_ENGINE_WRITER_OLD_FILES_H
+#ifndef KV_ENGINE_WRITER_RETENTION_H
+#define KV_ENGINE_WRITER_RETENTION_H
 
 #include "kvcore/persist/aof/aof.h"
 
