@@ -49,7 +49,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
     if (rc < 0)
         return rc;
     /* Without memory for this, the client has to begin a new session. */
-    (void)sessions_replay(&state->sessions, record, held, &changed);
+    (void)session_log_replay(&state->sessions, record, held, &changed);
     state_end(state, record->head.index, record->head.time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)

@@ -152,9 +152,9 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     if (rc == 0 && !need->shrinks)
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
     if (rc == 0 && engine->has_journal)
-        rc = journal_room(&engine->journal, need->record_bytes, need->shrinks, reply);
+        rc = aof_writer_reserve(&engine->journal, need->record_bytes, need->shrinks, reply);
     if (rc == 0 && engine->has_journal)
-        recorder_expect(&engine->journal.recorder, need->record_bytes);
+        record_builder_reserve(&engine->journal.builder, need->record_bytes);
     engine->refusals += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
     return rc;
 }
@@ -162,7 +162,7 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
 static int ask_snapshot(struct store_storage *backing, struct kv_reply *reply, uint64_t *ret_index)
 {
     (void)reply;
-    *ret_index = snapshots_ask(&engine_of(backing)->snapshots);
+    *ret_index = snapshots_request(&engine_of(backing)->snapshots);
     return 0;
 }
 
@@ -186,7 +186,7 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "persistence.loaded_records", loading ? 0 : recovery->records);
     fields_number(fields, "persistence.torn_bytes", loading ? 0 : recovery->torn_bytes);
     if (engine->has_journal)
-        journal_add_info(&engine->journal, fields);
+        aof_writer_add_info(&engine->journal, fields);
     if (engine->has_snapshots)
         snapshots_add_info(&engine->snapshots, fields);
     follower_add_info(&engine->follower, fields);

@@ -72,7 +72,7 @@ struct engine {
     uint64_t refusals; /* changes that were refused because the disk is full or broken */
     struct disk *disk; /* NULL: nothing is written to disk */
     bool borrows_disk, guards_slots;
-    struct journal journal; /* valid if has_journal */
+    struct aof_writer journal; /* valid if has_journal */
     struct marks marks;
     struct expiry_checkpoint anchor; /* as it was saved last */
     struct snapshots snapshots;
@@ -114,7 +114,7 @@ bool engine_is_copied(const struct engine *engine);
 bool engine_is_whole(const struct engine *engine);
 
 /* The journal that answers wait for; NULL: answers wait for nothing. Valid once the engine is loaded. */
-struct journal *engine_journal(struct engine *engine);
+struct aof_writer *engine_journal(struct engine *engine);
 
 /* Writes and syncs everything. on_closed fires when the loop no longer uses the engine. Then engine->end_error is 0, or
  * says why the last changes are not safely on disk, which has been logged. Must not be called while loading. */

@@ -102,7 +102,7 @@ static int append_records(struct engine *engine, struct waiting_records *records
     struct bytes bytes = bytes_make(records->bytes, records->len);
     int rc = check(bytes, &end);
     if (rc == 0)
-        rc = journal_take(&engine->journal, &end, bytes);
+        rc = aof_writer_append(&engine->journal, &end, bytes);
     if (rc < 0) {
         free(records);
         return rc;
@@ -162,7 +162,7 @@ struct log_end engine_log_end(const struct engine *engine)
         return (struct log_end){0};
     if (engine->store.is_replica)
         return engine->follower.end;
-    return (struct log_end){engine->journal.recorder.epoch, aof_written(engine->journal.aof)};
+    return (struct log_end){engine->journal.builder.epoch, aof_written(engine->journal.aof)};
 }
 
 uint64_t engine_log_synced(const struct engine *engine)
@@ -173,7 +173,7 @@ uint64_t engine_log_synced(const struct engine *engine)
 void engine_sync(struct engine *engine)
 {
     if (engine->has_journal)
-        journal_sync(&engine->journal);
+        aof_writer_sync(&engine->journal);
 }
 
 static void on_news_turn(uv_prepare_t *news)
@@ -183,7 +183,7 @@ static void on_news_turn(uv_prepare_t *news)
     engine->follower.on_log(engine->follower.on_log_user);
 }
 
-static void on_journal_news(struct journal *journal)
+static void on_journal_news(struct aof_writer *journal)
 {
     struct engine *engine = container_of(journal, struct engine, journal);
     if (engine->follower.on_log && !engine->closing)
@@ -194,7 +194,7 @@ void engine_watch_log(struct engine *engine, void (*on_log)(void *user), void *u
 {
     engine->follower.on_log = on_log;
     engine->follower.on_log_user = user;
-    engine->journal.on_news = on_journal_news;
+    engine->journal.on_progress = on_journal_news;
     if (!on_log)
         uv_prepare_stop(&engine->follower.news);
 }
@@ -221,7 +221,7 @@ static int apply_first(struct engine *engine, const struct record *record)
     int rc = apply_record(&store->state, record, store->sinks);
     if (rc < 0)
         return spoil(engine, rc);
-    engine->journal.recorder.epoch = record->head.epoch;
+    engine->journal.builder.epoch = record->head.epoch;
     pop(&engine->follower, record->length);
     return 0;
 }
@@ -238,7 +238,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     if (index >= follower->sure_index)
         engine->store.has_uncommitted = false;
     marks_follow(&engine->marks);
-    snapshots_follow(&engine->snapshots);
+    snapshots_throttle_replica(&engine->snapshots);
     return rc;
 }
 
@@ -299,7 +299,7 @@ void engine_follow(struct engine *engine, const char *primary)
 {
     bool led = !engine->store.is_replica;
     engine->follower.member = true;
-    engine->journal.recorder.quiet = true;
+    engine->journal.builder.is_replaying = true;
     if (led)
         end_leases(engine);
     store_become_replica(&engine->store, primary);
@@ -307,8 +307,8 @@ void engine_follow(struct engine *engine, const char *primary)
         return;
     uv_timer_stop(&engine->load_timer);
     engine_mind_expiry(engine);
-    int rc = journal_write(&engine->journal);
-    engine->follower.end = (struct log_end){engine->journal.recorder.epoch, aof_written(engine->journal.aof)};
+    int rc = aof_writer_flush(&engine->journal);
+    engine->follower.end = (struct log_end){engine->journal.builder.epoch, aof_written(engine->journal.aof)};
     if (rc < 0)
         spoil(engine, rc);
     doubt(engine);
@@ -318,19 +318,19 @@ void engine_follow(struct engine *engine, const char *primary)
 static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch_start *start, unsigned flags)
 {
     struct store_state *state = &engine->store.state;
-    struct recorder *recorder = &engine->journal.recorder;
+    struct record_builder *recorder = &engine->journal.builder;
     struct buf bytes = {0};
     struct record record;
     const struct log_end end = {epoch, start->index};
     int rc =
         epoch_encode_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
     if (rc == 0)
-        rc = journal_take(&engine->journal, &end, buf_bytes(&bytes));
+        rc = aof_writer_append(&engine->journal, &end, buf_bytes(&bytes));
     if (rc == 0) {
-        recorder->quiet = true;
+        recorder->is_replaying = true;
         CHECK(record_read(buf_bytes(&bytes), &record) == 0);
         CHECK(apply_record(state, &record, engine->store.sinks) == 0);
-        recorder->quiet = false;
+        recorder->is_replaying = false;
         recorder->epoch = epoch;
     }
     buf_close(&bytes);
@@ -340,7 +340,7 @@ static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch
 int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
-    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : journal_write(&engine->journal);
+    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->journal);
     if (rc < 0)
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
@@ -388,8 +388,8 @@ void follower_begin(struct engine *engine)
     const struct recovery *recovery = &engine->loading.recovery;
     engine->follower.error = 0;
     engine->follower.end = (struct log_end){recovery->last_epoch, recovery->index};
-    engine->journal.on_news = on_journal_news;
-    engine->journal.recorder.quiet = true;
+    engine->journal.on_progress = on_journal_news;
+    engine->journal.builder.is_replaying = true;
     doubt(engine);
 }
 

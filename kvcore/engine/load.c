@@ -53,7 +53,7 @@ static void take_notes(struct recovery_target *target, struct bytes notes)
 {
     struct engine_loading *loading = loading_of(target);
     loading->placement_rc = slot_ownership_load(&loading->state.ownership, &notes);
-    (void)sessions_decode(&loading->state.sessions, notes);
+    (void)session_log_decode(&loading->state.sessions, notes);
 }
 
 static void add_former_origin(struct engine_loading *loading, uint64_t origin)
@@ -119,7 +119,7 @@ static void recover(struct engine *engine)
                                &loading->errmsg);
 }
 
-static void on_log_failure(struct journal *journal)
+static void on_log_failure(struct aof_writer *journal)
 {
     marks_doubt(&container_of(journal, struct engine, journal)->marks);
 }
@@ -141,7 +141,7 @@ static int open_log(struct engine *engine, struct errmsg *errmsg)
         aof_close(aof);
         return rc;
     }
-    journal_open(&engine->journal, engine->loop, &engine->store, aof, epoch);
+    aof_writer_open(&engine->journal, engine->loop, &engine->store, aof, epoch);
     engine->journal.on_failure = on_log_failure;
     engine->has_journal = true;
     return 0;
@@ -414,7 +414,7 @@ bool engine_is_loading(const struct engine *engine) { return engine->store.loadi
 
 bool engine_is_whole(const struct engine *engine) { return engine->loading.whole; }
 
-struct journal *engine_journal(struct engine *engine) { return engine->has_journal ? &engine->journal : NULL; }
+struct aof_writer *engine_journal(struct engine *engine) { return engine->has_journal ? &engine->journal : NULL; }
 
 /* --- closing ------------------------------------------------------------------------------------------------------ */
 
@@ -443,7 +443,7 @@ static void on_snapshots_closed(void *user)
     engine->has_snapshots = false;
     engine->last_index = engine->has_journal ? aof_appended(engine->journal.aof) : engine->store.state.index;
     if (engine->has_journal)
-        journal_close(&engine->journal, on_journal_closed, engine);
+        aof_writer_close(&engine->journal, on_journal_closed, engine);
     else
         on_journal_closed(engine);
 }

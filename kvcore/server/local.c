@@ -32,7 +32,7 @@ struct local {
 /* A call whose answer waits for the disk, or was deferred (deferred.h). A deferred answer may wait for the disk
  * afterwards. */
 struct parked_call {
-    struct sync_wait wait;     /* first, so that the gate's pointer to it is one to the call */
+    struct commit_wait wait;   /* first, so that the gate's pointer to it is one to the call */
     struct deferred *deferred; /* NULL: the answer waits for the disk */
     struct local *local;
     struct kv_call *call;
@@ -69,7 +69,7 @@ static void call_end(struct parked_call *parked, int code)
     call->backend_state = NULL;
     if (code < 0) {
         tell_failed(parked->local, parked->op, &copy.reply, &parked->changes);
-        journal_explain(code, text, sizeof text);
+        aof_writer_format_error(code, text, sizeof text);
         kv_reply_fail(&copy.reply, code, "%s", text);
     }
     buf_close(&parked->changes);
@@ -78,7 +78,7 @@ static void call_end(struct parked_call *parked, int code)
     reply_copy_close(&copy);
 }
 
-static void on_open(struct sync_wait *wait, int error)
+static void on_open(struct commit_wait *wait, int error)
 {
     bool told = error < 0 && error != -ECANCELED && error != -ENOSPC && error != -EDQUOT;
     call_end((struct parked_call *)wait, told ? -EIO : error);
@@ -89,7 +89,7 @@ static struct parked_call *parked_new(struct local *local, enum kv_op op, struct
     struct parked_call *parked = calloc(1, sizeof *parked);
     if (!parked)
         return NULL;
-    parked->wait = (struct sync_wait){.on_open = on_open, .answers = 1};
+    parked->wait = (struct commit_wait){.on_release = on_open, .replies = 1};
     parked->local = local;
     parked->op = op;
     parked->call = call;
@@ -111,8 +111,8 @@ static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv
     parked->changes = local->changes;
     local->changes = (struct buf){0};
     /* Others may see the change once this returns; after a failure the gate opens. */
-    journal_write(engine_journal(&local->engine));
-    journal_await(engine_journal(&local->engine), wait, &parked->wait);
+    aof_writer_flush(engine_journal(&local->engine));
+    aof_writer_wait(engine_journal(&local->engine), wait, &parked->wait);
     return NULL;
 }
 
@@ -120,23 +120,23 @@ static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv
 static const struct kv_reply *settle(struct local *local, enum kv_op op, struct kv_call *call,
                                      const struct store_wait *wait)
 {
-    struct journal *journal = engine_journal(&local->engine);
+    struct aof_writer *journal = engine_journal(&local->engine);
     if (!journal || (wait->level == DURABILITY_MEMORY && local->engine.store.options.durability == DURABILITY_MEMORY))
         return &local->reply;
-    switch (journal_judge(journal, wait)) {
-    case JOURNAL_LEAVES:
-        journal_write(journal); /* the reply may tell of another client's change that is not written yet */
+    switch (aof_writer_check_reply(journal, wait)) {
+    case REPLY_READY:
+        aof_writer_flush(journal); /* the reply may tell of another client's change that is not written yet */
         return &local->reply;
-    case JOURNAL_WAITS:
+    case REPLY_AFTER_COMMIT:
         return park(local, op, call, wait);
-    case JOURNAL_WRITES:
+    case REPLY_AFTER_FLUSH:
         break;
     }
-    int rc = journal_write(journal);
+    int rc = aof_writer_flush(journal);
     if (rc < 0) {
         char text[ERROR_TEXT_BYTES];
         tell_failed(local, op, &local->reply, &local->changes);
-        journal_explain(rc, text, sizeof text);
+        aof_writer_format_error(rc, text, sizeof text);
         kv_reply_fail(&local->reply, rc == -ENOSPC || rc == -EDQUOT ? rc : -EIO, "%s", text);
     }
     return &local->reply;
@@ -203,7 +203,7 @@ static void cancel(struct backend *backend, struct kv_call *call, int code)
     if (parked->deferred)
         deferred_drop(parked->deferred);
     else
-        sync_gate_leave(&parked->wait);
+        commit_queue_remove(&parked->wait);
     parked->deferred = NULL;
     parked->code = code;
     parked->next = local->cancelled;

@@ -14,7 +14,7 @@ struct promise {
 
 /* Answers that wait for the same reason. */
 struct queue {
-    struct sync_wait wait; /* first, so that the gate's pointer to it is one to the queue */
+    struct commit_wait wait; /* first, so that the gate's pointer to it is one to the queue */
     struct outbox *outbox;
     struct held held;
 };
@@ -39,7 +39,7 @@ static int encode_failure(struct buf *out, uint32_t id, int error)
 {
     struct kv_reply reply = {0};
     char text[ERROR_TEXT_BYTES];
-    journal_explain(error, text, sizeof text);
+    aof_writer_format_error(error, text, sizeof text);
     kv_reply_fail(&reply, error == -ENOSPC || error == -EDQUOT ? error : -EIO, "%s", text);
     return encode_reply(out, id, &reply);
 }
@@ -100,8 +100,8 @@ static int take_back(struct outbox *outbox, int error)
 
 void outbox_settle(struct outboxes *outboxes)
 {
-    int error = outboxes->journal ? journal_write(outboxes->journal) : 0;
-    CHECK(error < 0 || !outboxes->journal || !journal_has_unwritten(outboxes->journal));
+    int error = outboxes->journal ? aof_writer_flush(outboxes->journal) : 0;
+    CHECK(error < 0 || !outboxes->journal || !aof_writer_has_unwritten(outboxes->journal));
     for (struct outbox *outbox; (outbox = outboxes->promised);) {
         int rc = error < 0 ? take_back(outbox, error) : 0;
         outbox->promises.len = 0;
@@ -113,13 +113,13 @@ void outbox_settle(struct outboxes *outboxes)
 
 /* --- held answers --- */
 
-static void on_open(struct sync_wait *wait, int error);
+static void on_open(struct commit_wait *wait, int error);
 
 static struct queue *queue_of(struct outbox *outbox, enum outbox_reason reason)
 {
     struct queue **queue = &outbox->queues[reason];
     if (!*queue && (*queue = calloc(1, sizeof **queue)))
-        **queue = (struct queue){.wait.on_open = on_open, .outbox = outbox};
+        **queue = (struct queue){.wait.on_release = on_open, .outbox = outbox};
     return *queue;
 }
 
@@ -136,7 +136,7 @@ static void wait_on(struct queue *queue)
     if (held_count(&queue->held) == 0)
         return;
     struct store_wait first = queued(held_wait(held_notes(&queue->held)));
-    journal_await_more(queue->outbox->outboxes->journal, &first, &queue->wait);
+    aof_writer_enqueue(queue->outbox->outboxes->journal, &first, &queue->wait);
 }
 
 static int let_out(struct queue *queue, uint64_t index)
@@ -147,7 +147,7 @@ static int let_out(struct queue *queue, uint64_t index)
     if (bytes < 0)
         return (int)bytes;
     conn->parked_bytes -= (uint64_t)bytes;
-    queue->wait.answers -= (uint32_t)(count - held_count(&queue->held));
+    queue->wait.replies -= (uint32_t)(count - held_count(&queue->held));
     return 0;
 }
 
@@ -157,7 +157,7 @@ static int add(struct queue *queue, uint32_t id, size_t start, const struct stor
     int rc = held_note_last(&queue->held, id, start, wait);
     if (rc < 0)
         return rc;
-    queue->wait.answers++;
+    queue->wait.replies++;
     queue->outbox->conn->parked_bytes += queue->held.bytes.len - start;
     return 0;
 }
@@ -168,7 +168,7 @@ static struct held take_all(struct queue *queue)
     struct held all = queue->held;
     queue->held = (struct held){0};
     queue->outbox->conn->parked_bytes -= all.bytes.len;
-    queue->wait.answers = 0;
+    queue->wait.replies = 0;
     return all;
 }
 
@@ -178,12 +178,12 @@ static int after_failure(struct queue *queue, const struct held_note *note, stru
     struct store_wait wait = held_wait(note);
     size_t start = queue->held.bytes.len;
     int rc = 0;
-    switch (journal_after_failure(outbox->outboxes->journal, &wait)) {
-    case JOURNAL_TELLS:
+    switch (aof_writer_failure_action(outbox->outboxes->journal, &wait)) {
+    case LOG_FAILURE_SEND_ERROR:
         return encode_failure(&outbox->conn->out, note->id, error);
-    case JOURNAL_SHOWS:
+    case LOG_FAILURE_SEND_REPLY:
         return buf_append(&outbox->conn->out, answer.data, answer.len);
-    case JOURNAL_KEEPS:
+    case LOG_FAILURE_KEEP_WAITING:
         rc = buf_append(&queue->held.bytes, answer.data, answer.len);
         break;
     }
@@ -202,7 +202,7 @@ static int sort_out(struct queue *queue, int error)
     return rc;
 }
 
-static void on_open(struct sync_wait *wait, int error)
+static void on_open(struct commit_wait *wait, int error)
 {
     struct queue *queue = (struct queue *)wait;
     struct conn *conn = queue->outbox->conn;
@@ -228,17 +228,17 @@ bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub)
 
 static enum outbox_reason reason_of(struct outbox *outbox, const struct store_wait *wait)
 {
-    const struct journal *journal = outbox->outboxes->journal;
+    const struct aof_writer *journal = outbox->outboxes->journal;
     if (!journal)
         return OUTBOX_NOTHING;
     if (wait->level >= DURABILITY_REPLICATED && !outbox_has_lease(outbox->outboxes, outbox->conn->hub))
         return OUTBOX_LEASE;
-    switch (journal_judge(journal, wait)) {
-    case JOURNAL_WRITES:
+    switch (aof_writer_check_reply(journal, wait)) {
+    case REPLY_AFTER_FLUSH:
         return OUTBOX_WRITTEN;
-    case JOURNAL_WAITS:
+    case REPLY_AFTER_COMMIT:
         return wait->level == DURABILITY_SYNCED ? OUTBOX_SYNCED : OUTBOX_REPLICATED;
-    case JOURNAL_LEAVES:
+    case REPLY_READY:
         break;
     }
     return OUTBOX_NOTHING;
@@ -274,7 +274,7 @@ static int place_end(struct outbox *outbox, uint32_t id, const struct store_wait
     int rc = add(queue, id, place->start, wait);
     struct store_wait first = queued(*wait);
     if (rc == 0 && place->reason != OUTBOX_LEASE)
-        journal_await(outbox->outboxes->journal, &first, &queue->wait);
+        aof_writer_wait(outbox->outboxes->journal, &first, &queue->wait);
     return rc;
 }
 
@@ -323,8 +323,8 @@ void outbox_close(struct outbox *outbox)
         struct queue *queue = outbox->queues[i];
         if (!queue)
             continue;
-        if (queue->wait.gate)
-            sync_gate_leave(&queue->wait);
+        if (queue->wait.queue)
+            commit_queue_remove(&queue->wait);
         struct held all = take_all(queue);
         held_close(&all);
         free(queue);

@@ -24,11 +24,11 @@ enum outbox_reason { OUTBOX_LEASE, OUTBOX_REPLICATED, OUTBOX_SYNCED, OUTBOX_WRIT
 
 /* Shared by all connections of a server. */
 struct outboxes {
-    struct journal *journal;   /* NULL: no answer ever waits */
-    bool (*holds)(void *user); /* does the lease hold? NULL: the node needs none */
-    void *user;                /* for `holds` */
-    bool has_lease;            /* its last answer ... */
-    uint64_t asked_reads;      /* ... and conn_hub.reads at that time */
+    struct aof_writer *journal; /* NULL: no answer ever waits */
+    bool (*holds)(void *user);  /* does the lease hold? NULL: the node needs none */
+    void *user;                 /* for `holds` */
+    bool has_lease;             /* its last answer ... */
+    uint64_t asked_reads;       /* ... and conn_hub.reads at that time */
     struct outbox *promised;
 };
 

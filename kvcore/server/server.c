@@ -212,7 +212,7 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
 
 /* --- messages --- */
 
-void server_use_journal(struct server *server, struct journal *journal) { server->outboxes.journal = journal; }
+void server_use_journal(struct server *server, struct aof_writer *journal) { server->outboxes.journal = journal; }
 
 void server_use_service(struct server *server, struct service *service) { server->service = service; }
 
@@ -256,8 +256,8 @@ void server_hold_answers(struct server *server, bool held) { conn_hub_cork(&serv
  * a change before it is written. In a shard each answer waits for the changes that it tells of. */
 static void gather_unwritten(struct server *server)
 {
-    const struct journal *journal = server->outboxes.journal;
-    if (journal && !server->store->is_replicated && journal_has_unwritten(journal))
+    const struct aof_writer *journal = server->outboxes.journal;
+    if (journal && !server->store->is_replicated && aof_writer_has_unwritten(journal))
         server->hub.gathers = true;
 }
 

@@ -29,7 +29,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
 int server_guard(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
 
 /* Makes answers wait for the disk as the store requires. The journal is borrowed until the server is freed. */
-void server_use_journal(struct server *server, struct journal *journal);
+void server_use_journal(struct server *server, struct aof_writer *journal);
 
 /* Passes operations about the node as a member of a shard to the service, which is borrowed until the server is freed.
  * Without one the store refuses them. */

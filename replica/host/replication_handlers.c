@@ -99,7 +99,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         return;
     }
     replication_push(replication, false);
-    const struct journal *journal = replication_journal(replication);
+    const struct aof_writer *journal = replication_journal(replication);
     if (rc == 0)
         rc = senders_add(&replication->senders, conn, message->id, &replica,
                          journal ? aof_offset_index(journal->aof) : NULL, clock_now_ms());

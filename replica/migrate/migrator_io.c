@@ -35,7 +35,7 @@ struct migrator_io {
     struct migrator_host host;
     struct peers peers;
     struct store_sink sink;
-    struct sync_wait synced;
+    struct commit_wait synced;
     uv_timer_t timer;
     uv_idle_t idle; /* used instead of a 0 ms timer, which would starve the loop's sockets */
     struct primary_hint hints[PRIMARY_HINTS];
@@ -232,7 +232,7 @@ static int call_register(void *user, uint64_t expected, const struct register_va
 
 /* --- the log --- */
 
-static void on_synced(struct sync_wait *wait, int error)
+static void on_synced(struct commit_wait *wait, int error)
 {
     if (!error)
         wake(container_of(wait, struct migrator_io, synced));
@@ -241,12 +241,12 @@ static void on_synced(struct sync_wait *wait, int error)
 static bool is_durable(void *user, uint64_t index)
 {
     struct migrator_io *io = user;
-    struct journal *journal = engine_journal(io->replication->engine);
+    struct aof_writer *journal = engine_journal(io->replication->engine);
     const struct store_wait target = {index, DURABILITY_SYNCED, false};
-    if (!journal || journal_judge(journal, &target) == JOURNAL_LEAVES)
+    if (!journal || aof_writer_check_reply(journal, &target) == REPLY_READY)
         return journal;
-    if (journal_error(journal) == 0)
-        journal_await(journal, &target, &io->synced);
+    if (aof_writer_error(journal) == 0)
+        aof_writer_wait(journal, &target, &io->synced);
     return false;
 }
 
@@ -272,7 +272,7 @@ int migrator_io_new(struct replication *replication, struct migrator_io **ret_io
     io->store = &replication->engine->store;
     io->sentinel = (unsigned)(seed % SENTINELS_MAX);
     io->sink.on_effect = on_effect;
-    io->synced.on_open = on_synced;
+    io->synced.on_release = on_synced;
     uv_timer_init(replication->loop, &io->timer);
     uv_idle_init(replication->loop, &io->idle);
     io->timer.data = io->idle.data = io;
@@ -305,8 +305,8 @@ void migrator_io_free(struct migrator_io *io, void (*on_closed)(void *user), voi
     io->on_closed = on_closed;
     io->user = user;
     store_remove_sink(io->store, &io->sink);
-    if (io->synced.gate)
-        sync_gate_leave(&io->synced);
+    if (io->synced.queue)
+        commit_queue_remove(&io->synced);
     migrator_free(io->migrator);
     uv_close((uv_handle_t *)&io->timer, on_handle_closed);
     uv_close((uv_handle_t *)&io->idle, on_handle_closed);

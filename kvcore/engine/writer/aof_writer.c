@@ -8,383 +8,384 @@
 
 #include <stdio.h>
 
-static void on_turn(uv_idle_t *turn);
+static void on_flush_idle(uv_idle_t *idle);
 
 /* --- records --------------------------------------------------------------------------------------------------- */
 
-static struct journal *journal_of(struct recorder *recorder)
+static struct aof_writer *writer_of(struct record_builder *builder)
 {
-    return container_of(recorder, struct journal, recorder);
+    return container_of(builder, struct aof_writer, builder);
 }
 
-static void count_record(struct journal *journal, struct bytes record)
+static void count_record(struct aof_writer *writer, struct bytes record)
 {
-    journal->bytes += record.len;
-    if (!uv_is_active((uv_handle_t *)&journal->turn))
-        uv_idle_start(&journal->turn, on_turn);
+    writer->bytes += record.len;
+    if (!uv_is_active((uv_handle_t *)&writer->flush_idle))
+        uv_idle_start(&writer->flush_idle, on_flush_idle);
 }
 
-static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
+static void on_record(struct record_builder *builder, uint64_t index, struct bytes record)
 {
-    aof_append(journal_of(recorder)->aof, index, record);
-    count_record(journal_of(recorder), record);
+    aof_append(writer_of(builder)->aof, index, record);
+    count_record(writer_of(builder), record);
 }
 
-static bool on_gap_record(struct recorder *recorder, uint64_t index, struct bytes record, const struct record_gap *gap)
+static bool on_gap_record(struct record_builder *builder, uint64_t index, struct bytes record,
+                          const struct record_gap *gap)
 {
-    if (aof_append_direct(journal_of(recorder)->aof, index, record, gap) < 0)
+    if (aof_append_direct(writer_of(builder)->aof, index, record, gap) < 0)
         return false;
-    count_record(journal_of(recorder), record);
+    count_record(writer_of(builder), record);
     return true;
 }
 
 /* --- failure --------------------------------------------------------------------------------------------------- */
 
-int journal_error(const struct journal *journal) { return aof_error(journal->aof); }
+int aof_writer_error(const struct aof_writer *writer) { return aof_error(writer->aof); }
 
-static bool is_no_room(int error) { return error == -ENOSPC || error == -EDQUOT; }
+static bool is_disk_full(int error) { return error == -ENOSPC || error == -EDQUOT; }
 
-void journal_explain(int error, char *text, size_t text_bytes)
+void aof_writer_format_error(int error, char *text, size_t text_bytes)
 {
-    if (is_no_room(error))
-        snprintf(
-            text, text_bytes,
-            "there is no room on the disk for the log (%s); make room there, or delete keys: that still works, and "
-            "writes go on as soon as there is room",
-            error_text(error));
+    if (is_disk_full(error))
+        snprintf(text, text_bytes,
+                 "no disk space for the log (%s); free some space, or delete keys, which still works; writes resume as "
+                 "soon as there is space",
+                 error_text(error));
     else
-        snprintf(
-            text, text_bytes,
-            "the log on disk is broken (%s); nothing is written until a snapshot has mended it, which is being tried; "
-            "see `kv info persistence`",
-            error_text(error));
+        snprintf(text, text_bytes,
+                 "the log on disk has failed (%s); writes are rejected until a snapshot has repaired it, which is "
+                 "being attempted; see `kv info persistence`",
+                 error_text(error));
 }
 
-/* Tells the waiting answers of the failure, and logs it once. */
-static void fail(struct journal *journal, int error)
+/* Fails the waiting replies, and logs the error once. */
+static void fail(struct aof_writer *writer, int error)
 {
-    journal->last_error = error;
-    journal->errors++;
-    if (!journal->told)
-        log_error("the log cannot be %s: %s; %s", is_no_room(error) ? "extended" : "written", error_text(error),
-                  is_no_room(error) ? "make room on the disk" : "writes are refused until a snapshot has mended it");
-    journal->told = true;
-    if (journal->on_failure)
-        journal->on_failure(journal);
-    sync_gate_fail(&journal->synced, error);
-    sync_gate_fail(&journal->replicated, error);
+    writer->last_error = error;
+    writer->errors++;
+    if (!writer->error_logged)
+        log_error("the log cannot be %s: %s; %s", is_disk_full(error) ? "extended" : "written", error_text(error),
+                  is_disk_full(error) ? "free some disk space"
+                                      : "writes are rejected until a snapshot has repaired it");
+    writer->error_logged = true;
+    if (writer->on_failure)
+        writer->on_failure(writer);
+    commit_queue_fail(&writer->synced, error);
+    commit_queue_fail(&writer->replicated, error);
 }
 
-static void tell_news(struct journal *journal)
+static void report_progress(struct aof_writer *writer)
 {
-    journal->news_written = aof_written(journal->aof);
-    if (journal->on_news)
-        journal->on_news(journal);
+    writer->reported_written = aof_written(writer->aof);
+    if (writer->on_progress)
+        writer->on_progress(writer);
 }
 
-int journal_room(struct journal *journal, uint64_t bytes, bool shrinks, struct kv_reply *reply)
+int aof_writer_reserve(struct aof_writer *writer, uint64_t bytes, bool shrinks, struct kv_reply *reply)
 {
     char text[ERROR_TEXT_BYTES];
-    int rc = aof_reserve(journal->aof, shrinks ? bytes : bytes + JOURNAL_RESERVE_BYTES);
+    int rc = aof_reserve(writer->aof, shrinks ? bytes : bytes + AOF_WRITER_RESERVE_BYTES);
     if (rc == 0)
         return 0;
-    journal->last_error = rc;
-    journal->full |= is_no_room(rc);
-    journal_explain(rc, text, sizeof text);
-    rc = is_no_room(rc) ? rc : -EIO;
+    writer->last_error = rc;
+    writer->full |= is_disk_full(rc);
+    aof_writer_format_error(rc, text, sizeof text);
+    rc = is_disk_full(rc) ? rc : -EIO;
     return reply ? kv_reply_fail(reply, rc, "%s", text) : rc;
 }
 
-bool journal_is_mendable(const struct journal *journal, uint64_t snapshot_index)
+bool aof_writer_can_repair(const struct aof_writer *writer, uint64_t snapshot_index)
 {
-    return journal_error(journal) < 0 && snapshot_index >= aof_appended(journal->aof);
+    return aof_writer_error(writer) < 0 && snapshot_index >= aof_appended(writer->aof);
 }
 
-void journal_heed_sync(struct journal *journal)
+void aof_writer_notify_synced(struct aof_writer *writer)
 {
-    if (!journal->shared)
-        sync_gate_open(&journal->synced, aof_synced(journal->aof));
-    tell_news(journal);
+    if (!writer->is_replicated)
+        commit_queue_release(&writer->synced, aof_synced(writer->aof));
+    report_progress(writer);
 }
 
-int journal_mend(struct journal *journal, uint64_t snapshot_index)
+int aof_writer_repair(struct aof_writer *writer, uint64_t snapshot_index)
 {
-    if (!journal_is_mendable(journal, snapshot_index))
+    if (!aof_writer_can_repair(writer, snapshot_index))
         return 0;
-    int rc = aof_repair(journal->aof);
+    int rc = aof_repair(writer->aof);
     if (rc < 0)
         return rc;
-    journal->told = false;
-    journal_heed_sync(journal);
-    log_info("the log is mended: it goes on behind record %llu", (unsigned long long)aof_appended(journal->aof));
+    writer->error_logged = false;
+    aof_writer_notify_synced(writer);
+    log_info("the log is repaired, and continues after record %llu", (unsigned long long)aof_appended(writer->aof));
     return 0;
 }
 
-void journal_add_info(const struct journal *journal, struct kv_fields *fields)
+void aof_writer_add_info(const struct aof_writer *writer, struct kv_fields *fields)
 {
-    int error = journal_error(journal);
-    fields_number(fields, "persistence.appended_index", aof_appended(journal->aof));
-    fields_number(fields, "persistence.written_index", aof_written(journal->aof));
-    fields_number(fields, "persistence.synced_index", aof_synced(journal->aof));
-    fields_number(fields, "persistence.log_bytes", aof_bytes(journal->aof));
-    fields_number(fields, "persistence.log_writes", journal->writes);
-    fields_number(fields, "persistence.log_syncs", journal->syncs);
+    int error = aof_writer_error(writer);
+    fields_number(fields, "persistence.appended_index", aof_appended(writer->aof));
+    fields_number(fields, "persistence.written_index", aof_written(writer->aof));
+    fields_number(fields, "persistence.synced_index", aof_synced(writer->aof));
+    fields_number(fields, "persistence.log_bytes", aof_bytes(writer->aof));
+    fields_number(fields, "persistence.log_writes", writer->writes);
+    fields_number(fields, "persistence.log_syncs", writer->syncs);
     fields_number(fields, "persistence.log_waiting",
-                  sync_gate_answers(&journal->synced) + sync_gate_answers(&journal->replicated));
-    fields_number(fields, "persistence.log_errors", journal->errors);
+                  commit_queue_count_replies(&writer->synced) + commit_queue_count_replies(&writer->replicated));
+    fields_number(fields, "persistence.log_errors", writer->errors);
     fields_text(fields, "persistence.log_state", "%s", error ? error_text(error) : "ok");
     fields_text(fields, "persistence.log_last_error", "%s",
-                journal->last_error ? error_text(journal->last_error) : "none");
+                writer->last_error ? error_text(writer->last_error) : "none");
 }
 
 /* --- writing and syncing --------------------------------------------------------------------------------------- */
 
-static bool is_dirty(const struct journal *journal)
+static bool is_dirty(const struct aof_writer *writer)
 {
-    return aof_synced(journal->aof) < aof_appended(journal->aof) && journal_error(journal) == 0;
+    return aof_synced(writer->aof) < aof_appended(writer->aof) && aof_writer_error(writer) == 0;
 }
 
-/* The replicas have to sync, too. */
-static void want_sync(struct journal *journal, uint64_t index)
+/* Requests a sync up to `index`. In a shard the replicas must sync too, so the request is reported. */
+static void request_sync(struct aof_writer *writer, uint64_t index)
 {
-    if (index <= journal->sync_wanted)
+    if (index <= writer->sync_wanted)
         return;
-    journal->sync_wanted = index;
-    if (journal->shared)
-        tell_news(journal);
+    writer->sync_wanted = index;
+    if (writer->is_replicated)
+        report_progress(writer);
 }
 
-/* Does anybody wait for a sync? */
-static bool wants_sync(const struct journal *journal) { return journal->sync_wanted > aof_synced(journal->aof); }
+static bool is_sync_pending(const struct aof_writer *writer) { return writer->sync_wanted > aof_synced(writer->aof); }
 
-static bool anybody_waits(const struct journal *journal) { return journal->synced.first || journal->replicated.first; }
+static bool has_waiters(const struct aof_writer *writer) { return writer->synced.first || writer->replicated.first; }
 
-/* Runs in libuv's pool. */
+/* Runs in the thread pool. */
 static void work_sync(uv_work_t *work)
 {
-    struct journal *journal = work->data;
+    struct aof_writer *writer = work->data;
     uint64_t index;
-    journal->sync_error = aof_sync(journal->aof, &index);
-    aof_prepare(journal->aof);
+    writer->sync_error = aof_sync(writer->aof, &index);
+    aof_prepare(writer->aof);
 }
 
-static void handle_closed(struct journal *journal);
+static void finish_close(struct aof_writer *writer);
 static void on_synced(uv_work_t *work, int status);
 
-static void sync_begin(struct journal *journal)
+static void start_sync(struct aof_writer *writer)
 {
-    if (journal->syncing || journal->on_closed || journal_error(journal) < 0)
+    if (writer->syncing || writer->on_closed || aof_writer_error(writer) < 0)
         return;
-    journal->syncing = uv_queue_work(journal->loop, &journal->work, work_sync, on_synced) == 0;
+    writer->syncing = uv_queue_work(writer->loop, &writer->work, work_sync, on_synced) == 0;
 }
 
 static void on_synced(uv_work_t *work, int status)
 {
     (void)status;
-    struct journal *journal = work->data;
-    journal->syncing = false;
-    journal->syncs++;
-    if (journal->sync_error < 0)
-        fail(journal, journal->sync_error);
+    struct aof_writer *writer = work->data;
+    writer->syncing = false;
+    writer->syncs++;
+    if (writer->sync_error < 0)
+        fail(writer, writer->sync_error);
     else
-        journal_heed_sync(journal);
-    if (journal->on_closed)
-        handle_closed(journal);
-    else if (journal_write(journal) == 0 && wants_sync(journal)) /* writes the mark, too, that tells of this sync */
-        sync_begin(journal);
+        aof_writer_notify_synced(writer);
+    if (writer->on_closed)
+        finish_close(writer);
+    else if (aof_writer_flush(writer) == 0 && is_sync_pending(writer)) /* also writes the marker for this sync */
+        start_sync(writer);
 }
 
-int journal_write(struct journal *journal)
+int aof_writer_flush(struct aof_writer *writer)
 {
-    if (!journal->aof)
+    if (!writer->aof)
         return 0;
-    uint64_t before = aof_written(journal->aof), wanted = aof_appended(journal->aof);
-    int rc = aof_write(journal->aof);
-    journal->writes += before != wanted;
-    bool matters = before != wanted || journal_error(journal) < 0; /* otherwise only a mark was not written */
-    if (rc < 0 && matters && (!journal->told || anybody_waits(journal)))
-        fail(journal, rc);
-    else if (rc == 0 && journal_error(journal) == 0)
-        journal->told = false;
-    if (rc == 0 && journal->news_written != wanted) /* a long record was written as it was appended */
-        tell_news(journal);
+    uint64_t before = aof_written(writer->aof), wanted = aof_appended(writer->aof);
+    int rc = aof_write(writer->aof);
+    writer->writes += before != wanted;
+    bool matters = before != wanted || aof_writer_error(writer) < 0; /* otherwise only a sync marker failed */
+    if (rc < 0 && matters && (!writer->error_logged || has_waiters(writer)))
+        fail(writer, rc);
+    else if (rc == 0 && aof_writer_error(writer) == 0)
+        writer->error_logged = false;
+    /* also covers a large record that was written when it was appended */
+    if (rc == 0 && writer->reported_written != wanted)
+        report_progress(writer);
     return rc;
 }
 
-/* Syncs what is written within a second. */
-static void sync_later(struct journal *journal)
+/* Ensures that the written records are synced within a second. */
+static void sync_later(struct aof_writer *writer)
 {
-    if (is_dirty(journal) && !uv_is_active((uv_handle_t *)&journal->timer))
-        uv_timer_again(&journal->timer);
+    if (is_dirty(writer) && !uv_is_active((uv_handle_t *)&writer->timer))
+        uv_timer_again(&writer->timer);
 }
 
-int journal_take(struct journal *journal, const struct log_end *last, struct bytes records)
+int aof_writer_append(struct aof_writer *writer, const struct log_end *last, struct bytes records)
 {
-    int rc = aof_write_records(journal->aof, last, records);
+    int rc = aof_write_records(writer->aof, last, records);
     if (rc == -ENOSPC) {
-        journal->last_error = rc;
-        journal->full = true; /* a snapshot may make room */
+        writer->last_error = rc;
+        writer->full = true; /* a snapshot may free space */
         return rc;
     }
     if (rc < 0) {
-        if (journal_error(journal) < 0)
-            fail(journal, rc);
+        if (aof_writer_error(writer) < 0)
+            fail(writer, rc);
         return rc;
     }
-    journal->writes++;
-    journal->bytes += records.len;
-    sync_later(journal);
-    tell_news(journal);
+    writer->writes++;
+    writer->bytes += records.len;
+    sync_later(writer);
+    report_progress(writer);
     return 0;
 }
 
-void journal_sync(struct journal *journal)
+void aof_writer_sync(struct aof_writer *writer)
 {
-    if (!is_dirty(journal) || journal_write(journal) < 0)
+    if (!is_dirty(writer) || aof_writer_flush(writer) < 0)
         return;
-    want_sync(journal, aof_written(journal->aof));
-    sync_begin(journal);
+    request_sync(writer, aof_written(writer->aof));
+    start_sync(writer);
 }
 
-/* Called before the loop waits. */
-static void on_turn(uv_idle_t *turn)
+/* Runs before the loop polls. */
+static void on_flush_idle(uv_idle_t *idle)
 {
-    struct journal *journal = container_of(turn, struct journal, turn);
-    uv_idle_stop(turn);
-    journal_write(journal);
-    if (wants_sync(journal))
-        sync_begin(journal);
-    sync_later(journal);
+    struct aof_writer *writer = container_of(idle, struct aof_writer, flush_idle);
+    uv_idle_stop(idle);
+    aof_writer_flush(writer);
+    if (is_sync_pending(writer))
+        start_sync(writer);
+    sync_later(writer);
 }
 
-/* Once a second, while there are records to sync, or to write after the disk was full. */
+/* Runs once a second while records are unsynced, or still unwritten because the disk was full. */
 static void on_timer(uv_timer_t *timer)
 {
-    struct journal *journal = timer->data;
-    journal_write(journal);
-    if (is_dirty(journal))
-        sync_begin(journal);
+    struct aof_writer *writer = timer->data;
+    aof_writer_flush(writer);
+    if (is_dirty(writer))
+        start_sync(writer);
     else
         uv_timer_stop(timer);
 }
 
-/* --- answers --------------------------------------------------------------------------------------------------- */
+/* --- replies --- */
 
-enum journal_answer journal_judge(const struct journal *journal, const struct store_wait *wait)
+enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait)
 {
     bool synced = wait->level == DURABILITY_SYNCED;
     if (wait->index == 0)
-        return JOURNAL_LEAVES;
-    if (journal->shared)
-        return wait->index <= (synced ? journal->committed_synced : journal->committed) ? JOURNAL_LEAVES
-                                                                                        : JOURNAL_WAITS;
-    if (wait->level == DURABILITY_MEMORY || (wait->reads && journal_error(journal) < 0)) /* commit_queue.h says why */
-        return JOURNAL_LEAVES;
+        return REPLY_READY;
+    if (writer->is_replicated)
+        return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
+                                                                                      : REPLY_AFTER_COMMIT;
+    /* commit_queue.h explains why reads proceed */
+    if (wait->level == DURABILITY_MEMORY || (wait->reads && aof_writer_error(writer) < 0))
+        return REPLY_READY;
     if (synced)
-        return wait->index <= aof_synced(journal->aof) ? JOURNAL_LEAVES : JOURNAL_WAITS;
-    return wait->index <= aof_written(journal->aof) ? JOURNAL_LEAVES : JOURNAL_WRITES;
+        return wait->index <= aof_synced(writer->aof) ? REPLY_READY : REPLY_AFTER_COMMIT;
+    return wait->index <= aof_written(writer->aof) ? REPLY_READY : REPLY_AFTER_FLUSH;
 }
 
-void journal_await_more(struct journal *journal, const struct store_wait *what, struct sync_wait *wait)
+void aof_writer_enqueue(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait)
 {
-    if (wait->gate)
+    if (wait->queue)
         return;
-    wait->index = what->index;
-    wait->reads = what->reads;
-    sync_gate_park(what->level == DURABILITY_SYNCED ? &journal->synced : &journal->replicated, wait);
+    wait->index = target->index;
+    wait->reads = target->reads;
+    commit_queue_add(target->level == DURABILITY_SYNCED ? &writer->synced : &writer->replicated, wait);
 }
 
-void journal_await(struct journal *journal, const struct store_wait *what, struct sync_wait *wait)
+void aof_writer_wait(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait)
 {
-    journal_await_more(journal, what, wait);
-    if (what->level == DURABILITY_SYNCED)
-        want_sync(journal, what->index);
-    if (!uv_is_active((uv_handle_t *)&journal->turn))
-        uv_idle_start(&journal->turn, on_turn);
+    aof_writer_enqueue(writer, target, wait);
+    if (target->level == DURABILITY_SYNCED)
+        request_sync(writer, target->index);
+    if (!uv_is_active((uv_handle_t *)&writer->flush_idle))
+        uv_idle_start(&writer->flush_idle, on_flush_idle);
 }
 
-enum journal_failure journal_after_failure(const struct journal *journal, const struct store_wait *what)
+enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct store_wait *target)
 {
-    uint64_t kept = what->level == DURABILITY_SYNCED ? aof_synced(journal->aof) : aof_written(journal->aof);
-    if (what->index <= kept)
-        return JOURNAL_KEEPS;
-    if (!what->reads)
-        return JOURNAL_TELLS;
-    return journal->shared ? JOURNAL_KEEPS : JOURNAL_SHOWS;
+    uint64_t safe_index = target->level == DURABILITY_SYNCED ? aof_synced(writer->aof) : aof_written(writer->aof);
+    if (target->index <= safe_index)
+        return LOG_FAILURE_KEEP_WAITING;
+    if (!target->reads)
+        return LOG_FAILURE_SEND_ERROR;
+    return writer->is_replicated ? LOG_FAILURE_KEEP_WAITING : LOG_FAILURE_SEND_REPLY;
 }
 
-void journal_committed(struct journal *journal, uint64_t index, uint64_t synced)
+void aof_writer_set_committed(struct aof_writer *writer, uint64_t index, uint64_t synced)
 {
-    journal->committed = journal->recorder.store->committed = index;
-    journal->committed_synced = synced;
-    sync_gate_open(&journal->replicated, index);
-    sync_gate_open(&journal->synced, synced);
+    writer->committed = writer->builder.store->committed = index;
+    writer->committed_synced = synced;
+    commit_queue_release(&writer->replicated, index);
+    commit_queue_release(&writer->synced, synced);
 }
 
-/* No answer waits for others any more: what is written may leave. */
-static void stand_alone(struct journal *journal)
+/* Releases the replies that waited for replicas, as far as the local log allows. */
+static void release_replies(struct aof_writer *writer)
 {
-    if (!journal->aof)
+    if (!writer->aof)
         return;
-    if (journal_write(journal) == 0)
-        sync_gate_open(&journal->replicated, aof_written(journal->aof));
-    journal_heed_sync(journal);
+    if (aof_writer_flush(writer) == 0)
+        commit_queue_release(&writer->replicated, aof_written(writer->aof));
+    aof_writer_notify_synced(writer);
 }
 
-void journal_share(struct journal *journal, bool shared)
+void aof_writer_set_replicated(struct aof_writer *writer, bool is_replicated)
 {
-    journal->shared = journal->recorder.store->is_replicated = shared;
-    journal->committed = journal->committed_synced = journal->recorder.store->committed = 0;
-    if (!shared)
-        stand_alone(journal);
+    writer->is_replicated = writer->builder.store->is_replicated = is_replicated;
+    writer->committed = writer->committed_synced = writer->builder.store->committed = 0;
+    if (!is_replicated)
+        release_replies(writer);
 }
 
-/* --- life ------------------------------------------------------------------------------------------------------ */
+/* --- lifecycle --- */
 
-void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch)
+void aof_writer_open(struct aof_writer *writer, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch)
 {
-    *journal =
-        (struct journal){.loop = loop, .aof = aof, .news_written = aof_written(aof), .shared = store->is_replicated};
-    /* Reserves room for deletes on a full disk; if there is too little, as much as there is. */
-    for (uint64_t bytes = JOURNAL_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
+    *writer = (struct aof_writer){
+        .loop = loop, .aof = aof, .reported_written = aof_written(aof), .is_replicated = store->is_replicated};
+    /* Reserve space for deletes on a full disk, or as much of that space as is available. */
+    for (uint64_t bytes = AOF_WRITER_RESERVE_BYTES; bytes && aof_reserve(aof, bytes) < 0; bytes /= 2)
         continue;
-    uv_idle_init(loop, &journal->turn);
-    uv_timer_init(loop, &journal->timer);
-    uv_unref((uv_handle_t *)&journal->timer);
-    uv_timer_start(&journal->timer, on_timer, JOURNAL_SYNC_PERIOD_MS, JOURNAL_SYNC_PERIOD_MS);
-    journal->timer.data = journal->work.data = journal;
-    recorder_open(&journal->recorder, store, epoch, on_record);
-    journal->recorder.on_gap_record = on_gap_record;
+    uv_idle_init(loop, &writer->flush_idle);
+    uv_timer_init(loop, &writer->timer);
+    uv_unref((uv_handle_t *)&writer->timer);
+    uv_timer_start(&writer->timer, on_timer, AOF_WRITER_SYNC_PERIOD_MS, AOF_WRITER_SYNC_PERIOD_MS);
+    writer->timer.data = writer->work.data = writer;
+    record_builder_open(&writer->builder, store, epoch, on_record);
+    writer->builder.on_gap_record = on_gap_record;
 }
 
 static void on_handle_closed(uv_handle_t *handle)
 {
-    struct journal *journal = handle->type == UV_TIMER ? container_of(handle, struct journal, timer)
-                                                       : container_of(handle, struct journal, turn);
-    if (--journal->open_handles == 0 && !journal->syncing)
-        handle_closed(journal);
+    struct aof_writer *writer = handle->type == UV_TIMER ? container_of(handle, struct aof_writer, timer)
+                                                         : container_of(handle, struct aof_writer, flush_idle);
+    if (--writer->open_handles == 0 && !writer->syncing)
+        finish_close(writer);
 }
 
-/* Called when a handle has closed and when a sync has ended. After the last of them, closes the log. */
-static void handle_closed(struct journal *journal)
+/* Called after each handle has closed and after a running sync has finished. The last of these calls closes the log. */
+static void finish_close(struct aof_writer *writer)
 {
-    if (journal->syncing || journal->open_handles)
+    if (writer->syncing || writer->open_handles)
         return;
-    journal->end_error = aof_close(journal->aof);
-    journal->aof = NULL;
-    if (journal->end_error < 0)
-        log_error("the log ends without its last records: %s", error_text(journal->end_error));
-    recorder_close(&journal->recorder);
-    journal->on_closed(journal->user);
+    writer->end_error = aof_close(writer->aof);
+    writer->aof = NULL;
+    if (writer->end_error < 0)
+        log_error("the last records could not be saved in the log: %s", error_text(writer->end_error));
+    record_builder_close(&writer->builder);
+    writer->on_closed(writer->user);
 }
 
-void journal_close(struct journal *journal, void (*on_closed)(void *user), void *user)
+void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user), void *user)
 {
-    journal->on_closed = on_closed;
-    journal->user = user;
-    sync_gate_fail(&journal->synced, -ECANCELED);
-    sync_gate_fail(&journal->replicated, -ECANCELED);
-    journal->open_handles = 2;
-    uv_close((uv_handle_t *)&journal->turn, on_handle_closed);
-    uv_close((uv_handle_t *)&journal->timer, on_handle_closed);
+    writer->on_closed = on_closed;
+    writer->user = user;
+    commit_queue_fail(&writer->synced, -ECANCELED);
+    commit_queue_fail(&writer->replicated, -ECANCELED);
+    writer->open_handles = 2;
+    uv_close((uv_handle_t *)&writer->flush_idle, on_handle_closed);
+    uv_close((uv_handle_t *)&writer->timer, on_handle_closed);
 }

@@ -1,25 +1,26 @@
-/* The journal writes the store's changes to the log, and says when an answer may leave.
+/* Writes the store's records to the AOF, and decides when each reply is durable enough to be sent.
  *
- *   record_builder.h ──> one record ──aof_append──> [memory]
- *   once a turn of the loop, before answers leave: aof_write, one write(2)   ──> written
- *   in libuv's pool, one at a time: aof_sync                                 ──> synced ──> the gate opens
+ *    record_builder.h ──> one record ──aof_append──> [memory]
+ *    once per loop iteration, before replies are sent: aof_write, one write(2)   ──> written
+ *    in the thread pool, one at a time: aof_sync                                 ──> synced ──> queued replies are sent
  *
- * A TURN. Whoever sends answers calls journal_write first. If nobody does, the journal's own idle handle calls it
- * before the loop waits. So a pipeline of many requests, or one request from each of many connections, is one write(2).
+ * Batching: the code that sends replies calls aof_writer_flush first. If nothing calls it, an idle handle does so
+ * before the loop polls. A pipeline of many requests, or one request from each of many connections, therefore costs one
+ * write(2).
  *
- * GROUP COMMIT. A sync covers all records written before it began. Later records wait for the next sync, which begins
- * as soon as the first has ended. So the disk is never idle while an answer waits, and has only one sync to do at a
- * time. If no answer waits, one sync a second bounds what a power loss can take.
+ * Group commit: a sync covers all records written before it started. Later records wait for the next sync, which starts
+ * as soon as the first has finished. The disk is thus never idle while a reply waits, and never has more than one sync
+ * to do. If no reply waits, one sync per second bounds what a power loss can destroy.
  *
- * A SHARED LOG (journal_share) is repeated by the replicas of a shard. Then each answer that tells of a change waits at
- * least until the shard has committed that change, and one that has to be synced until every member has synced it. The
- * shard says how far it is (journal_committed).
+ * Replication: on a shard's primary (aof_writer_set_replicated), a reply that depends on a write waits at least until
+ * the shard has committed that write. With the durability `synced`, it waits until every member has synced the write.
+ * The shard reports its progress with aof_writer_set_committed.
  *
- * FAILURE. A disk that is full refuses the request before it runs (journal_room reserves JOURNAL_RESERVE_BYTES for
- * requests that make the store smaller). If a write or sync fails, the log is broken: the answers that wait for it
- * become errors, further changes are refused, and reads go on; in a shard not those of changes that the log has lost,
- * which are committed only when the log is mended. A snapshot mends the log: when one is safely on disk,
- * journal_mend begins a new segment behind it.
+ * Errors: on a full disk, a request is rejected before it executes; aof_writer_reserve keeps AOF_WRITER_RESERVE_BYTES
+ * for requests that shrink the store. If a write or sync fails, the log enters the failed state: the waiting replies
+ * become errors, further writes are rejected, and reads continue. In a shard, however, a read of a write that the log
+ * has lost keeps waiting, because that write is committed only after the repair. Once a snapshot is durable,
+ * aof_writer_repair starts a new segment after it.
  */
 #ifndef KV_ENGINE_WRITER_AOF_WRITER_H
 #define KV_ENGINE_WRITER_AOF_WRITER_H
@@ -31,105 +32,110 @@
 
 #include <uv.h>
 
-enum { JOURNAL_RESERVE_BYTES = 1 << 20, JOURNAL_SYNC_PERIOD_MS = 1000 };
+enum { AOF_WRITER_RESERVE_BYTES = 1 << 20, AOF_WRITER_SYNC_PERIOD_MS = 1000 };
 
-struct journal {
+struct aof_writer {
     uv_loop_t *loop;
-    struct aof *aof; /* NULL: the journal is closed */
-    struct recorder recorder;
-    uint64_t writes, syncs, bytes; /* counters: writes of records, syncs, bytes of records */
-    int last_error;                /* 0: none so far */
+    struct aof *aof; /* NULL after closing */
+    struct record_builder builder;
+    uint64_t writes, syncs, bytes; /* counters: write(2) calls with records, syncs, and record bytes */
+    int last_error;                /* most recent error, or 0 */
     uint64_t errors;
-    bool full;                                   /* a request was refused because the disk is full */
-    void (*on_failure)(struct journal *journal); /* the log could not be written or synced; NULL: nobody cares */
-    void (*on_news)(struct journal *journal);    /* more is written or synced, or is to be synced; NULL: nobody cares */
+    bool full;                                     /* a request was rejected because the disk is full */
+    void (*on_failure)(struct aof_writer *writer); /* optional; called when writing or syncing the log fails */
+    /* optional; called when more is written or synced, or a sync is requested */
+    void (*on_progress)(struct aof_writer *writer);
     /* The fields below are private. */
-    struct sync_gate synced, replicated; /* answers that wait; `replicated`: for the shard */
-    uint64_t sync_wanted;                /* somebody waits until the log is synced up to here */
-    uint64_t news_written;               /* how far the log was written at the last on_news */
-    bool shared;
-    uint64_t committed, committed_synced; /* if shared: how far the shard is */
-    bool told;                            /* it was logged that the log is broken */
-    uv_idle_t turn;
+    /* replies that wait for a sync, and replies that wait for the shard's commit */
+    struct commit_queue synced, replicated;
+    uint64_t sync_wanted;      /* highest index for which a sync has been requested */
+    uint64_t reported_written; /* written index at the last on_progress */
+    bool is_replicated;
+    uint64_t committed, committed_synced; /* if is_replicated: indexes that the shard has committed, and synced */
+    bool error_logged;                    /* the current failure has been logged */
+    uv_idle_t flush_idle;
     uv_timer_t timer;
     uv_work_t work;
     bool syncing;
     int sync_error;
     int open_handles;
-    int end_error; /* after the end: 0, or why the last records are not safely on disk */
+    int end_error; /* after closing: 0, or why the last records are not durable */
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* Records all changes of the store from now on. Takes the aof, which must be at the store's present index. */
-void journal_open(struct journal *journal, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch);
+/* Starts logging all writes to the store. Takes ownership of `aof`, which must end at the store's current index. */
+void aof_writer_open(struct aof_writer *writer, uv_loop_t *loop, struct store *store, struct aof *aof, uint64_t epoch);
 
-/* Writes and syncs everything; the store must not change any more. Answers that still wait end with -ECANCELED.
- * on_closed fires when the loop no longer uses the journal. */
-void journal_close(struct journal *journal, void (*on_closed)(void *user), void *user);
+/* Writes and syncs all records; the store must not be modified any more. Replies that still wait fail with -ECANCELED.
+ * Calls on_closed when the loop no longer uses the writer. */
+void aof_writer_close(struct aof_writer *writer, void (*on_closed)(void *user), void *user);
 
-/* Is there room on the disk for a record of this size? 0, or negative with a text in the reply (may be NULL). */
-int journal_room(struct journal *journal, uint64_t bytes, bool shrinks, struct kv_reply *reply);
+/* Reserves disk space for a record of `bytes`. Only a request that `shrinks` the store may use the last
+ * AOF_WRITER_RESERVE_BYTES. On failure, returns a negative error and sets it in `reply`, which may be NULL. */
+int aof_writer_reserve(struct aof_writer *writer, uint64_t bytes, bool shrinks, struct kv_reply *reply);
 
-/* Writes all pending records. Returns 0 or an error; after an error the answers that wait for `written` must become
- * errors. Costs nothing if no record is pending. */
-int journal_write(struct journal *journal);
+/* Writes all pending records, and costs nothing if there are none. If it returns an error, the caller must turn the
+ * replies that wait for the durability `written` into errors. */
+int aof_writer_flush(struct aof_writer *writer);
 
-/* Writes whole records that are not the recorder's, by one write(2) (aof_write_records): those of another node, or the
- * first one of an epoch. */
-int journal_take(struct journal *journal, const struct log_end *last, struct bytes records);
-/* Syncs what is written by now, as soon as a running sync has ended. */
-void journal_sync(struct journal *journal);
-/* The log is synced further than before, perhaps not by the journal: who removes old segments syncs it, too. */
-void journal_heed_sync(struct journal *journal);
+/* Writes complete records that do not come from the record builder, with one write(2) (aof_write_records). These are
+ * records from the primary, or the first record of an epoch. */
+int aof_writer_append(struct aof_writer *writer, const struct log_end *last, struct bytes records);
+/* Syncs everything written so far, after any sync that is in progress. */
+void aof_writer_sync(struct aof_writer *writer);
+/* Reports that the synced index has advanced, and releases the replies that waited for it. Needed because removing old
+ * segments also syncs the log. */
+void aof_writer_notify_synced(struct aof_writer *writer);
 
-/* Is there a record that is not written yet? A closed journal has none. */
-static inline bool journal_has_unwritten(const struct journal *journal)
+/* Returns whether any record is not yet written. Returns false after closing. */
+static inline bool aof_writer_has_unwritten(const struct aof_writer *writer)
 {
-    return journal->aof && aof_written(journal->aof) < aof_appended(journal->aof);
+    return writer->aof && aof_written(writer->aof) < aof_appended(writer->aof);
 }
 
-/* When may an answer leave? */
-enum journal_answer {
-    JOURNAL_LEAVES, /* now */
-    JOURNAL_WRITES, /* as soon as journal_write has returned 0 */
-    JOURNAL_WAITS,  /* when its gate opens (journal_await) */
+/* When a reply may be sent. */
+enum reply_readiness {
+    REPLY_READY,        /* immediately */
+    REPLY_AFTER_FLUSH,  /* after aof_writer_flush has returned 0 */
+    REPLY_AFTER_COMMIT, /* when its gate opens (aof_writer_wait) */
 };
-enum journal_answer journal_judge(const struct journal *journal, const struct store_wait *wait);
+enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait);
 
-/* on_open fires when the change is safe, or never will be. The caller sets only wait->on_open and wait->answers. A
- * `wait` that waits already, for an earlier change, stays where it is; but the log is synced as far as `what`
- * requires. */
-void journal_await(struct journal *journal, const struct store_wait *what, struct sync_wait *wait);
+/* Queues `wait`, whose callback is called when the write is durable or can no longer become so. The caller sets only
+ * wait->on_release and wait->replies. If `wait` is already queued for an earlier write, it keeps its position, but the
+ * log is still synced as far as `target` requires. */
+void aof_writer_wait(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait);
 
-/* What becomes of an answer that waits while the log fails? */
-enum journal_failure {
-    JOURNAL_TELLS, /* the answer becomes an error: the change may be lost */
-    JOURNAL_SHOWS, /* the answer leaves: it only reads, and a snapshot will save what it has read */
-    JOURNAL_KEEPS, /* the answer waits on (journal_await_more) for others, who may not have what it tells of */
+/* What to do with a waiting reply when the log fails. */
+enum log_failure_action {
+    LOG_FAILURE_SEND_ERROR,   /* the write may be lost */
+    LOG_FAILURE_SEND_REPLY,   /* the request only read, and a snapshot will save what it saw */
+    LOG_FAILURE_KEEP_WAITING, /* requeue it (aof_writer_enqueue): the replicas may not have the write yet */
 };
-enum journal_failure journal_after_failure(const struct journal *journal, const struct store_wait *what);
-/* The same as journal_await, but does not try to write or sync anything. */
-void journal_await_more(struct journal *journal, const struct store_wait *what, struct sync_wait *wait);
+enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct store_wait *target);
+/* Like aof_writer_wait, but does not trigger a write or sync. */
+void aof_writer_enqueue(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait);
 
-/* From now on the log is shared with the replicas of a shard, or no longer. Nothing counts as committed before
- * journal_committed says so. */
-void journal_share(struct journal *journal, bool shared);
-/* Every member in sync has the log up to `index`, and up to `synced` on its disk. Lets answers out. */
-void journal_committed(struct journal *journal, uint64_t index, uint64_t synced);
-/* Up to here somebody waits until every member has synced the log; 0: nobody has so far. */
-static inline uint64_t journal_sync_wanted(const struct journal *journal) { return journal->sync_wanted; }
+/* Sets whether replies also wait for a shard's replicas. Nothing counts as committed until aof_writer_set_committed is
+ * called. */
+void aof_writer_set_replicated(struct aof_writer *writer, bool is_replicated);
+/* Reports that every in-sync member has written the log up to `index` and synced it up to `synced`, and releases the
+ * replies that waited for this. */
+void aof_writer_set_committed(struct aof_writer *writer, uint64_t index, uint64_t synced);
+/* Returns the highest index that a reply has required every member to sync, or 0. */
+static inline uint64_t aof_writer_sync_wanted(const struct aof_writer *writer) { return writer->sync_wanted; }
 
-void journal_add_info(const struct journal *journal, struct kv_fields *fields);
+void aof_writer_add_info(const struct aof_writer *writer, struct kv_fields *fields);
 
-/* The error for which changes are refused; 0: they are not. */
-int journal_error(const struct journal *journal);
-/* Writes a text for the client whose change is refused. */
-void journal_explain(int error, char *text, size_t text_bytes);
-/* Is the log broken, and would a snapshot of this index mend it? */
-bool journal_is_mendable(const struct journal *journal, uint64_t snapshot_index);
-/* A snapshot of this index is safely on disk. Mends a broken log if the snapshot has everything that the log has
- * lost. */
-int journal_mend(struct journal *journal, uint64_t snapshot_index);
+/* Returns the error with which writes are rejected, or 0. */
+int aof_writer_error(const struct aof_writer *writer);
+/* Formats the error message for a client whose write is rejected. */
+void aof_writer_format_error(int error, char *text, size_t text_bytes);
+/* Returns whether the log has failed, and a snapshot of this index would repair it. */
+bool aof_writer_can_repair(const struct aof_writer *writer, uint64_t snapshot_index);
+/* Reports that a snapshot of this index is durable. Repairs a failed log if the snapshot has everything that the log
+ * has lost. */
+int aof_writer_repair(struct aof_writer *writer, uint64_t snapshot_index);
 
 #endif

@@ -2,63 +2,61 @@
 
 #include "kvcore/base/check.h"
 
-/* Searches from the end. Changes come in the order of their indexes; a read may wait for an older one, but seldom for
- * one much older. */
-void sync_gate_park(struct sync_gate *gate, struct sync_wait *wait)
+/* Searches from the tail. Writes arrive in index order, and a read seldom waits for a much older index. */
+void commit_queue_add(struct commit_queue *queue, struct commit_wait *wait)
 {
-    struct sync_wait *before = gate->last;
-    CHECK(wait->on_open && !wait->gate);
+    struct commit_wait *before = queue->last;
+    CHECK(wait->on_release && !wait->queue);
     while (before && before->index > wait->index)
         before = before->previous;
     wait->previous = before;
-    wait->next = before ? before->next : gate->first;
-    *(before ? &before->next : &gate->first) = wait;
-    *(wait->next ? &wait->next->previous : &gate->last) = wait;
-    wait->gate = gate;
-    gate->count++;
+    wait->next = before ? before->next : queue->first;
+    *(before ? &before->next : &queue->first) = wait;
+    *(wait->next ? &wait->next->previous : &queue->last) = wait;
+    wait->queue = queue;
+    queue->count++;
 }
 
-void sync_gate_leave(struct sync_wait *wait)
+void commit_queue_remove(struct commit_wait *wait)
 {
-    struct sync_gate *gate = wait->gate;
-    CHECK(gate && gate->count > 0);
-    *(wait->previous ? &wait->previous->next : &gate->first) = wait->next;
-    *(wait->next ? &wait->next->previous : &gate->last) = wait->previous;
+    struct commit_queue *queue = wait->queue;
+    CHECK(queue && queue->count > 0);
+    *(wait->previous ? &wait->previous->next : &queue->first) = wait->next;
+    *(wait->next ? &wait->next->previous : &queue->last) = wait->previous;
     wait->next = wait->previous = NULL;
-    wait->gate = NULL;
-    gate->count--;
+    wait->queue = NULL;
+    queue->count--;
 }
 
-void sync_gate_open(struct sync_gate *gate, uint64_t index)
+void commit_queue_release(struct commit_queue *queue, uint64_t index)
 {
-    while (gate->first && gate->first->index <= index) {
-        struct sync_wait *wait = gate->first;
-        sync_gate_leave(wait);
+    while (queue->first && queue->first->index <= index) {
+        struct commit_wait *wait = queue->first;
+        commit_queue_remove(wait);
         wait->index = index;
-        wait->on_open(wait, 0);
+        wait->on_release(wait, 0);
     }
 }
 
-/* Those who wait now are moved to a gate of their own first: one that is parked again by its callback waits for
- * something new. */
-void sync_gate_fail(struct sync_gate *gate, int error)
+/* The entries are first moved to a private queue, so that an entry that its callback adds again is not failed twice. */
+void commit_queue_fail(struct commit_queue *queue, int error)
 {
-    struct sync_gate failed = *gate;
+    struct commit_queue failed = *queue;
     CHECK(error < 0);
-    *gate = (struct sync_gate){0};
-    for (struct sync_wait *wait = failed.first; wait; wait = wait->next)
-        wait->gate = &failed;
+    *queue = (struct commit_queue){0};
+    for (struct commit_wait *wait = failed.first; wait; wait = wait->next)
+        wait->queue = &failed;
     while (failed.first) {
-        struct sync_wait *wait = failed.first;
-        sync_gate_leave(wait);
-        wait->on_open(wait, wait->reads ? 0 : error);
+        struct commit_wait *wait = failed.first;
+        commit_queue_remove(wait);
+        wait->on_release(wait, wait->reads ? 0 : error);
     }
 }
 
-uint64_t sync_gate_answers(const struct sync_gate *gate)
+uint64_t commit_queue_count_replies(const struct commit_queue *queue)
 {
-    uint64_t answers = 0;
-    for (const struct sync_wait *wait = gate->first; wait; wait = wait->next)
-        answers += wait->answers;
-    return answers;
+    uint64_t replies = 0;
+    for (const struct commit_wait *wait = queue->first; wait; wait = wait->next)
+        replies += wait->replies;
+    return replies;
 }

@@ -1,12 +1,12 @@
-/* A gate holds answers until the log is safe up to their index: synced, or committed by a shard. It lets them out in
- * the order of their indexes, and for equal indexes in the order of arrival. Pure: it knows neither disk nor clock.
+/* Holds replies until the log is durable up to their index, that is, synced or committed by the shard. Replies are
+ * released in index order, and in arrival order for equal indexes. This module does no I/O and reads no clock.
  *
- *   sync_gate_park ─────> waiting ──sync_gate_open(index)──> on_open(0)
- *                            ├─────sync_gate_fail(error)───> on_open(error), or 0 for one that only reads
- *                            └─────sync_gate_leave─────────> nobody is told
+ *    commit_queue_add ──> waiting ──commit_queue_release(index)──> on_release(0)
+ *                            ├──────commit_queue_fail(error)─────> on_release(error), or on_release(0) for a read
+ *                            └──────commit_queue_remove──────────> no callback
  *
- * A READ waits too if it saw a change that may still be lost. When the disk fails, the read's answer is let out all the
- * same. The change is in memory, a snapshot will save it, and reads must go on.
+ * A read also waits if it has seen a write that may still be lost. If the disk fails, the read is released without an
+ * error: the write is in memory, a snapshot will save it, and reads must stay available.
  */
 #ifndef KV_ENGINE_WRITER_COMMIT_QUEUE_H
 #define KV_ENGINE_WRITER_COMMIT_QUEUE_H
@@ -15,34 +15,34 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* A waiting answer, or a queue of answers that waits for its first one. The owner embeds this struct, zeroed, sets
- * on_open, and keeps it until on_open or sync_gate_leave. */
-struct sync_wait {
-    /* The answer has left the gate: `wait` may be freed or parked again. Without an error `index` is now the one up to
-     * which the gate opens. */
-    void (*on_open)(struct sync_wait *wait, int error);
+/* One waiting reply, or a sequence of replies that waits for its first one. The caller embeds this struct, zeroes it,
+ * sets on_release, and keeps it alive until that callback or commit_queue_remove. */
+struct commit_wait {
+    /* Called after `wait` has left the queue, so it may be freed or added again. If there is no error, `index` has been
+     * raised to the index being released. */
+    void (*on_release)(struct commit_wait *wait, int error);
     uint64_t index;
     bool reads;
-    uint32_t answers;                  /* for `info`: how many wait with this */
-    struct sync_gate *gate;            /* where it waits; NULL: nowhere */
-    struct sync_wait *next, *previous; /* private to the gate */
+    uint32_t replies;                    /* number of replies behind this entry, for `info` */
+    struct commit_queue *queue;          /* NULL if not queued */
+    struct commit_wait *next, *previous; /* private to the queue */
 };
 
-/* A zeroed gate is empty. */
-struct sync_gate {
-    struct sync_wait *first, *last;
+/* A zeroed queue is empty. */
+struct commit_queue {
+    struct commit_wait *first, *last;
     size_t count;
 };
 
-/* Adds an answer, whose `index` and `reads` must be set. */
-void sync_gate_park(struct sync_gate *gate, struct sync_wait *wait);
-/* Lets out all answers up to `index`. */
-void sync_gate_open(struct sync_gate *gate, uint64_t index);
-/* Lets out all answers that wait now, since their records will not be synced. */
-void sync_gate_fail(struct sync_gate *gate, int error);
-/* How many answers wait here; walks through them. */
-uint64_t sync_gate_answers(const struct sync_gate *gate);
-/* Removes an answer, which must be waiting, without calling on_open. */
-void sync_gate_leave(struct sync_wait *wait);
+/* Adds an entry, whose `index` and `reads` must be set. */
+void commit_queue_add(struct commit_queue *queue, struct commit_wait *wait);
+/* Releases all entries up to `index`. */
+void commit_queue_release(struct commit_queue *queue, uint64_t index);
+/* Releases all current entries with `error`, because their records will not become durable. Reads get no error. */
+void commit_queue_fail(struct commit_queue *queue, int error);
+/* Returns the number of waiting replies. Takes linear time. */
+uint64_t commit_queue_count_replies(const struct commit_queue *queue);
+/* Removes a queued entry without calling on_release. */
+void commit_queue_remove(struct commit_wait *wait);
 
 #endif

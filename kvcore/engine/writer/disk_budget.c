@@ -1,10 +1,10 @@
 #include "kvcore/engine/writer/disk_budget.h"
 
-/* All room for the store: what is free, and what its files take. */
+/* Returns the total space available to the store: the free space plus the size of its files. */
 static uint64_t total(const struct disk_budget *budget)
 {
-    uint64_t own = budget->log + budget->snapshots;
-    return budget->free < UINT64_MAX - own ? budget->free + own : UINT64_MAX;
+    uint64_t used = budget->log + budget->snapshots;
+    return budget->free < UINT64_MAX - used ? budget->free + used : UINT64_MAX;
 }
 
 bool disk_budget_fits(const struct disk_budget *budget, uint64_t more)
@@ -15,14 +15,14 @@ bool disk_budget_fits(const struct disk_budget *budget, uint64_t more)
 
 uint64_t disk_budget_spare(const struct disk_budget *budget)
 {
-    uint64_t free = budget->free < UINT64_MAX - budget->old ? budget->free + budget->old : UINT64_MAX;
-    return free > budget->kept ? free - budget->kept : 0;
+    uint64_t free = budget->free < UINT64_MAX - budget->reclaimable ? budget->free + budget->reclaimable : UINT64_MAX;
+    return free > budget->reserved ? free - budget->reserved : 0;
 }
 
 uint64_t disk_budget_for_log(const struct disk_budget *budget)
 {
     uint64_t spare = disk_budget_spare(budget);
-    return spare < UINT64_MAX - budget->ahead ? spare + budget->ahead : UINT64_MAX;
+    return spare < UINT64_MAX - budget->preallocated ? spare + budget->preallocated : UINT64_MAX;
 }
 
 bool disk_budget_admits(const struct disk_budget *budget, uint64_t record_bytes, uint64_t data_bytes,
@@ -30,20 +30,20 @@ bool disk_budget_admits(const struct disk_budget *budget, uint64_t record_bytes,
 {
     uint64_t log = record_bytes + reserve_bytes;
     return disk_budget_spare(budget) >= data_bytes && disk_budget_for_log(budget) - data_bytes >= log &&
-           (budget->free >= log || budget->free + budget->ahead >= log);
+           (budget->free >= log || budget->free + budget->preallocated >= log);
 }
 
-/* A very short log is no reason for a snapshot, even if there is no room for it. */
+/* A very short log does not justify a snapshot, even if there is no space for the log. */
 bool disk_budget_is_short(const struct disk_budget *budget)
 {
     return budget->new_log >= disk_budget_for_log(budget) &&
            budget->new_log >= budget->data / 32 + DISK_BUDGET_LOG_BYTES_MIN / 4;
 }
 
-bool disk_budget_wants_older(const struct disk_budget *budget)
+bool disk_budget_should_reclaim(const struct disk_budget *budget)
 {
-    uint64_t spare = budget->free > budget->kept ? budget->free - budget->kept : 0;
-    return budget->old && spare < budget->data + DISK_BUDGET_LOG_BYTES_MIN;
+    uint64_t spare = budget->free > budget->reserved ? budget->free - budget->reserved : 0;
+    return budget->reclaimable && spare < budget->data + DISK_BUDGET_LOG_BYTES_MIN;
 }
 
 uint64_t disk_budget_for_data(const struct disk_budget *budget)

@@ -1,22 +1,21 @@
-/* How the log and the snapshots share the disk of a data directory. Pure.
+/* Divides the disk space of a data directory between the log and the snapshots. This module only computes, and does no
+ * I/O.
  *
- *   | older snapshots | log behind them | newest snapshot | log behind it |                 free                     |
- *     a way back, should the newest                          new_log        for the log | kept for the next snapshot
- *     be damaged
+ *    | older snapshots | log after them | newest snapshot | log after it |                 free                   |
+ *      fallback if the newest is corrupt                    new_log        for the log | for the next snapshot
  *
- * THE INVARIANT. There is always room for the next snapshot, however long it may become (snapshot_bytes_max): the free
- * space, and the space of old files that can be removed at any time, come to at least `kept`. So a log that has filled
- * the disk can always be replaced by a snapshot. The invariant may be broken because other programs have taken the
- * room, or because the disk was already full when the store came to it. Then changes that need room are refused, with a
- * message that says so. Deletes may use the room that is kept back: each makes the next snapshot shorter by more than
- * its record takes.
+ * Invariant: there is always space for the next snapshot at its largest possible size (snapshot_bytes_max). That is,
+ * free space plus reclaimable space is at least `reserved`. A log that has filled the disk can therefore always be
+ * replaced by a snapshot. The invariant can be violated if other programs use the space, or if the disk was already
+ * full when the store started. Writes that need space are then rejected with a message that explains why. Deletes may
+ * use the reserved space, because each one shrinks the next snapshot by more than the size of its record.
  *
- * A SNAPSHOT IS DUE as soon as the log behind the last one has taken half of the log's room. The other half is for the
- * records that are written until the snapshot is done, and until the files that it makes unneeded are removed. Older
- * snapshots, with the log behind them, stay as long as they leave the log enough room.
+ * A snapshot is due as soon as the log after the last one has used half of the log's space. The other half holds the
+ * records written until the snapshot is complete and the obsolete files are removed. Older snapshots and the log after
+ * them are kept as long as they leave the log enough space.
  *
- * DATA FIT if two snapshots do, the newest and the next, with an eighth of one for the log. With less, snapshots would
- * be written without end for a few changes each.
+ * The data fits on the disk if two snapshots do, the newest and the next, plus an eighth of one for the log. With less
+ * space, the store would take snapshots continuously, each for only a few writes.
  */
 #ifndef KV_ENGINE_WRITER_DISK_BUDGET_H
 #define KV_ENGINE_WRITER_DISK_BUDGET_H
@@ -26,33 +25,35 @@
 
 enum { DISK_BUDGET_LOG_BYTES_MIN = 2 << 20 };
 
-/* All in bytes. */
+/* All values are in bytes. */
 struct disk_budget {
-    uint64_t free;    /* for anybody to write; UINT64_MAX: unknown, so there is no bound */
-    uint64_t log;     /* taken by the log, with the room that it has reserved ahead */
-    uint64_t ahead;   /* the part of `log` that is reserved, but not written yet */
-    uint64_t new_log; /* records behind the newest snapshot */
-    uint64_t old;     /* taken by files that the newest snapshot makes unneeded, and that can be removed at any time */
-    uint64_t snapshots; /* taken by all snapshots, with the one that is being written */
-    uint64_t data;      /* the most that a snapshot of the present state may take */
-    uint64_t kept;      /* to be kept free: `data`, or what the snapshot being written may still take */
+    uint64_t free;         /* free space on the file system; UINT64_MAX if unknown, which means no limit */
+    uint64_t log;          /* used by the log, including preallocated space */
+    uint64_t preallocated; /* the part of `log` that is allocated but not yet written */
+    uint64_t new_log;      /* size of the records after the newest snapshot */
+    /* used by files that the newest snapshot makes obsolete, which can be removed at any time */
+    uint64_t reclaimable;
+    uint64_t snapshots; /* used by all snapshots, including one in progress */
+    uint64_t data;      /* upper bound on the size of a snapshot of the current state */
+    uint64_t reserved;  /* must stay free: `data`, or what the snapshot in progress may still need */
 };
 
-/* May a change be written whose record takes record_bytes, and which makes the next snapshot longer by data_bytes?
- * reserve_bytes stay free for deletes. */
+/* Returns whether there is space for a write whose record takes record_bytes and which adds data_bytes to the next
+ * snapshot, while reserve_bytes stay free for deletes. */
 bool disk_budget_admits(const struct disk_budget *budget, uint64_t record_bytes, uint64_t data_bytes,
                         uint64_t reserve_bytes);
-/* Do the data fit on the disk if they grow by `more` bytes? */
+/* Returns whether the data still fits on the disk if it grows by `more` bytes. */
 bool disk_budget_fits(const struct disk_budget *budget, uint64_t more);
-/* The room that is neither taken nor kept back. */
+/* Returns the free and reclaimable space that is not reserved for the next snapshot. */
 uint64_t disk_budget_spare(const struct disk_budget *budget);
-/* The room for new records: the same, and what the log has reserved already. */
+/* Returns the space for new records: the spare space plus the log's preallocated space. */
 uint64_t disk_budget_for_log(const struct disk_budget *budget);
-/* Is a snapshot due? There is still room for it then, and for the records that are written meanwhile. */
+/* Returns whether disk space is short enough that a snapshot is due. There is then still space for the snapshot, and
+ * for the records written while it runs. */
 bool disk_budget_is_short(const struct disk_budget *budget);
-/* Do old files take room that the log needs? */
-bool disk_budget_wants_older(const struct disk_budget *budget);
-/* By how many bytes the data may grow. */
+/* Returns whether obsolete files occupy space that the log needs. */
+bool disk_budget_should_reclaim(const struct disk_budget *budget);
+/* Returns by how many bytes the data may still grow. */
 uint64_t disk_budget_for_data(const struct disk_budget *budget);
 
 #endif

@@ -6,14 +6,14 @@
 
 #include <stdlib.h>
 
-struct found {
-    struct buf indexes; /* of uint64_t */
+struct snapshot_indexes {
+    struct buf indexes; /* array of uint64_t */
     int rc;
 };
 
 static void on_name(const char *name, void *user)
 {
-    struct found *found = user;
+    struct snapshot_indexes *found = user;
     uint64_t index;
     if (found->rc == 0 && snapshot_index_of(name, &index))
         found->rc = buf_append(&found->indexes, &index, sizeof index);
@@ -25,8 +25,8 @@ static int newest_first(const void *a, const void *b)
     return (*left < *right) - (*left > *right);
 }
 
-/* Finds the indexes of all snapshots, the newest first. */
-static int list(struct disk *disk, struct found *found)
+/* Lists the indexes of all snapshots, newest first. */
+static int list(struct disk *disk, struct snapshot_indexes *found)
 {
     int rc = disk_list(disk, on_name, found);
     rc = rc < 0 ? rc : found->rc;
@@ -48,12 +48,12 @@ static uint64_t size_of(struct disk *disk, uint64_t index)
     return bytes;
 }
 
-static int remove_beyond(struct disk *disk, struct aof *aof, size_t keep, const uint64_t *indexes, size_t count)
+static int remove_obsolete(struct disk *disk, struct aof *aof, size_t keep, const uint64_t *indexes, size_t count)
 {
     uint64_t synced;
     int rc = count ? disk_sync_names(disk) : 0;
     if (rc == 0 && count && aof)
-        (void)aof_sync(aof, &synced); /* closes old segments; if it fails, the next write to the log reports that */
+        (void)aof_sync(aof, &synced); /* closes old segments; the next write to the log reports any failure */
     if (rc == 0 && count && aof)
         rc = aof_remove_until(aof, indexes[(keep < count ? keep : count) - 1]);
     for (size_t i = count; rc == 0 && i-- > keep;) {
@@ -64,15 +64,15 @@ static int remove_beyond(struct disk *disk, struct aof *aof, size_t keep, const 
     return rc;
 }
 
-static int settle(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+static int prune_and_scan(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
 {
-    struct found found = {0};
+    struct snapshot_indexes found = {0};
     struct snapshot_files files = {0};
     int rc = list(disk, &found);
     const uint64_t *indexes = (const uint64_t *)found.indexes.data;
     size_t count = found.indexes.len / sizeof *indexes;
     if (rc == 0 && keep < SIZE_MAX)
-        rc = remove_beyond(disk, aof, keep, indexes, count);
+        rc = remove_obsolete(disk, aof, keep, indexes, count);
     files.count = count < keep ? count : keep;
     for (size_t i = 0; rc == 0 && i < files.count; i++)
         files.bytes += size_of(disk, indexes[i]);
@@ -82,13 +82,13 @@ static int settle(struct disk *disk, struct aof *aof, size_t keep, struct snapsh
     return rc;
 }
 
-int old_files_look(struct disk *disk, struct snapshot_files *ret_files)
+int retention_scan(struct disk *disk, struct snapshot_files *ret_files)
 {
-    return settle(disk, NULL, SIZE_MAX, ret_files);
+    return prune_and_scan(disk, NULL, SIZE_MAX, ret_files);
 }
 
-int old_files_remove(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
+int retention_prune(struct disk *disk, struct aof *aof, size_t keep, struct snapshot_files *ret_files)
 {
     CHECK(keep > 0);
-    return settle(disk, aof, keep, ret_files);
+    return prune_and_scan(disk, aof, keep, ret_files);
 }

@@ -1,11 +1,11 @@
-/* Writes lasting sessions to the log and to snapshots, and restores them, so that a restart of the store is only a
- * pause for its clients. docs/reference/formats.md has the bytes. Pure.
+/* Encodes resumable sessions for the log and for snapshots, and restores them, so that clients see a restart of the
+ * store only as a pause. This module does no I/O. docs/reference/formats.md specifies the encoding.
  *
- *   a change           its record names session and message, and has the answer as its result
- *   begins, returns,   a record of its own, or of what the session had to let go: its result is an event
- *   lapses, ends
- *   its covers change  a record of its own, with an event (kvcore/store/session/exec_scope.c)
- *   a snapshot         all sessions as they are (session_walk.h)
+ *    a write                  its record has the session, the message id, and the reply as its result
+ *    a session starts,        an event, as the result of a separate record or of the record that releases the
+ *    resumes, expires, ends   session's holds
+ *    its lease scopes change  an event in a separate record
+ *    a snapshot               the current state of all sessions (session_walk.h)
  */
 #ifndef KV_ENGINE_WRITER_SESSION_LOG_H
 #define KV_ENGINE_WRITER_SESSION_LOG_H
@@ -13,18 +13,19 @@
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/store/state/sessions.h"
 
-/* Appends the result of an event's record. -ENOMEM. */
-int session_event_encode(struct buf *out, enum session_event event, const struct resumable_session *lasting);
+/* Appends an event, for use as a record's result. Returns -ENOMEM on failure. */
+int session_log_encode_event(struct buf *out, enum session_event event, const struct resumable_session *session);
 
-/* Appends a whole session, for a snapshot. -ENOMEM. */
-int session_encode(struct buf *out, const struct resumable_session *lasting);
+/* Appends a session's complete state, for a snapshot. Returns -ENOMEM on failure. */
+int session_log_encode(struct buf *out, const struct resumable_session *session);
 
-/* These restore the table: first the sessions of a snapshot, then each record behind it. Invalid sessions are skipped,
- * since the data do not depend on them: their clients have to begin anew. -ENOMEM. */
-int sessions_decode(struct sessions *sessions, struct bytes bytes);
-/* `held`: the node that has lost its last name by the record's effects; 0: none. `changed`: what they have changed;
- * NULL: unknown. */
-int sessions_replay(struct sessions *sessions, const struct record *record, uint64_t held,
-                    const struct write_set *changed);
+/* Restores the session table from a snapshot. Invalid sessions are skipped, because the data does not depend on them;
+ * their clients must start new sessions. Returns -ENOMEM on failure. */
+int session_log_decode(struct sessions *sessions, struct bytes bytes);
+/* Applies the session event or reply of a record that follows the snapshot, and likewise skips invalid ones. `unlinked`
+ * is the inode that lost its last name through the record's effects, or 0. `changed` is the write set of those effects,
+ * or NULL if unknown. Returns -ENOMEM on failure. */
+int session_log_replay(struct sessions *sessions, const struct record *record, uint64_t unlinked,
+                       const struct write_set *changed);
 
 #endif

@@ -3,17 +3,17 @@
 #include "kvcore/base/check.h"
 #include "kvcore/engine/writer/session_log.h"
 
-static void save(struct session_walk *walk, struct resumable_session *lasting)
+static void save(struct session_walk *walk, struct resumable_session *session)
 {
-    if (lasting->walk == walk->sessions->walks || walk->error < 0)
+    if (session->walk == walk->sessions->walks || walk->error < 0)
         return;
-    walk->error = session_encode(&walk->out, lasting);
-    lasting->walk = walk->sessions->walks;
+    walk->error = session_log_encode(&walk->out, session);
+    session->walk = walk->sessions->walks;
 }
 
-static void before_change(struct sessions_hook *watcher, struct resumable_session *lasting)
+static void before_change(struct sessions_hook *watcher, struct resumable_session *session)
 {
-    save((struct session_walk *)watcher, lasting);
+    save((struct session_walk *)watcher, session);
 }
 
 void session_walk_start(struct session_walk *walk, struct sessions *sessions)
@@ -27,10 +27,10 @@ void session_walk_start(struct session_walk *walk, struct sessions *sessions)
 int session_walk_slice(struct session_walk *walk, size_t bytes)
 {
     while (walk->error == 0 && walk->out.len < bytes) {
-        struct resumable_session *lasting = radix_next(&walk->sessions->by_id, walk->next_id, &walk->next_id);
-        if (!lasting)
+        struct resumable_session *session = radix_next(&walk->sessions->by_id, walk->next_id, &walk->next_id);
+        if (!session)
             return 1;
-        save(walk, lasting);
+        save(walk, session);
         walk->next_id++;
     }
     return walk->error;

@@ -1,9 +1,9 @@
-/* Encodes all lasting sessions as they were at one instant, little by little, while they change: what snapshot_walk.h
- * does for nodes. Pure.
+/* Encodes a point-in-time view of all resumable sessions incrementally, while they are being modified, as
+ * snapshot_walk.h does for inodes. This module does no I/O.
  *
- * Sessions are encoded in the order of their ids. If one that has not been reached is about to change, it is encoded
- * first, as it was. Each session notes the last walk that has encoded it; a session that begins during the walk counts
- * as encoded. A session is always encoded whole.
+ * Sessions are encoded in id order. If a session that the walk has not reached is about to be modified, its old state
+ * is encoded first. Each session stores the number of the last walk that encoded it, and a session that starts during
+ * the walk counts as encoded. A session is never split between slices.
  */
 #ifndef KV_ENGINE_WRITER_SESSION_WALK_H
 #define KV_ENGINE_WRITER_SESSION_WALK_H
@@ -11,20 +11,20 @@
 #include "kvcore/store/state/sessions.h"
 
 struct session_walk {
-    struct sessions_hook watcher; /* first */
-    struct sessions *sessions;    /* NULL: the walk is over */
+    struct sessions_hook watcher; /* must be first */
+    struct sessions *sessions;    /* NULL if no walk is in progress */
     uint64_t next_id;
-    struct buf out; /* the encoded sessions; the caller may take them at any time */
+    struct buf out; /* the encoded sessions; the caller may drain it at any time */
     int error;
 };
 
-/* Becomes the only watcher of the sessions until session_walk_stop. */
+/* Starts a walk, and installs the session table's only copy-on-write hook until session_walk_stop. */
 void session_walk_start(struct session_walk *walk, struct sessions *sessions);
 
-/* Encodes sessions until `out` has `bytes`. 1: all sessions are encoded; 0: some are left; -ENOMEM. */
+/* Encodes sessions until `out` holds `bytes`. Returns 1 if all sessions are encoded, 0 if some remain, or -ENOMEM. */
 int session_walk_slice(struct session_walk *walk, size_t bytes);
 
-/* Accepts a zeroed walk. */
+/* Removes the hook and frees `out`. Accepts a zeroed walk. */
 void session_walk_stop(struct session_walk *walk);
 
 #endif

@@ -13,27 +13,26 @@ static int64_t now_ms(const struct snapshots *snapshots) { return (int64_t)uv_no
 
 static const char *reason_text(enum snapshot_reason reason)
 {
-    static const char *const texts[] = {
-        "", "asked for", "to mend the log", "by rule", "as the log has grown", "to make room on the disk"};
+    static const char *const texts[] = {"",          "requested",  "to repair the log",
+                                        "save rule", "log growth", "to free disk space"};
     return texts[reason];
 }
 
-/* --- removing old files
- * -------------------------------------------------------------------------------------------- */
+/* --- removing old files --- */
 
-/* Runs in libuv's pool. */
+/* Runs in the thread pool. */
 static void work_remove(uv_work_t *work)
 {
     struct snapshots *snapshots = work->data;
-    struct aof *aof = snapshots->journal ? snapshots->journal->aof : NULL;
-    snapshots->work_rc = old_files_remove(snapshots->disk, aof, snapshots->keep, &snapshots->files);
+    struct aof *aof = snapshots->writer ? snapshots->writer->aof : NULL;
+    snapshots->work_rc = retention_prune(snapshots->disk, aof, snapshots->keep, &snapshots->files);
     temp_files_remove(snapshots->disk, "snapshot-");
     atomic_store(&snapshots->busy, false);
 }
 
 static void on_removed(uv_work_t *work, int status);
 
-static void remove_begin(struct snapshots *snapshots, unsigned keep)
+static void start_remove(struct snapshots *snapshots, unsigned keep)
 {
     snapshots->keep = keep;
     snapshots->stalled_ms = 0;
@@ -41,9 +40,9 @@ static void remove_begin(struct snapshots *snapshots, unsigned keep)
     snapshots->working = uv_queue_work(snapshots->loop, &snapshots->work, work_remove, on_removed) == 0;
 }
 
-/* --- one snapshot ------------------------------------------------------------------------------------------------- */
+/* --- taking a snapshot --- */
 
-static void handle_closed(struct snapshots *snapshots);
+static void finish_close(struct snapshots *snapshots);
 static void on_walker(uv_idle_t *walker);
 
 static void on_removed(uv_work_t *work, int status)
@@ -53,19 +52,19 @@ static void on_removed(uv_work_t *work, int status)
     snapshots->working = false;
     if (snapshots->work_rc < 0) {
         snapshots->state.failed_ms = now_ms(snapshots);
-        log_warning("old snapshots and log segments cannot be removed: %s; it is tried again after the next snapshot",
+        log_warning("cannot remove old snapshots and log segments: %s; retrying after the next snapshot",
                     error_text(snapshots->work_rc));
     }
     if (snapshots->on_closed)
-        handle_closed(snapshots);
-    else if (snapshots->journal)
-        journal_heed_sync(snapshots->journal);
+        finish_close(snapshots);
+    else if (snapshots->writer)
+        aof_writer_notify_synced(snapshots->writer);
 }
 
-static bool is_no_room(int error) { return error == -ENOSPC || error == -EDQUOT; }
+static bool is_disk_full(int error) { return error == -ENOSPC || error == -EDQUOT; }
 
-/* On the disk, for a snapshot of what is stored now, if it became as long as it may. */
-static uint64_t missing(const struct snapshots *snapshots)
+/* Returns how much disk space is lacking for a snapshot of the current state at its largest possible size. */
+static uint64_t space_shortfall(const struct snapshots *snapshots)
 {
     const struct disk_budget *budget = &snapshots->budget;
     return budget->data > budget->free ? budget->data - budget->free : 0;
@@ -73,36 +72,36 @@ static uint64_t missing(const struct snapshots *snapshots)
 
 static void finish_failed(struct snapshots *snapshots, int error)
 {
-    log_error("the snapshot of index %llu (%s) failed: %s; what is on disk stays as it was",
+    log_error("the snapshot of index %llu (%s) failed: %s; the existing files are unchanged",
               (unsigned long long)snapshots->info.index, reason_text(snapshots->reason), error_text(error));
     snapshots->failed++;
     snapshots->last_error = error;
     snapshots->state.failed_ms = now_ms(snapshots);
-    snapshots->missing_bytes = is_no_room(error) ? missing(snapshots) : UINT64_MAX;
+    snapshots->missing_bytes = is_disk_full(error) ? space_shortfall(snapshots) : UINT64_MAX;
 }
 
-/* The current snapshot is safely on disk. */
-static void finish_good(struct snapshots *snapshots)
+/* Called when the current snapshot is durable. */
+static void finish_succeeded(struct snapshots *snapshots)
 {
     const struct snapshot_info *result = snapshot_result(snapshots->current);
     struct snapshots_state *state = &snapshots->state;
     state->last_index = result->index;
     state->last_bytes = result->bytes;
-    state->last_ms = snapshots->begun_ms;
+    state->last_ms = snapshots->started_ms;
     state->failed_ms = 0;
-    state->asked = state->asked && state->wanted_index > result->index;
+    state->requested = state->requested && state->requested_index > result->index;
     snapshots->taken++;
-    snapshots->took_ms = now_ms(snapshots) - snapshots->begun_ms;
-    log_info("snapshot of index %llu (%s): %llu nodes, %llu bytes, %lld ms", (unsigned long long)result->index,
+    snapshots->duration_ms = now_ms(snapshots) - snapshots->started_ms;
+    log_info("snapshot of index %llu (%s): %llu inodes, %llu bytes, %lld ms", (unsigned long long)result->index,
              reason_text(snapshots->reason), (unsigned long long)result->inodes, (unsigned long long)result->bytes,
-             (long long)snapshots->took_ms);
-    snapshots->log_bytes_then = snapshots->log_bytes_begun;
+             (long long)snapshots->duration_ms);
+    snapshots->log_bytes_at_last = snapshots->log_bytes_at_start;
     snapshots->missing_bytes = UINT64_MAX;
-    if (snapshots->journal)
-        snapshots->journal->full = false;
-    int rc = snapshots->journal ? journal_mend(snapshots->journal, result->index) : 0;
+    if (snapshots->writer)
+        snapshots->writer->full = false;
+    int rc = snapshots->writer ? aof_writer_repair(snapshots->writer, result->index) : 0;
     if (rc < 0) {
-        log_error("the log cannot be mended: %s; it is tried again in %d s", error_text(rc), SNAPSHOTS_RETRY_MS / 1000);
+        log_error("cannot repair the log: %s; retrying in %d s", error_text(rc), SNAPSHOTS_RETRY_MS / 1000);
         state->failed_ms = now_ms(snapshots);
     }
 }
@@ -120,11 +119,11 @@ static void finish(struct snapshots *snapshots, int rc)
     if (rc < 0)
         finish_failed(snapshots, rc);
     else
-        finish_good(snapshots);
+        finish_succeeded(snapshots);
     end_current(snapshots);
     if (rc < 0 || snapshots->on_closed)
         return;
-    remove_begin(snapshots, snapshots->policy.keep);
+    start_remove(snapshots, snapshots->policy.keep);
 }
 
 static void work_write(uv_work_t *work)
@@ -136,7 +135,7 @@ static void work_write(uv_work_t *work)
 
 static void on_written(uv_work_t *work, int status);
 
-static void write_begin(struct snapshots *snapshots)
+static void start_write(struct snapshots *snapshots)
 {
     if (snapshots->working)
         return;
@@ -151,7 +150,7 @@ static void on_written(uv_work_t *work, int status)
     struct snapshots *snapshots = work->data;
     snapshots->working = false;
     if (snapshots->on_closed) {
-        handle_closed(snapshots);
+        finish_close(snapshots);
         return;
     }
     if (snapshots->work_rc != 0 || snapshots->walk < 0) {
@@ -159,7 +158,7 @@ static void on_written(uv_work_t *work, int status)
         return;
     }
     if (snapshots->walk == SNAPSHOT_WALKED)
-        write_begin(snapshots);
+        start_write(snapshots);
     else
         uv_idle_start(&snapshots->walker, on_walker);
 }
@@ -179,7 +178,7 @@ static int slice_sessions(struct snapshots *snapshots, size_t bytes)
     return rc;
 }
 
-/* Walks the sessions first, then the nodes. Returns an enum snapshot_state. */
+/* Encodes one slice: the sessions first, then the inodes. Returns an enum snapshot_state. */
 static int slice(struct snapshots *snapshots, size_t bytes)
 {
     return snapshots->sessions.sessions ? slice_sessions(snapshots, bytes) : snapshot_slice(snapshots->current, bytes);
@@ -197,23 +196,22 @@ static void on_walker(uv_idle_t *walker)
     if (snapshots->walk < 0 && !snapshots->working)
         finish(snapshots, snapshots->walk);
     else
-        write_begin(snapshots);
+        start_write(snapshots);
 }
 
-/* Fixes the instant of the snapshot. The log begins a new segment, so that the older ones can be removed later. If that
- * fails, the snapshot is still good. */
+/* Starts a snapshot of the current state. Also rotates the log, so that the older segments can be removed later. The
+ * snapshot is valid even if the rotation fails. */
 static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
 {
     struct store *store = snapshots->store;
-    struct journal *journal = snapshots->journal;
-    snapshots->info = (struct snapshot_info){.epoch = journal ? journal->recorder.epoch : 0,
-                                             .index = store->state.index,
-                                             .time_ns = store->state.last_time_ns};
+    struct aof_writer *writer = snapshots->writer;
+    snapshots->info = (struct snapshot_info){
+        .epoch = writer ? writer->builder.epoch : 0, .index = store->state.index, .time_ns = store->state.last_time_ns};
     snapshots->reason = reason;
-    snapshots->begun_ms = now_ms(snapshots);
-    if (journal && journal_write(journal) == 0)
-        (void)aof_rotate(journal->aof);
-    snapshots->log_bytes_begun = journal ? journal->bytes : 0;
+    snapshots->started_ms = now_ms(snapshots);
+    if (writer && aof_writer_flush(writer) == 0)
+        (void)aof_rotate(writer->aof);
+    snapshots->log_bytes_at_start = writer ? writer->bytes : 0;
     snapshots->planned_bytes = snapshots_bytes_max(snapshots);
     int rc = snapshot_start(store->state.tree, snapshots->disk, &snapshots->info, &snapshots->current);
     if (rc < 0)
@@ -224,60 +222,58 @@ static int begin(struct snapshots *snapshots, enum snapshot_reason reason)
     return 0;
 }
 
-/* --- deciding
- * ------------------------------------------------------------------------------------------------------ */
+/* --- scheduling --- */
 
-static const struct snapshots_state *state_now(struct snapshots *snapshots)
+static const struct snapshots_state *current_state(struct snapshots *snapshots)
 {
     struct snapshots_state *state = &snapshots->state;
     state->index = snapshots->store->state.index;
-    state->log_broken = snapshots->journal && journal_is_mendable(snapshots->journal, state->index);
-    state->room_is_short = snapshots->journal && (snapshots->journal->full || disk_budget_is_short(&snapshots->budget));
-    state->log_bytes = snapshots->journal ? snapshots->journal->bytes - snapshots->log_bytes_then : 0;
+    state->log_failed = snapshots->writer && aof_writer_can_repair(snapshots->writer, state->index);
+    state->is_disk_short = snapshots->writer && (snapshots->writer->full || disk_budget_is_short(&snapshots->budget));
+    state->log_bytes = snapshots->writer ? snapshots->writer->bytes - snapshots->log_bytes_at_last : 0;
     return state;
 }
 
-/* Are there files that the newest snapshot makes unneeded? */
-static bool has_older(const struct snapshots *snapshots)
+/* Returns whether the newest snapshot makes any file obsolete. */
+static bool has_obsolete_files(const struct snapshots *snapshots)
 {
-    const struct journal *journal = snapshots->journal;
-    return snapshots->files.count > 1 ||
-           (journal && aof_removable_bytes(journal->aof, snapshots->state.last_index) > 0);
+    const struct aof_writer *writer = snapshots->writer;
+    return snapshots->files.count > 1 || (writer && aof_removable_bytes(writer->aof, snapshots->state.last_index) > 0);
 }
 
-/* Older snapshots, and the log behind them, are a way back should the newest be damaged, and replicas may still need
- * the log. But writing goes before that, where their room is needed. True: they go now, and then all is looked at
- * again. */
-static bool gives_up_older(struct snapshots *snapshots)
+/* Older snapshots and the log after them are a fallback if the newest is corrupt, and replicas may still need that log.
+ * Accepting writes has priority, so these files are removed if their space is needed. Returns true if the removal has
+ * started; the next timer tick then checks again. */
+static bool reclaim_if_short(struct snapshots *snapshots)
 {
-    const struct journal *journal = snapshots->journal;
-    if (!has_older(snapshots) || snapshots_just_failed(&snapshots->state, now_ms(snapshots)))
+    const struct aof_writer *writer = snapshots->writer;
+    if (!has_obsolete_files(snapshots) || snapshots_failed_recently(&snapshots->state, now_ms(snapshots)))
         return false;
-    if (journal ? !disk_budget_wants_older(&snapshots->budget) : !missing(snapshots))
+    if (writer ? !disk_budget_should_reclaim(&snapshots->budget) : !space_shortfall(snapshots))
         return false;
-    if (journal)
-        aof_override_retention(journal->aof);
-    remove_begin(snapshots, 1);
+    if (writer)
+        aof_override_retention(writer->aof);
+    start_remove(snapshots, 1);
     return true;
 }
 
-/* One that has failed for want of room is tried again when less is missing. */
-static bool may_have_room(const struct snapshots *snapshots, enum snapshot_reason reason)
+/* A snapshot that failed for lack of disk space is retried only when the shortfall has decreased. */
+static bool may_have_space(const struct snapshots *snapshots, enum snapshot_reason reason)
 {
-    return reason == SNAPSHOT_ASKED || reason == SNAPSHOT_MENDS || missing(snapshots) == 0 ||
-           missing(snapshots) < snapshots->missing_bytes;
+    return reason == SNAPSHOT_REQUESTED || reason == SNAPSHOT_REPAIR || space_shortfall(snapshots) == 0 ||
+           space_shortfall(snapshots) < snapshots->missing_bytes;
 }
 
 static void on_timer(uv_timer_t *timer)
 {
     struct snapshots *snapshots = timer->data;
-    if (snapshots->store->loading) /* a replica is about to load its data again */
+    if (snapshots->store->loading) /* a replica is about to reload its data */
         return;
-    snapshots_look(snapshots);
-    if (snapshots->current || snapshots->working || gives_up_older(snapshots))
+    snapshots_update_budget(snapshots);
+    if (snapshots->current || snapshots->working || reclaim_if_short(snapshots))
         return;
-    enum snapshot_reason reason = snapshots_due(&snapshots->policy, state_now(snapshots), now_ms(snapshots));
-    if (reason == SNAPSHOT_NOT_DUE || !may_have_room(snapshots, reason))
+    enum snapshot_reason reason = snapshots_due(&snapshots->policy, current_state(snapshots), now_ms(snapshots));
+    if (reason == SNAPSHOT_NOT_DUE || !may_have_space(snapshots, reason))
         return;
     int rc = begin(snapshots, reason);
     if (rc < 0)
@@ -286,13 +282,13 @@ static void on_timer(uv_timer_t *timer)
         uv_idle_start(&snapshots->walker, on_walker);
 }
 
-void snapshots_hurry(struct snapshots *snapshots)
+void snapshots_check_soon(struct snapshots *snapshots)
 {
     if (!snapshots->current && !snapshots->working && !snapshots->on_closed)
         uv_timer_start(&snapshots->timer, on_timer, 0, SNAPSHOTS_PERIOD_MS);
 }
 
-void snapshots_work(struct snapshots *snapshots)
+void snapshots_step(struct snapshots *snapshots)
 {
     if (snapshots->walk >= 0 && snapshots->walk != SNAPSHOT_WALKED)
         snapshots->walk = slice(snapshots, SLICE_BYTES);
@@ -300,13 +296,13 @@ void snapshots_work(struct snapshots *snapshots)
         (void)snapshot_slice(snapshots->current, 0);
 }
 
-uint64_t snapshots_ask(struct snapshots *snapshots)
+uint64_t snapshots_request(struct snapshots *snapshots)
 {
     struct snapshots_state *state = &snapshots->state;
-    state->asked = true;
-    state->wanted_index = snapshots->store->state.index;
-    state->failed_ms = 0; /* do not wait after an earlier failure, since a user asks */
-    return state->wanted_index;
+    state->requested = true;
+    state->requested_index = snapshots->store->state.index;
+    state->failed_ms = 0; /* an explicit request skips the retry delay */
+    return state->requested_index;
 }
 
 void snapshots_add_info(const struct snapshots *snapshots, struct kv_fields *fields)
@@ -316,33 +312,33 @@ void snapshots_add_info(const struct snapshots *snapshots, struct kv_fields *fie
         snapshot_progress(snapshots->current, &done, &total);
     fields_number(fields, "persistence.snapshot_index", snapshots->state.last_index);
     fields_number(fields, "persistence.snapshot_bytes", snapshots->state.last_bytes);
-    fields_number(fields, "persistence.snapshot_ms", (uint64_t)snapshots->took_ms);
+    fields_number(fields, "persistence.snapshot_ms", (uint64_t)snapshots->duration_ms);
     fields_number(fields, "persistence.snapshot_running", snapshots->current != NULL);
     fields_number(fields, "persistence.snapshot_done", done);
     fields_number(fields, "persistence.snapshot_total", total);
     fields_number(fields, "persistence.disk_free", snapshots->budget.free);
-    fields_number(fields, "persistence.disk_kept", snapshots->budget.kept);
+    fields_number(fields, "persistence.disk_kept", snapshots->budget.reserved);
     fields_number(fields, "persistence.snapshots_taken", snapshots->taken);
     fields_number(fields, "persistence.snapshots_failed", snapshots->failed);
     fields_text(fields, "persistence.snapshot_error", "%s",
                 snapshots->last_error ? error_text(snapshots->last_error) : "none");
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 void snapshots_open(struct snapshots *snapshots, uv_loop_t *loop, struct store *store, struct disk *disk,
-                    struct journal *journal, const struct snapshot_policy *policy, const struct snapshot_info *last,
+                    struct aof_writer *writer, const struct snapshot_policy *policy, const struct snapshot_info *last,
                     uint64_t log_bytes)
 {
-    *snapshots = (struct snapshots){.loop = loop, .store = store, .disk = disk, .journal = journal, .policy = *policy};
+    *snapshots = (struct snapshots){.loop = loop, .store = store, .disk = disk, .writer = writer, .policy = *policy};
     snapshots->state.last_index = last->index;
     snapshots->state.last_bytes = last->bytes;
     snapshots->state.last_ms = (int64_t)uv_now(loop);
     snapshots->missing_bytes = UINT64_MAX;
-    if (journal)
-        snapshots->log_bytes_then = journal->bytes - log_bytes;
-    (void)old_files_look(disk, &snapshots->files); /* else the next removal tells */
-    snapshots_look(snapshots);
+    if (writer)
+        snapshots->log_bytes_at_last = writer->bytes - log_bytes;
+    (void)retention_scan(disk, &snapshots->files); /* on failure, the next removal fills in `files` */
+    snapshots_update_budget(snapshots);
     uv_idle_init(loop, &snapshots->walker);
     uv_timer_init(loop, &snapshots->timer);
     uv_unref((uv_handle_t *)&snapshots->timer);
@@ -350,10 +346,10 @@ void snapshots_open(struct snapshots *snapshots, uv_loop_t *loop, struct store *
     uv_timer_start(&snapshots->timer, on_timer, SNAPSHOTS_PERIOD_MS, SNAPSHOTS_PERIOD_MS);
 }
 
-/* Takes a snapshot at the end, when no requests are served any more; so it may block. */
-static void take_last(struct snapshots *snapshots)
+/* Takes a snapshot at shutdown. It may block, because no requests are served any more. */
+static void take_final(struct snapshots *snapshots)
 {
-    int rc = begin(snapshots, SNAPSHOT_ASKED);
+    int rc = begin(snapshots, SNAPSHOT_REQUESTED);
     int walk = SNAPSHOT_WALKING;
     while (rc == 0) {
         if (walk != SNAPSHOT_WALKED)
@@ -363,7 +359,7 @@ static void take_last(struct snapshots *snapshots)
     if (rc < 0)
         finish_failed(snapshots, rc);
     else
-        finish_good(snapshots);
+        finish_succeeded(snapshots);
     snapshots->end_error = rc < 0 ? rc : 0;
     end_current(snapshots);
     if (rc > 0) {
@@ -372,14 +368,14 @@ static void take_last(struct snapshots *snapshots)
     }
 }
 
-static void handle_closed(struct snapshots *snapshots)
+static void finish_close(struct snapshots *snapshots)
 {
     if (snapshots->open_handles || snapshots->working)
         return;
     end_current(snapshots);
     bool differs = snapshots->store->state.index != snapshots->state.last_index;
     if (snapshots->policy.at_exit && differs && !snapshots->store->loading)
-        take_last(snapshots);
+        take_final(snapshots);
     snapshots->on_closed(snapshots->user);
 }
 
@@ -387,7 +383,7 @@ static void on_handle_closed(uv_handle_t *handle)
 {
     struct snapshots *snapshots = handle->data;
     snapshots->open_handles--;
-    handle_closed(snapshots);
+    finish_close(snapshots);
 }
 
 void snapshots_close(struct snapshots *snapshots, void (*on_closed)(void *user), void *user)

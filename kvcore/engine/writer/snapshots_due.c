@@ -1,18 +1,18 @@
-/* Decides when a snapshot is due. Pure. */
+/* Parses the `save` rules, and decides when a snapshot is due. This file does no I/O. */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/snapshots.h"
 
 #include <stdlib.h>
 
-#define SEPARATORS " \t:" /* a colon where a space is hard to write: mount options */
+#define SEPARATORS " \t:" /* colons are for mount options, where a space is hard to write */
 
-static bool is_grown(const struct snapshots_state *state)
+static bool has_log_grown(const struct snapshots_state *state)
 {
     return state->log_bytes > SNAPSHOTS_GROWTH_BYTES && state->log_bytes / SNAPSHOTS_GROWTH_FACTOR > state->last_bytes;
 }
 
-static bool a_rule_says_so(const struct snapshot_policy *policy, const struct snapshots_state *state, int64_t now_ms)
+static bool matches_rule(const struct snapshot_policy *policy, const struct snapshots_state *state, int64_t now_ms)
 {
     uint64_t changes = state->index - state->last_index, seconds = (uint64_t)(now_ms - state->last_ms) / 1000;
     for (unsigned i = 0; i < policy->rule_count; i++)
@@ -24,23 +24,23 @@ static bool a_rule_says_so(const struct snapshot_policy *policy, const struct sn
 enum snapshot_reason snapshots_due(const struct snapshot_policy *policy, const struct snapshots_state *state,
                                    int64_t now_ms)
 {
-    if (snapshots_just_failed(state, now_ms))
+    if (snapshots_failed_recently(state, now_ms))
         return SNAPSHOT_NOT_DUE;
-    if (state->log_broken)
-        return SNAPSHOT_MENDS;
+    if (state->log_failed)
+        return SNAPSHOT_REPAIR;
     if (state->index == state->last_index)
         return SNAPSHOT_NOT_DUE;
-    if (state->asked && state->wanted_index > state->last_index)
-        return SNAPSHOT_ASKED;
-    if (a_rule_says_so(policy, state, now_ms))
+    if (state->requested && state->requested_index > state->last_index)
+        return SNAPSHOT_REQUESTED;
+    if (matches_rule(policy, state, now_ms))
         return SNAPSHOT_RULE;
-    if (state->room_is_short)
-        return SNAPSHOT_ROOM;
-    return is_grown(state) ? SNAPSHOT_GROWTH : SNAPSHOT_NOT_DUE;
+    if (state->is_disk_short)
+        return SNAPSHOT_DISK_SPACE;
+    return has_log_grown(state) ? SNAPSHOT_GROWTH : SNAPSHOT_NOT_DUE;
 }
 
-/* Reads one number of the rules and moves *text behind it. */
-static bool take_number(const char **text, uint64_t *ret_number)
+/* Parses one number of the rules, and advances *text past it. */
+static bool parse_number(const char **text, uint64_t *ret_number)
 {
     const char *at = *text + strspn(*text, SEPARATORS);
     char *end;
@@ -60,11 +60,10 @@ int snapshot_rules_parse(struct snapshot_policy *policy, const char *text, struc
     for (const char *at = text + strspn(text, SEPARATORS); *at; count++) {
         if (count == SNAPSHOT_RULES_MAX)
             return errmsg_set(errmsg, -EINVAL, "save takes at most %d rules", SNAPSHOT_RULES_MAX);
-        if (!take_number(&at, &rules[count].seconds) || !take_number(&at, &rules[count].changes))
+        if (!parse_number(&at, &rules[count].seconds) || !parse_number(&at, &rules[count].changes))
             return errmsg_set(
                 errmsg, -EINVAL,
-                "save takes pairs of seconds and changes, such as \"900 1 60 10000\", or \"\" for none; not '%s'",
-                text);
+                "save takes pairs of seconds and writes, such as \"900 1 60 10000\", or \"\" for none; not '%s'", text);
     }
     memcpy(policy->rules, rules, count * sizeof *rules);
     policy->rule_count = count;

@@ -57,7 +57,7 @@ struct primary {
     struct store store;
     struct coherence coherence;
     struct store_storage backing;
-    struct recorder recorder;
+    struct record_builder recorder;
     struct migrator *mover;
     struct migrator_host io;
     struct taking *taking; /* the snapshot under way; NULL: none */

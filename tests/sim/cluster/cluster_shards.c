@@ -81,7 +81,7 @@ static void commit_up_to(struct primary *primary, uint64_t index)
 
 static void commit_soon(struct primary *primary) { commit_up_to(primary, primary->store.state.index); }
 
-static void on_record(struct recorder *recorder, uint64_t index, struct bytes record)
+static void on_record(struct record_builder *recorder, uint64_t index, struct bytes record)
 {
     struct primary *primary = container_of(recorder, struct primary, recorder);
     CHECK(record.len && buf_append(&primary->log, record.data, record.len) == 0);
@@ -201,7 +201,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->storage = &primary->backing;
     store->is_replicated = true;
     store_set_users(store, universe.table);
-    recorder_open(&primary->recorder, store, 0, on_record);
+    record_builder_open(&primary->recorder, store, 0, on_record);
     CHECK((primary->mover = migrator_new(store, &primary->io, chance_next(&universe.chance))));
     universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     lead(primary, true);
@@ -228,7 +228,7 @@ static void on_death(void *subject, uint64_t number, struct bytes bytes)
         wait_free(wait);
     taking_drop(primary);
     migrator_free(primary->mover);
-    recorder_close(&primary->recorder);
+    record_builder_close(&primary->recorder);
     store_close(&primary->store);
     coherence_close(&primary->coherence);
     buf_close(&primary->log);

@@ -272,7 +272,7 @@ void members_reload_copy(struct members *members, unsigned nth, unsigned from)
 static void copy_now(struct members *members, unsigned nth)
 {
     struct node_sim *primary = members_primary(members);
-    snapshots_ask(&primary->engine.snapshots);
+    snapshots_request(&primary->engine.snapshots);
     loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
     node_sim_settle(primary);
     members_reload_copy(members, nth, members->primary);

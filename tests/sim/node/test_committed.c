@@ -63,7 +63,7 @@ static bool holds(void *user)
 
 static void lead(void)
 {
-    journal_share(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.journal, true);
     f.committed = f.synced = 0;
     f.begun = f.index;
 }
@@ -80,7 +80,7 @@ static void commit(struct chance *chance, bool all)
     synced = synced < f.committed ? synced : f.committed;
     if (synced > f.synced)
         f.synced += all ? synced - f.synced : chance_below(chance, synced - f.synced + 1);
-    journal_committed(&f.node.engine.journal, f.committed, f.synced);
+    aof_writer_set_committed(&f.node.engine.journal, f.committed, f.synced);
 }
 
 static void send_something(struct actor *user, struct chance *chance)

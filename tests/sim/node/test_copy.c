@@ -331,7 +331,7 @@ static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
     (void)state;
     members_begin(&f, chance_start(__func__).state, 0);
     act(300);
-    snapshots_ask(&members_engine(&f, 0)->snapshots);
+    snapshots_request(&members_engine(&f, 0)->snapshots);
     loop_sim_advance(2000);
     node_sim_settle(&f.nodes[0]);
     act(300);

@@ -95,7 +95,7 @@ static void live(struct node_sim *node, struct writer *writers, struct chance *c
         if (chance_below(chance, 40) == 0)
             fail_something(node, chance);
         if (chance_below(chance, 30) == 0)
-            snapshots_ask(&node->engine.snapshots);
+            snapshots_request(&node->engine.snapshots);
         if (chance_below(chance, 3) == 0)
             loop_sim_work(chance_below(chance, loop_sim_waiting() + 1));
         loop_sim_advance(chance_below(chance, 50) ? chance_below(chance, 40) : SNAPSHOTS_RETRY_MS);
@@ -252,20 +252,20 @@ static void let_a_snapshot_begin(void)
 static void a_snapshot_begun_before_the_log_broke_does_not_mend_it(void **state)
 {
     (void)state;
-    const struct journal *journal = &f.node.engine.journal;
+    const struct aof_writer *journal = &f.node.engine.journal;
     begin(0, DURABILITY_WRITTEN);
     assert_int_equal(set("before", 5), 0);
-    snapshots_ask(&f.node.engine.snapshots);
+    snapshots_request(&f.node.engine.snapshots);
     let_a_snapshot_begin();
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
     assert_int_equal(set_without_pool("during", 5), -EIO);
     node_sim_settle(&f.node);
     assert_int_equal(f.node.engine.snapshots.taken, 1);
-    assert_int_equal(journal_error(journal), -EIO);
+    assert_int_equal(aof_writer_error(journal), -EIO);
     assert_int_equal(set("refused", 5), -EIO);
     let_a_snapshot_begin();
     node_sim_settle(&f.node);
-    assert_int_equal(journal_error(journal), 0);
+    assert_int_equal(aof_writer_error(journal), 0);
     assert_int_equal(set("after", 5), 0);
     assert_int_equal(ask(KV_OP_SYNC, ""), 0);
     lose_power_and_start();
@@ -383,7 +383,7 @@ static unsigned snapshots_on_disk(void)
 
 static void take_a_snapshot(void)
 {
-    snapshots_ask(&f.node.engine.snapshots);
+    snapshots_request(&f.node.engine.snapshots);
     let_a_snapshot_begin();
     node_sim_settle(&f.node);
 }
@@ -455,17 +455,17 @@ static void changes_that_outrun_the_disk_cost_no_more_memory_than_they_may(void 
         assert_int_equal(set(key, VALUE_BYTES_LIMIT), 0);
     }
     /* Slow: the snapshot is whole all the same. */
-    snapshots_ask(snapshots);
+    snapshots_request(snapshots);
     let_a_snapshot_begin();
     loop_sim_set_pool_ms(20);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_cost_max(snapshots) + (1 << 20));
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
     node_sim_settle(&f.node);
     assert_int_equal(snapshots->taken, 1);
     /* As good as dead: it is given up, and changes go on. */
-    snapshots_ask(snapshots);
+    snapshots_request(snapshots);
     let_a_snapshot_begin();
     loop_sim_set_pool_ms(1 << 30);
-    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_cost_max(snapshots) + (1 << 20));
+    assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
     node_sim_settle(&f.node);
     assert_int_equal(snapshots->taken, 1);
     assert_int_equal(snapshots->failed, 1);

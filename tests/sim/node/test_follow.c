@@ -84,7 +84,7 @@ static void a_replica_goes_on_after_a_restart(void **state)
         if (chance_below(&f.chance, 10) == 0)
             members_feed(&f, replica);
         if (chance_below(&f.chance, 100) == 0)
-            snapshots_ask(&f.nodes[replica].engine.snapshots);
+            snapshots_request(&f.nodes[replica].engine.snapshots);
         if (chance_below(&f.chance, 10) == 0)
             node_sim_settle(&f.nodes[replica]);
         if (chance_below(&f.chance, 50) == 0)
@@ -127,7 +127,7 @@ static void a_copy_takes_the_place_of_a_store(void **state)
     for (int i = 0; i < 10; i++) {
         for (int requests = 0; requests < 100; requests++)
             members_act(&f);
-        snapshots_ask(&members_primary(&f)->engine.snapshots);
+        snapshots_request(&members_primary(&f)->engine.snapshots);
         loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
         node_sim_settle(members_primary(&f));
         members_act(&f);
@@ -140,7 +140,7 @@ static void a_copy_takes_the_place_of_a_store(void **state)
 
 static void take_snapshot(unsigned nth)
 {
-    snapshots_ask(&members_engine(&f, nth)->snapshots);
+    snapshots_request(&members_engine(&f, nth)->snapshots);
     loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
     node_sim_settle(&f.nodes[nth]);
 }

@@ -87,13 +87,13 @@ static void expect_all(struct life *life)
 static void expect_room(struct life *life)
 {
     struct snapshots *snapshots = &life->node.engine.snapshots;
-    snapshots_look(snapshots);
+    snapshots_update_budget(snapshots);
     const struct disk_budget *budget = &snapshots->budget;
     if (snapshots->working && !snapshots->current)
         return; /* old files are just being removed */
-    if (budget->free + budget->old < budget->kept)
+    if (budget->free + budget->reclaimable < budget->reserved)
         fail_msg("%llu bytes are free, %llu old, and a snapshot may need %llu%s", (unsigned long long)budget->free,
-                 (unsigned long long)budget->old, (unsigned long long)budget->kept,
+                 (unsigned long long)budget->reclaimable, (unsigned long long)budget->reserved,
                  snapshots->current ? " more than it has" : "");
 }
 
@@ -107,7 +107,7 @@ static void act(struct life *life)
     if (chance_below(&life->chance, 3) == 0)
         loop_sim_work(chance_below(&life->chance, loop_sim_waiting() + 1));
     if (chance_below(&life->chance, 100) == 0)
-        snapshots_ask(&life->node.engine.snapshots);
+        snapshots_request(&life->node.engine.snapshots);
     pass_time(life, chance_below(&life->chance, 60));
 }
 
@@ -124,7 +124,7 @@ static void expect_to_go_on(struct life *life)
                 "of %llu bytes %llu are free, the log has %llu (%llu ahead, %llu new), snapshots have %llu, data may "
                 "take %llu",
                 (unsigned long long)life->disk_bytes, (unsigned long long)budget->free, (unsigned long long)budget->log,
-                (unsigned long long)budget->ahead, (unsigned long long)budget->new_log,
+                (unsigned long long)budget->preallocated, (unsigned long long)budget->new_log,
                 (unsigned long long)budget->snapshots, (unsigned long long)budget->data);
         pass_time(life, 1000);
         node_sim_settle(&life->node);
@@ -204,7 +204,7 @@ static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
         assert_int_equal(set(&life, i, VALUE_BYTES_LIMIT), 0);
     node_sim_settle(&life.node);
     struct snapshots *snapshots = &life.node.engine.snapshots;
-    snapshots_ask(snapshots);
+    snapshots_request(snapshots);
     for (int i = 0; i < 1000 && snapshots->walk != SNAPSHOT_WALKED; i++)
         pass_time(&life, 10);
     assert_non_null(snapshots->current);
@@ -220,7 +220,7 @@ static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
     node_sim_stop(&life.node);
     client_sim_close(&life.client);
     node_sim_free(&life.node);
-    assert_in_range(ms, SNAPSHOTS_STALL_MS, SNAPSHOTS_PATIENCE_MS + 100);
+    assert_in_range(ms, SNAPSHOTS_STALL_MS, SNAPSHOTS_TOTAL_STALL_MS + 100);
 }
 
 int main(void)

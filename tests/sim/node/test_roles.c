@@ -130,7 +130,7 @@ static void no_id_is_given_again_behind_a_copy(void **state)
     create_some();
     kill_primary(false);
     lead(1, true);
-    snapshots_ask(&members_primary(&f)->engine.snapshots);
+    snapshots_request(&members_primary(&f)->engine.snapshots);
     loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
     node_sim_settle(members_primary(&f));
     members_reload_copy(&f, 2, 1);

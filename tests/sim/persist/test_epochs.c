@@ -101,7 +101,7 @@ static void live_and_lose(struct chance *chance, enum persistence persistence, e
     for (unsigned life = 0; life < LIVES; life++) {
         create_some(life);
         if (life == 2)
-            snapshots_ask(&f.node.engine.snapshots);
+            snapshots_request(&f.node.engine.snapshots);
         if (chance_below(chance, 2))
             node_sim_settle(&f.node);
         if (life % 3 == 1)
@@ -254,7 +254,7 @@ static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
     assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
     assert_int_equal(f.client.reply.attr.id, id);
     disk_sim_set_budget(f.node.disk, 0);
-    loop_sim_advance(2 * JOURNAL_SYNC_PERIOD_MS); /* the log tries again */
+    loop_sim_advance(2 * AOF_WRITER_SYNC_PERIOD_MS); /* the log tries again */
     node_sim_settle(&f.node);
     assert_true(create("{a}3").id > id + 2);
     stop();

@@ -87,7 +87,7 @@ static void a_cover_that_is_too_large_or_cut_short_has_everything(void **state)
 struct member_store {
     struct store store;
     struct coherence coherence;
-    struct recorder recorder;
+    struct record_builder recorder;
     struct session writer;
 };
 
@@ -124,7 +124,7 @@ static void apply_from(struct member_store *first, struct bytes bytes)
         assert_int_equal(apply_record(&node->store.state, &record, NULL), 0);
 }
 
-static void on_record(struct recorder *recorder, uint64_t index, struct bytes bytes)
+static void on_record(struct record_builder *recorder, uint64_t index, struct bytes bytes)
 {
     (void)index;
     if (recorder != &f.primary->recorder)
@@ -149,7 +149,7 @@ static int setup(void **state)
         node->store.storage = &f.backing;
         node->store.is_replicated = true;
         node->store.is_replica = node != f.primary;
-        recorder_open(&node->recorder, &node->store, 1, on_record);
+        record_builder_open(&node->recorder, &node->store, 1, on_record);
         store_session_begin(&node->store, &node->writer);
     }
     return 0;
@@ -160,7 +160,7 @@ static int teardown(void **state)
     (void)state;
     f.primary = f.nodes + NODES - 1;
     for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
-        recorder_close(&node->recorder);
+        record_builder_close(&node->recorder);
         store_become_replica(&node->store, "");
         store_session_end(&node->store, &node->writer);
         store_close(&node->store);
@@ -303,9 +303,9 @@ static void covers_hold_through_a_second_failover_and_a_snapshot(void **state)
     mount_of_a();
     fail_over(WHOLE);
     pass(TERM_MS / 2);
-    assert_int_equal(session_encode(&saved, sessions_any(sessions)), 0);
+    assert_int_equal(session_log_encode(&saved, sessions_any(sessions)), 0);
     sessions_remove(sessions, sessions_any(sessions));
-    assert_int_equal(sessions_decode(sessions, buf_bytes(&saved)), 0);
+    assert_int_equal(session_log_decode(sessions, buf_bytes(&saved)), 0);
     buf_close(&saved);
     fail_over(WHOLE);
     assert_false(set_waits(NULL, "b/sub/x"));

@@ -164,27 +164,27 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     snprintf(lasting->session.client, sizeof lasting->session.client, "a client");
     lasting->same_host = true;
     lasting->lease_ms = 10000;
-    assert_int_equal(session_event_encode(&event, SESSION_STARTED, lasting), 0);
-    assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
+    assert_int_equal(session_log_encode_event(&event, SESSION_STARTED, lasting), 0);
+    assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);
     encode_all(&sessions, &bytes);
 
     record = (struct record){.head = {.session = 9, .index = 76}, .result = buf_bytes(&event)};
-    assert_int_equal(sessions_replay(&again, &record, 0, NULL), 0);
+    assert_int_equal(session_log_replay(&again, &record, 0, NULL), 0);
     record = (struct record){.head = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
-    assert_int_equal(sessions_replay(&again, &record, 0, NULL), 0);
+    assert_int_equal(session_log_replay(&again, &record, 0, NULL), 0);
     encode_all(&again, &same);
     assert_true(bytes_equal(buf_bytes(&bytes), buf_bytes(&same)));
     sessions_remove(&again, sessions_any(&again));
 
     for (size_t len = 0; len <= bytes.len; len++) { /* cut anywhere: nothing, or what there is */
-        assert_int_equal(sessions_decode(&again, bytes_make(bytes.data, len)), 0);
+        assert_int_equal(session_log_decode(&again, bytes_make(bytes.data, len)), 0);
         struct resumable_session *found = sessions_find(&again, 0xfedcba9876543210ull);
         assert_true(found || len < bytes.len);
         if (found)
             sessions_remove(&again, found);
     }
     record = (struct record){.head = {.session = 9, .index = 78}, .result = bytes_of("\x03")};
-    assert_int_equal(sessions_replay(&sessions, &record, 0, NULL), 0);
+    assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);
     assert_null(sessions_any(&sessions));
     buf_close(&bytes);
     buf_close(&same);
@@ -228,7 +228,7 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
         else if (lasting)
             answer(&sessions, lasting, ++generation << 16 | (uint32_t)chance_below(&chance, 1 << SLOT_BITS));
     }
-    assert_int_equal(sessions_decode(&loaded, buf_bytes(&walk.out)), 0);
+    assert_int_equal(session_log_decode(&loaded, buf_bytes(&walk.out)), 0);
     session_walk_stop(&walk);
     encode_all(&loaded, &after);
     assert_true(bytes_equal(buf_bytes(&before), buf_bytes(&after)));

@@ -384,7 +384,7 @@ static struct session *return_to(struct fixture *f, uint64_t id, struct bytes an
     assert_int_equal(sessions_add(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;
     sessions_disconnect(&sessions, lasting, 0);
-    assert_int_equal(sessions_replay(&sessions, &record, id, NULL), 0);
+    assert_int_equal(session_log_replay(&sessions, &record, id, NULL), 0);
     store_restore_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
     assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_CLAIM}), 0);

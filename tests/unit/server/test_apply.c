@@ -21,7 +21,7 @@ static struct fixture {
     int64_t now_ns;
     struct store store;
     struct store_storage backing;
-    struct recorder recorder;
+    struct record_builder recorder;
     struct store_state copy; /* made of records */
     uint64_t records;
     struct session plain;
@@ -40,7 +40,7 @@ static int admit(struct store_storage *backing, const struct storage_need *need,
     return 0;
 }
 
-static void on_record(struct recorder *recorder, uint64_t index, struct bytes bytes)
+static void on_record(struct record_builder *recorder, uint64_t index, struct bytes bytes)
 {
     struct record record;
     (void)recorder;
@@ -66,7 +66,7 @@ static int setup(void **state)
     f.copy.tree = tree_new(HASH_SEED, 0, 0, 0755, BEGINNING_NS);
     assert_non_null(f.copy.tree);
     assert_int_equal(history_init(&f.copy.history, HISTORY_BYTES), 0);
-    recorder_open(&f.recorder, &f.store, 1, on_record);
+    record_builder_open(&f.recorder, &f.store, 1, on_record);
     store_session_begin(&f.store, &f.plain);
     return 0;
 }
@@ -75,7 +75,7 @@ static int teardown(void **state)
 {
     (void)state;
     store_session_end(&f.store, &f.plain);
-    recorder_close(&f.recorder);
+    record_builder_close(&f.recorder);
     store_close(&f.store);
     state_close(&f.copy);
     return 0;

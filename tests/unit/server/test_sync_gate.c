@@ -12,14 +12,14 @@
 enum { WAITS = 5 };
 
 struct waiter {
-    struct sync_wait wait;
+    struct commit_wait wait;
     int told, error;
 };
 
 static struct waiter waiters[WAITS];
 static int order[WAITS], order_count;
 
-static void on_open(struct sync_wait *wait, int error)
+static void on_open(struct commit_wait *wait, int error)
 {
     struct waiter *waiter = (struct waiter *)wait;
     waiter->told++;
@@ -27,10 +27,10 @@ static void on_open(struct sync_wait *wait, int error)
     order[order_count++] = (int)(waiter - waiters);
 }
 
-static void park(struct sync_gate *gate, int i, uint64_t index, bool reads)
+static void park(struct commit_queue *gate, int i, uint64_t index, bool reads)
 {
-    waiters[i] = (struct waiter){.wait = {.on_open = on_open, .index = index, .reads = reads}};
-    sync_gate_park(gate, &waiters[i].wait);
+    waiters[i] = (struct waiter){.wait = {.on_release = on_open, .index = index, .reads = reads}};
+    commit_queue_add(gate, &waiters[i].wait);
 }
 
 static int begin(void **state)
@@ -43,20 +43,20 @@ static int begin(void **state)
 static void opens_in_order_of_index_then_of_arrival(void **state)
 {
     (void)state;
-    struct sync_gate gate = {0};
+    struct commit_queue gate = {0};
     park(&gate, 0, 10, false);
     park(&gate, 1, 12, false);
     park(&gate, 2, 10, true);
     park(&gate, 3, 11, true);
-    sync_gate_open(&gate, 9);
+    commit_queue_release(&gate, 9);
     assert_int_equal(order_count, 0);
-    sync_gate_open(&gate, 11);
+    commit_queue_release(&gate, 11);
     assert_int_equal(order_count, 3);
     assert_int_equal(order[0], 0);
     assert_int_equal(order[1], 2);
     assert_int_equal(order[2], 3);
     assert_int_equal(gate.count, 1);
-    sync_gate_open(&gate, 100);
+    commit_queue_release(&gate, 100);
     assert_int_equal(order[3], 1);
     assert_null(gate.first);
     assert_null(gate.last);
@@ -65,32 +65,32 @@ static void opens_in_order_of_index_then_of_arrival(void **state)
 static void failure_tells_writes_and_lets_reads_go(void **state)
 {
     (void)state;
-    struct sync_gate gate = {0};
+    struct commit_queue gate = {0};
     park(&gate, 0, 1, false);
     park(&gate, 1, 2, true);
-    sync_gate_fail(&gate, -EIO);
+    commit_queue_fail(&gate, -EIO);
     assert_int_equal(waiters[0].error, -EIO);
     assert_int_equal(waiters[1].error, 0);
     assert_int_equal(waiters[1].told, 1);
     assert_int_equal(gate.count, 0);
 }
 
-static struct sync_gate again;
+static struct commit_queue again;
 
-static void wait_again(struct sync_wait *wait, int error)
+static void wait_again(struct commit_wait *wait, int error)
 {
     on_open(wait, error);
-    sync_gate_park(&again, wait);
+    commit_queue_add(&again, wait);
 }
 
 static void who_waits_again_keeps_nobody_from_hearing_of_a_failure(void **state)
 {
     (void)state;
-    again = (struct sync_gate){0};
+    again = (struct commit_queue){0};
     for (int i = 0; i < WAITS; i++)
         park(&again, i, (uint64_t)i, false);
-    waiters[0].wait.on_open = waiters[1].wait.on_open = wait_again;
-    sync_gate_fail(&again, -EIO);
+    waiters[0].wait.on_release = waiters[1].wait.on_release = wait_again;
+    commit_queue_fail(&again, -EIO);
     assert_int_equal(order_count, WAITS);
     assert_int_equal(again.count, 2);
     for (int i = 0; i < WAITS; i++)
@@ -100,13 +100,13 @@ static void who_waits_again_keeps_nobody_from_hearing_of_a_failure(void **state)
 static void who_leaves_is_told_nothing(void **state)
 {
     (void)state;
-    struct sync_gate gate = {0};
+    struct commit_queue gate = {0};
     for (int i = 0; i < WAITS; i++)
         park(&gate, i, (uint64_t)i, false);
-    sync_gate_leave(&waiters[0].wait);
-    sync_gate_leave(&waiters[2].wait);
-    sync_gate_leave(&waiters[4].wait);
-    sync_gate_open(&gate, 100);
+    commit_queue_remove(&waiters[0].wait);
+    commit_queue_remove(&waiters[2].wait);
+    commit_queue_remove(&waiters[4].wait);
+    commit_queue_release(&gate, 100);
     assert_int_equal(order_count, 2);
     assert_int_equal(waiters[2].told, 0);
     assert_int_equal(waiters[1].told + waiters[3].told, 2);
@@ -144,14 +144,14 @@ static void growth_demand_and_a_broken_log_make_one_due(void **state)
     assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_NOT_DUE);
     at.log_bytes = 101 << 20;
     assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_GROWTH);
-    at.asked = true;
-    at.wanted_index = 9;
-    assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_ASKED);
-    at.log_broken = true;
-    assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_MENDS);
+    at.requested = true;
+    at.requested_index = 9;
+    assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_REQUESTED);
+    at.log_failed = true;
+    assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_REPAIR);
     at.failed_ms = 10;
     assert_int_equal(snapshots_due(&policy, &at, 10 + SNAPSHOTS_RETRY_MS - 1), SNAPSHOT_NOT_DUE);
-    assert_int_equal(snapshots_due(&policy, &at, 10 + SNAPSHOTS_RETRY_MS), SNAPSHOT_MENDS);
+    assert_int_equal(snapshots_due(&policy, &at, 10 + SNAPSHOTS_RETRY_MS), SNAPSHOT_REPAIR);
 }
 
 static void wrong_words_are_refused_with_a_sentence(void **state)
