@@ -5,8 +5,8 @@
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/peer_codec.h"
 #include "sentinel/embedded.h"
-#include "sentinel/paxos/builtin.h"
 #include "sentinel/paxos/paxos_file.h"
+#include "sentinel/paxos/paxos_uv.h"
 
 #include <ftw.h>
 #include <stdio.h>

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/os/host_id.h"
-#include "sentinel/paxos/builtin.h"
+#include "sentinel/paxos/paxos_uv.h"
 #include "sentinel/sentinel.h"
 
 #include <stdio.h>

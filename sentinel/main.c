@@ -8,7 +8,7 @@
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/stdio_fds.h"
 #include "sentinel/etcd/etcd.h"
-#include "sentinel/paxos/builtin.h"
+#include "sentinel/paxos/paxos_uv.h"
 #include "sentinel/sentinel.h"
 
 #include <argp.h>

@@ -1,5 +1,5 @@
 /* Joins the parts of the core: passes calls, requests and answers to them, and keeps `struct registers` up to date. */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

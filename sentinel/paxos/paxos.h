@@ -1,5 +1,5 @@
 /* The built-in registers: CASPaxos (Rystsov 2018) among the sentinels, each of which is an acceptor and a proposer.
- * This core has no sockets and no clock. Its host carries its messages and tells it the time; builtin.c does that with
+ * This core has no sockets and no clock. Its host carries its messages and tells it the time; paxos_uv.c does that with
  * libuv, a test under virtual time.
  *
  *   host A                                                 host B
@@ -10,9 +10,9 @@
  * and `wake` asks for a tick: all messages are sent, and all callbacks fire, inside paxos_tick. An idle member wakes
  * every PAXOS_GREETING_MS, and sends one message to each of the others.
  *
- *   paxos_acceptor.c   votes, and keeps them on disk       paxos_founding.c   the first list, and news of later ones
- *   paxos_proposer.c   get and swap                        paxos_change.c     add and remove
- *   paxos_poll.c       asks the members, and counts        paxos_words.c      what is wrong, for people
+ *   paxos_acceptor.c   votes, and keeps them on disk       paxos_bootstrap.c   the first list, and news of later ones
+ *   paxos_proposer.c   get and swap                        paxos_reconfig.c     add and remove
+ *   paxos_poll.c       asks the members, and counts        paxos_errors.c      what is wrong, for people
  *   paxos_locate.c     finds members that have moved
  */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_H

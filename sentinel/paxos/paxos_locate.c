@@ -10,7 +10,7 @@
  */
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/slot_map.h"
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 

@@ -1,6 +1,6 @@
 /* Sends a request to the members and counts their answers. A request that cannot be encoded for want of memory is a
  * lost message like any other. */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 

@@ -10,7 +10,7 @@
  * be told before a majority has it. A peek writes nothing and outbids nobody. One that meets a swap on its way is
  * repeated, to let the swap finish. Both halves of a round count under the same list; a newer list starts it anew.
  */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

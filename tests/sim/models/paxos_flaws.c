@@ -1,7 +1,7 @@
 #include "tests/sim/models/paxos_flaws.h"
 
 #include "sentinel/paxos/paxos_file.h"
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #define WRAPPED(name) __typeof__(name) __wrap_##name, __real_##name
 

@@ -1,7 +1,7 @@
 /* The sentinels: each runs a monitor as sentinel/watching.c does, and the core of the built-in registers as
- * sentinel/paxos/builtin.c does, on a simulated disk. */
+ * sentinel/paxos/paxos_uv.c does, on a simulated disk. */
 #include "kvcore/base/check.h"
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 #include "tests/sim/shard/shard_parts.h"
 #include "tests/support/disk_sim.h"
 

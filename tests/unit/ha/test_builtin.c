@@ -1,7 +1,7 @@
-/* What sentinel/paxos/builtin.c adds to the core: the directory, the timer, and the end. Its one sentinel has the
+/* What sentinel/paxos/paxos_uv.c adds to the core: the directory, the timer, and the end. Its one sentinel has the
  * address of a socket that does not listen, so the registers are never founded. */
 #include "kvcore/base/check.h"
-#include "sentinel/paxos/builtin.h"
+#include "sentinel/paxos/paxos_uv.h"
 
 #include <ftw.h>
 #include <setjmp.h>

@@ -4,7 +4,7 @@
  * handle too, and libuv runs the one that was started last first. So what a tick has sent leaves before the next tick
  * waits for the disk.
  */
-#include "sentinel/paxos/builtin.h"
+#include "sentinel/paxos/paxos_uv.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/link/peers.h"

@@ -5,7 +5,7 @@
  * list, it founds the registers. All must answer, since a majority of empty disks could be sentinels that were replaced
  * while the registers live on. Several may found at once: they make the same list of the same answers.
  */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 enum { REPEAT_MS = 100 }; /* while there is no list */
 

@@ -1,5 +1,5 @@
 /* Says what is wrong with the built-in registers, and what to do about it. */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 void paxos_words_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned places, const char *joint)
 {

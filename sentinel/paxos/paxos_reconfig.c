@@ -10,7 +10,7 @@
  * older list. The step itself is a swap of the register PAXOS_MEMBERS_NAME, so of two changes at once one wins, and the
  * other plans anew. A change that is broken off leaves nothing to repair, since the next one settles first.
  */
-#include "sentinel/paxos/paxos_parts.h"
+#include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
 /* What the files behind paxos.h share. */
-#ifndef KV_SENTINEL_PAXOS_PAXOS_PARTS_H
-#define KV_SENTINEL_PAXOS_PAXOS_PARTS_H
+#ifndef KV_SENTINEL_PAXOS_PAXOS_INTERNAL_H
+#define KV_SENTINEL_PAXOS_PAXOS_INTERNAL_H
 
 #include "kvcore/base/error.h"
 #include "kvcore/topology/locator.h"
@@ -101,7 +101,7 @@ void paxos_proposer_take(struct paxos *paxos, const struct paxos_message *answer
 void paxos_proposer_tick(struct paxos *paxos);
 void paxos_proposer_close(struct paxos *paxos);
 
-/* paxos_founding.c */
+/* paxos_bootstrap.c */
 void paxos_founding_take(struct paxos *paxos, const struct paxos_message *answer);
 void paxos_founding_tick(struct paxos *paxos);
 
@@ -116,7 +116,7 @@ void paxos_locate_greeting(struct paxos *paxos);
 void paxos_locate_take(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_locate_tick(struct paxos *paxos);
 
-/* paxos_change.c */
+/* paxos_reconfig.c */
 /* Starts to write paxos_locate_routes into the list. */
 int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user);
 int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user);
@@ -127,7 +127,7 @@ void paxos_change_refused(struct paxos *paxos, const char *address, const char *
 void paxos_change_tick(struct paxos *paxos);
 void paxos_change_close(struct paxos *paxos);
 
-/* paxos_words.c. */
+/* paxos_errors.c. */
 /* Appends the addresses at these places, with `joint` between them. */
 void paxos_words_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned places, const char *joint);
 /* Why a call has failed that began at this serial. Returns its error. */

@@ -1,6 +1,6 @@
 /* The built-in registers (paxos.h) on a loop, with their state in settings->dir. */
-#ifndef KV_SENTINEL_PAXOS_BUILTIN_H
-#define KV_SENTINEL_PAXOS_BUILTIN_H
+#ifndef KV_SENTINEL_PAXOS_PAXOS_UV_H
+#define KV_SENTINEL_PAXOS_PAXOS_UV_H
 
 #include "kvcore/base/errmsg.h"
 #include "sentinel/core/registers.h"
