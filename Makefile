@@ -290,7 +290,7 @@ $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_cli
 
 # tests/sim/models/paxos_flaws.c breaks the rules of the built-in registers in these.
 $(call test_programs,test_paxos_search test_paxos_storm): EXTRA_LIBS += \
-	$(foreach name,acceptor_answer proposer_take members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
+	$(foreach name,acceptor_handle proposer_handle_reply members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # As the programs have it.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)

@@ -50,7 +50,7 @@ static int save_post(const char *dir, const struct post *post)
     if (rc == 0)
         rc = PEER_CODEC_PUT(&bytes, (uint64_t)post->listen_port);
     if (rc == 0)
-        rc = builtin_make_directory(dir);
+        rc = paxos_uv_make_directory(dir);
     if (rc == 0)
         rc = disk_system(dir, &disk);
     if (rc == 0)

@@ -62,7 +62,7 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
     }
     embedded->stop.data = embedded;
     (void)host_boot_id(); /* its first call is not for two threads at once */
-    rc = sentinel_new(&embedded->loop, &embedded->settings, builtin_registers_new, &embedded->sentinel, errmsg);
+    rc = sentinel_new(&embedded->loop, &embedded->settings, paxos_uv_registers_new, &embedded->sentinel, errmsg);
     if (rc == 0) {
         struct bytes addresses = sentinel_addresses(embedded->sentinel);
         log_info("the sentinel listens on%.*s", (int)addresses.len, addresses.data);

@@ -68,7 +68,7 @@ static void stop(void *user)
 static int start(struct daemon *daemon, struct errmsg *errmsg)
 {
     const struct settings *settings = &daemon->settings;
-    int rc = sentinel_new(&daemon->loop, settings, settings->etcd_count ? etcd_registers_new : builtin_registers_new,
+    int rc = sentinel_new(&daemon->loop, settings, settings->etcd_count ? etcd_registers_new : paxos_uv_registers_new,
                           &daemon->sentinel, errmsg);
     if (rc < 0)
         return rc;

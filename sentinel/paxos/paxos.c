@@ -1,13 +1,13 @@
-/* Joins the parts of the core: passes calls, requests and answers to them, and keeps `struct registers` up to date. */
+/* Dispatches calls, requests and replies to the parts of the Paxos core, and keeps `struct registers` up to date. */
 #include "sentinel/paxos/paxos_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
-/* SplitMix64 (Steele, Lea and Flood 2014), but never 0. */
+/* SplitMix64 (Steele, Lea and Flood 2014), modified to never return 0. */
 uint64_t paxos_random(struct paxos *paxos)
 {
-    uint64_t mixed = paxos->chance += 0x9e3779b97f4a7c15;
+    uint64_t mixed = paxos->random_state += 0x9e3779b97f4a7c15;
     mixed = (mixed ^ mixed >> 30) * 0xbf58476d1ce4e5b9;
     mixed = (mixed ^ mixed >> 27) * 0x94d049bb133111eb;
     return mixed ? mixed ^ mixed >> 31 : 1;
@@ -28,38 +28,38 @@ bool paxos_is_due(struct paxos *paxos, int64_t at_ms)
     return at_ms <= paxos->now_ms;
 }
 
-/* --- news --------------------------------------------------------------------------------------------------------- */
+/* --- state changes --- */
 
-/* Follows whatever may have changed the acceptor's list or its health. */
-static void refresh(struct paxos *paxos)
+/* Updates `struct registers`. Call this whenever the acceptor's member list or disk state may have changed. */
+static void publish_state(struct paxos *paxos)
 {
-    if (paxos->shown.version != paxos->members->version) {
+    if (paxos->published.version != paxos->members->version) {
         struct paxos_contact contacts[SENTINELS_MAX] = {0};
         for (unsigned i = 0; i < paxos->members->list.count; i++) {
-            int was = paxos_members_find(&paxos->shown, paxos->members->ids[i]);
+            int was = paxos_members_find(&paxos->published, paxos->members->ids[i]);
             if (was >= 0)
                 contacts[i] = paxos->contacts[was];
         }
         memcpy(paxos->contacts, contacts, sizeof contacts);
-        paxos->shown = *paxos->members;
+        paxos->published = *paxos->members;
         paxos->registers.id = paxos->members->registers_id;
         paxos->registers.sentinels = paxos->members->list;
-        paxos->founding.begin_ms = INT64_MIN; /* the others are told at once */
+        paxos->bootstrap.begin_ms = INT64_MIN; /* send the new list to the other members immediately */
         paxos_wake(paxos);
     }
     struct errmsg errmsg;
-    paxos_words_trouble(paxos, &errmsg);
+    paxos_errors_describe_state(paxos, &errmsg);
     errmsg_copy(&errmsg, paxos->registers.trouble, sizeof paxos->registers.trouble);
 }
 
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members)
 {
     paxos_acceptor_learn(&paxos->acceptor, members);
-    refresh(paxos);
+    publish_state(paxos);
 }
 
-/* Tells the watchers of the register who have not found this version yet. */
-static void hint(struct paxos *paxos, const char *name, uint64_t version, bool is_chosen)
+/* Schedules the callbacks of the register's watchers that have not seen this version yet. */
+static void notify_watchers(struct paxos *paxos, const char *name, uint64_t version, bool is_chosen)
 {
     struct paxos_watch *watch;
     LIST_FOREACH(watch, &paxos->watches, list) {
@@ -71,9 +71,9 @@ static void hint(struct paxos *paxos, const char *name, uint64_t version, bool i
     }
 }
 
-void paxos_found(struct paxos *paxos, const char *name, const struct register_value *value)
+void paxos_observe_value(struct paxos *paxos, const char *name, const struct register_value *value)
 {
-    hint(paxos, name, value->version, true);
+    notify_watchers(paxos, name, value->version, true);
     if (strcmp(name, PAXOS_MEMBERS_NAME) != 0 || !value->version)
         return;
     struct paxos_members members;
@@ -85,78 +85,80 @@ void paxos_found(struct paxos *paxos, const char *name, const struct register_va
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */
 
-static int answer_request(struct paxos *paxos, struct bytes bytes, struct paxos_message *ret_answer)
+static int handle_request(struct paxos *paxos, struct bytes bytes, struct paxos_message *ret_reply)
 {
     struct paxos_message request;
     int rc = paxos_message_decode(bytes, &request);
     if (rc < 0)
         return rc;
-    paxos_acceptor_answer(&paxos->acceptor, &request, ret_answer);
+    paxos_acceptor_handle(&paxos->acceptor, &request, ret_reply);
     if (request.kind == PAXOS_HELLO && !paxos->members->registers_id)
-        ret_answer->configured = paxos_addresses_hash(&paxos->configured);
-    if (request.kind == PAXOS_ACCEPT && ret_answer->verdict == PAXOS_GRANTED)
-        hint(paxos, request.name, request.value.version, false);
-    refresh(paxos);
+        ret_reply->configured = paxos_addresses_hash(&paxos->configured);
+    if (request.kind == PAXOS_ACCEPT && ret_reply->result == PAXOS_GRANTED)
+        notify_watchers(paxos, request.name, request.value.version, false);
+    publish_state(paxos);
     return 0;
 }
 
-static void note_contact(struct paxos *paxos, const struct paxos_message *answer)
+static void record_contact(struct paxos *paxos, const struct paxos_message *reply)
 {
-    int place = paxos_members_find(paxos->members, answer->addressee);
-    if (place < 0)
+    int index = paxos_members_find(paxos->members, reply->addressee);
+    if (index < 0)
         return;
-    struct paxos_contact *contact = &paxos->contacts[place];
-    bool refused_vote = contact->verdict == PAXOS_UNSAVED || contact->verdict == PAXOS_CROWDED;
-    bool is_vote = answer->kind >= PAXOS_PREPARE;
+    struct paxos_contact *contact = &paxos->contacts[index];
+    bool vote_failed = contact->result == PAXOS_DISK_ERROR || contact->result == PAXOS_FULL;
+    bool is_vote = reply->kind >= PAXOS_PREPARE;
     contact->serial = paxos->serial;
-    if (is_vote || !refused_vote || answer->verdict != PAXOS_GRANTED) /* a full disk still grants what needs no write */
-        contact->verdict = answer->verdict;
+    /* A full disk still grants requests that need no write, which must not hide the failed vote. */
+    if (is_vote || !vote_failed || reply->result != PAXOS_GRANTED)
+        contact->result = reply->result;
 }
 
-static void take_answer(struct paxos *paxos, const struct paxos_message *answer)
+static void dispatch_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
-    if (paxos->members->registers_id || answer->kind == PAXOS_HELLO)
-        paxos_learn(paxos, &answer->members);
-    note_contact(paxos, answer);
-    if (answer->kind == PAXOS_HELLO) {
-        paxos_founding_take(paxos, answer);
-        paxos_locate_take(paxos, answer);
+    if (paxos->members->registers_id || reply->kind == PAXOS_HELLO)
+        paxos_learn(paxos, &reply->members);
+    record_contact(paxos, reply);
+    if (reply->kind == PAXOS_HELLO) {
+        paxos_bootstrap_handle_reply(paxos, reply);
+        paxos_locate_handle_reply(paxos, reply);
     }
-    if (answer->kind == PAXOS_HELLO || answer->kind == PAXOS_NAMES)
-        paxos_change_take(paxos, answer);
+    if (reply->kind == PAXOS_HELLO || reply->kind == PAXOS_NAMES)
+        paxos_reconfig_handle_reply(paxos, reply);
     else
-        paxos_proposer_take(paxos, answer);
-    refresh(paxos);
+        paxos_proposer_handle_reply(paxos, reply);
+    publish_state(paxos);
 }
 
 int paxos_deliver(struct paxos *paxos, struct bytes bytes)
 {
-    struct paxos_message answer;
-    int rc = paxos_message_decode(bytes, &answer);
+    struct paxos_message reply;
+    int rc = paxos_message_decode(bytes, &reply);
     if (rc == 0)
-        take_answer(paxos, &answer);
+        dispatch_reply(paxos, &reply);
     return rc;
 }
 
-bool paxos_refused(struct paxos *paxos, const char *address, const char *why)
+bool paxos_report_rejection(struct paxos *paxos, const char *address, const char *reason)
 {
-    int place = paxos_address_find(&paxos->configured, address);
-    if (place >= 0)
-        snprintf(paxos->founding.refusals[place], PAXOS_REFUSAL_BYTES, "%s", why);
-    paxos_change_refused(paxos, address, why);
-    return place >= 0 || paxos->change || paxos_address_find(&paxos->members->list, address) >= 0;
+    int index = paxos_address_find(&paxos->configured, address);
+    if (index >= 0)
+        snprintf(paxos->bootstrap.rejections[index], PAXOS_REJECTION_BYTES, "%s", reason);
+    paxos_reconfig_record_rejection(paxos, address, reason);
+    return index >= 0 || paxos->reconfig || paxos_address_find(&paxos->members->list, address) >= 0;
 }
 
-static void answer_own_requests(struct paxos *paxos)
+static void handle_local_requests(struct paxos *paxos)
 {
-    struct paxos_message answer;
-    if (!paxos->own_requests.len)
+    struct paxos_message reply;
+    if (!paxos->local_requests.len)
         return;
-    struct decode requests = {paxos->own_requests.data, paxos->own_requests.data + paxos->own_requests.len, false};
+    struct decode requests = {paxos->local_requests.data, paxos->local_requests.data + paxos->local_requests.len,
+                              false};
     while (peer_codec_has_more(&requests))
-        if (answer_request(paxos, decode_bytes(&requests), &answer) == 0)
-            take_answer(paxos, &answer);
-    buf_close(&paxos->own_requests);
+        if (handle_request(paxos, decode_bytes(&requests), &reply) == 0)
+            dispatch_reply(paxos, &reply);
+    buf_close(&paxos->local_requests);
 }
 
 int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
@@ -164,13 +166,13 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
     struct paxos_watch *watch;
     paxos->is_ticking = true;
     paxos->now_ms = now_ms;
-    answer_own_requests(paxos);
+    handle_local_requests(paxos);
     paxos->wake_ms = INT64_MAX;
-    paxos_founding_tick(paxos);
+    paxos_bootstrap_tick(paxos);
     paxos_locate_tick(paxos);
-    paxos_change_tick(paxos);
+    paxos_reconfig_tick(paxos);
     paxos_proposer_tick(paxos);
-    refresh(paxos);
+    publish_state(paxos);
     LIST_FOREACH(watch, &paxos->watches, list) {
         bool is_due = watch->is_due && !paxos->is_closing;
         watch->is_due = false;
@@ -181,7 +183,7 @@ int64_t paxos_tick(struct paxos *paxos, int64_t now_ms)
     return paxos->wake_ms;
 }
 
-/* --- the operations ----------------------------------------------------------------------------------------------- */
+/* --- registers_ops --- */
 
 static struct paxos *paxos_of(struct registers *registers) { return (struct paxos *)registers; }
 
@@ -214,19 +216,19 @@ static int op_watch(struct registers *registers, const char *name, void (*on_cha
 
 static int op_add(struct registers *registers, const char *address, registers_on_done *on_done, void *user)
 {
-    return paxos_change_begin(paxos_of(registers), true, address, on_done, user);
+    return paxos_reconfig_begin(paxos_of(registers), true, address, on_done, user);
 }
 
 static int op_remove(struct registers *registers, const char *address, registers_on_done *on_done, void *user)
 {
-    return paxos_change_begin(paxos_of(registers), false, address, on_done, user);
+    return paxos_reconfig_begin(paxos_of(registers), false, address, on_done, user);
 }
 
 static int op_serve(struct registers *registers, struct bytes request, struct buf *out)
 {
-    struct paxos_message answer;
-    int rc = answer_request(paxos_of(registers), request, &answer);
-    return rc < 0 ? rc : paxos_message_encode(out, &answer);
+    struct paxos_message reply;
+    int rc = handle_request(paxos_of(registers), request, &reply);
+    return rc < 0 ? rc : paxos_message_encode(out, &reply);
 }
 
 static void op_try_host(struct registers *registers, struct bytes host)
@@ -262,9 +264,9 @@ int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_
                             .host = host,
                             .configured = *configured,
                             .members = &paxos->acceptor.members,
-                            .founding = {.begin_ms = INT64_MIN, .obstacle = {"the sentinels are being asked"}},
-                            .chance = seed,
-                            .is_ticking = true}; /* the host is not woken before it has the core */
+                            .bootstrap = {.begin_ms = INT64_MIN, .blocked_reason = {"contacting the other sentinels"}},
+                            .random_state = seed,
+                            .is_ticking = true}; /* do not wake the host before paxos_new has returned */
     TAILQ_INIT(&paxos->rounds);
     paxos->ballot.run = paxos_random(paxos);
     int rc = paxos_acceptor_open(&paxos->acceptor, disk, paxos_random(paxos), errmsg);
@@ -272,7 +274,7 @@ int paxos_new(struct paxos_host *host, struct disk *disk, const struct sentinel_
         free(paxos);
         return rc;
     }
-    refresh(paxos);
+    publish_state(paxos);
     paxos->is_ticking = false;
     *ret_paxos = paxos;
     return 0;
@@ -284,10 +286,10 @@ void paxos_free(struct paxos *paxos)
         return;
     paxos->is_closing = true;
     paxos_proposer_close(paxos);
-    paxos_change_close(paxos);
+    paxos_reconfig_close(paxos);
     for (struct paxos_watch *watch; (watch = LIST_FIRST(&paxos->watches)); free(watch))
         LIST_REMOVE(watch, list);
     paxos_acceptor_close(&paxos->acceptor);
-    buf_close(&paxos->own_requests);
+    buf_close(&paxos->local_requests);
     free(paxos);
 }

@@ -6,12 +6,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define OWN_FILE    "acceptor"
-#define VOTE_PREFIX "register-"
+#define ACCEPTOR_FILE "acceptor"
+#define VOTE_PREFIX   "register-"
 
 enum { FILE_NAME_BYTES = sizeof VOTE_PREFIX + REGISTER_NAME_BYTES };
 
-/* --- what is kept ------------------------------------------------------------------------------------------------- */
+/* --- persistent state --- */
 
 static struct paxos_vote *find(const struct paxos_acceptor *acceptor, const char *name)
 {
@@ -41,7 +41,7 @@ static void vote_free(struct paxos_vote *vote)
     free(vote);
 }
 
-/* Sets the fields of the vote from its content. */
+/* Decodes vote->content into the other fields. */
 static int vote_decode(struct paxos_vote *vote)
 {
     struct decode decode = peer_codec_begin(buf_bytes(&vote->content));
@@ -68,7 +68,7 @@ static void vote_drop(struct paxos_acceptor *acceptor, struct paxos_vote *vote)
     vote_free(vote);
 }
 
-/* The vote in memory changes only when the new one is on disk. */
+/* Updates the vote in memory only after the new vote is on disk. */
 static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct paxos_ballot promised,
                      struct paxos_ballot accepted, const struct register_value *value)
 {
@@ -95,43 +95,43 @@ static int save_vote(struct paxos_acceptor *acceptor, const char *name, struct p
     return 0;
 }
 
-static int save_own(struct paxos_acceptor *acceptor)
+static int save_acceptor(struct paxos_acceptor *acceptor)
 {
     struct buf content = {0};
     int rc = PEER_CODEC_PUT(&content, PEER_CODEC_VERSION, acceptor->id);
     if (rc == 0)
         rc = paxos_members_encode(&content, &acceptor->members);
     if (rc == 0)
-        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, OWN_FILE, buf_bytes(&content));
+        rc = acceptor->disk_error = paxos_file_save(acceptor->disk, ACCEPTOR_FILE, buf_bytes(&content));
     acceptor->members_are_saved |= rc == 0;
     buf_close(&content);
     return rc;
 }
 
-/* --- the start ---------------------------------------------------------------------------------------------------- */
+/* --- loading --- */
 
-struct loading {
+struct acceptor_loader {
     struct paxos_acceptor *acceptor;
     int rc;
-    char file[FILE_NAME_BYTES]; /* the one that `rc` is about */
+    char file[FILE_NAME_BYTES]; /* the file that `rc` refers to */
 };
 
 static void on_file(const char *file, void *user)
 {
-    struct loading *loading = user;
+    struct acceptor_loader *loader = user;
     if (strncmp(file, VOTE_PREFIX, strlen(VOTE_PREFIX)) != 0 || !paxos_name_is_valid(file + strlen(VOTE_PREFIX)))
         return;
     struct paxos_vote *vote = vote_new(file + strlen(VOTE_PREFIX));
     if (vote)
-        vote_link(loading->acceptor, vote);
+        vote_link(loader->acceptor, vote);
     else
-        loading->rc = -ENOMEM;
+        loader->rc = -ENOMEM;
 }
 
-static int load_own(struct paxos_acceptor *acceptor)
+static int load_acceptor(struct paxos_acceptor *acceptor)
 {
     struct buf content = {0};
-    int rc = paxos_file_load(acceptor->disk, OWN_FILE, &content);
+    int rc = paxos_file_load(acceptor->disk, ACCEPTOR_FILE, &content);
     if (rc == 0) {
         struct decode decode = peer_codec_begin(buf_bytes(&content));
         acceptor->id = decode_varint(&decode);
@@ -143,23 +143,23 @@ static int load_own(struct paxos_acceptor *acceptor)
     return rc;
 }
 
-static int load(struct loading *loading)
+static int load(struct acceptor_loader *loader)
 {
-    struct paxos_acceptor *acceptor = loading->acceptor;
+    struct paxos_acceptor *acceptor = loader->acceptor;
     struct paxos_vote *vote;
-    /* The last process may have ended between a rename and its sync, and what is read here is answered from. */
+    /* The previous process may have died between a rename and its sync. Replies must be based on durable state only. */
     int rc = disk_sync_names(acceptor->disk);
     if (rc == 0)
-        rc = disk_list(acceptor->disk, on_file, loading);
-    if (rc < 0 || loading->rc < 0)
-        return rc < 0 ? rc : loading->rc;
-    snprintf(loading->file, sizeof loading->file, OWN_FILE);
-    rc = load_own(acceptor);
+        rc = disk_list(acceptor->disk, on_file, loader);
+    if (rc < 0 || loader->rc < 0)
+        return rc < 0 ? rc : loader->rc;
+    snprintf(loader->file, sizeof loader->file, ACCEPTOR_FILE);
+    rc = load_acceptor(acceptor);
     if (rc == -ENOENT && LIST_EMPTY(&acceptor->votes))
-        return save_own(acceptor);
+        return save_acceptor(acceptor);
     for (vote = LIST_FIRST(&acceptor->votes); vote && rc == 0; vote = LIST_NEXT(vote, list)) {
-        snprintf(loading->file, sizeof loading->file, VOTE_PREFIX "%s", vote->name);
-        rc = paxos_file_load(acceptor->disk, loading->file, &vote->content);
+        snprintf(loader->file, sizeof loader->file, VOTE_PREFIX "%s", vote->name);
+        rc = paxos_file_load(acceptor->disk, loader->file, &vote->content);
         if (rc == 0)
             rc = vote_decode(vote);
     }
@@ -168,20 +168,20 @@ static int load(struct loading *loading)
 
 int paxos_acceptor_open(struct paxos_acceptor *acceptor, struct disk *disk, uint64_t new_id, struct errmsg *errmsg)
 {
-    struct loading loading = {.acceptor = acceptor, .file = "."};
+    struct acceptor_loader loader = {.acceptor = acceptor, .file = "."};
     *acceptor = (struct paxos_acceptor){.disk = disk, .id = new_id};
-    int rc = load(&loading);
+    int rc = load(&loader);
     if (rc == 0)
         return 0;
     if (rc == -EBADMSG || rc == -ENOENT)
-        errmsg_set(errmsg, rc,
-                   "the file '%s' is %s: empty the directory, start this sentinel, and make it a member anew with "
-                   "`kv sentinel add`",
-                   loading.file, rc == -ENOENT ? "missing" : "damaged");
+        errmsg_set(
+            errmsg, rc,
+            "the file '%s' is %s: empty the directory, start this sentinel, and add it again with `kv sentinel add`",
+            loader.file, rc == -ENOENT ? "missing" : "damaged");
     else if (rc == -ENOTSUP)
-        errmsg_set(errmsg, rc, "the file '%s' was written by a newer kvfs: run that one", loading.file);
+        errmsg_set(errmsg, rc, "the file '%s' was written by a newer kvfs: run that version", loader.file);
     else
-        errmsg_set(errmsg, rc, "cannot use '%s': %s", loading.file, error_text(rc));
+        errmsg_set(errmsg, rc, "cannot use '%s': %s", loader.file, error_text(rc));
     paxos_acceptor_close(acceptor);
     return rc;
 }
@@ -193,7 +193,7 @@ void paxos_acceptor_close(struct paxos_acceptor *acceptor)
     buf_close(&acceptor->names);
 }
 
-/* --- the list ----------------------------------------------------------------------------------------------------- */
+/* --- member list --- */
 
 void paxos_acceptor_learn(struct paxos_acceptor *acceptor, const struct paxos_members *members)
 {
@@ -202,19 +202,19 @@ void paxos_acceptor_learn(struct paxos_acceptor *acceptor, const struct paxos_me
         return;
     acceptor->members = *members;
     acceptor->members_are_saved = false;
-    save_own(acceptor);
+    save_acceptor(acceptor);
 }
 
 void paxos_acceptor_retry(struct paxos_acceptor *acceptor)
 {
     if (acceptor->disk_error || !acceptor->members_are_saved)
-        save_own(acceptor);
+        save_acceptor(acceptor);
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-/* May this acceptor vote on the request? */
-static enum paxos_verdict admit(struct paxos_acceptor *acceptor, const struct paxos_message *request)
+/* Returns PAXOS_GRANTED if this acceptor may vote on the request, or else the reason to reject it. */
+static enum paxos_result check_request(struct paxos_acceptor *acceptor, const struct paxos_message *request)
 {
     const struct paxos_members *theirs = &request->members, *ours = &acceptor->members;
     if (ours->registers_id || paxos_members_find(theirs, acceptor->id) >= 0)
@@ -222,70 +222,70 @@ static enum paxos_verdict admit(struct paxos_acceptor *acceptor, const struct pa
     if (ours->registers_id && theirs->registers_id && ours->registers_id != theirs->registers_id)
         return PAXOS_FOREIGN;
     if (request->addressee != acceptor->id)
-        return PAXOS_STRANGER;
+        return PAXOS_WRONG_ID;
     if (theirs->version < ours->version)
         return PAXOS_OUTDATED;
     if (paxos_members_find(ours, acceptor->id) < 0)
-        return PAXOS_STRANGER;
-    return acceptor->members_are_saved || save_own(acceptor) == 0 ? PAXOS_GRANTED : PAXOS_UNSAVED;
+        return PAXOS_WRONG_ID;
+    return acceptor->members_are_saved || save_acceptor(acceptor) == 0 ? PAXOS_GRANTED : PAXOS_DISK_ERROR;
 }
 
-/* Names with a promise alone are told too: the round that has the promise may still bring a value. */
-static enum paxos_verdict tell_names(struct paxos_acceptor *acceptor, struct paxos_message *answer)
+/* Includes registers that have only a promise, because the promised round may still write a value. */
+static enum paxos_result list_names(struct paxos_acceptor *acceptor, struct paxos_message *reply)
 {
     const struct paxos_vote *vote;
     acceptor->names.len = 0;
     LIST_FOREACH(vote, &acceptor->votes, list)
         if (peer_codec_put_bytes(&acceptor->names, bytes_of(vote->name)) < 0)
-            return PAXOS_UNSAVED;
-    answer->value.bytes = buf_bytes(&acceptor->names);
+            return PAXOS_DISK_ERROR;
+    reply->value.bytes = buf_bytes(&acceptor->names);
     return PAXOS_GRANTED;
 }
 
-/* PREPARE and ACCEPT. A repeated request is granted again, without a write. */
-static enum paxos_verdict cast_vote(struct paxos_acceptor *acceptor, const struct paxos_message *request)
+/* Handles PREPARE and ACCEPT. A duplicate request is granted again without a disk write. */
+static enum paxos_result cast_vote(struct paxos_acceptor *acceptor, const struct paxos_message *request)
 {
     static const struct paxos_vote none;
     const struct paxos_vote *found = find(acceptor, request->name), *vote = found ? found : &none;
     bool accepts = request->kind == PAXOS_ACCEPT;
     if (!found && request->may_create && acceptor->name_count >= REGISTERS_MAX)
-        return PAXOS_CROWDED;
+        return PAXOS_FULL;
     if (paxos_ballot_compare(request->ballot, vote->promised) < 0)
-        return PAXOS_OUTBID;
+        return PAXOS_PREEMPTED;
     if (paxos_ballot_compare(request->ballot, accepts ? vote->accepted : vote->promised) == 0)
         return PAXOS_GRANTED;
     int rc = accepts ? save_vote(acceptor, request->name, request->ballot, request->ballot, &request->value)
                      : save_vote(acceptor, request->name, request->ballot, vote->accepted, &vote->value);
-    return rc < 0 ? PAXOS_UNSAVED : PAXOS_GRANTED;
+    return rc < 0 ? PAXOS_DISK_ERROR : PAXOS_GRANTED;
 }
 
-static enum paxos_verdict answer_about_register(struct paxos_acceptor *acceptor, const struct paxos_message *request,
-                                                struct paxos_message *answer)
+static enum paxos_result handle_register_request(struct paxos_acceptor *acceptor, const struct paxos_message *request,
+                                                 struct paxos_message *reply)
 {
-    enum paxos_verdict verdict = request->kind == PAXOS_PEEK ? PAXOS_GRANTED : cast_vote(acceptor, request);
+    enum paxos_result result = request->kind == PAXOS_READ ? PAXOS_GRANTED : cast_vote(acceptor, request);
     const struct paxos_vote *vote = find(acceptor, request->name);
     if (vote) {
-        answer->ballot = vote->promised;
-        answer->accepted = vote->accepted;
+        reply->ballot = vote->promised;
+        reply->accepted = vote->accepted;
     }
-    if (vote && verdict == PAXOS_GRANTED && request->kind != PAXOS_ACCEPT)
-        answer->value = vote->value;
-    return verdict;
+    if (vote && result == PAXOS_GRANTED && request->kind != PAXOS_ACCEPT)
+        reply->value = vote->value;
+    return result;
 }
 
-void paxos_acceptor_answer(struct paxos_acceptor *acceptor, const struct paxos_message *request,
-                           struct paxos_message *ret_answer)
+void paxos_acceptor_handle(struct paxos_acceptor *acceptor, const struct paxos_message *request,
+                           struct paxos_message *ret_reply)
 {
-    *ret_answer = (struct paxos_message){.kind = request->kind,
-                                         .tag = request->tag,
-                                         .addressee = request->addressee,
-                                         .verdict = admit(acceptor, request),
-                                         .acceptor = acceptor->id};
-    ret_answer->members = acceptor->members;
-    memcpy(ret_answer->address, request->address, sizeof ret_answer->address);
-    memcpy(ret_answer->name, request->name, sizeof ret_answer->name);
-    if (ret_answer->verdict != PAXOS_GRANTED || request->kind == PAXOS_HELLO)
+    *ret_reply = (struct paxos_message){.kind = request->kind,
+                                        .tag = request->tag,
+                                        .addressee = request->addressee,
+                                        .result = check_request(acceptor, request),
+                                        .acceptor = acceptor->id};
+    ret_reply->members = acceptor->members;
+    memcpy(ret_reply->address, request->address, sizeof ret_reply->address);
+    memcpy(ret_reply->name, request->name, sizeof ret_reply->name);
+    if (ret_reply->result != PAXOS_GRANTED || request->kind == PAXOS_HELLO)
         return;
-    ret_answer->verdict = request->kind == PAXOS_NAMES ? tell_names(acceptor, ret_answer)
-                                                       : answer_about_register(acceptor, request, ret_answer);
+    ret_reply->result = request->kind == PAXOS_NAMES ? list_names(acceptor, ret_reply)
+                                                     : handle_register_request(acceptor, request, ret_reply);
 }

@@ -1,68 +1,72 @@
-/* Says what is wrong with the built-in registers, and what to do about it. */
+/* Builds the error messages of the built-in registers, each with the cause and the remedy. */
 #include "sentinel/paxos/paxos_internal.h"
 
-void paxos_words_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned places, const char *joint)
+void paxos_errors_append_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned mask,
+                              const char *separator)
 {
-    for (unsigned i = 0, told = 0; i < list->count; i++)
-        if (places >> i & 1)
-            errmsg_append(errmsg, "%s%s", told++ ? joint : "", list->addresses[i]);
+    for (unsigned i = 0, count = 0; i < list->count; i++)
+        if (mask >> i & 1)
+            errmsg_append(errmsg, "%s%s", count++ ? separator : "", list->addresses[i]);
 }
 
-/* The members whose last answer has come since this serial, with this verdict. */
-static unsigned answered(const struct paxos *paxos, uint64_t serial, enum paxos_verdict verdict)
+/* Returns the mask of members whose last reply arrived at or after `serial` and had this result. */
+static unsigned members_with_result(const struct paxos *paxos, uint64_t serial, enum paxos_result result)
 {
-    unsigned places = 0;
+    unsigned mask = 0;
     for (unsigned i = 0; i < paxos->members->list.count; i++)
-        places |= (unsigned)(paxos->contacts[i].serial >= serial && paxos->contacts[i].verdict == verdict) << i;
-    return places;
+        mask |= (unsigned)(paxos->contacts[i].serial >= serial && paxos->contacts[i].result == result) << i;
+    return mask;
 }
 
-static void advise(struct errmsg *errmsg, const char **joint, const char *advice, const struct sentinel_list *list,
-                   unsigned places)
+static void append_advice(struct errmsg *errmsg, const char **separator, const char *advice,
+                          const struct sentinel_list *list, unsigned mask)
 {
-    if (!places)
+    if (!mask)
         return;
-    errmsg_append(errmsg, "%s%s ", *joint, advice);
-    paxos_words_list(errmsg, list, places, " or ");
-    *joint = ", or ";
+    errmsg_append(errmsg, "%s%s ", *separator, advice);
+    paxos_errors_append_list(errmsg, list, mask, " or ");
+    *separator = ", or ";
 }
 
-int paxos_words_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg)
+int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg)
 {
     const struct sentinel_list *list = &paxos->members->list;
-    const char *joint = ": ";
+    const char *separator = ": ";
     if (!paxos->members->registers_id) {
-        paxos_words_trouble(paxos, errmsg);
+        paxos_errors_describe_state(paxos, errmsg);
         return -ETIMEDOUT;
     }
-    unsigned well = answered(paxos, serial, PAXOS_GRANTED) | answered(paxos, serial, PAXOS_OUTBID) |
-                    answered(paxos, serial, PAXOS_OUTDATED);
-    unsigned crowded = answered(paxos, serial, PAXOS_CROWDED), unsaved = answered(paxos, serial, PAXOS_UNSAVED);
-    unsigned replaced = answered(paxos, serial, PAXOS_STRANGER) | answered(paxos, serial, PAXOS_FOREIGN);
-    unsigned silent = ((1u << list->count) - 1) & ~(well | crowded | unsaved | replaced);
-    if (paxos_members_are_majority(paxos->members, well))
+    unsigned healthy = members_with_result(paxos, serial, PAXOS_GRANTED) |
+                       members_with_result(paxos, serial, PAXOS_PREEMPTED) |
+                       members_with_result(paxos, serial, PAXOS_OUTDATED);
+    unsigned full = members_with_result(paxos, serial, PAXOS_FULL),
+             disk_failed = members_with_result(paxos, serial, PAXOS_DISK_ERROR);
+    unsigned replaced =
+        members_with_result(paxos, serial, PAXOS_WRONG_ID) | members_with_result(paxos, serial, PAXOS_FOREIGN);
+    unsigned unresponsive = ((1u << list->count) - 1) & ~(healthy | full | disk_failed | replaced);
+    if (paxos_members_are_majority(paxos->members, healthy))
         return errmsg_set(errmsg, -ETIMEDOUT,
-                          "the sentinels have not agreed in time, as they are slow or busy: try again");
-    if (paxos_members_are_majority(paxos->members, well | crowded))
-        return errmsg_set(errmsg, -ENOSPC, "the sentinels keep %d names, which is the most: use one of those",
+                          "timed out waiting for the sentinels to agree, because they are slow or busy: try again");
+    if (paxos_members_are_majority(paxos->members, healthy | full))
+        return errmsg_set(errmsg, -ENOSPC, "the sentinels already store %d names, which is the limit: use one of those",
                           REGISTERS_MAX);
-    errmsg_set(errmsg, -ETIMEDOUT, "a majority of the sentinels does not answer");
-    advise(errmsg, &joint, "start", list, silent);
-    advise(errmsg, &joint, "make room on, or repair, the disk of", list, unsaved);
-    advise(errmsg, &joint, "bring back the former directory of", list, replaced);
+    errmsg_set(errmsg, -ETIMEDOUT, "a majority of the sentinels does not reply");
+    append_advice(errmsg, &separator, "start", list, unresponsive);
+    append_advice(errmsg, &separator, "free space on, or repair, the disk of", list, disk_failed);
+    append_advice(errmsg, &separator, "restore the previous directory of", list, replaced);
     return -ETIMEDOUT;
 }
 
-void paxos_words_trouble(const struct paxos *paxos, struct errmsg *errmsg)
+void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg)
 {
-    const struct paxos_founding *founding = &paxos->founding;
+    const struct paxos_bootstrap *bootstrap = &paxos->bootstrap;
     errmsg->text[0] = '\0';
     if (!paxos->members->registers_id)
-        errmsg_append(errmsg, "the registers are not founded yet: %s", founding->obstacle.text);
+        errmsg_append(errmsg, "the registers are not bootstrapped yet: %s", bootstrap->blocked_reason.text);
     else if (paxos->acceptor.disk_error)
-        errmsg_append(errmsg, "this sentinel cannot write to its directory: %s; make room, or repair the disk",
+        errmsg_append(errmsg, "this sentinel cannot write to its directory: %s; free space or repair the disk",
                       error_text(paxos->acceptor.disk_error));
     else if (paxos_members_find(paxos->members, paxos->acceptor.id) < 0)
-        errmsg_append(errmsg, "this sentinel is no member, and has no vote: run `kv sentinel add %s`",
-                      founding->own_address[0] ? founding->own_address : "HOST:PORT");
+        errmsg_append(errmsg, "this sentinel is not a member and cannot vote: run `kv sentinel add %s`",
+                      bootstrap->own_address[0] ? bootstrap->own_address : "HOST:PORT");
 }

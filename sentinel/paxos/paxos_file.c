@@ -17,7 +17,7 @@ enum {
     FILE_BYTES_MAX = REGISTER_VALUE_BYTES_MAX + 4096,
 };
 
-/* The name counts too: a file under another name is damaged. */
+/* The CRC covers the file name, so a renamed file is detected as corrupt. */
 static uint32_t crc_of(const char *name, const char *header, struct bytes content)
 {
     return crc32c(crc32c(crc32c(0, name, strlen(name)), header, CRC_AT), content.data, content.len);

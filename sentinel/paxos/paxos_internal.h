@@ -1,4 +1,4 @@
-/* What the files behind paxos.h share. */
+/* State and functions shared by the files that implement paxos.h. */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_INTERNAL_H
 #define KV_SENTINEL_PAXOS_PAXOS_INTERNAL_H
 
@@ -7,131 +7,133 @@
 #include "sentinel/paxos/paxos.h"
 #include "sentinel/paxos/paxos_acceptor.h"
 
-enum { PAXOS_CALLS_MAX = 4096 /* gets and swaps that wait */, PAXOS_REFUSAL_BYTES = 128 };
+enum { PAXOS_CALLS_MAX = 4096 /* pending gets and swaps */, PAXOS_REJECTION_BYTES = 128 };
 
-/* One request to all members, which is repeated to those who have not decided on it. */
+/* A request broadcast to all members. It is resent to each member until that member grants or preempts it. */
 struct paxos_poll {
     uint64_t tag;
-    uint64_t version;         /* of the list; the poll is void under any other */
-    unsigned granted, outbid; /* a bit for each place in the list */
+    uint64_t version;            /* member list version; replies count only while it is current */
+    unsigned granted, preempted; /* one bit per list index */
     int64_t repeat_ms, pause_ms;
 };
 
-/* A member's last answer. */
+/* The last reply from a member. */
 struct paxos_contact {
-    uint64_t serial; /* paxos->serial when it came; 0: none has */
-    enum paxos_verdict verdict;
+    uint64_t serial; /* paxos->serial when the reply arrived; 0 if none has */
+    enum paxos_result result;
 };
 
-struct paxos_founding {
+struct paxos_bootstrap {
     uint64_t tag;
-    int64_t begin_ms, repeat_ms; /* of the next greeting, and of the next repetition of this one */
-    /* The answers of those without a list, by their place in the configuration. */
+    int64_t begin_ms, repeat_ms; /* when the next ping round starts, and when the current one is resent */
+    /* Replies from sentinels without a member list, indexed like the `sentinels` setting. */
     uint64_t ids[SENTINELS_MAX], configured[SENTINELS_MAX];
-    char refusals[SENTINELS_MAX][PAXOS_REFUSAL_BYTES]; /* of this greeting, by the same places; "": none */
-    struct errmsg obstacle;                            /* to the founding */
-    char own_address[MEMBER_ADDRESS_BYTES];            /* "": not known */
+    char rejections[SENTINELS_MAX][PAXOS_REJECTION_BYTES]; /* errors in this ping round, or "" */
+    struct errmsg blocked_reason;                          /* why the bootstrap cannot proceed */
+    char own_address[MEMBER_ADDRESS_BYTES];                /* "" if unknown */
 };
 
-/* The search for members that have moved. */
-struct paxos_locating {
+/* State of the search for members whose address has changed. */
+struct paxos_search {
     struct locator locator;
-    uint64_t version;            /* of the list that the next three fields refer to */
-    unsigned awaited, missing;   /* a bit for each place: no reply to this greeting yet; none to the previous one */
-    struct sentinel_list routes; /* the list with the addresses that were found */
-    unsigned next_shard;         /* of the slot map, whose hosts are tried next */
-    int64_t tick_ms, retry_ms;   /* of the next probes, and of the next attempt to change the list */
+    uint64_t version;            /* member list version that the next three fields refer to */
+    unsigned awaited, missing;   /* one bit per list index: no reply yet to this ping; no reply to the previous one */
+    struct sentinel_list routes; /* the member list with the discovered addresses */
+    unsigned next_shard;         /* the shard in the slot map whose hosts are tried next */
+    int64_t tick_ms, retry_ms;   /* when to probe next, and when to retry updating the list */
 };
 
 struct paxos_watch {
     LIST_ENTRY(paxos_watch) list;
     char name[REGISTER_NAME_BYTES];
-    uint64_t version; /* the highest that a call has found */
+    uint64_t version; /* highest version that a call has returned */
     bool is_due;
     void (*on_change)(void *user);
     void *user;
 };
 
 struct paxos {
-    struct registers registers; /* first, so that it points to the whole */
+    struct registers registers; /* must be first: cast to struct paxos */
     struct paxos_host *host;
     struct sentinel_list configured;
     struct paxos_acceptor acceptor;
-    const struct paxos_members *members; /* the acceptor's */
-    struct paxos_members shown;          /* the list that `registers` and `contacts` are about */
+    const struct paxos_members *members; /* points to acceptor.members */
+    struct paxos_members published;      /* the list that `registers` and `contacts` reflect */
     struct paxos_contact contacts[SENTINELS_MAX];
-    struct paxos_founding founding;
-    struct paxos_locating locating;
-    struct paxos_change *change; /* NULL: none is under way */
+    struct paxos_bootstrap bootstrap;
+    struct paxos_search search;
+    struct paxos_reconfig *reconfig; /* NULL if none is in progress */
     TAILQ_HEAD(, paxos_round) rounds;
     LIST_HEAD(, paxos_watch) watches;
     unsigned call_count;
-    uint64_t serial;            /* rises with each call */
-    struct paxos_ballot ballot; /* the highest counter used or seen, and this run */
-    uint64_t chance;
-    struct buf own_requests; /* packed; its own acceptor answers them in the next tick */
+    uint64_t serial;            /* incremented by every call */
+    struct paxos_ballot ballot; /* highest counter used or seen, with this process's `run` */
+    uint64_t random_state;
+    struct buf local_requests; /* encoded requests for the local acceptor, handled in the next tick */
     int64_t now_ms, wake_ms;
     bool is_ticking, is_closing;
 };
 
 /* paxos.c */
 uint64_t paxos_random(struct paxos *paxos);
-/* Asks for a tick at once. */
+/* Requests an immediate tick. */
 void paxos_wake(struct paxos *paxos);
-/* In a tick: has this time come? If not, a tick is due then. */
+/* Returns whether `at_ms` has been reached, and schedules a tick for that time if not. Call this only during a tick. */
 bool paxos_is_due(struct paxos *paxos, int64_t at_ms);
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members);
-/* A call has found this value. */
-void paxos_found(struct paxos *paxos, const char *name, const struct register_value *value);
+/* Reports a value that a call has returned: notifies watchers, and adopts the value if it is a newer member list. */
+void paxos_observe_value(struct paxos *paxos, const char *name, const struct register_value *value);
 
-/* paxos_poll.c. Each of the sends fills in the list and the addressee. */
+/* paxos_poll.c. Both send functions fill in the request's member list and addressee. */
 void paxos_send(struct paxos *paxos, const char *address, uint64_t addressee, struct paxos_message *request);
 void paxos_poll_begin(struct paxos *paxos, struct paxos_poll *poll);
-/* Sends the request, if that is due. */
+/* Sends or resends the request if it is due. */
 void paxos_poll_send(struct paxos *paxos, struct paxos_poll *poll, struct paxos_message *request);
-/* Does the answer belong to this poll, and grant the request for the first time? It counts after paxos_poll_count. */
-bool paxos_poll_is_grant(const struct paxos *paxos, const struct paxos_poll *poll, const struct paxos_message *answer);
-void paxos_poll_count(const struct paxos *paxos, struct paxos_poll *poll, const struct paxos_message *answer);
+/* Returns whether the reply belongs to this poll and is a grant that paxos_poll_count has not counted yet. */
+bool paxos_poll_is_grant(const struct paxos *paxos, const struct paxos_poll *poll, const struct paxos_message *reply);
+void paxos_poll_count(const struct paxos *paxos, struct paxos_poll *poll, const struct paxos_message *reply);
 
 /* paxos_proposer.c */
 enum paxos_call_kind { PAXOS_GET, PAXOS_SWAP, PAXOS_REWRITE /* a get that always writes the value back */ };
 int paxos_proposer_call(struct paxos *paxos, enum paxos_call_kind kind, const char *name, uint64_t expected,
                         const struct register_value *value, registers_on_value *on_value, void *user);
-void paxos_proposer_take(struct paxos *paxos, const struct paxos_message *answer);
+void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_proposer_tick(struct paxos *paxos);
 void paxos_proposer_close(struct paxos *paxos);
 
 /* paxos_bootstrap.c */
-void paxos_founding_take(struct paxos *paxos, const struct paxos_message *answer);
-void paxos_founding_tick(struct paxos *paxos);
+void paxos_bootstrap_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
+void paxos_bootstrap_tick(struct paxos *paxos);
 
 /* paxos_locate.c */
-/* Where the members are reached: the list, with the new addresses of those that have moved. */
+/* Returns the member list with the discovered addresses of members that have moved. */
 const struct sentinel_list *paxos_locate_routes(const struct paxos *paxos);
-/* Missing members may be on this host; an IPv6 address is in brackets. */
+/* Probes this host for missing members. An IPv6 address must be in brackets. */
 void paxos_locate_try_host(struct paxos *paxos, struct bytes host);
-/* A new greeting begins. */
-void paxos_locate_greeting(struct paxos *paxos);
-/* Takes a reply to PAXOS_HELLO. */
-void paxos_locate_take(struct paxos *paxos, const struct paxos_message *reply);
+/* Called at the start of each ping round. */
+void paxos_locate_start_round(struct paxos *paxos);
+/* Handles a reply to PAXOS_HELLO. */
+void paxos_locate_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
 void paxos_locate_tick(struct paxos *paxos);
 
 /* paxos_reconfig.c */
-/* Starts to write paxos_locate_routes into the list. */
-int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user);
-int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user);
-/* Where the member at this place is reached: while it is being moved, at its new address. */
-const char *paxos_change_route(const struct paxos *paxos, unsigned place);
-void paxos_change_take(struct paxos *paxos, const struct paxos_message *answer);
-void paxos_change_refused(struct paxos *paxos, const char *address, const char *why);
-void paxos_change_tick(struct paxos *paxos);
-void paxos_change_close(struct paxos *paxos);
+/* Starts a reconfiguration that writes paxos_locate_routes into the member list. */
+int paxos_reconfig_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user);
+int paxos_reconfig_begin(struct paxos *paxos, bool is_add, const char *address, registers_on_done *on_done, void *user);
+/* Returns the address for requests to the member at `index`. While that address is being changed, returns the new
+ * one. */
+const char *paxos_reconfig_route(const struct paxos *paxos, unsigned index);
+void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message *reply);
+void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, const char *reason);
+void paxos_reconfig_tick(struct paxos *paxos);
+void paxos_reconfig_close(struct paxos *paxos);
 
 /* paxos_errors.c. */
-/* Appends the addresses at these places, with `joint` between them. */
-void paxos_words_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned places, const char *joint);
-/* Why a call has failed that began at this serial. Returns its error. */
-int paxos_words_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg);
-void paxos_words_trouble(const struct paxos *paxos, struct errmsg *errmsg);
+/* Appends the addresses selected by `mask`, joined by `separator`. */
+void paxos_errors_append_list(struct errmsg *errmsg, const struct sentinel_list *list, unsigned mask,
+                              const char *separator);
+/* Sets `errmsg` to the reason why the call that started at `serial` has failed. Returns the call's error code. */
+int paxos_errors_describe_failure(const struct paxos *paxos, uint64_t serial, struct errmsg *errmsg);
+void paxos_errors_describe_state(const struct paxos *paxos, struct errmsg *errmsg);
 
 #endif

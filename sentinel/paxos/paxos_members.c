@@ -22,21 +22,21 @@ int paxos_address_find(const struct sentinel_list *list, const char *address)
     return -1;
 }
 
-bool paxos_members_are_majority(const struct paxos_members *members, unsigned places)
+bool paxos_members_are_majority(const struct paxos_members *members, unsigned mask)
 {
-    return 2 * (unsigned)__builtin_popcount(places) > members->list.count;
+    return 2 * (unsigned)__builtin_popcount(mask) > members->list.count;
 }
 
-void paxos_members_found(const struct sentinel_list *list, const uint64_t *ids, struct paxos_members *ret_members)
+void paxos_members_bootstrap(const struct sentinel_list *list, const uint64_t *ids, struct paxos_members *ret_members)
 {
     uint64_t hash = 0;
     *ret_members = (struct paxos_members){.version = 1, .list.count = list->count};
     for (unsigned i = 0; i < list->count; i++) {
-        unsigned place = 0;
+        unsigned index = 0;
         for (unsigned other = 0; other < list->count; other++)
-            place += ids[other] < ids[i];
-        ret_members->ids[place] = ids[i];
-        memcpy(ret_members->list.addresses[place], list->addresses[i], MEMBER_ADDRESS_BYTES);
+            index += ids[other] < ids[i];
+        ret_members->ids[index] = ids[i];
+        memcpy(ret_members->list.addresses[index], list->addresses[i], MEMBER_ADDRESS_BYTES);
         hash += XXH64(list->addresses[i], strlen(list->addresses[i]), ids[i]);
     }
     ret_members->registers_id = hash ? hash : 1;
@@ -53,19 +53,19 @@ uint64_t paxos_addresses_hash(const struct sentinel_list *list)
 void paxos_members_put(struct paxos_members *members, uint64_t id, const char *address)
 {
     int known = paxos_members_find(members, id);
-    unsigned place = known < 0 ? members->list.count++ : (unsigned)known;
-    CHECK(place < SENTINELS_MAX);
-    members->ids[place] = id;
-    snprintf(members->list.addresses[place], MEMBER_ADDRESS_BYTES, "%s", address);
+    unsigned index = known < 0 ? members->list.count++ : (unsigned)known;
+    CHECK(index < SENTINELS_MAX);
+    members->ids[index] = id;
+    snprintf(members->list.addresses[index], MEMBER_ADDRESS_BYTES, "%s", address);
     members->version++;
 }
 
-void paxos_members_drop(struct paxos_members *members, unsigned place)
+void paxos_members_drop(struct paxos_members *members, unsigned index)
 {
-    CHECK(place < members->list.count && members->list.count > 1);
-    size_t behind = --members->list.count - place;
-    memmove(members->ids + place, members->ids + place + 1, behind * sizeof members->ids[0]);
-    memmove(members->list.addresses + place, members->list.addresses + place + 1, behind * MEMBER_ADDRESS_BYTES);
+    CHECK(index < members->list.count && members->list.count > 1);
+    size_t following = --members->list.count - index;
+    memmove(members->ids + index, members->ids + index + 1, following * sizeof members->ids[0]);
+    memmove(members->list.addresses + index, members->list.addresses + index + 1, following * MEMBER_ADDRESS_BYTES);
     members->version++;
 }
 

@@ -1,5 +1,6 @@
-/* The list of the sentinels that vote on the built-in registers (paxos.h). Two lists in a row differ in one member, so
- * each majority of the one shares a member with each majority of the other. Pure. */
+/* The member list: the sentinels that vote on the built-in registers (paxos.h). Consecutive versions differ in one
+ * member, so every majority of one version intersects every majority of the next. Does no I/O.
+ */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H
 #define KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H
 
@@ -7,29 +8,30 @@
 #include "kvcore/topology/peer_codec.h"
 
 struct paxos_members {
-    uint64_t registers_id; /* 0: there is no list */
-    uint64_t version;      /* 1 at the founding */
+    uint64_t registers_id; /* identifies this group of registers; 0 if there is no list */
+    uint64_t version;      /* 1 for the bootstrap list */
     struct sentinel_list list;
-    uint64_t ids[SENTINELS_MAX]; /* of the acceptors at list.addresses; never 0 */
+    uint64_t ids[SENTINELS_MAX]; /* acceptor id for each of list.addresses; never 0 */
 };
 
-/* Each returns the member's place in the list, or -1. */
+/* Both functions return the member's index in the list, or -1 if it is not listed. */
 int paxos_members_find(const struct paxos_members *members, uint64_t id);
 int paxos_address_find(const struct sentinel_list *list, const char *address);
 
-/* `places` has a bit for each place in the list. */
-bool paxos_members_are_majority(const struct paxos_members *members, unsigned places);
+/* Returns whether `mask`, which has one bit per list index, selects a majority. */
+bool paxos_members_are_majority(const struct paxos_members *members, unsigned mask);
 
-/* The first list, of the acceptors ids[i] at list->addresses[i]. The order of the arguments makes no difference. */
-void paxos_members_found(const struct sentinel_list *list, const uint64_t *ids, struct paxos_members *ret_members);
-/* A hash of the addresses, whatever their order. */
+/* Builds the first list from the acceptors ids[i] at list->addresses[i]. The result does not depend on their order. */
+void paxos_members_bootstrap(const struct sentinel_list *list, const uint64_t *ids, struct paxos_members *ret_members);
+/* Returns a hash of the addresses that does not depend on their order. */
 uint64_t paxos_addresses_hash(const struct sentinel_list *list);
 
-/* Each makes the next version. `put` adds a member, for which there must be room, or gives it another address. */
+/* Both functions increment the version. `put` changes a member's address, or adds a member, in which case the list must
+ * not be full. */
 void paxos_members_put(struct paxos_members *members, uint64_t id, const char *address);
-void paxos_members_drop(struct paxos_members *members, unsigned place);
+void paxos_members_drop(struct paxos_members *members, unsigned index);
 
-/* As a part of a message (peer_codec.h). -ENOMEM. */
+/* Appends the list to a message (peer_codec.h). Returns -ENOMEM on failure. */
 int paxos_members_encode(struct buf *out, const struct paxos_members *members);
 void paxos_members_decode(struct decode *decode, struct paxos_members *ret_members);
 

@@ -14,7 +14,7 @@ bool paxos_name_is_valid(const char *name)
 
 int paxos_message_encode(struct buf *out, const struct paxos_message *message)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, message->kind, message->tag, message->addressee, message->verdict,
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, message->kind, message->tag, message->addressee, message->result,
                             message->acceptor, message->configured, message->may_create, message->ballot.counter,
                             message->ballot.run, message->accepted.counter, message->accepted.run,
                             message->value.version, message->value.request);
@@ -27,7 +27,7 @@ int paxos_message_encode(struct buf *out, const struct paxos_message *message)
     return rc < 0 ? rc : peer_codec_put_bytes(out, message->value.bytes);
 }
 
-/* The bound leaves room for higher counters. */
+/* Limits the counter to INT64_MAX, so that incrementing it cannot overflow. */
 static struct paxos_ballot decode_ballot(struct decode *decode)
 {
     uint64_t counter = decode_varint_to(decode, INT64_MAX);
@@ -40,7 +40,7 @@ int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message)
     ret_message->kind = (enum paxos_kind)decode_varint_to(&decode, PAXOS_ACCEPT);
     ret_message->tag = decode_varint(&decode);
     ret_message->addressee = decode_varint(&decode);
-    ret_message->verdict = (enum paxos_verdict)decode_varint_to(&decode, PAXOS_CROWDED);
+    ret_message->result = (enum paxos_result)decode_varint_to(&decode, PAXOS_FULL);
     ret_message->acceptor = decode_varint(&decode);
     ret_message->configured = decode_varint(&decode);
     ret_message->may_create = decode_varint_to(&decode, 1);
@@ -53,6 +53,6 @@ int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message)
     peer_codec_get_text(&decode, ret_message->name, sizeof ret_message->name);
     ret_message->value.bytes = decode_bytes(&decode);
     decode.bad |= ret_message->value.bytes.len > REGISTER_VALUE_BYTES_MAX;
-    decode.bad |= ret_message->kind >= PAXOS_PEEK && !paxos_name_is_valid(ret_message->name);
+    decode.bad |= ret_message->kind >= PAXOS_READ && !paxos_name_is_valid(ret_message->name);
     return peer_codec_end(&decode);
 }

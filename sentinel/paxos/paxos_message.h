@@ -1,63 +1,64 @@
-/* What the sentinels of the built-in registers (paxos.h) say to each other: the argument and the answer of the
- * operation `acceptor`. Both have the same fields. An answer repeats what its request was about, so the way that it
- * came by need not be known. Pure. */
+/* The Paxos messages between sentinels (paxos.h): the request and the reply of the operation `acceptor`. Both use the
+ * same struct. A reply repeats the fields that identify its request, so it can be handled regardless of the connection
+ * it arrived on. Does no I/O.
+ */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_MESSAGE_H
 #define KV_SENTINEL_PAXOS_PAXOS_MESSAGE_H
 
 #include "kvcore/topology/register_value.h"
 #include "sentinel/paxos/paxos_members.h"
 
-/* The register that holds the newest list of members. Its name is not valid for any other. */
+/* The register that holds the newest member list. The name is not valid for an ordinary register. */
 #define PAXOS_MEMBERS_NAME "_members"
 
-/* No two rounds have the same ballot. All zeros is lower than any. */
+/* Ballots are unique per round. The all-zero ballot is lower than any other. */
 struct paxos_ballot {
     uint64_t counter;
-    uint64_t run; /* drawn at the proposer's start */
+    uint64_t run; /* random number chosen when the proposer starts */
 };
 
 enum paxos_kind {
-    PAXOS_HELLO,   /* who are you, and what is your list? */
-    PAXOS_NAMES,   /* which registers do you know? */
-    PAXOS_PEEK,    /* what have you accepted? */
-    PAXOS_PREPARE, /* the same; and promise to accept no lower ballot */
-    PAXOS_ACCEPT,  /* store this value */
+    PAXOS_HELLO,   /* ping: returns the acceptor's id and member list */
+    PAXOS_NAMES,   /* returns the names of the acceptor's registers */
+    PAXOS_READ,    /* returns the accepted value without making a promise */
+    PAXOS_PREPARE, /* phase 1: returns the accepted value and promises to accept no lower ballot */
+    PAXOS_ACCEPT,  /* phase 2: stores the value */
 };
 
-enum paxos_verdict {
+enum paxos_result {
     PAXOS_GRANTED,
-    PAXOS_OUTBID,   /* it has promised a higher ballot */
-    PAXOS_OUTDATED, /* it has a newer list */
-    PAXOS_STRANGER, /* it is not the acceptor that was addressed */
-    PAXOS_FOREIGN,  /* it belongs to other registers */
-    PAXOS_UNSAVED,  /* its disk has failed */
-    PAXOS_CROWDED,  /* it has REGISTERS_MAX other names */
+    PAXOS_PREEMPTED,  /* the acceptor has promised a higher ballot */
+    PAXOS_OUTDATED,   /* the acceptor has a newer member list */
+    PAXOS_WRONG_ID,   /* the acceptor is not the addressee, or not a member */
+    PAXOS_FOREIGN,    /* the acceptor belongs to another group of registers */
+    PAXOS_DISK_ERROR, /* the acceptor cannot write to its disk */
+    PAXOS_FULL,       /* the acceptor already has REGISTERS_MAX other registers */
 };
 
 struct paxos_message {
     enum paxos_kind kind;
-    uint64_t tag;                       /* pairs an answer with its request */
-    uint64_t addressee;                 /* the acceptor that the request is for; 0: whoever listens there */
-    char address[MEMBER_ADDRESS_BYTES]; /* HELLO: where the request was sent */
-    struct paxos_members members;       /* as the sender knows them */
+    uint64_t tag;                       /* matches a reply to its request */
+    uint64_t addressee;                 /* id of the target acceptor; 0 for any acceptor at the address */
+    char address[MEMBER_ADDRESS_BYTES]; /* HELLO: the address that the request was sent to */
+    struct paxos_members members;       /* the sender's member list */
     char name[REGISTER_NAME_BYTES];
-    struct paxos_ballot ballot;  /* in a request the round's, in an answer the promised one */
-    bool may_create;             /* PREPARE: this is a swap, which REGISTERS_MAX applies to */
-    struct register_value value; /* to accept, or accepted; in the answer to NAMES its bytes are packed names */
-    /* Only in answers: */
-    enum paxos_verdict verdict;
-    uint64_t acceptor; /* who answers */
+    struct paxos_ballot ballot;  /* in a request the round's ballot, in a reply the promised ballot */
+    bool may_create;             /* PREPARE: set for a swap, to which REGISTERS_MAX applies */
+    struct register_value value; /* proposed or accepted value; in a NAMES reply, the encoded names */
+    /* Set only in replies: */
+    enum paxos_result result;
+    uint64_t acceptor; /* id of the replying acceptor */
     struct paxos_ballot accepted;
-    uint64_t configured; /* HELLO: paxos_addresses_hash of its configuration */
+    uint64_t configured; /* HELLO: paxos_addresses_hash of the replier's `sentinels` setting */
 };
 
-/* Negative, 0 or positive, as strcmp. */
+/* Returns a negative, zero or positive number, like strcmp. */
 int paxos_ballot_compare(struct paxos_ballot a, struct paxos_ballot b);
 bool paxos_name_is_valid(const char *name);
 
-/* Appends to `out`. -ENOMEM. */
+/* Appends the message to `out`. Returns -ENOMEM on failure. */
 int paxos_message_encode(struct buf *out, const struct paxos_message *message);
-/* -EPROTO. The value borrows from `bytes`. */
+/* Returns -EPROTO if the message is malformed. The decoded value points into `bytes`. */
 int paxos_message_decode(struct bytes bytes, struct paxos_message *ret_message);
 
 #endif

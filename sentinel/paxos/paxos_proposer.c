@@ -1,14 +1,16 @@
-/* Carries out gets and swaps. The calls on one register wait in a queue, and one round at a time serves the first.
+/* The Paxos proposer, which executes gets and swaps. Calls are queued per register, and one round at a time serves the
+ * first call in the queue.
  *
- *            get                no majority has the newest ballot, for a while
- *   IDLE ──────────> PEEKING ──────────────────────────────────┐
- *     │                 └── a majority has it: done            v
- *     └─────────────── swap ─────────────────────────────> PREPARING ── majority ──> ACCEPTING ── majority: done
- *                                                              ^── outbid, after a random pause ──┘
+ *             get                the newest ballot stays with a minority
+ *    IDLE ──────────> READING ──────────────────────────────────┐
+ *      │                 └── a majority has it: done            v
+ *      └─────────────── swap ─────────────────────────────> PREPARING ── majority ──> ACCEPTING ── majority: done
+ *                                                               ^── preempted: random backoff ─────┘
  *
- * A round writes back the newest value that it has found, unless it swaps it: a value that only a minority has may not
- * be told before a majority has it. A peek writes nothing and outbids nobody. One that meets a swap on its way is
- * repeated, to let the swap finish. Both halves of a round count under the same list; a newer list starts it anew.
+ * Unless it swaps the value, a round writes back the newest value it has found, because a value must not be returned
+ * before a majority has accepted it. A quorum read (READING) writes nothing and preempts no proposer. If it sees a swap
+ * in progress, it is retried so that the swap can finish. Both phases of a round must use the same member list; a newer
+ * list restarts the round.
  */
 #include "sentinel/paxos/paxos_internal.h"
 
@@ -16,18 +18,18 @@
 #include <stdlib.h>
 
 enum {
-    CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves room for a late tick */
-    PEEK_AGAIN_MS = 10,
-    PEEK_STUCK_MS = 60, /* a ballot that stays with a minority for so long has been given up */
-    PEEKING_MS_MAX = 300,
-    BACKOFF_FIRST_MS = 8, /* the longest pause after being outbid; doubles ... */
+    CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves a margin for a late tick */
+    READ_RETRY_MS = 10,
+    READ_STUCK_MS = 60, /* a ballot that only a minority has accepted for this long counts as abandoned */
+    READING_MS_MAX = 300,
+    BACKOFF_FIRST_MS = 8, /* maximum backoff after the first preemption */
     BACKOFF_DOUBLINGS = 4,
 };
 
 #define NEVER INT64_MAX
 
-struct call {
-    TAILQ_ENTRY(call) list;
+struct paxos_call {
+    TAILQ_ENTRY(paxos_call) list;
     enum paxos_call_kind kind;
     uint64_t serial, expected;
     int64_t end_ms; /* NEVER until the first tick */
@@ -37,24 +39,24 @@ struct call {
     char bytes[];
 };
 
-enum phase { IDLE, PEEKING, PREPARING, ACCEPTING };
+enum round_phase { IDLE, READING, PREPARING, ACCEPTING };
 
 struct paxos_round {
     TAILQ_ENTRY(paxos_round) list;
     char name[REGISTER_NAME_BYTES];
-    TAILQ_HEAD(call_queue, call) calls;
-    enum phase phase;
+    TAILQ_HEAD(call_queue, paxos_call) calls;
+    enum round_phase phase;
     struct paxos_poll poll;
-    uint64_t serial; /* the calls up to this one were made before the round began */
+    uint64_t serial; /* calls up to this serial were submitted before the round started */
     struct paxos_ballot ballot;
-    struct paxos_ballot newest;  /* the highest accepted ballot among the answers, ... */
-    unsigned holders;            /* ... the members who have it, ... */
-    struct register_value value; /* ... and its value; while ACCEPTING the one to write */
-    struct buf bytes;            /* of the value that was found */
+    struct paxos_ballot newest;  /* highest accepted ballot among the replies */
+    unsigned holders;            /* members that have accepted `newest`, one bit each */
+    struct register_value value; /* the value of `newest`; while ACCEPTING, the value to write */
+    struct buf bytes;            /* storage for the value of `newest` */
     int64_t retry_ms;
     unsigned retries;
-    struct paxos_ballot stuck; /* `newest` of the last peek, and since when it is that */
-    int64_t stuck_ms, peeking_end_ms;
+    struct paxos_ballot stuck; /* `newest` of the last quorum read, unchanged since stuck_ms */
+    int64_t stuck_ms, read_end_ms;
 };
 
 static struct paxos_round *find_round(const struct paxos *paxos, const char *name)
@@ -93,17 +95,17 @@ int paxos_proposer_call(struct paxos *paxos, enum paxos_call_kind kind, const ch
         return KV_BUSY;
     size_t len = value ? value->bytes.len : 0;
     struct paxos_round *round = find_round(paxos, name);
-    struct call *call = malloc(sizeof *call + len);
+    struct paxos_call *call = malloc(sizeof *call + len);
     if (!call || (!round && !(round = round_new(paxos, name)))) {
         free(call);
         return -ENOMEM;
     }
-    *call = (struct call){.kind = kind,
-                          .serial = ++paxos->serial,
-                          .expected = expected,
-                          .end_ms = NEVER,
-                          .on_value = on_value,
-                          .user = user};
+    *call = (struct paxos_call){.kind = kind,
+                                .serial = ++paxos->serial,
+                                .expected = expected,
+                                .end_ms = NEVER,
+                                .on_value = on_value,
+                                .user = user};
     if (value)
         call->value = (struct register_value){value->version, value->request, bytes_make(call->bytes, len)};
     if (len)
@@ -114,25 +116,26 @@ int paxos_proposer_call(struct paxos *paxos, enum paxos_call_kind kind, const ch
     return 0;
 }
 
-/* --- the end of a call -------------------------------------------------------------------------------------------- */
+/* --- completing calls --- */
 
-static void end_call(struct paxos *paxos, struct paxos_round *round, struct call *call, int rc, const char *why)
+static void end_call(struct paxos *paxos, struct paxos_round *round, struct paxos_call *call, int rc,
+                     const char *reason)
 {
     static const struct register_value none;
     TAILQ_REMOVE(&round->calls, call, list);
     paxos->call_count--;
-    call->on_value(call->user, rc, rc < 0 ? &none : &round->value, why);
+    call->on_value(call->user, rc, rc < 0 ? &none : &round->value, reason);
     free(call);
 }
 
-/* The value is also the answer to each get that waited when the round began. The first call ends last, since the value
- * may be its own. */
+/* Also completes every get that was already queued when the round started. The first call is completed last, because
+ * the value may be stored in it. */
 static void succeed(struct paxos *paxos, struct paxos_round *round)
 {
-    struct call *first = TAILQ_FIRST(&round->calls), *next;
+    struct paxos_call *first = TAILQ_FIRST(&round->calls), *next;
     round->phase = IDLE;
-    paxos_found(paxos, round->name, &round->value);
-    for (struct call *call = TAILQ_NEXT(first, list); call && call->serial <= round->serial; call = next) {
+    paxos_observe_value(paxos, round->name, &round->value);
+    for (struct paxos_call *call = TAILQ_NEXT(first, list); call && call->serial <= round->serial; call = next) {
         next = TAILQ_NEXT(call, list);
         if (call->kind == PAXOS_GET)
             end_call(paxos, round, call, 0, "");
@@ -143,18 +146,18 @@ static void succeed(struct paxos *paxos, struct paxos_round *round)
 static void end_overdue_calls(struct paxos *paxos, struct paxos_round *round)
 {
     struct errmsg errmsg;
-    struct call *call = TAILQ_LAST(&round->calls, call_queue);
+    struct paxos_call *call = TAILQ_LAST(&round->calls, call_queue);
     for (; call && call->end_ms == NEVER; call = TAILQ_PREV(call, call_queue, list))
         call->end_ms = paxos->now_ms + CALL_MS;
     while ((call = TAILQ_FIRST(&round->calls)) && paxos_is_due(paxos, call->end_ms)) {
         round->phase = IDLE;
-        end_call(paxos, round, call, paxos_words_failure(paxos, call->serial, &errmsg), errmsg.text);
+        end_call(paxos, round, call, paxos_errors_describe_failure(paxos, call->serial, &errmsg), errmsg.text);
     }
 }
 
-/* --- a round ------------------------------------------------------------------------------------------------------ */
+/* --- rounds --- */
 
-static void enter(struct paxos *paxos, struct paxos_round *round, enum phase phase)
+static void enter(struct paxos *paxos, struct paxos_round *round, enum round_phase phase)
 {
     round->phase = phase;
     round->retry_ms = NEVER;
@@ -167,7 +170,7 @@ static void enter(struct paxos *paxos, struct paxos_round *round, enum phase pha
     round->value = (struct register_value){0};
 }
 
-/* A proposer that was outbid skips some counters, or one that never pauses would always be ahead of it. */
+/* A preempted proposer skips some counters. Otherwise a proposer that never backs off would always stay ahead of it. */
 static void prepare(struct paxos *paxos, struct paxos_round *round)
 {
     const struct paxos_vote *own = paxos_acceptor_find(&paxos->acceptor, round->name);
@@ -182,31 +185,31 @@ static void begin(struct paxos *paxos, struct paxos_round *round)
 {
     round->retries = 0;
     round->stuck = (struct paxos_ballot){0};
-    round->peeking_end_ms = paxos->now_ms + PEEKING_MS_MAX;
+    round->read_end_ms = paxos->now_ms + READING_MS_MAX;
     if (TAILQ_FIRST(&round->calls)->kind == PAXOS_GET)
-        enter(paxos, round, PEEKING);
+        enter(paxos, round, READING);
     else
         prepare(paxos, round);
 }
 
-/* A majority has answered, and does not agree. */
-static void peek_again(struct paxos *paxos, struct paxos_round *round)
+/* A majority has replied, but with different ballots. */
+static void retry_read(struct paxos *paxos, struct paxos_round *round)
 {
     if (round->retry_ms == NEVER)
-        round->retry_ms = paxos->now_ms + PEEK_AGAIN_MS;
+        round->retry_ms = paxos->now_ms + READ_RETRY_MS;
     if (!paxos_is_due(paxos, round->retry_ms))
         return;
     if (paxos_ballot_compare(round->newest, round->stuck) != 0) {
         round->stuck = round->newest;
         round->stuck_ms = paxos->now_ms;
     }
-    if (paxos->now_ms >= round->stuck_ms + PEEK_STUCK_MS || paxos->now_ms >= round->peeking_end_ms)
+    if (paxos->now_ms >= round->stuck_ms + READ_STUCK_MS || paxos->now_ms >= round->read_end_ms)
         prepare(paxos, round);
     else
-        enter(paxos, round, PEEKING);
+        enter(paxos, round, READING);
 }
 
-/* Somebody has promised a higher ballot. The others may still make a majority during the pause. */
+/* An acceptor has promised a higher ballot. The other acceptors may still form a majority during the backoff. */
 static void back_off(struct paxos *paxos, struct paxos_round *round)
 {
     unsigned doublings = round->retries < BACKOFF_DOUBLINGS ? round->retries : BACKOFF_DOUBLINGS;
@@ -220,7 +223,7 @@ static void back_off(struct paxos *paxos, struct paxos_round *round)
 
 static void propose(struct paxos *paxos, struct paxos_round *round)
 {
-    const struct call *call = TAILQ_FIRST(&round->calls);
+    const struct paxos_call *call = TAILQ_FIRST(&round->calls);
     if (call->kind == PAXOS_SWAP && round->value.version == call->expected)
         round->value = call->value;
     enter(paxos, round, ACCEPTING);
@@ -232,20 +235,20 @@ static void advance(struct paxos *paxos, struct paxos_round *round)
     bool is_agreed = paxos_members_are_majority(paxos->members, round->holders);
     if (round->poll.version != paxos->members->version)
         round->phase = IDLE;
-    else if ((round->phase == PEEKING && is_agreed) || (round->phase == ACCEPTING && has_majority))
+    else if ((round->phase == READING && is_agreed) || (round->phase == ACCEPTING && has_majority))
         succeed(paxos, round);
-    else if (round->phase == PEEKING && has_majority)
-        peek_again(paxos, round);
+    else if (round->phase == READING && has_majority)
+        retry_read(paxos, round);
     else if (has_majority)
         propose(paxos, round);
-    else if (round->poll.outbid)
+    else if (round->poll.preempted)
         back_off(paxos, round);
 }
 
-static void ask(struct paxos *paxos, struct paxos_round *round)
+static void send_request(struct paxos *paxos, struct paxos_round *round)
 {
     static const enum paxos_kind kinds[] = {
-        [PEEKING] = PAXOS_PEEK, [PREPARING] = PAXOS_PREPARE, [ACCEPTING] = PAXOS_ACCEPT};
+        [READING] = PAXOS_READ, [PREPARING] = PAXOS_PREPARE, [ACCEPTING] = PAXOS_ACCEPT};
     struct paxos_message request = {.kind = kinds[round->phase], .ballot = round->ballot};
     memcpy(request.name, round->name, sizeof request.name);
     if (round->phase == ACCEPTING)
@@ -264,46 +267,46 @@ void paxos_proposer_tick(struct paxos *paxos)
         if (round->phase == IDLE && !TAILQ_EMPTY(&round->calls) && paxos->members->registers_id)
             begin(paxos, round);
         if (round->phase != IDLE)
-            ask(paxos, round);
+            send_request(paxos, round);
         next = TAILQ_NEXT(round, list);
         if (TAILQ_EMPTY(&round->calls))
             round_free(paxos, round);
     }
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies --- */
 
-/* Keeps the value of the highest ballot. -ENOMEM, and nothing has changed. */
-static int note_value(struct paxos *paxos, struct paxos_round *round, const struct paxos_message *answer)
+/* Keeps the value with the highest ballot. Returns -ENOMEM, with the round unchanged, on failure. */
+static int record_value(struct paxos *paxos, struct paxos_round *round, const struct paxos_message *reply)
 {
-    int order = paxos_ballot_compare(answer->accepted, round->newest);
+    int order = paxos_ballot_compare(reply->accepted, round->newest);
     if (order > 0) {
         struct buf bytes = {0};
-        int rc = buf_append(&bytes, answer->value.bytes.data, answer->value.bytes.len);
+        int rc = buf_append(&bytes, reply->value.bytes.data, reply->value.bytes.len);
         if (rc < 0)
             return rc;
         buf_close(&round->bytes);
         round->bytes = bytes;
-        round->value = (struct register_value){answer->value.version, answer->value.request, buf_bytes(&bytes)};
-        round->newest = answer->accepted;
+        round->value = (struct register_value){reply->value.version, reply->value.request, buf_bytes(&bytes)};
+        round->newest = reply->accepted;
         round->holders = 0;
     }
     if (order >= 0)
-        round->holders |= 1u << paxos_members_find(paxos->members, answer->acceptor);
+        round->holders |= 1u << paxos_members_find(paxos->members, reply->acceptor);
     return 0;
 }
 
-void paxos_proposer_take(struct paxos *paxos, const struct paxos_message *answer)
+void paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
-    struct paxos_round *round = find_round(paxos, answer->name);
-    if (answer->ballot.counter > paxos->ballot.counter)
-        paxos->ballot.counter = answer->ballot.counter;
-    if (!round || round->phase == IDLE || answer->tag != round->poll.tag)
+    struct paxos_round *round = find_round(paxos, reply->name);
+    if (reply->ballot.counter > paxos->ballot.counter)
+        paxos->ballot.counter = reply->ballot.counter;
+    if (!round || round->phase == IDLE || reply->tag != round->poll.tag)
         return;
-    bool brings_value = round->phase != ACCEPTING && paxos_poll_is_grant(paxos, &round->poll, answer);
-    if (brings_value && note_value(paxos, round, answer) < 0)
+    bool brings_value = round->phase != ACCEPTING && paxos_poll_is_grant(paxos, &round->poll, reply);
+    if (brings_value && record_value(paxos, round, reply) < 0)
         return;
-    paxos_poll_count(paxos, &round->poll, answer);
+    paxos_poll_count(paxos, &round->poll, reply);
     paxos_wake(paxos);
 }
 
@@ -311,5 +314,5 @@ void paxos_proposer_close(struct paxos *paxos)
 {
     for (struct paxos_round *round; (round = TAILQ_FIRST(&paxos->rounds)); round_free(paxos, round))
         while (!TAILQ_EMPTY(&round->calls))
-            end_call(paxos, round, TAILQ_FIRST(&round->calls), -ECANCELED, "this sentinel is ending");
+            end_call(paxos, round, TAILQ_FIRST(&round->calls), -ECANCELED, "this sentinel is shutting down");
 }

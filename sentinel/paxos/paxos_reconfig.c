@@ -1,14 +1,17 @@
-/* Adds and removes members, one at a time, or changes their addresses, while the registers are in use.
+/* Reconfiguration: adds or removes one member at a time, or updates member addresses, while the registers stay in use.
  *
- *   SURVEYING ──> COLLECTING ──> REWRITING ──> SWAPPING ──┐     whenever the list changes: SURVEYING
- *       │ refused                    │ no step is left    │
- *       v                            v: done              └──> the list has changed
+ *    PROBING ────> COLLECTING ──> REWRITING ──> SWAPPING ──┐     whenever the list changes: PROBING
+ *        │ rejected                   │ no step is left    │
+ *        v                            v: done              └──> the list has changed
  *
- * The survey asks who answers, and plans the next step towards what was asked for. Then the present list is settled:
- * each register that a majority knows is written again under this list. A majority of the next list shares a member
- * with a majority of this one, but perhaps with none of the list before; after the rewriting nothing depends on that
- * older list. The step itself is a swap of the register PAXOS_MEMBERS_NAME, so of two changes at once one wins, and the
- * other plans anew. A change that is broken off leaves nothing to repair, since the next one settles first.
+ * PROBING finds the reachable members and plans the next step toward the requested list. COLLECTING and REWRITING then
+ * write every register known to a majority again under the current list. This is needed because a majority of the next
+ * list intersects every majority of the current list, but not necessarily of the previous one. After the rewrite, no
+ * value depends on the previous list.
+ *
+ * The step itself is a compare-and-swap of the register PAXOS_MEMBERS_NAME. Of two concurrent reconfigurations one
+ * wins, and the other plans again. An interrupted reconfiguration needs no repair, because the next one starts with the
+ * rewrite.
  */
 #include "sentinel/paxos/paxos_internal.h"
 
@@ -16,299 +19,310 @@
 #include <stdlib.h>
 
 enum {
-    SURVEY_MS = REGISTER_PATIENCE_MS,
-    STALL_MS = 3000,                                           /* a change that makes no progress for so long fails */
-    CHANGE_MS = REGISTER_CHANGE_MS - 2 * REGISTER_PATIENCE_MS, /* its last call has to end too */
+    PROBE_MS = REGISTER_PATIENCE_MS,
+    /* a reconfiguration fails after this long without progress */
+    STALL_MS = 3000,
+    RECONFIG_MS = REGISTER_CHANGE_MS - 2 * REGISTER_PATIENCE_MS, /* leaves time for the last call to complete */
 };
 
-enum stage { NEW, SURVEYING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
+enum reconfig_stage { NEW, PROBING, COLLECTING, REWRITING, SWAPPING, SWAPPED };
 
-struct paxos_change {
-    bool adds;
-    char address[MEMBER_ADDRESS_BYTES]; /* "": only the addresses of members change */
+struct paxos_reconfig {
+    bool is_add;
+    char address[MEMBER_ADDRESS_BYTES]; /* address to add or remove; "" if only member addresses are updated */
     registers_on_done *on_done;
     void *user;
-    enum stage stage;
+    enum reconfig_stage stage;
     int64_t end_ms, progress_ms;
     uint64_t serial; /* paxos->serial at the last progress */
     struct paxos_poll poll;
-    uint64_t newcomer; /* the acceptor that has answered at `address`; 0: none */
-    bool newcomer_is_foreign;
-    char refusal[PAXOS_REFUSAL_BYTES]; /* by what runs at `address`; "": none */
-    uint64_t answerers[SENTINELS_MAX]; /* who has answered this survey at each member's address; 0: nobody */
-    struct paxos_members next;         /* the planned step; the present list if none is left */
-    bool has_planned_step;             /* ever */
-    struct buf names;                  /* to rewrite, REGISTER_NAME_BYTES each */
+    uint64_t candidate; /* id of the acceptor that replied at `address`, or 0 */
+    bool candidate_is_foreign;
+    char rejection[PAXOS_REJECTION_BYTES]; /* error returned by the server at `address`, or "" */
+    /* id of the acceptor that replied to this probe at each member's address, or 0 */
+    uint64_t responders[SENTINELS_MAX];
+    struct paxos_members next; /* the list after the planned step; the current list if no step is left */
+    bool has_planned_step;     /* a step has been planned at some point */
+    struct buf names;          /* registers to rewrite, REGISTER_NAME_BYTES each */
     bool is_calling;
 };
 
-static int begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
+static int begin(struct paxos *paxos, bool is_add, const char *address, registers_on_done *on_done, void *user)
 {
     if (paxos->is_closing)
         return -ECANCELED;
-    if (paxos->change)
+    if (paxos->reconfig)
         return KV_BUSY;
-    struct paxos_change *change = malloc(sizeof *change);
-    if (!change)
+    struct paxos_reconfig *reconfig = malloc(sizeof *reconfig);
+    if (!reconfig)
         return -ENOMEM;
-    *change = (struct paxos_change){.adds = adds, .on_done = on_done, .user = user};
-    snprintf(change->address, sizeof change->address, "%s", address);
-    paxos->change = change;
+    *reconfig = (struct paxos_reconfig){.is_add = is_add, .on_done = on_done, .user = user};
+    snprintf(reconfig->address, sizeof reconfig->address, "%s", address);
+    paxos->reconfig = reconfig;
     paxos_wake(paxos);
     return 0;
 }
 
-int paxos_change_begin(struct paxos *paxos, bool adds, const char *address, registers_on_done *on_done, void *user)
+int paxos_reconfig_begin(struct paxos *paxos, bool is_add, const char *address, registers_on_done *on_done, void *user)
 {
-    return address[0] && strlen(address) < MEMBER_ADDRESS_BYTES ? begin(paxos, adds, address, on_done, user) : -EINVAL;
+    return address[0] && strlen(address) < MEMBER_ADDRESS_BYTES ? begin(paxos, is_add, address, on_done, user)
+                                                                : -EINVAL;
 }
 
-int paxos_change_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user)
+int paxos_reconfig_begin_readdress(struct paxos *paxos, registers_on_done *on_done, void *user)
 {
     return begin(paxos, false, "", on_done, user);
 }
 
-const char *paxos_change_route(const struct paxos *paxos, unsigned place)
+const char *paxos_reconfig_route(const struct paxos *paxos, unsigned index)
 {
-    const struct paxos_change *change = paxos->change;
-    return change && change->newcomer == paxos->members->ids[place] ? change->address
-                                                                    : paxos_locate_routes(paxos)->addresses[place];
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
+    return reconfig && reconfig->candidate == paxos->members->ids[index] ? reconfig->address
+                                                                         : paxos_locate_routes(paxos)->addresses[index];
 }
 
-/* --- the end ------------------------------------------------------------------------------------------------------ */
+/* --- completion --- */
 
 static void end(struct paxos *paxos, int rc, const char *text)
 {
-    struct paxos_change *change = paxos->change;
-    paxos->change = NULL;
-    change->on_done(change->user, rc, text);
-    buf_close(&change->names);
-    free(change);
+    struct paxos_reconfig *reconfig = paxos->reconfig;
+    paxos->reconfig = NULL;
+    reconfig->on_done(reconfig->user, rc, text);
+    buf_close(&reconfig->names);
+    free(reconfig);
 }
 
 static void succeed(struct paxos *paxos)
 {
-    const struct paxos_change *change = paxos->change;
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
     struct errmsg message;
-    const char *state = !change->adds              ? "no member any more"
-                        : change->has_planned_step ? "a member now"
-                                                   : "a member already";
-    errmsg_set(&message, 0, "%s is %s; the sentinels are ", change->address, state);
-    paxos_words_list(&message, &paxos->members->list, ~0u, ", ");
+    const char *state = !reconfig->is_add            ? "no longer a member"
+                        : reconfig->has_planned_step ? "now a member"
+                                                     : "already a member";
+    errmsg_set(&message, 0, "%s is %s; the sentinels are ", reconfig->address, state);
+    paxos_errors_append_list(&message, &paxos->members->list, ~0u, ", ");
     end(paxos, 0, message.text);
 }
 
-/* The last rewriting only hands a new member its copies early: the change has happened without it. */
-static void give_up(struct paxos *paxos)
+/* A timeout in the final rewrite counts as success: the list has already changed, and that rewrite only copies the
+ * values to a new member early. */
+static void time_out(struct paxos *paxos)
 {
-    const struct paxos_change *change = paxos->change;
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
     struct errmsg errmsg;
-    if (change->has_planned_step && change->stage != SURVEYING && change->next.version == paxos->members->version) {
+    if (reconfig->has_planned_step && reconfig->stage != PROBING && reconfig->next.version == paxos->members->version) {
         succeed(paxos);
         return;
     }
-    int rc = paxos_words_failure(paxos, change->serial, &errmsg);
-    if (change->has_planned_step)
+    int rc = paxos_errors_describe_failure(paxos, reconfig->serial, &errmsg);
+    if (reconfig->has_planned_step)
         errmsg_append(&errmsg, "; the change may still take effect, so repeat it until it succeeds");
     end(paxos, rc, errmsg.text);
 }
 
-void paxos_change_close(struct paxos *paxos)
+void paxos_reconfig_close(struct paxos *paxos)
 {
-    if (paxos->change)
-        end(paxos, -ECANCELED, "this sentinel is ending");
+    if (paxos->reconfig)
+        end(paxos, -ECANCELED, "this sentinel is shutting down");
 }
 
-/* --- the plan: each function changes `next`, or returns an error and says why ------------------------------------- */
+/* --- planning: each function updates `next`, or returns an error and sets `errmsg` --- */
 
-static int plan_removal(const struct paxos_change *change, struct paxos_members *next, struct errmsg *errmsg)
+static int plan_removal(const struct paxos_reconfig *reconfig, struct paxos_members *next, struct errmsg *errmsg)
 {
-    int place = paxos_address_find(&next->list, change->address);
-    if (place < 0 && !change->has_planned_step) {
-        errmsg_set(errmsg, -ENOENT, "%s is no member; the sentinels are ", change->address);
-        paxos_words_list(errmsg, &next->list, ~0u, ", ");
+    int index = paxos_address_find(&next->list, reconfig->address);
+    if (index < 0 && !reconfig->has_planned_step) {
+        errmsg_set(errmsg, -ENOENT, "%s is not a member; the sentinels are ", reconfig->address);
+        paxos_errors_append_list(errmsg, &next->list, ~0u, ", ");
         return -ENOENT;
     }
-    if (place >= 0 && next->list.count == 1)
-        return errmsg_set(errmsg, -EINVAL, "%s is the last sentinel: add another one first", change->address);
-    if (place >= 0)
-        paxos_members_drop(next, (unsigned)place);
+    if (index >= 0 && next->list.count == 1)
+        return errmsg_set(errmsg, -EINVAL, "%s is the last sentinel: add another one first", reconfig->address);
+    if (index >= 0)
+        paxos_members_drop(next, (unsigned)index);
     return 0;
 }
 
-/* The member at whose address the newcomer answers, however that is spelt; another one goes before itself. -1: none. */
-static int place_of_newcomer(const struct paxos_change *change, const struct paxos_members *members)
+/* Returns the index of the member at whose address the candidate replies, however the address is spelled, or -1. A
+ * member other than the candidate takes precedence. */
+static int find_member_at_candidate(const struct paxos_reconfig *reconfig, const struct paxos_members *members)
 {
     for (unsigned i = 0; i < members->list.count; i++)
-        if (change->answerers[i] == change->newcomer && members->ids[i] != change->newcomer)
+        if (reconfig->responders[i] == reconfig->candidate && members->ids[i] != reconfig->candidate)
             return (int)i;
-    return paxos_address_find(&members->list, change->address);
+    return paxos_address_find(&members->list, reconfig->address);
 }
 
-static int plan_addition(const struct paxos_change *change, struct paxos_members *next, struct errmsg *errmsg)
+static int plan_addition(const struct paxos_reconfig *reconfig, struct paxos_members *next, struct errmsg *errmsg)
 {
-    int place = place_of_newcomer(change, next);
-    if (change->newcomer_is_foreign)
+    int index = find_member_at_candidate(reconfig, next);
+    if (reconfig->candidate_is_foreign)
         return errmsg_set(errmsg, -EINVAL,
-                          "%s belongs to other registers: stop it, empty its directory, name these sentinels in its "
+                          "%s belongs to other registers: stop it, empty its directory, list these sentinels in its "
                           "`sentinels`, and start it",
-                          change->address);
-    if (!change->newcomer && change->refusal[0])
-        return errmsg_set(errmsg, -ETIMEDOUT, "%s refuses: %s; it must be a sentinel with the same password",
-                          change->address, change->refusal);
-    if (!change->newcomer)
-        return errmsg_set(errmsg, -ETIMEDOUT, "no sentinel answers at %s: start it first, with the same password",
-                          change->address);
-    if (place < 0 && next->list.count == SENTINELS_MAX && paxos_members_find(next, change->newcomer) < 0)
-        return errmsg_set(errmsg, -ENOSPC, "there are %d sentinels, which is the most: remove one first",
+                          reconfig->address);
+    if (!reconfig->candidate && reconfig->rejection[0])
+        return errmsg_set(errmsg, -ETIMEDOUT,
+                          "%s rejected the request: %s; it must be a sentinel with the same password",
+                          reconfig->address, reconfig->rejection);
+    if (!reconfig->candidate)
+        return errmsg_set(errmsg, -ETIMEDOUT, "no sentinel replies at %s: start it first, with the same password",
+                          reconfig->address);
+    if (index < 0 && next->list.count == SENTINELS_MAX && paxos_members_find(next, reconfig->candidate) < 0)
+        return errmsg_set(errmsg, -ENOSPC, "there are %d sentinels, which is the limit: remove one first",
                           SENTINELS_MAX);
-    if (place < 0)
-        paxos_members_put(next, change->newcomer, change->address);
-    else if (next->ids[place] != change->newcomer && next->list.count > 1)
-        paxos_members_drop(next, (unsigned)place);
-    else if (next->ids[place] != change->newcomer)
-        return errmsg_set(errmsg, -EINVAL,
-                          "%s is the last member, and another sentinel answers there: first add the member at "
-                          "its new address",
-                          change->address);
+    if (index < 0)
+        paxos_members_put(next, reconfig->candidate, reconfig->address);
+    else if (next->ids[index] != reconfig->candidate && next->list.count > 1)
+        paxos_members_drop(next, (unsigned)index);
+    else if (next->ids[index] != reconfig->candidate)
+        return errmsg_set(
+            errmsg, -EINVAL,
+            "%s is the last member, and another sentinel replies there: first add the member at its new address",
+            reconfig->address);
     return 0;
 }
 
 static int check_majority(const struct paxos *paxos, const struct paxos_members *next, struct errmsg *errmsg)
 {
-    const struct paxos_change *change = paxos->change;
-    unsigned answering = 0;
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
+    unsigned reachable = 0;
     for (unsigned i = 0; i < next->list.count; i++) {
-        int place = paxos_members_find(paxos->members, next->ids[i]);
-        answering |= (unsigned)(place < 0 || (change->poll.granted >> place & 1)) << i;
+        int index = paxos_members_find(paxos->members, next->ids[i]);
+        reachable |= (unsigned)(index < 0 || (reconfig->poll.granted >> index & 1)) << i;
     }
-    if (paxos_members_are_majority(next, answering))
+    if (paxos_members_are_majority(next, reachable))
         return 0;
-    errmsg_set(errmsg, -EINVAL, "after this change no majority of the sentinels would answer: first start or remove ");
-    paxos_words_list(errmsg, &next->list, ~answering, " or ");
+    errmsg_set(errmsg, -EINVAL,
+               "after this change no majority of the sentinels would be reachable: first start or remove ");
+    paxos_errors_append_list(errmsg, &next->list, ~reachable, " or ");
     return -EINVAL;
 }
 
 static int plan(const struct paxos *paxos, struct paxos_members *ret_next, struct errmsg *errmsg)
 {
-    const struct paxos_change *change = paxos->change;
-    if (!paxos_members_are_majority(paxos->members, change->poll.granted))
-        return paxos_words_failure(paxos, change->serial, errmsg);
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
+    if (!paxos_members_are_majority(paxos->members, reconfig->poll.granted))
+        return paxos_errors_describe_failure(paxos, reconfig->serial, errmsg);
     *ret_next = *paxos->members;
-    if (!change->address[0]) {
+    if (!reconfig->address[0]) {
         ret_next->list = *paxos_locate_routes(paxos);
         ret_next->version++;
         return 0;
     }
-    int rc = change->adds ? plan_addition(change, ret_next, errmsg) : plan_removal(change, ret_next, errmsg);
+    int rc = reconfig->is_add ? plan_addition(reconfig, ret_next, errmsg) : plan_removal(reconfig, ret_next, errmsg);
     return rc < 0 ? rc : check_majority(paxos, ret_next, errmsg);
 }
 
-/* --- the stages --------------------------------------------------------------------------------------------------- */
+/* --- stages --- */
 
-static void note_progress(struct paxos *paxos)
+static void record_progress(struct paxos *paxos)
 {
-    paxos->change->progress_ms = paxos->now_ms;
-    paxos->change->serial = ++paxos->serial;
+    paxos->reconfig->progress_ms = paxos->now_ms;
+    paxos->reconfig->serial = ++paxos->serial;
     paxos_wake(paxos);
 }
 
-static void enter(struct paxos *paxos, enum stage stage)
+static void enter(struct paxos *paxos, enum reconfig_stage stage)
 {
-    paxos->change->stage = stage;
-    memset(paxos->change->answerers, 0, sizeof paxos->change->answerers);
-    paxos_poll_begin(paxos, &paxos->change->poll);
-    note_progress(paxos);
+    paxos->reconfig->stage = stage;
+    memset(paxos->reconfig->responders, 0, sizeof paxos->reconfig->responders);
+    paxos_poll_begin(paxos, &paxos->reconfig->poll);
+    record_progress(paxos);
 }
 
-/* The address of a member that has not answered yet may lead to the newcomer, which would then be listed twice. */
+/* Returns whether to keep waiting for probe replies. The address of a member that has not replied yet may lead to the
+ * candidate, which would then be listed twice. */
 static bool awaits_members(struct paxos *paxos)
 {
-    const struct paxos_change *change = paxos->change;
-    if (!change->adds || (change->has_planned_step && paxos_members_find(paxos->members, change->newcomer) >= 0))
+    const struct paxos_reconfig *reconfig = paxos->reconfig;
+    if (!reconfig->is_add ||
+        (reconfig->has_planned_step && paxos_members_find(paxos->members, reconfig->candidate) >= 0))
         return false;
     for (unsigned i = 0; i < paxos->members->list.count; i++)
-        if (!change->answerers[i])
-            return !paxos_is_due(paxos, change->progress_ms + SURVEY_MS);
+        if (!reconfig->responders[i])
+            return !paxos_is_due(paxos, reconfig->progress_ms + PROBE_MS);
     return false;
 }
 
-static void survey(struct paxos *paxos)
+static void probe(struct paxos *paxos)
 {
-    struct paxos_change *change = paxos->change;
-    struct paxos_message hello = {.kind = PAXOS_HELLO, .tag = change->poll.tag};
+    struct paxos_reconfig *reconfig = paxos->reconfig;
+    struct paxos_message hello = {.kind = PAXOS_HELLO, .tag = reconfig->poll.tag};
     struct errmsg errmsg;
-    bool awaits_newcomer = change->adds && !change->newcomer && !change->newcomer_is_foreign;
-    bool is_complete = paxos->members->registers_id && !awaits_newcomer &&
-                       change->poll.granted == (1u << paxos->members->list.count) - 1;
-    int rc = plan(paxos, &change->next, &errmsg);
+    bool awaits_candidate = reconfig->is_add && !reconfig->candidate && !reconfig->candidate_is_foreign;
+    bool is_complete = paxos->members->registers_id && !awaits_candidate &&
+                       reconfig->poll.granted == (1u << paxos->members->list.count) - 1;
+    int rc = plan(paxos, &reconfig->next, &errmsg);
     if (rc == 0 && awaits_members(paxos)) {
-        paxos_poll_send(paxos, &change->poll, &hello);
+        paxos_poll_send(paxos, &reconfig->poll, &hello);
     } else if (rc == 0) {
-        if (!change->adds && change->address[0] && change->has_planned_step) /* the members greet only each other */
-            paxos_send(paxos, change->address, 0, &hello);
-        change->has_planned_step |= change->next.version != paxos->members->version;
-        change->names.len = 0;
+        /* Notify the removed sentinel, because members ping only each other. */
+        if (!reconfig->is_add && reconfig->address[0] && reconfig->has_planned_step)
+            paxos_send(paxos, reconfig->address, 0, &hello);
+        reconfig->has_planned_step |= reconfig->next.version != paxos->members->version;
+        reconfig->names.len = 0;
         enter(paxos, COLLECTING);
     } else if (is_complete ||
-               paxos_is_due(paxos, change->progress_ms + (change->has_planned_step ? STALL_MS : SURVEY_MS))) {
+               paxos_is_due(paxos, reconfig->progress_ms + (reconfig->has_planned_step ? STALL_MS : PROBE_MS))) {
         end(paxos, rc, errmsg.text);
     } else {
-        if (awaits_newcomer && paxos->now_ms >= change->poll.repeat_ms)
-            paxos_send(paxos, change->address, 0, &hello);
-        paxos_poll_send(paxos, &change->poll, &hello);
+        if (awaits_candidate && paxos->now_ms >= reconfig->poll.repeat_ms)
+            paxos_send(paxos, reconfig->address, 0, &hello);
+        paxos_poll_send(paxos, &reconfig->poll, &hello);
     }
 }
 
 static void collect(struct paxos *paxos)
 {
     struct paxos_message request = {.kind = PAXOS_NAMES};
-    if (paxos_members_are_majority(paxos->members, paxos->change->poll.granted))
+    if (paxos_members_are_majority(paxos->members, paxos->reconfig->poll.granted))
         enter(paxos, REWRITING);
     else
-        paxos_poll_send(paxos, &paxos->change->poll, &request);
+        paxos_poll_send(paxos, &paxos->reconfig->poll, &request);
 }
 
-/* A call that has failed is made again. */
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+/* A failed call is retried in the next tick. */
+static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
 {
     struct paxos *paxos = user;
-    (void)value, (void)why;
-    paxos->change->is_calling = false;
+    (void)value, (void)reason;
+    paxos->reconfig->is_calling = false;
     paxos_wake(paxos);
     if (rc < 0)
         return;
-    if (paxos->change->stage == SWAPPING)
-        paxos->change->stage = SWAPPED;
+    if (paxos->reconfig->stage == SWAPPING)
+        paxos->reconfig->stage = SWAPPED;
     else
-        paxos->change->names.len -= REGISTER_NAME_BYTES;
-    note_progress(paxos);
+        paxos->reconfig->names.len -= REGISTER_NAME_BYTES;
+    record_progress(paxos);
 }
 
-static void note_call(struct paxos *paxos, int rc)
+static void track_call(struct paxos *paxos, int rc)
 {
     if (rc < 0)
         end(paxos, rc, error_text(rc));
     else
-        paxos->change->is_calling = true;
+        paxos->reconfig->is_calling = true;
 }
 
 static void rewrite(struct paxos *paxos)
 {
-    const struct buf *names = &paxos->change->names;
+    const struct buf *names = &paxos->reconfig->names;
     if (names->len)
-        note_call(paxos, paxos_proposer_call(paxos, PAXOS_REWRITE, names->data + names->len - REGISTER_NAME_BYTES, 0,
-                                             NULL, on_value, paxos));
-    else if (paxos->change->next.version != paxos->members->version)
+        track_call(paxos, paxos_proposer_call(paxos, PAXOS_REWRITE, names->data + names->len - REGISTER_NAME_BYTES, 0,
+                                              NULL, on_value, paxos));
+    else if (paxos->reconfig->next.version != paxos->members->version)
         enter(paxos, SWAPPING);
     else
         succeed(paxos);
 }
 
-/* The register has the version of its list, and is empty while the first list holds. */
+/* The register's version equals the version of the list in it. The register is empty while the first list is in
+ * effect. */
 static void swap(struct paxos *paxos)
 {
-    const struct paxos_members *next = &paxos->change->next;
+    const struct paxos_members *next = &paxos->reconfig->next;
     uint64_t expected = paxos->members->version == 1 ? 0 : paxos->members->version;
     struct buf bytes = {0};
     int rc = PEER_CODEC_PUT(&bytes, PEER_CODEC_VERSION);
@@ -318,40 +332,40 @@ static void swap(struct paxos *paxos)
     if (rc == 0)
         rc = paxos_proposer_call(paxos, PAXOS_SWAP, PAXOS_MEMBERS_NAME, expected, &value, on_value, paxos);
     buf_close(&bytes);
-    note_call(paxos, rc);
+    track_call(paxos, rc);
 }
 
-void paxos_change_tick(struct paxos *paxos)
+void paxos_reconfig_tick(struct paxos *paxos)
 {
-    struct paxos_change *change = paxos->change;
-    if (!change || change->is_calling)
+    struct paxos_reconfig *reconfig = paxos->reconfig;
+    if (!reconfig || reconfig->is_calling)
         return;
-    if (change->stage == NEW)
-        change->end_ms = paxos->now_ms + CHANGE_MS;
-    if (change->stage == NEW || change->poll.version != paxos->members->version)
-        enter(paxos, SURVEYING);
-    if (!change->address[0] && change->stage == SURVEYING &&
+    if (reconfig->stage == NEW)
+        reconfig->end_ms = paxos->now_ms + RECONFIG_MS;
+    if (reconfig->stage == NEW || reconfig->poll.version != paxos->members->version)
+        enter(paxos, PROBING);
+    if (!reconfig->address[0] && reconfig->stage == PROBING &&
         sentinel_list_equal(paxos_locate_routes(paxos), &paxos->members->list))
         end(paxos, 0, "no member has moved");
-    else if (paxos_is_due(paxos, change->end_ms))
-        give_up(paxos);
-    else if (change->stage == SURVEYING)
-        survey(paxos);
-    else if (paxos_is_due(paxos, change->progress_ms + STALL_MS))
-        give_up(paxos);
-    else if (change->stage == COLLECTING)
+    else if (paxos_is_due(paxos, reconfig->end_ms))
+        time_out(paxos);
+    else if (reconfig->stage == PROBING)
+        probe(paxos);
+    else if (paxos_is_due(paxos, reconfig->progress_ms + STALL_MS))
+        time_out(paxos);
+    else if (reconfig->stage == COLLECTING)
         collect(paxos);
-    else if (change->stage == REWRITING)
+    else if (reconfig->stage == REWRITING)
         rewrite(paxos);
-    else if (change->stage == SWAPPING)
+    else if (reconfig->stage == SWAPPING)
         swap(paxos);
-    else /* won or lost, a swap brings a newer list, unless votes have vanished */
+    else /* Whether it wins or loses, a swap yields a newer list, unless votes have been lost. */
         end(paxos, -EBADMSG,
-            "the stored list of sentinels is older than the one in use, so files of theirs were removed or restored: "
-            "stop all sentinels, empty their directories, and start them");
+            "the stored list of sentinels is older than the one in use, so their files were removed or restored: stop "
+            "all sentinels, empty their directories, and start them");
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies --- */
 
 static bool has_name(const struct buf *names, const char *name)
 {
@@ -361,7 +375,7 @@ static bool has_name(const struct buf *names, const char *name)
     return false;
 }
 
-static int note_names(struct buf *names, struct bytes packed)
+static int merge_names(struct buf *names, struct bytes packed)
 {
     struct decode decode = {packed.data, packed.len ? packed.data + packed.len : packed.data, false};
     int rc = 0;
@@ -376,27 +390,27 @@ static int note_names(struct buf *names, struct bytes packed)
     return rc;
 }
 
-void paxos_change_refused(struct paxos *paxos, const char *address, const char *why)
+void paxos_reconfig_record_rejection(struct paxos *paxos, const char *address, const char *reason)
 {
-    if (paxos->change && strcmp(address, paxos->change->address) == 0)
-        snprintf(paxos->change->refusal, sizeof paxos->change->refusal, "%s", why);
+    if (paxos->reconfig && strcmp(address, paxos->reconfig->address) == 0)
+        snprintf(paxos->reconfig->rejection, sizeof paxos->reconfig->rejection, "%s", reason);
 }
 
-void paxos_change_take(struct paxos *paxos, const struct paxos_message *answer)
+void paxos_reconfig_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
-    struct paxos_change *change = paxos->change;
-    if (!change || change->stage == NEW || answer->tag != change->poll.tag)
+    struct paxos_reconfig *reconfig = paxos->reconfig;
+    if (!reconfig || reconfig->stage == NEW || reply->tag != reconfig->poll.tag)
         return;
-    if (answer->kind == PAXOS_HELLO && change->adds && strcmp(answer->address, change->address) == 0) {
-        change->newcomer_is_foreign = answer->verdict == PAXOS_FOREIGN;
-        change->newcomer = change->newcomer_is_foreign ? 0 : answer->acceptor;
+    if (reply->kind == PAXOS_HELLO && reconfig->is_add && strcmp(reply->address, reconfig->address) == 0) {
+        reconfig->candidate_is_foreign = reply->result == PAXOS_FOREIGN;
+        reconfig->candidate = reconfig->candidate_is_foreign ? 0 : reply->acceptor;
     }
-    int place = paxos_members_find(paxos->members, answer->addressee);
-    if (answer->kind == PAXOS_HELLO && place >= 0 && change->poll.version == paxos->members->version)
-        change->answerers[place] = answer->acceptor;
-    bool brings_names = change->stage == COLLECTING && paxos_poll_is_grant(paxos, &change->poll, answer);
-    if (brings_names && note_names(&change->names, answer->value.bytes) < 0)
+    int index = paxos_members_find(paxos->members, reply->addressee);
+    if (reply->kind == PAXOS_HELLO && index >= 0 && reconfig->poll.version == paxos->members->version)
+        reconfig->responders[index] = reply->acceptor;
+    bool brings_names = reconfig->stage == COLLECTING && paxos_poll_is_grant(paxos, &reconfig->poll, reply);
+    if (brings_names && merge_names(&reconfig->names, reply->value.bytes) < 0)
         return;
-    paxos_poll_count(paxos, &change->poll, answer);
+    paxos_poll_count(paxos, &reconfig->poll, reply);
     paxos_wake(paxos);
 }

@@ -1,8 +1,8 @@
-/* The host of the core (paxos.h): a directory, a timer, and calls to the other sentinels.
+/* Implements struct paxos_host (paxos.h) with a directory, a timer and RPCs to the other sentinels.
  *
- * Ticks run from an idle handle, so there is at most one in each turn of the loop. Connections are flushed from an idle
- * handle too, and libuv runs the one that was started last first. So what a tick has sent leaves before the next tick
- * waits for the disk.
+ * Ticks run from an idle handle, so there is at most one per loop iteration. Connections are also flushed from an idle
+ * handle, and libuv runs the most recently started handle first. The messages of one tick are therefore sent before the
+ * next tick blocks on the disk.
  */
 #include "sentinel/paxos/paxos_uv.h"
 
@@ -19,10 +19,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { COMPLAINT_MS = 60000 }; /* between two lines in the log about refused requests */
+enum { WARNING_INTERVAL_MS = 60000 }; /* minimum time between two warnings about rejected requests */
 
-struct builtin {
-    struct paxos_host host; /* first, so that it points to the whole */
+struct paxos_uv {
+    struct paxos_host host; /* must be first: cast to struct paxos_uv */
     struct paxos *paxos;
     struct disk *disk;
     int lock_fd;
@@ -30,21 +30,21 @@ struct builtin {
     struct peers peers;
     uv_timer_t timer;
     uv_idle_t idle;
-    uint64_t complaint_ms; /* no line before this time */
-    unsigned closing;      /* parts that the loop still has to let go of */
+    uint64_t next_warning_ms; /* earliest time for the next warning */
+    unsigned closing;         /* number of handles and connection sets that are still closing */
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* A request to another sentinel. */
-struct errand {
-    struct builtin *builtin;
+/* A request in flight to another sentinel. */
+struct paxos_rpc {
+    struct paxos_uv *driver;
     char address[MEMBER_ADDRESS_BYTES];
 };
 
-/* --- the directory ------------------------------------------------------------------------------------------------ */
+/* --- state directory --- */
 
-/* A new directory is on disk when its parent has been synced. */
+/* A new directory is durable only after its parent has been synced. */
 static int sync_parent(const char *path)
 {
     char parent[PATH_MAX + sizeof "/.."];
@@ -57,7 +57,7 @@ static int sync_parent(const char *path)
     return rc;
 }
 
-int builtin_make_directory(const char *path)
+int paxos_uv_make_directory(const char *path)
 {
     char part[PATH_MAX];
     int rc = 0;
@@ -70,24 +70,25 @@ int builtin_make_directory(const char *path)
     return rc;
 }
 
-/* A node leaves its file LOCK for good (datadir.h). A sentinel that has its votes there already keeps them. */
-static bool is_of_node(int dir_fd)
+/* Returns whether this is a node's data directory, whose LOCK file is never removed (datadir.h). Returns false if a
+ * sentinel already stores its votes there, so that it can keep using them. */
+static bool is_node_datadir(int dir_fd)
 {
     return faccessat(dir_fd, "LOCK", F_OK, 0) == 0 && faccessat(dir_fd, "acceptor", F_OK, 0) < 0;
 }
 
-static int open_directory(struct builtin *builtin, const char *path, struct errmsg *errmsg)
+static int open_directory(struct paxos_uv *driver, const char *path, struct errmsg *errmsg)
 {
-    int rc = builtin_make_directory(path);
-    if (rc == 0 && (builtin->lock_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0)
+    int rc = paxos_uv_make_directory(path);
+    if (rc == 0 && (driver->lock_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0)
         rc = -errno;
-    if (rc == 0 && is_of_node(builtin->lock_fd))
+    if (rc == 0 && is_node_datadir(driver->lock_fd))
         return errmsg_set(errmsg, -EEXIST, "'%s' is the data directory of a node: give the sentinel a `dir` of its own",
                           path);
-    if (rc == 0 && flock(builtin->lock_fd, LOCK_EX | LOCK_NB) < 0)
+    if (rc == 0 && flock(driver->lock_fd, LOCK_EX | LOCK_NB) < 0)
         rc = errno == EWOULDBLOCK ? -EBUSY : -errno;
     if (rc == 0)
-        rc = disk_system(path, &builtin->disk);
+        rc = disk_system(path, &driver->disk);
     if (rc == -EBUSY)
         errmsg_set(errmsg, rc, "the directory '%s' is in use by another sentinel: give each its own `dir`", path);
     else if (rc < 0)
@@ -95,95 +96,94 @@ static int open_directory(struct builtin *builtin, const char *path, struct errm
     return rc;
 }
 
-/* --- the host ----------------------------------------------------------------------------------------------------- */
+/* --- struct paxos_host --- */
 
 static void on_idle(uv_idle_t *idle);
 
-static void host_wake(struct paxos_host *host) { uv_idle_start(&((struct builtin *)host)->idle, on_idle); }
+static void host_wake(struct paxos_host *host) { uv_idle_start(&((struct paxos_uv *)host)->idle, on_idle); }
 
 static void on_timer(uv_timer_t *timer) { host_wake(timer->data); }
 
 static void on_idle(uv_idle_t *idle)
 {
-    struct builtin *builtin = idle->data;
+    struct paxos_uv *driver = idle->data;
     uv_update_time(idle->loop);
-    int64_t now_ms = (int64_t)uv_now(idle->loop), next_ms = paxos_tick(builtin->paxos, now_ms);
-    if (builtin->closing || next_ms <= now_ms)
+    int64_t now_ms = (int64_t)uv_now(idle->loop), next_ms = paxos_tick(driver->paxos, now_ms);
+    if (driver->closing || next_ms <= now_ms)
         return;
     uv_idle_stop(idle);
-    uv_timer_start(&builtin->timer, on_timer, (uint64_t)(next_ms - now_ms), 0);
+    uv_timer_start(&driver->timer, on_timer, (uint64_t)(next_ms - now_ms), 0);
 }
 
-/* To the core each failure is a lost message. A sentinel that runs and refuses would pass for one that is down, so the
- * core and the log are told why. */
-static void take_reply(struct builtin *builtin, const char *address, const struct kv_reply *reply)
+/* The Paxos core treats every failure as a lost message. A running sentinel that rejects requests would then appear to
+ * be down, so the reason is passed to the core and logged. */
+static void handle_reply(struct paxos_uv *driver, const char *address, const struct kv_reply *reply)
 {
     struct buf answer = {0};
     int rc = reply->error;
-    if (builtin->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
+    if (driver->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
         return;
     for (size_t i = 0; rc == 0 && i < reply->count; i++)
         rc = buf_append(&answer, reply->pieces[i].data, reply->pieces[i].len);
     if (rc == 0)
-        rc = answer.len ? paxos_deliver(builtin->paxos, buf_bytes(&answer)) : -EPROTO;
+        rc = answer.len ? paxos_deliver(driver->paxos, buf_bytes(&answer)) : -EPROTO;
     buf_close(&answer);
     if (rc == 0)
         return;
-    const char *why = reply->error && reply->text[0] ? reply->text : error_text(rc);
-    if (strncmp(why, "acceptor: ", 10) == 0) /* the operation's name tells people nothing */
-        why += 10;
-    if (!paxos_refused(builtin->paxos, address, why) || uv_now(builtin->peers.loop) < builtin->complaint_ms)
+    const char *reason = reply->error && reply->text[0] ? reply->text : error_text(rc);
+    if (strncmp(reason, "acceptor: ", 10) == 0) /* the operation name does not help the operator */
+        reason += 10;
+    if (!paxos_report_rejection(driver->paxos, address, reason) || uv_now(driver->peers.loop) < driver->next_warning_ms)
         return;
-    builtin->complaint_ms = uv_now(builtin->peers.loop) + COMPLAINT_MS;
+    driver->next_warning_ms = uv_now(driver->peers.loop) + WARNING_INTERVAL_MS;
     if (rc == KV_TLS)
-        log_warning("the sentinel %s cannot be asked for its vote: %s; check the `tls-` settings of both", address,
-                    why);
+        log_warning("cannot request a vote from sentinel %s: %s; check the `tls-` settings of both", address, reason);
     else
-        log_warning("another sentinel refuses to vote: %s; check that all have the same `password` and `sentinels`, "
-                    "and certificates that fit",
-                    why);
+        log_warning("another sentinel rejected a vote request: %s; check that all have the same `password` and "
+                    "`sentinels`, and matching certificates",
+                    reason);
 }
 
 static void on_reply(void *user, const struct kv_reply *reply)
 {
-    struct errand *errand = user;
-    take_reply(errand->builtin, errand->address, reply);
-    free(errand);
+    struct paxos_rpc *rpc = user;
+    handle_reply(rpc->driver, rpc->address, reply);
+    free(rpc);
 }
 
 static void host_send(struct paxos_host *host, const char *address, struct bytes request)
 {
-    struct builtin *builtin = (struct builtin *)host;
+    struct paxos_uv *driver = (struct paxos_uv *)host;
     const struct kv_request call = {.op = KV_OP_ACCEPTOR, .value = request};
-    struct errand *errand = malloc(sizeof *errand);
-    if (!errand)
+    struct paxos_rpc *rpc = malloc(sizeof *rpc);
+    if (!rpc)
         return;
-    errand->builtin = builtin;
-    snprintf(errand->address, sizeof errand->address, "%s", address);
-    if (peers_call(&builtin->peers, address, &call, REGISTER_PATIENCE_MS, on_reply, errand) < 0)
-        free(errand);
+    rpc->driver = driver;
+    snprintf(rpc->address, sizeof rpc->address, "%s", address);
+    if (peers_call(&driver->peers, address, &call, REGISTER_PATIENCE_MS, on_reply, rpc) < 0)
+        free(rpc);
 }
 
-/* --- start and end ------------------------------------------------------------------------------------------------ */
+/* --- startup and shutdown --- */
 
-static void builtin_free(struct builtin *builtin)
+static void driver_free(struct paxos_uv *driver)
 {
-    paxos_free(builtin->paxos);
-    disk_free(builtin->disk);
-    if (builtin->lock_fd >= 0)
-        close(builtin->lock_fd);
-    tls_free(builtin->login.tls);
-    free(builtin);
+    paxos_free(driver->paxos);
+    disk_free(driver->disk);
+    if (driver->lock_fd >= 0)
+        close(driver->lock_fd);
+    tls_free(driver->login.tls);
+    free(driver);
 }
 
 static void on_part_closed(void *part_of)
 {
-    struct builtin *builtin = part_of;
-    void (*on_closed)(void *user) = builtin->on_closed;
-    void *user = builtin->user;
-    if (--builtin->closing > 0)
+    struct paxos_uv *driver = part_of;
+    void (*on_closed)(void *user) = driver->on_closed;
+    void *user = driver->user;
+    if (--driver->closing > 0)
         return;
-    builtin_free(builtin);
+    driver_free(driver);
     if (on_closed)
         on_closed(user);
 }
@@ -192,44 +192,44 @@ static void on_handle_closed(uv_handle_t *handle) { on_part_closed(handle->data)
 
 static void host_close(struct paxos_host *host, void (*on_closed)(void *user), void *user)
 {
-    struct builtin *builtin = (struct builtin *)host;
-    builtin->on_closed = on_closed;
-    builtin->user = user;
-    builtin->closing = 3;
-    uv_close((uv_handle_t *)&builtin->timer, on_handle_closed);
-    uv_close((uv_handle_t *)&builtin->idle, on_handle_closed);
-    peers_close(&builtin->peers, on_part_closed, builtin);
+    struct paxos_uv *driver = (struct paxos_uv *)host;
+    driver->on_closed = on_closed;
+    driver->user = user;
+    driver->closing = 3;
+    uv_close((uv_handle_t *)&driver->timer, on_handle_closed);
+    uv_close((uv_handle_t *)&driver->idle, on_handle_closed);
+    peers_close(&driver->peers, on_part_closed, driver);
 }
 
-static int open_core(struct builtin *builtin, const struct settings *settings, struct errmsg *errmsg)
+static int open_core(struct paxos_uv *driver, const struct settings *settings, struct errmsg *errmsg)
 {
     struct errmsg cause;
-    int rc = paxos_new(&builtin->host, builtin->disk, &settings->sentinels, random_nonzero(), &builtin->paxos, &cause);
+    int rc = paxos_new(&driver->host, driver->disk, &settings->sentinels, random_nonzero(), &driver->paxos, &cause);
     return rc < 0 ? errmsg_set(errmsg, rc, "in the directory '%s': %s", settings->dir, cause.text) : rc;
 }
 
-int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
-                          struct errmsg *errmsg)
+int paxos_uv_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
+                           struct errmsg *errmsg)
 {
-    struct builtin *builtin = malloc(sizeof *builtin);
-    if (!builtin)
-        return errmsg_set(errmsg, -ENOMEM, "cannot keep the registers: %s", error_text(-ENOMEM));
-    *builtin = (struct builtin){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
-    int rc = auth_config_login(&settings->auth, &builtin->login, errmsg);
+    struct paxos_uv *driver = malloc(sizeof *driver);
+    if (!driver)
+        return errmsg_set(errmsg, -ENOMEM, "cannot set up the registers: %s", error_text(-ENOMEM));
+    *driver = (struct paxos_uv){.host = {host_send, host_wake, host_close}, .lock_fd = -1};
+    int rc = auth_config_login(&settings->auth, &driver->login, errmsg);
     if (rc == 0)
-        rc = open_directory(builtin, settings->dir, errmsg);
+        rc = open_directory(driver, settings->dir, errmsg);
     if (rc == 0)
-        rc = open_core(builtin, settings, errmsg);
-    if (rc == 0 && (rc = peers_open(&builtin->peers, loop, "kvsentinel", &builtin->login)) < 0)
-        errmsg_set(errmsg, rc, "cannot call the other sentinels: %s", error_text(rc));
+        rc = open_core(driver, settings, errmsg);
+    if (rc == 0 && (rc = peers_open(&driver->peers, loop, "kvsentinel", &driver->login)) < 0)
+        errmsg_set(errmsg, rc, "cannot set up connections to the other sentinels: %s", error_text(rc));
     if (rc < 0) {
-        builtin_free(builtin);
+        driver_free(driver);
         return rc;
     }
-    uv_timer_init(loop, &builtin->timer);
-    uv_idle_init(loop, &builtin->idle);
-    builtin->timer.data = builtin->idle.data = builtin;
-    host_wake(&builtin->host);
-    *ret_registers = paxos_registers(builtin->paxos);
+    uv_timer_init(loop, &driver->timer);
+    uv_idle_init(loop, &driver->idle);
+    driver->timer.data = driver->idle.data = driver;
+    host_wake(&driver->host);
+    *ret_registers = paxos_registers(driver->paxos);
     return 0;
 }

@@ -1,4 +1,4 @@
-/* The built-in registers (paxos.h) on a loop, with their state in settings->dir. */
+/* Runs the built-in registers (paxos.h) on a libuv loop and stores their state in settings->dir. */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_UV_H
 #define KV_SENTINEL_PAXOS_PAXOS_UV_H
 
@@ -8,13 +8,14 @@
 
 #include <uv.h>
 
-/* Makes the directory if it is missing, and locks it against other processes. The settings are copied. The caller
- * passes each operation `acceptor` to ops->serve, also those that this sentinel sends to its own address. Negative with
- * a sentence in `errmsg`. */
-int builtin_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
-                          struct errmsg *errmsg);
+/* Creates the directory if it is missing, and locks it against other processes. Copies the settings. The caller must
+ * pass every `acceptor` request to ops->serve, including those that this sentinel sends to its own address. Returns a
+ * negative error and sets `errmsg` on failure. */
+int paxos_uv_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
+                           struct errmsg *errmsg);
 
-/* Makes a directory with its parents, so that it survives a power loss. One that is there is no error. */
-int builtin_make_directory(const char *path);
+/* Creates a directory and its parents, and syncs them so that they survive a power loss. An existing directory is not
+ * an error. */
+int paxos_uv_make_directory(const char *path);
 
 #endif

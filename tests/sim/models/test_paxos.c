@@ -170,7 +170,7 @@ static void an_idle_member_only_greets(void **state)
     enum { GREETINGS = 100 };
     found(3);
     uint64_t ticks = world.ticks, requests = world.requests, written = writes();
-    paxos_world_run(&world, GREETINGS * PAXOS_GREETING_MS);
+    paxos_world_run(&world, GREETINGS * PAXOS_PING_MS);
     assert_int_equal(world.ticks - ticks, 3 * GREETINGS);
     assert_int_equal(world.requests - requests, 3 * 2 * GREETINGS);
     assert_int_equal(writes(), written);
@@ -276,7 +276,7 @@ static void a_failure_names_who_is_missing_and_why(void **state)
     assert_contains(swap(A, "r", 0).text, "the disk of b:1");
     assert_contains(at(B)->trouble, "cannot write to its directory");
     disk_sim_set_budget(world.machines[B].disk, 0);
-    paxos_world_run(&world, PAXOS_GREETING_MS);
+    paxos_world_run(&world, PAXOS_PING_MS);
     assert_string_equal(at(B)->trouble, "");
     assert_int_equal(swap(A, "r", 0).version, 1);
 }
@@ -353,7 +353,7 @@ static void all_members_can_be_exchanged(void **state)
     assert_int_equal(add(A, "d:1").rc, 0);
     assert_int_equal(dismiss(A, "a:1").rc, 0);
     assert_string_equal(dismiss(D, "b:1").text, "b:1 is no member any more; the sentinels are c:1, d:1");
-    paxos_world_run(&world, PAXOS_GREETING_MS + SOON_MS);
+    paxos_world_run(&world, PAXOS_PING_MS + SOON_MS);
     assert_same_list(A, C, 2);
     assert_same_list(B, D, 2);
     assert_contains(at(B)->trouble, "run `kv sentinel add b:1`");

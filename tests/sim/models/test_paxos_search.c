@@ -83,7 +83,7 @@ static uint32_t number_of(struct table *table, const void *item, struct origin o
 
 static uint32_t word_of(struct search *search, const struct paxos_message *message)
 {
-    const struct word word = {message->kind,     message->verdict,       message->ballot,
+    const struct word word = {message->kind,     message->result,        message->ballot,
                               message->accepted, message->value.version, message->value.request};
     return number_of(&search->words, &word, (struct origin){0});
 }
@@ -92,7 +92,7 @@ static struct paxos_message message_of(const struct search *search, uint32_t num
 {
     const struct word *word = item_of(&search->words, number);
     return (struct paxos_message){.kind = word->kind,
-                                  .verdict = word->verdict,
+                                  .result = word->verdict,
                                   .addressee = search->members.ids[acceptor],
                                   .acceptor = search->members.ids[acceptor],
                                   .members = search->members,
@@ -110,7 +110,7 @@ static uint32_t play_acceptor(struct search *search, struct paxos_acceptor *acce
     if (last.from)
         play_acceptor(search, acceptor, search->votes.origins[last.from]);
     const struct paxos_message request = message_of(search, last.input, 0);
-    paxos_acceptor_answer(acceptor, &request, &answer);
+    paxos_acceptor_handle(acceptor, &request, &answer);
     return word_of(search, &answer);
 }
 
@@ -304,7 +304,7 @@ static const char *run_search(enum paxos_flaw flaw, unsigned polls_max)
     CHECK(search && polls_max < POLLS_MAX);
     paxos_flaws_plant(search->flaw = flaw);
     search->polls_max = polls_max;
-    paxos_members_found(&list, (const uint64_t[]){1, 2, 3}, &search->members);
+    paxos_members_bootstrap(&list, (const uint64_t[]){1, 2, 3}, &search->members);
     search->words.item_bytes = search->votes.item_bytes = sizeof(struct word);
     search->stances.item_bytes = sizeof(struct stance);
     search->votes_steps.item_bytes = search->stances_steps.item_bytes = sizeof(struct origin);

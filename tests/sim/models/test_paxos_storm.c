@@ -280,7 +280,7 @@ static const char *find_what_fails(struct storm *storm)
         if (storm->change_rc < 0 && i >= MACHINES)
             return "a sentinel cannot be added";
     }
-    paxos_world_run(world, 2 * PAXOS_GREETING_MS);
+    paxos_world_run(world, 2 * PAXOS_PING_MS);
     for (unsigned i = 0; i < MACHINES; i++) {
         struct registers *registers = world->machines[i].registers;
         if (registers->trouble[0] || registers->id != first->id || registers->sentinels.count != MACHINES)

@@ -54,7 +54,7 @@ static int end(void **state)
 
 static int open_registers(struct registers **ret_registers)
 {
-    return builtin_registers_new(&test.loop, &test.settings, ret_registers, &test.errmsg);
+    return paxos_uv_registers_new(&test.loop, &test.settings, ret_registers, &test.errmsg);
 }
 
 static void on_closed(void *user)
