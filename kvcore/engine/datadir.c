@@ -1,7 +1,7 @@
 #include "kvcore/engine/datadir.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/engine/anchor.h"
+#include "kvcore/engine/clock_checkpoint.h"
 #include "kvcore/persist/aof/nodeconf.h"
 
 #include <dirent.h>

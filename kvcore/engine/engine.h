@@ -10,11 +10,11 @@
 #define KV_ENGINE_ENGINE_H
 
 #include "kvcore/base/errmsg.h"
-#include "kvcore/engine/anchor.h"
+#include "kvcore/engine/clock_checkpoint.h"
 #include "kvcore/engine/datadir.h"
-#include "kvcore/engine/follow.h"
-#include "kvcore/engine/marks.h"
+#include "kvcore/engine/engine_role.h"
 #include "kvcore/engine/memory.h"
+#include "kvcore/engine/reservations.h"
 #include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/persist/aof/nodeconf.h"
@@ -33,7 +33,7 @@ struct engine_options {
     struct store_config config;
     uint32_t lease_ms;      /* term of leases; 0: no leases are granted */
     uint64_t history_bytes; /* bound of the history of changes, for watchers; 0: no history */
-    bool member;            /* the node belongs to a shard: once loaded, its store follows (follow.h) */
+    bool member;            /* the node belongs to a shard: once loaded, its store follows (engine_role.h) */
     bool guards_slots;      /* loading fails in a copy of the directory of a cluster's node */
 };
 

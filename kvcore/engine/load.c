@@ -5,9 +5,9 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/engine/apply.h"
-#include "kvcore/engine/engine_parts.h"
+#include "kvcore/engine/engine_internal.h"
 #include "kvcore/engine/heap.h"
-#include "kvcore/engine/start.h"
+#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/segment.h"
@@ -161,7 +161,7 @@ static uint64_t log_index(const struct engine *engine)
 /* Opens the log and updates node.conf, in such an order that node.conf never names a segment which a crash could
  * remove. aof_open may remove segments behind a tear, so a lower index is saved before. aof_open also syncs the segment
  * that it begins, so a higher index is saved afterwards. If an old node's disk is too full for node.conf, the node can
- * still be read; it gives no id and no index before node.conf is saved (marks.h). */
+ * still be read; it gives no id and no index before node.conf is saved (reservations.h). */
 static int go_on(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;

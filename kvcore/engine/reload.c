@@ -5,7 +5,7 @@
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/engine/engine_parts.h"
+#include "kvcore/engine/engine_internal.h"
 #include "kvcore/store/lifecycle.h"
 
 static void on_files_closed(struct engine *engine)

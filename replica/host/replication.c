@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/start.h"
+#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "replica/host/replication_internal.h"

@@ -18,7 +18,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/engine/engine.h"
-#include "kvcore/engine/follow.h"
+#include "kvcore/engine/engine_role.h"
 #include "kvcore/net/service.h"
 #include "replica/host/listen_address.h"
 #include "replica/member/member.h"

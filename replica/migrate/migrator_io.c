@@ -3,7 +3,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/start.h"
+#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/random.h"
 #include "replica/host/replication_internal.h"

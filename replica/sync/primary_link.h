@@ -11,7 +11,7 @@
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/link/primary_conn.h"
 #include "kvcore/engine/engine.h"
-#include "kvcore/engine/follow.h"
+#include "kvcore/engine/engine_role.h"
 #include "kvcore/persist/recovery/full_sync.h"
 #include "replica/sync/shard.h"
 #include "replica/sync/sync_codec.h"

@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define TIMELINE_NAME "timeline" /* the old store's clock checkpoint (kvcore/engine/anchor.h) */
+#define TIMELINE_NAME "timeline" /* the old store's clock checkpoint (kvcore/engine/clock_checkpoint.h) */
 
 enum { BUFFER_BYTES = 1 << 20 };
 

@@ -142,7 +142,7 @@ struct store {
     bool loading;       /* only operations with the flag KV_OP_L are served; loaded_percent is the progress */
     unsigned loaded_percent;
     /* The store is a replica and only applies the primary's writes. Clients may read, but nothing that happens here
-     * changes the data (kvcore/engine/follow.h). */
+     * changes the data (kvcore/engine/engine_role.h). */
     bool is_replica;
     bool has_uncommitted; /* the replica has writes that may never be committed, so clients may not read yet */
     /* If not NULL, why all reads and writes are rejected: a shard regards this node as a member whose disk was lost. */

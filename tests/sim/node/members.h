@@ -3,7 +3,7 @@
 #ifndef KV_TESTS_SIM_NODE_MEMBERS_H
 #define KV_TESTS_SIM_NODE_MEMBERS_H
 
-#include "kvcore/engine/follow.h"
+#include "kvcore/engine/engine_role.h"
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/seed.h"
 

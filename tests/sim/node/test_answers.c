@@ -1,7 +1,7 @@
 /* Tests what a node tells its clients while it belongs to a shard. The test plays the rest of the shard: the service
  * that answers its operations. */
 #include "kvcore/base/error.h"
-#include "kvcore/engine/follow.h"
+#include "kvcore/engine/engine_role.h"
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
 

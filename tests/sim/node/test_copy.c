@@ -1,7 +1,7 @@
 /* A whole copy of a store is sent and installed. Whatever fails or is lost on the way, the next start finds the old
  * store or the new one, whole. */
 #include "kvcore/base/error.h"
-#include "kvcore/engine/anchor.h"
+#include "kvcore/engine/clock_checkpoint.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "kvcore/persist/recovery/full_sync.h"

@@ -1,6 +1,6 @@
-/* What engine.c, load.c and follow.c share. */
-#ifndef KV_ENGINE_ENGINE_PARTS_H
-#define KV_ENGINE_ENGINE_PARTS_H
+/* What engine.c, load.c and engine_role.c share. */
+#ifndef KV_ENGINE_ENGINE_INTERNAL_H
+#define KV_ENGINE_ENGINE_INTERNAL_H
 
 #include "kvcore/engine/engine.h"
 
@@ -33,7 +33,7 @@ void engine_close_files(struct engine *engine, void (*on_closed)(struct engine *
 /* Before recovery, in libuv's pool: frees what the store had in memory, and lets the owner change the directory. */
 int reload_prepare(struct engine *engine);
 
-/* --- follow.c --- */
+/* --- engine_role.c --- */
 
 void follower_open(struct engine *engine, bool member);
 /* The store is loaded, and its log is open. */

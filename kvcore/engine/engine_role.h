@@ -16,8 +16,8 @@
  * NO ID AND NO INDEX IS GIVEN TWICE. Where changes are lost, the next epoch begins behind all that was given
  * (kvcore/persist/aof/epoch.h). Its first record tells the others from where on.
  */
-#ifndef KV_ENGINE_FOLLOW_H
-#define KV_ENGINE_FOLLOW_H
+#ifndef KV_ENGINE_ENGINE_ROLE_H
+#define KV_ENGINE_ENGINE_ROLE_H
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/errmsg.h"

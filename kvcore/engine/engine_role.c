@@ -1,4 +1,4 @@
-#include "kvcore/engine/follow.h"
+#include "kvcore/engine/engine_role.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
@@ -7,7 +7,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/base/mem.h"
 #include "kvcore/engine/apply.h"
-#include "kvcore/engine/engine_parts.h"
+#include "kvcore/engine/engine_internal.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/store/session/role.h"

@@ -7,8 +7,8 @@
  * While node.conf cannot be written, changes that would pass the mark are refused. That the log has lost something
  * (marks_doubt) is written again every MARKS_RETRY_MS until node.conf says so.
  */
-#ifndef KV_ENGINE_MARKS_H
-#define KV_ENGINE_MARKS_H
+#ifndef KV_ENGINE_RESERVATIONS_H
+#define KV_ENGINE_RESERVATIONS_H
 
 #include "kvcore/base/id.h"
 #include "kvcore/persist/aof/nodeconf.h"

@@ -1,4 +1,4 @@
-#include "kvcore/engine/anchor.h"
+#include "kvcore/engine/clock_checkpoint.h"
 
 #include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"

@@ -1,8 +1,8 @@
-#include "kvcore/engine/marks.h"
+#include "kvcore/engine/reservations.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/engine/start.h"
+#include "kvcore/engine/startup_epoch.h"
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 

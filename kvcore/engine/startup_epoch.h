@@ -1,7 +1,7 @@
 /* What a start decides from the files of a data directory, before and after recovery: which node this is, and whether
  * the store goes on where it ended or begins a new epoch (kvcore/persist/aof/epoch.h). */
-#ifndef KV_ENGINE_START_H
-#define KV_ENGINE_START_H
+#ifndef KV_ENGINE_STARTUP_EPOCH_H
+#define KV_ENGINE_STARTUP_EPOCH_H
 
 #include "kvcore/engine/engine.h"
 

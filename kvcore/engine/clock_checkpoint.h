@@ -4,8 +4,8 @@
  * The file is written at each start, and when somebody has set the wall clock. It is not synced: after a reboot, when
  * it may be missing or torn, the wall clock alone has to do.
  */
-#ifndef KV_ENGINE_ANCHOR_H
-#define KV_ENGINE_ANCHOR_H
+#ifndef KV_ENGINE_CLOCK_CHECKPOINT_H
+#define KV_ENGINE_CLOCK_CHECKPOINT_H
 
 #include "kvcore/os/disk.h"
 #include "kvcore/store/state/expiry_clock.h"

@@ -1,4 +1,4 @@
-#include "kvcore/engine/start.h"
+#include "kvcore/engine/startup_epoch.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/os/random.h"
