@@ -4,14 +4,14 @@
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/persist/aof/epoch.h"
 
-static void tell(struct store_sink *sinks, const struct effect *effect)
+static void notify_sinks(struct store_sink *sinks, const struct effect *effect)
 {
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_effect)
             sink->on_effect(sink, NULL, effect);
 }
 
-/* The first record of an epoch. */
+/* Applies the first record of an epoch. */
 static int begin_epoch(struct store_state *state, const struct record *record, uint64_t before)
 {
     uint64_t sequence = epoch_first_sequence(record);
@@ -29,7 +29,7 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
 int apply_record(struct store_state *state, const struct record *record, struct store_sink *sinks)
 {
     struct effect effect;
-    uint64_t held = 0; /* the node that has lost its last name by this request, for the session that it answers */
+    uint64_t unlinked = 0; /* the inode that has lost its last name through this request; the session may hold it */
     struct write_set changed = {.bounded = record->head.message != 0};
     size_t at = 0;
     int rc;
@@ -37,19 +37,19 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         rc = state_apply(state, &effect);
         if (rc < 0)
             return rc;
-        held = effect.ret_held ? effect.ret_held : held;
-        effect.cached_inode = NULL; /* the effect may have moved or freed the node */
+        unlinked = effect.ret_held ? effect.ret_held : unlinked;
+        effect.cached_inode = NULL; /* the effect may have moved or freed the inode */
         if (changed.bounded)
             write_set_add_effect(&changed, &effect);
-        tell(sinks, &effect);
+        notify_sinks(sinks, &effect);
     }
     uint64_t before;
     if (rc == 0 && epoch_is_first_record(record, &before))
         rc = begin_epoch(state, record, before);
     if (rc < 0)
         return rc;
-    /* Without memory for this, the client has to begin a new session. */
-    (void)session_log_replay(&state->sessions, record, held, &changed);
+    /* If this runs out of memory, the client must start a new session. */
+    (void)session_log_replay(&state->sessions, record, unlinked, &changed);
     state_end(state, record->head.index, record->head.time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)

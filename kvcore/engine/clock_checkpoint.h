@@ -1,8 +1,9 @@
-/* The file `timeline` in the data directory: the anchor by which a restart goes on with the timeline that keys expire
- * by (kvcore/store/state/expiry_clock.h). docs/reference/formats.md has the bytes.
+/* Loads and saves the file `timeline` in the data directory. It is a checkpoint of the expiry clock
+ * (kvcore/store/state/timeline.h), from which that clock continues after a restart. docs/reference/formats.md specifies
+ * the file.
  *
- * The file is written at each start, and when somebody has set the wall clock. It is not synced: after a reboot, when
- * it may be missing or torn, the wall clock alone has to do.
+ * The file is written at each start, and whenever the wall clock has been set. It is not synced: after a reboot it may
+ * be missing or torn, and the store then relies on the wall clock alone.
  */
 #ifndef KV_ENGINE_CLOCK_CHECKPOINT_H
 #define KV_ENGINE_CLOCK_CHECKPOINT_H
@@ -10,12 +11,12 @@
 #include "kvcore/os/disk.h"
 #include "kvcore/store/state/expiry_clock.h"
 
-#define ANCHOR_NAME "timeline"
+#define CLOCK_CHECKPOINT_NAME "timeline"
 
-/* False: there is no sound file. */
-bool anchor_load(struct disk *disk, struct expiry_checkpoint *ret_anchor);
+/* Loads the checkpoint. Returns false if the file is missing or invalid. */
+bool clock_checkpoint_load(struct disk *disk, struct expiry_checkpoint *ret_checkpoint);
 
-/* Failures are ignored, as an anchor that is lost. */
-void anchor_save(struct disk *disk, const struct expiry_checkpoint *anchor);
+/* Saves the checkpoint. Errors are ignored, because the store tolerates a lost checkpoint. */
+void clock_checkpoint_save(struct disk *disk, const struct expiry_checkpoint *checkpoint);
 
 #endif

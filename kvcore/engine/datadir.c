@@ -19,7 +19,7 @@
 
 enum { STEP_MS = 10 };
 
-/* mkdir -p with 0700. */
+/* Like mkdir -p, with mode 0700. */
 static int make_directory(const char *path)
 {
     char part[PATH_MAX];
@@ -37,7 +37,7 @@ static int make_directory(const char *path)
     return 0;
 }
 
-/* Reads what the owner has written into LOCK: its pid, and whether it is ending. */
+/* Reads the text of LOCK: the owner's pid, and whether it is shutting down. */
 static void read_owner(int fd, char *ret_text, size_t text_bytes)
 {
     ssize_t len = pread(fd, ret_text, text_bytes - 1, 0);
@@ -45,8 +45,8 @@ static void read_owner(int fd, char *ret_text, size_t text_bytes)
     ret_text[strcspn(ret_text, "\n")] = '\0';
 }
 
-/* Writes this process's id over the old text, so that a full disk has room for it. On a full disk a new file stays
- * empty, which does no harm: the lock is what counts. */
+/* Overwrites the old text in place with this process's pid, which needs no new disk space. On a full disk a new file
+ * stays empty, which is harmless because only the lock matters. */
 static int write_owner(int fd, const char *state)
 {
     char text[64];
@@ -56,8 +56,8 @@ static int write_owner(int fd, const char *state)
     return ftruncate(fd, len) < 0 ? -errno : 0;
 }
 
-/* Waits a little for any owner. It may be about to end without knowing it yet: umount(8) returns before the kvfs that
- * it ends has noticed. */
+/* Waits briefly even for an owner that has announced no shutdown, because umount(8) returns before the mount's kvfs
+ * process has noticed the unmount. */
 static int take_lock(int fd)
 {
     const struct timespec step = {.tv_nsec = STEP_MS * 1000000};
@@ -66,7 +66,7 @@ static int take_lock(int fd)
         if (errno != EWOULDBLOCK)
             return -errno;
         read_owner(fd, owner, sizeof owner);
-        if (waited_ms >= (strstr(owner, ENDING) ? DATADIR_END_MS : DATADIR_NOTICE_MS))
+        if (waited_ms >= (strstr(owner, ENDING) ? DATADIR_SHUTDOWN_WAIT_MS : DATADIR_LOCK_WAIT_MS))
             return -EBUSY;
         nanosleep(&step, NULL);
     }
@@ -90,8 +90,8 @@ int datadir_open(struct datadir *datadir, const char *path, struct errmsg *errms
     rc = take_lock(fd);
     if (rc == -EBUSY) {
         read_owner(fd, owner, sizeof owner);
-        errmsg_set(errmsg, rc, "the data directory '%s' is in use by process %s; one process owns it at a time", path,
-                   owner[0] ? owner : "(unknown)");
+        errmsg_set(errmsg, rc, "the data directory '%s' is in use by process %s; only one process can use it at a time",
+                   path, owner[0] ? owner : "(unknown)");
     } else if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot lock '%s': %s", lock_path, strerror(-rc));
     } else if ((rc = write_owner(fd, "")) < 0) {
@@ -105,12 +105,12 @@ int datadir_open(struct datadir *datadir, const char *path, struct errmsg *errms
     return 0;
 }
 
-/* May a file of this name be there before the first start? Files of a copied store may, and what the root of a disk
- * has. */
+/* Returns whether a file of this name may exist before the first start: the files of a copied store, hidden files, and
+ * lost+found. */
 static bool is_ours(const char *name)
 {
-    static const char *const prefixes[] = {"snapshot-",   "log-",      "copy-", "cut-",      "cutting-",
-                                           NODECONF_NAME, ANCHOR_NAME, ".",     "lost+found"};
+    static const char *const prefixes[] = {
+        "snapshot-", "log-", "copy-", "cut-", "cutting-", NODECONF_NAME, CLOCK_CHECKPOINT_NAME, ".", "lost+found"};
     for (size_t i = 0; i < sizeof prefixes / sizeof prefixes[0]; i++)
         if (strncmp(name, prefixes[i], strlen(prefixes[i])) == 0)
             return true;
@@ -134,10 +134,10 @@ bool datadir_is_foreign(const char *path, char *ret_name, size_t name_bytes)
     return foreign && !owned;
 }
 
-void datadir_end(struct datadir *datadir)
+void datadir_announce_close(struct datadir *datadir)
 {
     if (datadir->lock_fd >= 0)
-        (void)write_owner(datadir->lock_fd, ENDING); /* if this fails, the next owner waits for a shorter time */
+        (void)write_owner(datadir->lock_fd, ENDING); /* on failure, the next owner only waits for a shorter time */
 }
 
 void datadir_close(struct datadir *datadir)

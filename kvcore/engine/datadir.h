@@ -1,10 +1,9 @@
-/* A data directory and its one owner.
+/* Creates a data directory, and locks it for one process, its owner.
  *
- *   LOCK        flock(2)ed by the owner for as long as it lives; holds its pid as text, for people
- *   kvfs.sock   the owner listens here, so that `kv -s DIR` finds it
+ *    LOCK        locked with flock(2) for as long as the owner runs; contains the owner's pid as text
+ *    kvfs.sock   the owner's socket, through which `kv -s DIR` reaches it
  *
- * The kernel releases the lock when the process ends, however that happens. So a stale LOCK file never keeps anybody
- * out.
+ * The kernel releases the lock however the process ends, so a stale LOCK file never prevents a start.
  */
 #ifndef KV_ENGINE_DATADIR_H
 #define KV_ENGINE_DATADIR_H
@@ -16,23 +15,23 @@
 
 #define DATADIR_SOCKET "kvfs.sock"
 
-/* How long a new owner waits for the last one: for an owner that says it is ending, and for one that does not. */
-enum { DATADIR_END_MS = 30000, DATADIR_NOTICE_MS = 500 };
+/* How long datadir_open waits for the lock: if the owner has announced its shutdown, and otherwise. */
+enum { DATADIR_SHUTDOWN_WAIT_MS = 30000, DATADIR_LOCK_WAIT_MS = 500 };
 
 struct datadir {
-    int lock_fd; /* -1: no directory */
+    int lock_fd; /* -1 if no directory is open */
 };
 
-/* Creates the directory if it is missing (0700, parents too), and takes the lock. -EBUSY: another process has the lock
- * and keeps it. Negative with a sentence in `errmsg`. */
+/* Creates the directory and its parents with mode 0700 if they are missing, and takes the lock. On failure, returns a
+ * negative error and sets `errmsg`; -EBUSY means that another process holds the lock. */
 int datadir_open(struct datadir *datadir, const char *path, struct errmsg *errmsg);
 
-/* Does the directory contain somebody's files, but no store? Then ret_name is the name of one of them (at most 255
- * bytes). False if the directory is missing or cannot be read. */
+/* Returns whether the directory contains unrelated files and no store. If so, copies the name of one of them (at most
+ * 255 bytes) to ret_name. Returns false if the directory is missing or unreadable. */
 bool datadir_is_foreign(const char *path, char *ret_name, size_t name_bytes);
 
-/* Announces datadir_close, so that the next owner waits for it. */
-void datadir_end(struct datadir *datadir);
+/* Announces in the lock file that the owner is shutting down, so that the next owner waits for datadir_close. */
+void datadir_announce_close(struct datadir *datadir);
 void datadir_close(struct datadir *datadir);
 
 #endif

@@ -20,43 +20,46 @@ enum {
     EXPIRY_PERIOD_MS = 100,
     EXPIRY_SLICE = 100,
     EXPIRY_BUDGET_NS = 5000000,
-    RECORD_NODE_BYTES = 64, /* for each node that a request makes the store asks for at least so much room */
+    RECORD_INODE_BYTES = 64, /* a request reserves at least this much log space for each inode that it creates */
 };
 
 static void on_expiry_timer(uv_timer_t *timer);
 
-/* The same as engine_mind_expiry, but no sooner than `least_ms` from now. It never waits longer than EXPIRY_PERIOD_MS,
- * since libuv does not count the time that the machine sleeps: a node that expires meanwhile goes soon after. */
-static void set_expiry_timer(struct engine *engine, uint64_t least_ms)
+/* Like engine_schedule_expiry, but the timer fires no sooner than `min_ms` from now. The delay never exceeds
+ * EXPIRY_PERIOD_MS, because libuv's timers stop during suspend and a key that expired then should be removed soon after
+ * the resume. */
+static void set_expiry_timer(struct engine *engine, uint64_t min_ms)
 {
     uint64_t next_ms = store_expires_in_ms(&engine->store);
     if (engine->closing || engine->store.is_replica || (next_ms == UINT64_MAX && !store_is_reaping(&engine->store))) {
         uv_timer_stop(&engine->expiry_timer);
         return;
     }
-    next_ms = next_ms > least_ms ? next_ms : least_ms;
+    next_ms = next_ms > min_ms ? next_ms : min_ms;
     uv_timer_start(&engine->expiry_timer, on_expiry_timer, next_ms < EXPIRY_PERIOD_MS ? next_ms : EXPIRY_PERIOD_MS, 0);
 }
 
-void engine_mind_clock(struct engine *engine)
+void engine_check_clock(struct engine *engine)
 {
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
     expiry_clock_update(&store->expiry_clock, clock_mono_ms(clock), clock_real_ns(clock));
-    if (!engine->disk || store->loading || engine->anchor.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
+    if (!engine->disk || store->loading ||
+        engine->checkpoint.clock.wall_offset_ns == store->expiry_clock.wall_offset_ns)
         return;
-    engine->anchor.clock = store->expiry_clock;
-    engine->anchor.index = store->state.index;
-    anchor_save(engine->disk, &engine->anchor);
+    engine->checkpoint.clock = store->expiry_clock;
+    engine->checkpoint.index = store->state.index;
+    clock_checkpoint_save(engine->disk, &engine->checkpoint);
 }
 
-void engine_mind_expiry(struct engine *engine) { set_expiry_timer(engine, 0); }
+void engine_schedule_expiry(struct engine *engine) { set_expiry_timer(engine, 0); }
 
 static void on_expiry_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
-    engine_mind_clock(engine);
-    uint64_t start = uv_hrtime(); /* a million keys may expire at once: most of the time still belongs to clients */
+    engine_check_clock(engine);
+    /* limit the time spent: a million keys may expire together, and clients come first */
+    uint64_t start = uv_hrtime();
     struct store *store = &engine->store;
     size_t removed;
     if (!store_may_log(store)) {
@@ -68,18 +71,18 @@ static void on_expiry_timer(uv_timer_t *timer)
     while (removed >= EXPIRY_SLICE && uv_hrtime() - start < EXPIRY_BUDGET_NS);
     if (removed >= EXPIRY_SLICE)
         set_expiry_timer(engine, EXPIRY_BUDGET_NS / 1000000);
-    else /* expired nodes that remain cannot be removed for want of room on the disk */
+    else /* any expired inodes that remain could not be removed for lack of disk space */
         set_expiry_timer(engine, store_expires_in_ms(store) ? 1 : EXPIRY_PERIOD_MS);
 }
 
-/* Something got an expiry, which may come before all others. */
+/* Tracks memory usage and issued ids, and reschedules the expiry timer if an effect sets the earliest expiry time. */
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     (void)from;
     struct engine *engine = container_of(sink, struct engine, sink);
-    memory_mind(&engine->memory);
-    marks_note(&engine->marks, effect);
-    if (effect->kind == EFFECT_ALIGN && engine->follower.member)
+    memory_track(&engine->memory);
+    reservations_track(&engine->reservations, effect);
+    if (effect->kind == EFFECT_ALIGN && engine->role.is_member)
         watches_set_id(&engine->watches, engine_history_id(engine));
     /* so that a promoted replica evicts the oldest first */
     if (effect->kind == EFFECT_CREATE && engine->store.is_replica)
@@ -93,7 +96,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
         set_expiry_timer(engine, 0);
 }
 
-/* Makes two histories: an empty one for now, and one that recovery fills from the log. */
+/* Creates two histories: an empty one for use while loading, and one that recovery fills from the log. */
 static int make_history(struct engine *engine, uint64_t history_bytes)
 {
     int rc = watches_open(&engine->watches, &engine->store, history_bytes, random_nonzero());
@@ -113,21 +116,22 @@ static int make_store(struct engine *engine, const struct engine_options *option
         .durability = persistence_logs(engine->config.persistence) ? engine->config.durability : DURABILITY_MEMORY,
     };
     if (options->mode && strcmp(options->mode, "embedded") == 0)
-        store.standalone_reason = "this store runs in the process that has mounted it; a cluster is made of kvcored";
+        store.standalone_reason =
+            "this store is embedded in the process that has mounted it; a cluster requires kvcored";
     else if (!persistence_logs(engine->config.persistence))
         store.standalone_reason =
-            "a node of a cluster needs a log: give it a data directory, and a persistence with log";
+            "a cluster node needs a log: give it a data directory, and a persistence that includes log";
     store.hash_seed = random_nonzero();
-    uint64_t chance = random_nonzero();
-    engine->loading.origin = (struct initial_state){
+    uint64_t random = random_nonzero();
+    engine->loading.initial = (struct initial_state){
         store.hash_seed, 0, clock_real_ns(store.clock), store.root_uid, store.root_gid, store.root_mode};
-    /* Another seed, so that a name's hash does not reveal its position in a directory. */
+    /* Use a different seed, so that a name's hash does not reveal its position in a directory. */
     uint64_t seed = store.hash_seed ^ 0x6c65617365ull;
     int rc = store_init(&engine->store, &store);
     if (rc < 0)
         return rc;
-    /* an earlier store in memory had other ids */
-    tree_set_base_sequence(engine->store.state.tree, epoch_random_sequence(0, chance));
+    /* avoid the ids of an earlier in-memory store */
+    tree_set_base_sequence(engine->store.state.tree, epoch_random_sequence(0, random));
     rc = make_history(engine, options->history_bytes);
     if (rc == 0 && options->lease_ms) {
         rc = coherence_init(&engine->coherence, options->lease_ms, seed, store.clock);
@@ -141,42 +145,42 @@ static int make_store(struct engine *engine, const struct engine_options *option
     return rc;
 }
 
-/* --- the store's backing: log, snapshots, disk -------------------------------------------------------------------- */
+/* --- the store's storage interface --- */
 
 static struct engine *engine_of(struct store_storage *backing) { return container_of(backing, struct engine, backing); }
 
 static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
 {
     struct engine *engine = engine_of(backing);
-    int rc = marks_admit(&engine->marks, need->record_bytes / RECORD_NODE_BYTES, reply);
+    int rc = reservations_admit(&engine->reservations, need->record_bytes / RECORD_INODE_BYTES, reply);
     if (rc == 0 && !need->shrinks)
         rc = snapshots_admit(&engine->snapshots, need->record_bytes, need->data_bytes, reply);
-    if (rc == 0 && engine->has_journal)
-        rc = aof_writer_reserve(&engine->journal, need->record_bytes, need->shrinks, reply);
-    if (rc == 0 && engine->has_journal)
-        record_builder_reserve(&engine->journal.builder, need->record_bytes);
-    engine->refusals += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
+    if (rc == 0 && engine->has_writer)
+        rc = aof_writer_reserve(&engine->writer, need->record_bytes, need->shrinks, reply);
+    if (rc == 0 && engine->has_writer)
+        record_builder_reserve(&engine->writer.builder, need->record_bytes);
+    engine->disk_rejections += rc == -ENOSPC || rc == -EDQUOT || rc == -EIO;
     return rc;
 }
 
-static int ask_snapshot(struct store_storage *backing, struct kv_reply *reply, uint64_t *ret_index)
+static int request_snapshot(struct store_storage *backing, struct kv_reply *reply, uint64_t *ret_index)
 {
     (void)reply;
     *ret_index = snapshots_request(&engine_of(backing)->snapshots);
     return 0;
 }
 
-static uint64_t room(struct store_storage *backing)
+static uint64_t disk_space(struct store_storage *backing)
 {
     const struct engine *engine = engine_of(backing);
-    return engine->has_journal ? disk_budget_for_data(&engine->snapshots.budget) : UINT64_MAX;
+    return engine->has_writer ? disk_budget_for_data(&engine->snapshots.budget) : UINT64_MAX;
 }
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct engine *engine = container_of(source, struct engine, info);
     const struct recovery *recovery = &engine->loading.recovery;
-    bool loading = engine->store.loading; /* while loading, the thread of recovery writes `recovery` */
+    bool loading = engine->store.loading; /* while loading, the recovery thread writes to `recovery` */
     memory_add_info(&engine->memory, fields);
     fields_text(fields, "persistence.mode", "%s", persistence_name(engine->config.persistence));
     fields_text(fields, "persistence.durability", "%s", durability_names[engine->store.options.durability]);
@@ -185,17 +189,17 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "persistence.loaded_percent", loading ? engine->store.loaded_percent : 100);
     fields_number(fields, "persistence.loaded_records", loading ? 0 : recovery->records);
     fields_number(fields, "persistence.torn_bytes", loading ? 0 : recovery->torn_bytes);
-    if (engine->has_journal)
-        aof_writer_add_info(&engine->journal, fields);
+    if (engine->has_writer)
+        aof_writer_add_info(&engine->writer, fields);
     if (engine->has_snapshots)
         snapshots_add_info(&engine->snapshots, fields);
-    follower_add_info(&engine->follower, fields);
+    engine_role_add_info(&engine->role, fields);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
-/* Lifts the limit on file sizes that the shell may have set, since the log grows with the data. If the limit cannot be
- * lifted, a write beyond it fails as on a full disk. Without this, the signal would end the process. */
+/* Raises any file size limit that the shell has set, because the log grows with the data. SIGXFSZ is ignored, so that a
+ * write beyond a remaining limit fails as on a full disk instead of killing the process. */
 static void lift_size_limit(void)
 {
     struct rlimit limit;
@@ -229,26 +233,26 @@ static void close_directory(struct engine *engine)
 
 int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, struct errmsg *errmsg)
 {
-    heap_keep();
+    heap_configure();
     *engine = (struct engine){.loop = loop,
                               .datadir = {-1},
                               .config = options->config,
                               .history_bytes = options->history_bytes,
-                              .guards_slots = options->guards_slots,
+                              .rejects_cluster_copy = options->rejects_cluster_copy,
                               .disk = options->disk,
                               .borrows_disk = options->disk != NULL};
     if (!options->dir && !options->disk)
         engine->config.persistence = PERSISTENCE_NONE;
     store_config_finalize(&engine->config);
-    if (options->member && !persistence_logs(engine->config.persistence))
+    if (options->is_member && !persistence_logs(engine->config.persistence))
         return errmsg_set(errmsg, -EINVAL,
-                          "a member of a shard needs a log: give it a data directory, and a persistence with log");
+                          "a shard member needs a log: give it a data directory, and a persistence that includes log");
     int rc = options->dir ? open_directory(engine, options->dir, errmsg) : 0;
     if (rc < 0)
         return rc;
     rc = make_store(engine, options);
     if (rc < 0) {
-        errmsg_set(errmsg, rc, "cannot make the store: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot create the store: %s", error_text(rc));
         close_directory(engine);
         return rc;
     }
@@ -258,8 +262,8 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
     uv_unref((uv_handle_t *)&engine->expiry_timer); /* this timer alone does not keep the loop running */
     engine->expiry_timer.data = engine->load_timer.data = engine->load_work.data = engine;
     engine->store.loading = engine->disk != NULL;
-    engine->backing = (struct store_storage){admit, ask_snapshot, room};
-    follower_open(engine, options->member);
+    engine->backing = (struct store_storage){admit, request_snapshot, disk_space};
+    engine_role_open(engine, options->is_member);
     engine->info.add = add_info;
     store_add_info_source(&engine->store, &engine->info);
     engine->sink.on_effect = on_effect;
@@ -296,12 +300,12 @@ void engine_close(struct engine *engine, void (*on_closed)(void *user), void *us
 {
     engine->on_closed = on_closed;
     engine->user = user;
-    engine_mind_clock(engine);
-    engine->closing = true; /* from here on nothing expires, since the log is about to end */
-    datadir_end(&engine->datadir);
+    engine_check_clock(engine);
+    engine->closing = true; /* stops expiry, because the log is about to be closed */
+    datadir_announce_close(&engine->datadir);
     uv_timer_stop(&engine->expiry_timer);
     uv_timer_stop(&engine->load_timer);
     memory_end(&engine->memory);
-    follower_close(engine);
+    engine_role_close(engine);
     engine_close_files(engine, on_files_closed);
 }

@@ -1,10 +1,10 @@
-/* A store in a libuv loop: the store itself, its data directory with log and snapshots, and the timer that removes
- * expired nodes. kvcored and the embedded mount both run an engine, and send it requests.
+/* The storage engine: runs a store in a libuv loop, together with its data directory, log, snapshots and expiry timer.
+ * kvcored and the embedded mount each run one engine, and send it requests.
  *
- *   engine_open ──> loading: recovery in libuv's pool ──> on_loaded ──> journal, snapshots ... engine_close
- *                   (store->loading: only operations with the flag L are answered)
+ *    engine_open ──> engine_load: recovery in the thread pool ──> on_loaded ──> logging, snapshots ... engine_close
+ *                    (store->loading: only operations with the flag L are served)
  *
- * Without a data directory, or with persistence none, the store is ready at once, and writes nothing to disk.
+ * Without a data directory, or with persistence none, the store is ready immediately and writes nothing to disk.
  */
 #ifndef KV_ENGINE_ENGINE_H
 #define KV_ENGINE_ENGINE_H
@@ -27,36 +27,38 @@
 #include <uv.h>
 
 struct engine_options {
-    const char *dir;   /* data directory; NULL: none */
+    const char *dir;   /* data directory, or NULL */
     struct disk *disk; /* for tests: a disk to use instead of `dir`; borrowed */
-    const char *mode;  /* for info: "server", "embedded" */
+    const char *mode;  /* reported by `info`: "server" or "embedded" */
     struct store_config config;
-    uint32_t lease_ms;      /* term of leases; 0: no leases are granted */
-    uint64_t history_bytes; /* bound of the history of changes, for watchers; 0: no history */
-    bool member;            /* the node belongs to a shard: once loaded, its store follows (engine_role.h) */
-    bool guards_slots;      /* loading fails in a copy of the directory of a cluster's node */
+    uint32_t lease_ms;         /* lease duration; 0 to grant no leases */
+    uint64_t history_bytes;    /* size limit of the write history that `watch` reads; 0 for no history */
+    bool is_member;            /* the node belongs to a shard, and its store starts as a replica (engine_role.h) */
+    bool rejects_cluster_copy; /* loading fails if the directory was copied from a cluster node */
 };
 
-/* State of loading. While it goes on, the thread of recovery writes here. */
+/* The state of loading. The recovery thread writes to it until loading has finished. */
 struct engine_loading {
-    struct log_progress progress; /* first, since a pointer to it is cast back */
+    struct log_progress progress; /* must be first, because a pointer to it is cast back */
     struct recovery_target target;
-    struct store_state state; /* the state after the last run; its tree is set when the first record is applied */
+    struct store_state state; /* the recovered state; its tree is set when the first record is applied */
     _Atomic uint64_t done, total;
     struct nodeconf conf;
-    bool is_new;                 /* the directory had no node.conf */
-    struct initial_state origin; /* of a store that begins now */
-    struct buf epoch;            /* the first record of the epoch that begins with this start; empty: none does */
-    bool whole;                  /* there is everything that was ever written */
+    bool is_new;                  /* the directory had no node.conf */
+    struct initial_state initial; /* used if the store is new */
+    /* first record of the epoch that this start begins; empty if the last epoch continues */
+    struct buf epoch_record;
+    bool is_complete; /* no write was ever lost */
     struct recovery recovery;
-    uint64_t former_origins[HISTORY_FORMER_IDS_MAX]; /* of the tree, replaced by records of the log; the latest first */
+    /* earlier values of the tree's origin, which log records have replaced; newest first */
+    uint64_t former_origins[HISTORY_FORMER_IDS_MAX];
     size_t former_origin_count;
-    int placement_rc; /* of reading the snapshot's placement */
-    /* For engine_reload: what changes the directory before, and the state that the store had. */
+    int placement_rc; /* result of decoding the snapshot's cluster metadata */
+    /* For engine_reload: the callback that modifies the directory before recovery, and the store's previous state. */
     int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg);
     void *prepare_user;
-    bool reloads;
-    bool closed; /* everything up to closed_index was safely on disk before */
+    bool is_reload;
+    bool closed; /* everything up to closed_index was durable before the reload */
     uint64_t closed_index;
     struct store_state old;
     struct errmsg errmsg;
@@ -69,55 +71,56 @@ struct engine {
     struct datadir datadir;
     struct store_config config;
     uint64_t history_bytes;
-    uint64_t refusals; /* changes that were refused because the disk is full or broken */
-    struct disk *disk; /* NULL: nothing is written to disk */
-    bool borrows_disk, guards_slots;
-    struct aof_writer journal; /* valid if has_journal */
-    struct marks marks;
-    struct expiry_checkpoint anchor; /* as it was saved last */
+    uint64_t disk_rejections; /* writes rejected because the disk is full or has failed */
+    struct disk *disk;        /* NULL if nothing is written to disk */
+    bool borrows_disk, rejects_cluster_copy;
+    struct aof_writer writer; /* valid if has_writer */
+    struct reservations reservations;
+    struct expiry_checkpoint checkpoint; /* as last saved */
     struct snapshots snapshots;
-    struct follower follower; /* used by a member of a shard */
-    bool has_journal, has_snapshots, closing;
+    struct engine_role role; /* used if the node belongs to a shard */
+    bool has_writer, has_snapshots, closing;
     struct memory memory;
     struct coherence coherence; /* used if leases are granted */
     struct watches watches;
     struct store_storage backing;
     struct store_info_source info;
-    uv_timer_t expiry_timer; /* runs while any node has an expiry */
-    struct store_sink sink;  /* starts that timer, and watches the memory */
+    uv_timer_t expiry_timer; /* runs while any inode has an expiry time */
+    struct store_sink sink;  /* starts that timer, and tracks memory usage and issued ids */
     struct engine_loading loading;
     uv_work_t load_work;
-    uv_timer_t load_timer; /* shows the progress of loading; later waits for claims */
-    size_t orphans;        /* nodes without a name that were released since the store leads */
+    uv_timer_t load_timer; /* shows the loading progress, and later times the grace period */
+    size_t orphans;        /* unlinked inodes released since the store became primary */
     struct progress bar;
     void (*on_loaded)(void *user, int rc, const char *why);
     void *loaded_user;
     void (*on_files_closed)(struct engine *engine);
-    uint64_t last_index; /* of the log or the last snapshot, when they were closed */
+    uint64_t last_index; /* last index in the log or snapshot when the files were closed */
     int end_error;
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* Opens the data directory and makes the store. Negative with a sentence in `errmsg`. */
+/* Locks the data directory, and creates an empty store. On failure, returns a negative error and sets `errmsg`. */
 int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_options *options, struct errmsg *errmsg);
 
-/* Begins to load the contents of the directory. True: on_loaded fires later. If its rc is negative, `why` is a
- * sentence, and the engine can only be closed. False: there is nothing to load. */
+/* Starts loading the data directory in the background. Returns false if there is nothing to load, and otherwise calls
+ * on_loaded later. If its rc is negative, its last argument is the error message, and the engine can only be closed. */
 bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *why), void *user);
-/* The same, but returns when loading is done. Negative with a sentence in `errmsg`. */
+/* Like engine_load, but blocks until loading has finished. On failure, returns a negative error and sets `errmsg`. */
 int engine_load_now(struct engine *engine, struct errmsg *errmsg);
 bool engine_is_loading(const struct engine *engine);
-/* Was the directory copied since a node last ran in it, or does it lack node.conf? To be asked before loading. */
+/* Returns whether the directory was copied since a node last ran in it, or has no node.conf. Call it before loading. */
 bool engine_is_copied(const struct engine *engine);
-/* Has the start proved that there is everything that was ever written? */
-bool engine_is_whole(const struct engine *engine);
+/* Returns whether loading has proved that no write was lost. */
+bool engine_is_complete(const struct engine *engine);
 
-/* The journal that answers wait for; NULL: answers wait for nothing. Valid once the engine is loaded. */
-struct aof_writer *engine_journal(struct engine *engine);
+/* Returns the AOF writer for which replies must wait, or NULL if the store has no log. Valid once the engine is
+ * loaded. */
+struct aof_writer *engine_aof_writer(struct engine *engine);
 
-/* Writes and syncs everything. on_closed fires when the loop no longer uses the engine. Then engine->end_error is 0, or
- * says why the last changes are not safely on disk, which has been logged. Must not be called while loading. */
+/* Writes and syncs everything, and calls on_closed when the loop no longer uses the engine. engine->end_error is then
+ * 0, or the already logged reason why the last writes are not durable. Must not be called while loading. */
 void engine_close(struct engine *engine, void (*on_closed)(void *user), void *user);
 
 #endif

@@ -14,73 +14,73 @@
 
 #include <stdlib.h>
 
-/* --- records that wait to be applied ------------------------------------------------------------------------------ */
+/* --- records not yet applied --- */
 
 /* The records of one engine_append. */
-struct waiting_records {
-    struct waiting_records *next;
-    size_t at, len; /* those before `at` are applied */
+struct pending_records {
+    struct pending_records *next;
+    size_t at, len; /* the records before offset `at` are applied */
     char bytes[];
 };
 
-/* Allocates room for `len` bytes. NULL: out of memory, or too many records wait to be applied. */
-static struct waiting_records *records_new(const struct follower *follower, size_t len)
+/* Allocates a batch of `len` bytes. Returns NULL if out of memory, or if too many records are not yet applied. */
+static struct pending_records *records_new(const struct engine_role *role, size_t len)
 {
-    if (follower->waiting_bytes && follower->waiting_bytes + len > FOLLOW_BYTES_MAX)
+    if (role->pending_bytes && role->pending_bytes + len > FOLLOW_BYTES_MAX)
         return NULL;
-    struct waiting_records *records = malloc(sizeof *records + len);
+    struct pending_records *records = malloc(sizeof *records + len);
     if (records)
-        *records = (struct waiting_records){.len = len};
+        *records = (struct pending_records){.len = len};
     return records;
 }
 
-static void drop_partial(struct follower *follower)
+static void drop_partial(struct engine_role *role)
 {
-    free(follower->partial);
-    follower->partial = NULL;
-    follower->partial_bytes = 0;
+    free(role->partial);
+    role->partial = NULL;
+    role->partial_bytes = 0;
 }
 
-static void push(struct follower *follower, struct waiting_records *records)
+static void push(struct engine_role *role, struct pending_records *records)
 {
-    *(follower->last ? &follower->last->next : &follower->first) = records;
-    follower->last = records;
-    follower->waiting_bytes += records->len;
+    *(role->last ? &role->last->next : &role->first) = records;
+    role->last = records;
+    role->pending_bytes += records->len;
 }
 
-/* The next record to apply. False: there is none. */
-static bool peek(const struct follower *follower, struct record *ret_record)
+/* Decodes the next record to apply. Returns false if there is none. */
+static bool peek(const struct engine_role *role, struct record *ret_record)
 {
-    const struct waiting_records *first = follower->first;
+    const struct pending_records *first = role->first;
     if (!first)
         return false;
     CHECK(record_read_checked(bytes_make(first->bytes + first->at, first->len - first->at), ret_record) == 0);
     return true;
 }
 
-static void pop(struct follower *follower, size_t length)
+static void pop(struct engine_role *role, size_t length)
 {
-    struct waiting_records *first = follower->first;
+    struct pending_records *first = role->first;
     first->at += length;
-    follower->waiting_bytes -= length;
+    role->pending_bytes -= length;
     if (first->at < first->len)
         return;
-    follower->first = first->next;
-    follower->last = first->next ? follower->last : NULL;
+    role->first = first->next;
+    role->last = first->next ? role->last : NULL;
     liveness_discard(first->bytes, first->len);
     free(first);
 }
 
-void follower_drop(struct follower *follower)
+void engine_role_drop_pending(struct engine_role *role)
 {
-    drop_partial(follower);
-    while (follower->first)
-        pop(follower, follower->first->len - follower->first->at);
+    drop_partial(role);
+    while (role->first)
+        pop(role, role->first->len - role->first->at);
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-/* Checks that these are whole records, and that each may follow the one before. */
+/* Verifies that the records are valid and that each can follow its predecessor, and advances *end past them. */
 static int check(struct bytes records, struct log_end *end)
 {
     for (size_t at = 0; at < records.len;) {
@@ -95,33 +95,33 @@ static int check(struct bytes records, struct log_end *end)
 }
 
 /* Takes ownership of `records`. */
-static int append_records(struct engine *engine, struct waiting_records *records)
+static int append_records(struct engine *engine, struct pending_records *records)
 {
-    struct follower *follower = &engine->follower;
-    struct log_end end = follower->end;
+    struct engine_role *role = &engine->role;
+    struct log_end end = role->end;
     struct bytes bytes = bytes_make(records->bytes, records->len);
     int rc = check(bytes, &end);
     if (rc == 0)
-        rc = aof_writer_append(&engine->journal, &end, bytes);
+        rc = aof_writer_append(&engine->writer, &end, bytes);
     if (rc < 0) {
         free(records);
         return rc;
     }
-    push(follower, records);
-    follower->end = end;
+    push(role, records);
+    role->end = end;
     return 0;
 }
 
 int engine_append(struct engine *engine, struct bytes records)
 {
-    struct follower *follower = &engine->follower;
+    struct engine_role *role = &engine->role;
     if (engine->store.loading)
-        return follower->error ? follower->error : KV_LOADING;
+        return role->error ? role->error : KV_LOADING;
     CHECK(engine->store.is_replica);
     if (records.len == 0)
         return 0;
-    drop_partial(follower);
-    struct waiting_records *copy = records_new(follower, records.len);
+    drop_partial(role);
+    struct pending_records *copy = records_new(role, records.len);
     if (!copy)
         return -ENOMEM;
     liveness_copy(copy->bytes, records.data, records.len);
@@ -130,114 +130,113 @@ int engine_append(struct engine *engine, struct bytes records)
 
 int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part)
 {
-    struct follower *follower = &engine->follower;
-    struct log_end place;
+    struct engine_role *role = &engine->role;
+    struct log_end position;
     size_t len;
     if (engine->store.loading)
-        return follower->error ? follower->error : KV_LOADING;
+        return role->error ? role->error : KV_LOADING;
     CHECK(engine->store.is_replica && part.len);
     if (offset == 0) {
-        drop_partial(follower);
-        if (record_peek(part, &place, &len) < 0)
+        drop_partial(role);
+        if (record_peek(part, &position, &len) < 0)
             return -EBADMSG;
-        if (!(follower->partial = records_new(follower, len)))
+        if (!(role->partial = records_new(role, len)))
             return -ENOMEM;
     }
-    struct waiting_records *record = follower->partial;
-    if (!record || offset != follower->partial_bytes || part.len > record->len - offset)
+    struct pending_records *record = role->partial;
+    if (!record || offset != role->partial_bytes || part.len > record->len - offset)
         return -EBADMSG;
     mem_touch(record->bytes + offset, part.len);
     memcpy(record->bytes + offset, part.data, part.len);
-    follower->partial_bytes += part.len;
-    if (follower->partial_bytes < record->len)
+    role->partial_bytes += part.len;
+    if (role->partial_bytes < record->len)
         return 0;
-    follower->partial = NULL;
-    follower->partial_bytes = 0;
+    role->partial = NULL;
+    role->partial_bytes = 0;
     return append_records(engine, record);
 }
 
 struct log_end engine_log_end(const struct engine *engine)
 {
-    if (!engine->has_journal)
+    if (!engine->has_writer)
         return (struct log_end){0};
     if (engine->store.is_replica)
-        return engine->follower.end;
-    return (struct log_end){engine->journal.builder.epoch, aof_written(engine->journal.aof)};
+        return engine->role.end;
+    return (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
 }
 
 uint64_t engine_log_synced(const struct engine *engine)
 {
-    return engine->has_journal ? aof_synced(engine->journal.aof) : 0;
+    return engine->has_writer ? aof_synced(engine->writer.aof) : 0;
 }
 
 void engine_sync(struct engine *engine)
 {
-    if (engine->has_journal)
-        aof_writer_sync(&engine->journal);
+    if (engine->has_writer)
+        aof_writer_sync(&engine->writer);
 }
 
-static void on_news_turn(uv_prepare_t *news)
+static void on_notifier(uv_prepare_t *notifier)
 {
-    struct engine *engine = news->data;
-    uv_prepare_stop(news);
-    engine->follower.on_log(engine->follower.on_log_user);
+    struct engine *engine = notifier->data;
+    uv_prepare_stop(notifier);
+    engine->role.on_log(engine->role.on_log_user);
 }
 
-static void on_journal_news(struct aof_writer *journal)
+static void on_writer_progress(struct aof_writer *writer)
 {
-    struct engine *engine = container_of(journal, struct engine, journal);
-    if (engine->follower.on_log && !engine->closing)
-        uv_prepare_start(&engine->follower.news, on_news_turn);
+    struct engine *engine = container_of(writer, struct engine, writer);
+    if (engine->role.on_log && !engine->closing)
+        uv_prepare_start(&engine->role.notifier, on_notifier);
 }
 
 void engine_watch_log(struct engine *engine, void (*on_log)(void *user), void *user)
 {
-    engine->follower.on_log = on_log;
-    engine->follower.on_log_user = user;
-    engine->journal.on_progress = on_journal_news;
+    engine->role.on_log = on_log;
+    engine->role.on_log_user = user;
+    engine->writer.on_progress = on_writer_progress;
     if (!on_log)
-        uv_prepare_stop(&engine->follower.news);
+        uv_prepare_stop(&engine->role.notifier);
 }
 
 /* --- applying ----------------------------------------------------------------------------------------------------- */
 
-/* The store no longer is what the log says. No client may see it, and no snapshot may be taken of it. */
-static int spoil(struct engine *engine, int error)
+/* Marks the store as no longer matching its log. No client may read it, and no snapshot may be taken of it. */
+static int mark_corrupt(struct engine *engine, int error)
 {
-    log_error("this replica cannot go on with what it has in memory: %s; it has to load its data again",
-              error_text(error));
-    engine->follower.error = error;
+    log_error("the in-memory state of this replica is unusable: %s; it must reload its data", error_text(error));
+    engine->role.error = error;
     engine->store.loading = true;
     return error;
 }
 
-bool engine_is_spoilt(const struct engine *engine) { return engine->follower.error < 0; }
+bool engine_is_corrupt(const struct engine *engine) { return engine->role.error < 0; }
 
 static int apply_first(struct engine *engine, const struct record *record)
 {
     struct store *store = &engine->store;
     store->post_op_attrs.count = 0;
-    history_expect_reader(&store->state.history); /* for watchers who come from the last primary */
+    history_expect_reader(&store->state.history); /* for `watch` clients that come over from the previous primary */
     int rc = apply_record(&store->state, record, store->sinks);
     if (rc < 0)
-        return spoil(engine, rc);
-    engine->journal.builder.epoch = record->head.epoch;
-    pop(&engine->follower, record->length);
+        return mark_corrupt(engine, rc);
+    engine->writer.builder.epoch = record->head.epoch;
+    pop(&engine->role, record->length);
     return 0;
 }
 
 int engine_apply(struct engine *engine, uint64_t index)
 {
-    struct follower *follower = &engine->follower;
+    struct engine_role *role = &engine->role;
     struct record record;
     int rc = 0;
     if (engine->store.loading)
-        return follower->error ? follower->error : KV_LOADING;
-    while (rc == 0 && peek(follower, &record) && record.head.index <= index)
+        return role->error ? role->error : KV_LOADING;
+    while (rc == 0 && peek(role, &record) && record.head.index <= index)
         rc = apply_first(engine, &record);
-    if (index >= follower->sure_index)
+    if (index >= role->uncommitted_index)
         engine->store.has_uncommitted = false;
-    marks_follow(&engine->marks);
+    reservations_advance(&engine->reservations);
     snapshots_throttle_replica(&engine->snapshots);
     return rc;
 }
@@ -249,18 +248,18 @@ int64_t engine_time_ns(const struct engine *engine)
     return expiry_clock_now_ns(&engine->store.expiry_clock, clock_mono_ms(engine->store.options.clock));
 }
 
-void engine_heed_time(struct engine *engine, int64_t time_ns)
+void engine_adopt_time(struct engine *engine, int64_t time_ns)
 {
     struct store *store = &engine->store;
     if (store->is_replica && expiry_clock_sync(&store->expiry_clock, time_ns, clock_mono_ms(store->options.clock)))
-        engine_mind_clock(engine);
+        engine_check_clock(engine);
 }
 
 /* --- roles -------------------------------------------------------------------------------------------------------- */
 
-/* The leases of all sessions, while the pool frees them. */
+/* The leases of all sessions, while the thread pool frees them. */
 struct old_leases {
-    uv_work_t work; /* first */
+    uv_work_t work; /* must be first */
     struct leases leases;
 };
 
@@ -272,8 +271,8 @@ static void on_freed(uv_work_t *work, int status)
     free(work);
 }
 
-/* Ends all leases. There may be millions, which would take a tenth of a second, and the new primary waits for this
- * node. */
+/* Drops all leases, and frees them in the thread pool. Freeing millions of leases takes a tenth of a second, and the
+ * new primary is waiting for this node. */
 static void end_leases(struct engine *engine)
 {
     struct coherence *coherence = engine->store.coherence;
@@ -288,119 +287,119 @@ static void end_leases(struct engine *engine)
     }
 }
 
-/* What the store has applied so far may never be committed. */
-static void doubt(struct engine *engine)
+/* Records that the writes applied so far may never be committed. */
+static void mark_uncommitted(struct engine *engine)
 {
-    engine->follower.sure_index = engine->store.state.index;
+    engine->role.uncommitted_index = engine->store.state.index;
     engine->store.has_uncommitted = engine->store.state.index > 0;
 }
 
-void engine_follow(struct engine *engine, const char *primary)
+void engine_demote(struct engine *engine, const char *primary)
 {
-    bool led = !engine->store.is_replica;
-    engine->follower.member = true;
-    engine->journal.builder.is_replaying = true;
-    if (led)
+    bool was_primary = !engine->store.is_replica;
+    engine->role.is_member = true;
+    engine->writer.builder.is_replaying = true;
+    if (was_primary)
         end_leases(engine);
     store_become_replica(&engine->store, primary);
-    if (!led || engine->store.loading)
+    if (!was_primary || engine->store.loading)
         return;
     uv_timer_stop(&engine->load_timer);
-    engine_mind_expiry(engine);
-    int rc = aof_writer_flush(&engine->journal);
-    engine->follower.end = (struct log_end){engine->journal.builder.epoch, aof_written(engine->journal.aof)};
+    engine_schedule_expiry(engine);
+    int rc = aof_writer_flush(&engine->writer);
+    engine->role.end = (struct log_end){engine->writer.builder.epoch, aof_written(engine->writer.aof)};
     if (rc < 0)
-        spoil(engine, rc);
-    doubt(engine);
+        mark_corrupt(engine, rc);
+    mark_uncommitted(engine);
 }
 
-/* Writes the first record of an epoch, and applies it. From then on the store's changes are recorded. */
+/* Writes and applies the first record of an epoch. From then on, writes to the store are logged. */
 static int begin_epoch(struct engine *engine, uint64_t epoch, const struct epoch_start *start, unsigned flags)
 {
     struct store_state *state = &engine->store.state;
-    struct record_builder *recorder = &engine->journal.builder;
+    struct record_builder *builder = &engine->writer.builder;
     struct buf bytes = {0};
     struct record record;
     const struct log_end end = {epoch, start->index};
     int rc =
         epoch_encode_record(&bytes, epoch, start->index, state->last_time_ns, state->index, start->sequence, flags);
     if (rc == 0)
-        rc = aof_writer_append(&engine->journal, &end, buf_bytes(&bytes));
+        rc = aof_writer_append(&engine->writer, &end, buf_bytes(&bytes));
     if (rc == 0) {
-        recorder->is_replaying = true;
+        builder->is_replaying = true;
         CHECK(record_read(buf_bytes(&bytes), &record) == 0);
         CHECK(apply_record(state, &record, engine->store.sinks) == 0);
-        recorder->is_replaying = false;
-        recorder->epoch = epoch;
+        builder->is_replaying = false;
+        builder->epoch = epoch;
     }
     buf_close(&bytes);
     return rc;
 }
 
-int engine_lead(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
+int engine_promote(struct engine *engine, uint64_t epoch, bool lost, uint64_t *ret_index)
 {
     struct store *store = &engine->store;
-    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->journal);
+    int rc = store->is_replica ? engine_apply(engine, UINT64_MAX) : aof_writer_flush(&engine->writer);
     if (rc < 0)
         return rc;
     CHECK(epoch > engine_log_end(engine).epoch);
-    drop_partial(&engine->follower);
+    drop_partial(&engine->role);
     struct epoch_start start = {.sequence = store->state.tree->first_sequence};
-    bool has_covers = !lost && (store->is_replica || store->is_replicated);
-    unsigned flags = (store->is_replica ? EPOCH_TAKEN_OVER : 0) | (has_covers ? EPOCH_SCOPES_VALID : 0);
-    rc = marks_lead(&engine->marks, epoch, lost, &start);
+    bool scopes_valid = !lost && (store->is_replica || store->is_replicated);
+    unsigned flags = (store->is_replica ? EPOCH_TAKEN_OVER : 0) | (scopes_valid ? EPOCH_SCOPES_VALID : 0);
+    rc = reservations_start_epoch(&engine->reservations, epoch, lost, &start);
     if (rc == 0)
         rc = begin_epoch(engine, epoch, &start, flags);
     if (rc < 0)
         return rc;
     *ret_index = start.index;
-    engine->follower.member = true;
+    engine->role.is_member = true;
     watches_set_id(&engine->watches, engine_history_id(engine));
     if (!store->is_replica)
         return 0;
     store_become_primary(store);
-    engine_begin_to_lead(engine);
+    engine_start_primary(engine);
     return 0;
 }
 
 int engine_restore_id(struct engine *engine, uint64_t node_id)
 {
-    int rc = marks_set_node_id(&engine->marks, node_id);
+    int rc = reservations_set_node_id(&engine->reservations, node_id);
     if (rc == 0)
         engine->store.node_id = engine->loading.conf.node_id = node_id;
     return rc;
 }
 
-void engine_stand_alone(struct engine *engine) { watches_set_id(&engine->watches, engine->loading.conf.node_id); }
+void engine_leave_shard(struct engine *engine) { watches_set_id(&engine->watches, engine->loading.conf.node_id); }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
-void follower_open(struct engine *engine, bool member)
+void engine_role_open(struct engine *engine, bool is_member)
 {
-    engine->follower = (struct follower){.member = member};
-    engine->store.is_replica = member;
-    uv_prepare_init(engine->loop, &engine->follower.news);
-    engine->follower.news.data = engine;
+    engine->role = (struct engine_role){.is_member = is_member};
+    engine->store.is_replica = is_member;
+    uv_prepare_init(engine->loop, &engine->role.notifier);
+    engine->role.notifier.data = engine;
 }
 
-void follower_begin(struct engine *engine)
+void engine_role_start(struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
-    engine->follower.error = 0;
-    engine->follower.end = (struct log_end){recovery->last_epoch, recovery->index};
-    engine->journal.on_progress = on_journal_news;
-    engine->journal.builder.is_replaying = true;
-    doubt(engine);
+    engine->role.error = 0;
+    engine->role.end = (struct log_end){recovery->last_epoch, recovery->index};
+    engine->writer.on_progress = on_writer_progress;
+    engine->writer.builder.is_replaying = true;
+    mark_uncommitted(engine);
 }
 
-void follower_close(struct engine *engine)
+void engine_role_close(struct engine *engine)
 {
-    follower_drop(&engine->follower);
-    uv_close((uv_handle_t *)&engine->follower.news, NULL);
+    engine_role_drop_pending(&engine->role);
+    uv_close((uv_handle_t *)&engine->role.notifier, NULL);
 }
 
-void follower_add_info(const struct follower *follower, struct kv_fields *fields)
+void engine_role_add_info(const struct engine_role *role, struct kv_fields *fields)
 {
-    if (follower->member)
-        fields_number(fields, "persistence.unapplied_bytes", follower->waiting_bytes);
+    if (role->is_member)
+        fields_number(fields, "persistence.unapplied_bytes", role->pending_bytes);
 }

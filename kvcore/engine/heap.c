@@ -1,22 +1,22 @@
-/* A fresh page of memory costs more than everything else about a value of 4 KiB, and most of the time of writing a MiB.
- * A store that has used much memory will probably need it again. So freed memory goes back to the system within a
- * minute, not within ten seconds. For a large store that could be more than the machine has: then it goes back within
- * seconds. That does not help while many values change their size: then pages are full of holes, which no allocator can
- * return.
+/* Faulting in a fresh page costs more than all other work for a 4 KiB value, and most of the time of a 1 MiB write. A
+ * store that has used much memory will probably need it again, so freed memory is returned to the system within a
+ * minute instead of the default ten seconds. For a large store this could exceed the machine's memory, so it is then
+ * returned within seconds. That does not help while many values change their size, because no allocator can return
+ * partly used pages.
  *
- *   malloc_conf             read by jemalloc as the process starts (jemalloc(3); MALLOC_CONF in the environment goes
- *                           before). Chunks of a removed file serve the next one although they have grown together
- *                           meanwhile: by default they would be too large to be cut, and each rewrite of a large file
- *                           would make the process larger for a while.
- *   oversize_threshold      what has grown together to 8 MiB would go back at once. The first arena, in which the store
- *                           lives, does not heed the option of this name (jemalloc 5.3), so it is told by itself.
- *   thread.arena            where a thread allocates. The one that loads the data does it where the store does, or what
- *                           is freed of them later would be kept by other rules.
- *   background_thread       gives back also when nobody allocates any more, and keeps nobody waiting. A fork(2) ends
- *                           it.
+ *    malloc_conf          Read by jemalloc at startup (jemalloc(3)); MALLOC_CONF in the environment overrides it. Lets
+ *                         the chunks of a removed file be reused after they have coalesced. By default the extent
+ *                         would be too large to split, and each rewrite of a large file would grow the process for a
+ *                         while.
+ *    oversize_threshold   An extent that has coalesced to 8 MiB would be returned immediately. Arena 0, which the
+ *                         store uses, ignores the option of this name (jemalloc 5.3), so it is set for that arena.
+ *    thread.arena         The recovery thread allocates from the store's arena. Otherwise the loaded data would be
+ *                         subject to other settings when it is freed.
+ *    background_thread    Returns memory even if no thread allocates, and without blocking the store. It does not
+ *                         survive fork(2).
  *
- * Not thp:always: it takes a third off the time of long writes, but now and then the kernel moves memory for seconds
- * before it has huge pages to give.
+ * Rejected: thp:always. It makes large writes a third faster, but the kernel sometimes compacts memory for seconds
+ * before it can supply huge pages.
  */
 #include "kvcore/engine/heap.h"
 
@@ -30,28 +30,28 @@
 extern const char *malloc_conf;
 const char *malloc_conf = "lg_extent_max_active_fit:16,dirty_decay_ms:60000";
 
-enum { KEPT_MS = 60000, KEPT_WHILE_TIGHT_MS = 1000 };
+enum { DECAY_MS = 60000, TIGHT_DECAY_MS = 1000 };
 
 static void set_background(bool on) { (void)mallctl("background_thread", NULL, NULL, &on, sizeof on); }
 
-void heap_keep(void)
+void heap_configure(void)
 {
     size_t never = SIZE_MAX;
     if (!mallctl)
         return;
-    /* If a setting is refused, memory goes back sooner or later than it could. That is not worth a message. */
+    /* If a setting is rejected, memory is only returned sooner or later than intended, which needs no log message. */
     (void)mallctl("arena.0.oversize_threshold", NULL, NULL, &never, sizeof never);
     set_background(true);
 }
 
-/* The background thread may be asleep for the old period, so a new one is started. */
+/* The background thread may be sleeping for the old period, so it is restarted. */
 void heap_set_tight(bool tight)
 {
-    ssize_t kept_ms = tight ? KEPT_WHILE_TIGHT_MS : KEPT_MS;
+    ssize_t decay_ms = tight ? TIGHT_DECAY_MS : DECAY_MS;
     if (!mallctl)
         return;
     set_background(false);
-    (void)mallctl("arena.0.dirty_decay_ms", NULL, NULL, &kept_ms, sizeof kept_ms);
+    (void)mallctl("arena.0.dirty_decay_ms", NULL, NULL, &decay_ms, sizeof decay_ms);
     set_background(true);
 }
 

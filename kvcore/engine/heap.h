@@ -1,20 +1,21 @@
-/* Controls how long the allocator keeps memory that a store has freed: for later allocations, and for at most a
- * minute. */
+/* Configures how long jemalloc keeps the store's freed memory for reuse before returning it to the system: at most a
+ * minute.
+ */
 #ifndef KV_ENGINE_HEAP_H
 #define KV_ENGINE_HEAP_H
 
 #include <stdbool.h>
 
-enum { HEAP_OF_STORE = 0 }; /* the arena of the process's first thread, in which the store runs */
+enum { HEAP_STORE_ARENA = 0 }; /* the arena of the main thread, in which the store runs */
 
-/* Call this once, in the thread that the store will run in, after the process's last fork(2). Does nothing if the
+/* Applies the settings. Call it once, in the store's thread, after the process's last fork(2). Does nothing if the
  * allocator is not jemalloc. */
-void heap_keep(void);
+void heap_configure(void);
 
-/* Is memory short? Then freed memory is kept for a second instead of a minute. */
+/* If memory is `tight`, keeps freed memory for a second instead of a minute. */
 void heap_set_tight(bool tight);
 
-/* Lets the calling thread allocate in this arena from now on. Returns its previous arena. */
+/* Makes the calling thread allocate from `arena`. Returns its previous arena. */
 unsigned heap_switch(unsigned arena);
 
 #endif

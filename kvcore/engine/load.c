@@ -1,4 +1,4 @@
-/* Loads the store from its directory, opens the log and the snapshots there, and closes them. */
+/* Loads the store from its data directory, and opens and closes the log, the snapshots and node.conf. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/errmsg.h"
@@ -21,14 +21,14 @@
 #include <xxhash.h>
 
 enum {
-    LOAD_LOOK_MS = 50,
-    CLAIM_LOOK_MS = 200,
+    LOAD_POLL_MS = 50,
+    RECLAIM_POLL_MS = 200,
     ORPHAN_SLICE = 4096, /* takes about a millisecond */
     ORPHAN_PAUSE_MS = 2,
-    SEGMENT_BYTES = 64 << 20, /* of the log: the unit in which recovery reads and snapshots free disk space */
+    SEGMENT_BYTES = 64 << 20, /* size of a log segment, the unit in which snapshots free disk space */
 };
 
-/* --- recovery, in libuv's pool ------------------------------------------------------------------------------------ */
+/* --- recovery, in the thread pool --- */
 
 static unsigned percent_of(const struct engine_loading *loading)
 {
@@ -36,7 +36,7 @@ static unsigned percent_of(const struct engine_loading *loading)
     return total ? (unsigned)(done < total ? (double)done / (double)total * 100 : 100) : 0;
 }
 
-/* Called in the thread of recovery. */
+/* Called in the recovery thread. */
 static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
     struct engine_loading *loading = (struct engine_loading *)progress;
@@ -49,11 +49,11 @@ static struct engine_loading *loading_of(struct recovery_target *target)
     return container_of(target, struct engine_loading, target);
 }
 
-static void take_notes(struct recovery_target *target, struct bytes notes)
+static void load_metadata(struct recovery_target *target, struct bytes metadata)
 {
     struct engine_loading *loading = loading_of(target);
-    loading->placement_rc = slot_ownership_load(&loading->state.ownership, &notes);
-    (void)session_log_decode(&loading->state.sessions, notes);
+    loading->placement_rc = slot_ownership_load(&loading->state.ownership, &metadata);
+    (void)session_log_decode(&loading->state.sessions, metadata);
 }
 
 static void add_former_origin(struct engine_loading *loading, uint64_t origin)
@@ -68,10 +68,10 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
     struct store_state *state = &loading_of(target)->state;
     uint64_t before = record->head.index - 1;
     (void)epoch_is_first_record(record, &before);
-    if (!state->tree) /* the first record tells where the history begins */
+    if (!state->tree) /* the history starts with the first replayed record */
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
-    history_expect_reader(&state->history); /* for watchers from before the restart */
+    history_expect_reader(&state->history); /* for `watch` clients from before the restart */
     uint64_t origin = tree->base_sequence;
     int rc = apply_record(state, record, NULL);
     if (tree->base_sequence != origin)
@@ -81,74 +81,74 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
 
 int loading_open(struct engine_loading *loading, uint64_t history_bytes)
 {
-    *loading =
-        (struct engine_loading){.progress = {on_progress}, .target = {take_notes, apply}, .origin = loading->origin};
+    *loading = (struct engine_loading){
+        .progress = {on_progress}, .target = {load_metadata, apply}, .initial = loading->initial};
     state_init(&loading->state);
     return history_init(&loading->state.history, history_bytes);
 }
 
 void loading_close(struct engine_loading *loading)
 {
-    /* A failed recovery has freed its tree. A successful one still owns it if the start was refused afterwards. */
+    /* A failed recovery has freed its tree. A successful one still owns it if the start failed afterwards. */
     loading->state.tree = loading->recovery.tree;
     loading->recovery.tree = NULL;
     state_close(&loading->state);
-    buf_close(&loading->epoch);
+    buf_close(&loading->epoch_record);
 }
 
 static void recover(struct engine *engine)
 {
     struct engine_loading *loading = &engine->loading;
     struct recovery_options options = {
-        .log = true, /* even if no log is kept any more: an existing log is always read */
+        .log = true, /* an existing log is always read, even if logging is now disabled */
         .snapshots = true,
     };
-    if (loading->rc == 0 && loading->reloads)
+    if (loading->rc == 0 && loading->is_reload)
         loading->rc = reload_prepare(engine);
     if (loading->rc == 0)
         loading->rc = log_truncate_resume(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
         loading->rc = full_sync_install(engine->disk, &loading->errmsg);
     if (loading->rc == 0)
-        loading->rc = start_identify(loading, engine->disk);
+        loading->rc = startup_identify(loading, engine->disk);
     if (loading->rc < 0)
         return;
     options.last_segment = loading->conf.last_segment;
-    options.initial = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->origin;
+    options.initial = nodeconf_has_reservations(&loading->conf) ? loading->conf.initial : loading->initial;
     loading->rc = recovery_run(engine->disk, &options, &loading->progress, &loading->target, &loading->recovery,
                                &loading->errmsg);
 }
 
-static void on_log_failure(struct aof_writer *journal)
+static void on_log_failure(struct aof_writer *writer)
 {
-    marks_doubt(&container_of(journal, struct engine, journal)->marks);
+    reservations_mark_unclean(&container_of(writer, struct engine, writer)->reservations);
 }
 
-/* Opens the log where recovery has ended, and begins the new epoch there, if there is one. */
+/* Opens the log at the end that recovery has found, and starts the new epoch, if there is one. */
 static int open_log(struct engine *engine, struct errmsg *errmsg)
 {
     const struct recovery *recovery = &engine->loading.recovery;
-    uint64_t epoch = engine->follower.member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
+    uint64_t epoch = engine->role.is_member ? recovery->last_epoch : engine->loading.conf.promised_epoch;
     struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = epoch};
     struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL, recovery->segment_bytes,
                           recovery->synced, &recovery->offsets};
     struct aof *aof = NULL;
     int rc = aof_open(engine->disk, &options, &end, &aof);
-    if (rc == 0 && engine->loading.epoch.len)
-        rc = aof_begin_epoch(aof, epoch, engine->store.state.index, buf_bytes(&engine->loading.epoch));
+    if (rc == 0 && engine->loading.epoch_record.len)
+        rc = aof_begin_epoch(aof, epoch, engine->store.state.index, buf_bytes(&engine->loading.epoch_record));
     if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot open the log for writing: %s", error_text(rc));
         aof_close(aof);
         return rc;
     }
-    aof_writer_open(&engine->journal, engine->loop, &engine->store, aof, epoch);
-    engine->journal.on_failure = on_log_failure;
-    engine->has_journal = true;
+    aof_writer_open(&engine->writer, engine->loop, &engine->store, aof, epoch);
+    engine->writer.on_failure = on_log_failure;
+    engine->has_writer = true;
     return 0;
 }
 
-/* The index of the segment in which the log continues (aof_open); 0: no log is kept. */
-static uint64_t log_index(const struct engine *engine)
+/* Returns the first index of the segment in which the log continues (aof_open), or 0 if the store has no log. */
+static uint64_t current_segment(const struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
     uint64_t index = recovery->index + 1;
@@ -158,14 +158,17 @@ static uint64_t log_index(const struct engine *engine)
     return index;
 }
 
-/* Opens the log and updates node.conf, in such an order that node.conf never names a segment which a crash could
- * remove. aof_open may remove segments behind a tear, so a lower index is saved before. aof_open also syncs the segment
- * that it begins, so a higher index is saved afterwards. If an old node's disk is too full for node.conf, the node can
- * still be read; it gives no id and no index before node.conf is saved (reservations.h). */
-static int go_on(struct engine *engine, struct errmsg *errmsg)
+/* Opens the log and updates node.conf, in an order that never leaves node.conf naming a segment that a crash could
+ * remove. aof_open may remove the segments after a torn record, so a lower index is saved before it. It also syncs the
+ * segment that it starts, so a higher index is saved after it.
+ *
+ * If an existing node's disk is too full for node.conf, the node still serves reads. It issues no id or index until
+ * node.conf is saved (reservations.h).
+ */
+static int open_files(struct engine *engine, struct errmsg *errmsg)
 {
     struct nodeconf *conf = &engine->loading.conf;
-    uint64_t before = conf->last_segment, now = log_index(engine);
+    uint64_t before = conf->last_segment, now = current_segment(engine);
     temp_files_remove(engine->disk, "");
     conf->last_segment = now;
     int rc = now < before ? nodeconf_save(engine->disk, conf) : 0;
@@ -175,7 +178,7 @@ static int go_on(struct engine *engine, struct errmsg *errmsg)
             return rc;
     }
     if (rc == 0)
-        rc = marks_open(&engine->marks, engine->loop, engine->disk, &engine->store, conf);
+        rc = reservations_open(&engine->reservations, engine->loop, engine->disk, &engine->store, conf);
     if (rc < 0)
         errmsg_set(errmsg, rc, "cannot write %s in the data directory: %s", NODECONF_NAME, error_text(rc));
     if (rc == 0 || engine->loading.is_new)
@@ -184,7 +187,7 @@ static int go_on(struct engine *engine, struct errmsg *errmsg)
     return 0;
 }
 
-/* The snapshot that recovery has loaded. */
+/* Describes the snapshot that recovery has loaded. */
 static struct snapshot_info last_snapshot(const struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
@@ -199,18 +202,19 @@ static struct snapshot_info last_snapshot(const struct engine *engine)
     return info;
 }
 
-static void tell_loaded(const struct engine *engine)
+static void log_loaded(const struct engine *engine)
 {
     const struct recovery *recovery = &engine->loading.recovery;
     if (recovery->report[0])
         log_warning("%s", recovery->report);
     if (recovery->index)
-        log_info("loaded up to index %llu: %s%s, %llu records of the log", (unsigned long long)recovery->index,
+        log_info("loaded up to index %llu: %s%s, %llu log records", (unsigned long long)recovery->index,
                  recovery->snapshot[0] ? "snapshot " : "no snapshot", recovery->snapshot,
                  (unsigned long long)recovery->records);
 }
 
-/* Releases nodes without a name that nobody has claimed. To find them takes a look at every node, a slice at a time. */
+/* Releases the unlinked inodes that no session has reclaimed. Finding them requires visiting every inode, one slice at
+ * a time. */
 static void on_orphan_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
@@ -219,28 +223,28 @@ static void on_orphan_timer(uv_timer_t *timer)
         return;
     }
     if (engine->orphans)
-        log_info("%zu files without a name are let go: nobody has them open any more", engine->orphans);
-    engine_mind_expiry(engine); /* continue with directories that the last run has begun to take apart */
+        log_info("released %zu unlinked files that are no longer open", engine->orphans);
+    engine_schedule_expiry(engine); /* resume removing directories that the last run had started to remove */
 }
 
-/* Waits until all claims are made. */
-static void on_claim_timer(uv_timer_t *timer)
+/* Polls until the grace period is over. */
+static void on_reclaim_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
     if (store_may_log(&engine->store) && store_end_grace_if_due(&engine->store))
         on_orphan_timer(timer);
     else
-        uv_timer_start(timer, on_claim_timer, CLAIM_LOOK_MS, 0);
+        uv_timer_start(timer, on_reclaim_timer, RECLAIM_POLL_MS, 0);
 }
 
-void engine_begin_to_lead(struct engine *engine)
+void engine_start_primary(struct engine *engine)
 {
     size_t expected = engine->store.state.sessions.awaiting_reclaim;
     if (expected)
-        log_info("sessions of the last run that may come back: %zu", expected);
+        log_info("sessions from the last run that may reconnect: %zu", expected);
     engine->orphans = 0;
-    on_claim_timer(&engine->load_timer);
-    engine_mind_expiry(engine);
+    on_reclaim_timer(&engine->load_timer);
+    engine_schedule_expiry(engine);
 }
 
 static int adopt(struct engine *engine)
@@ -248,43 +252,44 @@ static int adopt(struct engine *engine)
     struct recovery *recovery = &engine->loading.recovery;
     struct store_state *state = &engine->loading.state;
     struct record record;
-    if (!state->tree) /* there was no log behind the snapshot */
+    if (!state->tree) /* no record followed the snapshot */
         history_begin(&state->history, state_version(state, recovery->index));
     state->tree = recovery->tree;
     state->index = recovery->index;
     state->last_time_ns = recovery->time_ns;
     recovery->tree = NULL;
-    int rc = engine->loading.epoch.len ? record_read(buf_bytes(&engine->loading.epoch), &record) : 0;
-    if (rc == 0 && engine->loading.epoch.len)
+    int rc = engine->loading.epoch_record.len ? record_read(buf_bytes(&engine->loading.epoch_record), &record) : 0;
+    if (rc == 0 && engine->loading.epoch_record.len)
         rc = apply_record(state, &record, NULL);
     store_adopt(&engine->store, state);
     return rc;
 }
 
-/* Keys expire by the timeline of the run before. An epoch's first record repeats the time of the last change. */
-static void continue_timeline(struct engine *engine)
+/* Continues the expiry clock of the previous run. The first record of an epoch repeats the time of the last write. */
+static void restore_expiry_clock(struct engine *engine)
 {
     struct store *store = &engine->store;
     struct clock *clock = store->options.clock;
     const struct recovery *recovery = &engine->loading.recovery;
-    struct expiry_checkpoint *anchor = &engine->anchor;
-    uint64_t run = disk_run(engine->disk);
-    if (anchor_load(engine->disk, anchor)) {
-        int64_t ahead_ns = anchor->clock.wall_offset_ns, last_ns = recovery->time_ns;
-        last_ns = recovery->index > anchor->index ? last_ns : INT64_MIN;
-        store->expiry_clock = expiry_clock_resume(anchor, run, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
+    struct expiry_checkpoint *checkpoint = &engine->checkpoint;
+    uint64_t boot_id = disk_run(engine->disk);
+    if (clock_checkpoint_load(engine->disk, checkpoint)) {
+        int64_t ahead_ns = checkpoint->clock.wall_offset_ns, last_ns = recovery->time_ns;
+        last_ns = recovery->index > checkpoint->index ? last_ns : INT64_MIN;
+        store->expiry_clock =
+            expiry_clock_resume(checkpoint, boot_id, clock_mono_ms(clock), clock_real_ns(clock), last_ns);
         if (last_ns == INT64_MIN || store->expiry_clock.wall_offset_ns != ahead_ns)
-            anchor->index = store->state.index;
+            checkpoint->index = store->state.index;
     }
-    anchor->boot_id = run;
-    anchor->clock = store->expiry_clock;
-    anchor_save(engine->disk, anchor);
+    checkpoint->boot_id = boot_id;
+    checkpoint->clock = store->expiry_clock;
+    clock_checkpoint_save(engine->disk, checkpoint);
 }
 
 static uint64_t history_id_at(const struct engine *engine, uint64_t origin)
 {
     const uint64_t beginning[] = {origin, (uint64_t)engine->store.state.tree->root->btime_ns};
-    return engine->follower.member ? XXH3_64bits(beginning, sizeof beginning) : engine->loading.conf.node_id;
+    return engine->role.is_member ? XXH3_64bits(beginning, sizeof beginning) : engine->loading.conf.node_id;
 }
 
 uint64_t engine_history_id(const struct engine *engine)
@@ -292,7 +297,8 @@ uint64_t engine_history_id(const struct engine *engine)
     return history_id_at(engine, engine->store.state.tree->base_sequence);
 }
 
-/* A slot migration can change the tree's origin, and so the history's id. Watchers may still have a former one. */
+/* A slot migration can change the tree's origin, and with it the history's id. `watch` clients may still have a former
+ * id. */
 static void continue_history(struct engine *engine)
 {
     const struct engine_loading *loading = &engine->loading;
@@ -310,8 +316,8 @@ bool engine_is_copied(const struct engine *engine)
     return rc == -ENOENT || (rc == 0 && conf.is_copy);
 }
 
-/* Gives the recovered state to the store. */
-static int take_over(struct engine *engine, struct errmsg *errmsg)
+/* Installs the recovered state in the store, and opens the files for writing. */
+static int finish_load(struct engine *engine, struct errmsg *errmsg)
 {
     struct engine_loading *loading = &engine->loading;
     if (loading->rc < 0)
@@ -319,39 +325,39 @@ static int take_over(struct engine *engine, struct errmsg *errmsg)
                           loading->errmsg.text[0] ? loading->errmsg.text : error_text(loading->rc));
     if (loading->placement_rc < 0)
         return errmsg_set(errmsg, loading->placement_rc,
-                          "cannot read the store's place in its cluster from the snapshot: %s",
+                          "cannot read the store's cluster metadata from the snapshot: %s",
                           error_text(loading->placement_rc));
     bool is_copy = loading->conf.is_copy || loading->is_new;
-    if (engine->guards_slots && !loading->reloads && is_copy && loading->state.ownership.map)
+    if (engine->rejects_cluster_copy && !loading->is_reload && is_copy && loading->state.ownership.map)
         return errmsg_set(
             errmsg, -EPERM,
             "this data directory is a copy from a node of a cluster: it would serve slots that may have another "
             "owner. If its shard has another member, start an empty node with --replica-of instead. If no other "
             "node has the shard's data, and no slot has moved since the copy, start kvcored once with --restored=yes");
-    bool tells_what_is_written = engine->store.options.durability != DURABILITY_MEMORY;
-    int planned = start_plan(loading, engine->disk, tells_what_is_written, engine->follower.member),
+    bool replies_after_write = engine->store.options.durability != DURABILITY_MEMORY;
+    int planned = startup_plan_epoch(loading, engine->disk, replies_after_write, engine->role.is_member),
         adopted = adopt(engine), rc = planned < 0 ? planned : adopted;
     if (rc < 0)
         return errmsg_set(errmsg, rc, "%s", error_text(rc));
     continue_history(engine);
-    tell_loaded(engine);
-    rc = go_on(engine, errmsg);
+    log_loaded(engine);
+    rc = open_files(engine, errmsg);
     if (rc < 0)
         return rc;
-    continue_timeline(engine);
+    restore_expiry_clock(engine);
     struct snapshot_info last = last_snapshot(engine);
     snapshots_open(&engine->snapshots, engine->loop, &engine->store, engine->disk,
-                   engine->has_journal ? &engine->journal : NULL, &engine->config.snapshots, &last,
-                   engine->has_journal ? aof_bytes(engine->journal.aof) : 0);
+                   engine->has_writer ? &engine->writer : NULL, &engine->config.snapshots, &last,
+                   engine->has_writer ? aof_bytes(engine->writer.aof) : 0);
     engine->has_snapshots = true;
     engine->store.storage = &engine->backing;
     engine->store.loading = false;
-    if (loading->reloads)
+    if (loading->is_reload)
         watches_wake_all(&engine->watches);
-    if (engine->follower.member)
-        follower_begin(engine);
+    if (engine->role.is_member)
+        engine_role_start(engine);
     else
-        engine_begin_to_lead(engine);
+        engine_start_primary(engine);
     return 0;
 }
 
@@ -364,7 +370,7 @@ static void on_load_timer(uv_timer_t *timer)
 
 static void work_load(uv_work_t *work)
 {
-    unsigned before = heap_switch(HEAP_OF_STORE);
+    unsigned before = heap_switch(HEAP_STORE_ARENA);
     recover(work->data);
     heap_switch(before);
 }
@@ -376,7 +382,7 @@ static void on_load_end(uv_work_t *work, int status)
     struct errmsg errmsg = {0};
     uv_timer_stop(&engine->load_timer);
     progress_clear(&engine->bar);
-    int rc = take_over(engine, &errmsg);
+    int rc = finish_load(engine, &errmsg);
     engine->on_loaded(engine->loaded_user, rc, errmsg.text);
 }
 
@@ -387,12 +393,12 @@ bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, co
     engine->on_loaded = on_loaded;
     engine->loaded_user = user;
     progress_begin(&engine->bar, "loading", false);
-    uv_timer_start(&engine->load_timer, on_load_timer, LOAD_LOOK_MS, LOAD_LOOK_MS);
+    uv_timer_start(&engine->load_timer, on_load_timer, LOAD_POLL_MS, LOAD_POLL_MS);
     CHECK(uv_queue_work(engine->loop, &engine->load_work, work_load, on_load_end) == 0);
     return true;
 }
 
-/* Called in the only thread, so it can draw the progress bar itself. */
+/* Called in the loop's own thread, so it can draw the progress bar directly. */
 static void on_progress_now(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
     struct engine *engine = container_of(progress, struct engine, loading.progress);
@@ -407,32 +413,33 @@ int engine_load_now(struct engine *engine, struct errmsg *errmsg)
     engine->loading.progress.on_progress = on_progress_now;
     recover(engine);
     progress_clear(&engine->bar);
-    return take_over(engine, errmsg);
+    return finish_load(engine, errmsg);
 }
 
 bool engine_is_loading(const struct engine *engine) { return engine->store.loading; }
 
-bool engine_is_whole(const struct engine *engine) { return engine->loading.whole; }
+bool engine_is_complete(const struct engine *engine) { return engine->loading.is_complete; }
 
-struct aof_writer *engine_journal(struct engine *engine) { return engine->has_journal ? &engine->journal : NULL; }
+struct aof_writer *engine_aof_writer(struct engine *engine) { return engine->has_writer ? &engine->writer : NULL; }
 
 /* --- closing ------------------------------------------------------------------------------------------------------ */
 
-static void on_marks_closed(void *user)
+static void on_reservations_closed(void *user)
 {
     struct engine *engine = user;
     engine->on_files_closed(engine);
 }
 
-static void on_journal_closed(void *user)
+static void on_writer_closed(void *user)
 {
     struct engine *engine = user;
-    bool ended = engine->has_journal || engine->snapshots.state.last_index == engine->store.state.index;
-    if (engine->has_journal && engine->end_error == 0)
-        engine->end_error = engine->journal.end_error;
-    engine->has_journal = false;
+    bool is_clean = engine->has_writer || engine->snapshots.state.last_index == engine->store.state.index;
+    if (engine->has_writer && engine->end_error == 0)
+        engine->end_error = engine->writer.end_error;
+    engine->has_writer = false;
     engine->store.storage = NULL;
-    marks_close(&engine->marks, engine->last_index, ended && engine->end_error == 0, on_marks_closed, engine);
+    reservations_close(&engine->reservations, engine->last_index, is_clean && engine->end_error == 0,
+                       on_reservations_closed, engine);
 }
 
 static void on_snapshots_closed(void *user)
@@ -441,14 +448,14 @@ static void on_snapshots_closed(void *user)
     if (engine->has_snapshots)
         engine->end_error = engine->snapshots.end_error;
     engine->has_snapshots = false;
-    engine->last_index = engine->has_journal ? aof_appended(engine->journal.aof) : engine->store.state.index;
-    if (engine->has_journal)
-        aof_writer_close(&engine->journal, on_journal_closed, engine);
+    engine->last_index = engine->has_writer ? aof_appended(engine->writer.aof) : engine->store.state.index;
+    if (engine->has_writer)
+        aof_writer_close(&engine->writer, on_writer_closed, engine);
     else
-        on_journal_closed(engine);
+        on_writer_closed(engine);
 }
 
-/* Closes the snapshots first: a last one may be taken, which begins a segment of the log. */
+/* The snapshots are closed first, because a final snapshot starts a new log segment. */
 void engine_close_files(struct engine *engine, void (*on_closed)(struct engine *engine))
 {
     engine->on_files_closed = on_closed;

@@ -1,7 +1,7 @@
-/* A store's memory: how much its data may take, updated while it runs, and how long the allocator keeps freed memory.
+/* Maintains the store's memory limit while it runs, and adjusts how long the allocator keeps freed memory.
  *
- * If the user has set maxmemory, that counts, with a warning if the machine or its container allows less. Otherwise
- * memory_limit.h determines the limit anew once a second, and each time the data have grown by MEMORY_STEP_BYTES.
+ * If the user has set maxmemory, that is the limit, and a warning is logged if the machine or container allows less.
+ * Otherwise memory_limit.h recomputes the limit once a second, and whenever the data has grown by MEMORY_STEP_BYTES.
  */
 #ifndef KV_ENGINE_MEMORY_H
 #define KV_ENGINE_MEMORY_H
@@ -11,29 +11,30 @@
 
 #include <uv.h>
 
-enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_LOOK_MS = 1000, MEMORY_TELL_AGAIN_MS = 60000 };
+enum { MEMORY_STEP_BYTES = 8 << 20, MEMORY_POLL_MS = 1000, MEMORY_LOG_INTERVAL_MS = 60000 };
 
 struct memory {
     struct store *store;
-    bool given;              /* the user has set maxmemory */
-    bool tight;              /* the data take so much that freed memory must not be kept for long */
-    uint64_t seen_used;      /* memory of the data at the last look */
-    uint64_t told_refused;   /* refused changes that the log has told of */
-    int64_t told_ms;         /* when it did; 0: never */
-    const char *told_advice; /* the cause that it gave */
+    bool is_configured;         /* the user has set maxmemory */
+    bool tight;                 /* memory usage is so high that freed memory must be returned quickly */
+    uint64_t last_used;         /* memory usage at the last check */
+    uint64_t logged_rejections; /* number of rejected writes already logged */
+    int64_t logged_ms;          /* when they were last logged, or 0 */
+    const char *logged_advice;  /* the advice in that log message */
     struct memory_limit limit;
-    struct memory_room room; /* the limit at the last look */
+    struct memory_budget budget; /* result of the last check */
     uv_timer_t timer;
 };
 
-/* Called before the store exists: returns the limit for its options. `given_bytes`: the user's maxmemory; 0: none. */
-uint64_t memory_open(struct memory *memory, uint64_t given_bytes);
+/* Returns the initial memory limit; call it before creating the store. `configured_bytes` is the user's maxmemory, or
+ * 0. */
+uint64_t memory_open(struct memory *memory, uint64_t configured_bytes);
 void memory_begin(struct memory *memory, uv_loop_t *loop, struct store *store);
-/* Closes the timer. The struct may be freed when the loop has closed another handle after this call. */
+/* Closes the timer. The struct may be freed once the loop has closed another handle after this call. */
 void memory_end(struct memory *memory);
 
-/* To be called with each change. */
-void memory_mind(struct memory *memory);
+/* Reacts to the store's current memory usage. Call it for each effect. */
+void memory_track(struct memory *memory);
 
 void memory_add_info(const struct memory *memory, struct kv_fields *fields);
 

@@ -7,15 +7,15 @@
 #include <string.h>
 #include <unistd.h>
 
-static_assert(MEMORY_PATH_BYTES == 1024, "scanf has such lengths below");
+static_assert(MEMORY_PATH_BYTES == 1024, "the scanf formats below assume this length");
 
 enum { FIXED_BYTES = 24 << 20, FILE_BYTES = 8192, TEXT_BYTES = 4 * MEMORY_PATH_BYTES };
 
-#define UNLIMITED (UINT64_MAX / 4) /* version 1 says "none" by a number like 2^63 */
+#define UNLIMITED (UINT64_MAX / 4) /* cgroup v1 represents "no limit" as a number near 2^63 */
 
-/* --- files of the kernel ----------------------------------------------------------------------------------------- */
+/* --- reading /proc and /sys --- */
 
-/* Reads a small file completely. False: there is no such file. */
+/* Reads a small file completely. Returns false if it is missing or empty. */
 static bool read_text(const char *path, char text[FILE_BYTES])
 {
     FILE *file = fopen(path, "re");
@@ -27,7 +27,7 @@ static bool read_text(const char *path, char text[FILE_BYTES])
     return len > 0;
 }
 
-/* The number in a file of a control group; UINT64_MAX: there is none, or it is "max". */
+/* Returns the number in a cgroup file, or UINT64_MAX if there is none or it is "max". */
 static uint64_t read_number(const char *group, const char *name)
 {
     char path[TEXT_BYTES], text[FILE_BYTES];
@@ -38,7 +38,7 @@ static uint64_t read_number(const char *group, const char *name)
     return number < UNLIMITED ? number : UINT64_MAX;
 }
 
-/* The number behind `key` at the start of a line; 0: there is no such line. */
+/* Returns the number on the line that starts with `key`, or 0 if there is no such line. */
 static uint64_t number_of(const char *text, const char *key)
 {
     size_t len = strlen(key);
@@ -50,9 +50,9 @@ static uint64_t number_of(const char *text, const char *key)
 
 static uint64_t less(uint64_t from, uint64_t bytes) { return from > bytes ? from - bytes : 0; }
 
-/* --- the process's control groups --------------------------------------------------------------------------------- */
+/* --- the process's cgroups --- */
 
-/* Is the word in this comma-separated list? */
+/* Returns whether a comma-separated list contains `word`. */
 static bool has_word(const char *list, const char *word)
 {
     size_t len = strlen(word);
@@ -62,8 +62,8 @@ static bool has_word(const char *list, const char *word)
     return false;
 }
 
-/* Reads a line of /proc/self/mountinfo (proc(5)), which may mount a hierarchy. */
-static void take_mount(struct memory_limit *limit, const char *line)
+/* Parses a line of /proc/self/mountinfo (proc(5)), and records it if it is a cgroup mount. */
+static void parse_mount(struct memory_limit *limit, const char *line)
 {
     struct memory_hierarchy found;
     char type[32], options[256];
@@ -71,35 +71,36 @@ static void take_mount(struct memory_limit *limit, const char *line)
     if (!rest || sscanf(rest, " - %31s %*s %255s", type, options) != 2 ||
         sscanf(line, "%*s %*s %*s %1023s %1023s", found.root, found.mount) != 2)
         return;
-    if (strcmp(type, "cgroup2") == 0 && !limit->second.mount[0])
-        limit->second = found;
-    if (strcmp(type, "cgroup") == 0 && has_word(options, "memory") && !limit->first.mount[0])
-        limit->first = found;
+    if (strcmp(type, "cgroup2") == 0 && !limit->v2.mount[0])
+        limit->v2 = found;
+    if (strcmp(type, "cgroup") == 0 && has_word(options, "memory") && !limit->v1.mount[0])
+        limit->v1 = found;
 }
 
-void memory_limit_open(struct memory_limit *limit, const char *top)
+void memory_limit_open(struct memory_limit *limit, const char *path_prefix)
 {
     char path[TEXT_BYTES], *line = NULL;
     size_t capacity = 0;
-    *limit = (struct memory_limit){.top = top};
-    snprintf(path, sizeof path, "%s/proc/self/mountinfo", top);
+    *limit = (struct memory_limit){.path_prefix = path_prefix};
+    snprintf(path, sizeof path, "%s/proc/self/mountinfo", path_prefix);
     FILE *mounts = fopen(path, "re");
     while (mounts && getline(&line, &capacity, mounts) > 0)
-        take_mount(limit, line);
+        parse_mount(limit, line);
     free(line);
     if (mounts)
         fclose(mounts);
 }
 
-/* The control group of this process in one hierarchy, from /proc/self/cgroup: lines of number:controllers:path. */
-static bool own_group(const char *groups, bool second, char ret_path[MEMORY_PATH_BYTES])
+/* Finds this process's cgroup in one hierarchy. `groups` is /proc/self/cgroup, with lines of
+ * number:controllers:path. */
+static bool own_group(const char *groups, bool is_v2, char ret_path[MEMORY_PATH_BYTES])
 {
     for (const char *line = groups; line && *line; line = strchr(line, '\n') ? strchr(line, '\n') + 1 : NULL) {
         char controllers[256] = "";
         const char *path = strchr(line, ':') ? strchr(strchr(line, ':') + 1, ':') : NULL;
-        if (!path || (sscanf(line, "%*[0-9]:%255[^:\n]", controllers) == 1) == second)
+        if (!path || (sscanf(line, "%*[0-9]:%255[^:\n]", controllers) == 1) == is_v2)
             continue;
-        if (second || has_word(controllers, "memory"))
+        if (is_v2 || has_word(controllers, "memory"))
             return sscanf(path, ":%1023[^\n]", ret_path) == 1;
     }
     return false;
@@ -113,87 +114,88 @@ uint64_t memory_share(uint64_t bytes)
     return (bytes - fixed) / 3 * 2;
 }
 
-/* The arguments of one look at the limits. */
-struct look {
-    uint64_t used_bytes; /* memory of the store's data */
-    uint64_t own_bytes;  /* memory of the process */
-    struct memory_room *room;
+/* The arguments of one memory_limit_read. */
+struct limit_scan {
+    uint64_t used_bytes; /* memory used by the store's data */
+    uint64_t own_bytes;  /* resident memory of this process */
+    struct memory_budget *budget;
 };
 
-/* Considers one limit, of which all processes together use taken_bytes. */
-static void judge(const struct look *look, uint64_t limit_bytes, uint64_t taken_bytes, const char *source)
+/* Lowers the budget according to one limit, of which all processes together use taken_bytes. */
+static void apply_limit(const struct limit_scan *scan, uint64_t limit_bytes, uint64_t taken_bytes, const char *source)
 {
-    struct memory_room *room = look->room;
-    uint64_t others = less(taken_bytes, look->own_bytes);
+    struct memory_budget *budget = scan->budget;
+    uint64_t others = less(taken_bytes, scan->own_bytes);
     uint64_t most = memory_share(limit_bytes), left = memory_share(less(limit_bytes, others));
-    if (left < look->used_bytes)
-        left = look->used_bytes < most ? look->used_bytes : most;
-    if (left < room->data_bytes)
-        room->data_bytes = left;
-    if (limit_bytes < room->limit_bytes) {
-        room->limit_bytes = limit_bytes;
-        snprintf(room->source, sizeof room->source, "%s", source);
+    if (left < scan->used_bytes)
+        left = scan->used_bytes < most ? scan->used_bytes : most;
+    if (left < budget->data_bytes)
+        budget->data_bytes = left;
+    if (limit_bytes < budget->limit_bytes) {
+        budget->limit_bytes = limit_bytes;
+        snprintf(budget->source, sizeof budget->source, "%s", source);
     }
 }
 
-static void judge_group(const struct look *look, const char *group, bool second)
+static void apply_group(const struct limit_scan *scan, const char *group, bool is_v2)
 {
     static const char *const names[] = {"memory.limit_in_bytes", "memory.max", "memory.high"};
     char path[TEXT_BYTES], stat[FILE_BYTES];
-    for (int i = second ? 1 : 0; i < (second ? 3 : 1); i++) {
+    for (int i = is_v2 ? 1 : 0; i < (is_v2 ? 3 : 1); i++) {
         uint64_t limit = read_number(group, names[i]);
         if (limit == UINT64_MAX)
             continue;
-        uint64_t taken = read_number(group, second ? "memory.current" : "memory.usage_in_bytes");
+        uint64_t taken = read_number(group, is_v2 ? "memory.current" : "memory.usage_in_bytes");
         snprintf(path, sizeof path, "%s/memory.stat", group);
         if (taken == UINT64_MAX || !read_text(path, stat))
             taken = 0;
         else /* the kernel frees the page cache when memory is needed */
-            taken = less(taken, number_of(stat, second ? "inactive_file" : "total_inactive_file") +
-                                    number_of(stat, second ? "active_file" : "total_active_file"));
+            taken = less(taken, number_of(stat, is_v2 ? "inactive_file" : "total_inactive_file") +
+                                    number_of(stat, is_v2 ? "active_file" : "total_active_file"));
         snprintf(path, sizeof path, "%s/%s", group, names[i]);
-        judge(look, limit, taken, path);
+        apply_limit(scan, limit, taken, path);
     }
 }
 
-/* Considers the control group of the process, and all visible groups above it. */
-static void judge_groups(const struct memory_limit *limit, const struct look *look, const char *groups, bool second)
+/* Applies the limits of the process's cgroup and of all its visible ancestors. */
+static void apply_groups(const struct memory_limit *limit, const struct limit_scan *scan, const char *groups,
+                         bool is_v2)
 {
-    const struct memory_hierarchy *hierarchy = second ? &limit->second : &limit->first;
+    const struct memory_hierarchy *hierarchy = is_v2 ? &limit->v2 : &limit->v1;
     char own[MEMORY_PATH_BYTES], group[3 * MEMORY_PATH_BYTES];
-    if (!hierarchy->mount[0] || !own_group(groups, second, own))
+    if (!hierarchy->mount[0] || !own_group(groups, is_v2, own))
         return;
     size_t root = strcmp(hierarchy->root, "/") == 0 ? 0 : strlen(hierarchy->root);
     bool is_seen = strncmp(own, hierarchy->root, root) == 0 && own[root] == '/' && own[root + 1] && !strstr(own, "/..");
-    int top = snprintf(group, sizeof group, "%s%s", limit->top, hierarchy->mount);
+    int top = snprintf(group, sizeof group, "%s%s", limit->path_prefix, hierarchy->mount);
     snprintf(group + top, sizeof group - (size_t)top, "%s", is_seen ? own + root : "");
     for (char *last = group; last; *last = '\0') {
-        judge_group(look, group, second);
+        apply_group(scan, group, is_v2);
         last = strrchr(group + top, '/');
         if (!last)
             return;
     }
 }
 
-void memory_limit_look(const struct memory_limit *limit, uint64_t used_bytes, struct memory_room *ret_room)
+void memory_limit_read(const struct memory_limit *limit, uint64_t used_bytes, struct memory_budget *ret_budget)
 {
     char path[TEXT_BYTES], text[FILE_BYTES];
-    struct look look = {.used_bytes = used_bytes, .room = ret_room};
+    struct limit_scan scan = {.used_bytes = used_bytes, .budget = ret_budget};
     unsigned long long pages = 0;
-    *ret_room = (struct memory_room){.data_bytes = UINT64_MAX, .limit_bytes = UINT64_MAX};
-    snprintf(path, sizeof path, "%s/proc/self/statm", limit->top);
+    *ret_budget = (struct memory_budget){.data_bytes = UINT64_MAX, .limit_bytes = UINT64_MAX};
+    snprintf(path, sizeof path, "%s/proc/self/statm", limit->path_prefix);
     if (read_text(path, text) && sscanf(text, "%*s %llu", &pages) == 1)
-        look.own_bytes = pages * (uint64_t)sysconf(_SC_PAGESIZE);
-    snprintf(path, sizeof path, "%s/proc/meminfo", limit->top);
+        scan.own_bytes = pages * (uint64_t)sysconf(_SC_PAGESIZE);
+    snprintf(path, sizeof path, "%s/proc/meminfo", limit->path_prefix);
     uint64_t total = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE), taken = 0;
     if (read_text(path, text) && number_of(text, "MemTotal")) {
         total = number_of(text, "MemTotal") * 1024;
         taken = less(total, number_of(text, "MemAvailable") * 1024);
     }
-    judge(&look, total, taken, "machine");
-    snprintf(path, sizeof path, "%s/proc/self/cgroup", limit->top);
+    apply_limit(&scan, total, taken, "machine");
+    snprintf(path, sizeof path, "%s/proc/self/cgroup", limit->path_prefix);
     if (!read_text(path, text))
         return;
-    judge_groups(limit, &look, text, false);
-    judge_groups(limit, &look, text, true);
+    apply_groups(limit, &scan, text, false);
+    apply_groups(limit, &scan, text, true);
 }

@@ -1,51 +1,53 @@
-/* Finds out how much memory a store may use if the user has not set maxmemory.
+/* Computes how much memory a store may use if the user has not set maxmemory.
  *
- *   the machine                     RAM; what is taken: all but MemAvailable
- *   each control group (cgroups(7)) memory.max, memory.high, or memory.limit_in_bytes: its own and all above it, as far
- *   that the process is in          as a container shows them; what is taken: all but the page cache
+ *    source                      limit                                            in use
+ *    the machine                 RAM                                              all but MemAvailable
+ *    the process's cgroup and    memory.max, memory.high or                       all but the page cache
+ *    its visible ancestors       memory.limit_in_bytes (cgroups(7))
  *
- * From each limit, a store may use a share (memory_share) of the memory that others leave. So several stores and other
- * programs do not count on the same memory. A store keeps the memory that it has: others can stop its growth, but
- * cannot make it evict files.
+ * For each limit, the store may use a share (memory_share) of the memory that other processes leave free. Several
+ * stores and other programs therefore do not count on the same memory. A store keeps the memory that it already uses:
+ * other processes can stop its growth, but cannot force it to evict files.
  *
- * THE REST is for other needs of a store: fragmentation by values that change their length (up to a third of the data
- * was measured), a running snapshot, buffers, the history of changes.
+ * The remainder covers the store's other needs: fragmentation from values that change their length (measured at up to a
+ * third of the data), a running snapshot, buffers, and the write history.
  *
- * The limits are read again while the store runs (memory.c), since an administrator may change them, and other programs
- * come and go. Rejected: an agreement between stores on their shares. It would need a place that all stores can write,
- * from all containers, and would not cover other programs.
+ * The limits are reread while the store runs (memory.c), because an administrator may change them, and other programs
+ * start and stop. Rejected: an agreement between stores on their shares. It would need a location that all stores in
+ * all containers can write, and would not cover other programs.
  */
 #ifndef KV_ENGINE_MEMORY_LIMIT_H
 #define KV_ENGINE_MEMORY_LIMIT_H
 
 #include <stdint.h>
 
-enum { MEMORY_PATH_BYTES = 1024 }; /* longest path of a control group, in each of its parts; longer ones are ignored */
+enum { MEMORY_PATH_BYTES = 1024 }; /* longest mount point or cgroup path; longer ones are ignored */
 
-/* A mounted hierarchy of control groups. */
+/* A mounted cgroup hierarchy. */
 struct memory_hierarchy {
-    char mount[MEMORY_PATH_BYTES]; /* "": there is no such hierarchy */
-    char root[MEMORY_PATH_BYTES];  /* the control group that is visible at the mount */
+    char mount[MEMORY_PATH_BYTES]; /* mount point; "" if the hierarchy is not mounted */
+    char root[MEMORY_PATH_BYTES];  /* the cgroup that is visible at the mount point */
 };
 
 struct memory_limit {
-    const char *top;                       /* prefix of every path */
-    struct memory_hierarchy first, second; /* version 1, if it controls memory; version 2 */
+    const char *path_prefix;        /* prepended to every path */
+    struct memory_hierarchy v1, v2; /* cgroup v1 with the memory controller, and cgroup v2 */
 };
 
-/* `top`: "", or in a test a folder that contains proc and sys; borrowed. */
-void memory_limit_open(struct memory_limit *limit, const char *top);
+/* Finds the cgroup mounts. `path_prefix` is borrowed; it is "", or in tests a directory that contains proc and sys. */
+void memory_limit_open(struct memory_limit *limit, const char *path_prefix);
 
-struct memory_room {
-    uint64_t data_bytes;                /* how much memory the data may take now */
-    uint64_t limit_bytes;               /* the lowest limit of all, and ... */
-    char source[4 * MEMORY_PATH_BYTES]; /* ... where it comes from: "machine", or the file of a control group */
+struct memory_budget {
+    uint64_t data_bytes;                /* how much memory the data may use now */
+    uint64_t limit_bytes;               /* the lowest of all limits */
+    char source[4 * MEMORY_PATH_BYTES]; /* where that limit comes from: "machine", or the path of a cgroup file */
 };
 
-/* Reads the limits, for a store whose data take used_bytes. */
-void memory_limit_look(const struct memory_limit *limit, uint64_t used_bytes, struct memory_room *ret_room);
+/* Reads the current limits, and computes the budget of a store whose data uses used_bytes. */
+void memory_limit_read(const struct memory_limit *limit, uint64_t used_bytes, struct memory_budget *ret_budget);
 
-/* The part of a limit that the data may take: two thirds of what is left after 24 MiB, or after half of the limit. */
+/* Returns the share of a limit that the data may use: two thirds of what remains after subtracting 24 MiB, or half of
+ * the limit if that is less. */
 uint64_t memory_share(uint64_t bytes);
 
 #endif

@@ -1,7 +1,6 @@
-/* Loads the store of a member again, from a directory that was changed meanwhile: the log was cut, or a whole copy has
- * taken the place of everything.
+/* Reloads a shard member's store after its data directory has been modified by a log truncation or a full sync.
  *
- *   engine_reload ─> LOADING ─> files closed ─> in libuv's pool: old state freed, prepare, recovery ─> on_loaded
+ *    engine_reload ─> LOADING ─> close files ─> in the thread pool: free old state, prepare, recover ─> on_loaded
  */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -17,7 +16,7 @@ static void on_files_closed(struct engine *engine)
     int rc = loading_open(loading, engine->history_bytes);
     loading->prepare = prepare;
     loading->prepare_user = user;
-    loading->reloads = true;
+    loading->is_reload = true;
     loading->closed = engine->end_error == 0;
     loading->closed_index = engine->last_index;
     loading->rc = rc < 0 ? rc : store_begin_anew(&engine->store, engine->history_bytes, &loading->old);
@@ -27,12 +26,12 @@ static void on_files_closed(struct engine *engine)
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
                    void (*on_loaded)(void *user, int rc, const char *why), void *user)
 {
-    CHECK(engine->follower.member);
-    engine_follow(engine, engine->store.primary);
+    CHECK(engine->role.is_member);
+    engine_demote(engine, engine->store.primary);
     engine->store.loading = true;
     engine->store.loaded_percent = 0;
-    engine->follower.error = 0;
-    follower_drop(&engine->follower);
+    engine->role.error = 0;
+    engine_role_drop_pending(&engine->role);
     engine->loading.prepare = prepare;
     engine->loading.prepare_user = user;
     engine->on_loaded = on_loaded;

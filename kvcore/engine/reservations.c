@@ -6,198 +6,209 @@
 #include "kvcore/os/random.h"
 #include "kvcore/persist/aof/epoch.h"
 
-enum { INDEX_SLACK = 1 << 20 }; /* changes that the store makes without calling marks_admit */
+enum { INDEX_SLACK = 1 << 20 }; /* headroom for writes that the store makes without reservations_admit */
 
-/* Takes over the marks that are on disk. The next move is due half way to them. */
-static void settle(struct marks *marks)
+/* Adopts the limits that are on disk. The next save is due halfway to them. */
+static void load_limits(struct reservations *reservations)
 {
-    pthread_mutex_lock(&marks->lock);
-    marks->sequence_mark = marks->conf.sequence_limit;
-    marks->index_mark = marks->conf.index_limit;
-    pthread_mutex_unlock(&marks->lock);
-    marks->sequence_due = marks->sequence_mark - (marks->sequence_mark - marks->sequence) / 2;
-    marks->index_due = marks->index_mark - (marks->index_mark - marks->store->state.index) / 2;
+    pthread_mutex_lock(&reservations->lock);
+    reservations->sequence_limit = reservations->conf.sequence_limit;
+    reservations->index_limit = reservations->conf.index_limit;
+    pthread_mutex_unlock(&reservations->lock);
+    reservations->sequence_due =
+        reservations->sequence_limit - (reservations->sequence_limit - reservations->sequence) / 2;
+    reservations->index_due =
+        reservations->index_limit - (reservations->index_limit - reservations->store->state.index) / 2;
 }
 
-/* Saves node.conf with marks that are at least at `aim`. May be called from either thread. */
-static int save(struct marks *marks, const struct marks_aim *aim)
+/* Saves node.conf with limits of at least `target`. May be called from either thread. */
+static int save(struct reservations *reservations, const struct reservation_target *target)
 {
-    pthread_mutex_lock(&marks->lock);
-    struct nodeconf conf = marks->conf;
-    conf.sequence_limit = aim->sequence > conf.sequence_limit ? aim->sequence : conf.sequence_limit;
-    conf.index_limit = aim->index > conf.index_limit ? aim->index : conf.index_limit;
-    conf.boot_id = atomic_load(&marks->doubted) ? 0 : conf.boot_id;
-    int rc = nodeconf_save(marks->disk, &conf);
+    pthread_mutex_lock(&reservations->lock);
+    struct nodeconf conf = reservations->conf;
+    conf.sequence_limit = target->sequence > conf.sequence_limit ? target->sequence : conf.sequence_limit;
+    conf.index_limit = target->index > conf.index_limit ? target->index : conf.index_limit;
+    conf.boot_id = atomic_load(&reservations->is_unclean) ? 0 : conf.boot_id;
+    int rc = nodeconf_save(reservations->disk, &conf);
     if (rc == 0)
-        marks->conf = conf;
-    pthread_mutex_unlock(&marks->lock);
+        reservations->conf = conf;
+    pthread_mutex_unlock(&reservations->lock);
     return rc;
 }
 
-/* Where the marks are to go next. The faster ids are given, the further ahead the mark goes, so the ids that an unclean
- * end wastes stay in proportion. */
-static struct marks_aim next_aim(const struct marks *marks, uint64_t nodes)
+/* Returns the next limits. The more ids have been issued, the larger the reservation, so that the ids wasted by an
+ * unclean shutdown stay proportional to those used. */
+static struct reservation_target next_target(const struct reservations *reservations, uint64_t inodes)
 {
-    uint64_t given = marks->sequence > marks->first_sequence ? marks->sequence - marks->first_sequence : 0;
-    return (struct marks_aim){marks->sequence + nodes + 4 * given + EPOCH_SEQUENCES,
-                              marks->store->state.index + 2ull * EPOCH_INDEXES};
+    uint64_t issued = reservations->sequence > reservations->first_sequence
+                          ? reservations->sequence - reservations->first_sequence
+                          : 0;
+    return (struct reservation_target){reservations->sequence + inodes + 4 * issued + EPOCH_SEQUENCES,
+                                       reservations->store->state.index + 2ull * EPOCH_INDEXES};
 }
 
-static void work_move(uv_work_t *work)
+static void work_save(uv_work_t *work)
 {
-    struct marks *marks = work->data;
-    int rc = save(marks, &marks->aim);
-    if (rc < 0 && marks->move_rc == 0)
-        log_warning("cannot write %s in the data directory: %s; it is tried again", NODECONF_NAME, error_text(rc));
-    marks->move_rc = rc;
+    struct reservations *reservations = work->data;
+    int rc = save(reservations, &reservations->target);
+    if (rc < 0 && reservations->save_rc == 0)
+        log_warning("cannot write %s in the data directory: %s; retrying", NODECONF_NAME, error_text(rc));
+    reservations->save_rc = rc;
 }
 
-static void finish(struct marks *marks);
-static void on_moved(uv_work_t *work, int status);
+static void finish(struct reservations *reservations);
+static void on_saved(uv_work_t *work, int status);
 
-static void move(struct marks *marks, const struct marks_aim *aim)
+static void start_save(struct reservations *reservations, const struct reservation_target *target)
 {
-    if (marks->moving)
+    if (reservations->saving)
         return;
-    marks->aim = *aim;
-    marks->moving = uv_queue_work(marks->loop, &marks->work, work_move, on_moved) == 0;
+    reservations->target = *target;
+    reservations->saving = uv_queue_work(reservations->loop, &reservations->work, work_save, on_saved) == 0;
 }
 
-/* Does node.conf still say that the log is complete, although it is not? Not to be asked while `moving`. */
-static bool has_to_tell(const struct marks *marks) { return atomic_load(&marks->doubted) && marks->conf.boot_id; }
+/* Returns whether node.conf still claims that the log is complete although it is not. Must not be called while
+ * `saving`. */
+static bool must_save_unclean(const struct reservations *reservations)
+{
+    return atomic_load(&reservations->is_unclean) && reservations->conf.boot_id;
+}
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct marks *marks = timer->data;
-    if (!marks->moving && has_to_tell(marks))
-        move(marks, &marks->aim);
+    struct reservations *reservations = timer->data;
+    if (!reservations->saving && must_save_unclean(reservations))
+        start_save(reservations, &reservations->target);
 }
 
-static void on_moved(uv_work_t *work, int status)
+static void on_saved(uv_work_t *work, int status)
 {
-    struct marks *marks = work->data;
+    struct reservations *reservations = work->data;
     (void)status;
-    marks->moving = false;
-    settle(marks);
-    if (marks->ends)
-        finish(marks);
-    else if (has_to_tell(marks))
-        uv_timer_start(&marks->timer, on_timer, marks->move_rc < 0 ? MARKS_RETRY_MS : 0, 0);
+    reservations->saving = false;
+    load_limits(reservations);
+    if (reservations->closing)
+        finish(reservations);
+    else if (must_save_unclean(reservations))
+        uv_timer_start(&reservations->timer, on_timer, reservations->save_rc < 0 ? RESERVATIONS_RETRY_MS : 0, 0);
 }
 
-void marks_doubt(struct marks *marks)
+void reservations_mark_unclean(struct reservations *reservations)
 {
-    if (!marks->disk || atomic_exchange(&marks->doubted, true))
+    if (!reservations->disk || atomic_exchange(&reservations->is_unclean, true))
         return;
-    move(marks, &marks->aim);
+    start_save(reservations, &reservations->target);
 }
 
-static int move_now(struct marks *marks, const struct marks_aim *aim, struct kv_reply *reply)
+static int save_now(struct reservations *reservations, const struct reservation_target *target, struct kv_reply *reply)
 {
-    int rc = save(marks, aim);
+    int rc = save(reservations, target);
     if (rc == 0)
-        settle(marks);
+        load_limits(reservations);
     else if (reply)
-        kv_reply_fail(reply, rc, "the store cannot write %s in its data directory, which has to come first: %s",
+        kv_reply_fail(reply, rc, "the store cannot write %s in its data directory to reserve more ids: %s",
                       NODECONF_NAME, error_text(rc));
     return rc;
 }
 
-int marks_admit(struct marks *marks, uint64_t nodes, struct kv_reply *reply)
+int reservations_admit(struct reservations *reservations, uint64_t inodes, struct kv_reply *reply)
 {
-    uint64_t sequence = marks->sequence + nodes, index = marks->store->state.index;
-    if (!marks->disk || (sequence < marks->sequence_due && index < marks->index_due))
+    uint64_t sequence = reservations->sequence + inodes, index = reservations->store->state.index;
+    if (!reservations->disk || (sequence < reservations->sequence_due && index < reservations->index_due))
         return 0;
-    struct marks_aim aim = next_aim(marks, nodes);
-    if (sequence >= marks->sequence_mark || index + INDEX_SLACK >= marks->index_mark)
-        return move_now(marks, &aim, reply);
-    move(marks, &aim);
+    struct reservation_target target = next_target(reservations, inodes);
+    if (sequence >= reservations->sequence_limit || index + INDEX_SLACK >= reservations->index_limit)
+        return save_now(reservations, &target, reply);
+    start_save(reservations, &target);
     return 0;
 }
 
-void marks_follow(struct marks *marks)
+void reservations_advance(struct reservations *reservations)
 {
-    struct marks_aim aim;
-    if (marks->sequence < marks->sequence_due && marks->store->state.index < marks->index_due)
+    struct reservation_target target;
+    if (reservations->sequence < reservations->sequence_due &&
+        reservations->store->state.index < reservations->index_due)
         return;
-    aim = next_aim(marks, 0);
-    move(marks, &aim);
+    target = next_target(reservations, 0);
+    start_save(reservations, &target);
 }
 
-int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_start *start)
+int reservations_start_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start)
 {
-    const struct tree *tree = marks->store->state.tree;
-    const struct recovered_state found = {epoch, marks->store->state.index, tree_next_sequence(tree), 0, false};
-    uint64_t chance = random_nonzero();
-    pthread_mutex_lock(&marks->lock);
-    struct nodeconf conf = marks->conf;
+    const struct tree *tree = reservations->store->state.tree;
+    const struct recovered_state found = {epoch, reservations->store->state.index, tree_next_sequence(tree), 0, false};
+    uint64_t random = random_nonzero();
+    pthread_mutex_lock(&reservations->lock);
+    struct nodeconf conf = reservations->conf;
     bool skips = lost || conf.lost_writes;
-    start->index = epoch_plan_promotion(&conf, &found, epoch, lost, chance);
-    int rc = skips ? nodeconf_save(marks->disk, &conf) : 0;
+    start->index = epoch_plan_promotion(&conf, &found, epoch, lost, random);
+    int rc = skips ? nodeconf_save(reservations->disk, &conf) : 0;
     if (rc == 0)
-        marks->conf = conf;
-    pthread_mutex_unlock(&marks->lock);
+        reservations->conf = conf;
+    pthread_mutex_unlock(&reservations->lock);
     if (rc < 0 || !skips)
-        return rc < 0 ? rc : marks_admit(marks, 0, NULL);
-    start->sequence = marks->sequence = conf.first_sequence;
-    settle(marks);
+        return rc < 0 ? rc : reservations_admit(reservations, 0, NULL);
+    start->sequence = reservations->sequence = conf.first_sequence;
+    load_limits(reservations);
     return 0;
 }
 
-int marks_set_node_id(struct marks *marks, uint64_t node_id)
+int reservations_set_node_id(struct reservations *reservations, uint64_t node_id)
 {
-    pthread_mutex_lock(&marks->lock);
-    marks->conf.node_id = node_id;
-    pthread_mutex_unlock(&marks->lock);
-    return save(marks, &(struct marks_aim){0});
+    pthread_mutex_lock(&reservations->lock);
+    reservations->conf.node_id = node_id;
+    pthread_mutex_unlock(&reservations->lock);
+    return save(reservations, &(struct reservation_target){0});
 }
 
-int marks_open(struct marks *marks, uv_loop_t *loop, struct disk *disk, const struct store *store,
-               const struct nodeconf *conf)
+int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, const struct store *store,
+                      const struct nodeconf *conf)
 {
-    *marks = (struct marks){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work.data = marks};
-    marks->sequence = marks->first_sequence = conf->sequence_limit - EPOCH_SEQUENCES;
-    pthread_mutex_init(&marks->lock, NULL);
-    uv_timer_init(loop, &marks->timer);
-    uv_unref((uv_handle_t *)&marks->timer);
-    marks->timer.data = marks;
-    int rc = save(marks, &marks->aim);
+    *reservations =
+        (struct reservations){.loop = loop, .disk = disk, .store = store, .conf = *conf, .work.data = reservations};
+    reservations->sequence = reservations->first_sequence = conf->sequence_limit - EPOCH_SEQUENCES;
+    pthread_mutex_init(&reservations->lock, NULL);
+    uv_timer_init(loop, &reservations->timer);
+    uv_unref((uv_handle_t *)&reservations->timer);
+    reservations->timer.data = reservations;
+    int rc = save(reservations, &reservations->target);
     if (rc == 0)
-        settle(marks);
+        load_limits(reservations);
     return rc;
 }
 
 static void on_timer_closed(uv_handle_t *timer)
 {
-    struct marks *marks = timer->data;
-    marks->on_closed(marks->user);
+    struct reservations *reservations = timer->data;
+    reservations->on_closed(reservations->user);
 }
 
-/* Says in node.conf whether the store has ended in order. If it has not, the log may lack changes although the machine
- * runs on, so node.conf no longer names this run. */
-static void finish(struct marks *marks)
+/* Saves whether the shutdown was clean. If it was not, the log may lack writes even without a reboot, so the boot id is
+ * cleared. */
+static void finish(struct reservations *reservations)
 {
-    marks->conf.clean_shutdown = marks->ended;
-    marks->conf.boot_id = 0;
-    marks->conf.last_index = marks->last_index;
-    if (marks->sequence_mark)
-        (void)save(marks, &marks->aim);
-    pthread_mutex_destroy(&marks->lock);
-    marks->disk = NULL;
-    uv_close((uv_handle_t *)&marks->timer, on_timer_closed);
+    reservations->conf.clean_shutdown = reservations->is_clean;
+    reservations->conf.boot_id = 0;
+    reservations->conf.last_index = reservations->last_index;
+    if (reservations->sequence_limit)
+        (void)save(reservations, &reservations->target);
+    pthread_mutex_destroy(&reservations->lock);
+    reservations->disk = NULL;
+    uv_close((uv_handle_t *)&reservations->timer, on_timer_closed);
 }
 
-void marks_close(struct marks *marks, uint64_t last_index, bool ended, void (*on_closed)(void *user), void *user)
+void reservations_close(struct reservations *reservations, uint64_t last_index, bool is_clean,
+                        void (*on_closed)(void *user), void *user)
 {
-    if (!marks->disk) {
+    if (!reservations->disk) {
         on_closed(user);
         return;
     }
-    marks->on_closed = on_closed;
-    marks->user = user;
-    marks->ends = true;
-    marks->ended = ended;
-    marks->last_index = last_index;
-    if (!marks->moving)
-        finish(marks);
+    reservations->on_closed = on_closed;
+    reservations->user = user;
+    reservations->closing = true;
+    reservations->is_clean = is_clean;
+    reservations->last_index = last_index;
+    if (!reservations->saving)
+        finish(reservations);
 }

@@ -1,11 +1,11 @@
-/* Keeps the marks of node.conf (kvcore/persist/aof/epoch.h) ahead of the ids and indexes that a running store gives: an
- * id or index is given only below a mark that is on disk.
+/* Keeps the id and index reservations in node.conf (kvcore/persist/aof/epoch.h) ahead of a running store. An id or
+ * index is issued only if it is below a limit that is on disk.
  *
- *   given ........ due ........ mark        from `due` on the mark is moved, in libuv's pool
+ *    issued ........ due ........ limit        from `due` on, a higher limit is saved in the thread pool
  *
- * The store waits for the disk only if it reaches the mark before the move is done, which takes millions of changes.
- * While node.conf cannot be written, changes that would pass the mark are refused. That the log has lost something
- * (marks_doubt) is written again every MARKS_RETRY_MS until node.conf says so.
+ * The store blocks on the disk only if it reaches the limit before that save has finished, which takes millions of
+ * writes. While node.conf cannot be written, writes that would exceed the limit are rejected. After the log has lost
+ * data (reservations_mark_unclean), saving this fact is retried every RESERVATIONS_RETRY_MS until it succeeds.
  */
 #ifndef KV_ENGINE_RESERVATIONS_H
 #define KV_ENGINE_RESERVATIONS_H
@@ -18,73 +18,78 @@
 #include <stdatomic.h>
 #include <uv.h>
 
-enum { MARKS_RETRY_MS = 1000 };
+enum { RESERVATIONS_RETRY_MS = 1000 };
 
-/* Where the marks are to go. */
-struct marks_aim {
+/* The limits to save next. */
+struct reservation_target {
     uint64_t sequence, index;
 };
 
-struct marks {
-    uint64_t sequence; /* the highest that was given; the owner reports it by marks_note */
+struct reservations {
+    uint64_t sequence; /* highest sequence number issued; updated by reservations_track */
     /* The fields below are private. */
-    struct disk *disk; /* NULL: the store keeps nothing, and there is no bound */
+    struct disk *disk; /* NULL if the store is not persistent, and then there is no limit */
     uv_loop_t *loop;
     const struct store *store;
     uint64_t first_sequence, sequence_due, index_due;
-    uint64_t sequence_mark, index_mark; /* as they are on disk for certain */
-    atomic_bool doubted;                /* the log has lost something, so it does not prove that everything is there */
-    pthread_mutex_t lock;               /* protects `conf` and the file */
+    uint64_t sequence_limit, index_limit; /* the limits that are known to be on disk */
+    /* the log has lost data, so it no longer proves that the store is complete */
+    atomic_bool is_unclean;
+    pthread_mutex_t lock; /* protects `conf` and the file */
     struct nodeconf conf;
     uv_work_t work;
-    struct marks_aim aim; /* where `work` moves the marks */
-    int move_rc;          /* result of the last move; while `moving`, the pool may change this */
-    bool moving;
-    uv_timer_t timer; /* runs while node.conf has yet to say that the log has lost something */
-    bool ends, ended; /* marks_close was called, and what it was told */
+    struct reservation_target target; /* the limits that `work` saves */
+    int save_rc; /* result of the last background save; the thread pool may modify this while `saving` */
+    bool saving;
+    uv_timer_t timer;       /* retries saving the unclean state */
+    bool closing, is_clean; /* whether reservations_close was called, and its argument */
     uint64_t last_index;
     void (*on_closed)(void *user);
     void *user;
 };
 
-/* Takes the contents of node.conf, and saves them. -errno: they could not be saved. Then no id or index can be given
- * until a later attempt succeeds. */
-int marks_open(struct marks *marks, uv_loop_t *loop, struct disk *disk, const struct store *store,
-               const struct nodeconf *conf);
+/* Copies `conf`, and saves it as node.conf. Returns -errno if saving fails, and no id or index can then be issued until
+ * a later attempt succeeds. */
+int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, const struct store *store,
+                      const struct nodeconf *conf);
 
-static inline void marks_note(struct marks *marks, const struct effect *effect)
+static inline void reservations_track(struct reservations *reservations, const struct effect *effect)
 {
     uint64_t sequence = effect->kind == EFFECT_CREATE  ? id_sequence(effect->id)
                         : effect->kind == EFFECT_ALIGN ? effect->source_offset
                                                        : 0;
-    if (sequence <= marks->sequence)
+    if (sequence <= reservations->sequence)
         return;
-    if (effect->flags & EFFECT_MIGRATING) /* another shard has given these */
-        marks->first_sequence += sequence - marks->sequence;
-    marks->sequence = sequence;
+    if (effect->flags & EFFECT_MIGRATING) /* another shard has issued these ids */
+        reservations->first_sequence += sequence - reservations->sequence;
+    reservations->sequence = sequence;
 }
 
-/* May a change happen that makes up to `nodes` nodes? 0, or -errno with a text in `reply`, which may be NULL. */
-int marks_admit(struct marks *marks, uint64_t nodes, struct kv_reply *reply);
+/* Admits a write that creates up to `inodes` inodes, and extends the reservations if necessary. On failure, returns
+ * -errno and sets it in `reply`, which may be NULL. */
+int reservations_admit(struct reservations *reservations, uint64_t inodes, struct kv_reply *reply);
 
-/* For a store that follows: moves the marks ahead of what it has applied. Never waits for the disk. */
-void marks_follow(struct marks *marks);
-/* For a store that is to lead: where the epoch `epoch` begins (epoch_plan_promotion). Before, `start` has the next
- * index and the least sequence of new ids. node.conf is on disk on return. -errno. */
+/* Extends a replica's reservations beyond the records that it has applied. Never blocks on the disk. */
+void reservations_advance(struct reservations *reservations);
+/* reservations_start_epoch determines where `epoch` starts on a store that is being promoted (epoch_plan_promotion). On
+ * entry, start->sequence is the current lowest sequence number for new ids. On return, the reservations on disk cover
+ * the start. Returns -errno on failure. */
 struct epoch_start {
     uint64_t index, sequence;
 };
-int marks_lead(struct marks *marks, uint64_t epoch, bool lost, struct epoch_start *start);
+int reservations_start_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start);
 
-/* Saves node.conf with another node id. -errno. */
-int marks_set_node_id(struct marks *marks, uint64_t node_id);
+/* Saves node.conf with a different node id. Returns -errno on failure. */
+int reservations_set_node_id(struct reservations *reservations, uint64_t node_id);
 
-/* The log could not be written: the next start must not take it for complete, even if the machine has not restarted. */
-void marks_doubt(struct marks *marks);
+/* Records that the log could not be written, so that the next start does not trust it to be complete even if the
+ * machine has not rebooted. */
+void reservations_mark_unclean(struct reservations *reservations);
 
-/* `last_index`: of the last record in the log, or of the last snapshot where there is no log. `ended`: everything up to
- * there is safely on disk, and node.conf is to say so. on_closed fires when the struct may be freed. Accepts a zeroed
- * struct, for which it fires before this returns. */
-void marks_close(struct marks *marks, uint64_t last_index, bool ended, void (*on_closed)(void *user), void *user);
+/* Saves node.conf for the last time. `last_index` is the last index in the log, or that of the last snapshot if there
+ * is no log. `is_clean` means that everything up to that index is durable. Calls on_closed when the struct may be
+ * freed. Accepts a zeroed struct, and then calls on_closed before returning. */
+void reservations_close(struct reservations *reservations, uint64_t last_index, bool is_clean,
+                        void (*on_closed)(void *user), void *user);
 
 #endif

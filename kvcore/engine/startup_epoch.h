@@ -1,18 +1,19 @@
-/* What a start decides from the files of a data directory, before and after recovery: which node this is, and whether
- * the store goes on where it ended or begins a new epoch (kvcore/persist/aof/epoch.h). */
+/* The decisions that a node makes at startup from its data directory: which node id it has, and whether its store
+ * continues the last epoch or starts a new one (kvcore/persist/aof/epoch.h).
+ */
 #ifndef KV_ENGINE_STARTUP_EPOCH_H
 #define KV_ENGINE_STARTUP_EPOCH_H
 
 #include "kvcore/engine/engine.h"
 
-/* Before recovery: reads node.conf, which tells this node's id and whether a newer kvfs has used the directory. A
- * directory without node.conf gets one when everything else has been read. A copy gets a node id of its own, since the
- * original may still be running. Negative, perhaps with a sentence in loading->errmsg. */
-int start_identify(struct engine_loading *loading, struct disk *disk);
+/* Reads node.conf before recovery, to get the node id and to detect a newer format. A directory without node.conf gets
+ * a new id, and the file is written after everything else has been read. A copied directory also gets a new id, because
+ * the original may still be running. On failure, returns a negative error and sets loading->errmsg. */
+int startup_identify(struct engine_loading *loading, struct disk *disk);
 
-/* After recovery: sets loading->conf as it is to be saved, and loading->epoch if an epoch begins.
- * `tells_what_is_written`: no answer leaves before the log has its change. `member`: the store is to follow, and begins
- * no epoch. -EIO, -ENOMEM. */
-int start_plan(struct engine_loading *loading, struct disk *disk, bool tells_what_is_written, bool member);
+/* Plans the epoch after recovery: sets loading->conf to the values to save, and loading->epoch_record if a new epoch
+ * starts. `replies_after_write` means that no reply is sent before its write is in the log. A shard member
+ * (`is_member`) starts as a replica, and starts no epoch. Returns -ENOMEM on failure. */
+int startup_plan_epoch(struct engine_loading *loading, struct disk *disk, bool replies_after_write, bool is_member);
 
 #endif

@@ -103,7 +103,7 @@ static int listen_everywhere(struct daemon *daemon, const struct config *config,
 
 static void say_ready(struct daemon *daemon)
 {
-    server_use_journal(daemon->server, engine_journal(&daemon->engine));
+    server_use_journal(daemon->server, engine_aof_writer(&daemon->engine));
     printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
     fflush(stdout);
     buf_close(&daemon->ready);
@@ -217,9 +217,9 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
                                     .mode = "server",
                                     .config = config->store,
                                     .lease_ms = config->lease_ms,
-                                    .guards_slots = !config->restored,
-                                    .member = config->dir[0] &&
-                                              (config->replica_of[0] || replication_has_shard_file(config->dir)),
+                                    .rejects_cluster_copy = !config->restored,
+                                    .is_member = config->dir[0] &&
+                                                 (config->replica_of[0] || replication_has_shard_file(config->dir)),
                                     .history_bytes = config->history_bytes};
     struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
     int rc = auth_config_login(&config->auth, &daemon->login, errmsg);

@@ -111,8 +111,8 @@ static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv
     parked->changes = local->changes;
     local->changes = (struct buf){0};
     /* Others may see the change once this returns; after a failure the gate opens. */
-    aof_writer_flush(engine_journal(&local->engine));
-    aof_writer_wait(engine_journal(&local->engine), wait, &parked->wait);
+    aof_writer_flush(engine_aof_writer(&local->engine));
+    aof_writer_wait(engine_aof_writer(&local->engine), wait, &parked->wait);
     return NULL;
 }
 
@@ -120,7 +120,7 @@ static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv
 static const struct kv_reply *settle(struct local *local, enum kv_op op, struct kv_call *call,
                                      const struct store_wait *wait)
 {
-    struct aof_writer *journal = engine_journal(&local->engine);
+    struct aof_writer *journal = engine_aof_writer(&local->engine);
     if (!journal || (wait->level == DURABILITY_MEMORY && local->engine.store.options.durability == DURABILITY_MEMORY))
         return &local->reply;
     switch (aof_writer_check_reply(journal, wait)) {
@@ -300,7 +300,7 @@ int local_open(uv_loop_t *loop, const char *dir, const struct store_config *conf
                                      .mode = "embedded",
                                      .config = *config,
                                      .history_bytes = HISTORY_BYTES_DEFAULT,
-                                     .guards_slots = true};
+                                     .rejects_cluster_copy = true};
     char name[NAME_MAX + 1];
     if (datadir_is_foreign(dir, name, sizeof name))
         return errmsg_set(
@@ -331,7 +331,7 @@ int local_open(uv_loop_t *loop, const char *dir, const struct store_config *conf
         errmsg_set(errmsg, rc, "cannot serve '%s': %s", dir, error_text(rc));
         goto err_engine;
     }
-    server_use_journal(local->server, engine_journal(&local->engine));
+    server_use_journal(local->server, engine_aof_writer(&local->engine));
     uv_idle_init(loop, &local->canceller);
     local->canceller.data = local;
     local->backend.ops = &local_ops;

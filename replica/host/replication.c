@@ -37,7 +37,7 @@ void replication_publish_addresses(struct replication *replication)
     replication->engine->store.shard_id = membership->shard;
     replication->engine->store.shard_epoch = membership->config.epoch;
     if (replication->engine->store.is_replica)
-        engine_follow(replication->engine, replication_primary_address(replication));
+        engine_demote(replication->engine, replication_primary_address(replication));
 }
 
 struct log_position replication_tail(const struct replication *replication)
@@ -50,7 +50,7 @@ struct member_log replication_log(const struct replication *replication)
 {
     return (struct member_log){.tail = replication_tail(replication),
                                .synced = engine_log_synced(replication->engine),
-                               .is_complete = engine_is_whole(replication->engine)};
+                               .is_complete = engine_is_complete(replication->engine)};
 }
 
 /* --- the member's effects --- */
@@ -79,7 +79,7 @@ static void step_down(struct member_host *host)
     const char *primary = replication_primary_address(replication);
     log_info("this node is no longer the primary%s%s", primary[0] ? "; the new primary is " : "", primary);
     /* first: only the new primary may log the end of the sessions closed below */
-    engine_follow(replication->engine, primary);
+    engine_demote(replication->engine, primary);
     replication->server.close_clients(replication->server.server);
     aof_writer_set_replicated(replication_journal(replication), false);
     replication->server.set_lease_check(replication->server.server, NULL, NULL);
@@ -91,7 +91,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     const struct shard_config *config = &replication->member.file.membership.config;
     struct log_end before = engine_log_end(replication->engine);
     replication_close_link(replication);
-    int rc = engine_lead(replication->engine, replication->member.shard.epoch, lost, ret_index);
+    int rc = engine_promote(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;
     aof_writer_set_replicated(replication_journal(replication), true);
@@ -281,8 +281,8 @@ static void retain_log(struct replication *replication)
 static bool is_log_failing(struct replication *replication)
 {
     const struct aof_writer *journal = replication_journal(replication);
-    bool has_rejected = replication->engine->refusals > replication->rejected_writes;
-    replication->rejected_writes = replication->engine->refusals;
+    bool has_rejected = replication->engine->disk_rejections > replication->rejected_writes;
+    replication->rejected_writes = replication->engine->disk_rejections;
     return has_rejected || (journal && aof_writer_error(journal) < 0);
 }
 

@@ -270,7 +270,7 @@ static void replicaof(struct replication *replication, struct conn *conn, const 
         return;
     }
     const char *host_port = strncmp(address, "kv://", 5) == 0 ? address + 5 : address;
-    if (!engine_journal(replication->engine)) {
+    if (!engine_aof_writer(replication->engine)) {
         replication_reject(
             conn, message->id, -ENOTSUP,
             "replicaof: a replica needs a log: start the node with `dir` and the persistence `log` or `log+snapshots`");

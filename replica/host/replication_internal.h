@@ -14,7 +14,7 @@ static inline struct replication *replication_of(const struct member_host *host)
 
 static inline struct aof_writer *replication_journal(struct replication *replication)
 {
-    return engine_journal(replication->engine);
+    return engine_aof_writer(replication->engine);
 }
 
 /* Returns this node's id. */

@@ -70,7 +70,7 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
         const struct member_log log = replication_log(replication);
         if (member_join(&replication->member, &sync_reply->membership, &log, clock_now_ms()) < 0)
             return SHARD_FILE_NAME " cannot be written";
-        engine_follow(replication->engine, replication_primary_address(replication));
+        engine_demote(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.server);
         replication->is_joining = false;
         replication_end_suspension(replication);
@@ -117,7 +117,7 @@ static void on_append(struct primary_link *link, const struct append *append, st
     struct decode decode = {append->membership.data, append->membership.data + append->membership.len, false};
     if (!member_accept_append(&replication->member, append, clock_now_ms(), ret_ack))
         return;
-    engine_heed_time(replication->engine, append->time_ns);
+    engine_adopt_time(replication->engine, append->time_ns);
     if (link->state == PRIMARY_LINK_STREAMING)
         append_records(replication, append);
     if (replication->primary_link != link || !primary_conn_is_up(&link->primary))
@@ -242,13 +242,13 @@ int replication_leave(struct replication *replication)
     uint64_t index;
     int rc = shard_file_remove(engine->disk);
     if (rc == 0 && (replication->member.in_shard || engine->store.is_replica))
-        rc = engine_lead(engine, engine_log_end(engine).epoch + 1, true, &index);
+        rc = engine_promote(engine, engine_log_end(engine).epoch + 1, true, &index);
     if (rc < 0) {
         if (replication->member.in_shard)
             (void)member_save(&replication->member); /* the node is still a member */
         return rc;
     }
-    engine_stand_alone(engine);
+    engine_leave_shard(engine);
     replication_close_link(replication);
     member_leave(&replication->member);
     replication->is_joining = false;

@@ -241,7 +241,7 @@ static void on_synced(struct commit_wait *wait, int error)
 static bool is_durable(void *user, uint64_t index)
 {
     struct migrator_io *io = user;
-    struct aof_writer *journal = engine_journal(io->replication->engine);
+    struct aof_writer *journal = engine_aof_writer(io->replication->engine);
     const struct store_wait target = {index, DURABILITY_SYNCED, false};
     if (!journal || aof_writer_check_reply(journal, &target) == REPLY_READY)
         return journal;

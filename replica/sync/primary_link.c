@@ -292,7 +292,7 @@ static void on_up(struct primary_conn *primary)
         return;
     link->events->fill_sync_request(link, &sync_request);
     sync_request.accepts_parts = true;
-    if (link->needs_full_sync || engine_is_spoilt(link->engine))
+    if (link->needs_full_sync || engine_is_corrupt(link->engine))
         sync_request.tail = (struct log_position){0}; /* an empty log forces a full sync */
     int rc = sync_request_encode(&bytes, &sync_request);
     request.value = buf_bytes(&bytes);

@@ -98,7 +98,7 @@ static inline bool aof_writer_has_unwritten(const struct aof_writer *writer)
 enum reply_readiness {
     REPLY_READY,        /* immediately */
     REPLY_AFTER_FLUSH,  /* after aof_writer_flush has returned 0 */
-    REPLY_AFTER_COMMIT, /* when its gate opens (aof_writer_wait) */
+    REPLY_AFTER_COMMIT, /* when its commit queue releases it (aof_writer_wait) */
 };
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait);
 

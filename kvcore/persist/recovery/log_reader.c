@@ -144,10 +144,12 @@ static int open_next(struct log_reader *reader)
  * therefore corrupt. */
 static int64_t next_read_bytes(const struct log_reader *reader, size_t needed, size_t wanted)
 {
-    enum { READ_BYTES_MIN = 64 << 10, MOST_BYTES = 1 << 20 };
+    enum { BATCH_BYTES_MIN = 64 << 10, BATCH_BYTES_MAX = 1 << 20 };
     uint64_t size;
-    if (needed <= READ_BYTES_MIN)
-        return wanted < READ_BYTES_MIN ? READ_BYTES_MIN : wanted < MOST_BYTES ? (int64_t)wanted : MOST_BYTES;
+    if (needed <= BATCH_BYTES_MIN)
+        return wanted < BATCH_BYTES_MIN   ? BATCH_BYTES_MIN
+               : wanted < BATCH_BYTES_MAX ? (int64_t)wanted
+                                          : BATCH_BYTES_MAX;
     int rc = disk_size(reader->file, &size);
     return rc < 0 ? rc : reader->offset + needed <= size ? (int64_t)needed : 0;
 }

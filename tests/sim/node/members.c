@@ -109,7 +109,7 @@ static void lead(struct members *members, unsigned nth)
 {
     uint64_t index = 0;
     members->primary = nth;
-    assert_int_equal(engine_lead(members_engine(members, nth), ++members->epoch, false, &index), 0);
+    assert_int_equal(engine_promote(members_engine(members, nth), ++members->epoch, false, &index), 0);
     assert_int_equal(index, members_engine(members, nth)->store.state.index);
 }
 
@@ -175,7 +175,7 @@ void members_take_over(struct members *members, unsigned next)
 {
     const struct engine *before = members_engine(members, members->primary), *after = members_engine(members, next);
     bool loses = engine_log_end(before).index > engine_log_end(after).index;
-    engine_follow(members_engine(members, members->primary), "next:1");
+    engine_demote(members_engine(members, members->primary), "next:1");
     for (unsigned i = 0; i < MOUNTS; i++)
         if (members->mounts[i].connected)
             mount_disconnect(members, &members->mounts[i]);

@@ -223,7 +223,7 @@ static void a_client_whose_message_makes_the_node_step_down_is_closed_too(void *
 
 static void commit(uint64_t index, uint64_t synced)
 {
-    aof_writer_set_committed(&f.node.engine.journal, index, synced);
+    aof_writer_set_committed(&f.node.engine.writer, index, synced);
     node_sim_settle(&f.node);
 }
 
@@ -247,7 +247,7 @@ static void a_pipeline_is_answered_as_far_as_it_is_committed(void **state)
 {
     (void)state;
     struct kv_request set = request_set("a", bytes_of("v"), NULL);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     client_sim_send_times(&f.client, &set, 10);
     assert_int_equal(count_answers(&f.client), 0);
     commit(3, 0);
@@ -290,7 +290,7 @@ static void every_read_waits_for_what_it_tells_of(void **state)
     uint64_t *index = &f.node.engine.store.state.index;
     assert_int_equal(ask(&f.client, request_set("d/a", bytes_of("v"), NULL)), 0);
     assert_int_equal(ask(&f.client, request_set("d/b", bytes_of("v"), NULL)), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     commit(*index, *index);
     for (size_t i = 0; i < sizeof changes / sizeof changes[0]; i++) {
         client_sim_send(&f.client, &changes[i]);
@@ -304,7 +304,7 @@ static void every_read_waits_for_what_it_tells_of(void **state)
                          is_told ? "does not wait" : "waits", kv_op_info(changes[i].op)->name);
             commit(*index, 0);
             assert_int_equal(client_sim_hears(&f.member), is_told);
-            aof_writer_set_committed(&f.node.engine.journal, *index - 1, 0);
+            aof_writer_set_committed(&f.node.engine.writer, *index - 1, 0);
         }
         commit(*index, 0);
         assert_true(client_sim_hears(&f.client));
@@ -316,7 +316,7 @@ static void every_read_waits_for_what_it_tells_of(void **state)
 static void a_synced_answer_waits_for_every_disk(void **state)
 {
     (void)state;
-    struct aof_writer *journal = &f.node.engine.journal;
+    struct aof_writer *journal = &f.node.engine.writer;
     aof_writer_set_replicated(journal, true);
     send_set(&f.client, "synced");
     send_set(&f.client, "synced");
@@ -336,11 +336,11 @@ static void without_replicas_the_level_replicated_is_as_written(void **state)
 {
     (void)state;
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("v"), "replicated")), 0);
-    assert_int_equal(aof_written(f.node.engine.journal.aof), 1);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    assert_int_equal(aof_written(f.node.engine.writer.aof), 1);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, false); /* the last replica has left for good */
+    aof_writer_set_replicated(&f.node.engine.writer, false); /* the last replica has left for good */
     assert_int_equal(count_answers(&f.client), 1);
     assert_int_equal(ask(&f.client, request_get("a")), 0);
 }
@@ -348,7 +348,7 @@ static void without_replicas_the_level_replicated_is_as_written(void **state)
 static void a_shard_that_commits_nothing_still_tells_how_it_is(void **state)
 {
     (void)state;
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
     assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_HELLO}), 0);
@@ -360,7 +360,7 @@ static void a_watcher_hears_of_a_change_when_it_is_committed(void **state)
 {
     (void)state;
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("v"), NULL)), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     struct kv_request watch = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = 1};
     client_sim_send(&f.member, &watch);
     node_sim_settle(&f.node);
@@ -382,7 +382,7 @@ static void a_repeated_answer_waits_as_the_first_did(void **state)
     for (size_t i = 0; i < f.client.reply.count; i++)
         if (strcmp(f.client.reply.fields[i].name, "session") == 0)
             hello.session = f.client.reply.fields[i].number;
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
     uint32_t id = f.client.id;
@@ -407,7 +407,7 @@ static void an_answer_that_has_waited_to_read_is_not_leased(void **state)
     struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(1, bytes_of("a"))};
     assert_int_equal(ask(&f.member, hello), 0);
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("v"), NULL)), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     client_sim_send(&f.member, &stat);
     assert_int_equal(count_answers(&f.member), 0);
     commit(1, 1);
@@ -420,7 +420,7 @@ static void an_answer_that_has_waited_to_read_is_not_leased(void **state)
 static void what_a_broken_log_lacks_is_an_error_and_nobody_reads_it(void **state)
 {
     (void)state;
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     struct kv_request get = request_get("a");
     send_set(&f.client, NULL);
     assert_int_equal(count_answers(&f.client), 0);
@@ -444,7 +444,7 @@ static void answers_that_wait_for_the_shard_are_bounded(void **state)
     static char value[VALUE_BYTES];
     struct kv_request get = request_get("a");
     assert_int_equal(ask(&f.client, request_set("a", bytes_make(value, VALUE_BYTES), NULL)), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     client_sim_send_times(&f.client, &get, MANY);
     assert_int_equal(count_answers(&f.client), 0);
     assert_in_range(f.node.engine.store.op_counts[KV_OP_GET], 50, 60);
@@ -468,7 +468,7 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
 {
     (void)state;
     struct kv_request get = request_get("a");
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     server_use_lease(f.node.server, holds, &f);
     lease = true;
     asked = 0;
@@ -499,7 +499,7 @@ static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
     (void)state;
     const struct kv_request get = request_get("a"), ttl = {.op = KV_OP_TTL, .node = get.node};
     const uint64_t *counts = f.node.engine.store.op_counts;
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     server_use_lease(f.node.server, holds, &f);
     lease = false;
     client_sim_send_times(&f.client, &get, 100);
@@ -525,7 +525,7 @@ static void without_the_lease_no_cache_is_good_for_longer(void **state)
     (void)state;
     struct kv_request ping = {.op = KV_OP_PING};
     assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_LEASE}), 0);
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     server_use_lease(f.node.server, holds, &f);
     lease = false;
     client_sim_send(&f.member, &ping);
@@ -555,7 +555,7 @@ static void begin_to_follow(const char *primary)
     struct engine *engine = &f.node.engine;
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("v"), NULL)), 0);
     engine->store.members = "a:7400 b:7400";
-    engine_follow(engine, primary);
+    engine_demote(engine, primary);
     assert_int_equal(engine_apply(engine, 1), 0);
 }
 
@@ -574,7 +574,7 @@ static void a_replica_names_the_primary_to_clients(void **state)
     expect_moved(request_get("a"), "b:7400");
     expect_moved(request_set("a", bytes_of("v"), NULL), "b:7400");
     expect_moved(hello, "b:7400");
-    engine_follow(&f.node.engine, "");
+    engine_demote(&f.node.engine, "");
     expect_moved(hello, "");
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_PING}), 0);
     assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_INFO}), 0);
@@ -619,7 +619,7 @@ static void a_replica_that_leads_serves_everybody(void **state)
     client_sim_close(&f.client);
     client_sim_open(&f.client, &f.node);
     expect_moved(hello, "b:7400");
-    assert_int_equal(engine_lead(&f.node.engine, 7, false, &index), 0);
+    assert_int_equal(engine_promote(&f.node.engine, 7, false, &index), 0);
     assert_int_equal(ask(&f.client, hello), 0);
     assert_string_equal(told(&f.client, "role"), "primary");
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("new"), NULL)), 0);

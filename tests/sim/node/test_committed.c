@@ -63,7 +63,7 @@ static bool holds(void *user)
 
 static void lead(void)
 {
-    aof_writer_set_replicated(&f.node.engine.journal, true);
+    aof_writer_set_replicated(&f.node.engine.writer, true);
     f.committed = f.synced = 0;
     f.begun = f.index;
 }
@@ -71,7 +71,7 @@ static void lead(void)
 /* The members have more of the log, and more of that on disk. */
 static void commit(struct chance *chance, bool all)
 {
-    struct aof *aof = f.node.engine.journal.aof;
+    struct aof *aof = f.node.engine.writer.aof;
     uint64_t written = aof_written(aof), synced = aof_synced(aof);
     uint64_t from = f.committed > f.begun ? f.committed : f.begun;
     if (written < from)
@@ -80,7 +80,7 @@ static void commit(struct chance *chance, bool all)
     synced = synced < f.committed ? synced : f.committed;
     if (synced > f.synced)
         f.synced += all ? synced - f.synced : chance_below(chance, synced - f.synced + 1);
-    aof_writer_set_committed(&f.node.engine.journal, f.committed, f.synced);
+    aof_writer_set_committed(&f.node.engine.writer, f.committed, f.synced);
 }
 
 static void send_something(struct actor *user, struct chance *chance)

@@ -51,7 +51,7 @@ static struct disk *old_store(void)
     }
     assert_int_equal(aof_close(aof), 0);
     assert_int_equal(story_snapshot(disk, OLD_INDEX / 2), 1);
-    anchor_save(disk, &anchor);
+    clock_checkpoint_save(disk, &anchor);
     struct disk *synced = disk_sim_clone(disk);
     disk_free(disk);
     return synced;
@@ -80,7 +80,7 @@ static struct disk *synced_store(struct disk *old)
 static void note_old(const char *name, void *user)
 {
     uint64_t index;
-    *(bool *)user |= segment_index_of(name, &index) || strcmp(name, ANCHOR_NAME) == 0 ||
+    *(bool *)user |= segment_index_of(name, &index) || strcmp(name, CLOCK_CHECKPOINT_NAME) == 0 ||
                      full_sync_index_of(name, &index) || (snapshot_index_of(name, &index) && index != NEW_INDEX) ||
                      strstr(name, ".tmp");
 }
@@ -338,7 +338,7 @@ static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
     assert_int_equal(send_copy(f.nodes[0].disk, f.nodes[1].disk, 10000), 0);
     members_stop(&f, 1);
     members_start(&f, 1);
-    assert_false(engine_is_whole(members_engine(&f, 1))); /* it may have acknowledged more than the copy has */
+    assert_false(engine_is_complete(members_engine(&f, 1))); /* it may have acknowledged more than the copy has */
     feed_member(1);
     members_compare(&f, &members_engine(&f, 0)->store.state, &members_engine(&f, 1)->store.state);
     uint64_t index = engine_log_end(members_engine(&f, 0)).index;

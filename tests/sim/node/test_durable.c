@@ -165,7 +165,7 @@ static void what_was_acknowledged_survives_failures_and_the_end(void **state)
         node_sim_start(&node);
         for (int lives = LIVES; lives; lives--) {
             live(&node, writers, &chance);
-            mended += node.engine.snapshots.taken > 0 && node.engine.journal.errors > 0;
+            mended += node.engine.snapshots.taken > 0 && node.engine.writer.errors > 0;
             bool power = chance_below(&chance, 2);
             node_sim_kill(&node, power);
             for (int client = 0; client < CLIENTS; client++)
@@ -252,7 +252,7 @@ static void let_a_snapshot_begin(void)
 static void a_snapshot_begun_before_the_log_broke_does_not_mend_it(void **state)
 {
     (void)state;
-    const struct aof_writer *journal = &f.node.engine.journal;
+    const struct aof_writer *journal = &f.node.engine.writer;
     begin(0, DURABILITY_WRITTEN);
     assert_int_equal(set("before", 5), 0);
     snapshots_request(&f.node.engine.snapshots);
@@ -311,7 +311,7 @@ static void nobody_is_told_of_a_change_before_it_is_written(void **state)
         node_sim_turn(&f.node);
     assert_true(bytes_equal(kv_reply_bytes(&f.client.reply), bytes_of("new")));
     assert_int_equal(f.node.engine.coherence.waits.count, 1);
-    assert_int_equal(aof_written(f.node.engine.journal.aof), aof_appended(f.node.engine.journal.aof));
+    assert_int_equal(aof_written(f.node.engine.writer.aof), aof_appended(f.node.engine.writer.aof));
     client_sim_close(&mount);
 }
 
@@ -341,7 +341,7 @@ static void answers_that_wait_for_recalls_are_bounded(void **state)
 static void on_end(struct store_sink *sink, uint64_t index)
 {
     (void)sink;
-    assert_true(f.node.engine.has_journal); /* else nothing records it */
+    assert_true(f.node.engine.has_writer); /* else nothing records it */
     assert_true(index > 0);
 }
 
@@ -448,7 +448,7 @@ static void changes_that_outrun_the_disk_cost_no_more_memory_than_they_may(void 
     char key[16];
     struct snapshots *snapshots = &f.node.engine.snapshots;
     begin(0, DURABILITY_MEMORY);
-    f.node.engine.memory.given = true;
+    f.node.engine.memory.is_configured = true;
     f.node.engine.store.options.memory_bytes_max = 256 << 20;
     for (int i = 0; i < MANY; i++) {
         snprintf(key, sizeof key, "%d", i);

@@ -114,7 +114,7 @@ static void what_only_one_member_has_is_cut_off(void **state)
                 continue;
             members_reload_cut(&f, other);
             assert_int_equal(engine_log_end(engine).index, common);
-            assert_true(engine_is_whole(engine));
+            assert_true(engine_is_complete(engine));
         }
         compare_all();
     }

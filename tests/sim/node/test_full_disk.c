@@ -67,7 +67,7 @@ static void start(struct life *life)
     node_sim_start(&life->node);
     client_sim_open(&life->client, &life->node);
     if (life->has_replica)
-        aof_retain_from(life->node.engine.journal.aof, 1);
+        aof_retain_from(life->node.engine.writer.aof, 1);
 }
 
 static void expect_all(struct life *life)
@@ -149,7 +149,7 @@ static void a_snapshot_always_has_room_and_the_store_goes_on(void **state)
             act(&life);
         expect_to_go_on(&life);
         taken += life.node.engine.snapshots.taken;
-        assert_int_equal(life.node.engine.journal.errors, 0);
+        assert_int_equal(life.node.engine.writer.errors, 0);
         node_sim_kill(&life.node, false);
         client_sim_close(&life.client);
         start(&life);

@@ -78,7 +78,7 @@ static void lead(unsigned nth, bool lost)
     uint64_t index;
     f.primary = nth;
     f.mounts[0].session = 0;
-    assert_int_equal(engine_lead(members_engine(&f, nth), ++f.epoch, lost, &index), 0);
+    assert_int_equal(engine_promote(members_engine(&f, nth), ++f.epoch, lost, &index), 0);
     mount_connect(&f, &f.mounts[0]);
 }
 
@@ -115,10 +115,10 @@ static void no_id_is_given_again_after_a_power_loss(void **state)
     create_some();
     kill_primary(true);
     members_start(&f, 0);
-    assert_false(engine_is_whole(members_engine(&f, 0)));
+    assert_false(engine_is_complete(members_engine(&f, 0)));
     members_stop(&f, 0);
     members_start(&f, 0);
-    assert_true(engine_is_whole(members_engine(&f, 0)));
+    assert_true(engine_is_complete(members_engine(&f, 0)));
     lead(0, false);
     create_some();
 }
@@ -214,7 +214,7 @@ static void a_key_lives_as_long_as_it_should_whoever_leads(void **state)
     create("a");
     assert_int_equal(client_sim_ask(client, members_primary(&f), &expire), 0);
     members_feed(&f, 1);
-    engine_heed_time(members_engine(&f, 1), engine_time_ns(members_engine(&f, 0)));
+    engine_adopt_time(members_engine(&f, 1), engine_time_ns(members_engine(&f, 0)));
     members_hand_over(&f, 1);
     mount_connect(&f, &f.mounts[0]);
     assert_int_equal(client_sim_ask(client, members_primary(&f), &ttl), 0);
@@ -236,7 +236,7 @@ static void nothing_happens_by_itself_in_a_store_that_follows(void **state)
     assert_int_equal(client_sim_ask(&mount->client, members_primary(&f), &unlink), 0);
     assert_int_equal(client_sim_ask(&mount->client, members_primary(&f), &bye), 0);
     catch_up();
-    engine_follow(members_engine(&f, 0), "other:1");
+    engine_demote(members_engine(&f, 0), "other:1");
     mount_disconnect(&f, mount);
     struct log_end end = engine_log_end(members_engine(&f, 0));
     for (int i = 0; i < 100; i++) {

@@ -47,7 +47,7 @@ static void expect_refused(struct bytes bytes, int error)
     struct log_end before = engine_log_end(replica());
     assert_int_equal(engine_append(replica(), bytes), error);
     assert_true(log_end_equal(engine_log_end(replica()), before));
-    assert_int_equal(replica()->follower.waiting_bytes, 0);
+    assert_int_equal(replica()->role.pending_bytes, 0);
 }
 
 static void expect_same(void)
@@ -134,7 +134,7 @@ static void a_full_disk_takes_nothing_until_there_is_room(void **state)
     struct disk *disk = f.nodes[REPLICA].disk;
     disk_sim_set_budget(disk, large);
     disk_sim_set_budget(disk, large - disk_room(disk));
-    replica()->journal.full = false;
+    replica()->writer.full = false;
     int rc = 0;
     while (rc == 0) {
         members_catch_up(&f, REPLICA);
@@ -150,9 +150,9 @@ static void a_full_disk_takes_nothing_until_there_is_room(void **state)
 static void what_waits_to_be_applied_is_bounded(void **state)
 {
     (void)state;
-    replica()->follower.waiting_bytes = FOLLOW_BYTES_MAX; /* as if there were so many */
+    replica()->role.pending_bytes = FOLLOW_BYTES_MAX; /* as if there were so many */
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), -ENOMEM);
-    replica()->follower.waiting_bytes = 0;
+    replica()->role.pending_bytes = 0;
     expect_same();
 }
 
@@ -198,17 +198,17 @@ static void records_that_do_not_fit_end_in_loading_again(void **state)
     assert_int_equal(record_end(&records, start, (struct bytes){0}), 0);
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), 0);
     assert_int_equal(engine_apply(replica(), head.index), -ENOENT);
-    assert_true(engine_is_spoilt(replica()));
+    assert_true(engine_is_corrupt(replica()));
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), -ENOENT);
     client_sim_open(&client, &f.nodes[REPLICA]);
     assert_int_equal(client_sim_ask(&client, &f.nodes[REPLICA], &hello), 0);
     assert_int_equal(client_sim_ask(&client, &f.nodes[REPLICA], &get), KV_LOADING);
     client_sim_close(&client);
     members_catch_up(&f, 2);
-    assert_int_equal(engine_lead(members_engine(&f, f.primary), ++f.epoch, false, &index), 0);
+    assert_int_equal(engine_promote(members_engine(&f, f.primary), ++f.epoch, false, &index), 0);
     members_reload_cut(&f, REPLICA);
-    assert_false(engine_is_spoilt(replica()));
-    assert_true(engine_is_whole(replica()));
+    assert_false(engine_is_corrupt(replica()));
+    assert_true(engine_is_complete(replica()));
     expect_same();
 }
 

@@ -198,7 +198,7 @@ static void break_log_and_be_killed(bool lasts)
     if (lasts) {
         node_sim_settle(&f.node);
         disk_sim_fail(f.node.disk, 0, 0, 0, false);
-        loop_sim_advance(MARKS_RETRY_MS);
+        loop_sim_advance(RESERVATIONS_RETRY_MS);
         node_sim_turn(&f.node);
     }
     while (loop_sim_work(0)) /* node.conf says so */

@@ -18,7 +18,7 @@
 
 static char top[64];
 static struct memory_limit limit;
-static struct memory_room room;
+static struct memory_budget room;
 
 /* A file of the machine, with the folders above it. */
 static void put(const char *name, const char *text)
@@ -78,7 +78,7 @@ static int drop(void **state)
     return nftw(top, remove_one, 8, FTW_DEPTH | FTW_PHYS);
 }
 
-static void look(uint64_t used) { memory_limit_look(&limit, used, &room); }
+static void look(uint64_t used) { memory_limit_read(&limit, used, &room); }
 
 static void a_machine_without_groups_is_the_limit(void **state)
 {

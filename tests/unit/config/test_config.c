@@ -420,7 +420,7 @@ static void a_data_directory_has_one_owner(void **state)
     char pid[32];
     snprintf(pid, sizeof pid, "process %ld", (long)getpid());
     assert_non_null(strstr(errmsg.text, pid));
-    datadir_end(&first); /* from now on it is waited for */
+    datadir_announce_close(&first); /* from now on it is waited for */
     signal(SIGALRM, close_first);
     alarm(1);
     assert_int_equal(datadir_open(&second, inner, &errmsg), 0);
@@ -437,7 +437,7 @@ static void a_data_directory_has_one_owner(void **state)
 static void an_owner_that_ends_without_having_said_so_is_waited_for_a_little(void **state)
 {
     (void)state;
-    const struct itimerval soon = {.it_value.tv_usec = DATADIR_NOTICE_MS * 1000 / 10};
+    const struct itimerval soon = {.it_value.tv_usec = DATADIR_LOCK_WAIT_MS * 1000 / 10};
     char path[] = "/tmp/kvfs-test-dir-XXXXXX", lock[64];
     struct datadir second;
     assert_non_null(mkdtemp(path));
