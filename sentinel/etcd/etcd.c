@@ -1,16 +1,16 @@
-/* Each call is a sequence of transactions. Every one of them reads the id and the list of sentinels too, so each answer
- * keeps both up to date. etcd_layout.h has the keys.
+/* Each call is a sequence of etcd transactions. Every transaction also reads the registers' id and the sentinel list,
+ * so every response refreshes both. etcd_layout.h describes the keys.
  *
  *   read --> decide --> callback
  *             ^  |
  *             |  v
  *            write, if the key has the mod_revision that was read, and the id is the call's; else read
  *
- * A call belongs to the id under which it began. If etcd has another one or none, the call fails and has written
- * nothing under the new one.
+ * A call is bound to the id under which it started. If etcd has another id or none, the call fails without writing
+ * anything under the new id.
  *
- * A refresh is a call of these registers' own. It creates the id and the list where they are missing. It runs at the
- * start, when the watch tells of these keys or breaks, and again and again while there is trouble.
+ * A refresh is an internal call that creates the id and the list if they are missing. It runs at startup, when the
+ * watch reports a change to those keys or breaks, and periodically while there is an error.
  */
 #include "sentinel/etcd/etcd.h"
 
@@ -26,80 +26,80 @@
 enum {
     CALLS_MAX = 256,
     CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves time to deliver the failure */
-    CHANGE_MS = 5000,                    /* of add and remove */
-    RETRY_MS = 250,                      /* between refreshes that fail */
+    CHANGE_MS = 5000,                    /* timeout for add and remove */
+    RETRY_MS = 250,                      /* delay after a failed refresh */
 };
 
-enum { READ_ID, READ_SENTINELS, READ_REGISTER }; /* the reads of a transaction */
+enum { READ_ID, READ_SENTINELS, READ_REGISTER }; /* indexes of a transaction's reads */
 
-enum kind { GET, SWAP, ADD, REMOVE, REFRESH };
+enum etcd_call_kind { GET, SWAP, ADD, REMOVE, REFRESH };
 
-struct call {
+struct etcd_call {
     struct etcd *etcd;
-    struct call *next;
-    enum kind kind;
+    struct etcd_call *next;
+    enum etcd_call_kind kind;
     uint64_t id, deadline_ms;
     struct etcd_request *request;
-    uint64_t adoptions; /* etcd->adoptions when the request began */
-    bool has_written;   /* or has tried to */
+    uint64_t adoptions; /* etcd->adoptions when the request was sent */
+    bool has_written;   /* a write has been attempted */
     char key[ETCD_KEY_BYTES];
     uint64_t expected;
-    struct buf value; /* of a swap, encoded */
+    struct buf value; /* encoded value of a swap */
     char address[MEMBER_ADDRESS_BYTES];
     registers_on_value *on_value;
     registers_on_done *on_done;
     void *user;
 };
 
-struct watcher {
-    struct watcher *next;
+struct etcd_watcher {
+    struct etcd_watcher *next;
     char name[REGISTER_NAME_BYTES];
     void (*on_change)(void *user);
     void *user;
 };
 
 struct etcd {
-    struct registers registers; /* first */
+    struct registers registers; /* must be first: cast to struct etcd */
     struct etcd_layout layout;
     struct etcd_client client;
     struct etcd_watch *watch;
-    struct call *calls;
+    struct etcd_call *calls;
     unsigned call_count;
-    struct watcher *watchers;
-    uint64_t revision, adoptions; /* of the answer that id and list are from; how many answers were taken so */
-    uv_timer_t timer;             /* for the next refresh */
+    struct etcd_watcher *watchers;
+    uint64_t revision, adoptions; /* revision of the last response that adopt() applied; number of responses applied */
+    uv_timer_t timer;             /* starts the next refresh */
     bool refreshing, refresh_again;
-    uint64_t told_id; /* the id that the watchers have heard of */
+    uint64_t notified_id; /* the id that the watchers were last notified of */
     bool closing;
     void (*on_closed)(void *user);
     void *user;
 };
 
-static void on_result(void *user, int rc, const struct etcd_result *result, const char *why);
+static void on_result(void *user, int rc, const struct etcd_result *result, const char *reason);
 static void refresh_in(struct etcd *etcd, uint64_t delay_ms);
-static void end_refresh(struct etcd *etcd, int rc, const char *why);
+static void end_refresh(struct etcd *etcd, int rc, const char *reason);
 
-/* --- the life of a call --- */
+/* --- call lifecycle --- */
 
-static void call_free(struct call *call)
+static void call_free(struct etcd_call *call)
 {
     buf_close(&call->value);
     free(call);
 }
 
-static struct call *call_new(struct etcd *etcd, enum kind kind, void *user)
+static struct etcd_call *call_new(struct etcd *etcd, enum etcd_call_kind kind, void *user)
 {
-    struct call *call = malloc(sizeof *call);
+    struct etcd_call *call = malloc(sizeof *call);
     if (!call)
         return NULL;
     uv_update_time(etcd->client.loop);
-    *call = (struct call){.etcd = etcd, .kind = kind, .id = etcd->registers.id, .user = user};
+    *call = (struct etcd_call){.etcd = etcd, .kind = kind, .id = etcd->registers.id, .user = user};
     call->deadline_ms = uv_now(etcd->client.loop) + (kind == ADD || kind == REMOVE ? CHANGE_MS : CALL_MS);
     return call;
 }
 
-/* Adds the reads to `txn`, and sends it. */
-static int submit(struct call *call, struct etcd_txn txn)
+/* Adds the reads to `txn` and sends it. */
+static int submit(struct etcd_call *call, struct etcd_txn txn)
 {
     struct etcd *etcd = call->etcd;
     txn.reads[READ_ID] = etcd->layout.id_key;
@@ -109,8 +109,8 @@ static int submit(struct call *call, struct etcd_txn txn)
     return etcd_client_submit(&etcd->client, &txn, call->deadline_ms, &call->request, on_result, call);
 }
 
-/* Takes the call. */
-static int begin(struct call *call)
+/* Takes ownership of the call, also on failure. */
+static int begin(struct etcd_call *call)
 {
     struct etcd *etcd = call->etcd;
     int rc = etcd->closing || etcd->call_count == CALLS_MAX ? KV_BUSY : submit(call, (struct etcd_txn){0});
@@ -124,9 +124,9 @@ static int begin(struct call *call)
     return 0;
 }
 
-static void finish(struct call *call, int rc, const struct register_value *value, const char *text)
+static void finish(struct etcd_call *call, int rc, const struct register_value *value, const char *text)
 {
-    struct call **link = &call->etcd->calls;
+    struct etcd_call **link = &call->etcd->calls;
     while (*link != call)
         link = &(*link)->next;
     *link = call->next;
@@ -140,7 +140,8 @@ static void finish(struct call *call, int rc, const struct register_value *value
     call_free(call);
 }
 
-__attribute__((format(printf, 3, 4))) static void finish_saying(struct call *call, int rc, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void finish_with_message(struct etcd_call *call, int rc,
+                                                                      const char *format, ...)
 {
     char text[ERROR_TEXT_BYTES];
     va_list arguments;
@@ -150,21 +151,21 @@ __attribute__((format(printf, 3, 4))) static void finish_saying(struct call *cal
     finish(call, rc, NULL, text);
 }
 
-static void finish_without_memory(struct call *call)
+static void finish_out_of_memory(struct etcd_call *call)
 {
     finish(call, -ENOMEM, NULL, "the sentinel is out of memory; try again");
 }
 
-static void finish_with_foreign_key(struct call *call, const char *key)
+static void finish_with_foreign_key(struct etcd_call *call, const char *key)
 {
-    finish_saying(call, -EPROTO,
-                  "no sentinel wrote what the key %s in etcd holds; delete it, or give the sentinels another "
-                  "etcd-prefix",
-                  key);
+    finish_with_message(
+        call, -EPROTO,
+        "the etcd key %s was not written by a sentinel; delete it, or give the sentinels another etcd-prefix", key);
 }
 
-/* Writes a key that is still as `entry` shows it. Only the id itself is written without regard to the id. */
-static void write_key(struct call *call, const char *key, const struct etcd_entry *entry, struct bytes value)
+/* Writes the key if it has not changed since `entry` was read. Every key except the id key also requires that the id is
+ * unchanged. */
+static void write_key(struct etcd_call *call, const char *key, const struct etcd_entry *entry, struct bytes value)
 {
     const char *id_key = call->etcd->layout.id_key;
     char id[ETCD_ID_BYTES];
@@ -176,22 +177,22 @@ static void write_key(struct call *call, const char *key, const struct etcd_entr
                            .guard_value = id};
     call->has_written = true;
     if (submit(call, txn) < 0)
-        finish_without_memory(call);
+        finish_out_of_memory(call);
 }
 
-static void write_sentinels(struct call *call, const struct etcd_entry *entry, const struct sentinel_list *list)
+static void write_sentinels(struct etcd_call *call, const struct etcd_entry *entry, const struct sentinel_list *list)
 {
     struct buf text = {0};
     if (etcd_layout_encode_sentinels(&text, list) < 0)
-        finish_without_memory(call);
+        finish_out_of_memory(call);
     else
         write_key(call, call->etcd->layout.sentinels_key, entry, buf_bytes(&text));
     buf_close(&text);
 }
 
-/* --- what each kind of call does with an answer --- */
+/* --- handling a response, by kind of call --- */
 
-static void advance_register(struct call *call, const struct etcd_result *result)
+static void advance_register(struct etcd_call *call, const struct etcd_result *result)
 {
     const struct etcd_entry *entry = &result->entries[READ_REGISTER];
     struct register_value value = {0};
@@ -204,7 +205,7 @@ static void advance_register(struct call *call, const struct etcd_result *result
         finish(call, 0, &value, "");
 }
 
-static void advance_change(struct call *call, const struct etcd_entry *entry, struct sentinel_list *list)
+static void advance_change(struct etcd_call *call, const struct etcd_entry *entry, struct sentinel_list *list)
 {
     const char *address = call->address;
     uint32_t at = 0;
@@ -212,36 +213,37 @@ static void advance_change(struct call *call, const struct etcd_entry *entry, st
         at++;
     bool listed = at < list->count;
     if (call->kind == ADD && listed) {
-        finish_saying(call, 0, call->has_written ? "%s is a sentinel now" : "%s is a sentinel already", address);
+        finish_with_message(call, 0, call->has_written ? "%s is now a sentinel" : "%s is already a sentinel", address);
     } else if (call->kind == ADD && !etcd_layout_is_address(bytes_of(address))) {
-        finish_saying(call, -EINVAL, "that is no address of a sentinel; write HOST:PORT");
+        finish_with_message(call, -EINVAL, "invalid sentinel address; use HOST:PORT");
     } else if (call->kind == ADD && list->count == SENTINELS_MAX) {
-        finish_saying(call, -ENOSPC, "there are %d sentinels, which is the limit; remove one first", SENTINELS_MAX);
+        finish_with_message(call, -ENOSPC, "there are %d sentinels, which is the limit; remove one first",
+                            SENTINELS_MAX);
     } else if (call->kind == ADD) {
         strcpy(list->addresses[list->count++], address);
         write_sentinels(call, entry, list);
     } else if (!listed && call->has_written) {
-        finish_saying(call, 0, "%s is no sentinel any more", address);
+        finish_with_message(call, 0, "%s is no longer a sentinel", address);
     } else if (!listed) {
-        finish_saying(call, -ENOENT, "%s is none of the sentinels; `kv sentinel` lists them", address);
+        finish_with_message(call, -ENOENT, "%s is not one of the sentinels; `kv sentinel` lists them", address);
     } else if (list->count == 1) {
-        finish_saying(call, -EINVAL, "%s is the last sentinel; add another one first", address);
+        finish_with_message(call, -EINVAL, "%s is the last sentinel; add another one first", address);
     } else {
         memmove(list->addresses + at, list->addresses + at + 1, (--list->count - at) * sizeof list->addresses[0]);
         write_sentinels(call, entry, list);
     }
 }
 
-static void create_id(struct call *call, const struct etcd_entry *entry)
+static void create_id(struct etcd_call *call, const struct etcd_entry *entry)
 {
     char text[ETCD_ID_BYTES];
     etcd_layout_encode_id(random_nonzero(), text);
     write_key(call, call->etcd->layout.id_key, entry, bytes_of(text));
 }
 
-/* Takes id and list from an answer, unless a later answer has overtaken it. Revisions begin anew when etcd is rebuilt,
- * so an answer with a lower one counts if it was asked for after the last that counted. */
-static void adopt(const struct call *call, uint64_t revision, uint64_t id, const struct sentinel_list *list)
+/* Applies the id and the list from a response, unless a newer response has overtaken it. Revisions restart when etcd is
+ * rebuilt, so a response with a lower revision is applied if its request was sent after the last applied response. */
+static void adopt(const struct etcd_call *call, uint64_t revision, uint64_t id, const struct sentinel_list *list)
 {
     struct etcd *etcd = call->etcd;
     if (revision < etcd->revision && call->adoptions != etcd->adoptions)
@@ -256,10 +258,10 @@ static void adopt(const struct call *call, uint64_t revision, uint64_t id, const
     if (id && list->count)
         etcd->registers.trouble[0] = '\0';
     else if (!id && !etcd->registers.trouble[0])
-        strcpy(etcd->registers.trouble, "etcd has lost the registers; wait a moment, new ones are being founded");
+        strcpy(etcd->registers.trouble, "etcd has lost the registers; wait a moment while new ones are created");
 }
 
-static void advance(struct call *call, const struct etcd_result *result)
+static void advance(struct etcd_call *call, const struct etcd_result *result)
 {
     struct etcd *etcd = call->etcd;
     const struct etcd_entry *id_entry = &result->entries[READ_ID], *list_entry = &result->entries[READ_SENTINELS];
@@ -275,12 +277,12 @@ static void advance(struct call *call, const struct etcd_result *result)
     else if (call->kind == REFRESH && !id)
         create_id(call, id_entry);
     else if (!call->id)
-        finish_saying(call, -EAGAIN, "this sentinel had not reached the registers in etcd yet; try again");
+        finish_with_message(call, -EAGAIN, "this sentinel had not reached the registers in etcd yet; try again");
     else if (id != call->id)
-        finish_saying(call, -ESTALE,
-                      "the registers in etcd were lost or replaced: %s has changed; restore etcd's data, or go on with "
-                      "the new registers",
-                      etcd->layout.id_key);
+        finish_with_message(call, -ESTALE,
+                            "the registers in etcd were lost or replaced: %s has changed; restore etcd's data, or "
+                            "continue with the new registers",
+                            etcd->layout.id_key);
     else if (call->kind == GET || call->kind == SWAP)
         advance_register(call, result);
     else if (!list_entry->mod_revision)
@@ -293,33 +295,33 @@ static void advance(struct call *call, const struct etcd_result *result)
         advance_change(call, list_entry, &list);
 }
 
-static void on_result(void *user, int rc, const struct etcd_result *result, const char *why)
+static void on_result(void *user, int rc, const struct etcd_result *result, const char *reason)
 {
-    struct call *call = user;
+    struct etcd_call *call = user;
     struct etcd *etcd = call->etcd;
     call->request = NULL;
     if (rc < 0) {
-        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", why);
+        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", reason);
         refresh_in(etcd, RETRY_MS);
-        finish(call, rc, NULL, why);
+        finish(call, rc, NULL, reason);
         return;
     }
-    etcd_watch_reconsider(etcd->watch);
+    etcd_watch_check_endpoint(etcd->watch);
     if (!result->written || call->kind == SWAP)
         advance(call, result);
-    else if (submit(call, (struct etcd_txn){0}) < 0) /* the id or the list was written, and not read back */
-        finish_without_memory(call);
+    else if (submit(call, (struct etcd_txn){0}) < 0) /* the id or the list was written and must be read back */
+        finish_out_of_memory(call);
 }
 
-/* --- refreshes and hints --- */
+/* --- refreshes and notifications --- */
 
-/* Tells the watchers of the register with this key; NULL: all. */
-static void hint(struct etcd *etcd, const char *key)
+/* Notifies the watchers of the register with this key, or all watchers if `key` is NULL. */
+static void notify_watchers(struct etcd *etcd, const char *key)
 {
-    char its_key[ETCD_KEY_BYTES];
-    for (const struct watcher *watcher = etcd->watchers; watcher && !etcd->closing; watcher = watcher->next) {
-        etcd_layout_register_key(&etcd->layout, etcd->registers.id, watcher->name, its_key);
-        if (!key || strcmp(key, its_key) == 0)
+    char entry_key[ETCD_KEY_BYTES];
+    for (const struct etcd_watcher *watcher = etcd->watchers; watcher && !etcd->closing; watcher = watcher->next) {
+        etcd_layout_register_key(&etcd->layout, etcd->registers.id, watcher->name, entry_key);
+        if (!key || strcmp(key, entry_key) == 0)
             watcher->on_change(watcher->user);
     }
 }
@@ -327,7 +329,7 @@ static void hint(struct etcd *etcd, const char *key)
 static void on_refresh_due(uv_timer_t *timer)
 {
     struct etcd *etcd = timer->data;
-    struct call *call = call_new(etcd, REFRESH, NULL);
+    struct etcd_call *call = call_new(etcd, REFRESH, NULL);
     etcd->refreshing = call && begin(call) == 0;
     etcd->refresh_again = false;
     if (!etcd->refreshing)
@@ -342,18 +344,18 @@ static void refresh_in(struct etcd *etcd, uint64_t delay_ms)
         uv_timer_start(&etcd->timer, on_refresh_due, delay_ms, 0);
 }
 
-static void end_refresh(struct etcd *etcd, int rc, const char *why)
+static void end_refresh(struct etcd *etcd, int rc, const char *reason)
 {
     etcd->refreshing = false;
     if (etcd->closing)
         return;
     if (rc < 0)
-        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", why);
+        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", reason);
     if (rc < 0 || etcd->refresh_again)
         refresh_in(etcd, rc < 0 ? RETRY_MS : 0);
-    if (etcd->registers.id && etcd->registers.id != etcd->told_id) {
-        etcd->told_id = etcd->registers.id;
-        hint(etcd, NULL);
+    if (etcd->registers.id && etcd->registers.id != etcd->notified_id) {
+        etcd->notified_id = etcd->registers.id;
+        notify_watchers(etcd, NULL);
     }
 }
 
@@ -363,19 +365,19 @@ static void on_key_changed(void *user, const char *key)
     if (!key || strcmp(key, etcd->layout.id_key) == 0 || strcmp(key, etcd->layout.sentinels_key) == 0)
         refresh_in(etcd, 0);
     if (etcd->registers.id)
-        hint(etcd, key);
+        notify_watchers(etcd, key);
 }
 
 static void on_watch_broken(void *user) { refresh_in(user, RETRY_MS); }
 
 /* --- registers_ops --- */
 
-/* A get if `value` is NULL. */
+/* Performs a get if `value` is NULL. */
 static int etcd_swap(struct registers *registers, const char *name, uint64_t expected,
                      const struct register_value *value, registers_on_value *on_value, void *user)
 {
     struct etcd *etcd = (struct etcd *)registers;
-    struct call *call = call_new(etcd, value ? SWAP : GET, user);
+    struct etcd_call *call = call_new(etcd, value ? SWAP : GET, user);
     if (!call)
         return -ENOMEM;
     etcd_layout_register_key(&etcd->layout, call->id, name, call->key);
@@ -396,19 +398,19 @@ static int etcd_get(struct registers *registers, const char *name, registers_on_
 static int etcd_watch(struct registers *registers, const char *name, void (*on_change)(void *user), void *user)
 {
     struct etcd *etcd = (struct etcd *)registers;
-    struct watcher *watcher = malloc(sizeof *watcher);
+    struct etcd_watcher *watcher = malloc(sizeof *watcher);
     if (!watcher)
         return -ENOMEM;
-    *watcher = (struct watcher){.next = etcd->watchers, .on_change = on_change, .user = user};
+    *watcher = (struct etcd_watcher){.next = etcd->watchers, .on_change = on_change, .user = user};
     snprintf(watcher->name, sizeof watcher->name, "%s", name);
     etcd->watchers = watcher;
     return 0;
 }
 
-static int change(struct registers *registers, enum kind kind, const char *address, registers_on_done *on_done,
-                  void *user)
+static int change(struct registers *registers, enum etcd_call_kind kind, const char *address,
+                  registers_on_done *on_done, void *user)
 {
-    struct call *call = call_new((struct etcd *)registers, kind, user);
+    struct etcd_call *call = call_new((struct etcd *)registers, kind, user);
     if (!call)
         return -ENOMEM;
     if (strlen(address) < sizeof call->address)
@@ -431,7 +433,7 @@ static void on_timer_closed(uv_handle_t *handle)
 {
     struct etcd *etcd = handle->data;
     while (etcd->watchers) {
-        struct watcher *watcher = etcd->watchers;
+        struct etcd_watcher *watcher = etcd->watchers;
         etcd->watchers = watcher->next;
         free(watcher);
     }
@@ -446,11 +448,11 @@ static void etcd_free(struct registers *registers, void (*on_closed)(void *user)
     etcd->closing = true;
     etcd->on_closed = on_closed;
     etcd->user = user;
-    /* libuv runs close callbacks in reverse order, so this one comes last. */
+    /* libuv runs close callbacks in reverse order, so this callback runs last. */
     uv_close((uv_handle_t *)&etcd->timer, on_timer_closed);
     while (etcd->calls) {
         etcd_client_cancel(etcd->calls->request);
-        finish(etcd->calls, -ECANCELED, NULL, "this sentinel is stopping; ask another one");
+        finish(etcd->calls, -ECANCELED, NULL, "this sentinel is shutting down; try another one");
     }
     etcd_watch_free(etcd->watch);
     etcd_client_close(&etcd->client);
@@ -473,7 +475,7 @@ int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct 
         goto err_client;
     etcd->registers.ops = &etcd_ops;
     etcd->registers.sentinels = settings->sentinels;
-    strcpy(etcd->registers.trouble, "etcd has not answered yet; wait a moment");
+    strcpy(etcd->registers.trouble, "etcd has not replied yet; wait a moment");
     uv_timer_init(loop, &etcd->timer);
     etcd->timer.data = etcd;
     refresh_in(etcd, 0);
@@ -484,5 +486,5 @@ err_client:
     etcd_client_close(&etcd->client);
 err_etcd:
     free(etcd);
-    return errmsg_set(errmsg, -ENOMEM, "cannot set up the client of etcd: out of memory");
+    return errmsg_set(errmsg, -ENOMEM, "cannot set up the etcd client: out of memory");
 }

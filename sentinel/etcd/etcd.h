@@ -1,4 +1,4 @@
-/* The registers (registers.h) in etcd, 3.4 or later. The sentinel keeps no state. */
+/* Implements the registers (registers.h) on etcd 3.4 or later. The sentinel then keeps no state of its own. */
 #ifndef KV_SENTINEL_ETCD_ETCD_H
 #define KV_SENTINEL_ETCD_ETCD_H
 
@@ -8,8 +8,8 @@
 
 #include <uv.h>
 
-/* Does not wait for etcd: until that has answered, the id is 0 and `trouble` says why. Copies what it needs of the
- * settings. Negative with a sentence in `errmsg`. */
+/* Does not wait for etcd: until the first response, registers->id is 0 and its error text gives the reason. Copies the
+ * settings that it needs. Returns a negative error and sets `errmsg` on failure. */
 int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
                        struct errmsg *errmsg);
 

@@ -5,15 +5,16 @@
 #include <stdlib.h>
 
 enum {
-    /* So long an endpoint may be silent before the next is asked too. Four silent ones of nine leave half a second. */
-    SILENCE_MS = 120,
-    BYTES_PER_MS = 16 << 10, /* a long request gets more time */
+    /* Time to wait for an endpoint before also trying the next. With four of nine unresponsive, half a second
+     * remains. */
+    HEDGE_MS = 120,
+    BYTES_PER_MS = 16 << 10, /* a large request gets more time */
 };
 
-struct attempt {
+struct etcd_attempt {
     struct etcd_request *request;
-    struct http_request *http; /* NULL: not begun, or over */
-    char why[ETCD_MESSAGE_BYTES];
+    struct http_request *http; /* NULL unless the attempt is in flight */
+    char reason[ETCD_MESSAGE_BYTES];
 };
 
 struct etcd_request {
@@ -22,8 +23,8 @@ struct etcd_request {
     struct etcd_txn txn;
     struct buf body;
     uint64_t deadline_ms;
-    unsigned tried;                             /* a bit for each endpoint */
-    struct attempt attempts[SETTINGS_ETCD_MAX]; /* by endpoint */
+    unsigned tried;                                  /* one bit per endpoint */
+    struct etcd_attempt attempts[SETTINGS_ETCD_MAX]; /* indexed by endpoint */
     etcd_on_result *on_result;
     void *user;
 };
@@ -62,7 +63,7 @@ int etcd_client_post(struct etcd_client *client, unsigned endpoint, const struct
     snprintf(url, sizeof url, "%s%s", client->endpoints[endpoint].url, post->url);
     struct http_post whole = *post;
     whole.url = url;
-    whole.answer_bytes_max = ETCD_ANSWER_BYTES_MAX;
+    whole.response_bytes_max = ETCD_RESPONSE_BYTES_MAX;
     return http_post(client->http, &whole, ret_request);
 }
 
@@ -78,39 +79,39 @@ void etcd_client_cancel(struct etcd_request *request)
     uv_close((uv_handle_t *)&request->timer, on_closed);
 }
 
-static void finish(struct etcd_request *request, int rc, const struct etcd_result *result, const char *why)
+static void finish(struct etcd_request *request, int rc, const struct etcd_result *result, const char *reason)
 {
     etcd_client_cancel(request);
-    request->on_result(request->user, rc, result, why);
+    request->on_result(request->user, rc, result, reason);
 }
 
-/* Names each endpoint that was tried, with what became of it. */
-static void give_up(struct etcd_request *request)
+/* Fails the request with a message that lists each endpoint tried and its error. */
+static void fail_unreachable(struct etcd_request *request)
 {
-    char list[190] = "", why[ERROR_TEXT_BYTES];
+    char list[190] = "", reason[ERROR_TEXT_BYTES];
     size_t len = 0;
     for (unsigned i = 0; i < request->client->count && len < sizeof list; i++)
         if (request->tried >> i & 1)
             len += (size_t)snprintf(list + len, sizeof list - len, "%s%s (%s)", len ? ", " : "",
-                                    request->client->endpoints[i].url, request->attempts[i].why);
-    snprintf(why, sizeof why,
-             "etcd does not answer%s%s%s; start a majority of its members, or correct `etcd` in the sentinel's "
-             "configuration",
-             len ? " at " : " in time", list, len >= sizeof list ? "..." : "");
-    finish(request, -ETIMEDOUT, NULL, why);
+                                    request->client->endpoints[i].url, request->attempts[i].reason);
+    snprintf(
+        reason, sizeof reason,
+        "etcd does not reply%s%s%s; start a majority of its members, or correct `etcd` in the sentinel's configuration",
+        len ? " at " : " in time", list, len >= sizeof list ? "..." : "");
+    finish(request, -ETIMEDOUT, NULL, reason);
 }
 
-/* All members would refuse alike. */
-static void refuse(struct etcd_request *request, unsigned endpoint, int rc, const char *message)
+/* Fails the request without trying other endpoints, because they would return the same error. */
+static void fail_rejected(struct etcd_request *request, unsigned endpoint, int rc, const char *message)
 {
-    char why[ERROR_TEXT_BYTES];
+    char reason[ERROR_TEXT_BYTES];
     const char *advice = rc == -ENOSPC  ? "run etcdctl compact, defrag and alarm disarm, and give etcd "
                                           "--auto-compaction-retention"
                          : rc == -EFBIG ? "give etcd a --max-request-bytes of at least 1572864"
-                                        : "a sentinel does not log in, so give it an etcd without authentication";
-    snprintf(why, sizeof why, "etcd at %.90s refuses (%.100s); %s", request->client->endpoints[endpoint].url, message,
-             advice);
-    finish(request, rc, NULL, why);
+                                        : "sentinels do not log in to etcd, so use an etcd without authentication";
+    snprintf(reason, sizeof reason, "etcd at %.90s rejected the request (%.100s); %s",
+             request->client->endpoints[endpoint].url, message, advice);
+    finish(request, rc, NULL, reason);
 }
 
 static bool is_waiting(const struct etcd_request *request)
@@ -123,14 +124,14 @@ static bool is_waiting(const struct etcd_request *request)
 
 static void on_timer(uv_timer_t *timer);
 
-static void on_answer(void *user, int status, struct bytes answer, const char *why)
+static void on_response(void *user, int status, struct bytes response, const char *reason)
 {
-    struct attempt *attempt = user;
+    struct etcd_attempt *attempt = user;
     struct etcd_request *request = attempt->request;
     unsigned endpoint = (unsigned)(attempt - request->attempts);
     struct etcd_result result;
     attempt->http = NULL;
-    if (status == 200 && etcd_json_decode_txn(answer, &request->txn, &result) == 0) {
+    if (status == 200 && etcd_json_decode_txn(response, &request->txn, &result) == 0) {
         request->client->endpoints[endpoint].failed = 0;
         finish(request, 0, &result, "");
         etcd_json_close_result(&result);
@@ -138,11 +139,11 @@ static void on_answer(void *user, int status, struct bytes answer, const char *w
     }
     int rc = -EAGAIN;
     if (status)
-        rc = etcd_json_decode_error(answer, attempt->why);
+        rc = etcd_json_decode_error(response, attempt->reason);
     else
-        snprintf(attempt->why, sizeof attempt->why, "%s", why);
+        snprintf(attempt->reason, sizeof attempt->reason, "%s", reason);
     if (rc != -EAGAIN && rc != -EPROTO) {
-        refuse(request, endpoint, rc, attempt->why);
+        fail_rejected(request, endpoint, rc, attempt->reason);
         return;
     }
     etcd_client_avoid(request->client, endpoint);
@@ -151,20 +152,20 @@ static void on_answer(void *user, int status, struct bytes answer, const char *w
 
 static void try_endpoint(struct etcd_request *request, unsigned endpoint)
 {
-    struct attempt *attempt = &request->attempts[endpoint];
+    struct etcd_attempt *attempt = &request->attempts[endpoint];
     struct http_post post = {
-        .url = "/v3/kv/txn", .body = buf_bytes(&request->body), .on_done = on_answer, .user = attempt};
-    /* Whoever is still asked has been silent for too long. */
+        .url = "/v3/kv/txn", .body = buf_bytes(&request->body), .on_done = on_response, .user = attempt};
+    /* Any endpoint whose attempt is still in flight has been too slow. */
     for (unsigned i = 0; i < request->client->count; i++)
         if (request->attempts[i].http)
             etcd_client_avoid(request->client, i);
     request->tried |= 1u << endpoint;
     attempt->request = request;
     int rc = etcd_client_post(request->client, endpoint, &post, &attempt->http);
-    strcpy(attempt->why, rc < 0 ? "out of memory" : "silent");
+    strcpy(attempt->reason, rc < 0 ? "out of memory" : "timed out");
 }
 
-/* Asks one more endpoint, waits for those that were asked, or gives up. */
+/* Tries one more endpoint, waits for the attempts in flight, or fails the request. */
 static void on_timer(uv_timer_t *timer)
 {
     struct etcd_request *request = timer->data;
@@ -172,13 +173,13 @@ static void on_timer(uv_timer_t *timer)
     uint64_t now_ms = uv_now(timer->loop);
     int next = etcd_client_choose(request->client, request->tried);
     if (now_ms >= request->deadline_ms || (next < 0 && !is_waiting(request))) {
-        give_up(request);
+        fail_unreachable(request);
         return;
     }
-    uint64_t wait_ms = request->deadline_ms - now_ms, silence_ms = SILENCE_MS + request->body.len / BYTES_PER_MS;
+    uint64_t wait_ms = request->deadline_ms - now_ms, hedge_ms = HEDGE_MS + request->body.len / BYTES_PER_MS;
     if (next >= 0) {
         try_endpoint(request, (unsigned)next);
-        wait_ms = silence_ms < wait_ms ? silence_ms : wait_ms;
+        wait_ms = hedge_ms < wait_ms ? hedge_ms : wait_ms;
     }
     uv_timer_start(timer, on_timer, wait_ms, 0);
 }

@@ -1,9 +1,9 @@
-/* Transactions on an etcd with several endpoints, some of which may be dead, stopped or cut off.
+/* Runs transactions on an etcd cluster, some of whose endpoints may be down, stopped or partitioned.
  *
- * A transaction goes to the endpoint whose last failure is longest ago. If that one fails, or is silent for a moment,
- * the next gets the transaction too, and the first answer counts. So etcd may see a transaction several times, also
- * after its callback. Its write happens at most once, since it depends on the key's mod_revision; but the answer may
- * be that of a repetition, which says `written` false.
+ * A transaction goes to the endpoint that failed least recently. If that endpoint fails or is slow to respond, the
+ * transaction is also sent to the next one, and the first response wins. etcd may therefore receive a transaction
+ * several times, even after its callback has fired. The write is applied at most once, because it is conditional on the
+ * key's mod_revision. The response may come from a duplicate, however, and then has `written` false.
  */
 #ifndef KV_SENTINEL_ETCD_ETCD_CLIENT_H
 #define KV_SENTINEL_ETCD_ETCD_CLIENT_H
@@ -13,12 +13,12 @@
 #include "sentinel/etcd/etcd_json.h"
 #include "sentinel/etcd/http.h"
 
-/* A watch can tell of several values in one line. */
-enum { ETCD_ANSWER_BYTES_MAX = 16 * REGISTER_VALUE_BYTES_MAX };
+/* One line of a watch stream can contain several values. */
+enum { ETCD_RESPONSE_BYTES_MAX = 16 * REGISTER_VALUE_BYTES_MAX };
 
 struct etcd_endpoint {
     char url[SETTINGS_URL_BYTES];
-    uint64_t failed; /* the number of its last failure; 0: it has answered since */
+    uint64_t failed; /* value of etcd_client.failures at its last failure; 0 if it has responded since */
 };
 
 struct etcd_client {
@@ -31,26 +31,26 @@ struct etcd_client {
 
 struct etcd_request;
 
-/* rc 0: `result` is valid. Else `why` is a sentence that says what to do. Both are borrowed for the call. */
-typedef void etcd_on_result(void *user, int rc, const struct etcd_result *result, const char *why);
+/* If rc is 0, `result` is valid. Otherwise `reason` is an error message with advice. Both are borrowed for the call. */
+typedef void etcd_on_result(void *user, int rc, const struct etcd_result *result, const char *reason);
 
-/* -ENOMEM. */
+/* Returns -ENOMEM on failure. */
 int etcd_client_init(struct etcd_client *client, uv_loop_t *loop, const struct settings *settings);
-/* All requests must be done or cancelled. */
+/* All requests must have completed or been cancelled. */
 void etcd_client_close(struct etcd_client *client);
 
-/* The callback fires once, never inside this call, and at `deadline_ms` (of uv_now) at the latest. Borrows the keys of
- * `txn` until then. -ENOMEM. */
+/* Submits a transaction. The callback fires once, never inside this call, and no later than `deadline_ms` (in uv_now
+ * time). The keys of `txn` are borrowed until then. Returns -ENOMEM on failure. */
 int etcd_client_submit(struct etcd_client *client, const struct etcd_txn *txn, uint64_t deadline_ms,
                        struct etcd_request **ret_request, etcd_on_result *on_result, void *user);
-/* Ends a request without its callback. Accepts NULL. */
+/* Cancels a request without calling its callback. Accepts NULL. */
 void etcd_client_cancel(struct etcd_request *request);
 
-/* The endpoint to try next, among those whose bit is not set in `tried`. -1: none is left. */
+/* Returns the endpoint to try next among those whose bit is clear in `tried`, or -1 if none is left. */
 int etcd_client_choose(const struct etcd_client *client, unsigned tried);
-/* Puts an endpoint behind all others. */
+/* Records a failure, so that the endpoint is tried after all others. */
 void etcd_client_avoid(struct etcd_client *client, unsigned endpoint);
-/* Posts to a path of an endpoint; post->url is the path. -ENOMEM. */
+/* Sends a POST to an endpoint. post->url holds only the path. Returns -ENOMEM on failure. */
 int etcd_client_post(struct etcd_client *client, unsigned endpoint, const struct http_post *post,
                      struct http_request **ret_request);
 

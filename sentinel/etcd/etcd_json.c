@@ -12,7 +12,7 @@
 /* gRPC's status codes. */
 enum { GRPC_PERMISSION_DENIED = 7, GRPC_UNAUTHENTICATED = 16 };
 
-/* --- requests: base64 and digits need no escaping, so they are printed --- */
+/* --- requests: built with printf, because base64 and digits need no escaping --- */
 
 /* Appends `before`, the bytes in base64, and `after`. */
 static int put_base64(struct buf *out, const char *before, struct bytes bytes, const char *after)
@@ -23,15 +23,15 @@ static int put_base64(struct buf *out, const char *before, struct bytes bytes, c
     return rc;
 }
 
-/* Appends the reads, but for that of `left_out`, and ends their list. */
-static int put_reads(struct buf *out, const struct etcd_txn *txn, const char *left_out)
+/* Appends all reads except that of `skipped_key`, and closes the array. */
+static int put_reads(struct buf *out, const struct etcd_txn *txn, const char *skipped_key)
 {
     int rc = 0;
     for (size_t i = 0; rc == 0 && i < ETCD_READS_MAX && txn->reads[i]; i++)
-        if (!left_out || strcmp(txn->reads[i], left_out) != 0)
+        if (!skipped_key || strcmp(txn->reads[i], skipped_key) != 0)
             rc = put_base64(out, "{\"request_range\":{\"key\":", bytes_of(txn->reads[i]), "}},");
     if (rc == 0)
-        out->data[out->len - 1] = ']'; /* in place of the last comma */
+        out->data[out->len - 1] = ']'; /* replaces the last comma */
     return rc;
 }
 
@@ -62,7 +62,7 @@ static int put_write(struct buf *out, const struct etcd_txn *txn)
 
 int etcd_json_encode_txn(struct buf *out, const struct etcd_txn *txn)
 {
-    CHECK(txn->reads[0]); /* without a range, etcd would not ask its leader */
+    CHECK(txn->reads[0]); /* without a range request, etcd would not contact its leader */
     int rc = buf_printf(out, "{");
     if (rc == 0)
         rc = txn->write ? put_write(out, txn) : buf_printf(out, "\"success\":[");
@@ -86,18 +86,18 @@ int etcd_json_encode_watch(struct buf *out, const char *prefix)
     return rc;
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
 static json_t *parse(struct bytes json) { return json.len ? json_loadb(json.data, json.len, 0, NULL) : NULL; }
 
-/* 0: the field is missing, or no number. */
+/* Returns 0 if the field is missing or not a number. */
 static uint64_t get_number(const json_t *object, const char *name)
 {
     const json_t *field = json_object_get(object, name);
     return json_is_string(field) ? strtoull(json_string_value(field), NULL, 10) : (uint64_t)json_integer_value(field);
 }
 
-/* Appends the field's bytes to `out`; a missing field has none. */
+/* Appends the decoded field to `out`. A missing field counts as empty. */
 static int get_base64(const json_t *object, const char *name, struct buf *out)
 {
     const json_t *field = json_object_get(object, name);
@@ -121,12 +121,12 @@ static int get_entry(const json_t *response, const char *key, struct etcd_entry 
     const json_t *found = json_array_get(json_object_get(range, "kvs"), 0);
     if (!found)
         return json_is_object(range) ? 0 : -EPROTO;
-    struct buf its_key = {0};
-    int rc = get_base64(found, "key", &its_key);
+    struct buf entry_key = {0};
+    int rc = get_base64(found, "key", &entry_key);
     ret_entry->mod_revision = get_number(found, "mod_revision");
-    if (rc == 0 && (!ret_entry->mod_revision || !bytes_equal(buf_bytes(&its_key), bytes_of(key))))
+    if (rc == 0 && (!ret_entry->mod_revision || !bytes_equal(buf_bytes(&entry_key), bytes_of(key))))
         rc = -EPROTO;
-    buf_close(&its_key);
+    buf_close(&entry_key);
     return rc < 0 ? rc : get_base64(found, "value", &ret_entry->value);
 }
 
@@ -171,7 +171,7 @@ int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTE
         rc = -EACCES;
     else if (strstr(message, "request is too large") || strstr(message, "larger than max"))
         rc = -EFBIG;
-    snprintf(ret_message, ETCD_MESSAGE_BYTES, "%s", rc == -EPROTO ? "no answer of etcd 3.4 or later" : message);
+    snprintf(ret_message, ETCD_MESSAGE_BYTES, "%s", rc == -EPROTO ? "not a response from etcd 3.4 or later" : message);
     for (char *at = ret_message; *at; at++)
         if (*at < ' ' || *at > '~')
             *at = '?';
@@ -179,11 +179,11 @@ int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTE
     return rc;
 }
 
-int etcd_json_decode_news(struct bytes json, struct etcd_news *ret_news)
+int etcd_json_decode_watch(struct bytes json, struct etcd_watch_response *ret_update)
 {
     json_t *root = parse(json);
     const json_t *result = json_object_get(root, "result"), *events = json_object_get(result, "events");
-    struct etcd_news news = {
+    struct etcd_watch_response update = {
         .created = json_is_true(json_object_get(result, "created")),
         .revision = get_number(json_object_get(result, "header"), "revision"),
     };
@@ -191,14 +191,14 @@ int etcd_json_decode_news(struct bytes json, struct etcd_news *ret_news)
     if (json_object_get(root, "error") || json_is_true(json_object_get(result, "canceled")))
         rc = -ECANCELED;
     for (size_t i = 0; rc == 0 && i < json_array_size(events); i++) {
-        rc = get_base64(json_object_get(json_array_get(events, i), "kv"), "key", &news.keys);
+        rc = get_base64(json_object_get(json_array_get(events, i), "kv"), "key", &update.keys);
         if (rc == 0)
-            rc = buf_append(&news.keys, "", 1);
+            rc = buf_append(&update.keys, "", 1);
     }
     json_decref(root);
     if (rc < 0)
-        buf_close(&news.keys);
+        buf_close(&update.keys);
     else
-        *ret_news = news;
+        *ret_update = update;
     return rc;
 }

@@ -1,5 +1,6 @@
-/* The messages of etcd's JSON gateway (/v3/kv/txn and /v3/watch), as etcd 3.4 and 3.5 speak them. Keys and values are
- * base64, 64-bit numbers are strings, and a field with its default value is left out. Pure. */
+/* Encodes and decodes the messages of the JSON gateway (/v3/kv/txn and /v3/watch) of etcd 3.4 and 3.5. Keys and values
+ * are base64, 64-bit numbers are strings, and fields with default values are omitted. Does no I/O.
+ */
 #ifndef KV_SENTINEL_ETCD_ETCD_JSON_H
 #define KV_SENTINEL_ETCD_ETCD_JSON_H
 
@@ -7,47 +8,48 @@
 
 enum { ETCD_READS_MAX = 3, ETCD_MESSAGE_BYTES = 128 };
 
-/* A transaction: perhaps one conditional write, and then reads, all at one moment. */
+/* An atomic transaction: an optional conditional write, followed by reads. */
 struct etcd_txn {
-    const char *reads[ETCD_READS_MAX]; /* keys; at least one; NULL ends them */
-    const char *write;                 /* a key; NULL: none. It is not read back if it was written. */
+    const char *reads[ETCD_READS_MAX]; /* keys to read: at least one, up to the first NULL */
+    const char *write;                 /* key to write, or NULL; not read back if the write succeeds */
     struct bytes value;
-    uint64_t mod_revision;               /* written only if the key has this one; 0: if the key does not exist */
-    const char *guard_key, *guard_value; /* and only if this key has this value; NULL: no such condition */
+    uint64_t mod_revision;               /* required mod_revision of that key; 0 if the key must not exist */
+    const char *guard_key, *guard_value; /* second condition: this key has this value; NULL for none */
 };
 
 struct etcd_entry {
-    uint64_t mod_revision; /* 0: the key does not exist, or was not read */
+    uint64_t mod_revision; /* 0 if the key does not exist or was not read */
     struct buf value;
 };
 
 struct etcd_result {
     bool written;
-    uint64_t revision;                         /* of the whole of etcd */
-    struct etcd_entry entries[ETCD_READS_MAX]; /* as txn->reads */
+    uint64_t revision;                         /* etcd's store revision */
+    struct etcd_entry entries[ETCD_READS_MAX]; /* indexed like txn->reads */
 };
 
-/* Appends to `out`. -ENOMEM. */
+/* Appends the request to `out`. Returns -ENOMEM on failure. */
 int etcd_json_encode_txn(struct buf *out, const struct etcd_txn *txn);
-/* Reads the answer to `txn`; the caller closes the result. -EPROTO, -ENOMEM. */
+/* Decodes the response to `txn`. The caller must close the result. Returns -EPROTO or -ENOMEM on failure. */
 int etcd_json_decode_txn(struct bytes json, const struct etcd_txn *txn, struct etcd_result *ret_result);
 void etcd_json_close_result(struct etcd_result *result);
 
-/* What an answer with another status than 200 means, and etcd's words for it. -ENOSPC: its quota is used up; -EACCES:
- * it wants a user; -EFBIG: the request is too long for it; -EAGAIN: another member may do better; -EPROTO: this is no
- * answer of etcd. */
+/* Decodes a response whose status is not 200, and copies etcd's message. Returns -ENOSPC if etcd's quota is exhausted,
+ * -EACCES if it requires authentication, -EFBIG if the request is too large, -EAGAIN if another member may succeed, and
+ * -EPROTO if the response is not from etcd. */
 int etcd_json_decode_error(struct bytes json, char ret_message[ETCD_MESSAGE_BYTES]);
 
-/* Asks for the changes of all keys that begin with `prefix`, which ends in '/'. Appends to `out`. -ENOMEM. */
+/* Appends a request to watch all keys that start with `prefix`, which must end in '/'. Returns -ENOMEM on failure. */
 int etcd_json_encode_watch(struct buf *out, const char *prefix);
 
-struct etcd_news {
-    bool created;      /* the watch has begun, behind `revision` */
-    uint64_t revision; /* of the whole of etcd */
-    struct buf keys;   /* that were written or deleted, each with a NUL behind it */
+struct etcd_watch_response {
+    bool created;      /* the watch was created, and reports changes after `revision` */
+    uint64_t revision; /* etcd's store revision */
+    struct buf keys;   /* written or deleted keys, each NUL-terminated */
 };
 
-/* Reads one line of a watch; the caller closes news->keys. -ECANCELED: etcd has ended the watch; -EPROTO, -ENOMEM. */
-int etcd_json_decode_news(struct bytes json, struct etcd_news *ret_news);
+/* Decodes one line of a watch stream. The caller must close ret_update->keys. Returns -ECANCELED if etcd has ended the
+ * watch, and -EPROTO or -ENOMEM on failure. */
+int etcd_json_decode_watch(struct bytes json, struct etcd_watch_response *ret_update);
 
 #endif

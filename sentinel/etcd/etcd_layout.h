@@ -1,10 +1,10 @@
-/* How the registers lie in etcd. PREFIX is the setting etcd-prefix, with a '/' at its end. Pure.
+/* The keys and values that store the registers in etcd. PREFIX is the setting etcd-prefix with a trailing '/'.
  *
- *   PREFIXid                   the registers' id, in 16 hexadecimal digits
- *   PREFIXsentinels            HOST:PORT of each sentinel, with commas between them
- *   PREFIXregisters/ID/NAME    a register: version, request and bytes (register_value_encode)
+ *    PREFIXid                   the registers' id, as 16 hexadecimal digits
+ *    PREFIXsentinels            comma-separated HOST:PORT of each sentinel
+ *    PREFIXregisters/ID/NAME    a register: version, request and bytes (register_value_encode)
  *
- * The id is part of a register's key, so registers with a new id are empty whatever else has survived.
+ * The id is part of every register's key, so the registers are empty under a new id even if old keys have survived.
  */
 #ifndef KV_SENTINEL_ETCD_ETCD_LAYOUT_H
 #define KV_SENTINEL_ETCD_ETCD_LAYOUT_H
@@ -27,14 +27,14 @@ void etcd_layout_register_key(const struct etcd_layout *layout, uint64_t id, con
                               char ret_key[ETCD_KEY_BYTES]);
 
 void etcd_layout_encode_id(uint64_t id, char ret_text[ETCD_ID_BYTES]);
-/* 0: the bytes are no id. */
+/* Returns 0 if the bytes are not a valid id. */
 uint64_t etcd_layout_decode_id(struct bytes bytes);
 
-/* Can this stand in the list of sentinels? */
+/* Returns whether the address can be stored in the sentinel list. */
 bool etcd_layout_is_address(struct bytes address);
-/* Appends to `out`. -ENOMEM. */
+/* Appends the list to `out`. Returns -ENOMEM on failure. */
 int etcd_layout_encode_sentinels(struct buf *out, const struct sentinel_list *list);
-/* -EPROTO. */
+/* Returns -EPROTO if the list is empty or malformed. */
 int etcd_layout_decode_sentinels(struct bytes bytes, struct sentinel_list *ret_list);
 
 #endif

@@ -4,9 +4,9 @@
 #include <stdlib.h>
 
 enum {
-    CREATE_MS = 1000,  /* for etcd to confirm a watch */
-    SILENCE_MS = 5000, /* then a watch is replaced */
-    RETRY_MS = 100,    /* after a failure; doubles with each further one */
+    CREATE_MS = 1000, /* timeout for etcd to confirm a watch */
+    IDLE_MS = 5000,   /* a watch is replaced after being idle this long */
+    RETRY_MS = 100,   /* delay after a failure; doubles with each further failure */
     RETRY_MS_MAX = 1000,
 };
 
@@ -14,10 +14,10 @@ struct etcd_watch {
     uv_timer_t timer;
     struct etcd_client *client;
     struct buf body;
-    struct http_request *stream; /* NULL: between two watches */
+    struct http_request *stream; /* NULL between two watches */
     unsigned endpoint;
     bool created;
-    uint64_t revision; /* the owner knows of all changes up to this one; 0: unknown */
+    uint64_t revision; /* the caller has been notified of all changes up to this revision; 0 if unknown */
     uint64_t retry_ms;
     void (*on_change)(void *user, const char *key);
     void (*on_broken)(void *user);
@@ -39,34 +39,34 @@ static void fail(struct etcd_watch *watch)
     etcd_client_avoid(watch->client, watch->endpoint);
     stop(watch, watch->retry_ms);
     watch->retry_ms = watch->retry_ms * 2 < RETRY_MS_MAX ? watch->retry_ms * 2 : RETRY_MS_MAX;
-    watch->revision = 0; /* another etcd may come back, with the same revision by chance */
+    watch->revision = 0; /* a rebuilt etcd could have the same revision by coincidence */
     watch->on_broken(watch->user);
 }
 
 static void on_line(void *user, struct bytes line)
 {
     struct etcd_watch *watch = user;
-    struct etcd_news news;
-    if (etcd_json_decode_news(line, &news) < 0) {
+    struct etcd_watch_response update;
+    if (etcd_json_decode_watch(line, &update) < 0) {
         fail(watch);
         return;
     }
-    bool missed = news.created && news.revision != watch->revision;
+    bool missed = update.created && update.revision != watch->revision;
     watch->created = true;
-    watch->revision = news.revision;
+    watch->revision = update.revision;
     watch->retry_ms = RETRY_MS;
-    uv_timer_start(&watch->timer, on_timer, SILENCE_MS, 0);
+    uv_timer_start(&watch->timer, on_timer, IDLE_MS, 0);
     if (missed)
         watch->on_change(watch->user, NULL);
-    for (size_t at = 0; at < news.keys.len && watch->stream; at += strlen(news.keys.data + at) + 1)
-        watch->on_change(watch->user, news.keys.data + at);
-    buf_close(&news.keys);
+    for (size_t at = 0; at < update.keys.len && watch->stream; at += strlen(update.keys.data + at) + 1)
+        watch->on_change(watch->user, update.keys.data + at);
+    buf_close(&update.keys);
 }
 
-static void on_done(void *user, int status, struct bytes answer, const char *why)
+static void on_done(void *user, int status, struct bytes response, const char *reason)
 {
     struct etcd_watch *watch = user;
-    (void)status, (void)answer, (void)why;
+    (void)status, (void)response, (void)reason;
     watch->stream = NULL;
     fail(watch);
 }
@@ -78,7 +78,7 @@ static void on_timer(uv_timer_t *timer)
         fail(watch);
         return;
     }
-    /* With this header a member that has lost its leader ends the watch, and refuses a new one. */
+    /* With this header, a member that has lost its leader cancels the watch and rejects a new one. */
     struct http_post post = {.url = "/v3/watch",
                              .body = buf_bytes(&watch->body),
                              .header = "Grpc-Metadata-Hasleader: true",
@@ -91,7 +91,7 @@ static void on_timer(uv_timer_t *timer)
         fail(watch);
 }
 
-void etcd_watch_reconsider(struct etcd_watch *watch)
+void etcd_watch_check_endpoint(struct etcd_watch *watch)
 {
     const struct etcd_endpoint *endpoints = watch->client->endpoints;
     if (watch->stream && endpoints[watch->endpoint].failed && !endpoints[etcd_client_choose(watch->client, 0)].failed)

@@ -1,8 +1,8 @@
-/* One watch on all keys below a prefix, which is made again whenever it breaks or falls silent.
+/* An etcd watch on all keys under a prefix, which is re-created whenever it breaks or stays idle.
  *
- * An idle watch cannot be told from one whose member is stopped: etcd reports progress only every ten minutes. So a
- * watch is replaced after a few seconds of silence. Changes between two watches are not fetched; the owner is told that
- * anything may have changed, unless etcd's revision is still the same.
+ * An idle watch is indistinguishable from a watch on a stopped member, because etcd reports progress only every ten
+ * minutes. The watch is therefore replaced after a few seconds without a message. Changes between two watches are not
+ * fetched. Instead, the caller is notified that any key may have changed, unless etcd's revision is the same.
  */
 #ifndef KV_SENTINEL_ETCD_ETCD_WATCH_H
 #define KV_SENTINEL_ETCD_ETCD_WATCH_H
@@ -11,14 +11,15 @@
 
 struct etcd_watch;
 
-/* `key` was written or deleted; NULL: any key may have been. on_broken: the watch has failed, and is made again. No
- * callback fires inside this call. Borrows the client. -ENOMEM. */
+/* Starts the watch. on_change reports that `key` was written or deleted; a NULL key means that any key may have
+ * changed. on_broken reports that the watch has failed and will be re-created. No callback fires inside this call.
+ * Borrows the client. Returns -ENOMEM on failure. */
 int etcd_watch_new(struct etcd_client *client, const char *prefix, struct etcd_watch **ret_watch,
                    void (*on_change)(void *user, const char *key), void (*on_broken)(void *user), void *user);
-/* May be called from a callback; none fires afterwards. */
+/* May be called from a callback. No callback fires afterwards. */
 void etcd_watch_free(struct etcd_watch *watch);
 
-/* Moves the watch if its endpoint has failed a transaction, and another one has not. */
-void etcd_watch_reconsider(struct etcd_watch *watch);
+/* Moves the watch to another endpoint if its own has failed a transaction and the other has not. */
+void etcd_watch_check_endpoint(struct etcd_watch *watch);
 
 #endif

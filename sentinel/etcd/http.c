@@ -1,8 +1,11 @@
-/* libcurl says which sockets and which timeout it waits for, and the loop tells it when they are due. What arrives is
- * only collected inside libcurl's callbacks. Owners hear of it afterwards, when they may start and cancel requests.
+/* libcurl registers the sockets and the timeout that it waits for, and the loop calls libcurl when they are ready.
+ * libcurl's callbacks only buffer incoming data. The caller's callbacks run afterwards, when it is safe to start and
+ * cancel requests.
  *
- * libcurl would start a thread for each request that needs a name lookup, and could wait for it on cancellation. So a
- * request that finds no connection to reuse is aborted, and restarted with the addresses from resolver.h. */
+ * libcurl would start a thread for each request that needs a name lookup, and could block on that thread during
+ * cancellation. A request that finds no connection to reuse is therefore aborted, and restarted with the addresses from
+ * resolver.h.
+ */
 #include "sentinel/etcd/http.h"
 
 #include "kvcore/base/buf.h"
@@ -21,12 +24,12 @@ struct http_request {
     struct http_post post;
     CURL *easy;
     struct curl_slist *headers;
-    char *host, *port;               /* of the URL; libcurl's memory */
+    char *host, *port;               /* parts of the URL, allocated by libcurl */
     struct curl_slist *cache_update; /* for CURLOPT_RESOLVE */
-    struct resolver_request *lookup; /* NULL: none is in flight */
+    struct resolver_request *lookup; /* NULL if no lookup is in flight */
     bool needs_lookup;
-    struct buf answer;
-    size_t searched; /* so many bytes of the answer hold no line end */
+    struct buf response;
+    size_t searched; /* length of the response prefix known to contain no newline */
 };
 
 struct http_socket {
@@ -38,7 +41,7 @@ struct http_socket {
 
 struct http {
     uv_timer_t timer;
-    CURLM *multi; /* NULL: freed */
+    CURLM *multi; /* NULL after http_free */
     const struct tls_settings *tls;
     struct http_request *requests;
     struct http_socket *sockets;
@@ -46,7 +49,7 @@ struct http {
 
 static void on_handle_closed(uv_handle_t *handle) { free(handle->data); }
 
-/* Takes a request off the list, and gives back all that libcurl holds for it. */
+/* Unlinks a request and releases its libcurl resources. */
 static void detach(struct http_request *request)
 {
     struct http_request **link = &request->http->requests;
@@ -67,15 +70,15 @@ void http_cancel(struct http_request *request)
     if (!request)
         return;
     detach(request);
-    buf_close(&request->answer);
+    buf_close(&request->response);
     free(request);
 }
 
-/* Hands one line to its owner. False: no request has one. */
-static bool tell_line(struct http *http)
+/* Passes one complete line to its request's on_line. Returns false if no request has one. */
+static bool deliver_line(struct http *http)
 {
     for (struct http_request *request = http->requests; request; request = request->next) {
-        struct buf all = request->answer, rest = {0};
+        struct buf all = request->response, rest = {0};
         if (!request->post.on_line || request->searched == all.len)
             continue;
         const char *end = memchr(all.data + request->searched, '\n', all.len - request->searched);
@@ -86,7 +89,7 @@ static bool tell_line(struct http *http)
         if (len + 1 < all.len && buf_append(&rest, end + 1, all.len - len - 1) < 0)
             continue;
         /* The line must outlive a request that its callback cancels. */
-        request->answer = rest;
+        request->response = rest;
         request->searched = 0;
         request->post.on_line(request->post.user, bytes_make(all.data, len));
         buf_close(&all);
@@ -98,13 +101,13 @@ static bool tell_line(struct http *http)
 static void finish(struct http_request *request, int status, const char *errmsg)
 {
     detach(request);
-    request->post.on_done(request->post.user, status, buf_bytes(&request->answer), errmsg);
-    buf_close(&request->answer);
+    request->post.on_done(request->post.user, status, buf_bytes(&request->response), errmsg);
+    buf_close(&request->response);
     free(request);
 }
 
-/* When the request starts, libcurl's DNS cache gets these addresses for its host. NULL: the cache entry is removed, so
- * that a new connection needs a new lookup. */
+/* Sets the addresses that libcurl's DNS cache gets for the host when the request starts. If `found` is NULL, the cache
+ * entry is removed instead, so that a new connection needs a new lookup. */
 static bool set_addresses(struct http_request *request, const struct resolver_result *found)
 {
     struct buf entry = {0};
@@ -130,7 +133,7 @@ static void on_resolved(void *user, const struct resolver_result *found)
         finish(request, 0, curl_easy_strerror(CURLE_OUT_OF_MEMORY));
 }
 
-/* libcurl is about to look up the host. A result other than 0 aborts the transfer. */
+/* Called before libcurl resolves the host. A nonzero result aborts the transfer. */
 static int on_lookup_wanted(void *resolver, void *reserved, void *user)
 {
     struct http_request *request = user;
@@ -147,8 +150,8 @@ static void start_lookup(struct http_request *request)
         finish(request, 0, curl_easy_strerror(CURLE_OUT_OF_MEMORY));
 }
 
-/* Ends one request that libcurl is done with. False: there is none. */
-static bool tell_end(struct http *http)
+/* Completes one request that libcurl has finished. Returns false if there is none. */
+static bool deliver_completion(struct http *http)
 {
     int left;
     const CURLMsg *message = curl_multi_info_read(http->multi, &left);
@@ -167,29 +170,29 @@ static bool tell_end(struct http *http)
         curl_easy_getinfo(request->easy, CURLINFO_RESPONSE_CODE, &status);
     if (result == CURLE_COULDNT_CONNECT)
         curl_easy_getinfo(request->easy, CURLINFO_OS_ERRNO, &os_error);
-    const char *why = os_error                      ? uv_strerror(-(int)os_error)
-                      : result == CURLE_WRITE_ERROR ? "the answer is too long"
-                                                    : curl_easy_strerror(result);
-    finish(request, (int)status, why);
+    const char *reason = os_error                      ? uv_strerror(-(int)os_error)
+                         : result == CURLE_WRITE_ERROR ? "the response is too long"
+                                                       : curl_easy_strerror(result);
+    finish(request, (int)status, reason);
     return true;
 }
 
-static void act(struct http *http, curl_socket_t fd, int events)
+static void run_curl(struct http *http, curl_socket_t fd, int events)
 {
     int running;
     curl_multi_socket_action(http->multi, fd, events, &running);
-    while (http->multi && (tell_line(http) || tell_end(http))) {}
+    while (http->multi && (deliver_line(http) || deliver_completion(http))) {}
 }
 
-static void on_timer(uv_timer_t *timer) { act(timer->data, CURL_SOCKET_TIMEOUT, 0); }
+static void on_timer(uv_timer_t *timer) { run_curl(timer->data, CURL_SOCKET_TIMEOUT, 0); }
 
 static void on_poll(uv_poll_t *poll, int status, int events)
 {
     const struct http_socket *socket = poll->data;
     if (status < 0) /* libcurl learns the socket's error by using it */
         events = UV_READABLE | UV_WRITABLE;
-    act(socket->http, socket->fd,
-        (events & UV_READABLE ? CURL_CSELECT_IN : 0) | (events & UV_WRITABLE ? CURL_CSELECT_OUT : 0));
+    run_curl(socket->http, socket->fd,
+             (events & UV_READABLE ? CURL_CSELECT_IN : 0) | (events & UV_WRITABLE ? CURL_CSELECT_OUT : 0));
 }
 
 static int on_timeout_wanted(CURLM *multi, long timeout_ms, void *user)
@@ -203,15 +206,15 @@ static int on_timeout_wanted(CURLM *multi, long timeout_ms, void *user)
     return 0;
 }
 
-static void forget_socket(struct http_socket **link)
+static void remove_socket(struct http_socket **link)
 {
     struct http_socket *socket = *link;
     *link = socket->next;
     uv_close((uv_handle_t *)&socket->poll, on_handle_closed);
 }
 
-/* A socket that cannot be polled stays silent, and its request's owner gives up in time. An error returned from here
- * would end all other requests too. */
+/* If a socket cannot be polled, its request stalls until the caller's timeout cancels it. Returning an error here would
+ * abort all other requests too. */
 static int on_socket_wanted(CURL *easy, curl_socket_t fd, int what, void *user, void *unused)
 {
     struct http *http = user;
@@ -221,7 +224,7 @@ static int on_socket_wanted(CURL *easy, curl_socket_t fd, int what, void *user, 
         link = &(*link)->next;
     if (what == CURL_POLL_REMOVE) {
         if (*link)
-            forget_socket(link);
+            remove_socket(link);
         return 0;
     }
     if (!*link) {
@@ -244,9 +247,9 @@ static size_t on_data(char *data, size_t size, size_t count, void *user)
 {
     struct http_request *request = user;
     size_t len = size * count;
-    if (request->answer.len + len > request->post.answer_bytes_max)
+    if (request->response.len + len > request->post.response_bytes_max)
         return 0;
-    return buf_append(&request->answer, data, len) < 0 ? 0 : len;
+    return buf_append(&request->response, data, len) < 0 ? 0 : len;
 }
 
 static bool add_header(struct http_request *request, const char *header)
@@ -266,7 +269,7 @@ static bool set_file(CURL *easy, CURLoption option, const char *path)
 /* libcurl reads the files for each new connection. */
 static bool configure_tls(CURL *easy, const struct tls_settings *tls)
 {
-    bool has_other = tls->client_cert[0];
+    bool has_client_cert = tls->client_cert[0];
     if (tls->ca[0])
         curl_easy_setopt(easy, CURLOPT_CAPATH, NULL);
 #if LIBCURL_VERSION_NUM >= 0x075700
@@ -274,11 +277,11 @@ static bool configure_tls(CURL *easy, const struct tls_settings *tls)
         curl_easy_setopt(easy, CURLOPT_CA_CACHE_TIMEOUT, 0L);
 #endif
     return set_file(easy, CURLOPT_CAINFO, tls->ca) &&
-           set_file(easy, CURLOPT_SSLCERT, has_other ? tls->client_cert : tls->cert) &&
-           set_file(easy, CURLOPT_SSLKEY, has_other ? tls->client_key : tls->key);
+           set_file(easy, CURLOPT_SSLCERT, has_client_cert ? tls->client_cert : tls->cert) &&
+           set_file(easy, CURLOPT_SSLKEY, has_client_cert ? tls->client_key : tls->key);
 }
 
-/* A numeric host is left to libcurl, which converts it without a thread. So is a URL that it will reject. */
+/* Numeric hosts are left to libcurl, which converts them without a thread, and so are URLs that it will reject. */
 static bool configure_lookup(struct http_request *request)
 {
     struct resolver_result numeric;
@@ -300,7 +303,7 @@ static bool configure(struct http_request *request)
 {
     CURL *easy = request->easy;
     const struct http_post *post = &request->post;
-    /* An empty Expect saves a round trip before a long body. */
+    /* An empty Expect header saves a round trip before a large body. */
     if (!add_header(request, "Content-Type: application/json") || !add_header(request, "Expect:") ||
         (post->header && !add_header(request, post->header)))
         return false;
@@ -311,7 +314,7 @@ static bool configure(struct http_request *request)
     curl_easy_setopt(easy, CURLOPT_WRITEDATA, request);
     curl_easy_setopt(easy, CURLOPT_NOSIGNAL, 1L);
     curl_easy_setopt(easy, CURLOPT_DNS_CACHE_TIMEOUT, 0L);
-    /* With HTTP/2 a cancelled request would leave its dead connection to the next one. */
+    /* With HTTP/2, the next request would reuse the dead connection of a cancelled one. */
     curl_easy_setopt(easy, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
     return configure_lookup(request) && configure_tls(easy, request->http->tls) &&
            curl_easy_setopt(easy, CURLOPT_PROXY, "") == CURLE_OK &&
@@ -361,7 +364,7 @@ void http_free(struct http *http)
     curl_multi_cleanup(http->multi);
     http->multi = NULL;
     while (http->sockets)
-        forget_socket(&http->sockets);
+        remove_socket(&http->sockets);
     uv_close((uv_handle_t *)&http->timer, on_handle_closed);
     curl_global_cleanup();
 }

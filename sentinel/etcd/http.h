@@ -1,6 +1,7 @@
-/* HTTP POST requests on a libuv loop, through libcurl's multi interface. Connections are kept for later requests. Names
- * are looked up anew for each connection. No proxy is used, whatever the environment says. A request has no time limit:
- * its owner cancels it. */
+/* An HTTP POST client on a libuv loop, built on libcurl's multi interface. Connections are reused. Host names are
+ * resolved again for each new connection. Proxy environment variables are ignored. Requests have no timeout, so the
+ * caller must cancel them.
+ */
 #ifndef KV_SENTINEL_ETCD_HTTP_H
 #define KV_SENTINEL_ETCD_HTTP_H
 
@@ -14,24 +15,26 @@ struct http_request;
 
 struct http_post {
     const char *url;
-    struct bytes body;       /* JSON; borrowed until the request is done or cancelled */
-    const char *header;      /* one more, as "Name: value"; NULL: none */
-    size_t answer_bytes_max; /* with more waiting, the request fails */
-    /* If set, it gets each complete line of the answer as it comes, and on_done gets what is left. */
+    struct bytes body;         /* JSON; borrowed until the request completes or is cancelled */
+    const char *header;        /* extra header as "Name: value", or NULL */
+    size_t response_bytes_max; /* the request fails if more than this is buffered */
+    /* Optional. Receives each complete line of the response as it arrives; on_done then receives the remainder. */
     void (*on_line)(void *user, struct bytes line);
-    /* The request is gone by then. `status` 0: there was no complete answer, and `why` says why in a few words. */
-    void (*on_done)(void *user, int status, struct bytes answer, const char *why);
+    /* Called on completion, when the request is no longer valid. If there was no complete response, `status` is 0 and
+     * `reason` is a short description. */
+    void (*on_done)(void *user, int status, struct bytes response, const char *reason);
     void *user;
 };
 
-/* For https:// it takes the authority and the certificate from `tls`, which is borrowed. -ENOMEM. */
+/* Uses the CA and the certificate in `tls`, which is borrowed, for https:// URLs. Returns -ENOMEM on failure. */
 int http_new(uv_loop_t *loop, const struct tls_settings *tls, struct http **ret_http);
-/* All requests must be done or cancelled. The memory goes in the loop's next turn. */
+/* All requests must have completed or been cancelled. The memory is freed in the next loop iteration. */
 void http_free(struct http *http);
 
-/* No callback fires inside this call. Callbacks may call any function of this file. -ENOMEM. */
+/* Starts a request. No callback fires inside this call. Callbacks may call any function in this header. Returns -ENOMEM
+ * on failure. */
 int http_post(struct http *http, const struct http_post *post, struct http_request **ret_request);
-/* Ends a request that is not done, without a callback. The server may carry it out all the same. Accepts NULL. */
+/* Cancels a pending request without a callback. The server may still execute it. Accepts NULL. */
 void http_cancel(struct http_request *request);
 
 #endif

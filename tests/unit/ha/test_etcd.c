@@ -145,7 +145,7 @@ static void overwrite_id(const char *text)
     snprintf(body, sizeof body, "{\"key\":\"%s\",\"value\":\"%s\"}", key, value);
     free(key);
     free(value);
-    struct http_post post = {url, bytes_of(body), .answer_bytes_max = 4096, .on_done = on_posted, .user = &answer};
+    struct http_post post = {url, bytes_of(body), .response_bytes_max = 4096, .on_done = on_posted, .user = &answer};
     uv_loop_init(&other);
     assert_int_equal(http_new(&other, &no_tls, &http), 0);
     assert_int_equal(http_post(http, &post, &request), 0);

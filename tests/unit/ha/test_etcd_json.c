@@ -111,15 +111,15 @@ static void errors_are_told_apart(void **state)
 static void news_name_their_keys(void **state)
 {
     (void)state;
-    struct etcd_news news;
+    struct etcd_watch_response news;
     const char *events = "{'result':{'header':{'revision':'4'},'events':[{'kv':{'key':'YQ=='}},"
                          "{'type':'DELETE','kv':{'key':'Yg=='}}]}}";
-    assert_int_equal(etcd_json_decode_news(json(events), &news), 0);
+    assert_int_equal(etcd_json_decode_watch(json(events), &news), 0);
     assert_true(!news.created && news.revision == 4 && bytes_equal(buf_bytes(&news.keys), bytes_make("a\0b", 4)));
     buf_close(&news.keys);
-    assert_int_equal(etcd_json_decode_news(json("{'result':{'created':true,'canceled':true}}"), &news), -ECANCELED);
-    assert_int_equal(etcd_json_decode_news(json("{'error':{'grpc_code':14}}"), &news), -ECANCELED);
-    assert_int_equal(etcd_json_decode_news(json("[]"), &news), -EPROTO);
+    assert_int_equal(etcd_json_decode_watch(json("{'result':{'created':true,'canceled':true}}"), &news), -ECANCELED);
+    assert_int_equal(etcd_json_decode_watch(json("{'error':{'grpc_code':14}}"), &news), -ECANCELED);
+    assert_int_equal(etcd_json_decode_watch(json("[]"), &news), -EPROTO);
 }
 
 static void foreign_values_are_no_id_and_no_list(void **state)
