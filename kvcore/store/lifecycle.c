@@ -2,7 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
 #include "kvcore/store/session/session_auth.h"

@@ -1,7 +1,7 @@
 /* The migrator's main step, its messages to other shards, and its use of the slot map's register. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/ops/exec_carry.h"
 #include "replica/migrate/migrator_internal.h"
 

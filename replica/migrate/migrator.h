@@ -23,8 +23,8 @@
  * it again. Rejected: resuming where the old primary stopped, because the source's log would have to record what the
  * target has.
  *
- * A cross-shard rename sends one file to another shard (kvcore/store/migrate/transfer.h). The current primary keeps
- * resending the file until the target accepts or rejects it.
+ * A cross-shard rename sends one file to another shard (kvcore/store/migrate/rename_source.h). The current primary
+ * keeps resending the file until the target accepts or rejects it.
  */
 #ifndef KV_REPLICA_MIGRATE_MIGRATOR_H
 #define KV_REPLICA_MIGRATE_MIGRATOR_H

@@ -2,7 +2,7 @@
 #ifndef KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
 #define KV_REPLICA_MIGRATE_MIGRATOR_INTERNAL_H
 
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 #include "replica/migrate/migrator.h"
 
 enum {

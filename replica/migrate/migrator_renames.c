@@ -1,10 +1,10 @@
 /* The source side of cross-shard renames: sends the file of each open intent to its target shard, independently of the
- * others (kvcore/store/migrate/transfer.h).
+ * others (kvcore/store/migrate/rename_source.h).
  */
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/transfer.h"
+#include "kvcore/store/migrate/lock_handoff.h"
+#include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
 #include "replica/migrate/migrator_internal.h"

@@ -1,7 +1,7 @@
 /* The source side of a slot migration. migrator.h has the state diagram. */
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
+#include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/state/export.h"
 #include "replica/migrate/migrator_internal.h"

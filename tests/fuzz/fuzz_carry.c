@@ -11,7 +11,7 @@
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/migrate/purge.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 

@@ -5,7 +5,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/lifecycle.h"
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 #include "replica/migrate/migrator.h"

@@ -2,7 +2,7 @@
 #include "kvcore/store/migrate/exec_cluster.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/session/watches.h"
 
 enum { TIES_NODES = 16384 /* looked at for one answer: about a millisecond */ };

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/session/exec_session.h"
 

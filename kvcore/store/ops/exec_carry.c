@@ -7,10 +7,10 @@
 #include "kvcore/store/ops/exec_carry.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/carry.h"
-#include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/lock_handoff.h"
+#include "kvcore/store/migrate/migrate_msg.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/inode_stream.h"
 

@@ -1,9 +1,9 @@
-/* The receiving side of the messages between shards (carry.h). */
+/* The receiving side of the messages between shards (migrate_msg.h). */
 #ifndef KV_STORE_OPS_EXEC_CARRY_H
 #define KV_STORE_OPS_EXEC_CARRY_H
 
 #include "kvcore/store/exec/exec.h"
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 
 enum { CARRY_LATER = 1, CARRY_EVICTED };
 

@@ -1,9 +1,9 @@
-/* The target's side of a rename between shards (transfer.h). */
+/* The target's side of a rename between shards (rename_source.h). */
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/carry.h"
-#include "kvcore/store/migrate/companions.h"
 #include "kvcore/store/migrate/exec_cluster.h"
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/lock_handoff.h"
+#include "kvcore/store/migrate/migrate_msg.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/warden.h"
 #include "kvcore/store/session/session_auth.h"

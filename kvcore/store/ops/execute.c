@@ -3,7 +3,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/ops/warden.h"
 #include "kvcore/store/session/exec_scope.h"

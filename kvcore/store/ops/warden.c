@@ -5,8 +5,8 @@
 #include "kvcore/containers/key.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/permission.h"
-#include "kvcore/store/migrate/gate.h"
-#include "kvcore/store/migrate/transfer.h"
+#include "kvcore/store/migrate/rename_source.h"
+#include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/state/effective_perm.h"
 
 /* --- the table --- */

@@ -1,7 +1,7 @@
 /* What kvcore/server and the engine's timers do around a store. An answer waits for its recalls, then for its record. A
  * deposed primary has no lease, so none of its answers about the store leaves. */
 #include "kvcore/base/container_of.h"
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 #include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_lock.h"

@@ -1,5 +1,5 @@
-/* Every order of events while files are renamed between three shards, in a model of kvcore/store/migrate/transfer.h. The rules
- * hold, and each one that is left out is missed.
+/* Every order of events while files are renamed between three shards, in a model of
+ * kvcore/store/migrate/rename_source.h. The rules hold, and each one that is left out is missed.
  *
  * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
  * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step

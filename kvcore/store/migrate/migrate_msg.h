@@ -1,7 +1,7 @@
 /* What one shard's primary sends to another's by the operation `carry`, and the answer, as bytes
  * (kvcore/topology/peer_codec.h). Each message may be sent again, and may arrive late. Pure. */
-#ifndef KV_STORE_MIGRATE_CARRY_H
-#define KV_STORE_MIGRATE_CARRY_H
+#ifndef KV_STORE_MIGRATE_MIGRATE_MSG_H
+#define KV_STORE_MIGRATE_MIGRATE_MSG_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"
@@ -10,7 +10,7 @@ enum carry_kind {
     CARRY_MAP,   /* only tells the map */
     CARRY_BATCH, /* a part of a move's stream (export.h) */
     CARRY_LAST,  /* the source is frozen, and the stream ends at `position` */
-    CARRY_FILE,  /* a transfer (transfer.h) */
+    CARRY_FILE,  /* a transfer (rename_source.h) */
 };
 
 /* All bytes are borrowed. */

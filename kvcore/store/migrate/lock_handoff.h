@@ -7,8 +7,8 @@
  * Answers and nodes without a name stay at the source. A client repeats a change where it first sent it, and seeks a
  * file that is not where it was.
  */
-#ifndef KV_STORE_MIGRATE_COMPANIONS_H
-#define KV_STORE_MIGRATE_COMPANIONS_H
+#ifndef KV_STORE_MIGRATE_LOCK_HANDOFF_H
+#define KV_STORE_MIGRATE_LOCK_HANDOFF_H
 
 #include "kvcore/store/exec/store.h"
 

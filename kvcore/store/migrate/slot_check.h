@@ -1,13 +1,14 @@
-/* Decides in a cluster whether a request is served here. docs/reference/protocol.md, "Clusters", tells what clients do about it.
+/* Decides in a cluster whether a request is served here. docs/reference/protocol.md, "Clusters", tells what clients do
+ * about it.
  *
  *   its slots are open                         it passes
  *   one is frozen or has just arrived,
  *   or it meets a file that is being renamed   it is parked (store_outcome.parks)
  *   they are another shard's                   an error with a stamp
- *   it renames a file to another shard         a transfer begins (transfer.h), and it is parked
+ *   it renames a file to another shard         a transfer begins (rename_source.h), and it is parked
  */
-#ifndef KV_STORE_MIGRATE_GATE_H
-#define KV_STORE_MIGRATE_GATE_H
+#ifndef KV_STORE_MIGRATE_SLOT_CHECK_H
+#define KV_STORE_MIGRATE_SLOT_CHECK_H
 
 #include "kvcore/store/exec/exec.h"
 

@@ -1,7 +1,7 @@
-#include "kvcore/store/migrate/gate.h"
+#include "kvcore/store/migrate/slot_check.h"
 
 #include "kvcore/base/error.h"
-#include "kvcore/store/migrate/transfer.h"
+#include "kvcore/store/migrate/rename_source.h"
 #include "kvcore/store/state/effective_perm.h"
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */

@@ -3,11 +3,11 @@
  * The sweep goes through the root once, by cookie, and takes each such name apart from below. No request reaches these
  * nodes, so nothing else changes them. Its progress is in memory only: a new primary begins at the start.
  */
-#include "kvcore/store/migrate/sweep.h"
+#include "kvcore/store/migrate/purge.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/containers/dir.h"
-#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/lock_handoff.h"
 
 enum { PAGE = 64, SWEEP_RECORD_BYTES = 512 };
 

@@ -1,6 +1,6 @@
 /* Removes the inodes that a shard no longer owns. */
-#ifndef KV_STORE_MIGRATE_SWEEP_H
-#define KV_STORE_MIGRATE_SWEEP_H
+#ifndef KV_STORE_MIGRATE_PURGE_H
+#define KV_STORE_MIGRATE_PURGE_H
 
 #include "kvcore/store/exec/exec.h"
 

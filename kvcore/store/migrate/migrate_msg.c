@@ -1,4 +1,4 @@
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/state/slot_ownership.h"

@@ -26,11 +26,11 @@
  * floor, below which all intents to that target have ended: the target drops those receipts, and refuses those numbers.
  * While the target is down, the old name waits.
  */
-#ifndef KV_STORE_MIGRATE_TRANSFER_H
-#define KV_STORE_MIGRATE_TRANSFER_H
+#ifndef KV_STORE_MIGRATE_RENAME_SOURCE_H
+#define KV_STORE_MIGRATE_RENAME_SOURCE_H
 
 #include "kvcore/store/exec/store.h"
-#include "kvcore/store/migrate/carry.h"
+#include "kvcore/store/migrate/migrate_msg.h"
 
 /* --- for the gate --- */
 

@@ -1,7 +1,7 @@
 /* THE LIST, all varints: how many sessions; of each its key, the term of its leases, bytes: its client's name. Then to
  * the end the locks: the session's key, the node, owner, first and last byte, kind, 1 if shared, pid.
  */
-#include "kvcore/store/migrate/companions.h"
+#include "kvcore/store/migrate/lock_handoff.h"
 
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
