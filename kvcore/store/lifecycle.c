@@ -9,7 +9,7 @@
 
 int store_init(struct store *store, const struct store_options *options)
 {
-    *store = (struct store){.options = *options, .hooks = {session_auth_after_effect, store_sweep}};
+    *store = (struct store){.options = *options, .hooks = {session_auth_after_effect, store_purge_slots}};
     evict_init(&store->evict, options->eviction);
     deferred_queue_init(&store->deferred);
     state_init(&store->state);

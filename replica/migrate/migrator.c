@@ -90,7 +90,7 @@ bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc)
     return !rpc->tag && migrator->now_ms >= rpc->retry_ms;
 }
 
-void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct carry *request,
+void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct migrate_request *request,
                    bool with_map)
 {
     const struct store *store = migrator->store;
@@ -104,12 +104,12 @@ void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t 
     request->map_version = ownership->map->version;
     request->map = buf_bytes(&map);
     request->version = state_version(&store->state, store->state.index);
-    request->timeline_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
+    request->expiry_now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
     if (rc == 0)
-        rc = carry_encode(&message, request);
+        rc = migrate_request_encode(&message, request);
     if (rc == 0)
         rc = migrator->host->send(migrator->host->user, shard, buf_bytes(&message),
-                                  request->kind == CARRY_LAST || (request->kind == CARRY_FILE && !request->next),
+                                  request->kind == MIGRATE_LAST || (request->kind == MIGRATE_FILE && !request->next),
                                   ++migrator->tags);
     buf_close(&map);
     buf_close(&message);
@@ -121,28 +121,29 @@ void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t 
 
 /* Returns whether the reply belongs to this RPC. If so, the next message may follow, after a pause if this one
  * failed. */
-static bool complete_rpc(struct migrator *migrator, struct pending_rpc *rpc, uint64_t tag, const struct carried *result)
+static bool complete_rpc(struct migrator *migrator, struct pending_rpc *rpc, uint64_t tag,
+                         const struct migrate_reply *result)
 {
     if (rpc->tag != tag)
         return false;
     rpc->tag = 0;
-    rpc->retry_ms = migrator->now_ms + (!result                           ? MIGRATOR_RETRY_MS
-                                        : result->status == CARRIED_LATER ? 2 * MIGRATOR_POLL_MS
-                                                                          : 0);
+    rpc->retry_ms = migrator->now_ms + (!result                                 ? MIGRATOR_RETRY_MS
+                                        : result->status == MIGRATE_REPLY_RETRY ? 2 * MIGRATOR_POLL_MS
+                                                                                : 0);
     return true;
 }
 
 void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct kv_reply *reply, int64_t now_ms)
 {
     static const struct kv_reply no_lease = {.error = KV_BUSY, .text = "this primary is waiting for its lease"};
-    struct carried decoded;
+    struct migrate_reply decoded;
     migrator->now_ms = now_ms;
     if (!is_active(migrator))
         return;
     if (!reply->error && !store_may_log(migrator->store)) /* handled as a lost reply: the message is sent again */
         reply = &no_lease;
-    const struct carried *result =
-        !reply->error && carried_decode(kv_reply_bytes(reply), &decoded) == 0 ? &decoded : NULL;
+    const struct migrate_reply *result =
+        !reply->error && migrate_reply_decode(kv_reply_bytes(reply), &decoded) == 0 ? &decoded : NULL;
     if (result && result->map.len)
         (void)store_adopt_map(migrator->store, result->map);
     if (complete_rpc(migrator, &migrator->migration.rpc, tag, result))
@@ -165,7 +166,8 @@ static void notify_target(struct migrator *migrator)
     if (!migrator->notifies_left || !migrator_can_send(migrator, &migrator->notify_rpc))
         return;
     migrator->notifies_left--;
-    migrator_send(migrator, &migrator->notify_rpc, migrator->notify_shard, &(struct carry){.kind = CARRY_MAP}, true);
+    migrator_send(migrator, &migrator->notify_rpc, migrator->notify_shard,
+                  &(struct migrate_request){.kind = MIGRATE_MAP}, true);
 }
 
 /* --- the register --- */
@@ -280,6 +282,6 @@ int64_t migrator_step(struct migrator *migrator, int64_t now_ms)
         migrator_wake_in(migrator, STALLED_POLL_MS);
     poll_register(migrator);
     if (!store->runtime.is_purged)
-        migrator_wake_in(migrator, store_sweep(store, PURGE_INODES) ? purge_pause_ms(migrator) : PURGE_RETRY_MS);
+        migrator_wake_in(migrator, store_purge_slots(store, PURGE_INODES) ? purge_pause_ms(migrator) : PURGE_RETRY_MS);
     return migrator->wake_ms;
 }

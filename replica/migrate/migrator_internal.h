@@ -93,18 +93,19 @@ void migrator_wake_in(struct migrator *migrator, int64_t ms);
 /* Returns whether the next message of `rpc` may be sent now. If it is too early, schedules a step for that time. */
 bool migrator_can_send(struct migrator *migrator, const struct pending_rpc *rpc);
 /* Fills in the fields common to all messages, and sends the request. */
-void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct carry *request,
+void migrator_send(struct migrator *migrator, struct pending_rpc *rpc, uint32_t to, struct migrate_request *request,
                    bool with_map);
 
 /* --- migrator_slots.c, migrator_renames.c --- */
 
 void migration_step(struct migrator *migrator);
 /* `result` is NULL if the reply is an error. */
-void migration_handle_reply(struct migrator *migrator, const struct carried *result, const struct kv_reply *reply);
+void migration_handle_reply(struct migrator *migrator, const struct migrate_reply *result,
+                            const struct kv_reply *reply);
 void migration_reset(struct migrator *migrator);
 
 void renames_step(struct migrator *migrator);
-void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct carried *result,
+void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct migrate_reply *result,
                          const struct kv_reply *reply);
 void rename_reset(struct rename_state *rename);
 

@@ -29,7 +29,7 @@ static void finish_rename(struct migrator *migrator, struct rename_state *rename
         migrator->store->runtime.renames_paused = true;
         migrator->paused_until_ms = migrator->now_ms + (error == KV_BUSY ? CONFLICT_PAUSE_MS : MIGRATOR_POLL_MS);
     }
-    if (transfer_end(migrator->store, rename->number, error, text) == 0)
+    if (rename_source_finish(migrator->store, rename->number, error, text) == 0)
         rename_reset(rename);
     else /* retry later; the target will repeat its reply */
         rename->rpc.retry_ms = migrator->now_ms + MIGRATOR_FROZEN_MS;
@@ -47,12 +47,12 @@ static void back_off(struct migrator *migrator, struct rename_state *rename, str
              slot_ownership_intent(migrator_ownership(migrator), rename->number)->to, (int)reason.len, reason.data);
 }
 
-void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct carried *result,
+void rename_handle_reply(struct migrator *migrator, struct rename_state *rename, const struct migrate_reply *result,
                          const struct kv_reply *reply)
 {
     if (reply->error == -ENOSPC || reply->error == -EDQUOT)
         rename->abort_error = reply->error;
-    if (!result || result->status == CARRIED_LATER) {
+    if (!result || result->status == MIGRATE_REPLY_RETRY) {
         back_off(migrator, rename,
                  result ? result->text : bytes_of(reply->text[0] ? reply->text : error_text(reply->error)));
         rename->probes = !result;
@@ -62,7 +62,7 @@ void rename_handle_reply(struct migrator *migrator, struct rename_state *rename,
         rename->probes = false;
         return;
     }
-    if (result->status == CARRIED_MORE) {
+    if (result->status == MIGRATE_REPLY_MORE) {
         rename->piece = result->position;
         rename->pause_ms = 0;
         return;
@@ -73,7 +73,7 @@ void rename_handle_reply(struct migrator *migrator, struct rename_state *rename,
 
 static int recall(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
 {
-    return store_recall(migrator->store, &(struct migrating_set){.id = intent->id}, &rename->recalls);
+    return lock_handoff_recall_leases(migrator->store, &(struct migrating_set){.id = intent->id}, &rename->recalls);
 }
 
 /* Returns the state for an intent, and initializes a free entry if the intent has none. Returns NULL if out of
@@ -86,7 +86,7 @@ static struct rename_state *find_or_begin(struct migrator *migrator, const struc
             return rename;
         unused = unused || rename->number ? unused : rename;
     }
-    if (!transfer_is_readable(migrator->store, intent) && recall(migrator, intent, unused) < 0)
+    if (!rename_source_is_readable(migrator->store, intent) && recall(migrator, intent, unused) < 0)
         return NULL;
     unused->number = intent->number;
     unused->index = migrator->store->state.index;
@@ -102,7 +102,7 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
     const struct exporter *exporter = migrator->migration.exporter;
     locks_cancel_migrating(store, &(struct migrating_set){.id = intent->id});
     /* that session was waiting when the intent began */
-    if (companions_hindrance(store, &(struct migrating_set){.id = intent->id}))
+    if (lock_handoff_blocker(store, &(struct migrating_set){.id = intent->id}))
         rename->abort_error = -EXDEV;
     if (!migrator->host->is_durable(migrator->host->user, rename->index) || rename->recalls)
         return false;
@@ -115,16 +115,16 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
 static uint64_t send_file(struct migrator *migrator, const struct rename_intent *intent, struct rename_state *rename)
 {
     struct buf bytes = {0};
-    struct carry request = {.kind = CARRY_MAP};
-    uint64_t position = rename->abort_error ? CARRIED_DECIDED : rename->piece;
-    int rc = rename->probes ? 0 : transfer_pack(migrator->store, intent, position, &bytes, &request);
+    struct migrate_request request = {.kind = MIGRATE_MAP};
+    uint64_t position = rename->abort_error ? MIGRATE_POSITION_QUERY : rename->piece;
+    int rc = rename->probes ? 0 : rename_source_pack(migrator->store, intent, position, &bytes, &request);
     uint64_t encoded = bytes.len;
     bool is_last = rc == 0 && request.id && !request.next;
     /* encode it again once no client caches the file */
-    if (is_last && transfer_is_readable(migrator->store, intent)) {
+    if (is_last && rename_source_is_readable(migrator->store, intent)) {
         rc = recall(migrator, intent, rename);
         if (rc == 0)
-            transfer_hide(migrator->store, intent->number);
+            rename_source_block_reads(migrator->store, intent->number);
         migrator_wake_in(migrator, rc == 0 ? 0 : MIGRATOR_RETRY_MS);
     } else {
         if (rc == 0)
@@ -144,7 +144,7 @@ static void end_pause(struct migrator *migrator)
         migrator_wake_in(migrator, migrator->paused_until_ms - migrator->now_ms);
     } else if (runtime->renames_paused) {
         runtime->renames_paused = false;
-        store_wake(migrator->store);
+        store_wake_parked(migrator->store);
     }
 }
 

@@ -51,7 +51,7 @@ __attribute__((format(printf, 2, 3))) static void cancel(struct migrator *migrat
     migrator->migration.number = migration.number;
     migrator->migration.to = migration.to;
     enter(migrator, MIGRATION_CANCELLING);
-    store_wake(migrator->store);
+    store_wake_parked(migrator->store);
 }
 
 static void begin(struct migrator *migrator, const struct map_migration *wanted)
@@ -76,8 +76,10 @@ static void send_batch(struct migrator *migrator)
 {
     struct migration *migration = &migrator->migration;
     struct export_progress progress = export_progress(migration->exporter);
-    struct carry request = {
-        .kind = CARRY_BATCH, .number = migration->number, .run = migration->run, .position = progress.acknowledged};
+    struct migrate_request request = {.kind = MIGRATE_BATCH,
+                                      .number = migration->number,
+                                      .attempt = migration->run,
+                                      .position = progress.acknowledged};
     struct buf handoff = {0};
     if (progress.acknowledged == progress.end && migration->phase != MIGRATION_DELIVERING) {
         migration->progress_ms = migrator->now_ms;
@@ -90,12 +92,12 @@ static void send_batch(struct migrator *migrator)
     migration->sent_ms = migrator->now_ms;
     int rc = 0;
     if (migration->phase == MIGRATION_DELIVERING && request.position + request.effects.len == progress.end) {
-        request.kind = CARRY_LAST;
-        rc = companions_encode(&handoff, migrator->store,
-                               &(struct migrating_set){.slots = &migrator_ownership(migrator)->migration->slots});
-        request.companions = buf_bytes(&handoff);
+        request.kind = MIGRATE_LAST;
+        rc = lock_handoff_encode(&handoff, migrator->store,
+                                 &(struct migrating_set){.slots = &migrator_ownership(migrator)->migration->slots});
+        request.handoff = buf_bytes(&handoff);
     }
-    migration->is_last = request.kind == CARRY_LAST;
+    migration->is_last = request.kind == MIGRATE_LAST;
     if (rc == 0)
         migrator_send(migrator, &migration->rpc, migration->to, &request, !migration->has_replied);
     buf_close(&handoff);
@@ -114,7 +116,7 @@ static void measure_link(struct migrator *migrator, uint64_t bytes)
     migration->batch_bytes = limit < BATCH_BYTES_MIN ? BATCH_BYTES_MIN : limit < BATCH_BYTES ? limit : BATCH_BYTES;
 }
 
-void migration_handle_reply(struct migrator *migrator, const struct carried *result, const struct kv_reply *reply)
+void migration_handle_reply(struct migrator *migrator, const struct migrate_reply *result, const struct kv_reply *reply)
 {
     struct migration *migration = &migrator->migration;
     struct bytes reason =
@@ -128,11 +130,11 @@ void migration_handle_reply(struct migrator *migrator, const struct carried *res
     migration->has_replied = true;
     if (result->position > before && result->position <= export_progress(migration->exporter).end)
         measure_link(migrator, result->position - before);
-    if (result->status == CARRIED_NO)
+    if (result->status == MIGRATE_REPLY_REJECTED)
         cancel(migrator, "shard %u rejects the slots: %.*s", migration->to, (int)reason.len, reason.data);
     else if (!export_acknowledge(migration->exporter, result->position))
         cancel(migrator, "shard %u has lost data that it had acknowledged", migration->to);
-    else if (result->status == CARRIED_YES && migration->is_last)
+    else if (result->status == MIGRATE_REPLY_OK && migration->is_last)
         enter(migrator, MIGRATION_COMMITTING);
     else if (result->position > before)
         migration->progress_ms = migrator->now_ms;
@@ -185,7 +187,7 @@ static void freeze(struct migrator *migrator, const struct migrating_set *migrat
     struct migration *migration = &migrator->migration;
     int rc = store_freeze(store);
     if (rc == 0)
-        rc = store_recall(store, migrating, &migration->recalls);
+        rc = lock_handoff_recall_leases(store, migrating, &migration->recalls);
     if (rc < 0) {
         cancel(migrator, "the source cannot freeze the slots: %s", error_text(rc));
         return;
@@ -201,11 +203,11 @@ static void try_freeze(struct migrator *migrator, const struct migrating_set *mi
     const struct coherence *coherence = migrator->store->coherence;
     int64_t waited_ms = migrator->now_ms - migrator->migration.since_ms;
     const char *reason = freeze_blocker(migrator, migrating, is_walked);
-    const struct session *locker = reason ? NULL : companions_hindrance(migrator->store, migrating);
+    const struct session *locker = reason ? NULL : lock_handoff_blocker(migrator->store, migrating);
     if (!reason && !locker) {
         locks_cancel_migrating(migrator->store, migrating);
         /* removing a waiter may grant the lock to another */
-        locker = companions_hindrance(migrator->store, migrating);
+        locker = lock_handoff_blocker(migrator->store, migrating);
     }
     if (!reason && !locker)
         freeze(migrator, migrating);
@@ -227,7 +229,7 @@ static void advance(struct migrator *migrator, bool is_walked)
     if (migration->phase == MIGRATION_SENDING && is_walked && migration->has_replied) {
         migrator->store->runtime.is_freezing = true;
         enter(migrator, MIGRATION_RECALLING);
-        if (store_recall(migrator->store, &migrating, &migration->recalls) < 0)
+        if (lock_handoff_recall_leases(migrator->store, &migrating, &migration->recalls) < 0)
             cancel(migrator, "the source is out of memory");
     } else if (migration->phase == MIGRATION_RECALLING) {
         try_freeze(migrator, &migrating, is_walked);
@@ -267,7 +269,7 @@ void migration_step(struct migrator *migrator)
     struct migration *migration = &migrator->migration;
     if (migration->number != (wanted ? wanted->number : 0)) {
         migration_reset(migrator);
-        store_wake(migrator->store);
+        store_wake_parked(migrator->store);
         if (wanted)
             begin(migrator, wanted);
     }

@@ -115,7 +115,7 @@ static void tidy(struct target *target)
 {
     struct store *store = &target->store;
     for (int left = TIDY_ROUNDS_MAX; !store->runtime.is_purged; left--)
-        CHECK(left && store_sweep(store, TIDY_NODES));
+        CHECK(left && store_purge_slots(store, TIDY_NODES));
     for (int left = TIDY_ROUNDS_MAX; store_expire(store, TIDY_NODES) + store_reap(store, TIDY_NODES); left--)
         CHECK(left);
     tree_verify(store->state.tree);

@@ -1,23 +1,23 @@
-/* How a shard learns its slot map and tells of it: the operations join, map, slots and ties. */
+/* Includes the handlers of the operations `join`, `map`, `slots` and `ties`. */
 #include "kvcore/store/migrate/exec_cluster.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/session/watches.h"
 
-enum { TIES_NODES = 16384 /* looked at for one answer: about a millisecond */ };
+enum { TIES_INODES_MAX = 16384 /* inodes examined for one reply: about a millisecond */ };
 
-int exec_note(struct exec *exec, int rc, struct buf *note)
+int exec_apply_ownership(struct exec *exec, int rc, struct buf *record)
 {
     struct effect effect = exec_effect(exec, EFFECT_SLOT_OWNERSHIP);
-    effect.value = buf_bytes(note);
+    effect.value = buf_bytes(record);
     if (rc == 0)
         rc = exec_apply(exec, &effect);
-    buf_close(note);
+    buf_close(record);
     return rc;
 }
 
-void store_wake(struct store *store)
+void store_wake_parked(struct store *store)
 {
     store->state.ownership.generation++;
     if (store->deferred.on_ready)
@@ -26,15 +26,15 @@ void store_wake(struct store *store)
 
 /* --- a new map --- */
 
-static int adopt(struct exec *exec, uint32_t number, struct bytes map)
+static int apply_map(struct exec *exec, uint32_t number, struct bytes map)
 {
     struct store *store = exec->store;
     struct shard_runtime *runtime = &store->runtime;
     const struct slot_ownership *ownership = &store->state.ownership;
     uint64_t since = ownership->since, version = state_version(&store->state, store->state.index);
     enum migration_stage stage = ownership->stage;
-    struct buf note = {0};
-    int rc = exec_note(exec, slot_ownership_put_map(&note, number, version, map), &note);
+    struct buf record = {0};
+    int rc = exec_apply_ownership(exec, slot_ownership_put_map(&record, number, version, map), &record);
     if (rc < 0)
         return rc;
     if (ownership->since != since || ownership->stage != stage) {
@@ -63,26 +63,26 @@ int store_adopt_map(struct store *store, struct bytes bytes)
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
-    rc = adopt(&exec, ownership->number, bytes);
+    rc = apply_map(&exec, ownership->number, bytes);
     exec_end(&exec);
     return rc;
 }
 
 int store_freeze(struct store *store)
 {
-    struct buf note = {0};
+    struct buf record = {0};
     if (!store_has_log_space(store, 0))
         return -ENOSPC;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
-    int rc = exec_note(&exec, slot_ownership_put_stage(&note, STAGE_FROZEN, 0), &note);
+    int rc = exec_apply_ownership(&exec, slot_ownership_put_stage(&record, STAGE_FROZEN, 0), &record);
     exec_end(&exec);
     return rc;
 }
 
 /* --- join --- */
 
-static int leave(struct exec *exec)
+static int leave_cluster(struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     unsigned slots = slot_set_count(&ownership->owned);
@@ -91,28 +91,29 @@ static int leave(struct exec *exec)
     if ((slots && slots < SLOTS) || ownership->migration || ownership->intent_count)
         return kv_reply_fail(
             exec->reply, -EBUSY,
-            "join: shard %u has %u of the %d slots, or is in a move; `kv cluster remove` moves them away",
+            "join: shard %u has %u of the %d slots, or is migrating slots; `kv cluster remove` moves them away",
             ownership->number, slots, SLOTS);
     if (!exec->store->runtime.is_purged)
-        return kv_reply_fail(exec->reply, -EBUSY, "join: the shard is still removing what has moved away; try again");
-    return adopt(exec, 0, (struct bytes){0});
+        return kv_reply_fail(exec->reply, -EBUSY,
+                             "join: the shard is still purging slots that have migrated away; try again");
+    return apply_map(exec, 0, (struct bytes){0});
 }
 
-static int check_newcomer(struct exec *exec, const struct slot_map *map)
+static int check_new_shard(struct exec *exec, const struct slot_map *map)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     uint32_t number = exec->request->shard;
     struct slot_set slots;
     slot_map_slots_of(map, number, &slots);
     if (ownership->map && (slot_map_shard(map, ownership->number) || map->version <= ownership->map->version))
-        return kv_reply_fail(exec->reply, -EEXIST, "join: the node belongs to shard %u of this cluster already",
+        return kv_reply_fail(exec->reply, -EEXIST, "join: the node already belongs to shard %u of this cluster",
                              ownership->number);
     if (!slot_map_shard(map, number))
         return kv_reply_fail(exec->reply, -EINVAL, "join: the map has no shard %u", number);
     if (slot_set_count(&slots) < SLOTS && exec->tree->inode_count > 1)
         return kv_reply_fail(
             exec->reply, -ENOTEMPTY,
-            "join: the node has data, and only a cluster's first shard may; empty it, or name it first");
+            "join: the node has data, which only a cluster's first shard may have; empty it, or name it first");
     return 0;
 }
 
@@ -122,16 +123,16 @@ static int join(struct exec *exec, const struct slot_map *map)
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     bool is_new = request->options & KV_OPT_SHARD && request->shard != ownership->number;
     if (!map->cluster)
-        return kv_reply_fail(exec->reply, -EINVAL, "join: that is the map of no cluster");
+        return kv_reply_fail(exec->reply, -EINVAL, "join: the slot map has no cluster id");
     if (ownership->map && ownership->map->cluster != map->cluster)
         return kv_reply_fail(exec->reply, -EEXIST,
                              "join: the node belongs to another cluster; `kv cluster remove` there frees it");
     if (!ownership->map && !is_new)
         return kv_reply_fail(exec->reply, -EINVAL, "join: the node is in no cluster; `kv cluster add` adds it");
     if (!is_new)
-        return map->version > ownership->map->version ? adopt(exec, ownership->number, request->value) : 0;
-    int rc = check_newcomer(exec, map);
-    return rc < 0 ? rc : adopt(exec, request->shard, request->value);
+        return map->version > ownership->map->version ? apply_map(exec, ownership->number, request->value) : 0;
+    int rc = check_new_shard(exec, map);
+    return rc < 0 ? rc : apply_map(exec, request->shard, request->value);
 }
 
 int exec_JOIN(struct exec *exec)
@@ -141,17 +142,18 @@ int exec_JOIN(struct exec *exec)
     if (options->standalone_reason)
         return kv_reply_fail(exec->reply, -ENOTSUP, "join: %s", options->standalone_reason);
     if (exec->request->value.len == 0)
-        return leave(exec);
+        return leave_cluster(exec);
     int rc = slot_map_decode(exec->request->value, &map);
     if (rc < 0)
         return rc == -ENOMEM ? rc
-                             : kv_reply_fail(exec->reply, -EINVAL, "join: that is no slot map of this version of kvfs");
+                             : kv_reply_fail(exec->reply, -EINVAL,
+                                             "join: the slot map is invalid, or from another version of kvfs");
     rc = join(exec, map);
     slot_map_free(map);
     return rc;
 }
 
-/* --- telling --- */
+/* --- reporting --- */
 
 static int check_loaded(struct exec *exec)
 {
@@ -191,18 +193,18 @@ int exec_SLOT_LIST(struct exec *exec)
     return fields_finish_rows(&fields, exec->reply);
 }
 
-static void add_ties(const struct store *store, const struct inode *inode, struct kv_fields *fields)
+static void add_cross_slot_links(const struct store *store, const struct inode *inode, struct kv_fields *fields)
 {
     char key[KEY_BYTES_MAX];
-    int slot = tree_inode_slot(store->state.tree, inode), told = slot;
+    int slot = tree_inode_slot(store->state.tree, inode), reported = slot;
     if (slot < 0 || (store->state.ownership.map && !slot_set_has(&store->state.ownership.owned, (unsigned)slot)))
         return;
     for (const struct dentry *name = inode_first_dentry(inode); name; name = inode_next_dentry(name)) {
         int other = tree_entry_slot(store->state.tree, name->dir, dentry_name(name));
-        if (other < 0 || other == slot || other == told)
+        if (other < 0 || other == slot || other == reported)
             continue;
         int len = tree_key_of(inode, key);
-        told = other;
+        reported = other;
         fields_row(fields);
         fields_number(fields, "slot", (uint64_t)slot);
         fields_number(fields, "other", (uint64_t)other);
@@ -210,17 +212,17 @@ static void add_ties(const struct store *store, const struct inode *inode, struc
     }
 }
 
-/* The cookie is the id to go on with. */
+/* Lists the hard links that join two slots. The cookie is the id at which to continue. */
 int exec_TIES(struct exec *exec)
 {
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     unsigned slot = id_slot(exec->request->cookie);
     uint64_t at = id_sequence(exec->request->cookie);
-    for (size_t left = TIES_NODES; slot < SLOTS && left && fields.rows->len < LISTING_MAX * sizeof(struct kv_field);
-         left--) {
+    for (size_t left = TIES_INODES_MAX;
+         slot < SLOTS && left && fields.rows->len < LISTING_MAX * sizeof(struct kv_field); left--) {
         const struct inode *inode = tree_next(exec->tree, slot, at, &at);
         if (inode && !inode_is_dir(inode) && inode_nlink(inode) > 1)
-            add_ties(exec->store, inode, &fields);
+            add_cross_slot_links(exec->store, inode, &fields);
         slot += !inode;
         at = inode ? at + 1 : 0;
         left += !inode;

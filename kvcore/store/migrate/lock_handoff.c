@@ -1,5 +1,6 @@
-/* THE LIST, all varints: how many sessions; of each its key, the term of its leases, bytes: its client's name. Then to
- * the end the locks: the session's key, the node, owner, first and last byte, kind, 1 if shared, pid.
+/* The list consists of varints. First comes the number of sessions, and for each its key, its lease duration and its
+ * client name (as bytes). Locks fill the rest: session key, inode id, owner, first byte, last byte, kind, 1 if shared,
+ * pid.
  */
 #include "kvcore/store/migrate/lock_handoff.h"
 
@@ -13,21 +14,21 @@
 
 /* --- leases --- */
 
-struct recalling {
+struct recall_filter {
     const struct store *store;
-    const struct migrating_set *leaving;
+    const struct migrating_set *migrating;
 };
 
-/* The leases of the root are about the names of all slots. */
+/* Leases on the root cover names in all slots. */
 static bool is_recalled(void *user, uint64_t id)
 {
-    const struct recalling *recalling = user;
-    return id == ROOT_ID || store_is_migrating(recalling->store, recalling->leaving, id);
+    const struct recall_filter *filter = user;
+    return id == ROOT_ID || store_is_migrating(filter->store, filter->migrating, id);
 }
 
-int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
+int lock_handoff_recall_leases(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait)
 {
-    struct recalling recalling = {store, migrating};
+    struct recall_filter filter = {store, migrating};
     struct write_set changed = {.bounded = !migrating->slots};
     struct coherence *coherence = store->coherence;
     if (!coherence)
@@ -40,8 +41,8 @@ int store_recall(struct store *store, const struct migrating_set *migrating, str
     struct effect unlink = {
         .kind = EFFECT_UNLINK, .dir = name ? name->dir->id : migrating->id, .ret_other = migrating->id};
     if (migrating->slots) {
-        leases_recall_where(&coherence->leases, is_recalled, &recalling);
-    } else { /* to a cache it is as if the file were removed */
+        leases_recall_where(&coherence->leases, is_recalled, &filter);
+    } else { /* to a client's cache, this looks like the removal of the file */
         unlink.name = name ? dentry_name(name) : bytes_of("-");
         write_set_add_effect(&changed, &unlink);
         coherence_recall_effect(coherence, store->state.tree, NULL, &unlink);
@@ -57,63 +58,63 @@ int store_recall(struct store *store, const struct migrating_set *migrating, str
 
 /* --- at the source --- */
 
-struct listing {
+struct lock_scan {
     const struct store *store;
-    const struct migrating_set *leaving;
-    const struct session *hindrance;
-    struct buf *out; /* NULL: nothing is written */
+    const struct migrating_set *migrating;
+    const struct session *blocker;
+    struct buf *out; /* NULL to only look for a blocker */
     int rc;
 };
 
 static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
 {
-    struct listing *listing = user;
+    struct lock_scan *scan = user;
     const struct session *session = container_of(spec->locker, struct session, locker);
-    if (waits || !store_is_migrating(listing->store, listing->leaving, id))
+    if (waits || !store_is_migrating(scan->store, scan->migrating, id))
         return true;
     if (!session->resumable)
-        listing->hindrance = session;
-    else if (listing->out)
-        listing->rc = PEER_CODEC_PUT(listing->out, session->resumable->key, id, spec->owner, spec->start, spec->last,
-                                     spec->kind, spec->shared, spec->pid);
-    return listing->rc == 0;
+        scan->blocker = session;
+    else if (scan->out)
+        scan->rc = PEER_CODEC_PUT(scan->out, session->resumable->key, id, spec->owner, spec->start, spec->last,
+                                  spec->kind, spec->shared, spec->pid);
+    return scan->rc == 0;
 }
 
-const struct session *companions_hindrance(const struct store *store, const struct migrating_set *migrating)
+const struct session *lock_handoff_blocker(const struct store *store, const struct migrating_set *migrating)
 {
-    struct listing listing = {.store = store, .leaving = migrating};
-    locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &listing);
-    return listing.hindrance;
+    struct lock_scan scan = {.store = store, .migrating = migrating};
+    locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &scan);
+    return scan.blocker;
 }
 
-/* A session that is away goes along only for its locks, or moves would keep a dead one alive. */
-static bool goes_along(const struct session *session)
+/* A disconnected session is handed over only if it has locks; otherwise migrations would keep a dead session alive. */
+static bool is_handed_over(const struct session *session)
 {
     const struct resumable_session *resumable = session->resumable;
     return resumable && !resumable->expired &&
            (session->locker.count || (resumable->lease_ms && !resumable->disconnected));
 }
 
-int companions_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating)
+int lock_handoff_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating)
 {
-    struct listing listing = {.store = store, .leaving = migrating, .out = out};
+    struct lock_scan scan = {.store = store, .migrating = migrating, .out = out};
     const struct session *session;
     uint64_t count = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
-        count += goes_along(session);
-    listing.rc = PEER_CODEC_PUT(out, count);
+        count += is_handed_over(session);
+    scan.rc = PEER_CODEC_PUT(out, count);
     TAILQ_FOREACH(session, &store->all_sessions, all) {
-        if (listing.rc == 0 && goes_along(session))
-            listing.rc = PEER_CODEC_PUT(out, session->resumable->key, session->resumable->lease_ms);
-        if (listing.rc == 0 && goes_along(session))
-            listing.rc = peer_codec_put_bytes(out, bytes_of(session->client));
+        if (scan.rc == 0 && is_handed_over(session))
+            scan.rc = PEER_CODEC_PUT(out, session->resumable->key, session->resumable->lease_ms);
+        if (scan.rc == 0 && is_handed_over(session))
+            scan.rc = peer_codec_put_bytes(out, bytes_of(session->client));
     }
-    if (listing.rc == 0)
-        locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &listing);
-    return listing.rc;
+    if (scan.rc == 0)
+        locks_each(&store->locks, migrating->slots ? 0 : migrating->id, on_lock, &scan);
+    return scan.rc;
 }
 
-void companions_forget(struct store *store, uint64_t id)
+void lock_handoff_drop_locks(struct store *store, uint64_t id)
 {
     locks_clear_inode(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
@@ -129,7 +130,7 @@ static int receive_lock(struct store *store, struct decode *decode)
     struct resumable_session *resumable = sessions_find(&store->state.sessions, decode_varint(decode));
     uint64_t id = decode_varint(decode);
     struct lock_spec spec = {.owner = decode_varint(decode)};
-    struct store_wait covered = {0};
+    struct store_wait scope_wait = {0};
     struct kv_reply reply = {0};
     spec.start = decode_varint(decode);
     spec.last = decode_varint(decode);
@@ -138,15 +139,15 @@ static int receive_lock(struct store *store, struct decode *decode)
     spec.pid = (uint32_t)decode_varint_to(decode, UINT32_MAX);
     if (decode->bad || spec.last < spec.start)
         return -EPROTO;
-    if (!resumable) /* its client has said bye */
+    if (!resumable) /* the client has sent `bye` */
         return 0;
     spec.locker = &resumable->session.locker;
     struct exec exec = exec_begin(store, &resumable->session, NULL, &reply);
-    int rc = exec_scope_add_lock(&exec, id, &covered);
+    int rc = exec_scope_add_lock(&exec, id, &scope_wait);
     return rc < 0 ? rc : fencing_acquire(store, id, &spec, NULL);
 }
 
-int companions_receive(struct store *store, struct bytes list)
+int lock_handoff_receive(struct store *store, struct bytes list)
 {
     struct decode decode = {list.data, list.data + list.len, false};
     int rc = 0;

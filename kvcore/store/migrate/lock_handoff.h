@@ -1,32 +1,34 @@
-/* The sessions and locks that go along when nodes leave for another shard. Pure.
+/* Hands sessions and locks over to another shard when their inodes migrate there. Does no I/O.
  *
- * A client has a session of its own at each shard, all with one key. The source lists its lasting sessions by key, with
- * their locks on what leaves. The target gives the locks to its session of that key, and begins one where it has none.
- * Such a session is away: it has a term to connect, and is asked about open files like any other.
+ * A client has a separate session on each shard, all with the same key. The source lists its resumable sessions by key,
+ * with their locks on the migrating inodes. The target assigns the locks to its session with that key, creating the
+ * session if necessary. A new session starts disconnected: it has one lease duration to connect, and receives in-use
+ * queries like any other.
  *
- * Answers and nodes without a name stay at the source. A client repeats a change where it first sent it, and seeks a
- * file that is not where it was.
+ * Cached replies and unlinked inodes stay at the source. A client resends a write to the shard where it first sent it,
+ * and searches the other shards for a file that has moved.
  */
 #ifndef KV_STORE_MIGRATE_LOCK_HANDOFF_H
 #define KV_STORE_MIGRATE_LOCK_HANDOFF_H
 
 #include "kvcore/store/exec/store.h"
 
-/* A session that has a lock there and does not last; NULL: there is none. Such a lock cannot go along. */
-const struct session *companions_hindrance(const struct store *store, const struct migrating_set *migrating);
+/* Returns a connection-bound session that holds a lock on a migrating inode, or NULL. Such a lock cannot be handed
+ * over. */
+const struct session *lock_handoff_blocker(const struct store *store, const struct migrating_set *migrating);
 
-/* Recalls all leases on the inodes that leave. *ret_wait, which is NULL before, is not NULL until every cache
- * has dropped them; end it early by wait_disown_all. -ENOMEM. */
-int store_recall(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait);
+/* Recalls all leases on the migrating inodes. *ret_wait must be NULL before the call, and is non-NULL until every
+ * client has dropped its cached copies; wait_disown_all ends the wait early. Returns -ENOMEM on failure. */
+int lock_handoff_recall_leases(struct store *store, const struct migrating_set *migrating, struct wait **ret_wait);
 
-/* Appends the list. -ENOMEM. */
-int companions_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating);
+/* Appends the list of sessions and locks to `out`. Returns -ENOMEM on failure. */
+int lock_handoff_encode(struct buf *out, const struct store *store, const struct migrating_set *migrating);
 
-/* Takes such a list in. Makes records of its own, so a request calls it before its first effect. -EPROTO, -ENOLCK,
- * KV_BUSY, -ENOMEM: a part may have been taken. */
-int companions_receive(struct store *store, struct bytes list);
+/* Imports such a list. This writes log records of its own, so a request must call it before its first effect. Returns
+ * -EPROTO, -ENOLCK, KV_BUSY or -ENOMEM on failure, possibly after importing part of the list. */
+int lock_handoff_receive(struct store *store, struct bytes list);
 
-/* Ends all locks on a node that is no longer this shard's. */
-void companions_forget(struct store *store, uint64_t id);
+/* Drops all locks on an inode that no longer belongs to this shard. */
+void lock_handoff_drop_locks(struct store *store, uint64_t id);
 
 #endif

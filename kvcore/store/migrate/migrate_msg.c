@@ -4,71 +4,70 @@
 #include "kvcore/store/state/slot_ownership.h"
 #include "kvcore/topology/peer_codec.h"
 
-int carry_encode(struct buf *out, const struct carry *carry)
+int migrate_request_encode(struct buf *out, const struct migrate_request *msg)
 {
-    int rc =
-        PEER_CODEC_PUT(out, PEER_CODEC_VERSION, carry->kind, carry->cluster, carry->from, carry->to, carry->map_version,
-                       carry->number, carry->run, carry->position, carry->version, zigzag(carry->timeline_ns),
-                       carry->noreplace, zigzag(carry->expires_ns), carry->id, carry->next);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, msg->kind, msg->cluster, msg->from, msg->to, msg->map_version,
+                            msg->number, msg->attempt, msg->position, msg->version, zigzag(msg->expiry_now_ns),
+                            msg->noreplace, zigzag(msg->expires_ns), msg->id, msg->next);
     if (rc == 0)
-        rc = ref_encode(out, &carry->target);
+        rc = ref_encode(out, &msg->target);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, carry->map);
+        rc = peer_codec_put_bytes(out, msg->map);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, carry->companions);
+        rc = peer_codec_put_bytes(out, msg->handoff);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, carry->effects);
-    return rc == 0 && carry->user.len ? peer_codec_put_bytes(out, carry->user) : rc;
+        rc = peer_codec_put_bytes(out, msg->effects);
+    return rc == 0 && msg->user.len ? peer_codec_put_bytes(out, msg->user) : rc;
 }
 
-int carry_decode(struct bytes bytes, struct carry *ret_carry)
+int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg)
 {
     struct decode decode = peer_codec_begin(bytes);
-    struct carry carry = {.kind = (enum carry_kind)decode_varint_to(&decode, CARRY_FILE)};
-    carry.cluster = decode_varint(&decode);
-    carry.from = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX);
-    carry.to = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX);
-    carry.map_version = decode_varint(&decode);
-    carry.number = decode_varint(&decode);
-    carry.run = decode_varint(&decode);
-    carry.position = decode_varint(&decode);
-    carry.version = decode_varint_to(&decode, INT64_MAX);
-    carry.timeline_ns = unzigzag(decode_varint(&decode));
-    carry.noreplace = decode_varint(&decode);
-    carry.expires_ns = unzigzag(decode_varint(&decode));
-    carry.id = decode_varint(&decode);
-    carry.next = decode_varint(&decode);
-    carry.target = ref_decode(&decode);
-    carry.map = decode_bytes(&decode);
-    carry.companions = decode_bytes(&decode);
-    carry.effects = decode_bytes(&decode);
+    struct migrate_request msg = {.kind = (enum migrate_kind)decode_varint_to(&decode, MIGRATE_FILE)};
+    msg.cluster = decode_varint(&decode);
+    msg.from = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX);
+    msg.to = (uint32_t)decode_varint_to(&decode, SHARD_NUMBER_MAX);
+    msg.map_version = decode_varint(&decode);
+    msg.number = decode_varint(&decode);
+    msg.attempt = decode_varint(&decode);
+    msg.position = decode_varint(&decode);
+    msg.version = decode_varint_to(&decode, INT64_MAX);
+    msg.expiry_now_ns = unzigzag(decode_varint(&decode));
+    msg.noreplace = decode_varint(&decode);
+    msg.expires_ns = unzigzag(decode_varint(&decode));
+    msg.id = decode_varint(&decode);
+    msg.next = decode_varint(&decode);
+    msg.target = ref_decode(&decode);
+    msg.map = decode_bytes(&decode);
+    msg.handoff = decode_bytes(&decode);
+    msg.effects = decode_bytes(&decode);
     if (peer_codec_has_more(&decode))
-        carry.user = decode_bytes(&decode);
+        msg.user = decode_bytes(&decode);
     if (!decode.bad)
-        *ret_carry = carry;
+        *ret_msg = msg;
     return peer_codec_end(&decode);
 }
 
-int carried_encode(struct buf *out, const struct carried *carried)
+int migrate_reply_encode(struct buf *out, const struct migrate_reply *reply)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, carried->status, carried->position);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, reply->status, reply->position);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, bytes_of(carried->error ? error_name(carried->error) : ""));
+        rc = peer_codec_put_bytes(out, bytes_of(reply->error ? error_name(reply->error) : ""));
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, carried->text);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, carried->map);
+        rc = peer_codec_put_bytes(out, reply->text);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, reply->map);
 }
 
-int carried_decode(struct bytes bytes, struct carried *ret_carried)
+int migrate_reply_decode(struct bytes bytes, struct migrate_reply *ret_reply)
 {
     struct decode decode = peer_codec_begin(bytes);
-    struct carried carried = {.status = (enum carried_status)decode_varint_to(&decode, CARRIED_NO)};
-    carried.position = decode_varint(&decode);
+    struct migrate_reply reply = {.status = (enum migrate_status)decode_varint_to(&decode, MIGRATE_REPLY_REJECTED)};
+    reply.position = decode_varint(&decode);
     struct bytes error = decode_bytes(&decode);
-    carried.error = carried.status == CARRIED_NO ? error_from_name(error.data, error.len) : 0;
-    carried.text = decode_bytes(&decode);
-    carried.map = decode_bytes(&decode);
+    reply.error = reply.status == MIGRATE_REPLY_REJECTED ? error_from_name(error.data, error.len) : 0;
+    reply.text = decode_bytes(&decode);
+    reply.map = decode_bytes(&decode);
     if (!decode.bad)
-        *ret_carried = carried;
+        *ret_reply = reply;
     return peer_codec_end(&decode);
 }

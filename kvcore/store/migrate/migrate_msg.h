@@ -1,63 +1,66 @@
-/* What one shard's primary sends to another's by the operation `carry`, and the answer, as bytes
- * (kvcore/topology/peer_codec.h). Each message may be sent again, and may arrive late. Pure. */
+/* The requests and replies that the primaries of two shards exchange for slot migrations and cross-shard renames. They
+ * are encoded with kvcore/topology/peer_codec.h and sent as the operation `carry`. Any request may be resent, and may
+ * arrive late.
+ */
 #ifndef KV_STORE_MIGRATE_MIGRATE_MSG_H
 #define KV_STORE_MIGRATE_MIGRATE_MSG_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/request.h"
 
-enum carry_kind {
-    CARRY_MAP,   /* only tells the map */
-    CARRY_BATCH, /* a part of a move's stream (export.h) */
-    CARRY_LAST,  /* the source is frozen, and the stream ends at `position` */
-    CARRY_FILE,  /* a transfer (rename_source.h) */
+enum migrate_kind {
+    MIGRATE_MAP,   /* only announces the slot map */
+    MIGRATE_BATCH, /* part of a slot migration's stream (export.h) */
+    MIGRATE_LAST,  /* the final part: the source has frozen the slots */
+    MIGRATE_FILE,  /* a cross-shard rename (rename_source.h) */
 };
 
-/* All bytes are borrowed. */
-struct carry {
-    enum carry_kind kind;
+/* All byte ranges are borrowed. */
+struct migrate_request {
+    enum migrate_kind kind;
     uint64_t cluster;
     uint32_t from, to;
     uint64_t map_version;
     struct bytes map; /* may be empty */
-    uint64_t number;  /* of the move, or of the intent */
-    uint64_t run;     /* a random number of this attempt at the move; FILE: the intent's floor */
+    uint64_t number;  /* number of the migration or of the rename intent */
+    uint64_t attempt; /* random id of this migration attempt; for MIGRATE_FILE, the intent's low-water mark */
     uint64_t position;
-    uint64_t version;     /* the source's: the target's are higher from now on */
-    int64_t timeline_ns;  /* the source's present, by which its expiries are meant */
-    struct bytes effects; /* inode_stream.h */
-    struct bytes companions;
-    /* FILE. Its positions are 0 before the node has been made, then 1 more than the offset of its next bytes. */
-    uint64_t id;   /* 0: the source only asks what has become of the intent */
-    uint64_t next; /* the position behind this piece; 0: it is the last */
+    uint64_t version;      /* the source's version, which the target's later versions must exceed */
+    int64_t expiry_now_ns; /* the source's expiry clock, to which the expiry times refer */
+    struct bytes effects;  /* see inode_stream.h */
+    struct bytes handoff;
+    /* For MIGRATE_FILE. A position is 0 before the inode is created, and afterwards the offset of the next data plus
+     * 1. */
+    uint64_t id;   /* 0 if the source only queries the result of the intent */
+    uint64_t next; /* position after this piece; 0 if it is the last */
     struct kv_ref target;
-    struct bytes user; /* who needs the right for that name; empty: nobody */
+    struct bytes user; /* the user who needs permission for `target`; empty if no check is needed */
     bool noreplace;
     int64_t expires_ns;
 };
 
-enum carried_status {
-    CARRIED_YES,
-    CARRIED_LATER, /* send it again */
-    CARRIED_MORE,  /* FILE: send it from `position` on */
-    CARRIED_NO,    /* for good */
+enum migrate_status {
+    MIGRATE_REPLY_OK,
+    MIGRATE_REPLY_RETRY,    /* resend the request later */
+    MIGRATE_REPLY_MORE,     /* MIGRATE_FILE: continue from `position` */
+    MIGRATE_REPLY_REJECTED, /* permanent rejection */
 };
 
-#define CARRIED_DECIDED UINT64_MAX /* as the position with MORE: ask what has become of the intent */
+#define MIGRATE_POSITION_QUERY UINT64_MAX /* as `position` with MORE: query the result of the intent */
 
-struct carried {
-    enum carried_status status;
-    uint64_t position; /* how much of the stream the target has */
-    int error;         /* with NO */
-    struct bytes text; /* with LATER and NO: why; may be empty */
-    struct bytes map;  /* the target's, if it is newer than the sender's */
+struct migrate_reply {
+    enum migrate_status status;
+    uint64_t position; /* stream bytes that the target has received */
+    int error;         /* with REJECTED */
+    struct bytes text; /* with RETRY and REJECTED: the reason; may be empty */
+    struct bytes map;  /* the target's slot map, if it is newer than the sender's */
 };
 
-/* Each appends to `out`. -ENOMEM. */
-int carry_encode(struct buf *out, const struct carry *carry);
-int carried_encode(struct buf *out, const struct carried *carried);
-/* -EPROTO. */
-int carry_decode(struct bytes bytes, struct carry *ret_carry);
-int carried_decode(struct bytes bytes, struct carried *ret_carried);
+/* These append to `out`, and return -ENOMEM on failure. */
+int migrate_request_encode(struct buf *out, const struct migrate_request *msg);
+int migrate_reply_encode(struct buf *out, const struct migrate_reply *reply);
+/* These return -EPROTO for an invalid message. */
+int migrate_request_decode(struct bytes bytes, struct migrate_request *ret_msg);
+int migrate_reply_decode(struct bytes bytes, struct migrate_reply *ret_reply);
 
 #endif

@@ -1,30 +1,32 @@
-/* Takes one file to another shard, for a rename or for the first name of a file from `tmpfile`. Pure. This is the
- * source's side; replica/migrate/migrator.h sends the messages, and exec_take.c receives them.
+/* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol gives a
+ * file from `tmpfile` its first name. Does no I/O: replica/migrate/mover.h sends the messages, and rename_target.c
+ * receives them.
  *
  *   source                                               target
- *   logs an INTENT: requests that meet the file wait
- *   recalls its leases; the intent is synced
- *   sends the file, with id and locks ─────────────────> replaces the name, and logs a RECEIPT, in one record;
- *                                                        or logs the refusal as one
- *   removes its own, ends the intent, and stores   <──── answers when that is synced, and no cache has the old
- *   the client's answer, in one record
+ *   logs an intent; requests for the file now wait
+ *   recalls the file's leases; syncs the intent
+ *   sends the file, with id and locks ─────────────────> in one record, replaces the name and logs a commit record;
+ *                                                        or logs the rejection as a commit record
+ *   in one record, removes its copy, ends the      <──── replies once that is synced, and no client caches the
+ *   intent, and caches the client's reply                old file
  *
- * So the file is always somewhere, and nobody reads it in both places. The parked request then runs again, and finds
- * the stored answer or a verdict.
+ * The file therefore always exists on some shard, and is never readable on both. The parked request then runs again,
+ * and finds its cached reply or the rename's result.
  *
- * A LONG FILE goes in pieces, which the target gathers in a file that nobody sees (struct incoming_file). It drops
- * them, and refuses, when no more come. It cannot take the file without the last piece, so until that is due the source
- * still answers reads and listings, and only then recalls the leases. This is not logged: a new primary assumes that
- * the last piece has been sent.
+ * Large files are sent in pieces, which the target collects in an invisible file (struct incoming_file). If the pieces
+ * stop arriving, it drops them and rejects the rename. The target cannot commit without the last piece, so until that
+ * is due the source keeps serving reads and listings, and only then recalls the leases. This is not logged: a new
+ * primary assumes that the last piece has been sent.
  *
- * EXPIRY. A reader that saw the file expire would take the rename for done or failed, and it is neither. So a file that
- * can expire, also with a directory above it, is hidden from the start, and its old name waits even when it has
- * expired. The rest of an expired directory goes on time, since a target that is down would hold it for long.
+ * Expiry: a reader that saw the file expire would conclude that the rename had completed or failed, when it has done
+ * neither. A file that can expire, by itself or with an ancestor, therefore blocks reads from the start, and requests
+ * for its old name wait even after it has expired. The rest of an expired directory disappears on time, because a
+ * target that is down could delay it indefinitely.
  *
- * FAILURES. A new primary of the source finds the intent and sends again; the receipt gives the same answer. A refusal
- * is a receipt too, since a late copy of the message must not be taken after the source has gone on. Each intent has a
- * floor, below which all intents to that target have ended: the target drops those receipts, and refuses those numbers.
- * While the target is down, the old name waits.
+ * Failures: a new primary of the source finds the intent and resends the file, and the commit record yields the same
+ * reply. A rejection is also logged, because a delayed copy of the message must not be accepted after the source has
+ * moved on. Each intent has a low-water mark, below which all intents for that target have ended. The target drops
+ * those commit records, and rejects those numbers. While the target is down, requests for the old name wait.
  */
 #ifndef KV_STORE_MIGRATE_RENAME_SOURCE_H
 #define KV_STORE_MIGRATE_RENAME_SOURCE_H
@@ -32,37 +34,39 @@
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 
-/* --- for the gate --- */
+/* --- for slot_check.c --- */
 
-/* Logs an intent for the running rename or link, or does nothing if it is too early for that. The request is parked
- * then. Negative: its answer. */
-int transfer_begin(struct exec *exec, uint32_t to);
+/* Logs an intent for the current rename or link, or does nothing if the rename cannot start yet. In both cases the
+ * request must be parked. A negative result is the request's error. */
+int rename_source_start(struct exec *exec, uint32_t to);
 
-/* Has the running request an open intent already? */
-bool transfer_is_open(const struct exec *exec);
+/* Returns whether the current request already has an open intent. */
+bool rename_source_is_open(const struct exec *exec);
 
-/* Is it certain that the last piece has not been sent, so that the file may still be read here? */
-bool transfer_is_readable(const struct store *store, const struct rename_intent *intent);
+/* Returns whether the file may still be read here, because the last piece has certainly not been sent. */
+bool rename_source_is_readable(const struct store *store, const struct rename_intent *intent);
 
-enum { TRANSFER_UNKNOWN = 2, TRANSFER_ANSWERED = 3 };
+enum { RENAME_NO_RESULT = 2, RENAME_REPLIED = 3 };
 
-/* Has a transfer for the running request ended? */
-bool transfer_has_verdict(const struct exec *exec);
-/* If a transfer for the running request has ended, fills the reply: TRANSFER_ANSWERED, or the error. */
-int transfer_verdict(struct exec *exec);
+/* Returns whether the current request's rename has finished. */
+bool rename_source_has_result(const struct exec *exec);
+/* If the current request's rename has finished, fills the reply and returns RENAME_REPLIED or the error. Otherwise
+ * returns RENAME_NO_RESULT. */
+int rename_source_reply(struct exec *exec);
 
-/* --- for the mover --- */
+/* --- for the migrator --- */
 
-/* Fills the fields of the CARRY_FILE at this position, whose bytes go into the empty buffer. At CARRIED_DECIDED it only
- * asks the target, which refuses unless it has taken the file. -ENOMEM. */
-int transfer_pack(const struct store *store, const struct rename_intent *intent, uint64_t position, struct buf *bytes,
-                  struct carry *carry);
+/* Fills the MIGRATE_FILE request for this position, and stores its data in the empty buffer `bytes`. With
+ * MIGRATE_POSITION_QUERY the request only queries the target, which rejects the rename unless it has already committed
+ * it. Returns -ENOMEM on failure. */
+int rename_source_pack(const struct store *store, const struct rename_intent *intent, uint64_t position,
+                       struct buf *bytes, struct migrate_request *msg);
 
-/* From now on reads wait, too. The last piece may be sent once the leases are recalled. */
-void transfer_hide(struct store *store, uint64_t number);
+/* Makes reads of the file wait too. The last piece may be sent once the leases are recalled. */
+void rename_source_block_reads(struct store *store, uint64_t number);
 
-/* Ends an intent as the target has decided: `error` is 0 if it has the file. After KV_MOVED and KV_BUSY the request
- * begins anew. -ENOSPC, -ENOMEM: the intent is still open. */
-int transfer_end(struct store *store, uint64_t number, int error, struct bytes text);
+/* Ends an intent with the target's decision; `error` is 0 if the target has the file. After KV_MOVED or KV_BUSY the
+ * request starts over. Returns -ENOSPC or -ENOMEM on failure, leaving the intent open. */
+int rename_source_finish(struct store *store, uint64_t number, int error, struct bytes text);
 
 #endif

@@ -15,86 +15,86 @@ static bool is_root(const struct kv_ref *ref)
     return ref->kind == KV_REF_KEY ? ref->name.len == 0 : ref->kind == KV_REF_ID && ref->id == ROOT_ID;
 }
 
-static enum gate judge_slot(const struct slot_ownership *ownership, unsigned slot)
+static enum slot_access check_slot(const struct slot_ownership *ownership, unsigned slot)
 {
     if (slot_set_has(&ownership->open, slot))
-        return GATE_OPEN;
-    return slot_set_has(&ownership->waiting, slot) ? GATE_WAITS : GATE_ELSEWHERE;
+        return SLOT_OPEN;
+    return slot_set_has(&ownership->waiting, slot) ? SLOT_WAITING : SLOT_REMOTE;
 }
 
-enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *ret_slot)
+enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *ref, int *ret_slot)
 {
     *ret_slot = -1;
     if (is_root(ref))
-        return GATE_OPEN;
+        return SLOT_OPEN;
     if (ref->kind == KV_REF_KEY || ref->id == ROOT_ID) {
         *ret_slot = (int)key_slot(ref->name);
-        return judge_slot(&store->state.ownership, (unsigned)*ret_slot);
+        return check_slot(&store->state.ownership, (unsigned)*ret_slot);
     }
     const struct inode *inode = tree_find(store->state.tree, ref->id);
     if (!inode || (inode_nlink(inode) == 0 && slot_ownership_is_incoming(&store->state.ownership, inode->id)))
-        return GATE_ELSEWHERE;
+        return SLOT_REMOTE;
     int slot = tree_inode_slot(store->state.tree, inode);
-    enum gate gate = slot < 0 ? GATE_OPEN : judge_slot(&store->state.ownership, (unsigned)slot);
-    *ret_slot = gate == GATE_ELSEWHERE ? -1 : slot;
-    return gate;
+    enum slot_access access = slot < 0 ? SLOT_OPEN : check_slot(&store->state.ownership, (unsigned)slot);
+    *ret_slot = access == SLOT_REMOTE ? -1 : slot;
+    return access;
 }
 
-/* --- refusals --- */
+/* --- rejections --- */
 
-uint64_t gate_stale_stamp(const struct store *store)
+uint64_t slot_check_stale_version(const struct store *store)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     return ownership->map && !ownership->is_only_shard ? ownership->renames_received + 1 : 0;
 }
 
-static int stamp(struct exec *exec)
+static int set_routing_version(struct exec *exec)
 {
     exec->reply->stamp = placement_of(exec)->map->version;
     return exec->reply->error;
 }
 
-static int name_owner(struct exec *exec, uint32_t number)
+static int set_redirect_target(struct exec *exec, uint32_t number)
 {
     const struct map_shard *owner = slot_map_shard(placement_of(exec)->map, number);
     exec->reply->primary = owner ? map_shard_primary(owner) : (struct bytes){0};
-    return stamp(exec);
+    return set_routing_version(exec);
 }
 
-/* `slot`: as gate_judge has told it. */
-static int send_away(struct exec *exec, int slot)
+/* `slot` is as set by slot_check_ref. */
+static int redirect(struct exec *exec, int slot)
 {
     const struct slot_map *map = placement_of(exec)->map;
     if (slot < 0) {
-        kv_reply_fail(exec->reply, -ESTALE, "%s: no node of this shard has that id", op_name(exec));
-        exec->reply->stamp = gate_stale_stamp(exec->store);
+        kv_reply_fail(exec->reply, -ESTALE, "%s: this shard has no inode with that id", op_name(exec));
+        exec->reply->stamp = slot_check_stale_version(exec->store);
         return -ESTALE;
     }
     struct bytes address = map_shard_primary(slot_map_shard(map, map->owners[slot]));
     kv_reply_fail(exec->reply, KV_MOVED, "%s: slot %d belongs to shard %u, at %.*s", op_name(exec), slot,
                   map->owners[slot], (int)address.len, address.data);
-    return name_owner(exec, map->owners[slot]);
+    return set_redirect_target(exec, map->owners[slot]);
 }
 
-static int refuse_part(struct exec *exec)
+static int reject_partial_view(struct exec *exec)
 {
     const struct slot_ownership *ownership = placement_of(exec);
     kv_reply_fail(
         exec->reply, KV_MOVED,
-        "%s: this shard has only a part of the cluster; ask all with the option map, now %llu, or use kvproxy",
+        "%s: this shard has only part of the cluster; query all shards with the option map, now %llu, or use kvproxy",
         op_name(exec), (unsigned long long)ownership->map->version);
-    return name_owner(exec, ownership->number);
+    return set_redirect_target(exec, ownership->number);
 }
 
-static int refuse_across(struct exec *exec, const char *why)
+static int reject_cross_shard(struct exec *exec, const char *reason)
 {
-    return kv_reply_fail(exec->reply, -EXDEV, "%s: %s", op_name(exec), why);
+    return kv_reply_fail(exec->reply, -EXDEV, "%s: %s", op_name(exec), reason);
 }
 
 /* --- requests --- */
 
-/* After a failover a session claims its locks, wherever they were when the slots stopped. */
-static bool claims_lock(const struct exec *exec)
+/* After a failover a session reclaims its locks on the shard that had them when the slots were frozen. */
+static bool is_lock_reclaim(const struct exec *exec)
 {
     return exec->request->op == KV_OP_LOCK && exec->session->resumable && exec->session->resumable->awaiting_reclaim;
 }
@@ -108,9 +108,9 @@ static bool is_within(const struct inode *dir, const struct inode *above)
     return dir;
 }
 
-/* Could the ref be this name, whose directory has expired? The directory's key may be gone, so only the last component
- * is compared. */
-static bool may_be_lapsed_name(struct exec *exec, const struct kv_ref *ref, const struct dentry *name)
+/* Returns whether the reference may mean this name, whose directory has expired. The directory may have lost its key,
+ * so only the last component is compared. */
+static bool may_be_expired_name(struct exec *exec, const struct kv_ref *ref, const struct dentry *name)
 {
     const char *slash = ref->name.len ? memrchr(ref->name.data, '/', ref->name.len) : NULL;
     size_t skipped = slash ? (size_t)(slash + 1 - ref->name.data) : 0;
@@ -121,8 +121,8 @@ static bool may_be_lapsed_name(struct exec *exec, const struct kv_ref *ref, cons
            exec_is_dir_removed(exec, name->dir);
 }
 
-/* Does the request meet a file that is on its way to another shard? */
-static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
+/* Returns whether the request touches a file in a cross-shard rename. */
+static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 {
     const struct slot_ownership *ownership = placement_of(exec);
     enum kv_op op = exec->request->op;
@@ -133,39 +133,40 @@ static bool meets_transfer(struct exec *exec, const struct kv_ref *ref)
     int rc = exec_lookup(exec, ref, follows, &lookup);
     exec->reply->error = 0;
     const struct inode *inode = rc < 0 ? NULL : lookup.inode ? lookup.inode : lookup.expired;
-    bool went_astray =
+    bool is_indirect =
         ref->kind == KV_REF_KEY &&
         (rc < 0 || (lookup.name.data >= lookup.path && lookup.name.data < lookup.path + sizeof lookup.path));
     for (uint32_t i = 0; i < ownership->intent_count; i++) {
-        if (only_reads && transfer_is_readable(exec->store, &ownership->intents[i]))
+        if (only_reads && rename_source_is_readable(exec->store, &ownership->intents[i]))
             continue;
         const struct inode *file = tree_find(exec->tree, ownership->intents[i].id);
         const struct dentry *name = file ? inode_first_dentry(file) : NULL;
         if (name && exec->user && effective_perm_of_inode(exec->user, file, RIGHT_READ) == RIGHT_NONE)
-            continue; /* no request of this user's can meet it */
+            continue; /* no request of this user can reach the file */
         if (file && (file == inode || (name && sees_entries && name->dir == inode)))
             return true;
-        if (name && (rc < 0 || !lookup.inode) && may_be_lapsed_name(exec, ref, name))
+        if (name && (rc < 0 || !lookup.inode) && may_be_expired_name(exec, ref, name))
             return true;
-        if (name && op == KV_OP_RENAME && is_within(name->dir, inode)) /* the old name must stay what it is */
+        if (name && op == KV_OP_RENAME && is_within(name->dir, inode)) /* the file's old key must not change */
             return true;
-        if (name && went_astray && (S_ISLNK(file->mode) || rc == -ENOTDIR)) /* perhaps the way has led through it */
+        /* the path may have led through the file */
+        if (name && is_indirect && (S_ISLNK(file->mode) || rc == -ENOTDIR))
             return true;
     }
     return false;
 }
 
-static int judge_one(struct exec *exec, const struct kv_ref *ref)
+static int check_one(struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
-    enum gate gate = gate_judge(exec->store, ref, &slot);
-    if (gate == GATE_ELSEWHERE)
+    enum slot_access access = slot_check_ref(exec->store, ref, &slot);
+    if (access == SLOT_REMOTE)
         return slot < 0 && placement_of(exec)->is_only_shard && !slot_ownership_is_incoming(placement_of(exec), ref->id)
                    ? PASSES
-                   : send_away(exec, slot);
-    if (gate == GATE_OPEN && !(placement_of(exec)->intent_count && meets_transfer(exec, ref)))
+                   : redirect(exec, slot);
+    if (access == SLOT_OPEN && !(placement_of(exec)->intent_count && touches_renamed_file(exec, ref)))
         return PASSES;
-    return claims_lock(exec) ? PASSES : PARKS;
+    return is_lock_reclaim(exec) ? PASSES : PARKS;
 }
 
 static bool has_one_owner(const struct exec *exec)
@@ -178,20 +179,20 @@ static bool has_one_owner(const struct exec *exec)
     return true;
 }
 
-static int judge_many(struct exec *exec)
+static int check_many(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     int rc = PASSES;
     for (size_t i = 0; rc == PASSES && i < request->node_count; i++)
-        rc = judge_one(exec, &request->nodes[i]);
+        rc = check_one(exec, &request->nodes[i]);
     if (rc == KV_MOVED && !has_one_owner(exec)) {
         kv_reply_fail(exec->reply, KV_CROSSSLOT,
-                      "%s: the keys lie on different shards; those with the same first component, or the same {tag} in "
-                      "it, are always on one",
+                      "%s: the keys are on different shards; keys with the same first component, or the same {tag} in "
+                      "it, always share a shard",
                       op_name(exec));
-        return stamp(exec);
+        return set_routing_version(exec);
     }
-    /* `del` must not stop half way for a reason that lets the client send it again. */
+    /* `del` must not stop halfway with an error after which the client resends it. */
     for (size_t i = 0; rc == PASSES && request->op == KV_OP_DEL && request->node_count > 1 && i < request->node_count;
          i++) {
         struct lookup_result lookup;
@@ -202,8 +203,8 @@ static int judge_many(struct exec *exec)
     return rc;
 }
 
-/* Is the client's map one by which the shard has the slots that it has now? */
-static bool knows_part(const struct exec *exec)
+/* Returns whether the client's slot map assigns this shard its current slots. */
+static bool has_current_map(const struct exec *exec)
 {
     const struct slot_ownership *ownership = placement_of(exec);
     if (exec->request->options & KV_OPT_MAP)
@@ -211,7 +212,7 @@ static bool knows_part(const struct exec *exec)
     return slot_set_count(&ownership->owned) == SLOTS;
 }
 
-static bool is_between_owners(const struct slot_ownership *ownership)
+static bool is_changing_owner(const struct slot_ownership *ownership)
 {
     return ownership->stage == STAGE_FROZEN || ownership->stage == STAGE_IMPORTED;
 }
@@ -223,58 +224,60 @@ static bool lists_root(struct exec *exec)
     struct lookup_result lookup;
     if (is_root(ref) || ref->kind != KV_REF_KEY)
         return is_root(ref);
-    bool is = exec_lookup(exec, ref, true, &lookup) == 0 && lookup.inode == exec->tree->root;
+    bool is_root_dir = exec_lookup(exec, ref, true, &lookup) == 0 && lookup.inode == exec->tree->root;
     exec->reply->error = 0;
-    return is;
+    return is_root_dir;
 }
 
-static int judge_listing(struct exec *exec)
+static int check_listing(struct exec *exec)
 {
-    int rc = judge_one(exec, &exec->request->node);
+    int rc = check_one(exec, &exec->request->node);
     if (rc != PASSES || !lists_root(exec))
         return rc;
     if (!is_root(&exec->request->node) && !placement_of(exec)->is_only_shard) {
         kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to the root, which is on all shards", op_name(exec));
         exec->reply->primary = bytes_of("");
-        return stamp(exec);
+        return set_routing_version(exec);
     }
-    if (is_between_owners(placement_of(exec)))
+    if (is_changing_owner(placement_of(exec)))
         return PARKS;
-    return knows_part(exec) ? PASSES : refuse_part(exec);
+    return has_current_map(exec) ? PASSES : reject_partial_view(exec);
 }
 
-static int judge_watch(struct exec *exec)
+static int check_watch(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    if (knows_part(exec) || (request->options & KV_OPT_MAP && request->options & KV_OPT_SINCE))
-        return PASSES; /* marks tell of what has moved */
+    if (has_current_map(exec) || (request->options & KV_OPT_MAP && request->options & KV_OPT_SINCE))
+        return PASSES; /* migration markers report the slots that have moved */
     if (request->options & KV_OPT_MAP || request->node_count == 0)
-        return refuse_part(exec);
+        return reject_partial_view(exec);
     for (size_t i = 0; i < request->node_count; i++) {
         unsigned slot = key_slot(request->nodes[i].name);
         if (is_root(&request->nodes[i]))
-            return refuse_part(exec);
+            return reject_partial_view(exec);
         if (!slot_set_has(&placement_of(exec)->owned, slot))
-            return send_away(exec, (int)slot);
+            return redirect(exec, (int)slot);
     }
     return PASSES;
 }
 
-/* What must have one place although it concerns the root belongs to slot 0. */
-static int judge_at_zero(struct exec *exec)
+/* For operations whose state must be on a single shard, the root belongs to slot 0. */
+static int check_root_as_slot_zero(struct exec *exec)
 {
     const struct kv_ref *ref = &exec->request->node;
     if (!is_root(ref))
-        return judge_one(exec, ref);
-    enum gate gate = judge_slot(placement_of(exec), 0);
-    return gate == GATE_ELSEWHERE ? send_away(exec, 0) : gate == GATE_WAITS && !claims_lock(exec) ? PARKS : PASSES;
+        return check_one(exec, ref);
+    enum slot_access access = check_slot(placement_of(exec), 0);
+    return access == SLOT_REMOTE                              ? redirect(exec, 0)
+           : access == SLOT_WAITING && !is_lock_reclaim(exec) ? PARKS
+                                                              : PASSES;
 }
 
-/* The id of the new file must be of a slot whose ids this shard gives. */
-static int judge_tmpfile(struct exec *exec)
+/* The new file's id must be in a slot for which this shard allocates ids. */
+static int check_tmpfile(struct exec *exec)
 {
     struct lookup_result lookup;
-    int rc = judge_at_zero(exec);
+    int rc = check_root_as_slot_zero(exec);
     if (rc != PASSES || exec_lookup(exec, &exec->request->node, false, &lookup) < 0 || !lookup.inode) {
         exec->reply->error = rc < 0 ? rc : 0;
         return rc;
@@ -284,8 +287,9 @@ static int judge_tmpfile(struct exec *exec)
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
 
-/* Would the request join a moving slot and one that stays, by more than a file that changes sides? */
-static bool ties_move(struct exec *exec)
+/* Returns whether the request would join a migrating slot and one that stays. Renaming a file with a single name is
+ * allowed. */
+static bool crosses_migration(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct slot_ownership *ownership = placement_of(exec);
@@ -295,17 +299,17 @@ static bool ties_move(struct exec *exec)
     bool found = exec_lookup(exec, &request->node, false, &from) == 0 && from.inode &&
                  exec_lookup(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
-    int here = found ? tree_inode_slot(exec->tree, from.inode) : -1,
-        there = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
-    if (here < 0 || there < 0 ||
-        slot_set_has(&ownership->migration->slots, (unsigned)here) ==
-            slot_set_has(&ownership->migration->slots, (unsigned)there))
+    int from_slot = found ? tree_inode_slot(exec->tree, from.inode) : -1,
+        to_slot = found ? tree_entry_slot(exec->tree, to.dir, to.name) : -1;
+    if (from_slot < 0 || to_slot < 0 ||
+        slot_set_has(&ownership->migration->slots, (unsigned)from_slot) ==
+            slot_set_has(&ownership->migration->slots, (unsigned)to_slot))
         return false;
     return request->op == KV_OP_LINK || request->options & KV_OPT_EXCHANGE || inode_is_dir(from.inode) ||
            inode_nlink(from.inode) > 1;
 }
 
-/* The shard of a target that is not here; 0: nothing says where it is. */
+/* Returns the shard of a target that is not here, or 0 if it is unknown. */
 static uint32_t shard_of_target(const struct exec *exec, int slot)
 {
     const struct kv_request *request = exec->request;
@@ -316,56 +320,57 @@ static uint32_t shard_of_target(const struct exec *exec, int slot)
     return to != ownership->number && slot_map_shard(ownership->map, to) ? to : 0;
 }
 
-/* For a target at a shard that the map does not have. One that is newer than the map may well have the directory. */
-static int refuse_target(struct exec *exec)
+/* Rejects a target on a shard that is not in the map. A shard that is newer than the map may well have the
+ * directory. */
+static int reject_target(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct slot_ownership *ownership = placement_of(exec);
     if (!(request->options & KV_OPT_SHARD) || request->shard < ownership->map->next_number)
-        return send_away(exec, -1);
+        return redirect(exec, -1);
     exec->store->runtime.map_is_stale = true;
-    kv_reply_fail(exec->reply, KV_MOVED, "%s: this shard has not heard of shard %u yet; try again", op_name(exec),
+    kv_reply_fail(exec->reply, KV_MOVED, "%s: shard %u is not in this shard's slot map yet; try again", op_name(exec),
                   request->shard);
-    return name_owner(exec, ownership->number);
+    return set_redirect_target(exec, ownership->number);
 }
 
-/* As gate_judge. An id that is hidden from the user counts as one that is not here. */
-static bool is_target_elsewhere(const struct exec *exec, int *ret_slot)
+/* Like slot_check_ref, but treats an id that is hidden from the user as remote. */
+static bool is_target_remote(const struct exec *exec, int *ret_slot)
 {
     const struct kv_ref *target = &exec->request->target;
     *ret_slot = -1;
     if (exec->user && target->kind != KV_REF_KEY && !exec_is_visible(exec, tree_find(exec->tree, target->id)))
         return true;
-    return gate_judge(exec->store, target, ret_slot) == GATE_ELSEWHERE;
+    return slot_check_ref(exec->store, target, ret_slot) == SLOT_REMOTE;
 }
 
-static int judge_two(struct exec *exec)
+static int check_two(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    int slot, rc = transfer_verdict(exec);
-    if (rc != TRANSFER_UNKNOWN)
+    int slot, rc = rename_source_reply(exec);
+    if (rc != RENAME_NO_RESULT)
         return rc;
-    rc = judge_one(exec, &request->node);
+    rc = check_one(exec, &request->node);
     if (rc != PASSES)
         return rc;
-    if (!is_target_elsewhere(exec, &slot) || placement_of(exec)->is_only_shard) {
-        rc = judge_one(exec, &request->target);
-        return rc == PASSES && ties_move(exec)
-                   ? refuse_across(exec, "one of the two names is on its way to another shard")
+    if (!is_target_remote(exec, &slot) || placement_of(exec)->is_only_shard) {
+        rc = check_one(exec, &request->target);
+        return rc == PASSES && crosses_migration(exec)
+                   ? reject_cross_shard(exec, "one of the two names is migrating to another shard")
                    : rc;
     }
     uint32_t to = shard_of_target(exec, slot);
     if (!to)
-        return refuse_target(exec);
+        return reject_target(exec);
     if (request->op == KV_OP_COPY)
-        return refuse_across(exec, "the two files lie on different shards; read the one and write the other");
-    rc = transfer_begin(exec, to);
+        return reject_cross_shard(exec, "the two files are on different shards; read one and write the other");
+    rc = rename_source_start(exec, to);
     if (rc < 0 && !exec->reply->error)
         kv_reply_fail(exec->reply, rc, "%s: %s", op_name(exec), error_text(rc));
     return rc < 0 ? rc : PARKS;
 }
 
-static int judge(struct exec *exec)
+static int check_request(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     switch (request->op) {
@@ -373,52 +378,52 @@ static int judge(struct exec *exec)
     case KV_OP_EXISTS:
     case KV_OP_MGET:
     case KV_OP_MSET:
-        return judge_many(exec);
+        return check_many(exec);
     case KV_OP_RENAME:
     case KV_OP_LINK:
     case KV_OP_COPY:
-        return judge_two(exec);
+        return check_two(exec);
     case KV_OP_LS:
     case KV_OP_READDIR:
-        return judge_listing(exec);
+        return check_listing(exec);
     case KV_OP_WATCH:
-        return judge_watch(exec);
+        return check_watch(exec);
     case KV_OP_TMPFILE:
-        return judge_tmpfile(exec);
-    case KV_OP_UNLOCK: /* also of a node that is gone */
+        return check_tmpfile(exec);
+    case KV_OP_UNLOCK: /* also allowed if the inode has been freed */
         if (request->node.kind == KV_REF_ID && !tree_find(exec->tree, request->node.id) &&
             locks_has(&exec->store->locks, request->node.id))
             return PASSES;
-        return judge_at_zero(exec);
+        return check_root_as_slot_zero(exec);
     case KV_OP_LOCK:
     case KV_OP_GETLOCK:
-        return judge_at_zero(exec);
-    case KV_OP_STAT: /* who seeks a node must know all shards that this one may have given it to */
+        return check_root_as_slot_zero(exec);
+    case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */
         if (request->options & KV_OPT_MAP && request->map_version < placement_of(exec)->map->version)
-            return refuse_part(exec);
-        return judge_one(exec, &request->node);
+            return reject_partial_view(exec);
+        return check_one(exec, &request->node);
     default:
-        return strchr(kv_op_info(request->op)->args, 'n') ? judge_one(exec, &request->node) : PASSES;
+        return strchr(kv_op_info(request->op)->args, 'n') ? check_one(exec, &request->node) : PASSES;
     }
 }
 
-bool gate_passes(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply,
-                 struct store_outcome *outcome)
+bool slot_check_request(struct store *store, struct session *session, const struct kv_request *request,
+                        struct kv_reply *reply, struct store_outcome *outcome)
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     enum kv_op op = request->op;
     if ((op == KV_OP_GET || op == KV_OP_SET) && request->node.kind == KV_REF_KEY && !ownership->intent_count &&
         slot_set_has(&ownership->open, key_slot(request->node.name)))
-        return true; /* the commonest case, at the least cost */
+        return true; /* fast path for the most common case */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
         exec_set_time(&exec);
-    bool is_under_way = (op == KV_OP_RENAME || op == KV_OP_LINK) && transfer_is_open(&exec);
-    int rc = is_under_way ? PARKS : judge(&exec);
+    bool is_in_flight = (op == KV_OP_RENAME || op == KV_OP_LINK) && rename_source_is_open(&exec);
+    int rc = is_in_flight ? PARKS : check_request(&exec);
     if (rc == PASSES)
         reply->text[0] = '\0';
-    outcome->parks = rc == PARKS && (is_under_way || !store->runtime.is_parking_full);
+    outcome->parks = rc == PARKS && (is_in_flight || !store->runtime.is_parking_full);
     if (rc == PARKS)
-        kv_reply_fail(reply, KV_BUSY, "%s: that is on its way to another shard; try again", op_name(&exec));
+        kv_reply_fail(reply, KV_BUSY, "%s: the key is migrating to another shard; try again", op_name(&exec));
     return rc == PASSES;
 }

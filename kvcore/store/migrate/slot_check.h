@@ -1,27 +1,29 @@
-/* Decides in a cluster whether a request is served here. docs/reference/protocol.md, "Clusters", tells what clients do
- * about it.
+/* Decides whether this shard of a cluster serves a request. docs/reference/protocol.md, "Clusters", describes how
+ * clients react.
  *
- *   its slots are open                         it passes
- *   one is frozen or has just arrived,
- *   or it meets a file that is being renamed   it is parked (store_outcome.parks)
- *   they are another shard's                   an error with a stamp
- *   it renames a file to another shard         a transfer begins (rename_source.h), and it is parked
+ *   all its slots are open                      served
+ *   a slot is frozen or just imported           parked (store_outcome.parks)
+ *   it touches a file in a cross-shard rename   parked
+ *   a slot belongs to another shard             rejected with a routing version
+ *   it renames a file to another shard          parked, and the rename starts (rename_source.h)
  */
 #ifndef KV_STORE_MIGRATE_SLOT_CHECK_H
 #define KV_STORE_MIGRATE_SLOT_CHECK_H
 
 #include "kvcore/store/exec/exec.h"
 
-/* False: the reply is the answer, or the outcome says that the request is parked. */
-bool gate_passes(struct store *store, struct session *session, const struct kv_request *request, struct kv_reply *reply,
-                 struct store_outcome *outcome);
+/* Returns whether the request may be executed here. If not, either the reply is complete or the outcome parks the
+ * request. */
+bool slot_check_request(struct store *store, struct session *session, const struct kv_request *request,
+                        struct kv_reply *reply, struct store_outcome *outcome);
 
-enum gate { GATE_OPEN, GATE_WAITS, GATE_ELSEWHERE };
+enum slot_access { SLOT_OPEN, SLOT_WAITING, SLOT_REMOTE };
 
-/* Judges the slot of a ref. *ret_slot is -1 if it has none: the root, a node without a key, an id that is not here. */
-enum gate gate_judge(const struct store *store, const struct kv_ref *ref, int *ret_slot);
+/* Checks the slot of a reference. Sets *ret_slot to -1 if there is no slot: for the root, an inode without a key, or an
+ * id that is not on this shard. */
+enum slot_access slot_check_ref(const struct store *store, const struct kv_ref *ref, int *ret_slot);
 
-/* The stamp of an -ESTALE; 0: no other shard can have the node. */
-uint64_t gate_stale_stamp(const struct store *store);
+/* Returns the routing version to send with -ESTALE, or 0 if no other shard can have the inode. */
+uint64_t slot_check_stale_version(const struct store *store);
 
 #endif

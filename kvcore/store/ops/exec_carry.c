@@ -14,26 +14,26 @@
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/inode_stream.h"
 
-int64_t carry_expiry(const struct exec *exec, const struct carry *carry, int64_t expires_ns)
+int64_t carry_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
-    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->expiry_now_ns, carry->timeline_ns, &ahead_ns) ||
+    if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->expiry_now_ns, msg->expiry_now_ns, &ahead_ns) ||
         (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
         __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
         own_ns = expires_ns;
-    return expires_ns <= carry->timeline_ns && own_ns > exec->expiry_now_ns ? exec->expiry_now_ns : own_ns;
+    return expires_ns <= msg->expiry_now_ns && own_ns > exec->expiry_now_ns ? exec->expiry_now_ns : own_ns;
 }
 
-uint64_t carry_lead(const struct exec *exec, const struct carry *carry)
+uint64_t carry_lead(const struct exec *exec, const struct migrate_request *msg)
 {
     uint64_t index = exec->store->state.index;
-    return carry->version > index ? carry->version - index : 0;
+    return msg->version > index ? msg->version - index : 0;
 }
 
-int carry_later(struct carried *carried, const char *why)
+int carry_later(struct migrate_reply *reply, const char *reason)
 {
-    carried->status = CARRIED_LATER;
-    carried->text = bytes_of(why);
+    reply->status = MIGRATE_REPLY_RETRY;
+    reply->text = bytes_of(reason);
     return CARRY_LATER;
 }
 
@@ -45,11 +45,11 @@ struct bytes carry_reason(const struct exec *exec, int error)
 }
 
 /* Removals in the batch are not subtracted, and overwrites count in full. */
-static uint64_t effects_cost(const struct carry *carry)
+static uint64_t effects_cost(const struct migrate_request *msg)
 {
     struct effect effect;
     uint64_t bytes = 0;
-    for (size_t at = 0; at < carry->effects.len && inode_stream_next(carry->effects, &at, &effect) == 0;) {
+    for (size_t at = 0; at < msg->effects.len && inode_stream_next(msg->effects, &at, &effect) == 0;) {
         if (effect.kind == EFFECT_CREATE)
             bytes += inode_cost(effect.mode, effect.name.len, effect.value.len, false);
         else if (effect.kind == EFFECT_LINK)
@@ -62,10 +62,10 @@ static uint64_t effects_cost(const struct carry *carry)
     return bytes;
 }
 
-int carry_admit(struct exec *exec, const struct carry *carry)
+int carry_admit(struct exec *exec, const struct migrate_request *msg)
 {
-    uint64_t cost = effects_cost(carry), arriving = carry->kind == CARRY_FILE ? 0 : cost;
-    exec->need.growing_id = carry->kind == CARRY_FILE ? carry->id : 0;
+    uint64_t cost = effects_cost(msg), arriving = msg->kind == MIGRATE_FILE ? 0 : cost;
+    exec->need.growing_id = msg->kind == MIGRATE_FILE ? msg->id : 0;
     exec->store->runtime.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
     int rc = exec_admit(exec, cost);
     if (rc == -ENOSPC) {
@@ -121,7 +121,8 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
     }
 }
 
-static int import(struct exec *exec, const struct carry *carry, struct effect *effect, struct carried *carried)
+static int import(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
+                  struct migrate_reply *reply)
 {
     bool is_roots = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
     if (is_roots && slot_set_count(&exec->store->state.ownership.owned))
@@ -129,29 +130,29 @@ static int import(struct exec *exec, const struct carry *carry, struct effect *e
     if (effect->flags & EFFECT_HOLD || !(is_roots || stays_inside(exec, effect)))
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
-        return carry_later(carried, "it still has a file that it has given to the source by a rename");
+        return carry_later(reply, "it still has a file that it has given to the source by a rename");
     effect->flags |= EFFECT_MIGRATING;
-    effect->expires_ns = carry_expiry(exec, carry, effect->expires_ns);
+    effect->expires_ns = carry_expiry(exec, msg, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
     struct inode *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
     return dir && inode_is_dir(dir) ? exec_detach(exec, dir, EFFECT_MIGRATING | EFFECT_QUIET) : -EPROTO;
 }
 
-static int import_batch(struct exec *exec, const struct carry *carry, struct carried *carried)
+static int import_batch(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     uint64_t *position = &exec->store->runtime.import.position;
-    if (carry->position > *position)
+    if (msg->position > *position)
         return -EPROTO;
     uint64_t *arrived = &exec->store->runtime.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
     int rc = 0;
-    for (size_t at = (size_t)(*position - carry->position); rc == 0 && at < carry->effects.len;) {
+    for (size_t at = (size_t)(*position - msg->position); rc == 0 && at < msg->effects.len;) {
         struct effect effect;
-        rc = inode_stream_next(carry->effects, &at, &effect);
+        rc = inode_stream_next(msg->effects, &at, &effect);
         if (rc == 0)
-            rc = import(exec, carry, &effect, carried);
+            rc = import(exec, msg, &effect, reply);
         if (rc == 0)
-            *position = carry->position + at;
+            *position = msg->position + at;
     }
     uint64_t after = *arrived + exec->tree->mem.used - exec->tree->mem.retained;
     *arrived = after > before ? after - before : 0;
@@ -159,71 +160,72 @@ static int import_batch(struct exec *exec, const struct carry *carry, struct car
 }
 
 /* A repetition logs the stage again, so that its answer, too, waits for the disk. */
-static int import_last(struct exec *exec, const struct carry *carry, struct carried *carried)
+static int import_last(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     struct store *store = exec->store;
-    struct buf note = {0};
-    int rc = import_batch(exec, carry, carried);
+    struct buf record = {0};
+    int rc = import_batch(exec, msg, reply);
     if (rc != 0)
         return rc;
     if (store_is_reaping(store))
-        return carry_later(carried, "it is still removing an expired directory");
+        return carry_later(reply, "it is still removing an expired directory");
     exec_end(exec);
     exec->changed = false;
     if (store->state.ownership.stage != STAGE_IMPORTED)
-        rc = companions_receive(store, carry->companions);
+        rc = lock_handoff_receive(store, msg->handoff);
     exec_refresh(exec);
     return rc < 0 ? rc
-                  : exec_note(exec, slot_ownership_put_stage(&note, STAGE_IMPORTED, carry_lead(exec, carry)), &note);
+                  : exec_apply_ownership(exec, slot_ownership_put_stage(&record, STAGE_IMPORTED, carry_lead(exec, msg)),
+                                         &record);
 }
 
-static int begin_import(struct exec *exec, const struct carry *carry, struct carried *carried)
+static int begin_import(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     struct shard_runtime *runtime = &exec->store->runtime;
-    struct buf note = {0};
-    if (exec->store->state.ownership.stage != STAGE_NONE || carry->position)
+    struct buf record = {0};
+    if (exec->store->state.ownership.stage != STAGE_NONE || msg->position)
         return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
     if (!runtime->is_purged)
-        return carry_later(carried, "it is still removing slots that it no longer owns");
-    int rc = exec_note(exec, slot_ownership_put_stage(&note, STAGE_IMPORTING, 0), &note);
+        return carry_later(reply, "it is still removing slots that it no longer owns");
+    int rc = exec_apply_ownership(exec, slot_ownership_put_stage(&record, STAGE_IMPORTING, 0), &record);
     if (rc < 0)
         return rc;
-    runtime->import.migration = carry->number;
-    runtime->import.attempt = carry->run;
+    runtime->import.migration = msg->number;
+    runtime->import.attempt = msg->attempt;
     runtime->import.position = runtime->import.bytes = 0;
     return 0;
 }
 
-static void receive_stream(struct exec *exec, const struct carry *carry, struct carried *carried)
+static void receive_stream(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct map_migration *migration = exec->store->state.ownership.migration;
     const struct shard_runtime *runtime = &exec->store->runtime;
     int rc = 0;
-    if (!migration || migration->number != carry->number || migration->from != carry->from)
+    if (!migration || migration->number != msg->number || migration->from != msg->from)
         rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
-    else if ((rc = carry_admit(exec, carry)) == CARRY_EVICTED)
+    else if ((rc = carry_admit(exec, msg)) == CARRY_EVICTED)
         rc = 0;
-    if (rc == 0 && (runtime->import.migration != carry->number || runtime->import.attempt != carry->run))
-        rc = begin_import(exec, carry, carried);
+    if (rc == 0 && (runtime->import.migration != msg->number || runtime->import.attempt != msg->attempt))
+        rc = begin_import(exec, msg, reply);
     if (rc == 0)
-        rc = carry->kind == CARRY_LAST ? import_last(exec, carry, carried) : import_batch(exec, carry, carried);
-    bool is_bound = runtime->import.migration == carry->number && runtime->import.attempt == carry->run;
-    carried->position = is_bound ? runtime->import.position : 0;
+        rc = msg->kind == MIGRATE_LAST ? import_last(exec, msg, reply) : import_batch(exec, msg, reply);
+    bool is_bound = runtime->import.migration == msg->number && runtime->import.attempt == msg->attempt;
+    reply->position = is_bound ? runtime->import.position : 0;
     if (rc < 0)
-        *carried = (struct carried){.status = CARRIED_NO, .error = rc, .text = carry_reason(exec, rc)};
+        *reply = (struct migrate_reply){.status = MIGRATE_REPLY_REJECTED, .error = rc, .text = carry_reason(exec, rc)};
 }
 
 /* --- the operation --- */
 
-static int answer(struct exec *exec, const struct carry *carry, struct carried *carried)
+static int answer(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct slot_map *map = exec->store->state.ownership.map;
     struct buf newer = {0}, *out = &exec->store->scratch[1];
-    int rc = map->version > carry->map_version ? slot_map_encode(&newer, map) : 0;
-    carried->map = buf_bytes(&newer);
+    int rc = map->version > msg->map_version ? slot_map_encode(&newer, map) : 0;
+    reply->map = buf_bytes(&newer);
     out->len = 0;
     if (rc == 0)
-        rc = carried_encode(out, carried);
+        rc = migrate_reply_encode(out, reply);
     buf_close(&newer);
     exec->reply->error = 0;
     return rc < 0 ? rc : exec_reply_bytes(exec, buf_bytes(out));
@@ -232,18 +234,18 @@ static int answer(struct exec *exec, const struct carry *carry, struct carried *
 int exec_CARRY(struct exec *exec)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
-    struct carried carried = {CARRIED_YES};
-    struct carry carry;
-    if (carry_decode(exec->request->value, &carry) < 0)
+    struct migrate_reply reply = {MIGRATE_REPLY_OK};
+    struct migrate_request msg;
+    if (migrate_request_decode(exec->request->value, &msg) < 0)
         return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is not valid, or of another version of kvfs");
-    if (!ownership->map || ownership->map->cluster != carry.cluster || ownership->number != carry.to)
-        return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", carry.to);
-    int rc = carry.map.len ? store_adopt_map(exec->store, carry.map) : 0;
+    if (!ownership->map || ownership->map->cluster != msg.cluster || ownership->number != msg.to)
+        return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", msg.to);
+    int rc = msg.map.len ? store_adopt_map(exec->store, msg.map) : 0;
     exec_refresh(exec);
-    if (rc == 0 && carry.kind == CARRY_FILE)
-        rc = exec_take(exec, &carry, &carried);
-    else if (rc == 0 && carry.kind != CARRY_MAP)
-        receive_stream(exec, &carry, &carried);
+    if (rc == 0 && msg.kind == MIGRATE_FILE)
+        rc = exec_take(exec, &msg, &reply);
+    else if (rc == 0 && msg.kind != MIGRATE_MAP)
+        receive_stream(exec, &msg, &reply);
     exec_record_read_all(exec);
-    return rc < 0 ? rc : answer(exec, &carry, &carried);
+    return rc < 0 ? rc : answer(exec, &msg, &reply);
 }

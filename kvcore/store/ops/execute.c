@@ -256,7 +256,7 @@ static void run(struct exec *exec, enum durability level)
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
     if (reply->error == -ESTALE)
-        reply->stamp = gate_stale_stamp(store);
+        reply->stamp = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)
         post_op_attrs_add_to_reply(exec, reply);
     exec->outcome->commit_wait = wait_of(exec, level);
@@ -288,7 +288,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     }
     struct authz_result authz = {0};
     bool is_allowed = !session->non_admin || is_cleared(store, session, request, reply, &authz);
-    bool passes = is_allowed && (!store->state.ownership.map || gate_passes(store, session, request, reply, &outcome));
+    bool passes =
+        is_allowed && (!store->state.ownership.map || slot_check_request(store, session, request, reply, &outcome));
     if (!is_allowed) {
         if (authz.used_tree && store_reads_wait(store, level))
             outcome.commit_wait = store_wait_least(store, (struct store_wait){store->state.index, level, true});

@@ -132,7 +132,7 @@ static void go_down(struct trial *trial, struct bytes key)
 static bool is_elsewhere(const struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
-    return exec->store->state.ownership.map && gate_judge(exec->store, ref, &slot) == GATE_ELSEWHERE;
+    return exec->store->state.ownership.map && slot_check_ref(exec->store, ref, &slot) == SLOT_REMOTE;
 }
 
 /* Symlinks are followed only where the user may read. So a key with less than that right as it is written is decided
@@ -270,7 +270,7 @@ static int refuse(const struct trial *trial, const struct kv_ref *ref, enum righ
 static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right perm)
 {
     struct exec *exec = trial->exec;
-    uint64_t stamp = gate_stale_stamp(exec->store);
+    uint64_t stamp = slot_check_stale_version(exec->store);
     bool may_have_moved = stamp && is_elsewhere(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
     if (hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id)) && !may_have_moved)
         return refuse(trial, ref, perm);
@@ -335,7 +335,7 @@ static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum
  * the same with a hidden one, so that the two cannot be told apart. */
 static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
 {
-    if (ref != &exec->request->target || !gate_stale_stamp(exec->store) || exec->authz.is_recheck)
+    if (ref != &exec->request->target || !slot_check_stale_version(exec->store) || exec->authz.is_recheck)
         return false;
     return is_elsewhere(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
 }
@@ -397,7 +397,7 @@ static bool is_for_gate(const struct exec *exec)
     if (request->op == KV_OP_STAT)
         return request->options & KV_OPT_MAP && request->map_version < map->version;
     return (request->op == KV_OP_RENAME || request->op == KV_OP_LINK) &&
-           (transfer_is_open(exec) || transfer_has_verdict(exec));
+           (rename_source_is_open(exec) || rename_source_has_result(exec));
 }
 
 static bool lists_all_locks(const struct exec *exec)

@@ -160,21 +160,21 @@ static void tell_request(const struct line *line, const struct kv_request *reque
  * longer. */
 static void allow_for_delay(const struct store *store, const struct kv_request *request)
 {
-    struct carry carry;
-    if (request->op != KV_OP_CARRY || carry_decode(request->value, &carry) < 0 || !carry.effects.len)
+    struct migrate_request carry;
+    if (request->op != KV_OP_CARRY || migrate_request_decode(request->value, &carry) < 0 || !carry.effects.len)
         return;
     int64_t now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
-    if (now_ns - carry.timeline_ns >= CARRY_SAME_TIME_NS)
-        users_prolong((now_ns - carry.timeline_ns) / 1000000);
+    if (now_ns - carry.expiry_now_ns >= CARRY_SAME_TIME_NS)
+        users_prolong((now_ns - carry.expiry_now_ns) / 1000000);
 }
 
 /* Lets the request point into `bytes`. */
 static void strip_user(struct kv_request *request, struct buf *bytes)
 {
-    struct carry carry;
-    CHECK(carry_decode(request->value, &carry) == 0);
+    struct migrate_request carry;
+    CHECK(migrate_request_decode(request->value, &carry) == 0);
     carry.user.len = 0;
-    CHECK(carry_encode(bytes, &carry) == 0);
+    CHECK(migrate_request_encode(bytes, &carry) == 0);
     request->value = buf_bytes(bytes);
 }
 

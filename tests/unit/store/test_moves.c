@@ -515,15 +515,15 @@ static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
 
 static void remove_far_instead(struct side *to, struct buf *message)
 {
-    struct carry carry;
+    struct migrate_request carry;
     struct buf effects = {0}, other = {0};
     (void)to;
-    assert_int_equal(carry_decode(buf_bytes(message), &carry), 0);
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &carry), 0);
     assert_int_equal(
         inode_stream_put(&effects, &(struct effect){.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = bytes_of("far")}),
         0);
     carry.effects = buf_bytes(&effects);
-    assert_int_equal(carry_encode(&other, &carry), 0);
+    assert_int_equal(migrate_request_encode(&other, &carry), 0);
     buf_close(&effects);
     buf_close(message);
     *message = other;
@@ -544,9 +544,9 @@ static struct chance damage_chance;
 
 static void damage_effects(struct side *to, struct buf *message)
 {
-    struct carry carry;
+    struct migrate_request carry;
     (void)to;
-    assert_int_equal(carry_decode(buf_bytes(message), &carry), 0);
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &carry), 0);
     size_t skipped = 40; /* the alignment, which no check could tell from a right one */
     if (carry.effects.len > skipped && chance_below(&damage_chance, 2))
         message->data[message->len - 1 - chance_below(&damage_chance, carry.effects.len - skipped)] ^=

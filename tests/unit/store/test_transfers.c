@@ -254,8 +254,9 @@ static bool waits(struct pair *pair, struct kv_request request)
 
 static bool has_sent_last(const struct side *side)
 {
-    struct carry carry;
-    return side->tag && carry_decode(buf_bytes(&side->message), &carry) == 0 && carry.kind == CARRY_FILE && !carry.next;
+    struct migrate_request carry;
+    return side->tag && migrate_request_decode(buf_bytes(&side->message), &carry) == 0 && carry.kind == MIGRATE_FILE &&
+           !carry.next;
 }
 
 static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **state)
