@@ -4,12 +4,12 @@
 
 enum { STAT_BLOCK_BYTES = 512, NS_PER_S = 1000000000 };
 
-/* st_blksize of a directory. (stdio and cp(1) read st_blksize bytes of a file at a time.) readdir(3) reads that much of
- * a directory, but at least 32 KiB, and more is not wanted: the kernel asks for the attributes of all entries that fit
- * in the first buffer, and making an inode for each takes it ten times as long as listing it. */
+/* st_blksize of a directory. readdir(3) uses it as its buffer size, with a minimum of 32 KiB, just as stdio and cp(1)
+ * do for files. A larger buffer would be slower: the kernel requests attributes for all entries that fit in the first
+ * buffer, and creating an inode takes ten times as long as listing an entry. */
 enum { DIR_BLOCK_BYTES = 4096 };
 
-/* The kernel and libfuse cut this down to their limits. */
+/* The kernel and libfuse clamp this value to their limits. */
 static const double forever_s = 1e9;
 
 struct timespec attr_to_timespec(int64_t ns)

@@ -1,4 +1,4 @@
-/* A node's attributes as the kernel is shown them. */
+/* Converts the store's inode attributes to the struct stat and cache timeout that the kernel gets. */
 #ifndef KV_FSD_CACHE_ATTR_H
 #define KV_FSD_CACHE_ATTR_H
 
@@ -6,7 +6,7 @@
 
 #include <sys/stat.h>
 
-/* The owner, group and umask that the user wants shown instead of the store's (-o uid=, gid=, umask=). */
+/* Overrides for the owner, group and permissions that the mount shows (-o uid=, gid=, umask=). */
 struct attr_view {
     bool has_uid, has_gid, has_umask;
     uid_t uid;
@@ -14,15 +14,15 @@ struct attr_view {
     mode_t umask;
 };
 
-/* Rounds down, also before 1970. */
+/* Converts nanoseconds since 1970. tv_nsec is never negative, even for earlier times. */
 struct timespec attr_to_timespec(int64_t ns);
 struct stat attr_to_stat(const struct kv_attr *attr, const struct attr_view *view);
 
-/* For how many seconds the kernel may keep a node's attributes and entry. 0 unless `may_keep`; else until the node
- * expires, or without end. */
+/* Returns how many seconds the kernel may cache an inode's attributes and dentry: 0 unless `may_cache`, otherwise until
+ * the inode expires, or indefinitely. */
 double attr_timeout(const struct kv_attr *attr, bool may_cache, int64_t now_ns);
 
-/* A directory to show as the root while no server has ever answered. */
+/* Returns the attributes to show for the root until a server has replied for the first time. */
 struct kv_attr attr_placeholder_root(int64_t now_ns);
 
 #endif

@@ -91,7 +91,7 @@ static void remove_record(struct dentries *dentries, struct dentry_record *recor
     free(record);
 }
 
-/* Without memory the table keeps its size. */
+/* Keeps the current size if memory runs out. */
 static void resize(struct dentries *dentries, size_t capacity)
 {
     struct dentry_bucket *old = dentries->buckets, *buckets = calloc(capacity, sizeof *buckets);
@@ -111,7 +111,7 @@ static void resize(struct dentries *dentries, size_t capacity)
     free(old);
 }
 
-/* The caller links the record to its inode. NULL: there is no room. */
+/* Returns NULL if the table is full or memory runs out. The caller links the record to its inode. */
 static struct dentry_record *add_record(struct dentries *dentries, uint64_t dir, struct bytes name)
 {
     if (dentries->count >= dentries->capacity * RECORDS_PER_BUCKET_MAX)

@@ -1,22 +1,24 @@
-/* The dentries that the kernel may have cached, so that the mount can invalidate those of an unlinked inode. Pure.
+/* Tracks the dentries that the kernel may have cached, so that the mount can invalidate those of an unlinked inode.
+ * Does no I/O.
  *
  * A cached dentry pins its inode and its directory's inode, even after it has become invalid. The server recalls only
- * dentries that have a lease. One without a lease (after a failover or an epoch, with the option submounts, before
- * Linux 6.16) stays until the host runs short of memory, and until then the inode looks as if it were open
- * (inuse_replies.h). The kernel invalidates a dentry only by directory and name, and that name may be one which the
- * inode lost long ago. So the mount records each name that it gives to the kernel.
+ * dentries that have a lease. A dentry without a lease (after a failover or a new FUSE epoch, with the option
+ * submounts, or before Linux 6.16) stays until the host runs short of memory, and until then the inode appears to be
+ * open (inuse_replies.h). The kernel invalidates a dentry only by directory and name, and the inode may have lost that
+ * name long ago. So the mount records each name that it returns to the kernel.
  *
- * A record ends when the kernel forgets its inode or its directory, or when the name gets another inode. It may
- * outlive the dentry, which costs one needless invalidation.
+ * A record is removed when the kernel forgets its inode or its directory, or when the name refers to another inode. A
+ * record may outlive the dentry, which costs one needless invalidation.
  *
- * The kernel does not report when it frees a negative dentry, so only the most recent ones are recorded. Those are the
- * ones that matter: invalidating a directory's dentry frees all unused dentries below it, and only one that is in use
- * at that moment, or created later, remains to pin the directory.
+ * The kernel does not report when it frees a negative dentry, so only the most recent ones are recorded. That is
+ * sufficient: invalidating a directory's dentry frees all unused dentries below it, so only a dentry that is in use at
+ * that moment, or created later, can still pin the directory.
  *
- * An overlay needs every valid dentry expired (overlay.h). So a negative dentry is cached without a timeout only if its
- * record is retained, that is, exempt from aging. Beyond DENTRIES_RETAINED_MAX it gets a short timeout.
+ * Mounting an overlay requires every valid dentry to be expired (overlay.h). So a negative dentry is cached without a
+ * timeout only if its record is retained, that is, exempt from aging. Beyond DENTRIES_RETAINED_MAX it gets a short
+ * timeout.
  *
- * Rejected: to invalidate a negative dentry when its record ages out. Every miss would then take the directory's lock
+ * Rejected: invalidating a negative dentry when its record ages out. Every miss would then take the directory's lock
  * exclusively and delay recalls.
  *
  * Rejected: FUSE_NOTIFY_PRUNE, which needs no names. It needs Linux 6.18, has to be repeated until an open file is
@@ -44,35 +46,35 @@ struct dentries {
     struct dentry_bucket *buckets;
     size_t capacity; /* a power of two, or 0 */
     uint64_t seed;
-    TAILQ_HEAD(, dentry_record) negatives; /* the oldest first */
+    TAILQ_HEAD(, dentry_record) negatives; /* oldest first */
     size_t negative_count, retained_count;
-    size_t scan_next; /* the next bucket of the scan in progress; 0: there is none */
+    size_t scan_next; /* the next bucket of the scan in progress, or 0 if there is no scan */
 };
 
 /* Must not change the table. `name` is borrowed for the call. */
 typedef void dentries_visitor(void *user, uint64_t dir, struct bytes name);
 
-/* The seed is for the hashes of names, which other hosts choose. */
+/* `seed` randomizes the hashes of names, because other hosts choose the names. */
 void dentries_init(struct dentries *dentries, uint64_t seed);
 void dentries_close(struct dentries *dentries);
 
-/* Records that the name leads to inode `id`; 0: the dentry is negative. Without memory, or at DENTRIES_MAX, a new name
- * is not recorded. */
+/* Records that the name refers to inode `id`, or is a negative dentry if `id` is 0. A new name is not recorded if
+ * memory runs out or DENTRIES_MAX is reached. */
 void dentries_set(struct dentries *dentries, uint64_t dir, struct bytes name, uint64_t id);
-/* Keeps the record of a negative dentry until the name gets an inode or the kernel forgets the directory. False: there
- * is no such record, or DENTRIES_RETAINED_MAX is reached. */
+/* Keeps the record of a negative dentry until the name gets an inode or the kernel forgets the directory. Returns false
+ * if there is no such record, or DENTRIES_RETAINED_MAX is reached. */
 bool dentries_retain(struct dentries *dentries, uint64_t dir, struct bytes name);
-/* The inode that the name leads to; 0: the dentry is negative or not recorded. */
+/* Returns the inode that the name refers to, or 0 if the dentry is negative or not recorded. */
 uint64_t dentries_find(const struct dentries *dentries, uint64_t dir, struct bytes name);
-/* The kernel has forgotten the inode, so it has no dentry of it and none in it. */
+/* Removes the dentries of an inode that the kernel has forgotten, and those inside it if it is a directory. */
 void dentries_forget(struct dentries *dentries, uint64_t id);
 
-/* Visit the dentries that lead to the inode, or those in the directory. Both return how many there are. */
+/* Visit the dentries that refer to the inode, or the dentries in the directory. Both return the number visited. */
 size_t dentries_visit_aliases(const struct dentries *dentries, uint64_t id, dentries_visitor *visit, void *user);
 size_t dentries_visit_children(const struct dentries *dentries, uint64_t dir, dentries_visitor *visit, void *user);
 
-/* A scan visits, at least once, each dentry that is recorded from its start to its end. The table may change between
- * the steps. A step visits at least `count` dentries and returns true, or completes the scan and returns false. */
+/* An incremental scan visits, at least once, each dentry that stays recorded for the whole scan. The table may change
+ * between steps. A step visits at least `count` dentries and returns true, or completes the scan and returns false. */
 void dentries_start_scan(struct dentries *dentries);
 bool dentries_scan(struct dentries *dentries, size_t count, dentries_visitor *visit, void *user);
 

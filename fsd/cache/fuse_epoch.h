@@ -1,5 +1,6 @@
-/* Begins a new epoch (Linux 6.16): the kernel looks up every name that it has cached again at its next use. Takes no
- * lock. */
+/* FUSE epochs (Linux 6.16). Incrementing the connection's epoch invalidates all cached dentries without taking a lock:
+ * the kernel looks up each name again at its next use. They are unrelated to a shard's epoch.
+ */
 #ifndef KV_FSD_CACHE_FUSE_EPOCH_H
 #define KV_FSD_CACHE_FUSE_EPOCH_H
 
@@ -7,7 +8,7 @@
 #include <stdbool.h>
 #include <unistd.h>
 
-/* False: the kernel knows no epochs. */
+/* Returns false if the kernel does not support epochs. */
 static inline bool fuse_epoch_increment(int fuse_fd)
 {
     enum { NOTIFY_INC_EPOCH = 8 }; /* enum fuse_notify_code */

@@ -22,7 +22,7 @@ void inuse_replies_close(struct inuse_replies *replies)
 
 void inuse_replies_reset(struct inuse_replies *replies) { inuse_replies_close(replies); }
 
-/* Answers the questions in `asked`: names the nodes that the kernel knows, which are held from now on. */
+/* Replies to the current batch with the inodes that the kernel references, and marks these inodes as held. */
 static void send_reply(struct inuse_replies *replies)
 {
     struct inuse_reply_batch batch = replies->current;
@@ -47,7 +47,7 @@ static void send_reply(struct inuse_replies *replies)
     batch_close(&batch);
 }
 
-/* Invalidates the dentries of the inodes in `asked`. False: they have none. */
+/* Invalidates the dentries of the current batch's inodes. Returns false if there are none. */
 static bool unpin_current(struct inuse_replies *replies)
 {
     bool any = false;
@@ -67,7 +67,7 @@ static void unpin_or_reply(struct inuse_replies *replies)
         send_reply(replies);
 }
 
-/* Takes up the questions that came since, as long as no request of the older era is under way. */
+/* Starts on the queued queries, unless a request of the previous generation is still in flight. */
 static void start_next_batch(struct inuse_replies *replies)
 {
     while (!replies->current.number && replies->next.number && !replies->in_flight[!replies->generation]) {
@@ -93,7 +93,7 @@ bool inuse_replies_send_overdue(struct inuse_replies *replies)
         unpin_current(replies);
         send_reply(replies);
     }
-    if (!replies->current.number) { /* the old era goes on, so no new one can begin for these */
+    if (!replies->current.number) { /* the previous generation is still in flight, so no new one can start */
         replies->current = replies->next;
         replies->next = (struct inuse_reply_batch){0};
     }

@@ -1,20 +1,22 @@
-/* Answers the server's question about nodes that have lost their last name: which of them does our kernel still know,
- * and so may have open? The server then holds for us the nodes that we name (kvcore/coherence/inuse_queries.h).
+/* Replies to the server's in-use queries (kvcore/coherence/farewells.h). A query lists inodes that have lost their last
+ * link. The reply, a `keep` request, lists those that this host's kernel still references and may therefore have open.
+ * The server then holds these inodes for the mount.
  *
- * The kernel may be about to learn of a node that it does not know yet: an answer that tells of the node may have
- * waited at the server while the question came. So a question is answered only when every earlier request has been
- * answered whose answer may tell of a node. These requests are counted by eras, of which there are two:
+ * The kernel may be about to receive an inode that it does not reference yet, because the reply that returns the inode
+ * was delayed at the server while the query arrived. So the reply to a query waits for all earlier requests that may
+ * return an inode. These requests are counted in two alternating generations:
  *
- *   question 7 ──> a new era begins ──> ... the last request of the old one is answered ──> keep [7, ...]
- *                       question 8, 9 ──> wait for that, and then begin the next ──> ...
+ *    query 7 ──> a new generation starts ──> ... the last request of the old one completes ──> keep [7, ...]
+ *                   queries 8, 9 ──> wait for that, then start the next generation ──> ...
  *
- * The kernel also knows an inode that no program uses, as long as a cached dentry pins it (dentries.h). So those
- * dentries are invalidated first, and the reply waits until the kernel has forgotten what it can. Otherwise the server
- * would count the memory of those inodes as used until their release, and evict files or reject writes meanwhile. The
- * wait is bounded, since an invalidation needs the directory's lock; an inode that is forgotten later is released then.
+ * The kernel also references an unused inode as long as a cached dentry pins it (dentries.h). So those dentries are
+ * invalidated first, and the reply waits for the kernel's FORGET messages. Otherwise the server would count the memory
+ * of these inodes as used until their release, and might evict files or reject writes. The wait is bounded, because an
+ * invalidation needs the directory's lock. An inode that is forgotten later is released then.
  *
- * With several shards a request may wait long for one that is down, while the others would give up on their questions
- * and remove files that are open here. So a question then waits for about twice INUSE_OVERDUE_MS at most.
+ * In a cluster, a request may wait a long time for a shard that is down. The queries of the other shards would time
+ * out, and these shards would delete files that are open here. So in a cluster a query waits at most about twice
+ * INUSE_OVERDUE_MS.
  */
 #ifndef KV_FSD_CACHE_INUSE_REPLIES_H
 #define KV_FSD_CACHE_INUSE_REPLIES_H
@@ -27,48 +29,48 @@
 enum {
     INUSE_OVERDUE_MS = 250,
     INUSE_UNPIN_MS = 100, /* the longest wait for the invalidation of dentries */
-    INUSE_FORGET_MS = 1,  /* after it, to read the kernel's FORGET messages */
+    INUSE_FORGET_MS = 1,  /* the time after the invalidation for reading the kernel's FORGET messages */
 };
 
-/* Questions that are answered together. */
+/* Queries that share one reply. */
 struct inuse_reply_batch {
-    uint64_t number; /* of the last question; 0: there are none */
-    struct buf ids;  /* uint64_t each */
-    bool unpinning;  /* waits for inuse_replies_on_unpinned */
+    uint64_t number; /* the number of the last query, or 0 if the batch is empty */
+    struct buf ids;  /* an array of uint64_t */
+    bool unpinning;  /* the batch waits for inuse_replies_on_unpinned */
 };
 
 struct inuse_replies {
     struct lookup_counts *inodes;
-    /* Tells the server which nodes it holds for us from now on, and that all questions up to `number` are answered; 0:
-     * none yet, more nodes follow. */
+    /* Sends the server the inodes to hold, and completes all queries up to `number`. If `number` is 0, more inodes
+     * follow and no query is complete yet. */
     void (*send_keep)(void *user, uint64_t number, const struct kv_ref *refs, size_t count);
-    /* Starts to invalidate the dentries that pin the inode. True: there are some, and inuse_replies_on_unpinned will be
-     * called. May be NULL. */
+    /* Starts to invalidate the dentries that pin the inode. Returns true if there are any, and
+     * inuse_replies_on_unpinned must then be called later. May be NULL. */
     bool (*unpin)(void *user, uint64_t id);
     void *user;
-    struct inuse_reply_batch current; /* these wait for the requests of the other era */
-    struct inuse_reply_batch next;    /* these came since */
-    uint64_t overdue;                 /* asked.number at the last inuse_replies_send_overdue */
+    struct inuse_reply_batch current; /* queries that wait for the requests of the previous generation */
+    struct inuse_reply_batch next;    /* queries that arrived after those */
+    uint64_t overdue;                 /* current.number at the last call of inuse_replies_send_overdue */
     unsigned generation;              /* 0 or 1 */
-    size_t in_flight[2];              /* requests under way, by the era in which they began */
+    size_t in_flight[2];              /* requests in flight, by the generation in which they were sent */
 };
 
-/* Borrows the inodes; `keep` is set by whoever has a server. */
+/* Borrows `inodes`. A mount of a server must set `send_keep` afterwards. */
 void inuse_replies_init(struct inuse_replies *replies, struct lookup_counts *inodes);
 void inuse_replies_close(struct inuse_replies *replies);
 
-/* If there is no memory for the question, it is not answered: the server goes on after a while. */
+/* Queues a query. If memory runs out, the query gets no reply and times out at the server. */
 void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_gone *query);
-/* To be called each INUSE_OVERDUE_MS: answers the questions that have waited since the last call, whatever is under
- * way. False: no question waits. */
+/* Replies to the queries that have waited since the previous call, regardless of requests in flight. Call it every
+ * INUSE_OVERDUE_MS. Returns whether any query is still waiting. */
 bool inuse_replies_send_overdue(struct inuse_replies *replies);
-/* The kernel has forgotten the inodes that only dentries had pinned, or INUSE_UNPIN_MS have passed. */
+/* Call this when the kernel has forgotten the inodes that only dentries had pinned, or after INUSE_UNPIN_MS. */
 void inuse_replies_on_unpinned(struct inuse_replies *replies);
-/* The session has ended, and with it all questions. */
+/* Discards all queries. Call it when the session has ended. */
 void inuse_replies_reset(struct inuse_replies *replies);
 
-/* A request begins to wait for an answer that may tell of a node. Returns its era; pass it to inuse_replies_end_request
- * when the request has ended. */
+/* Counts an in-flight request whose reply may return an inode. Returns its generation, which must be passed to
+ * inuse_replies_end_request when the request completes. */
 unsigned inuse_replies_begin_request(struct inuse_replies *replies);
 void inuse_replies_end_request(struct inuse_replies *replies, unsigned generation);
 

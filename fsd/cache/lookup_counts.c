@@ -30,7 +30,7 @@ static int resize(struct lookup_counts *inodes, size_t capacity)
         return -ENOMEM;
     hash_table_rehash(table_of(&resized), table_of(inodes));
     struct lookup_entry *old = inodes->entries;
-    *inodes = resized; /* before free: if kvfs is stopped here, the guard reads this table */
+    *inodes = resized; /* before the free, because the watchdog reads the table if kvfs is stopped here */
     free(old);
     return 0;
 }
@@ -40,7 +40,7 @@ static void remove_entry(struct lookup_counts *inodes, struct lookup_entry *entr
     hash_table_remove(table_of(inodes), entry);
     inodes->count--;
     if (inodes->capacity > CAPACITY_MIN && inodes->count < inodes->capacity / 8)
-        (void)resize(inodes, inodes->capacity / 2); /* without memory the table stays as large as it is */
+        (void)resize(inodes, inodes->capacity / 2); /* on failure the table keeps its size */
 }
 
 void lookup_counts_close(struct lookup_counts *inodes)
@@ -73,7 +73,7 @@ bool lookup_counts_forget(struct lookup_counts *inodes, uint64_t id, uint64_t lo
     if (!entry)
         return false;
     if (entry->lookups > lookups) {
-        entry->lookups -= lookups; /* the kernel was told of the id again meanwhile, and has a new inode for it */
+        entry->lookups -= lookups; /* a later lookup returned the id again, so the kernel has created a new inode */
         entry->watched = 0;
         return false;
     }

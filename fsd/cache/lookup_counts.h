@@ -1,15 +1,16 @@
-/* Which inodes the kernel knows, and how often it was told of each (its lookup count, see forget in
- * fuse_lowlevel.h). A FUSE inode number is made of the node's id, so nothing needs to be found here to serve a
- * request; the table exists for what only the mount knows:
+/* Tracks the inodes that the kernel references, with their FUSE lookup counts (see `forget` in fuse_lowlevel.h).
  *
- *   held    the node has lost its last name while the kernel still knew it; the store keeps it for us, and must be
- *           told when the kernel has forgotten it.
- *   watched the kernel tells of its closes (lock_release.h), as long as it has not forgotten it.
- *   paged   in which minute the kernel was last given bytes of it for its page cache, which a direct write may have to
- *           take out again (direct_io.h).
- *   attr    what is known of the attributes in the kernel's own inode (attr_state.h).
+ * A FUSE inode number is derived from the store's inode id, so serving a request needs no search in this table. The
+ * table holds the mount's own state for each inode:
  *
- * A hash table (hash_table.h) with 24 bytes an entry, at most 3/4 full. It shrinks when the kernel has dropped its
+ *    held     The inode lost its last link while the kernel referenced it. The store holds the inode for this
+ *             mount, which must release it when the kernel forgets it.
+ *    watched  The kernel reports closes of the file (lock_release.h), until it forgets the inode.
+ *    paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
+ *             to invalidate that data (direct_io.h).
+ *    attr     How current the attributes in the kernel's inode are (attr_state.h).
+ *
+ * This is a hash table (hash_table.h) with 24 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.
  */
 #ifndef KV_FSD_CACHE_LOOKUP_COUNTS_H
@@ -21,11 +22,10 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-/* The inode number by which the kernel calls a node, and back. st_ino is the id itself. The number by which FUSE
- * messages name the node (`fuse_ino_t`) has the slot in its lowest bits and the sequence above: the kernel's inode
- * table hashes that number with a multiplication and a mask, which loses the high bits, and the ids of many top-level
- * names differ in the slot alone. The root, id 1, must be FUSE_ROOT_ID, also 1; no other id turns into 1, since
- * sequences begin at 1. */
+/* Convert between the store's inode id, which is also st_ino, and the `fuse_ino_t` of FUSE messages. A `fuse_ino_t` has
+ * the hash slot in its low bits and the sequence above them. The reason: the kernel's inode hash multiplies and masks
+ * the number, which loses the high bits, and the ids of many top-level keys differ only in the slot. The root, id 1,
+ * must map to FUSE_ROOT_ID, which is also 1. No other id maps to 1, because sequences start at 1. */
 static inline uint64_t ino_of_id(uint64_t id)
 {
     return id == ROOT_ID ? 1 : id_sequence(id) << ID_SLOT_BITS | id_slot(id);
@@ -37,9 +37,9 @@ static inline uint64_t id_of_ino(uint64_t ino)
 }
 
 struct lookup_entry {
-    uint64_t id; /* 0: empty */
+    uint64_t id; /* 0 in an empty entry */
     uint64_t lookups : 38;
-    uint64_t paged : 24; /* minutes; 0: never */
+    uint64_t paged : 24; /* in minutes; 0 means never */
     uint64_t held : 1;
     uint64_t watched : 1;
     struct attr_state attr;
@@ -49,39 +49,41 @@ struct lookup_counts {
     struct lookup_entry *entries;
     size_t capacity; /* a power of two, or 0 */
     size_t count;
-    struct attr_state root; /* the root's, which is not in the table */
+    struct attr_state root; /* the state of the root, which is not in the table */
 };
 
-/* A zeroed struct is an empty table. */
+/* Frees the table. There is no init function: a zeroed struct is an empty table. */
 void lookup_counts_close(struct lookup_counts *inodes);
 
-/* Counts a lookup: the kernel is about to be told of this inode once more. -ENOMEM. */
+/* Increments the lookup count. Call it before each reply that returns the inode. Returns -ENOMEM on failure. */
 int lookup_counts_add(struct lookup_counts *inodes, uint64_t id);
 
-/* The kernel takes back `lookups` of its lookups. True: that was the last one, and the store holds the node for us, so
- * the node is to be released. An id that is not in the table does no harm (the root is never added). */
+/* Subtracts `lookups` from the lookup count. Returns true if the count reaches zero and the inode is held, in which
+ * case the caller must release it. Ignores ids that are not in the table, such as the root. */
 bool lookup_counts_forget(struct lookup_counts *inodes, uint64_t id, uint64_t lookups);
 
-/* Notes that the store holds this node for us. False: the hold is to be released at once, because the kernel does not
- * know the node (any more), or because it was noted before and this one is once too often. */
+/* Records that the store holds the inode for this mount. Returns false if the caller must release the hold immediately,
+ * because the kernel does not reference the inode or a hold is already recorded. */
 bool lookup_counts_hold(struct lookup_counts *inodes, uint64_t id);
 bool lookup_counts_is_held(const struct lookup_counts *inodes, uint64_t id);
 
-/* The node has a name again and need not be held any more. True: it was held, so release it. */
+/* Clears the hold of an inode that has been linked again. Returns true if it was held, and the caller must then release
+ * it. */
 bool lookup_counts_unhold(struct lookup_counts *inodes, uint64_t id);
 
-/* Notes that the kernel reports closes of this file. */
+/* Records that the kernel reports closes of this file. */
 void lookup_counts_mark_watched(struct lookup_counts *inodes, uint64_t id);
 bool lookup_counts_is_watched(const struct lookup_counts *inodes, uint64_t id);
 
-/* The minute in which the kernel was last given bytes of the file for its page cache; 0: it has none. */
+/* Set and get the minute in which the kernel last got data of the file for its page cache. 0 means that it has none. */
 void lookup_counts_set_paged(struct lookup_counts *inodes, uint64_t id, uint32_t minute);
 uint32_t lookup_counts_paged(const struct lookup_counts *inodes, uint64_t id);
 
-/* NULL where the kernel does not know the node. Borrowed until the next call. */
+/* Returns the inode's attribute state, valid until the next call, or NULL if the kernel does not reference the
+ * inode. */
 struct attr_state *lookup_counts_attr(struct lookup_counts *inodes, uint64_t id);
 
-/* The kernel's lookup count of this inode; 0: the kernel does not know it. */
+/* Returns the inode's lookup count, which is 0 if the kernel does not reference it. */
 uint64_t lookup_counts_get(const struct lookup_counts *inodes, uint64_t id);
 
 #endif

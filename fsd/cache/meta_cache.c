@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { COOKIE_FIRST = 3 }; /* the least that an entry has; below it a listing begins anew (ops_dir.c) */
+enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restarts the listing (ops_dir.c) */
 
 static_assert((META_CACHE_ATTRS & (META_CACHE_ATTRS - 1)) == 0 &&
                   (META_CACHE_NEGATIVES & (META_CACHE_NEGATIVES - 1)) == 0,
@@ -77,8 +77,7 @@ static void drop_dirs(struct meta_cache *cache)
         dir_drop(cache, &cache->dirs[i]);
 }
 
-/* Notes a name of the directory. False: there was no room, so all directories were dropped, which is simple and
- * seldom. */
+/* Adds a name to the directory. If the cache is full, which is rare, drops all directories and returns false. */
 static bool dir_add(struct meta_cache *cache, struct meta_cache_dir *dir, uint64_t hash)
 {
     size_t count = dir->names ? dir->names->count : 0;
@@ -117,9 +116,10 @@ static struct kv_attr *attr_at(struct meta_cache *cache, uint64_t id)
     return &cache->attrs[mix(id) & (META_CACHE_ATTRS - 1)];
 }
 
-/* An answer has told a node's attributes, or that the node is gone (mode 0). `now`: nothing newer was told. A node with
- * an expiry is not kept: nobody changes it when it expires, and the server recalls it only when it comes upon it. An
- * answer that is not leased does not end an earlier lease. */
+/* Applies the attributes from a reply; mode 0 means that the inode was deleted. `is_newest` is true if no recall or
+ * later reply has overtaken this reply. An inode with an expiry time is not cached, because expiry is not a write, and
+ * the server recalls the inode only when it next encounters it. A reply without a lease does not end an earlier lease.
+ */
 static void update_attr(struct meta_cache *cache, const struct kv_attr *attr, bool is_newest)
 {
     struct kv_attr *at = attr_at(cache, attr->id);
@@ -129,7 +129,7 @@ static void update_attr(struct meta_cache *cache, const struct kv_attr *attr, bo
         at->id = 0;
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 void meta_cache_init(struct meta_cache *cache, uint64_t seed) { *cache = (struct meta_cache){.seed = seed}; }
 
@@ -176,7 +176,7 @@ void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id)
         misses->count = 0;
 }
 
-/* --- requests and answers --- */
+/* --- requests and replies --- */
 
 static bool lists_root(const struct meta_cache_request *sent)
 {
@@ -217,22 +217,22 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
     return sent;
 }
 
-/* Does this error say for certain that the server has refused the change, and so changed nothing? */
+/* Returns whether the error guarantees that the server rejected the write and changed nothing. */
 static bool is_rejection(int error)
 {
     return error == -ENOENT || error == -EEXIST || error == -ENOTEMPTY || error == -ENOTDIR || error == -EISDIR ||
            error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
 }
 
-/* Is the directory leased, and does its listing show all names? Of one with a link count of 1 the user sees a part, and
- * the other names are EACCES (docs/operating/users.md). */
+/* Returns whether the directory is leased and its listing shows all names. A link count of 1 marks a directory that is
+ * filtered for this user, in which other names fail with EACCES (docs/operating/users.md). */
 static bool is_listable(struct meta_cache *cache, uint64_t dir)
 {
     return attr_at(cache, dir)->id == dir && attr_at(cache, dir)->nlink != 1;
 }
 
-/* Have names that do not exist been asked for repeatedly in this directory? The mount point takes more misses, because
- * its listing makes every new top-level key depend on this mount. */
+/* Returns whether absent names were looked up repeatedly in this directory. The mount point has a higher threshold,
+ * because once it is listed, every new top-level key has to wait for a recall of this mount. */
 static bool has_many_misses(struct meta_cache *cache, uint64_t dir)
 {
     const struct meta_cache_misses *misses = &cache->misses[mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
@@ -249,8 +249,8 @@ static void count_miss(struct meta_cache *cache, uint64_t dir)
         cache->prefetch_dir = dir;
 }
 
-/* Learns from one page of a listing. The names are kept only while the directory itself is leased. A page may begin
- * before the end of the last one, if the kernel had no room for all of that. */
+/* Caches one page of a listing. Names are cached only while the directory is leased. A page may overlap the previous
+ * one if that did not fit in the kernel's buffer. */
 static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     struct meta_cache_dir *dir = dir_find(cache, sent->dir);
@@ -265,7 +265,7 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
         dir->cookie = reply->entries[reply->count - 1].cookie;
     dir->is_complete = !reply->count;
     if (reply->count && reply->count < META_CACHE_PAGE && has_many_misses(cache, sent->dir))
-        cache->prefetch_dir = sent->dir; /* only an empty page says that the listing has ended */
+        cache->prefetch_dir = sent->dir; /* only an empty page marks the end of the listing */
 }
 
 static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
@@ -277,7 +277,7 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
     }
     for (size_t i = 0; i < reply->touched_count; i++)
         update_attr(cache, &reply->touched[i], is_newest);
-    if (sent->removed && is_newest && reply->touched_count) /* rename(2) between two names of one node does nothing */
+    if (sent->removed && is_newest && reply->touched_count) /* rename(2) between two links to one inode does nothing */
         remove_name(cache, sent->dir, sent->removed);
     if (sent->created)
         add_name(cache, sent->to_dir, sent->created);
@@ -297,7 +297,7 @@ void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_reque
         if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT)
             count_miss(cache, sent->dir);
         if (sent->is_write && !is_rejection(reply->error))
-            drop_all(cache); /* the change may have happened, or may happen yet */
+            drop_all(cache); /* the write may have been applied, or may still be */
         return;
     }
     if (sent->op == KV_OP_READDIR && is_newest)
@@ -327,7 +327,7 @@ bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_r
     return true;
 }
 
-/* --- what is known --- */
+/* --- queries --- */
 
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {

@@ -1,25 +1,27 @@
-/* What this daemon knows of a server's nodes, and so may answer by itself while the session has leases. The kernel
- * makes several messages of one system call, and all but one ask for what earlier answers have told already.
+/* The metadata cache. While the session has leases, it lets the mount serve getattr, getxattr and negative lookups
+ * without a round trip to the server. The kernel sends several messages for one system call, and all but one ask for
+ * information that earlier replies already contained:
  *
  *   unlink(2)           GETATTR of the directory, UNLINK
  *   rename(2)           GETATTR of the directories, LOOKUP of the new name, RENAME
  *   open(2), write(2)   GETATTR of the directory, LOOKUP of the new name, CREATE, GETXATTR, WRITE
  *
- * Pure: requests, answers and recalls go in, knowledge comes out. Two things are known:
+ * The module does no I/O: the caller passes it every request, reply and recall. It caches two things:
  *
- *   attributes   of the nodes last heard of, and whether they have any xattr. They come from every leased answer. The
- *                answer to a change of ours also tells what the change did to other nodes (docs/reference/protocol.md, "Leases").
- *   names        of directories that were made here, or listed to the end: a name that is not among them does not
- *                exist. Names are kept as hashes; one too many costs a question, one too few would be an error. Where
- *                programs ask again and again for names that do not exist, the daemon lists the directory of its own
- *                accord, one page for each such question.
+ *    attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
+ *                 leased reply. The reply to a write also has the new attributes of the other inodes that the write
+ *                 changed (docs/reference/protocol.md, "Leases").
+ *    names        All names of directories that this mount created or listed completely, so that any other name is
+ *                 known to be absent. Names are stored as hashes: an extra hash costs a request, but a missing one
+ *                 would be an error. If programs repeatedly look up absent names in a directory, the mount
+ *                 prefetches its listing, one page for each such lookup.
  *
- * WHY IT IS TRUE. Changes by others are recalled before their authors have an answer, and a change to a directory's
- * names recalls the directory. Our own changes recall nothing, so all of them must pass here. Answers come in the order
- * in which the requests were executed, except an answer that had to wait at the server. So nothing is learned from an
- * answer if a recall came after its request, or if a later request was answered before it; such an answer only removes
- * what is older than itself. A program that asks while a change is under way may see the old state. The kernel lets
- * nobody else into a directory while it changes an entry there, so no two changes of one name are under way at once.
+ * Correctness: a write by another client is recalled before that client gets its reply, and a change to a directory's
+ * names recalls the directory. The mount's own writes cause no recall, so all of them must pass through this module.
+ * Replies arrive in execution order, except for a reply that was delayed at the server. So a reply adds nothing to the
+ * cache if a recall arrived after its request was sent, or if a later request has already had its reply. Such a reply
+ * only evicts older entries. A program may see the old state while a write is in flight. The kernel locks a directory
+ * while it changes an entry, so two writes to the same name are never in flight together.
  */
 #ifndef KV_FSD_CACHE_META_CACHE_H
 #define KV_FSD_CACHE_META_CACHE_H
@@ -29,88 +31,90 @@
 
 enum {
     META_CACHE_ATTRS = 8192,        /* a power of two */
-    META_CACHE_DIRS = 64,           /* whose names are known */
-    META_CACHE_NAMES_MAX = 1 << 20, /* in all of these directories: 8 to 22 MiB */
+    META_CACHE_DIRS = 64,           /* directories whose names are cached */
+    META_CACHE_NAMES_MAX = 1 << 20, /* names in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
     META_CACHE_MISS_COUNTERS = 64,
-    META_CACHE_PAGE = 64,          /* names; the shortest page that the store gives */
-    META_CACHE_LISTED_MAX = 65536, /* names: a larger directory is not listed of our own accord */
-    META_CACHE_ROOT_MISSES = 16,   /* lookups of missing names in the mount point before the daemon lists it */
+    META_CACHE_PAGE = 64,          /* names per prefetch request; the store's minimum page size */
+    META_CACHE_LISTED_MAX = 65536, /* prefetching stops at this number of names in a directory */
+    META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
 };
 
-/* A directory whose names are known, or are being listed. */
+/* A directory whose names are cached, or are being listed. */
 struct meta_cache_dir {
     struct hash_set *names;
-    uint64_t last_used; /* `clock` at the last use; the directory unused for longest makes room */
-    uint64_t cookie;    /* the cookie up to which the names are known */
+    uint64_t last_used; /* `clock` at the last use, for LRU replacement */
+    uint64_t cookie;    /* the readdir cookie up to which names are cached */
     bool is_complete;
 };
 
-/* How many names that do not exist were asked for in this directory of late. */
+/* The number of recent lookups of absent names in one directory. */
 struct meta_cache_misses {
     uint64_t dir, count;
 };
 
 struct meta_cache {
-    uint64_t hits; /* questions that the server did not have to answer */
-    /* The rest is private. */
+    uint64_t hits; /* requests served without the server */
+    /* The fields below are private. */
     bool enabled;
     uint64_t seed;
-    uint64_t last_sent, last_replied; /* requests by number: the last sent, and the last answered */
-    uint64_t invalidations;           /* recalls, and whatever else forbids to learn from older answers */
+    uint64_t last_sent, last_replied; /* request numbers */
+    uint64_t invalidations;           /* counts recalls and other events that make earlier replies uncacheable */
     uint64_t clock;
-    struct kv_attr *attrs; /* by id; a newcomer replaces the node in its place; id 0: none */
+    struct kv_attr *attrs; /* direct-mapped by id; an empty entry has id 0 */
     uint64_t dir_ids[META_CACHE_DIRS];
     struct meta_cache_dir dirs[META_CACHE_DIRS];
     size_t name_count;
-    /* hashes of names that we denied; the kernel does not remember such an answer */
+    /* hashes of names that were reported absent from this cache, a reply that the kernel does not cache */
     uint64_t negatives[META_CACHE_NEGATIVES];
     struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
-    uint64_t prefetch_dir; /* a directory to list further; 0: none */
+    uint64_t prefetch_dir; /* the directory whose next page should be prefetched, or 0 */
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
      * cache a reply that arrives after the recall. */
     bool is_root_listed;
-    size_t root_readdirs; /* in flight */
+    size_t root_readdirs; /* readdirs of the mount point that are in flight */
 };
 
-/* What must be remembered of a request until its answer comes. */
+/* The state to keep for a request until its reply arrives. */
 struct meta_cache_request {
     enum kv_op op;
     bool is_write;
     uint64_t number, invalidations;
     uint64_t cookie;
-    uint64_t dir, removed; /* a name that is to go, by its hash; 0: none */
+    uint64_t dir, removed; /* the directory, and the hash of the name that the request removes or 0 */
     uint64_t to_dir, created;
 };
 
-/* Nothing is known or learned until there are leases. The seed is for the hashes of names, since others choose the
- * names. */
+/* Initializes a disabled cache. `seed` randomizes the hashes of names, because other hosts choose the names. */
 void meta_cache_init(struct meta_cache *cache, uint64_t seed);
 void meta_cache_close(struct meta_cache *cache);
 
-/* Leases begin, or end. Either way everything known is dropped. */
+/* Enables the cache when the session gets leases, or disables it when they end. Empties the cache in both cases. */
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled);
-/* The server recalls something about this node, or an entry in it. */
+/* Drops an inode's cached attributes and names after a recall of the inode or of an entry in it. */
 void meta_cache_recall(struct meta_cache *cache, uint64_t id);
-/* The recall says that the directory's listing has changed; the kernel drops its copy. */
+/* Handles a recall of a directory's listing, which makes the kernel drop its copy. */
 void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id);
-/* May the daemon or the kernel have a listing of the mount point? If not, a traversal lease is enough (coherence.h). */
+/* Returns whether the daemon or the kernel may have cached a listing of the mount point. If not, a traversal lease is
+ * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
 
-/* meta_cache_on_request must be called for every request to the server, before it is sent, and meta_cache_on_reply for
- * every answer, errors too. */
+/* Call meta_cache_on_request before sending any request to the server, and meta_cache_on_reply for every reply,
+ * including errors. */
 struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request);
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply);
 
-/* Is it worth asking the server for one more page of some directory? Then send *ret_request, like any other request. */
+/* Returns whether a directory page should be prefetched. If so, the caller sends *ret_request like any other
+ * request. */
 bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request);
 
-/* The node's attributes, borrowed until the next call of another function here. NULL: not known, ask the server. */
+/* Returns the inode's attributes, valid until the next call into this module, or NULL on a cache miss. */
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
-/* Is it known that the node has no xattrs, and so no ACLs? */
+/* Returns true if the inode is cached and has no xattrs, and hence no ACLs. */
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id);
-/* Is it known that the directory has no such name? False: ask the server. Also false if the same name is asked for
- * again soon: the kernel may keep the server's answer, but not ours. */
+/* Returns true if the directory is known not to contain the name, and false if the server must be queried. Also returns
+ * false for a repeated lookup of the same name, because the kernel may cache the server's negative reply but not one
+ * from this cache. */
 bool meta_cache_is_absent(struct meta_cache *cache, uint64_t dir, struct bytes name);
 
 #endif

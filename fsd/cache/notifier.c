@@ -12,16 +12,16 @@
 #include <linux/fuse.h>
 #include <sys/uio.h>
 
-/* A notice in the buffer. If it is about a name, the name follows, with a terminator. */
+/* A queued notification. For a dentry, the NUL-terminated name follows in the queue. */
 struct kernel_notification {
     uint64_t id;
-    int64_t offset, length; /* of the bytes that are out of date; offset -1: only the attributes are */
-    size_t name_bytes;      /* with the terminator; 0: the notice is about the inode */
-    bool expire_only;       /* the name leads to the same node, and is only to be looked up again */
+    int64_t offset, length; /* the stale byte range; offset -1 invalidates only the attributes */
+    size_t name_bytes;      /* including the NUL; 0 for an inode notification */
+    bool expire_only;       /* the name still refers to the same inode and only needs revalidation */
 };
 
-/* Makes the kernel look the name up again. Dropping the name instead would unmount what is mounted on it, and getcwd(2)
- * would fail there. (libfuse's function for this has had other arguments in each version.) */
+/* Makes the kernel look the name up again. Dropping the dentry instead would unmount whatever is mounted on it, and
+ * make getcwd(2) fail there. libfuse's function for this is not used because its signature differs between versions. */
 static void expire_entry(int fuse_fd, const struct kernel_notification *message, const char *name)
 {
     struct fuse_notify_inval_entry_out entry = {ino_of_id(message->id), (uint32_t)message->name_bytes - 1,
@@ -31,10 +31,10 @@ static void expire_entry(int fuse_fd, const struct kernel_notification *message,
         {&header, sizeof header}, {&entry, sizeof entry}, {(void *)(uintptr_t)name, message->name_bytes}};
     header.len = (uint32_t)(sizeof header + sizeof entry + message->name_bytes);
     if (writev(fuse_fd, parts, sizeof parts / sizeof parts[0]) < 0)
-        return; /* the kernel does not know the name */
+        return; /* the kernel has no such dentry */
 }
 
-/* It is no error if the kernel does not know a name: the notice has waited for any lookup of it that was under way. */
+/* A missing dentry needs no retry, because the notification has waited for any lookup of that name in progress. */
 static void send_one(struct notifier *notifier, const struct kernel_notification *message, const char *name)
 {
     struct fuse_session *session = notifier->session;
@@ -44,7 +44,7 @@ static void send_one(struct notifier *notifier, const struct kernel_notification
         fuse_lowlevel_notify_inval_entry(session, ino_of_id(message->id), name, message->name_bytes - 1);
     else if (fuse_lowlevel_notify_inval_inode(session, ino_of_id(message->id), message->offset, message->length) ==
              -ENOENT)
-        (void)buf_append(&notifier->missed, message, sizeof *message); /* without memory it is not repeated */
+        (void)buf_append(&notifier->missed, message, sizeof *message); /* no retry if memory runs out */
 }
 
 static void send_batch(struct notifier *notifier, const struct buf *batch)
@@ -112,12 +112,12 @@ static bool enqueue(struct notifier *notifier, const struct kernel_notification 
     }
     uv_mutex_unlock(&notifier->mutex);
     if (!fits)
-        log_error("too many changes for the kernel to take notice of: the mount may show old data");
+        log_error("cannot queue a kernel cache invalidation: too many are pending; the mount may show stale data");
     return fits;
 }
 
-/* Repeats notices about inodes that the kernel did not know. False: there are none left that it may still come to
- * know. */
+/* Requeues the notifications for inodes that the kernel did not have but may still create. Returns false if none are
+ * left. */
 static bool retry_missed(struct notifier *notifier)
 {
     struct buf missed = notifier->missed;
@@ -127,7 +127,7 @@ static bool retry_missed(struct notifier *notifier)
     notifier->retries++;
     if (notifier->retries > NOTIFIER_RETRIES_MAX) {
         if (!notifier->no_epochs)
-            /* names of inodes made meanwhile are looked up again */
+            /* forces a new lookup of inodes that are created late */
             fuse_epoch_increment(fuse_session_fd(notifier->session));
         missed.len = 0;
     }

@@ -14,7 +14,7 @@ static void requeue_batch(struct releases *releases)
         releases_add(releases, refs[i].id);
 }
 
-/* While the server is away, the batch waits for the next request, or until the server is back. */
+/* While the server is disconnected, the batch waits for the next request or for the reconnect. */
 static void on_timer(uv_timer_t *timer)
 {
     struct releases *releases = timer->data;
@@ -32,7 +32,7 @@ static void batch_end(struct releases *releases, int error)
         requeue_batch(releases);
         uv_timer_start(&releases->timer, on_timer, RELEASES_RETRY_MS, 0);
     }
-    if (error == -ECANCELED) /* the backend closes, and the session with it: no node is held any more */
+    if (error == -ECANCELED) /* closing the backend ends the session and all its holds */
         releases->count = 0;
 }
 
@@ -77,7 +77,7 @@ void releases_send(struct releases *releases)
         size_t count = releases->count < REFS_MAX ? releases->count : REFS_MAX, first = releases->count - count;
         struct kv_request request = {.op = KV_OP_RELEASE, .nodes = releases->refs + first, .node_count = count};
         releases->batch.len = 0;
-        /* Without memory the batch is sent only once. */
+        /* If memory runs out, the batch cannot be retried. */
         (void)buf_append(&releases->batch, request.nodes, count * sizeof *request.nodes);
         releases->count = first;
         releases->in_flight = true;

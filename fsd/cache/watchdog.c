@@ -25,22 +25,22 @@
 #include <unistd.h>
 
 enum {
-    DELAY_MS = 50,           /* the guard acts this much later than kvfs itself would */
-    ENTRIES_PER_READ = 4096, /* of the stopped kvfs's table, at once */
-    DEVICE_FD = 3,           /* descriptors of the guard's process */
+    DELAY_MS = 50,           /* the watchdog acts this long after the deadline, so that kvfs can act first */
+    ENTRIES_PER_READ = 4096, /* entries of the stopped daemon's inode table */
+    DEVICE_FD = 3,           /* descriptor numbers in the watchdog process */
     PAGE_FD = 4,
 };
 
-/* Memory that kvfs and the guard share. */
+/* Memory that kvfs and the watchdog share. */
 struct watchdog_page {
-    _Atomic int64_t until_ms; /* when the leases end; 0: never */
+    _Atomic int64_t until_ms; /* when the leases expire, or 0 for never */
     pid_t kvfs;
     char mountpoint[PATH_MAX];
     const struct lookup_counts *inodes; /* an address in kvfs's memory */
-    atomic_bool caches_names;           /* the kernel keeps some names */
+    atomic_bool caches_names;           /* the kernel may cache dentries */
 };
 
-/* --- kvfs's side --- */
+/* --- the kvfs process --- */
 
 static int page_new(struct watchdog_page **ret_page)
 {
@@ -59,7 +59,7 @@ static int page_new(struct watchdog_page **ret_page)
     return fd;
 }
 
-/* Not by fork(2), which would copy the page tables of a store. */
+/* Avoids fork(2), which would copy the page tables of an embedded store. */
 static int spawn(int fuse_fd, int page_fd, pid_t *ret_pid)
 {
     char *const argv[] = {WATCHDOG_NAME, NULL}, *const envp[] = {NULL};
@@ -67,11 +67,11 @@ static int spawn(int fuse_fd, int page_fd, pid_t *ret_pid)
     int rc = posix_spawn_file_actions_init(&actions);
     if (rc)
         return -rc;
-    /* Copies with higher numbers, so that neither lies where the other is to be. */
+    /* Duplicate both descriptors to higher numbers first, so that neither dup2 overwrites the source of the other. */
     int device = fcntl(fuse_fd, F_DUPFD_CLOEXEC, PAGE_FD + 1), page = fcntl(page_fd, F_DUPFD_CLOEXEC, PAGE_FD + 1);
     rc = device < 0 || page < 0 ? errno : posix_spawn_file_actions_adddup2(&actions, device, DEVICE_FD);
-    /* A program that reads what the kvfs command prints waits until all have closed that output; so the guard gets
-     * /dev/null. */
+    /* Redirect to /dev/null: a program that reads the output of the kvfs command waits until every writer has closed
+     * it. */
     if (!rc)
         rc = posix_spawn_file_actions_addopen(&actions, STDIN_FILENO, "/dev/null", O_RDWR, 0);
     for (int fd = STDOUT_FILENO; !rc && fd <= STDERR_FILENO; fd++)
@@ -106,7 +106,7 @@ int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoin
         return rc;
     }
     prctl(PR_SET_PTRACER,
-          watchdog->pid); /* where only parents may read their children; without that module it is an error */
+          watchdog->pid); /* lets the watchdog read this process under Yama; fails harmlessly without Yama */
     watchdog->page = page;
     return 0;
 }
@@ -134,9 +134,9 @@ void watchdog_stop(struct watchdog *watchdog)
     *watchdog = (struct watchdog){0};
 }
 
-/* --- the guard's --- */
+/* --- the watchdog process --- */
 
-/* The result of the write does not matter: an inode that the kernel has forgotten meanwhile is as good as expired. */
+/* Errors are ignored: an inode that the kernel has already forgotten needs no invalidation. */
 static void expire_inode(uint64_t id)
 {
     struct {
@@ -170,23 +170,23 @@ static void expire_inodes(const struct watchdog_page *page)
     }
 }
 
-/* Waits until DELAY_MS after `until_ms`, or until kvfs has ended, which returns true. The timer also counts time that
- * the machine sleeps through; poll(2) by itself does not. It returns at least every LOOK_MS, since a time that is put
- * off wakes nobody. */
+/* Waits until DELAY_MS after `until_ms`, or until kvfs exits. Returns true if kvfs has exited. Uses a timerfd because
+ * the timeout of poll(2) does not count time in suspend. Returns at least every POLL_MS, because a change of the
+ * deadline does not wake the watchdog. */
 static bool wait_for_exit(int kvfs, int timer, int64_t until_ms, int64_t done_ms)
 {
     enum { POLL_MS = 1000 };
-    int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + DELAY_MS : 0; /* 0: no time */
+    int64_t at_ms = until_ms && until_ms != done_ms ? until_ms + DELAY_MS : 0; /* 0 disarms the timer */
     struct itimerspec when = {.it_value = {at_ms / 1000, at_ms % 1000 * 1000000}};
     struct pollfd fds[] = {{.fd = kvfs, .events = POLLIN}, {.fd = timer, .events = POLLIN}};
     timerfd_settime(timer, TFD_TIMER_ABSTIME, &when, NULL);
     return poll(fds, 2, POLL_MS) > 0 && fds[0].revents;
 }
 
-/* The number of the FUSE connection, which is the minor number of the mount's device; 0: unknown. */
+/* Returns the FUSE connection's number, which is the minor number of the mount's device, or 0 if unknown. */
 static unsigned connection_at(const char *mountpoint) { return minor(mountinfo_stat_device(mountpoint)); }
 
-/* Has the first thread of the process ended, while others have not? */
+/* Returns whether the main thread of the process has exited while other threads remain. */
 static bool is_zombie_leader(pid_t pid)
 {
     char path[32], state = 0;
@@ -198,8 +198,8 @@ static bool is_zombie_leader(pid_t pid)
     return is_read && state == 'Z';
 }
 
-/* Does nothing if the connection is gone already, since another mount may have its number by now. fusectl is not
- * mounted everywhere; root can do without it. */
+/* Aborts the FUSE connection. Does nothing if it is already closed, because another mount may have reused its number.
+ * If fusectl is not mounted, falls back to a forced unmount, which only root may do. */
 static void abort_connection(unsigned connection, const char *mountpoint)
 {
     char path[64];
@@ -213,7 +213,7 @@ static void abort_connection(unsigned connection, const char *mountpoint)
         close(fd);
     if (aborts)
         return;
-    /* An open descriptor keeps the mount in place, so that nobody writes into the directory beneath it. */
+    /* An open descriptor keeps the mount in place, so that no program writes into the underlying directory. */
     int held = open(mountpoint, O_PATH | O_CLOEXEC);
     if (held >= 0 && connection_at(mountpoint) == connection)
         (void)umount2(mountpoint, MNT_FORCE);
@@ -232,7 +232,8 @@ int watchdog_main(void)
     if (kvfs < 0 || timer < 0)
         return 1;
     unsigned connection = connection_at(page->mountpoint);
-    /* A user who stops kvfs from its terminal must not stop the guard as well. Not done earlier: see daemonize.h. */
+    /* Stopping kvfs from its terminal must not stop the watchdog too. daemonize.h explains why this cannot be done
+     * earlier. */
     setsid();
     for (int64_t done_ms = 0; !wait_for_exit(kvfs, timer, atomic_load(&page->until_ms), done_ms);) {
         int64_t until_ms = atomic_load(&page->until_ms);

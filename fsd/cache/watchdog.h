@@ -1,24 +1,25 @@
-/* The guard: a small process beside kvfs that makes the kernel drop what it has cached when kvfs cannot do so, because
- * it is stopped for longer than its leases last (SIGSTOP, a debugger, a machine out of memory), or was killed.
+/* The watchdog: a small helper process that invalidates the kernel's caches when kvfs cannot, because kvfs was killed
+ * or has been stopped for longer than its leases last (SIGSTOP, a debugger, a host that is out of memory).
  *
- *   kvfs ── trusted until ──> shared page <── looks when that time has come ── guard ── epoch, attributes ──> kernel
+ *    kvfs ── lease deadline ──> shared page <── checks at the deadline ── watchdog ── epoch, attributes ──> kernel
  *
- * The kernel keeps names and attributes without a limit (recalls.h), and only a write to the FUSE device takes them
- * back. A thread would be stopped with all others, hence a process. It is a new program (execve), so it costs a few
- * hundred KiB and no copy of the store's memory. The guard has the device open. So when kvfs is killed, its mount is
- * cut off only when the guard has emptied the caches and ends too: within a millisecond.
+ * The kernel caches dentries and attributes without a timeout (recalls.h), and only a write to the FUSE device
+ * invalidates them. The watchdog is a process because a thread would be stopped together with kvfs. It is started with
+ * execve(2), so it costs a few hundred KiB and no copy of the store's memory. It keeps the device open, so the mount of
+ * a killed kvfs is disconnected only after the watchdog has invalidated the caches and exited, which takes less than a
+ * millisecond.
  *
- * The guard's notices take no lock in the kernel: one begins a new epoch, with which every name is looked up again, and
- * one for each inode says that its attributes are out of date. The guard reads the table of inodes out of the memory of
- * the stopped kvfs (process_vm_readv(2)), where it stands still. If kvfs was killed, that table is gone: then a program
- * that had a file open may still read cached bytes of it.
+ * The watchdog's notifications take no lock in the kernel. One increments the FUSE epoch, so that every name is looked
+ * up again, and one for each inode invalidates its attributes. The watchdog reads the inode table from the memory of
+ * the stopped kvfs (process_vm_readv(2)). If kvfs was killed, that table is gone, and a program that has a file open
+ * may still read its cached pages.
  *
- * KILLED IN THE ACT. When kvfs is killed, one of its threads may wait inside the kernel for the request of some
- * program. Nobody answers that request, so the thread does not end, the device stays open, and everybody waits for
- * ever. So when the first thread of kvfs is gone and others are not, the guard ends the connection.
+ * Deadlock on kill: when kvfs is killed, one of its threads may be blocked in the kernel on another program's request.
+ * That request never gets a reply, so the thread never exits, the device stays open, and all users of the mount hang.
+ * The watchdog therefore aborts the FUSE connection if the main thread of kvfs has exited and other threads have not.
  *
- * Without epochs (Linux before 6.16) the kernel keeps no names, so the guard only has to deal with attributes. If the
- * guard cannot be started, the mount works without it.
+ * Without FUSE epochs (before Linux 6.16) the kernel caches no dentries, so the watchdog handles only attributes. If
+ * the watchdog cannot be started, the mount runs without it.
  */
 #ifndef KV_FSD_CACHE_WATCHDOG_H
 #define KV_FSD_CACHE_WATCHDOG_H
@@ -27,30 +28,32 @@
 
 #include <sys/types.h>
 
-#define WATCHDOG_NAME "kvguard" /* its name in ps(1), and how main knows what it is to be */
+#define WATCHDOG_NAME "kvguard" /* the name in ps(1), and the argv[0] by which main recognizes the watchdog */
 
 struct watchdog_page;
 
-/* Zeroed: there is no guard. */
+/* A zeroed struct means that no watchdog is running. */
 struct watchdog {
     pid_t pid;
     struct watchdog_page *page;
 };
 
-/* Borrows the device and the table of inodes. `names`: the kernel keeps some names. -errno. */
+/* Starts the watchdog. Borrows the device and `inodes`. `caches_names` is true if the kernel may cache dentries.
+ * Returns -errno on failure. */
 int watchdog_start(struct watchdog *watchdog, int fuse_fd, const char *mountpoint, const struct lookup_counts *inodes,
                    bool caches_names);
 
-/* The kernel's caches are good until then, a time of clock_mono_ms; 0: for ever, nothing in them would have to go. */
+/* Sets the time, on clock_mono_ms, until which the kernel's caches are valid. 0 means that they never expire. */
 void watchdog_set_deadline(struct watchdog *watchdog, int64_t until_ms);
 
-/* The kernel keeps no names any more, so the guard must begin no epoch while kvfs lives (overlay.h). */
+/* Stops the watchdog from incrementing the epoch while kvfs is alive. Call it once the kernel caches no more dentries
+ * (overlay.h). */
 void watchdog_disable_epochs(struct watchdog *watchdog);
 
-/* Ends the guard. When this returns, the guard has the device open no more. */
+/* Terminates the watchdog. On return, its descriptor of the device is closed. */
 void watchdog_stop(struct watchdog *watchdog);
 
-/* The main function of the guard's process. */
+/* The main function of the watchdog process. */
 int watchdog_main(void);
 
 #endif

@@ -29,9 +29,8 @@ void busy_datadir_explain(const char *store, struct errmsg *errmsg)
     if (!process)
         return;
     read_process_name(process, name, sizeof name);
-    errmsg_append(
-        errmsg,
-        "; it is not mounted here any more, but process %d (%s) has a copy of the mount in a mount namespace of its "
-        "own: end that process, or say: nsenter -t %d -m umount %s",
-        (int)process, name, (int)process, path);
+    errmsg_append(errmsg,
+                  "; it is no longer mounted here, but process %d (%s) has a copy of the mount in another mount "
+                  "namespace: stop that process, or run: nsenter -t %d -m umount %s",
+                  (int)process, name, (int)process, path);
 }

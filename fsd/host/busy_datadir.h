@@ -1,7 +1,7 @@
-/* Explains why a data directory is in use when its user believes that the process using it has ended.
+/* Diagnoses why a data directory is still in use, typically after the user has unmounted its store.
  *
- * A daemon ends with the last copy of its mount. Whoever makes a mount namespace (a container, a sandboxed service)
- * gets copies of all mounts there are, and keeps them when a mount is unmounted elsewhere.
+ * A kvfs daemon exits only when the last copy of its mount is gone. A new mount namespace (a container, a sandboxed
+ * service) inherits copies of all mounts, and keeps them when the original is unmounted.
  */
 #ifndef KV_FSD_HOST_BUSY_DATADIR_H
 #define KV_FSD_HOST_BUSY_DATADIR_H
@@ -10,8 +10,8 @@
 
 #include <stddef.h>
 
-/* Appends to the sentence in `errmsg` where this store is mounted. If that is only in another mount namespace, appends
- * which process keeps the mount there, and what helps. */
+/* Appends the store's mount point to `errmsg`. If the store is mounted only in another mount namespace, appends a
+ * process in that namespace and the command that unmounts it there. */
 void busy_datadir_explain(const char *store, struct errmsg *errmsg);
 
 #endif

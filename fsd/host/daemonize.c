@@ -5,7 +5,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* The parent waits until the child reports that it is ready, or ends. */
+/* Runs in the parent. Exits when the child reports that it is ready, or terminates. */
 static void __attribute__((noreturn)) wait_for_child(pid_t child, int fd)
 {
     char byte;

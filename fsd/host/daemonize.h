@@ -1,26 +1,26 @@
-/* Going to the background: the command ends when the mount is usable, or with an error if it never becomes so
- * (daemon(7), the traditional kind).
+/* Runs kvfs as a traditional daemon (daemon(7)). The command exits once the mount is usable, or with an error if
+ * mounting fails.
  *
- *   parent: daemonize_begin ... waits ................................ exits: 0, or with the child's code
- *   child:  daemonize_begin -> opens the store, mounts, serves INIT -> daemonize_ready
+ *    parent: daemonize_begin ... waits ................................ exits: 0, or with the child's status
+ *    child:  daemonize_begin -> opens the store, mounts, serves INIT -> daemonize_ready
  *
- * Nothing that a fork would break (a loop, threads) may exist before daemonize_begin. Until daemonize_ready the child
- * keeps the terminal, so the user sees its errors, and stays in the caller's process group. Where an automount (autofs)
- * has started the command, the kernel lets only that group reach the mount point before the mount is up; all others
- * wait.
+ * Call daemonize_begin before creating anything that a fork would break, such as an event loop or threads. Until
+ * daemonize_ready the child keeps the terminal, so that the user sees its errors. It also stays in the caller's process
+ * group: if autofs started the command, only that group may access the mount point before the mount is up, and all
+ * other processes block.
  */
 #ifndef KV_FSD_HOST_DAEMONIZE_H
 #define KV_FSD_HOST_DAEMONIZE_H
 
 struct daemonize_state {
-    int ready_fd; /* the child's end of the pipe; -1: none */
+    int ready_fd; /* the child's end of the pipe, or -1 */
 };
 
-/* Forks, and returns in the child only: the parent exits from here. -errno: there is no child, the caller is still in
- * the foreground. */
+/* Forks and returns only in the child; the parent exits inside this call. Returns -errno if no child could be created,
+ * and the caller then remains in the foreground. */
 int daemonize_begin(struct daemonize_state *state);
 
-/* Begins a session of the child's own, gives up the terminal, and lets the parent exit with 0. */
+/* Starts a new session, detaches from the terminal, and lets the parent exit with status 0. */
 void daemonize_ready(struct daemonize_state *state);
 
 #endif

@@ -16,7 +16,7 @@ bool kernel_invalidates_negative(const char *release)
 
 struct kernel_features kernel_parse_init(const struct fuse_init_in *init)
 {
-    /* This flag is for older kernels to which the fix was ported. */
+    /* The flag is set by older kernels to which the feature was backported. */
     enum { MINOR_OF_EXPIRE = 38, HAS_EXPIRE_ONLY = 1 << (35 - 32) };
     bool extended = init->minor >= 36 && init->flags & FUSE_INIT_EXT;
     return (struct kernel_features){
@@ -40,7 +40,7 @@ bool kernel_drops_setid(const struct kernel_features *kernel, const struct fuse_
     return valid & (FATTR_UID | FATTR_GID) || (valid & FATTR_SIZE && message->uid);
 }
 
-/* 0 where there is no such setting. */
+/* Returns 0 if the setting does not exist. */
 static unsigned read_setting(const char *path)
 {
     unsigned value = 0;
@@ -67,7 +67,7 @@ unsigned kernel_background_max(unsigned wanted)
 
 void kernel_complete_init(const struct kernel_features *kernel, struct fuse_init_out *reply, unsigned default_timeout_s)
 {
-    /* As in the kernel's fuse.h since 6.15. Older kernels do not use the field. */
+    /* From linux/fuse.h of Linux 6.15. Older kernels ignore the field. */
     enum { REQUEST_TIMEOUT = 1 << (42 - 32), REQUEST_TIMEOUT_AT = 40 };
     static const uint16_t longest_s = UINT16_MAX;
     reply->flags |= kernel->has_killpriv_v2 ? FUSE_HANDLE_KILLPRIV_V2 : FUSE_HANDLE_KILLPRIV;

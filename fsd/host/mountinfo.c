@@ -17,7 +17,7 @@
 
 enum { READ_STEP_BYTES = 65536 };
 
-/* Undoes the kernel's escapes, such as "\040" for a space. */
+/* Decodes the kernel's octal escapes in place, such as "\040" for a space. */
 static void unescape(char *text)
 {
     char *out = text;
@@ -39,7 +39,7 @@ struct mountinfo_entry {
     char device[32], root[PATH_MAX], path[PATH_MAX], type[64], source[PATH_MAX];
 };
 
-/* Takes the next valid line from the text. False: there is none. */
+/* Parses the next valid line and advances *text. Returns false at the end. */
 static bool next_entry(const char **text, struct mountinfo_entry *ret_entry)
 {
     while (*text && **text) {
@@ -79,7 +79,7 @@ bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, 
     snprintf(old_path, sizeof old_path, "%s", path);
     while (next_entry(&mountinfo, &entry)) {
         if (strcmp(entry.device, device) != 0) {
-            found &= strcmp(entry.path, path) != 0; /* this mount lies over ours */
+            found &= strcmp(entry.path, path) != 0; /* this mount covers the one found earlier */
         } else if (!found || strcmp(entry.path, old_path) == 0) {
             snprintf(path, path_bytes, "%s", entry.path);
             found = true;
@@ -88,7 +88,7 @@ bool mountinfo_find_path(const char *device, const char *mountinfo, char *path, 
     return found;
 }
 
-/* Do the two addresses name one store, or one of them a directory in the other (kv://h, kv://h/d)? */
+/* Returns whether the addresses name the same store, or one names a directory in the other (kv://h, kv://h/d). */
 static bool stores_overlap(const char *a, const char *b)
 {
     struct address first, second;
@@ -159,7 +159,7 @@ void mountinfo_visit_dirs(const char *device, const char *mountinfo, mountinfo_d
     buf_close(&found);
 }
 
-/* The text of /proc/PID/mountinfo, empty if it cannot be read. The caller closes it. */
+/* Returns the contents of /proc/PID/mountinfo, or an empty buffer on failure. The caller closes the buffer. */
 static struct buf read_mountinfo(pid_t process)
 {
     struct buf text = {0};
@@ -215,7 +215,7 @@ void mountinfo_visit_process_dirs(pid_t process, const char *device, mountinfo_d
     buf_close(&text);
 }
 
-/* The number of a process's mount namespace; 0: it cannot be seen. */
+/* Returns the id of the process's mount namespace, or 0 if it is not accessible. */
 static uint64_t namespace_of(pid_t process)
 {
     char path[64];
@@ -228,7 +228,7 @@ pid_t mountinfo_find_namespace(const char *store, char *ret_path, size_t path_by
 {
     DIR *processes = opendir("/proc");
     const struct dirent *entry;
-    uint64_t ours = namespace_of(getpid()), last = ours; /* a container's processes mostly follow each other */
+    uint64_t ours = namespace_of(getpid()), last = ours; /* a container's pids are mostly consecutive */
     pid_t found = 0;
     while (processes && !found && (entry = readdir(processes))) {
         pid_t process = atoi(entry->d_name);
@@ -258,9 +258,9 @@ int mountinfo_remount(const char *path, unsigned long flags, struct errmsg *errm
 {
     char real[PATH_MAX], device[32];
     if (!realpath(path, real) || !mountinfo_current_device(real, device, sizeof device))
-        return errmsg_set(errmsg, -EINVAL, "%s: there is no kvfs to remount", path);
+        return errmsg_set(errmsg, -EINVAL, "%s: cannot remount: no kvfs is mounted there", path);
     if (mount(NULL, real, NULL, MS_REMOUNT | MS_NOATIME | flags, NULL) == 0)
         return 0;
     int error = errno;
-    return errmsg_set(errmsg, -error, "%s: the mount cannot be changed: %s", path, strerror(error));
+    return errmsg_set(errmsg, -error, "%s: cannot remount: %s", path, strerror(error));
 }

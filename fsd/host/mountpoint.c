@@ -44,7 +44,7 @@ static bool is_empty(const char *path)
 {
     DIR *dir = opendir(path);
     if (!dir)
-        return true; /* a user who may mount here need not be allowed to read the directory */
+        return true; /* mounting does not require read permission on the directory */
     const struct dirent *entry = readdir(dir);
     while (entry && (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0))
         entry = readdir(dir);
@@ -52,7 +52,8 @@ static bool is_empty(const char *path)
     return !entry;
 }
 
-/* Does the mount's daemon still run? stat(2) would not tell, since the kernel may answer it from its cache. */
+/* Returns whether the mount's daemon is still running. Uses statvfs(3), because stat(2) may be served from the
+ * cache. */
 static bool is_alive(const char *path)
 {
     struct statvfs info;
@@ -67,19 +68,19 @@ int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t pat
     bool found = realpath(path, real) && stat(real, &info) == 0;
     int error = found ? 0 : errno;
     if (error == ENOTCONN || (found && mountinfo_current_device(real, device, sizeof device)))
-        return errmsg_set(errmsg, -EBUSY, "%s: %s; unmount it first: umount %s", path,
-                          found && is_alive(real) ? "kvfs is already mounted here" : "a mount whose daemon is gone",
-                          path);
+        return errmsg_set(
+            errmsg, -EBUSY, "%s: %s; unmount it first: umount %s", path,
+            found && is_alive(real) ? "kvfs is already mounted here" : "stale mount whose daemon has exited", path);
     if (error)
         return errmsg_set(errmsg, -error,
-                          error == ENOENT ? "%s: the mount point does not exist; make the directory first"
-                                          : "%s: the mount point: %s",
+                          error == ENOENT ? "%s: the mount point does not exist; create the directory first"
+                                          : "%s: cannot access the mount point: %s",
                           path, strerror(error));
     if (!S_ISDIR(info.st_mode))
         return errmsg_set(errmsg, -ENOTDIR, "%s: the mount point is not a directory", path);
     if (!nonempty && !is_empty(real))
         return errmsg_set(errmsg, -ENOTEMPTY,
-                          "%s: the mount point is not empty; what is in it would be hidden (-o nonempty allows it)",
+                          "%s: the mount point is not empty; mounting would hide its contents (-o nonempty allows it)",
                           path);
     snprintf(ret_path, path_bytes, "%s", real);
     return 0;

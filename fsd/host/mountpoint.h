@@ -1,4 +1,4 @@
-/* Checks whether a directory may be mounted on, and does other things at a mount point. */
+/* Validates a mount point before mounting, and probes and tunes the mount afterwards. */
 #ifndef KV_FSD_HOST_MOUNTPOINT_H
 #define KV_FSD_HOST_MOUNTPOINT_H
 
@@ -7,18 +7,18 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-/* Puts the mount point's real path in ret_path. -ENOENT, -ENOTDIR, -ENOTEMPTY (unless `nonempty`), -EBUSY (a kvfs is
- * mounted there already), or the error of reading it, with a sentence in `errmsg`. */
+/* Checks that kvfs can be mounted on `path`, and stores the canonical path in ret_path. On failure sets `errmsg` and
+ * returns -ENOENT, -ENOTDIR, -ENOTEMPTY (unless `nonempty`), -EBUSY (a kvfs is already mounted there), or the error
+ * from resolving the path. */
 int mountpoint_check(const char *path, bool nonempty, char *ret_path, size_t path_bytes, struct errmsg *errmsg);
 
-/* Opens the file `name` below the mount point, and closes it. */
+/* Opens and closes the file `name` below the mount point. Ignores errors. */
 void mountpoint_open(const char *path, const char *name);
 
-/* Do the permissions that the mount shows forbid this user to make files in its root? */
+/* Returns whether the permissions of the mount's root forbid the current user to create files there. */
 bool mountpoint_denies_write(const char *path);
 
-/* Lets the kernel read ahead as much as one message carries, if we may set that (as root). The kernel's default is 128
- * KiB. */
+/* Sets the mount's readahead, which is 128 KiB by default. Has no effect unless kvfs runs as root. */
 void mountpoint_set_readahead(const char *path, unsigned kib);
 
 #endif

@@ -16,11 +16,11 @@ struct scanner {
     struct bytes subdir;
     struct hash_set *seen_ids, *seen_keys, *seen_namespaces;
     struct buf dirs, files; /* one struct kv_ref for each inode */
-    struct buf keys;        /* each ends with a NUL */
+    struct buf keys;        /* NUL-terminated keys */
     bool truncated;
 };
 
-/* False if the number is in the set already. The mix is a bijection that leaves only 0 at 0. */
+/* Adds the number to the set. Returns false if it was already there. The hash is a bijection that maps only 0 to 0. */
 static bool add_new(struct hash_set **set, uint64_t number)
 {
     uint64_t hash = number * 0x9e3779b97f4a7c15ull;
@@ -89,7 +89,7 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
     int fd = openat(proc_fd, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0)
         return;
-    /* A process that hides its namespace from this daemon hides the rest too. */
+    /* If the process's namespace is not accessible, its other links are not either. */
     if (fstatat(fd, "ns/mnt", &namespace, 0) == 0) {
         scan_link(scanner, fd, "cwd");
         scan_link(scanner, fd, "root");
@@ -100,7 +100,7 @@ static void scan_process(struct scanner *scanner, int proc_fd, const char *name)
     close(fd);
 }
 
-/* Moves the findings to the result. A lost directory breaks its programs, so directories have priority. */
+/* Builds the result. Directories come first, because evicting one breaks the programs that use it. */
 static struct open_scan finish(struct scanner *scanner)
 {
     for (size_t at = 0; at < scanner->keys.len; at += strlen(scanner->keys.data + at) + 1)
@@ -123,7 +123,8 @@ void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *c
         add_ref(&scanner, &scanner.dirs, kv_ref_id(ROOT_ID));
     DIR *processes = sscanf(device, "%u:%u", &scanner.major, &scanner.minor) == 2 ? opendir("/proc") : NULL;
     if (processes) {
-        /* This process comes first: another one in its namespace may be in a chroot, and see only some mounts. */
+        /* Scan this process first: another process in the same namespace may be in a chroot and see only some
+         * mounts. */
         snprintf(self, sizeof self, "%d", (int)getpid());
         scan_process(&scanner, dirfd(processes), self);
         for (const struct dirent *entry; !atomic_load(cancelled) && (entry = readdir(processes));)

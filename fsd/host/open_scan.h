@@ -17,16 +17,17 @@
 
 #include <stdatomic.h>
 
-/* The result of a scan. Zeroed: empty. */
+/* The result of a scan. A zeroed struct is an empty result. */
 struct open_scan {
     struct buf refs; /* one struct kv_ref for each inode; at most OPEN_INODES_MAX, and directories come first */
     struct buf keys; /* the memory that keys in `refs` point to */
     bool truncated;  /* more inodes are in use than a report can hold */
 };
 
-/* Scans for the file system with this device number, "0:39". `subdir` is the key of the mounted directory; empty: the
- * store's root. Ids are those that the kernel shows, and the mount's root is omitted. Returns early once *cancelled is
- * set. Inodes for which there is no memory are omitted. Takes long on a big host: call it in a worker thread. */
+/* Scans for inodes of the file system with this device number, such as "0:39". `subdir` is the key of the mounted
+ * directory, or empty for the store's root. Ids are the st_ino values that the kernel reports, and the mount's root is
+ * omitted. Returns early once *cancelled is set, and omits inodes if memory runs out. A scan is slow on a large host,
+ * so call this in a worker thread. */
 void open_scan_run(const char *device, struct bytes subdir, const atomic_bool *cancelled, struct open_scan *ret_scan);
 void open_scan_close(struct open_scan *scan);
 

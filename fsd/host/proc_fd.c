@@ -16,7 +16,7 @@
 
 enum { RETRIES = 20000, RETRY_US = 100, COMPARISONS_MAX = 8 };
 
-/* Reads the system call that the thread waits in. 0; 1: the thread is not asleep; or errno. */
+/* Reads the system call in which the thread is blocked. Returns 0, 1 if the thread is running, or -errno. */
 static int read_call(uint32_t thread, struct proc_fd_call *ret_call)
 {
     char path[64];
@@ -32,7 +32,7 @@ static int read_call(uint32_t thread, struct proc_fd_call *ret_call)
     return rc;
 }
 
-/* Older kernels find a process only by its first thread. */
+/* Returns a pidfd for the thread's process, or -errno. Older kernels accept only the id of the main thread. */
 static int open_process(uint32_t thread)
 {
     struct proc_status status;
@@ -57,8 +57,8 @@ static int duplicate_fd(uint32_t thread, int fd)
     return rc;
 }
 
-/* A child looks into this process. The other way round would prove nothing: a parent may look into its child even where
- * looking into others is forbidden. */
+/* Tests whether a child can inspect this process. The reverse would prove nothing, because a parent may inspect its
+ * child even where it may inspect no other process. */
 bool proc_fd_is_available(void)
 {
     int status = 1;
@@ -76,7 +76,7 @@ int proc_fd_duplicate(uint32_t thread, struct proc_fd_call *ret_call)
     int rc = 1;
     for (int i = 0; rc == 1 && i < RETRIES; i++) {
         if (i)
-            usleep(RETRY_US); /* the thread has sent its request and is about to fall asleep */
+            usleep(RETRY_US); /* the thread has sent its request and is about to block */
         rc = read_call(thread, ret_call);
     }
     return rc == 0 ? duplicate_fd(thread, ret_call->fd) : rc < 0 ? rc : -ETIMEDOUT;
@@ -109,8 +109,8 @@ bool proc_fd_is_mapped(uint32_t process, uint64_t device, uint64_t id)
     return maps;
 }
 
-/* Finds the entry with `data` in an epoll instance. kcmp(2) names an entry by the descriptor number under which it was
- * added, and by its position among the entries with that number. 1: found; 0: not found; or errno. */
+/* Finds the entry with `data` in an epoll instance. kcmp(2) identifies an entry by the descriptor number under which it
+ * was added, and by its position among the entries with that number. Returns 1 if found, 0 if not, or -errno. */
 static int find_slot(int epoll, const void *data, struct kcmp_epoll_slot *ret_slot)
 {
     char path[64], line[256];
@@ -137,7 +137,8 @@ static int find_slot(int epoll, const void *data, struct kcmp_epoll_slot *ret_sl
     return found;
 }
 
-/* 1: one of the thread's descriptors leads to the entry's description; 0: none; or errno. */
+/* Returns 1 if one of the thread's descriptors refers to the entry's open file description, 0 if none does, or
+ * -errno. */
 static int has_slot(uint32_t thread, const struct kcmp_epoll_slot *slot)
 {
     char path[64];
@@ -157,8 +158,8 @@ static int has_slot(uint32_t thread, const struct kcmp_epoll_slot *slot)
     return rc;
 }
 
-/* The entry's position shifts when other descriptions are added or closed, so the comparison counts only if the
- * position is the same afterwards. */
+/* The entry's position shifts when other descriptions are added or closed, so a comparison is valid only if the
+ * position is unchanged afterwards. */
 int proc_fd_has_description(uint32_t thread, int epoll, const void *data)
 {
     struct kcmp_epoll_slot slot = {0}, after = {0};

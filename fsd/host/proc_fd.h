@@ -1,8 +1,8 @@
-/* Looks into the processes that use the mount: by which descriptor a thread locks a file, and which file a descriptor
- * leads to.
+/* Inspects the file descriptors of processes that use the mount: which descriptor a thread is locking, and which file a
+ * descriptor refers to.
  *
- * That takes the right to look into a process as a debugger does. Root has it, and a user for their own processes,
- * unless the system forbids it (Yama, seccomp).
+ * This requires ptrace access to the process. Root has that access, and other users have it for their own processes,
+ * unless Yama or seccomp forbids it.
  */
 #ifndef KV_FSD_HOST_PROC_FD_H
 #define KV_FSD_HOST_PROC_FD_H
@@ -10,28 +10,28 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Does this system let us look into other processes? */
+/* Returns whether the system allows kvfs to inspect other processes. */
 bool proc_fd_is_available(void);
 
-/* How a thread has called flock(2) or fcntl(2). */
+/* The arguments of a thread's flock(2) or fcntl(2) call. */
 struct proc_fd_call {
     int fd;
-    int command; /* of fcntl(2) */
+    int command; /* the fcntl(2) command */
 };
 
-/* Looks at a thread that waits in flock(2) or fcntl(2): fills *ret_call, and returns a copy of the thread's descriptor,
- * which the caller closes. Or errno. */
+/* Inspects a thread that is blocked in flock(2) or fcntl(2), and fills *ret_call. Returns a duplicate of the thread's
+ * descriptor, which the caller must close, or -errno. */
 int proc_fd_duplicate(uint32_t thread, struct proc_fd_call *ret_call);
 
-/* Has the process mapped this file (mmap(2))? `device` is as mountinfo_stat_device returns it. */
+/* Returns whether the process has mapped inode `id` with mmap(2). `device` is a result of mountinfo_stat_device. */
 bool proc_fd_is_mapped(uint32_t process, uint64_t device, uint64_t id);
 
-/* Does the process's descriptor lead to this file? Neither this daemon is asked for that, nor a server that another
- * file system waits for. */
+/* Returns whether the process's descriptor refers to inode `id`. Uses only cached attributes, so it sends no request to
+ * this daemon or to the server of another file system. */
 bool proc_fd_refers_to(uint32_t process, int fd, uint64_t device, uint64_t id);
 
-/* Does the thread have a descriptor of the open file description that our epoll instance lists with `data`? 1: yes;
- * 0: no, or the description is closed; or errno. */
+/* Checks whether the thread has a descriptor for the open file description that is registered in `epoll` with `data`.
+ * Returns 1 if so, 0 if not or if the description is closed, or -errno. */
 int proc_fd_has_description(uint32_t thread, int epoll, const void *data);
 
 #endif

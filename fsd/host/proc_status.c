@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Without memory a group is left out. */
+/* Omits a group if memory runs out. */
 static void parse_groups(struct buf *groups, const char *at)
 {
     char *end;

@@ -1,4 +1,4 @@
-/* What /proc/PID/status says about a thread that uses the mount. */
+/* Reads a thread's process id, capabilities, signal masks and groups from /proc/PID/status. */
 #ifndef KV_FSD_HOST_PROC_STATUS_H
 #define KV_FSD_HOST_PROC_STATUS_H
 
@@ -9,13 +9,13 @@
 
 struct proc_status {
     pid_t process;         /* the process that the thread belongs to */
-    uint64_t capabilities; /* the effective ones, a bit for each number in capabilities(7) */
-    /* Signals, signal 1 in the lowest bit; pending for the thread or for its process. */
+    uint64_t capabilities; /* effective set, one bit for each number in capabilities(7) */
+    /* Signal masks, with signal 1 in the lowest bit. `pending` includes the signals pending for the whole process. */
     uint64_t pending, blocked, ignored, caught;
 };
 
-/* Appends the thread's supplementary groups to `groups`, 4 bytes each, little endian, unless `groups` is NULL. -errno,
- * for example if the process is hidden from us. */
+/* Fills *ret_status. Unless `groups` is NULL, appends the supplementary groups to it as little-endian uint32 values.
+ * Returns -errno on failure, for example if the process is hidden from kvfs. */
 int proc_status_read(pid_t thread, struct proc_status *ret_status, struct buf *groups);
 
 #endif

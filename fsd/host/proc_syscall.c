@@ -6,8 +6,8 @@
 #include <stdio.h>
 #include <sys/syscall.h>
 
-/* Those in which the kernel asks for attributes without the lock: reading, opening, and looking. Not getdents64(2),
- * which shares the lock of the directory with other readers. */
+/* System calls that send a getattr without the inode's lock: the read, open and stat families. getdents64(2) is not
+ * among them, because it holds the directory's lock in shared mode. */
 static const long lockless_syscalls[] = {
     SYS_read,      SYS_pread64,    SYS_readv,  SYS_preadv,     SYS_preadv2,  SYS_sendfile,
     SYS_splice,    SYS_mmap,       SYS_openat, SYS_newfstatat, SYS_fstat,    SYS_statx,
@@ -18,7 +18,7 @@ static const long lockless_syscalls[] = {
 };
 
 struct syscall_info {
-    bool running; /* the thread is not asleep, so /proc shows no system call */
+    bool running; /* the thread is not blocked, so /proc shows no system call */
     long number;
     unsigned long arguments[6], stack;
 };
@@ -37,7 +37,7 @@ static bool read_call(int thread, struct syscall_info *ret_call)
     return is_read;
 }
 
-/* Whoever may create a file holds the directory's lock meanwhile; whoever truncates it, the file's. */
+/* O_CREAT holds the directory's lock, and O_TRUNC holds the file's lock. */
 static bool creates_or_truncates(const struct syscall_info *call)
 {
     unsigned long flags = call->number == SYS_openat ? call->arguments[2] : 0;
@@ -47,7 +47,7 @@ static bool creates_or_truncates(const struct syscall_info *call)
     return flags & (O_CREAT | O_TRUNC);
 }
 
-/* A 32-bit program on a 64-bit kernel: its calls have other numbers. */
+/* Detects a 32-bit program on a 64-bit kernel, whose system calls have different numbers. */
 static bool is_compat(const struct syscall_info *call) { return sizeof(long) > 4 && call->stack <= UINT32_MAX; }
 
 bool proc_syscall_may_lock(int thread)

@@ -11,7 +11,7 @@ bool signals_has_fatal(pid_t thread, bool include_handled)
     struct proc_status status;
     if (proc_status_read(thread, &status, NULL) < 0)
         return true;
-    /* While a program is traced (strace(1), gdb(1)), the signals that it ignores are pending as well. */
+    /* In a traced process (strace(1), gdb(1)), ignored signals also show as pending. */
     uint64_t ignored = status.ignored | bit(SIGCHLD) | bit(SIGCONT) | bit(SIGURG) | bit(SIGWINCH);
     uint64_t stops = bit(SIGSTOP) | bit(SIGTSTP) | bit(SIGTTIN) | bit(SIGTTOU);
     uint64_t terminating = include_handled ? bit(SIGINT) | bit(SIGTERM) | bit(SIGHUP) | bit(SIGQUIT) : 0;

@@ -1,13 +1,13 @@
-/* Whether the signal that interrupts a program's call ends the program. */
+/* Decides whether the signal that interrupted a system call will terminate the calling process. */
 #ifndef KV_FSD_HOST_SIGNALS_H
 #define KV_FSD_HOST_SIGNALS_H
 
 #include <stdbool.h>
 #include <sys/types.h>
 
-/* Is there a pending signal that ends this thread's program? With `wishes`, also a signal that the program handles but
- * by which somebody wishes it to end: SIGINT, SIGTERM, SIGHUP, SIGQUIT. Signals of timers or children and Ctrl-Z do not
- * count. True where /proc does not tell. */
+/* Returns whether the thread has a pending signal that will terminate its process. With `include_handled`, SIGINT,
+ * SIGTERM, SIGHUP and SIGQUIT count even if the process has a handler for them. Handled timer signals, SIGCHLD and
+ * Ctrl-Z never count. Returns true if /proc cannot be read. */
 bool signals_has_fatal(pid_t thread, bool include_handled);
 
 #endif

@@ -20,7 +20,7 @@ void held_locks_close(struct held_locks *held)
     locks_drop_all(&held->lost, &held->lost_locker);
 }
 
-/* The claim has no locker. */
+/* Returns the request's lock with `locker` unset. */
 static struct lock_spec range_of(const struct kv_request *request)
 {
     bool record = bytes_equal(request->name, bytes_of("posix"));
@@ -108,7 +108,7 @@ void held_locks_split(struct held_locks *held, const struct kv_request *lock,
 struct logged_path {
     char text[LOGGED_PATH_BYTES];
     size_t start;
-    uint64_t dir; /* the directory of the first name; 0: no name was added in this step */
+    uint64_t dir; /* the parent directory of the first name, or 0 if this step added no name */
 };
 
 /* Uses only the first of an inode's names that fits. Other hosts choose names, so control characters are replaced. */
@@ -125,7 +125,7 @@ static void prepend_name(void *user, uint64_t dir, struct bytes name)
     path->dir = dir;
 }
 
-/* The last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
+/* Returns the last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
 static const char *find_path(const struct dentries *dentries, uint64_t id, struct logged_path *path)
 {
     *path = (struct logged_path){.start = sizeof path->text - 1};
@@ -156,7 +156,7 @@ static void add_lost(struct held_locks *held, uint64_t id, const struct lock_spe
     if (!held_locks_has_lost(held, id, spec->owner))
         log_loss(held, id, spec);
     if (locks_acquire(&held->lost, id, &lost, NULL) < 0)
-        log_error("no memory to record a lost lock on inode %" PRIu64 ": its holder can still write", id);
+        log_error("cannot record a lost lock on inode %" PRIu64 ": out of memory; its holder can still write", id);
 }
 
 static bool on_lost(void *user, uint64_t id, const struct lock_spec *spec, bool waits)
@@ -183,8 +183,8 @@ bool held_locks_has_lost(struct held_locks *held, uint64_t id, uint64_t owner)
 
 /* --- grants, conversions and unlocks --- */
 
-/* The store is always right: a lock that conflicts with one that it has given is gone. If there is no memory to note a
- * lock, that lock cannot be claimed, should it ever be needed. */
+/* The store is authoritative: a recorded lock that conflicts with a new grant is lost. If memory runs out, the new lock
+ * is not recorded and cannot be reclaimed. */
 void held_locks_record(struct held_locks *held, const struct kv_request *request)
 {
     struct lock_spec spec = spec_of(held, request);
@@ -204,7 +204,7 @@ void held_locks_record(struct held_locks *held, const struct kv_request *request
     (void)locks_acquire(&held->locks, request->node.id, &spec, NULL);
 }
 
-/* Of record locks only a downgrade within one lock is certain to succeed. */
+/* For record locks, only a downgrade within a single lock is certain to succeed. */
 void held_locks_record_conversion(struct held_locks *held, const struct kv_request *lock)
 {
     uint64_t id = lock->node.id;

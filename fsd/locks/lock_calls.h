@@ -1,20 +1,21 @@
-/* The lock requests that are in flight, so that the mount never records a lock that the store does not have. Pure.
+/* Tracks the lock requests in flight, so that the mount never records a lock that the store does not have. Does no I/O.
  *
- * The mount records an unlock when it sends it, and a grant when the reply arrives (held_locks.h). Threads and
+ * The mount records an unlock when it sends the request, and a grant when the reply arrives (held_locks.h). Threads and
  * processes can share a lock owner, so an owner may unlock while its own lock request is in flight:
  *
  *   lock ──> granted ──> unlock ──> reply    the store has no lock
  *   lock ──> waits ──> unlock ──> granted    the store has the lock
  *
  * The reply does not show which of the two happened. So the unlock marks the request, and a marked request that was
- * granted is sent again. If it then fails, the mount unlocks what the first grant may have left in the store.
+ * granted is sent again. If it then fails, the mount unlocks whatever the first grant may have left in the store.
  *
- * The reply to a later request of the owner can also overtake the reply to one that waited. If their modes differ, the
- * later grant marks the earlier request in the same way. It marks at its reply, not when it is sent: otherwise two
- * requests could mark each other forever.
+ * The reply to a later request of the owner can also overtake the reply to a request that waited. If their modes
+ * differ, the later grant marks the earlier request in the same way. It does so when its reply arrives, not when it is
+ * sent, because otherwise two requests could mark each other forever.
  *
- * Such a late grant may also conflict with a lock that the store gave to another owner after a conversion. So a grant
- * that conflicts with a recorded lock is requested again, too. Only if that keeps happening is the recorded lock lost.
+ * Such a late grant may also conflict with a lock that the store granted to another owner after a conversion. So a
+ * grant that conflicts with a recorded lock is requested again, too. The recorded lock counts as lost only if the
+ * conflict persists.
  */
 #ifndef KV_FSD_LOCKS_LOCK_CALLS_H
 #define KV_FSD_LOCKS_LOCK_CALLS_H
@@ -23,10 +24,10 @@
 
 enum { LOCK_CALL_CONFLICTS_MAX = 4 };
 
-/* Zeroed: not in flight. */
+/* One lock request. A zeroed struct is not in flight. */
 struct lock_call {
     TAILQ_ENTRY(lock_call) link;
-    const struct kv_request *request; /* borrowed; NULL: not in flight */
+    const struct kv_request *request; /* borrowed; NULL if not in flight */
     bool is_superseded;        /* the owner has unlocked or converted part of the range since the request was sent */
     bool has_unrecorded_grant; /* an earlier attempt was granted, and was not recorded */
     unsigned conflicts;        /* grants that conflicted with a recorded lock */
@@ -34,14 +35,14 @@ struct lock_call {
 
 TAILQ_HEAD(lock_calls, lock_call); /* in the order in which they were sent */
 
-/* Call it each time that the request is sent, also for a retry. */
+/* Call this each time the request is sent, including retries. */
 void lock_calls_add(struct lock_calls *calls, struct lock_call *call, const struct kv_request *request);
 /* Does nothing if the call is not in flight. */
 void lock_calls_remove(struct lock_calls *calls, struct lock_call *call);
 
 /* Marks the requests that this unlock may undo. */
 void lock_calls_record_unlock(struct lock_calls *calls, const struct kv_request *unlock);
-/* The call was granted. Returns false if it must be sent again. */
+/* Validates a grant. Returns false if the request must be sent again. */
 bool lock_calls_check_grant(struct lock_call *call, struct held_locks *held);
 /* Records the call's grant, and then the conversions of that lock which the owner has requested since. Marks the
  * earlier requests that the grant may have converted. */

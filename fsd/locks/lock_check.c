@@ -31,7 +31,7 @@ void lock_check_start(struct lock_check *check, void (*on_done)(void *user), voi
     uv_timer_start(&check->timer, on_timer, 0, 0);
 }
 
-/* ESTALE: the file is gone, or hidden from the mount's user. */
+/* ESTALE means that the file was deleted, or is hidden from the mount's user. */
 bool lock_check_is_rejection(int error) { return error == KV_LOCKLOST || error == -ESTALE; }
 
 void lock_check_count_rejection(struct lock_check *check, uint64_t id, unsigned *rejections)
@@ -55,7 +55,7 @@ static void send_probe(struct lock_probe *probe)
     }
 }
 
-/* Gives files to the free probes, and ends the round when none is left. */
+/* Assigns files to the free probes, and ends the round when no file is left. */
 static void advance(struct lock_check *check)
 {
     bool is_waiting = false;
@@ -86,7 +86,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
     struct lock_probe *probe = (struct lock_probe *)call;
     struct lock_check *check = probe->check;
     bool counts = check->is_running && probe->round == check->round;
-    /* EACCES comes from a router that searches the shards for the file: without any permission there is no lock. */
+    /* EACCES comes from a router that searches the shards for the file. A user without any permission holds no lock. */
     if (counts && (lock_check_is_rejection(reply->error) || reply->error == -EACCES)) {
         lock_check_count_rejection(check, probe->id, &probe->rejections);
         send_probe(probe);

@@ -1,5 +1,6 @@
-/* Checks after a reconnect that the store still has the mount's locks, by one `stat` with the option `locked` for each
- * locked file. So a loss is logged without waiting for the holder's next call, and the lock is never reclaimed. */
+/* Verifies after a reconnect that the store still has the mount's locks, with one `stat` with the option `locked` for
+ * each locked file. A lost lock is thus logged without waiting for its owner's next call, and is never reclaimed.
+ */
 #ifndef KV_FSD_LOCKS_LOCK_CHECK_H
 #define KV_FSD_LOCKS_LOCK_CHECK_H
 
@@ -17,16 +18,16 @@ struct lock_mount {
     struct backend *backend;
     struct lookup_counts *inodes;
     const struct dentries *dentries;
-    const char *mountpoint;                   /* read only after the mount is up */
-    void (*on_loss)(void *user, uint64_t id); /* the mount has lost its locks on this file */
+    const char *mountpoint;                   /* valid only once the mount is up */
+    void (*on_loss)(void *user, uint64_t id); /* called when the mount has lost its locks on a file */
     void *user;
 };
 
 struct lock_probe {
-    struct kv_call call; /* first */
+    struct kv_call call; /* must be first */
     struct lock_check *check;
-    uint64_t id;    /* 0: the probe is free */
-    uint64_t round; /* in which it was sent */
+    uint64_t id;    /* the file being checked, or 0 if the probe is free */
+    uint64_t round; /* the round in which the probe was sent */
     unsigned rejections;
 };
 
@@ -35,7 +36,7 @@ struct lock_check {
     struct held_locks *held;
     struct lock_probe probes[LOCK_CHECK_PROBES];
     struct buf ids;   /* the files that are left in this round, one uint64_t each */
-    uint64_t round;   /* counts the starts */
+    uint64_t round;   /* incremented for each round */
     uv_timer_t timer; /* starts a round */
     bool is_running;
     bool has_failed; /* a file of this round could not be checked */
@@ -43,16 +44,16 @@ struct lock_check {
     void *user;
 };
 
-/* Borrows the loop, `mount` and `granted`. */
+/* Borrows the loop, `mount` and `held`. */
 void lock_check_init(struct lock_check *check, uv_loop_t *loop, const struct lock_mount *mount,
                      struct held_locks *held);
 /* Probes in flight must stay in memory until the backend is closed. The loop must run once more. */
 void lock_check_close(struct lock_check *check);
 
-/* Starts the check, or starts it over. on_done is called when every file has been checked since the last start. */
+/* Starts or restarts the check. on_done is called when every file has been checked since the last start. */
 void lock_check_start(struct lock_check *check, void (*on_done)(void *user), void *user);
 
-/* Does this error of a request with `locked` say that the session has no lock on the file? */
+/* Returns whether this error, from a request with `locked`, means that the session has no lock on the file. */
 bool lock_check_is_rejection(int error);
 /* Counts such a rejection. The second one marks the mount's locks on the file as lost. */
 void lock_check_count_rejection(struct lock_check *check, uint64_t id, unsigned *rejections);

@@ -69,7 +69,7 @@ void lock_owners_add(struct lock_owners *owners, struct tracked_owner *owner)
     owners->count++;
 }
 
-/* Ends the holder's locks. True: it had some. */
+/* Ends the owner's locks. Returns whether it had any. */
 static bool end_locks(struct lock_owners *owners, struct tracked_owner *owner)
 {
     bool had = owner->has_locks[false] || owner->has_locks[true];
@@ -92,8 +92,8 @@ bool lock_owners_includes(struct lock_owners *owners, const struct tracked_owner
     return proc_fd_has_description(thread, set_of(owners, owner->id)->epoll, owner) != 0;
 }
 
-/* Marks the holders that epoll lists. If there are more than EPOLL_BATCH, the kernel lists them in turn; so when one
- * comes again, all have been seen. */
+/* Marks the owners that epoll returns. If there are more than EPOLL_BATCH, the kernel returns them round-robin, so all
+ * have been seen once one repeats. */
 static void mark_open(const struct lock_owner_set *set, unsigned check)
 {
     struct epoll_event events[EPOLL_BATCH];
@@ -127,9 +127,9 @@ static bool check_set(struct lock_owners *owners, struct lock_owner_set *set, bo
     return ended;
 }
 
-/* If the process had mapped the file before it locked, the event may come from munmap(2), which ends no locks: the
- * kernel reports the last reference. For a mapping made after the lock that does not matter: the close of its
- * descriptor has ended the locks already. */
+/* The kernel reports the drop of the last reference. If the process had mapped the file before it locked, the event may
+ * therefore come from munmap(2), which releases no locks. A mapping created after the lock does not matter, because
+ * closing its descriptor has already released the locks. */
 void lock_owners_on_close(struct lock_owners *owners, uint64_t id, uint32_t process)
 {
     struct lock_owner_set *set = set_of(owners, id);

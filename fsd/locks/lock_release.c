@@ -26,14 +26,14 @@ static void on_unlocked(struct kv_call *call, const struct kv_reply *reply)
     free(call);
 }
 
-/* The call has no deadline: an unlock that is sent again later might take a newer lock away. */
+/* The call has no deadline, because retrying an unlock later could release a newer lock. */
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock)
 {
     struct kv_call *call = release->closing ? NULL : malloc(sizeof *call);
     if (release->closing)
-        return; /* the session ends, and all its locks with it */
+        return; /* ending the session releases all its locks */
     if (!call) {
-        log_error("no memory to unlock a file: it stays locked until the mount ends");
+        log_error("cannot unlock a file: out of memory; it stays locked until the file system is unmounted");
         return;
     }
     lock_calls_record_unlock(&release->lock_calls, unlock);
@@ -50,9 +50,9 @@ struct kv_request lock_release_make_unlock(const struct kv_request *lock)
     return unlock;
 }
 
-/* --- what has ended --- */
+/* --- closed owners --- */
 
-/* The holder had locks, and is gone or has closed the file. */
+/* Releases the locks of an owner that has exited or closed the file. */
 static void on_owner_closed(void *user, const struct tracked_owner *owner)
 {
     struct lock_release *release = user;
@@ -71,8 +71,8 @@ static void on_owner_closed(void *user, const struct tracked_owner *owner)
 
 /* --- events --- */
 
-/* The id of the node that was closed. The event has the file handle that FUSE makes (fuse_encode_fh): the inode's
- * number, high half first, and its generation. */
+/* Returns the id of the closed inode, or 0. The event contains a FUSE file handle (fuse_encode_fh): the inode number,
+ * high half first, and the generation. */
 static uint64_t id_of_event(const struct fanotify_event_metadata *event)
 {
     const struct fanotify_event_info_fid *info = (const void *)(event + 1);
@@ -95,9 +95,9 @@ static void check_closed(struct lock_release *release)
 
 static void on_recheck(uv_timer_t *timer) { check_closed(timer->data); }
 
-/* The process that closed a file is unknown if we are not root. It is treated as unknown if it was kvfs, which had a
- * copy of the descriptor for a moment. If there are more events than the kernel keeps, the regular look finds what they
- * would have told. */
+/* The event has the closing process's id only if kvfs runs as root. A close by kvfs itself, which briefly had a
+ * duplicate of the descriptor, is treated as a close by an unknown process. If the event queue overflows, the periodic
+ * check finds the missed closes. */
 static void read_events(struct lock_release *release)
 {
     char events[EVENTS_BYTES] __attribute__((aligned(8)));
@@ -126,9 +126,9 @@ static void on_event(uv_poll_t *poll, int status, int events)
     read_events(poll->data);
 }
 
-/* --- newcomers --- */
+/* --- new owners --- */
 
-/* An owner that has its first lock on a file, and waits for the answer. */
+/* An owner that was granted its first lock on a file and is waiting for the reply. */
 struct new_owner {
     fuse_req_t req;
     struct kv_request lock;
@@ -136,16 +136,16 @@ struct new_owner {
     struct new_owner *next;
 };
 
-/* Makes fanotify report closes of the file. The kernel refuses that for files of FUSE before Linux 6.8, if the user has
- * too many marks, and if we may not read the file. */
+/* Makes fanotify report closes of the file. This fails for FUSE files before Linux 6.8, if the user has too many marks,
+ * or if kvfs may not read the file. */
 static void watch_file(struct lock_release *release, int fd)
 {
     release->watch_failed =
         !release->watched && fanotify_mark(release->group, FAN_MARK_ADD | FAN_MARK_EVICTABLE, FAN_CLOSE, fd, NULL) < 0;
 }
 
-/* Fills the first newcomer's holder. The poll(2) is for the first file of a mount: the kernel then asks us whether the
- * file is ready, and must not do so while it has the epoll instance locked, for which the loop may wait. */
+/* Fills in the first new owner. The poll(2) matters for the first file of a mount: the kernel then sends FUSE_POLL, and
+ * must not do so while it holds the lock of the epoll instance, on which the event loop may block. */
 static int track_owner(struct lock_release *release, int fd, const struct proc_fd_call *call)
 {
     struct tracked_owner *owner = release->first->owner;
@@ -160,8 +160,8 @@ static int track_owner(struct lock_release *release, int fd, const struct proc_f
     return 0;
 }
 
-/* Closes a file that is not on this mount. Another thread of the process may have put it in the place of the locked
- * one. Closing it may take as long as its file system likes, so a thread of its own does it. */
+/* Closes a descriptor that does not refer to the locked file, because another thread of the process has reused its
+ * number. The close may block indefinitely in another file system, so it runs in a thread of its own. */
 static void *close_foreign_fd(void *fd)
 {
     close((int)(intptr_t)fd);
@@ -175,7 +175,7 @@ static void close_in_background(int fd)
     pthread_attr_init(&detached);
     pthread_attr_setdetachstate(&detached, PTHREAD_CREATE_DETACHED);
     if (pthread_create(&thread, &detached, close_foreign_fd, (void *)(intptr_t)fd))
-        log_error("no thread to close a file of another file system: it stays open");
+        log_error("cannot start a thread to close a file of another file system; the file stays open");
     pthread_attr_destroy(&detached);
 }
 
@@ -187,7 +187,7 @@ static bool is_locked_file(struct lock_release *release, int fd)
            file.stx_ino == release->first->owner->id;
 }
 
-/* Looks up the first newcomer. Runs in a thread, since the kernel sends requests to the loop meanwhile. */
+/* Inspects the first new owner. Runs in a worker thread, because it causes FUSE requests that the loop must serve. */
 static void on_work(uv_work_t *work)
 {
     struct lock_release *release = work->data;
@@ -222,7 +222,7 @@ static void new_owner_free(struct new_owner *pending)
     free(pending);
 }
 
-/* Is the newcomer's owner known by now? Another thread may have been faster with a lock of the same owner. */
+/* If the owner is already tracked, because another of its threads locked first, merges the locks and returns true. */
 static bool merge_if_tracked(struct lock_release *release, const struct new_owner *pending)
 {
     struct tracked_owner *same = lock_owners_find(&release->owners, pending->owner->id, pending->owner->number);
@@ -251,7 +251,7 @@ static void inspect_next(struct lock_release *release)
     }
 }
 
-/* Gives the lock back: an owner must not have a lock if we cannot see when it goes. */
+/* Releases the lock and fails the request. An owner that cannot be tracked must not hold a lock. */
 static void reject_lock(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
 {
     struct kv_request unlock = lock_release_make_unlock(lock);
@@ -321,7 +321,7 @@ void lock_release_before_lock(struct lock_release *release, const struct kv_requ
     read_events(release);
     lock_owners_check(&release->owners, lock->node.id, false);
     const struct tracked_owner *owner = lock_owners_find(&release->owners, lock->node.id, lock->owner);
-    /* The owner's number may have belonged to a process that is gone. */
+    /* The owner number may have been reused after a process exited. */
     if (owner && owner->process && (owner->process != lock->pid || !lock_owners_has_open(owner)))
         lock_owners_check(&release->owners, lock->node.id, true);
 }
@@ -332,7 +332,7 @@ void lock_release_poll(struct lock_release *release, uint64_t id)
     lock_owners_check(&release->owners, id, true);
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount)
 {
@@ -340,9 +340,8 @@ bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const stru
     if (proc_fd_is_available())
         release->group = fanotify_init(FAN_CLASS_NOTIF | FAN_REPORT_FID | FAN_NONBLOCK | FAN_CLOEXEC, O_RDONLY);
     if (release->group < 0 || lock_owners_init(&release->owners, on_owner_closed, release) < 0) {
-        log_warning(
-            "locks on files hold on this host alone: the system does not let this user see which processes have "
-            "a file open (see kvfs(8), LOCKS)");
+        log_warning("file locks apply only to this host: the system does not let this user see which processes have a "
+                    "file open (see kvfs(8), LOCKS)");
         if (release->group >= 0)
             close(release->group);
         return false;

@@ -1,18 +1,19 @@
-/* Unlocks a file when the program that has locked it closes it. The kernel sends this mount no message of a close(2).
- * So this mount looks up every newcomer, an owner that has got its first lock on a file, before it answers that owner:
- * only then can it see when the owner goes (lock_owners.h). Besides, fanotify(7) reports each close of a file that
- * somebody has locked.
+/* Releases a file lock in the store when its owner closes the file.
  *
- *   lock ───> owners that are gone are unlocked ──> the store gives the lock ──> to a known owner ─────────────> answer
- *                                                                            └─> to a newcomer ──> look-up ─┘
- *   close ──> owners that are gone are unlocked
+ * The kernel sends this mount no message for close(2). So when an owner gets its first lock on a file, the mount
+ * inspects the calling process before it replies, and from then on can detect that the owner is gone (lock_owners.h).
+ * In addition, fanotify(7) reports each close of a file that has been locked.
  *
- * The kernel has let go of all locks before close(2) returns. So a program on this host that locks after a close finds
- * the lock free. On another host that may take some milliseconds, or an eighth of a second where the kernel reports no
- * closes (before Linux 6.8). A process may close the descriptor by which it has locked and keep a copy of it. This is
- * noticed at the next lock that is in its way, or within a second.
+ *    lock ───> release the locks of closed owners ──> the store grants ──> tracked owner ──────────> reply
+ *                                                                      └─> new owner ──> inspect ─┘
+ *    close ──> release the locks of closed owners
  *
- * Opening and closing files without locks is not slowed down, and costs no call here.
+ * The kernel drops the owner before close(2) returns, so a program on this host that locks after the close finds the
+ * lock free. Other hosts may see the release some milliseconds later, or after an eighth of a second if the kernel does
+ * not report closes (before Linux 6.8). A process may close the descriptor that it locked and keep a duplicate. That is
+ * detected at the next conflicting lock request, or within a second.
+ *
+ * Opening and closing files that have no locks involves no call into this module.
  */
 #ifndef KV_FSD_LOCKS_LOCK_RELEASE_H
 #define KV_FSD_LOCKS_LOCK_RELEASE_H
@@ -35,45 +36,45 @@ struct lock_release {
     struct lock_calls lock_calls;
     struct lock_check check;
     int group;                /* the fanotify(7) group that reports closes */
-    bool has_unwatched_files; /* fanotify has refused to watch some file */
+    bool has_unwatched_files; /* fanotify has failed to watch at least one file */
     uv_poll_t poll;
-    uv_timer_t recheck_timer, periodic_timer; /* when to look for owners that are gone */
+    uv_timer_t recheck_timer, periodic_timer; /* timers that check for closed owners */
     struct new_owner *first, **last;
-    /* The first newcomer is being looked up. One at a time, since the loop has other work for threads: */
+    /* The inspection of the first new owner. Only one runs at a time, because the thread pool has other work. */
     uv_work_t work;
     bool is_inspecting;
-    uint32_t thread;            /* the newcomer's, which waits in flock(2) or fcntl(2) */
+    uint32_t thread;            /* the new owner's thread, which is blocked in flock(2) or fcntl(2) */
     uint64_t device;            /* the mount's device number */
-    bool watched, watch_failed; /* fanotify watches the newcomer's file, or refuses to */
+    bool watched, watch_failed; /* the state of the fanotify mark on the new owner's file */
     int error;
     bool closing;
-    atomic_int worker; /* the thread that looks newcomers up; the kernel sends us requests in its name */
+    atomic_int worker; /* the id of the inspecting thread, which causes FUSE requests of its own */
 };
 
-/* Returns false, and logs the reason, where this system does not allow it. Then the kernel keeps the locks, for this
- * host alone. Call it before the mount, since the kernel is told at the mount who keeps them. */
+/* Returns false and logs a warning if the system does not allow inspecting processes. The kernel then manages locks,
+ * and they apply only to this host. Call this before mounting, because FUSE_INIT decides who manages locks. */
 bool lock_release_init(struct lock_release *release, uv_loop_t *loop, const struct lock_mount *mount);
-/* Call it when the device is closed. */
+/* Call this after the FUSE device has been closed. */
 void lock_release_close(struct lock_release *release);
 
-/* Somebody is about to ask for a lock: unlocks what may be in its way and belongs to an owner that is gone. */
+/* Call this before sending a lock request. Releases locks of closed owners that could conflict with it. */
 void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock);
-/* Ends the locks on this file whose owners are gone or have closed it. */
+/* Releases the locks on this file whose owners have exited or closed it. */
 void lock_release_poll(struct lock_release *release, uint64_t id);
-/* A newcomer's grant has been recorded. Answers the request: with 0, or with ENOLCK after giving the lock back, if
- * this mount cannot see when the owner goes. */
+/* Starts to track a new owner whose grant has been recorded, and replies to `req`. If the owner cannot be tracked,
+ * releases the lock and replies with ENOLCK. */
 void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock);
 
-/* Does the request come from our own thread that looks newcomers up? It has a file of the mount open, so the answer
- * must not take long. `closes` may be NULL. */
+/* Returns whether the request comes from the inspecting thread. That thread has a file of the mount open, so the reply
+ * must be prompt. `release` may be NULL. */
 static inline bool lock_release_is_worker(const struct lock_release *release, fuse_req_t req)
 {
     return release && release->worker && release->worker == fuse_req_ctx(req)->pid;
 }
 
-/* The request that gives back what `lock` asks for. */
+/* Returns the unlock request that undoes `lock`. */
 struct kv_request lock_release_make_unlock(const struct kv_request *lock);
-/* Sends an unlock whose answer nobody waits for. */
+/* Sends an unlock request and ignores the reply. */
 void lock_release_unlock(struct lock_release *release, const struct kv_request *unlock);
 
 #endif
