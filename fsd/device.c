@@ -21,8 +21,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* The last message of libfuse. It goes only to the log function, but the caller of fuse_session_mount needs the reason.
- * The log function has no user data, hence the global. */
+/* libfuse's last error message. libfuse passes it only to the log function, but the caller of fuse_session_mount needs
+ * it. It is a global because the log function has no user data. */
 static char fuse_last_error[512];
 
 static void on_fuse_log(enum fuse_log_level level, const char *format, va_list args)
@@ -36,17 +36,17 @@ static void on_fuse_log(enum fuse_log_level level, const char *format, va_list a
         snprintf(fuse_last_error, sizeof fuse_last_error, "%s", line);
 }
 
-/* The kernel begins to use the mount. The features that we want of it, and why not the others:
- *   ATOMIC_O_TRUNC   no: with opens that need no message nobody would truncate; without it the kernel sends a setattr
- *   HANDLE_KILLPRIV  not by libfuse, which does not pass it on: see kernel_complete_init
- *   AUTO_INVAL_DATA  where others can change the store: cached pages go when mtime or size turn out to differ;
- *                    alone on the store, the pages of one's own writes are kept (EXPLICIT_INVAL_DATA)
- *   POSIX_ACL        the kernel enforces ACLs, the store keeps them; DONT_MASK with it, since what is made in a
- *                    directory with a default ACL has no umask taken off, and only the store knows (KV_OPT_UMASK)
- *   READDIRPLUS      also where no server has answered yet: once there are leases the kernel keeps what it is told
- *   EXPORT_SUPPORT   not of a part of a store: a file handle that somebody has made up could lead out of it
- *   splice           no: the bytes are in our memory either way
- *   FLOCK, POSIX     locks are the store's where other hosts may want them too; else the kernel keeps them
+/* Negotiates the FUSE features:
+ *    ATOMIC_O_TRUNC   off: opens send no request, so the kernel must send a setattr to truncate
+ *    HANDLE_KILLPRIV  set by kernel_complete_init, because libfuse does not pass it on
+ *    AUTO_INVAL_DATA  on for a server, so that a changed mtime or size drops the cached pages; an embedded store
+ *                     uses EXPLICIT_INVAL_DATA, which keeps the pages of the mount's own writes
+ *    POSIX_ACL        on: the kernel enforces ACLs and the store keeps them. Needs DONT_MASK, because the umask does
+ *                     not apply under a default ACL, and only the store can check for one (KV_OPT_UMASK)
+ *    READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
+ *    EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
+ *    splice           off: the data is in this process's memory anyway
+ *    FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
  */
 static void on_init(void *user, struct fuse_conn_info *conn)
 {
@@ -76,12 +76,12 @@ static ssize_t on_read(int fd, void *data, size_t len, void *user)
     return read(fd, data, len);
 }
 
-/* Sends the answer to INIT, completed by what libfuse does not know. */
+/* Sends the reply to FUSE_INIT, with the flags added that libfuse does not support. */
 static ssize_t write_init(const struct fs *fs, int fd, struct iovec *iov, int count)
 {
     struct fuse_init_out reply;
     if (count != 2 || iov[1].iov_len < offsetof(struct fuse_init_out, max_background) || iov[1].iov_len > sizeof reply)
-        return writev(fd, iov, count); /* the answer is an error */
+        return writev(fd, iov, count); /* an error reply */
     memcpy(&reply, iov[1].iov_base, iov[1].iov_len);
     kernel_complete_init(&fs->kernel, &reply, kernel_request_timeout("default_request_timeout"));
     struct iovec patched[2] = {iov[0], {&reply, iov[1].iov_len}};
@@ -118,8 +118,8 @@ static void end(struct device *device, int error)
     device->on_end(device, error);
 }
 
-/* FUSE_STATX and FUSE_TMPFILE are unknown to libfuse 3.14. Their messages are laid out like those of an older request,
- * so libfuse gets them as that one. */
+/* libfuse 3.14 does not support FUSE_STATX and FUSE_TMPFILE. They have the layout of FUSE_GETATTR and FUSE_CREATE, so
+ * they are passed to libfuse as those. */
 static void translate(struct fs *fs, struct fuse_in_header *header)
 {
     if (header->opcode == FUSE_INIT)
@@ -133,7 +133,7 @@ static void translate(struct fs *fs, struct fuse_in_header *header)
         header->opcode = FUSE_CREATE;
 }
 
-/* Reads and runs one request. False: there was none, or the session is over. */
+/* Reads and runs one request. Returns false if there was none, or the session has ended. */
 static bool serve_one(struct device *device, int *ret_error)
 {
     int len = fuse_session_receive_buf(device->session, &device->buffer);
@@ -143,14 +143,14 @@ static bool serve_one(struct device *device, int *ret_error)
         translate(device->fs, header);
         fuse_session_process_buf(device->session, &device->buffer);
     } else if (len != -EINTR && len != -EAGAIN) {
-        *ret_error = len; /* 0: unmounted */
+        *ret_error = len; /* 0 after an unmount */
     }
     return len > 0 || len == -EINTR;
 }
 
-/* Is it worth reading another request now? A process that waits for each answer before it asks again never has a second
- * one ready, and the vain read(2) would be a quarter of our system calls; several processes often have one. The last
- * turns show which case it is, and every DEVICE_SINGLE_BATCHES turns it is tried anyway. */
+/* Returns whether to try reading another request now. A single synchronous process never has a second request ready,
+ * and the failed read(2) would be a quarter of the daemon's system calls. Several processes often do have one. So after
+ * DEVICE_SINGLE_BATCHES batches of one request, only one batch in DEVICE_SINGLE_BATCHES tries a second read. */
 static bool should_read_again(struct device *device)
 {
     return device->single_batches < DEVICE_SINGLE_BATCHES || ++device->batches % DEVICE_SINGLE_BATCHES == 0;
@@ -167,7 +167,7 @@ static void serve_batch(struct device *device, int *ret_error)
     device->single_batches = served > 1 ? 0 : device->single_batches + 1;
 }
 
-/* If the device is gone, libuv reports that by `status`; the read that follows gives the reason. */
+/* `status` is ignored: if the device has failed, the following read returns the reason. */
 static void on_poll(uv_poll_t *poll, int status, int events)
 {
     (void)status;
@@ -192,7 +192,7 @@ static void on_poll(uv_poll_t *poll, int status, int events)
 static struct fuse_session *session_new(struct fs *fs, const char *name, const char *options, bool debug)
 {
     static const char always[] = "default_permissions,noatime,subtype=kvfs,max_read=1048576";
-    static_assert(DEVICE_IO_BYTES == 1048576, "max_read above says the same");
+    static_assert(DEVICE_IO_BYTES == 1048576, "must match max_read above");
     struct fuse_args args = FUSE_ARGS_INIT(0, NULL);
     struct fuse_session *session = NULL;
     struct fuse_lowlevel_ops ops = fs_ops;
@@ -238,15 +238,15 @@ err_mount:
     fuse_session_unmount(device->session);
 err:
     errmsg_set(errmsg, -EIO, "cannot mount on %s: %s", mountpoint,
-               fuse_last_error[0] ? fuse_last_error : "fusermount3 refuses, see the line above");
+               fuse_last_error[0] ? fuse_last_error : "fusermount3 failed; see its message above");
     if (device->session)
         fuse_session_destroy(device->session);
     device->session = NULL;
     return -EIO;
 }
 
-/* By now another file system may be mounted at the mount point, so ours is looked for by its number. A user other than
- * root may unmount only by fusermount3. */
+/* Finds the mount by its device number, because another file system may be at the mount point by now. A non-root user
+ * can unmount only through fusermount3. */
 int device_unmount_main(const char *mountpoint, const char *number)
 {
     char path[PATH_MAX];
@@ -262,7 +262,7 @@ int device_unmount_main(const char *mountpoint, const char *number)
 static void on_unmount_timeout(uv_timer_t *timer)
 {
     struct device *device = timer->data;
-    log_warning("%s is busy: what still uses it is cut off", device->fs->mountpoint);
+    log_warning("%s is still busy after the unmount; disconnecting the programs that use it", device->fs->mountpoint);
     end(device, 0);
 }
 
@@ -270,7 +270,7 @@ void device_unmount(struct device *device)
 {
     if (device->ending || device->unmounter > 0)
         return;
-    /* Not by fork(2), which would copy the page tables of a store, and leave the device open in the child. */
+    /* Avoid fork(2), which would copy the page tables of an embedded store and leave the device open in the child. */
     char *const argv[] = {DEVICE_UNMOUNT_NAME, device->fs->mountpoint, device->fs->device_number, NULL};
     if (posix_spawn(&device->unmounter, "/proc/self/exe", NULL, NULL, argv, environ) != 0)
         end(device, 0);
@@ -278,9 +278,9 @@ void device_unmount(struct device *device)
         uv_timer_start(&device->timer, on_unmount_timeout, DEVICE_UNMOUNT_MS, 0);
 }
 
-/* Replaces the device by a pipe whose reader is gone. That closes the device: the kernel ends every request that still
- * waits for us. And fuse_session_unmount, which is to free the rest, finds a connection that is broken already, and so
- * does not touch the mount point, where another file system may be mounted by now. */
+/* Replaces the device's descriptor with a broken pipe. That closes the device, so the kernel fails all outstanding
+ * requests. fuse_session_unmount, which frees the rest, then sees a dead connection and does not touch the mount point,
+ * where another file system may be mounted by now. */
 static void disconnect_device(struct device *device)
 {
     int ends[2];
@@ -300,7 +300,7 @@ void device_close(struct device *device)
     uv_close((uv_handle_t *)&device->timer, NULL);
     int status = 1;
     if (device->unmounter > 0 && waitpid(device->unmounter, &status, WNOHANG) == 0) {
-        disconnect_device(device); /* the child waits for this */
+        disconnect_device(device); /* the child is blocked until the device is closed */
         waitpid(device->unmounter, &status, 0);
     } else if (device->unmounter > 0 && status == 0) {
         disconnect_device(device);

@@ -1,11 +1,10 @@
-/* kvfs: mounts a store as a file system. Reads its options, goes to the background, opens the store or connects to it,
- * mounts, and runs the loop until the mount ends: by umount(8), or by a signal (SIGTERM, SIGINT, SIGHUP), at which kvfs
- * unmounts.
+/* kvfs: mounts a store as a file system. It parses the options, daemonizes, opens the store or connects to it, mounts,
+ * and runs the event loop until the file system is unmounted. SIGTERM, SIGINT and SIGHUP make kvfs unmount it.
  *
- *   options -> background -> loop -> store -> mount ... device_close -> the store's calls end -> free
+ *    options -> daemonize -> loop -> store -> mount ... device_close -> outstanding store calls end -> free
  *
- * Exit status: 0 unmounted; 1 could not start, or the device broke; 2 usage. In the background, status 0 of the command
- * says that the mount is usable.
+ * The exit status is 0 after an unmount, 1 if startup or the device failed, and 2 for a usage error. When kvfs
+ * daemonizes, status 0 of the command means that the mount is usable.
  */
 #include "fsd/device.h"
 #include "fsd/host/busy_datadir.h"
@@ -43,15 +42,15 @@ struct kvfs {
     struct daemonize_state daemonize;
     uv_loop_t loop;
     uv_signal_t signals[SHUTDOWN_SIGNALS];
-    struct local *embedded; /* an embedded store, or NULL */
-    struct client *client;  /* a server's client, or NULL */
+    struct local *embedded; /* NULL with a server */
+    struct client *client;  /* NULL with an embedded store */
     struct fs fs;
     struct device device;
     struct store_events events;
     struct local_watcher watcher;
     uv_work_t opener;                 /* see on_ready */
-    bool denies_write;                /* the user of kvfs may not write to the mount */
-    struct lock_release lock_release; /* ends locks on a server's files */
+    bool denies_write;                /* the user who runs kvfs may not write to the mount */
+    struct lock_release lock_release; /* used only with a server */
     int exit_code;
 };
 
@@ -110,7 +109,7 @@ static int __attribute__((format(printf, 2, 3))) fail(int code, const char *form
     return code;
 }
 
-/* --- an embedded store, seen by `kv` too --- */
+/* --- an embedded store, which `kv` can also access --- */
 
 static void on_change(struct local_watcher *watcher, const struct kv_change *changes, size_t count)
 {
@@ -119,8 +118,8 @@ static void on_change(struct local_watcher *watcher, const struct kv_change *cha
         store_events_on_change(&kvfs->events, &changes[i]);
 }
 
-/* The store is about to remove a node that has lost its last name. Does the mount want it held? A file that programs
- * may have open outlives its name, whoever removes that: it goes when the kernel forgets it. */
+/* Returns whether the store must hold an inode that has lost its last link. A file that may be open outlives its name,
+ * whichever client removes it, until the kernel forgets the inode. */
 static bool should_hold(struct local_watcher *watcher, uint64_t id)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
@@ -146,9 +145,9 @@ static void on_inuse_query(struct local_watcher *watcher)
 
 static void pause_replies(void *user, bool paused) { local_hold_answers(((struct kvfs *)user)->embedded, paused); }
 
-/* --- the kernel begins --- */
+/* --- after FUSE_INIT --- */
 
-/* Runs in a thread of libuv's, since the loop must serve the open. */
+/* Runs in the thread pool, because the loop must serve the open. */
 static void open_first_file(uv_work_t *opener)
 {
     struct kvfs *kvfs = opener->data;
@@ -156,12 +155,12 @@ static void open_first_file(uv_work_t *opener)
     kvfs->denies_write = mountpoint_denies_write(kvfs->fs.mountpoint);
 }
 
-/* The server's host has other users than this one, and only root may become another user. */
+/* The server's host may have different user ids, and only root can switch to another user. */
 static void warn_of_other_owners(const struct kvfs *kvfs)
 {
     const struct options *options = &kvfs->options;
     if (kvfs->denies_write && kvfs->client && backend_connected(client_backend(kvfs->client)) && !options->view.has_uid)
-        log_warning("what is in %s belongs to other users, who do not let you write there; -o uid=%u shows it as yours",
+        log_warning("%s belongs to other users and is not writable for you; -o uid=%u shows its files as yours",
                     options->store.text, (unsigned)geteuid());
 }
 
@@ -177,8 +176,8 @@ static void on_opened(uv_work_t *opener, int status)
     log_to_syslog();
 }
 
-/* Opens a file before anybody else uses the mount. We answer the first OPEN by saying that none is needed (op_open),
- * and only after that the kernel spares us a RELEASE for each file that it creates. */
+/* Opens a file before any other program uses the mount. The reply to the first OPEN disables further ones (op_open),
+ * and only then does the kernel stop sending a RELEASE for each file that it creates. */
 static void on_ready(struct device *device)
 {
     struct kvfs *kvfs = device->user;
@@ -190,7 +189,7 @@ static void on_ready(struct device *device)
 
 static void on_batch(struct device *device) { client_check_lease(((struct kvfs *)device->user)->client); }
 
-/* --- the end --- */
+/* --- shutdown --- */
 
 static void on_store_closed(void *user)
 {
@@ -206,7 +205,7 @@ static void on_embedded_closed(void *user, int error)
     on_store_closed(kvfs);
 }
 
-/* The device is closed first: requests that still wait for the store then have nobody to answer to. */
+/* The device is closed first, so the replies to requests that still wait for the store are discarded. */
 static void on_events_stopped(void *user)
 {
     struct kvfs *kvfs = user;
@@ -216,20 +215,19 @@ static void on_events_stopped(void *user)
         lock_release_close(&kvfs->lock_release);
     for (int i = 0; i < SHUTDOWN_SIGNALS; i++)
         uv_close((uv_handle_t *)&kvfs->signals[i], NULL);
-    inuse_replies_reset(&kvfs->fs.inuse); /* no nodes are held from now on */
+    inuse_replies_reset(&kvfs->fs.inuse); /* no more inodes will be held */
     if (kvfs->embedded)
         local_close(kvfs->embedded, on_embedded_closed, kvfs);
     else
         client_free(kvfs->client, on_store_closed, kvfs);
 }
 
-/* The feed stops before all else: a notice may wait in the kernel for an answer of ours, so we go on serving until
- * then. */
+/* Stops the notifications first. One may be blocked on a request, so the loop keeps serving until they have stopped. */
 static void on_end(struct device *device, int error)
 {
     struct kvfs *kvfs = device->user;
     if (error)
-        log_error("%s: the FUSE device broke: %s", kvfs->fs.mountpoint, error_text(error));
+        log_error("%s: FUSE device error: %s", kvfs->fs.mountpoint, error_text(error));
     kvfs->exit_code = error ? 1 : 0;
     store_events_stop(&kvfs->events, on_events_stopped, kvfs);
 }
@@ -241,11 +239,11 @@ static void on_signal(uv_signal_t *signal, int number)
     device_unmount(&kvfs->device);
 }
 
-/* --- the beginning --- */
+/* --- startup --- */
 
-/* Waits for the first attempt to connect. A server out of reach is no error: the mount waits for it. A server that
- * refuses us is one, reported while the user is there to read it. A part of a store must be found first, so for that
- * the command waits until the server answers. */
+/* Waits for the first connection attempt. An unreachable server is not an error, because the mount waits for it. A
+ * server that rejects the client is an error, and is reported while the terminal is still attached. A subdirectory
+ * mount must look up its directory first, so it waits until the server replies. */
 static int await_server(const struct options *options, struct client *client)
 {
     bool is_subdir = options->store.kind == ADDRESS_TCP && options->store.path[0];
@@ -253,16 +251,16 @@ static int await_server(const struct options *options, struct client *client)
     int rc = client_await(client, FIRST_ATTEMPT_MS, &errmsg);
     if (rc == KV_NOAUTH)
         return fail(rc,
-                    "%s; it is given by -o password-file=FILE, as kv://:PASSWORD@HOST or in $KV_PASSWORD, and a user "
-                    "by -o user=NAME or as kv://NAME@HOST",
+                    "%s; give the password with -o password-file=FILE, kv://:PASSWORD@HOST or $KV_PASSWORD, and a user "
+                    "with -o user=NAME or kv://NAME@HOST",
                     errmsg.text);
     if (rc < 0 && rc != -ECONNREFUSED && rc != -ETIMEDOUT && rc != KV_LOADING)
         return fail(rc, "%s", errmsg.text);
     if (rc < 0 && is_subdir)
-        fail(rc, "warning: %s; waiting for it, to find the directory there", errmsg.text);
+        fail(rc, "warning: %s; waiting for the server, to look up the directory", errmsg.text);
     else if (rc < 0)
         fail(rc, "warning: %s; requests %s", errmsg.text,
-             options->timeout_ms ? "fail until it is there" : "wait for it");
+             options->timeout_ms ? "fail until it is reachable" : "wait for it");
     rc = is_subdir ? subdir_resolve(client, &options->store, &errmsg) : 0;
     return rc < 0 ? fail(rc, "%s", errmsg.text) : 0;
 }
@@ -282,7 +280,7 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     store_events_init_server(&kvfs->events, &kvfs->fs, &kvfs->loop, &client_options);
     if (options->from_replica) {
         client_options.from_replica = true;
-        client_options.on_lease = NULL; /* a replica grants none */
+        client_options.on_lease = NULL; /* a replica grants no leases */
     }
     rc = client_new(&kvfs->loop, &options->store, &client_options, &client);
     store_events_set_client(&kvfs->events, client);
@@ -412,7 +410,7 @@ static int run(struct kvfs *kvfs)
 {
     int rc = uv_loop_init(&kvfs->loop);
     if (rc < 0)
-        return fail(1, "no event loop: %s", error_text(rc));
+        return fail(1, "cannot create the event loop: %s", error_text(rc));
     kvfs->exit_code = mount_store(kvfs) < 0;
     uv_run(&kvfs->loop, UV_RUN_DEFAULT);
     device_free(&kvfs->device);
@@ -421,7 +419,7 @@ static int run(struct kvfs *kvfs)
     return kvfs->exit_code;
 }
 
-/* Would the mount lie over the data directory of its own store? */
+/* Returns whether the mount point is the embedded store's own data directory. */
 static bool hides_data_directory(const struct options *options)
 {
     struct stat dir, mountpoint;
@@ -430,7 +428,7 @@ static bool hides_data_directory(const struct options *options)
            dir.st_ino == mountpoint.st_ino;
 }
 
-/* To the programs on this host two mounts of one store are two file systems, and a file in both is two files. */
+/* Programs see two mounts of one store as two file systems, and cannot detect that two paths are the same file. */
 static void warn_of_another_mount(const struct options *options)
 {
     const char *store = options->store.text;
@@ -438,25 +436,25 @@ static void warn_of_another_mount(const struct options *options)
     if (options->store.kind == ADDRESS_DIRECTORY || !mountinfo_current_store(store, path, sizeof path))
         return;
     if (options->store.login.user[0])
-        log_warning("%s is mounted at %s already, wholly or in part: cp and mv of a file that both show can lose it",
+        log_warning("%s is already mounted at %s, wholly or in part: cp and mv of a file that both show can lose it",
                     store, path);
     else if (mountinfo_current_root(store, path, sizeof path))
-        log_warning("%s is mounted at %s already: cp and mv between the two can lose files; better unmount this one "
-                    "and say: mount --bind %s %s",
+        log_warning("%s is already mounted at %s: cp and mv between the two can lose files; unmount this one and run "
+                    "instead: mount --bind %s %s",
                     store, path, path, options->mountpoint);
     else
-        log_warning("a directory of %s is mounted at %s already: cp and mv between the two can lose files; better use "
-                    "one mount alone",
-                    store, path);
+        log_warning(
+            "a directory of %s is already mounted at %s: cp and mv between the two can lose files; use only one mount",
+            store, path);
 }
 
-/* A kernel that limits the time of an answer takes a mount for stuck that waits for its server, or for a lock. */
+/* With a request timeout, the kernel aborts a mount that is only waiting for its server or for a lock. */
 static void warn_of_request_timeout(const struct options *options)
 {
     unsigned limit_s = kernel_request_timeout("max_request_timeout");
     if (limit_s && options->store.kind != ADDRESS_DIRECTORY)
-        log_warning("this system ends the mount when an answer takes longer than %u s, as while the server is away or "
-                    "somebody waits for a lock; to prevent it, say: sysctl fs.fuse.max_request_timeout=0",
+        log_warning("the kernel aborts this mount if a request takes longer than %u s, for example while the server is "
+                    "down or a program waits for a lock; to prevent that, run: sysctl fs.fuse.max_request_timeout=0",
                     limit_s);
 }
 
@@ -477,24 +475,24 @@ static int start(struct kvfs *kvfs)
         return fail(1, "%s", errmsg.text);
     if (hides_data_directory(options))
         return fail(1,
-                    "%s is the data directory: mounted there, the store would hide its own files; name another place",
+                    "%s is the data directory: the mount would hide the store's own files; choose another mount point",
                     options->mountpoint);
     if (options->fake)
         return 0;
     if (!options->foreground) {
         int rc = daemonize_begin(&kvfs->daemonize);
         if (rc < 0)
-            return fail(1, "cannot go to the background: %s", error_text(rc));
+            return fail(1, "cannot daemonize: %s", error_text(rc));
     }
-    /* Until kvfs is in the background, the terminal only gets warnings. */
+    /* A kvfs that is about to daemonize prints only warnings and errors to the terminal. */
     enum log_level level = options->foreground ? LOG_LEVEL_INFO : LOG_LEVEL_WARNING;
     log_open("kvfs", options->debug ? LOG_LEVEL_DEBUG : level);
     warn_of_another_mount(options);
     warn_of_request_timeout(options);
     signal(SIGPIPE, SIG_IGN);
-    umask(0); /* the kernel has applied the caller's */
+    umask(0); /* the caller's umask comes with each request */
     if (chdir("/") != 0)
-        return fail(1, "cannot go to /: %s", strerror(errno));
+        return fail(1, "cannot change directory to /: %s", strerror(errno));
     return run(kvfs);
 }
 

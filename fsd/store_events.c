@@ -25,7 +25,7 @@ static void pause_replies(struct store_events *events, bool paused)
 void store_events_on_change(struct store_events *events, const struct kv_change *change)
 {
     if (change->kind == KV_CHANGE_RIGHTS && !events->fs->kernel.can_expire_entries)
-        return; /* the attributes have a notice of their own, and the store checks the owner, too */
+        return; /* the attributes get their own notification, and the store also checks the owner */
     if (fs_kernel_has_inode(events->fs, change->id) && notifier_change(&events->notifier, change))
         pause_replies(events, true);
 }
@@ -64,7 +64,7 @@ static void reclaim_inodes(struct store_events *events, struct buf *refs)
     refs->len = 0;
 }
 
-/* The server was started anew: claims the nodes that it held for us, and the locks that it had given us. */
+/* Reclaims the mount's held inodes and locks after a server restart. */
 static void on_restart(void *user)
 {
     struct store_events *events = user;
@@ -78,7 +78,7 @@ static void on_restart(void *user)
             continue;
         if (refs.len == REFS_MAX * sizeof ref)
             reclaim_inodes(events, &refs);
-        (void)buf_append(&refs, &ref, sizeof ref); /* without memory the server lets go of this node */
+        (void)buf_append(&refs, &ref, sizeof ref); /* if memory runs out, the server frees this inode */
     }
     reclaim_inodes(events, &refs);
     buf_close(&refs);
@@ -86,7 +86,8 @@ static void on_restart(void *user)
 
 static void on_locks_checked(void *user) { client_confirm_locks(((struct store_events *)user)->client); }
 
-/* Also after a slot migration: a lock that was lost at the source is missing at the target. */
+/* Runs after a reconnect and after a slot migration, because a lock that was lost at the source is missing at the
+ * target. */
 static void check_locks(void *user)
 {
     struct store_events *events = user;
@@ -101,8 +102,8 @@ static void on_lease(void *user, bool held)
     struct store_events *events = user;
     recalls_set_leased(&events->recalls, held);
     if (held)
-        releases_send(&events->fs->releases);   /* nodes that the kernel has forgotten while the server was away */
-    else if (!client_is_routed(events->client)) /* the other shards' questions still need an answer */
+        releases_send(&events->fs->releases);   /* inodes that the kernel forgot while the server was disconnected */
+    else if (!client_is_routed(events->client)) /* in a cluster, the other shards' queries still need replies */
         inuse_replies_reset(&events->fs->inuse);
 }
 
@@ -122,7 +123,7 @@ static void on_recall(void *user, const struct kv_recall *recall)
         acknowledge(events, recall->ticket); /* the mount is not up yet, so nothing is cached */
 }
 
-/* Requests that wait for one shard must not keep the questions of the others without an answer. */
+/* Requests that wait for one shard must not block the replies to the other shards' in-use queries. */
 static void on_overdue(uv_timer_t *timer)
 {
     struct store_events *events = timer->data;
@@ -162,15 +163,15 @@ static void free_call(struct kv_call *call, const struct kv_reply *reply)
     free(call);
 }
 
-/* Sent as a request, not as a notification, so that it arrives even if the connection breaks: files that are open here
- * must stay. */
+/* Sent as a request, not as a notification, so that it survives a reconnect. Otherwise the server could delete files
+ * that are open here. */
 static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, size_t count)
 {
     struct store_events *events = user;
     struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .nodes = refs, .node_count = count};
     struct kv_call *call = calloc(1, sizeof *call);
     if (!call)
-        return; /* the server waits for the answer, but not for ever */
+        return; /* the query will time out at the server */
     call->on_reply = free_call;
     if (backend_submit(client_backend(events->client), &request, call))
         free(call);
@@ -187,11 +188,12 @@ static void on_state(void *user, bool connected, const char *message)
 {
     const struct store_events *events = user;
     if (!events->fs->backend)
-        return; /* the caller that connects waits for the first attempt, and reports how it went */
+        return; /* await_server in main.c reports the result of the first attempt */
     if (connected)
         log_info("%s", message);
     else if (strncmp(message, CLIENT_REJECTED_TEXT, strlen(CLIENT_REJECTED_TEXT)) == 0)
-        log_error("%s; requests fail until it is let in again; a new password takes a new mount", message);
+        log_error("%s; requests fail until the server accepts the login again; to use a new password, mount again",
+                  message);
     else
         log_warning("%s; requests %s", message, events->soft ? "fail until it is back" : "wait for it");
 }
@@ -219,7 +221,7 @@ void store_events_init_server(struct store_events *events, struct fs *fs, uv_loo
 
 void store_events_set_client(struct store_events *events, struct client *client) { events->client = client; }
 
-/* --- life ------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 void store_events_attach(struct store_events *events)
 {
@@ -272,7 +274,7 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
     open_reporter_start(&events->reporter, loop, fs->device_number, fs->subdir, send_inuse, events);
     bool notifies = notifier_start(&events->notifier, loop, fs->session, has_inode, on_drained, events) == 0;
     if (!notifies)
-        fs->backend->shared = true; /* without the notifier's thread the kernel has to ask again each time */
+        fs->backend->shared = true; /* without the notifier, the kernel must not cache anything */
     if (events->client)
         recalls_start(&events->recalls, notifies);
     if (!notifies)
@@ -280,7 +282,7 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
     int rc =
         watchdog_start(&events->watchdog, fuse_session_fd(fs->session), fs->mountpoint, &fs->inodes, !fs->submounts);
     if (rc < 0)
-        log_warning("no guard: %s; should kvfs be stopped or killed, the mount may show what is out of date",
+        log_warning("cannot start the watchdog: %s; if kvfs is stopped or killed, the mount may show stale data",
                     error_text(rc));
     watchdog_set_deadline(&events->watchdog, events->lease_end_ms);
 }
@@ -288,12 +290,12 @@ void store_events_start(struct store_events *events, uv_loop_t *loop)
 static void on_notifier_stopped(void *user)
 {
     struct store_events *events = user;
-    watchdog_stop(&events->watchdog); /* the device is closed only when no process has it open */
+    watchdog_stop(&events->watchdog); /* the device closes only when no process has it open */
     events->on_stopped(events->stopped_user);
 }
 
-/* A notice may wait in the kernel for an answer of ours, and that answer for a server that is away. So the client gives
- * up first. */
+/* A notification may be blocked on a request that is waiting for a disconnected server. So the client's requests are
+ * aborted first. */
 void store_events_stop(struct store_events *events, void (*on_stopped)(void *user), void *user)
 {
     events->on_stopped = on_stopped;
@@ -310,7 +312,7 @@ void store_events_close(struct store_events *events)
     fs_on_notified(events->fs);
     attr_barrier_stop(&events->fs->barrier);
     if (events->pause_replies) {
-        pause_replies(events, false); /* no kernel is left that could show old data */
+        pause_replies(events, false); /* the mount is gone, so it cannot show stale data */
         return;
     }
     recalls_close(&events->recalls);

@@ -6,7 +6,7 @@
 #include <linux/capability.h>
 #include <stdio.h>
 
-/* Is the process in another user namespace? There everybody may have all capabilities. */
+/* Returns whether the process is in another user namespace, where any user may have all capabilities. */
 static bool is_in_other_userns(const struct fuse_ctx *context)
 {
     struct stat ours, theirs;
@@ -17,7 +17,7 @@ static bool is_in_other_userns(const struct fuse_ctx *context)
     return ours.st_ino != theirs.st_ino;
 }
 
-/* Where /proc does not tell, for example of a process that is hidden from us, root has all capabilities. */
+/* If /proc cannot be read, for example for a hidden process, assumes that root has all capabilities and others none. */
 void caller_identify(fuse_req_t req, struct caller_info *ret_caller)
 {
     const struct fuse_ctx *context = fuse_req_ctx(req);
@@ -25,7 +25,7 @@ void caller_identify(fuse_req_t req, struct caller_info *ret_caller)
     struct proc_status status = {.capabilities = context->uid ? 0 : ~0ull};
     uint32_t group = htole32(context->gid);
     groups->len = 0;
-    (void)buf_append(groups, &group, sizeof group); /* without memory the group is left out */
+    (void)buf_append(groups, &group, sizeof group); /* omits the group if memory runs out */
     (void)proc_status_read(context->pid, &status, groups);
     *ret_caller = (struct caller_info){
         .pid = context->pid,
@@ -36,8 +36,8 @@ void caller_identify(fuse_req_t req, struct caller_info *ret_caller)
     };
 }
 
-/* Does the process's user namespace have this id? `map`: "uid_map" or "gid_map" (user_namespaces(7)), where we read our
- * own ids. */
+/* Returns whether `id`, as this daemon sees it, is mapped in the caller's user namespace. `map` is "uid_map" or
+ * "gid_map" (user_namespaces(7)). */
 static bool is_id_mapped(const struct caller_info *caller, const char *map, uint32_t id)
 {
     char path[64];
@@ -52,7 +52,7 @@ static bool is_id_mapped(const struct caller_info *caller, const char *map, uint
     return has;
 }
 
-/* The kernel's rule: CAP_FOWNER does not depend on the file's group. */
+/* As in the kernel, CAP_FOWNER does not depend on the file's group. */
 bool caller_has_cap_for(const struct caller_info *caller, unsigned capability, const struct stat *file)
 {
     if (!caller->in_other_userns || !(caller->capabilities >> capability & 1))
@@ -93,8 +93,8 @@ void caller_require_owner(fuse_req_t req, struct kv_request *request)
         require_owner(fs_of(req), fuse_req_ctx(req)->uid, request);
 }
 
-/* `seen`: the node's attributes, if the capability depends on its owner; the store then checks that the owner is still
- * the same. */
+/* `attr` holds the inode's attributes if the capability depends on its owner, and is NULL otherwise. The store then
+ * checks that the owner has not changed. */
 static const struct kv_request *add_conditions(struct fs_call *call, const struct caller_info *caller,
                                                const struct kv_attr *attr)
 {

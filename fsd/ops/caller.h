@@ -1,10 +1,10 @@
-/* The process that sent a request, and what it may do.
+/* Identifies the process that sent a FUSE request, and makes the store enforce ownership checks for it.
  *
- * The kernel checks permissions by the attributes that it saw last. When another mount changes a file, the kernel is
- * told. It then fetches the attributes anew before it checks the mode's bits, but not before it checks the owner or the
- * group. So a file's former owner could still change the mode of a file that belongs to root now. Where only the owner
- * or a member of the group may do something, the request therefore says who asks, and the store checks that against the
- * node as it is now (if_owner and groups in docs/reference/protocol.md).
+ * The kernel checks permissions against cached attributes. After another mount has changed a file, the kernel fetches
+ * the attributes again before it checks the mode bits, but not before it checks the owner or group. A file's former
+ * owner could thus still chmod a file that now belongs to root. So if an operation is restricted to the owner or to
+ * members of the group, the request identifies the caller, and the store checks it against the current inode (if_owner
+ * and groups in docs/reference/protocol.md, "Options").
  */
 #ifndef KV_FSD_OPS_CALLER_H
 #define KV_FSD_OPS_CALLER_H
@@ -14,32 +14,32 @@
 struct caller_info {
     pid_t pid;
     uid_t uid;
-    uint64_t capabilities; /* capabilities(7) that are effective in the process's user namespace */
-    bool in_other_userns;  /* in another user namespace: they hold only for files whose owner and group it maps */
-    struct bytes groups;   /* as in a request; borrows fs.groups until the next caller_identify */
+    uint64_t capabilities; /* the effective capabilities(7) in the process's user namespace */
+    bool in_other_userns;  /* if so, the capabilities apply only to files whose owner and group are mapped there */
+    struct bytes groups;   /* encoded as in a request; borrows fs.groups until the next caller_identify */
 };
 
-/* Finds out who sent the request. Slow: it reads /proc. */
+/* Identifies the sender of the request. Slow, because it reads /proc. */
 void caller_identify(fuse_req_t req, struct caller_info *ret_caller);
-/* Has the asker this capability (CAP_*) for the whole system? */
+/* Returns whether the caller has this capability (CAP_*) in the mount's user namespace. */
 static inline bool caller_has_cap(const struct caller_info *caller, unsigned capability)
 {
     return !caller->in_other_userns && caller->capabilities >> capability & 1;
 }
-/* Has the asker this capability for this file? From another user namespace that depends on the file's owner and group,
- * and is slow to find out. */
+/* Returns whether the caller has this capability for the file. For a caller in another user namespace, the result
+ * depends on the file's owner and group, and the check is slow. */
 bool caller_has_cap_for(const struct caller_info *caller, unsigned capability, const struct stat *file);
 bool caller_in_group(const struct caller_info *caller, gid_t gid);
-/* caller_identify and caller_has_cap in one, for a caller that needs no more. Slow. */
+/* Combines caller_identify and caller_has_cap. Slow. */
 bool caller_is_capable(fuse_req_t req, unsigned capability);
 
-/* Makes the store refuse the request (EPERM) unless the asker owns the node. Does nothing for root, or where the mount
- * shows another owner than the store's (-o uid=). */
+/* Makes the store fail the request with EPERM unless the caller owns the inode. Does nothing for root, or if the mount
+ * overrides the owner (-o uid=). */
 void caller_require_owner(fuse_req_t req, struct kv_request *request);
-/* Completes call->second, a change of a node's mode, owner or ACL, with the conditions under which the store may carry
- * it out: the asker must own the node, or have the capability for the change. S_ISGID is dropped where the asker is not
- * in the node's group, unless the asker has CAP_FSETID. Returns the request to send first: call->second, or for an
- * asker in another user namespace a stat of the node. Slow. Borrows fs.groups. */
+/* Adds permission conditions to call->second, which changes an inode's mode, owner or ACL. The caller must own the
+ * inode or have the capability for the change. S_ISGID is cleared if the caller is not in the inode's group and lacks
+ * CAP_FSETID. Returns the request to send first: call->second, or a stat of the inode if the caller is in another user
+ * namespace. Slow. Borrows fs.groups. */
 const struct kv_request *caller_add_conditions(struct fs_call *call);
 
 #endif

@@ -1,5 +1,6 @@
-/* The table of operations. The kernel does by itself what is not listed here: access checks (default_permissions), and
- * on an embedded store locks (device.c). release and releasedir never come, since open and opendir need no message. */
+/* The table of FUSE operations. The kernel itself handles access checks (default_permissions), and the locks of an
+ * embedded store (device.c). It never sends release or releasedir, because open and opendir are disabled (op_open).
+ */
 #include "fsd/ops/ops.h"
 
 const struct fuse_lowlevel_ops fs_ops = {

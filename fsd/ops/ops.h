@@ -1,10 +1,10 @@
-/* The operations of fuse_lowlevel.h, each taking one request of the kernel through fs.h. */
+/* The mount's handlers for the operations of fuse_lowlevel.h. Each serves one FUSE request by means of fs.h. */
 #ifndef KV_FSD_OPS_OPS_H
 #define KV_FSD_OPS_OPS_H
 
 #include "fsd/request/fs.h"
 
-/* For fuse_session_new; its user data is the struct fs. */
+/* The table for fuse_session_new. The session's user data must be the struct fs. */
 extern const struct fuse_lowlevel_ops fs_ops;
 
 void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name);

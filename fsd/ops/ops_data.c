@@ -1,4 +1,4 @@
-/* Operations on a file's bytes. */
+/* FUSE operations on file contents: read, write, fallocate, lseek, copy_file_range and fsync. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
@@ -13,11 +13,10 @@
 
 enum { READ_PIECES_MAX = 512 };
 
-/* The greatest length of a file. */
+/* The maximum file size. */
 static const off_t MAX_OFFSET = VALUE_BYTES_MAX;
 
-/* Answers open, opendir and flush with an error: here ENOSYS means that all is well, and that the kernel need never ask
- * again. */
+/* Handles open, opendir and flush. For these, the kernel treats ENOSYS as success and never sends the request again. */
 void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
 {
     (void)ino;
@@ -25,7 +24,7 @@ void op_open(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
     fuse_reply_err(req, ENOSYS);
 }
 
-/* Replies with all pieces in one buffer: there are more of them than writev(2) takes. */
+/* Copies the pieces into one buffer, for a reply that has too many for writev(2). */
 static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
 {
     struct buf *all = &call->fs->scratch;
@@ -39,7 +38,7 @@ static void reply_gathered(struct fs_call *call, const struct kv_reply *reply)
         fuse_reply_buf(call->req, all->data, all->len);
 }
 
-/* read: buf, iov, or err. The bytes go from the store's memory to the kernel's. */
+/* Replies to read. The data normally goes from the store's memory to the kernel without an intermediate copy. */
 static const struct kv_request *finish_read(struct fs_call *call, const struct kv_reply *reply)
 {
     struct attr_state *state = call->fs->backend->shared ? lookup_counts_attr(&call->fs->inodes, call->id) : NULL;
@@ -71,21 +70,21 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     fs_run(req, finish_read, id_of_ino(ino), &request);
 }
 
-/* The kernel has put the bytes into its cache before it sent them, and may keep them there although the write fails.
- * The answer cannot wait for the notice, which may need a page that this write has locked. So the next read asks for
- * the attributes first, and waits there until the pages are gone (attr_barrier.h). */
+/* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. The reply cannot
+ * wait for the notification, which may need a page that this write has locked. So the attributes are invalidated too:
+ * the next read then sends a getattr, which waits until the pages are gone (attr_barrier.h). */
 static void drop_unwritten(const struct fs_call *call)
 {
     struct fs *fs = call->fs;
     struct attr_state *state = fs->backend->shared ? lookup_counts_attr(&fs->inodes, call->id) : NULL;
     if (state)
         attr_state_on_failed_write(state);
-    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0); /* attributes only: cannot block */
+    /* attributes only, so this cannot block */
+    fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(call->id), -1, 0);
     if (fs->notifier && lookup_counts_paged(&fs->inodes, call->id))
         notifier_range(fs->notifier, call->id, call->offset, call->size);
 }
 
-/* write: write, or err */
 static const struct kv_request *finish_write(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
@@ -112,8 +111,8 @@ static const struct kv_request *finish_direct_write(struct fs_call *call, const 
     return NULL;
 }
 
-/* The kernel has put the bytes into its cache where it believed the file's end to be. If the end was elsewhere, the
- * kernel must drop them. On a server it finds that out by itself (FUSE_CAP_AUTO_INVAL_DATA). */
+/* The kernel has cached the data at the offset where it assumed the file to end. If the file ended elsewhere, the pages
+ * must be invalidated. With a server, the kernel detects that itself (FUSE_CAP_AUTO_INVAL_DATA). */
 static const struct kv_request *finish_append(struct fs_call *call, const struct kv_reply *reply)
 {
     const struct fs *fs = call->fs;
@@ -122,14 +121,15 @@ static const struct kv_request *finish_append(struct fs_call *call, const struct
     return finish_write(call, reply);
 }
 
-/* Makes the request take the file's set-id bits off, unless the asker has CAP_FSETID. Slow: see caller_identify. */
+/* Makes the request clear the file's set-id bits, unless the caller has CAP_FSETID. Slow: see caller_identify. */
 static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
 {
     struct fs *fs = fs_of(req);
     struct caller_info caller;
     if (fs->setid_pending_id == id) {
         fs->setid_pending_id = 0;
-        /* The kernel may have asked for the mode since. Attributes only, so this cannot block. */
+        /* The kernel may have fetched the mode since the setattr. This invalidates attributes only, so it cannot
+         * block. */
         fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0);
     }
     caller_identify(req, &caller);
@@ -142,13 +142,13 @@ static void drop_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
     }
 }
 
-/* A write with O_APPEND goes to where the file's end is now. The kernel cannot know that place, since others append
- * too. A write from a mapping is no append: its offset counts. */
+/* An O_APPEND write goes to the current end of the file in the store, because other hosts may have appended since the
+ * kernel computed its offset. The write-back of a mapping always uses its offset. */
 void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off_t offset, struct fuse_file_info *file)
 {
     bool append = file->flags & O_APPEND && !file->writepage;
     if (!append && offset < MAX_OFFSET && size > (size_t)(MAX_OFFSET - offset))
-        size = (size_t)(MAX_OFFSET - offset); /* write(2): writes as much as there is room for */
+        size = (size_t)(MAX_OFFSET - offset); /* a short write, as in write(2) */
     struct fs_call *call = fs_call(req, append                      ? finish_append
                                         : direct_io_is_direct(file) ? finish_direct_write
                                                                     : finish_write);
@@ -166,23 +166,23 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
         drop_setid(req, &request, call->id);
     else if (call->fs->drops_setid)
         request.options |= KV_OPT_DROP_SETID;
-    if (file->flags & (O_SYNC | O_DSYNC)) { /* set also for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
+    if (file->flags & (O_SYNC | O_DSYNC)) { /* also set for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
         request.options |= KV_OPT_DURABILITY;
         request.durability = bytes_of("synced");
     }
     fs_submit(call, &request);
 }
 
-/* For fallocate and copy_file_range the kernel does not say whether set-id bits have to go. If it knows that the file
- * has some, it sends a setattr for that first. If another mount has set them since, they go when a user other than root
- * changes the file without CAP_FSETID. */
+/* For fallocate and copy_file_range the kernel does not indicate whether to clear set-id bits. If its cached mode has
+ * such bits, it sends a setattr first. This function covers bits that another mount has set since: they are cleared if
+ * the caller is not root and lacks CAP_FSETID. */
 static void drop_unseen_setid(fuse_req_t req, struct kv_request *request, uint64_t id)
 {
     if (fuse_req_ctx(req)->uid || fs_of(req)->setid_pending_id == id)
         drop_setid(req, request, id);
 }
 
-/* fallocate: err. The kernel updates the file size that it has cached by itself. */
+/* The kernel updates its cached file size itself. */
 void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t length, struct fuse_file_info *file)
 {
     (void)file;
@@ -213,7 +213,7 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
     fs_run(req, finish_none, id_of_ino(ino), &request);
 }
 
-/* lseek: lseek, or err. Only SEEK_DATA and SEEK_HOLE come here. */
+/* Replies to lseek. The kernel sends only SEEK_DATA and SEEK_HOLE. */
 static const struct kv_request *finish_seek(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
@@ -223,9 +223,8 @@ static const struct kv_request *finish_seek(struct fs_call *call, const struct k
     return NULL;
 }
 
-/* The store may not have yet what a program has changed through a mapping, and the kernel does not write it back by
- * itself for an lseek. So before a hole is skipped, the kernel must write back its pages there; otherwise cp(1) would
- * leave them out. */
+/* The store may not have the pages that a program has modified through a mapping, and the kernel does not write them
+ * back for an lseek. So before a hole is skipped, its range is written back. Otherwise cp(1) would omit that data. */
 static const struct kv_request *finish_seek_data(struct fs_call *call, const struct kv_reply *reply)
 {
     struct notifier *notifier = call->fs->notifier;
@@ -242,7 +241,7 @@ void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct f
 {
     (void)file;
     if (control_files_has_ino(ino) || (whence != SEEK_DATA && whence != SEEK_HOLE)) {
-        fuse_reply_err(req, EINVAL); /* cp(1) works without SEEK_DATA, too */
+        fuse_reply_err(req, EINVAL); /* cp(1) also works without SEEK_DATA */
         return;
     }
     struct fs_call *call = fs_call(req, whence == SEEK_HOLE ? finish_seek : finish_seek_data);
@@ -255,7 +254,6 @@ void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct f
     fs_submit(call, &call->second);
 }
 
-/* copy_file_range: write, or err */
 static const struct kv_request *finish_copy(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
@@ -284,7 +282,7 @@ void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fus
     fs_run(req, finish_copy, id_of_ino(target), &request);
 }
 
-/* fsync, fsyncdir: err. The store syncs everything that it has changed, so fdatasync cannot do less. */
+/* Handles fsync and fsyncdir. The store syncs all its changes together, so fdatasync is no cheaper. */
 void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_info *file)
 {
     (void)datasync;

@@ -1,9 +1,9 @@
-/* Listing a directory.
+/* FUSE readdir and readdirplus.
  *
- * A position (d_off) is the store's cookie, which stays valid whatever others insert and delete; "." and ".." have 1
- * and 2, which the store never gives. Each message of the kernel is one page of the store, as many entries of it as
- * fit. Entries with equal cookies stay in one message: a listing that goes on behind the cookie would miss the rest of
- * them.
+ * A position (d_off) is the store's cookie, which stays valid across concurrent inserts and deletes. "." and ".." use 1
+ * and 2, which the store never assigns. Each FUSE request fetches one page from the store and returns as many of its
+ * entries as fit. Entries with equal cookies stay in one reply, because a listing that resumes after that cookie would
+ * miss the rest of them.
  */
 #include "fsd/ops/ops.h"
 
@@ -13,13 +13,13 @@
 enum {
     COOKIE_DOT = 1,
     COOKIE_DOT_DOT = 2,
-    ENTRY_BYTES_MIN = 32,  /* of a struct fuse_dirent with a short name */
-    PLUS_BYTES_MIN = 160,  /* of a struct fuse_direntplus */
-    PAGE_ENTRIES_MIN = 64, /* the least that the store wants to be asked for */
-    INO_UNKNOWN = -1,      /* what libfuse shows for an unknown inode number */
+    ENTRY_BYTES_MIN = 32,  /* a struct fuse_dirent with a short name */
+    PLUS_BYTES_MIN = 160,  /* a struct fuse_direntplus with a short name */
+    PAGE_ENTRIES_MIN = 64, /* the store's minimum page size */
+    INO_UNKNOWN = -1,      /* libfuse's value for an unknown inode number */
 };
 
-/* The answer to a readdir while it is being filled. */
+/* A readdir reply under construction. */
 struct readdir_buffer {
     fuse_req_t req;
     char *data;
@@ -27,7 +27,7 @@ struct readdir_buffer {
     bool plus;
 };
 
-/* Adds an entry. False: there was no room for it. */
+/* Adds an entry. Returns false if it does not fit. */
 static bool add_dirent(struct readdir_buffer *listing, const char *name, const struct fuse_entry_param *entry,
                        uint64_t cookie)
 {
@@ -41,7 +41,7 @@ static bool add_dirent(struct readdir_buffer *listing, const char *name, const s
     return true;
 }
 
-/* Adds "." and "..", which carry no inode for the kernel to remember. */
+/* Adds "." and "..", which do not count as lookups. */
 static void add_dots(struct readdir_buffer *listing, uint64_t id, uint64_t after)
 {
     struct fuse_entry_param entry = {.attr.st_ino = id, .attr.st_mode = S_IFDIR};
@@ -52,8 +52,8 @@ static void add_dots(struct readdir_buffer *listing, uint64_t id, uint64_t after
         add_dirent(listing, "..", &entry, COOKIE_DOT_DOT);
 }
 
-/* Adds as many entries as fit without parting equal cookies, and counts the kernel's lookups of these. Returns how
- * many; -ENOMEM. */
+/* Adds as many entries as fit without splitting a run of equal cookies. For readdirplus, increments their lookup
+ * counts. Returns the number of entries added. */
 static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing, const struct kv_entry *entries,
                            size_t count)
 {
@@ -78,7 +78,7 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
             break;
         }
     }
-    /* Everything fitted; or one run of equal cookies is too long for any buffer, and must be parted. */
+    /* Either all entries fit, or a single run of equal cookies exceeds the buffer and must be split. */
     if (fitted == count || !whole)
         return (ssize_t)fitted;
     for (size_t i = whole; i < fitted && listing->plus; i++)
@@ -87,7 +87,6 @@ static ssize_t add_entries(struct fs_call *call, struct readdir_buffer *listing,
     return (ssize_t)whole;
 }
 
-/* readdir, readdirplus: buf, or err */
 static const struct kv_request *finish_readdir(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -97,7 +96,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     fs->scratch.len = 0;
     int rc = reply->error ? reply->error : buf_reserve(&fs->scratch, call->size);
     if (reply->error == -ETIMEDOUT && call->id == FUSE_ROOT_ID && reply->text[0])
-        log_warning("the root cannot be listed: %s", reply->text); /* it names the shard, which errno cannot */
+        log_warning("cannot list the root directory: %s", reply->text); /* unlike errno, the text names the shard */
     if (rc < 0) {
         fuse_reply_err(call->req, fs_errno(call, rc));
         return NULL;
@@ -106,7 +105,7 @@ static const struct kv_request *finish_readdir(struct fs_call *call, const struc
     add_dots(&listing, call->id, call->offset);
     ssize_t shown = add_entries(call, &listing, reply->entries, reply->count);
     if (!listing.len && reply->count) {
-        fuse_reply_err(call->req, ENOMEM); /* an empty answer would mean the end */
+        fuse_reply_err(call->req, ENOMEM); /* an empty reply would mean end of directory */
         return NULL;
     }
     bool received = fuse_reply_buf(call->req, listing.data, listing.len) == 0;

@@ -1,4 +1,4 @@
-/* Operations on a node's attributes, and on the file system as a whole. */
+/* FUSE operations on inode attributes and on the whole file system: getattr, setattr, statfs and ioctl. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
@@ -12,9 +12,9 @@
 
 enum { STATFS_BLOCK_BYTES = 4096 };
 
-/* Answers our own thread, which passes the root on its way to a node (attr_barrier.h), so that the kernel asks for the
- * root's attributes. If the server were asked, it would lease the root again, and others would have to wait for that.
- * So the answer has the last known attributes, and the kernel is kept from taking them in. */
+/* Replies to the getattr of the root that a worker (attr_barrier.h) causes on its way to an inode. Querying the server
+ * would lease the root again, and other clients would have to wait for its recall. So the reply has the last known
+ * attributes, and an invalidation keeps the kernel from applying them. */
 static void reply_to_traversal(fuse_req_t req)
 {
     fuse_lowlevel_notify_inval_inode(fs_of(req)->session, FUSE_ROOT_ID, -1, 0);
@@ -47,9 +47,9 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
                   ino == FUSE_ROOT_ID || worker || lock_release_is_worker(fs->lock_release, req));
 }
 
-/* Has a truncate left S_ISGID on although it must go? On a file that does not run as its group, the bit goes only if
- * the asker is not in that group. A truncate does not tell the store the asker's groups, since they are slow to find
- * out. */
+/* Returns whether a truncate has left S_ISGID set although it must be cleared. On a file that is not group-executable,
+ * the bit is cleared only if the caller is not in the file's group. A truncate does not send the caller's groups,
+ * because reading them is slow. */
 static bool leaves_setgid(struct fs_call *call, const struct kv_attr *attr)
 {
     struct caller_info caller;
@@ -61,7 +61,8 @@ static bool leaves_setgid(struct fs_call *call, const struct kv_attr *attr)
     return !caller_in_group(&caller, attr->gid) && !caller_has_cap_for(&caller, CAP_FSETID, &shown);
 }
 
-/* setattr: attr, or err. An asker who is not the owner may have a capability for the change. */
+/* Replies to setattr. After EPERM, retries with the caller's capabilities, which may permit the change for a
+ * non-owner. */
 static const struct kv_request *finish_setattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct kv_request *request = &call->second;
@@ -76,15 +77,15 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
     return request;
 }
 
-/* --- a setattr that sets nothing ---
+/* --- an empty setattr ---
  *
- * The kernel sends it before a write that has to take set-id bits off. The same message comes from a chown(2) that
- * changes neither owner nor group, which the kernel lets anybody do. So the bits go at once only if the asker may
- * change the mode. Otherwise they are left to the write, if one follows (ops_data.c): the user who writes was allowed
- * to open the file for that.
+ * The kernel sends an empty setattr before a write that must clear set-id bits. It sends the same request for a
+ * chown(2) that changes neither owner nor group, which any user may call. So the bits are cleared immediately only if
+ * the caller may change the mode. Otherwise the next write, if any, clears them (ops_data.c), because a writer has
+ * passed the permission check at open.
  */
 
-/* The kernel must not keep the mode, since the write is about to change it. */
+/* The kernel must not cache the mode, because the write is about to change it. */
 static const struct kv_request *finish_deferred_setid(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error || call->fs->backend->shared)
@@ -140,7 +141,6 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
     fs_submit(call, first);
 }
 
-/* statfs: statfs, or err */
 static const struct kv_request *finish_statfs(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
@@ -168,8 +168,8 @@ static const struct kv_request *finish_statfs(struct fs_call *call, const struct
     return NULL;
 }
 
-/* umount(8) sends a statfs, and must not wait for a server that is away. An error will do: it goes on. fanotify_mark(2)
- * makes the kernel send one in the name of our own thread, and does not use the answer's content. */
+/* umount(8) sends a statfs and must not hang on a disconnected server. It ignores errors, so the call gets a deadline.
+ * fanotify_mark(2) in the mount's own thread also causes a statfs, and ignores the reply's contents. */
 void op_statfs(fuse_req_t req, fuse_ino_t ino)
 {
     static const struct statvfs none;
@@ -186,11 +186,11 @@ void op_statfs(fuse_req_t req, fuse_ino_t ino)
         fs_set_deadline(call, -ETIMEDOUT);
 }
 
-/* ioctl: ioctl, or err. For lsattr(1) and chattr(1): no file has any of their flags, or can be given one. */
+/* Supports lsattr(1) and chattr(1). No file has any of their flags, and none can be set. */
 void op_ioctl(fuse_req_t req, fuse_ino_t ino, unsigned command, void *argument, struct fuse_file_info *file,
               unsigned flags, const void *input, size_t input_size, size_t size)
 {
-    static const struct fsxattr none; /* longer than the other form of the answer, an int */
+    static const struct fsxattr none; /* larger than the other reply type, an int */
     (void)ino;
     (void)argument;
     (void)file;

@@ -1,4 +1,6 @@
-/* Locks of flock(2) and fcntl(2), kept by the store for all hosts. lock_release.h says how they end. */
+/* FUSE operations for flock(2) and fcntl(2) locks, which the store manages for all hosts. lock_release.h describes how
+ * they are released on close.
+ */
 #include "fsd/ops/ops.h"
 
 #include "fsd/locks/lock_release.h"
@@ -35,8 +37,8 @@ static void record_downgrade(void *held, const struct kv_request *part, bool is_
         held_locks_record(held, part);
 }
 
-/* If flock(2) fails, the lock that the process had before is gone, too. Only -EAGAIN at the first attempt is a certain
- * no: otherwise the store may have granted the lock, or have left the old one. */
+/* A failed flock(2) also loses the lock that the process held before. Only -EAGAIN on the first attempt proves that the
+ * store has no lock. After any other failure it may have granted the new lock or kept the old one. */
 static void fail_lock(struct fs_call *call, int rc)
 {
     struct lock_release *release = call->fs->lock_release;
@@ -52,7 +54,7 @@ static void fail_lock(struct fs_call *call, int rc)
     }
     if (rc != -EAGAIN || call->lock.has_unrecorded_grant)
         held_locks_split(&release->held, request, unlock_gap, release);
-    rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many requests wait; EAGAIN would say that somebody else has the lock */
+    rc = rc == KV_BUSY ? -ENOLCK : rc; /* too many waiters; EAGAIN would mean that another owner has the lock */
     fuse_reply_err(call->req, fs_errno(call, rc));
 }
 
@@ -80,19 +82,19 @@ static void discard_grant(struct fs_call *call)
         held_locks_split(held, &call->second, record_downgrade, held);
 }
 
-/* lock: err. */
 static const struct kv_request *finish_lock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct lock_release *release = call->fs->lock_release;
     const struct kv_request *request = &call->second;
     int rc = reply->error;
-    if (held_locks_has_lost(&release->held, call->id, request->owner)) { /* only an unlock or a close ends that */
+    /* only an unlock or a close clears the loss */
+    if (held_locks_has_lost(&release->held, call->id, request->owner)) {
         struct kv_request unlock = lock_release_make_unlock(request);
         if (rc != KV_LOCKLOST || call->lock.has_unrecorded_grant)
             lock_release_unlock(release, &unlock);
         fuse_reply_err(call->req, EIO);
     } else if (rc == -EAGAIN && lock_owners_check(&release->owners, call->id, true)) {
-        return request; /* an owner of locks was gone: ask again */
+        return request; /* a closed owner's locks were released, so retry */
     } else if (rc) {
         fail_lock(call, rc);
     } else if (lock_calls_check_grant(&call->lock, &release->held)) {
@@ -107,19 +109,20 @@ static const struct kv_request *finish_lock(struct fs_call *call, const struct k
     return NULL;
 }
 
-/* unlock: err. The unlock must happen even if its caller does not wait for it any more. */
+/* The unlock must reach the store even if its caller has stopped waiting. */
 static const struct kv_request *finish_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
     if (call->is_aborted || reply->error == -ETIMEDOUT)
         lock_release_unlock(call->fs->lock_release, &call->second);
-    bool has_ended = reply->error == -ESTALE || reply->error == -EACCES; /* with the file, or with the permission */
+    /* the lock ended with the file or the permission */
+    bool has_ended = reply->error == -ESTALE || reply->error == -EACCES;
     fuse_reply_err(call->req, reply->error && !has_ended ? fs_errno(call, reply->error) : 0);
     return NULL;
 }
 
 static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
 {
-    if (fs_of(req)->from_replica) { /* only the primary knows of locks */
+    if (fs_of(req)->from_replica) { /* only the primary manages locks */
         fuse_reply_err(req, EROFS);
         return;
     }
@@ -135,7 +138,7 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     fs_submit(call, &call->second);
 }
 
-/* Notes the unlock on the mount, and returns its request. */
+/* Records the unlock in the mount's tables, and returns its request. */
 static const struct kv_request *start_unlock(struct fs_call *call, const struct kv_reply *reply)
 {
     struct lock_release *release = call->fs->lock_release;
@@ -150,7 +153,7 @@ static const struct kv_request *start_unlock(struct fs_call *call, const struct 
     return request;
 }
 
-/* The unlock of a lost lock lifts the fence. So the kernel first has to discard the pages that were changed through a
+/* Unlocking a lost lock lifts the fence. So the kernel must first discard the pages that were modified through a
  * mapping, or it would write them back afterwards. */
 static void unlock(fuse_req_t req, const struct kv_request *request)
 {
@@ -194,8 +197,7 @@ void op_setlk(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file, struc
     }
 }
 
-/* getlk: lock, or err. If the owner of the lock in the way turns out to be gone, the store is asked again who is
- * next. */
+/* Replies to getlk. If the conflicting lock's owner turns out to be gone, the query is repeated. */
 static const struct kv_request *finish_getlk(struct fs_call *call, const struct kv_reply *reply)
 {
     struct flock found = {.l_type = F_UNLCK, .l_whence = SEEK_SET};

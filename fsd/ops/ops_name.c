@@ -1,4 +1,4 @@
-/* Operations that find, make, move and remove names. */
+/* FUSE operations that look up, create, rename and remove directory entries. */
 #include "fsd/ops/ops.h"
 
 #include "fsd/request/recalls.h"
@@ -7,7 +7,7 @@
 #include <fcntl.h>
 #include <stdio.h>
 
-/* Refuses a name that is longer than the store takes: the kernel lets 1024 bytes through. */
+/* Replies with ENAMETOOLONG and returns true if the name exceeds the store's limit. The kernel allows 1024 bytes. */
 static bool reject_long_name(fuse_req_t req, const char *name)
 {
     if (strnlen(name, NAME_BYTES_MAX + 1) <= NAME_BYTES_MAX)
@@ -21,7 +21,7 @@ static struct kv_ref name_ref(fuse_ino_t parent, const char *name)
     return kv_ref_name(id_of_ino(parent), bytes_of(name));
 }
 
-/* A request for a new node that belongs to the user who asks. */
+/* Returns a request that creates an inode owned by the caller. */
 static struct kv_request new_inode_request(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const char *name,
                                            mode_t mode)
 {
@@ -37,9 +37,9 @@ static struct kv_request new_inode_request(fuse_req_t req, enum kv_op op, fuse_i
     };
 }
 
-/* lookup: entry, or err. "There is no such name" is also an entry, which the kernel may keep if it learns when somebody
- * else makes the name. By id the kernel looks up only nodes that no program here has open. So a node without a name
- * counts as gone, even if the server has yet to hear that we released it. */
+/* Replies to lookup. A missing name gets a negative entry if the kernel may cache it, that is, if creating the name
+ * elsewhere will invalidate it. The kernel looks up by id only inodes that no local program has open. So an unlinked
+ * inode counts as deleted, even if this mount's release has not reached the server yet. */
 static const struct kv_request *finish_lookup(struct fs_call *call, const struct kv_reply *reply)
 {
     static const struct kv_reply not_found = {.error = -ENOENT};
@@ -59,13 +59,13 @@ void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
 {
     if (reject_long_name(req, name) || control_files_lookup(req, parent, name))
         return;
-    /* the kernel has forgotten the node: nobody waits for it */
+    /* the kernel has forgotten the inode, so no program waits for it */
     if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) {
         fuse_reply_err(req, ESTALE);
         return;
     }
-    /* open_by_handle_at(2) looks up "." to reach an inode that the kernel has dropped, and ".." to find the way up from
-     * a directory. */
+    /* open_by_handle_at(2) looks up "." to get an inode that the kernel has dropped, and ".." to find a directory's
+     * parent. */
     bool up = strcmp(name, "..") == 0, by_id = up || strcmp(name, ".") == 0;
     if (!by_id && fs_has_leases(fs_of(req)) &&
         meta_cache_is_absent(&fs_of(req)->meta_cache, id_of_ino(parent), bytes_of(name))) {
@@ -98,7 +98,6 @@ void op_forget_multi(fuse_req_t req, size_t count, struct fuse_forget_data *forg
     fuse_reply_none(req);
 }
 
-/* create: create, or err */
 static const struct kv_request *reply_created(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -116,9 +115,9 @@ static const struct kv_request *reply_created(struct fs_call *call, const struct
     return NULL;
 }
 
-/* The file may have existed already, made elsewhere after the kernel had looked. The kernel believes that the file is
- * new, and does not check whether the user may open it. Unless the user owns the file, we answer ESTALE, upon which the
- * kernel looks again. */
+/* Another client may have created the file after the kernel's lookup. The kernel assumes that the file is new and skips
+ * the permission check for opening it. So unless the caller owns the file, the reply is ESTALE, which makes the kernel
+ * repeat the lookup. */
 static const struct kv_request *finish_create(struct fs_call *call, const struct kv_reply *reply)
 {
     static const struct kv_reply stale = {.error = -ESTALE};
@@ -133,15 +132,14 @@ static const struct kv_request *finish_create(struct fs_call *call, const struct
     return &call->second;
 }
 
-/* create of a file without a name. The store holds it for us like a file that has lost its last name: it goes when the
- * kernel has forgotten it. */
+/* Replies to an O_TMPFILE create. The store holds the file like any unlinked inode, until the kernel forgets it. */
 static const struct kv_request *finish_tmpfile(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error)
         return reply_created(call, reply);
     struct fs *fs = call->fs;
     uint64_t id = reply->attr.id;
-    /* a lookup of our own, so that the inode is in the table before the answer */
+    /* a temporary reference, so that the hold can be recorded before the reply */
     int rc = lookup_counts_add(&fs->inodes, id);
     if (rc < 0) {
         releases_add(&fs->releases, id);
@@ -182,7 +180,6 @@ void op_create(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode,
     fs_submit(call, &request);
 }
 
-/* mknod, mkdir, symlink, link: entry, or err */
 void op_mknod(fuse_req_t req, fuse_ino_t parent, const char *name, mode_t mode, dev_t rdev)
 {
     if (reject_long_name(req, name))
@@ -211,7 +208,7 @@ void op_symlink(fuse_req_t req, const char *target, fuse_ino_t parent, const cha
     fs_run(req, finish_entry, 0, &request);
 }
 
-/* A file that was made without a name was held for us; now that it has one, the hold ends. */
+/* Linking an O_TMPFILE file ends the store's hold on it. */
 static const struct kv_request *finish_link(struct fs_call *call, const struct kv_reply *reply)
 {
     struct fs *fs = call->fs;
@@ -228,7 +225,7 @@ void op_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name
     fs_run(req, finish_link, 0, &request);
 }
 
-/* readlink: readlink, or err. The reply needs a terminator, which the store's bytes do not have. */
+/* Replies to readlink. libfuse needs a NUL-terminated string, so the target is copied. */
 static const struct kv_request *finish_readlink(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error) {
@@ -253,7 +250,7 @@ void op_readlink(fuse_req_t req, fuse_ino_t ino)
     fs_run(req, finish_readlink, id_of_ino(ino), &request);
 }
 
-/* unlink, rmdir, rename: err. reply->uint is the id of the node that has thereby lost its last name; 0: none has. */
+/* Replies to unlink, rmdir and rename. reply->uint is the id of the inode that has lost its last link, or 0. */
 static const struct kv_request *finish_removal(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error) /* only an exchange leaves an inode under the old name */
@@ -284,9 +281,9 @@ void op_unlink(fuse_req_t req, fuse_ino_t parent, const char *name) { run_remova
 
 void op_rmdir(fuse_req_t req, fuse_ino_t parent, const char *name) { run_removal(req, KV_OP_RMDIR, parent, name); }
 
-/* RENAME_WHITEOUT is refused. It is what an overlay file system would need to use a mount as its upper layer, but
- * overlays fail on top of FUSE in other ways: of two hard links that were looked up, one is ESTALE as soon as the other
- * is removed (as of Linux 6.18), and ACLs are not enforced. */
+/* RENAME_WHITEOUT is rejected. overlayfs would need it to use this mount as an upper layer, but it fails on top of FUSE
+ * in other ways: removing one of two hard links that were both looked up makes the other ESTALE (as of Linux 6.18), and
+ * ACLs are not enforced. */
 void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t new_parent, const char *new_name,
                unsigned flags)
 {

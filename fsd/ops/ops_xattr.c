@@ -1,5 +1,6 @@
-/* Extended attributes (xattr(7)). A request with size 0 asks how long the answer would be; if the size is too small,
- * the answer is ERANGE. */
+/* FUSE operations on extended attributes (xattr(7)). A request with size 0 returns the required size, and a request
+ * with too small a size fails with ERANGE.
+ */
 #include "fsd/ops/ops.h"
 
 #include "fsd/ops/caller.h"
@@ -10,13 +11,13 @@
 
 static bool starts_with(const char *name, const char *start) { return strncmp(name, start, strlen(start)) == 0; }
 
-/* Returns `name` as a constant if it is that of an ACL, else NULL. */
+/* Returns the constant that equals `name` if it is an ACL's name, or NULL. */
 static const char *acl_name(const char *name)
 {
     return strcmp(name, ACL_ACCESS) == 0 ? ACL_ACCESS : strcmp(name, ACL_DEFAULT) == 0 ? ACL_DEFAULT : NULL;
 }
 
-/* Refuses names in namespaces that the store does not have. */
+/* Replies with an error and returns true unless the name is valid in a namespace that the store supports. */
 static bool reject_namespace(fuse_req_t req, const char *name)
 {
     static const char *const namespaces[] = {"user.", "trusted.", "security."};
@@ -41,7 +42,6 @@ static void reply_bytes(struct fs_call *call, const char *data, size_t len)
         fuse_reply_buf(call->req, data, len);
 }
 
-/* getxattr: xattr, buf, or err */
 static const struct kv_request *finish_getxattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct bytes value = reply->error ? (struct bytes){0} : kv_reply_bytes(reply);
@@ -52,7 +52,7 @@ static const struct kv_request *finish_getxattr(struct fs_call *call, const stru
     return NULL;
 }
 
-/* user.kv.* is what the store knows of each node. These names are not listed, and count as no xattrs. */
+/* The user.kv.* attributes expose the store's metadata for an inode. They are not listed and do not count as xattrs. */
 static bool is_virtual(const char *name) { return starts_with(name, "user.kv."); }
 
 void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
@@ -73,7 +73,7 @@ void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
     fs_submit(call, &request);
 }
 
-/* setxattr, removexattr: err. A change to user.kv.* may change attributes that the kernel has cached. */
+/* Replies to setxattr and removexattr. Changing user.kv.* may change attributes that the kernel has cached. */
 static const struct kv_request *finish_setxattr(struct fs_call *call, const struct kv_reply *reply)
 {
     fuse_ino_t ino = ino_of_id(call->id);
@@ -95,7 +95,7 @@ static void run_setxattr(fuse_req_t req, const struct kv_request *request)
     fs_submit(call, request);
 }
 
-/* Sets or removes an ACL, which only the owner may do: the access ACL sets the mode, as chmod(2) does. */
+/* Sets or removes an ACL. Only the owner may do that, because the access ACL sets the mode as chmod(2) does. */
 static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *request)
 {
     struct buf value = {0};
@@ -132,7 +132,7 @@ void op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *v
         run_setxattr(req, &request);
 }
 
-/* Setting an ACL to nothing removes it, and it is no error then if there was none. */
+/* Setting an empty ACL removes it, and succeeds even if there was none. */
 static const struct kv_request *finish_remove_acl(struct fs_call *call, const struct kv_reply *reply)
 {
     if (reply->error != -ENODATA)
@@ -145,7 +145,7 @@ void op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
 {
     if (reject_namespace(req, name))
         return;
-    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) { /* the thread only wants the inode's lock */
+    if (attr_barrier_find_worker(&fs_of(req)->barrier, req)) { /* the worker only needs to take the inode's lock */
         fuse_reply_err(req, ENODATA);
         return;
     }
@@ -163,13 +163,13 @@ static bool bytes_start_with(struct bytes name, const char *start)
     return name.len >= strlen(start) && memcmp(name.data, start, strlen(start)) == 0;
 }
 
-/* Is the name hidden from this user? Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
+/* Returns whether the name is hidden from the caller. Only CAP_SYS_ADMIN sees trusted.* (xattr(7)). */
 static bool is_hidden(fuse_req_t req, struct bytes name)
 {
     return bytes_start_with(name, "trusted.") && !caller_is_capable(req, CAP_SYS_ADMIN);
 }
 
-/* listxattr: xattr, buf, or err. The names one after the other, each with its terminator. */
+/* Replies to listxattr with the concatenated NUL-terminated names. */
 static const struct kv_request *finish_listxattr(struct fs_call *call, const struct kv_reply *reply)
 {
     struct buf *names = &call->fs->scratch;

@@ -3,7 +3,7 @@
 
 #include <fuse_lowlevel.h>
 
-/* A time before 1677 or after 2262 becomes the nearest one that fits, as in any file system (utimensat(2)). */
+/* Clamps a time before 1677 or after 2262 to the nearest representable one, as other file systems do (utimensat(2)). */
 static int64_t to_ns(struct timespec time)
 {
     int64_t ns;
@@ -40,7 +40,7 @@ struct kv_request setattr_request(uint64_t id, const struct stat *attr, int vali
         request.options |= KV_OPT_MTIME_NOW;
     else if (valid & FUSE_SET_ATTR_MTIME)
         request.options |= KV_OPT_MTIME;
-    if (!(valid & FUSE_SET_ATTR_MODE) && drops_setid) /* a new mode already says which bits the file is to have */
+    if (!(valid & FUSE_SET_ATTR_MODE) && drops_setid) /* an explicit mode already determines the set-id bits */
         request.options |= KV_OPT_DROP_SETID;
     return request;
 }

@@ -17,8 +17,8 @@
 enum {
     TRIES_WITHOUT_DELAY = 20,
     TRIES_MAX = 5000,
-    RETRY_US = 200,     /* between further tries */
-    HANDLE_TYPE = 0x81, /* the type of FUSE's file handles: the inode's number and its generation (fuse_encode_fh) */
+    RETRY_US = 200,     /* the delay between later tries */
+    HANDLE_TYPE = 0x81, /* FUSE's file handle type: inode number and generation (fuse_encode_fh) */
     HANDLE_BYTES = 12,
 };
 
@@ -27,13 +27,13 @@ struct deferred_getattr {
     struct kv_attr attr;
     struct fs_getattr_args getattr;
     bool may_hold_lock; /* the program may hold the inode's lock */
-    uint64_t until_ms;  /* the answer leaves then at the latest */
+    uint64_t until_ms;  /* the latest time at which the reply is sent */
     struct deferred_getattr *next;
 };
 
-/* --- the thread ------------------------------------------------------------------------------------------------- */
+/* --- the worker thread --- */
 
-/* Is this folder in the mount whose device number is "0:39"? */
+/* Returns whether `path` is on the file system with this device number, such as "0:39". */
 static bool is_on_device(const char *path, const char *device)
 {
     char number[32];
@@ -44,8 +44,8 @@ static bool is_on_device(const char *path, const char *device)
     return strcmp(number, device) == 0;
 }
 
-/* Makes the mount the thread's working directory, which it shares with no other thread. The mount may have been moved,
- * or something mounted over it. */
+/* Makes the mount this thread's private working directory. The mount may have been moved or covered by another
+ * mount. */
 static int enter_mount(const struct fs *fs)
 {
     static _Thread_local bool is_unshared;
@@ -77,20 +77,20 @@ static bool is_same(const struct statx *replied, const struct statx *cached)
            replied->stx_mtime.tv_nsec == cached->stx_mtime.tv_nsec;
 }
 
-/* Waits until all programs that were answered a change have taken that answer in: they hold the inode's lock until
- * then, and the removal of an extended attribute takes the same lock. The mount refuses the removal (op_removexattr).
- * A read-only mount refuses it before it takes the lock, but there nobody changes anything. */
+/* Waits until the kernel has applied all replies to write requests for the inode. Their callers hold the inode's lock
+ * until then, and removing an xattr takes the same lock. op_removexattr rejects the removal. A read-only mount rejects
+ * it before taking the lock, but has no writes to wait for. */
 static void await_unchecked_replies(struct attr_worker *worker, int fd)
 {
     char path[sizeof "/proc/self/fd/" + 12];
     snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-    worker->is_fetching = true; /* the kernel may ask for the attributes to check the rights */
+    worker->is_fetching = true; /* the permission check may send a getattr */
     CHECK(removexattr(path, "user.kvfs.none") != 0);
     worker->is_fetching = false;
 }
 
-/* Asks for the node's attributes until the inode has them. The first statx(2) returns our answer, the second what the
- * inode has. */
+/* Fetches the attributes until the kernel's inode has them. The first statx(2) returns the mount's reply, and the
+ * second returns the inode's cached attributes. */
 static int refresh_inode(struct attr_worker *worker, int fd)
 {
     if (worker->unchecked_reply)
@@ -127,7 +127,7 @@ static void on_work(uv_work_t *work)
     worker->thread = 0;
 }
 
-/* --- the loop --------------------------------------------------------------------------------------------------- */
+/* --- the event loop --- */
 
 static void send_reply(struct deferred_getattr *deferred)
 {
@@ -135,7 +135,8 @@ static void send_reply(struct deferred_getattr *deferred)
     free(deferred);
 }
 
-/* The server has fallen silent since it gave this answer, so nobody can tell whether the inode has it. */
+/* Retries the getattr once. The server has been unresponsive since its first reply, so the inode could not be
+ * verified. */
 static void retry_getattr(struct deferred_getattr *deferred)
 {
     struct fs_getattr_args retry = deferred->getattr;
@@ -148,7 +149,7 @@ static void retry_getattr(struct deferred_getattr *deferred)
     free(deferred);
 }
 
-/* Ends the waiting of the answers about this node, up to that version of it; id 0: of all answers. */
+/* Calls `act` for the deferred replies for inode `id` up to `version`, or for all replies if `id` is 0. */
 static void complete_deferred(struct attr_barrier *barrier, uint64_t id, uint64_t version,
                               void (*act)(struct deferred_getattr *deferred))
 {
@@ -180,8 +181,8 @@ static struct attr_worker *find_idle_worker(struct attr_barrier *barrier)
     return NULL;
 }
 
-/* Does a thread look after this question's node already? A thread that waits for the inode's lock is of no use to a
- * program that holds it. */
+/* Returns whether a worker is already refreshing this inode. A worker that waits for the inode's lock does not count if
+ * the program may be holding that lock. */
 static bool has_worker(const struct attr_barrier *barrier, const struct deferred_getattr *deferred)
 {
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
@@ -191,7 +192,7 @@ static bool has_worker(const struct attr_barrier *barrier, const struct deferred
     return false;
 }
 
-/* Sends the answers that have waited for long enough. The first has waited longest. */
+/* Completes the deferred replies that are due. The list is ordered by deadline. */
 static void on_timeout(uv_timer_t *timer)
 {
     struct attr_barrier *barrier = timer->data;
@@ -210,7 +211,7 @@ static void on_timeout(uv_timer_t *timer)
 
 static void on_done(uv_work_t *work, int status);
 
-/* Starts a thread for each node with waiting answers, as long as there are free threads. */
+/* Starts a worker for each inode with deferred replies, while idle workers are left. */
 static void start_workers(struct attr_barrier *barrier)
 {
     struct attr_worker *worker;
@@ -225,10 +226,10 @@ static void start_workers(struct attr_barrier *barrier)
         struct attr_state *state = lookup_counts_attr(&barrier->fs->inodes, id);
         worker->leased = worker->listed = false;
         worker->unleased_pages = state && state->unleased_pages;
-        /* whoever holds the lock has no late answer before it */
+        /* no unchecked reply is pending while the program holds the lock */
         worker->unchecked_reply = state && state->unchecked_reply && !at->may_hold_lock;
         worker->drops_pages = S_ISREG(at->attr.mode) && (worker->unleased_pages || barrier->fs->has_stale_pages);
-        if (state) { /* the thread does not deal with bytes that are read, or changes that are answered, from now on */
+        if (state) { /* this worker does not cover later reads or later write replies */
             state->unleased_pages = false;
             state->unchecked_reply &= !worker->unchecked_reply;
         }
@@ -285,7 +286,7 @@ void attr_barrier_close(struct attr_barrier *barrier)
     uv_close((uv_handle_t *)&barrier->timer, NULL);
 }
 
-/* May a thread have to wait for the node's lock? */
+/* Returns whether a worker may have to wait for the inode's lock. */
 static bool may_need_lock(const struct attr_barrier *barrier, const struct attr_state *state, uint64_t id)
 {
     bool needs_lock = state->unchecked_reply;
@@ -306,7 +307,7 @@ bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const stru
     *deferred = (struct deferred_getattr){
         .req = req, .attr = *attr, .getattr = *getattr, .until_ms = uv_now(barrier->timer.loop) + FS_GRACE_MS};
     deferred->may_hold_lock = may_need_lock(barrier, state, attr->id) && proc_syscall_may_lock(fuse_req_ctx(req)->pid);
-    fuse_req_interrupt_func(req, NULL, NULL); /* no request to the server is left that could be ended */
+    fuse_req_interrupt_func(req, NULL, NULL); /* no server request is left to interrupt */
     *barrier->last = deferred;
     barrier->last = &deferred->next;
     if (!uv_is_active((uv_handle_t *)&barrier->timer))
@@ -317,7 +318,7 @@ bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const stru
 
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req)
 {
-    int thread = fuse_req_ctx(req)->pid; /* 0: of another pid namespace */
+    int thread = fuse_req_ctx(req)->pid; /* 0 for a thread in another pid namespace */
     for (size_t i = 0; thread && i < ATTR_BARRIER_THREADS; i++)
         if (barrier->workers[i].id && barrier->workers[i].thread == thread)
             return &barrier->workers[i];

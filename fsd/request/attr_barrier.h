@@ -1,25 +1,24 @@
-/* Holds back answers about attributes until the kernel's own inode has these attributes.
+/* Delays a getattr reply until the kernel's inode has the attributes in that reply.
  *
- * read(2), lseek(2), readdir(3) and access checks go by the attributes in the kernel's own inode. If those are out of
- * date, the kernel asks the mount first. But it drops the mount's answer if anything has happened to the inode since
- * the question: a recall, a write(2) by another program here, the answer to another question (in fs/fuse the inode's
- * attr_version is newer, or its size is unstable). The program is then served by the inode's previous attributes,
- * however old they are.
+ * read(2), lseek(2), readdir(3) and access checks use the attributes in the kernel's inode, and send a getattr first if
+ * those have expired. But the kernel discards the reply if anything has touched the inode since the request: a recall,
+ * a local write(2), or the reply to another getattr (in fs/fuse, attr_version is newer or the size is unstable). The
+ * program then runs with the inode's previous attributes, however old they are.
  *
- * So if the program could see old data (attr_state.h), the answer waits until a thread has seen the inode to be up to
- * date, whatever else happens to the inode:
+ * So if the program could see stale data (attr_state.h), its reply is deferred until a worker thread has verified that
+ * the inode is current:
  *
- *   program: getattr ──> the server answers ──> the answer waits ·························> the program goes on
- *                                                   └──> thread: getattr, until the inode has what the thread was told
+ *    program: getattr ──> the server replies ──> the reply is deferred ··················> the program continues
+ *                                                   └──> worker: getattr, until the inode matches the worker's reply
  *
- * The thread asks later than the program, so from then on the kernel drops the program's answer, and every older one
- * that is still on its way to the inode. Whoever made the change does not wait for any of this.
+ * The worker's getattr is newer than the program's, so afterwards the kernel discards the program's reply and every
+ * older reply that it has not applied yet. The client that made the change does not wait for any of this.
  *
- * The thread gets at the inode by a file handle (open_by_handle_at(2)), which only root may do: on a mount of another
- * user the answer leaves at once. The thread is in the mount only while a program waits there, so it does not keep the
- * mount busy. The kernel may hold all threads up, as they wait for pages that are being written. So no answer waits
- * longer than FS_GRACE_MS. If it is the server that holds the thread up, the program's question is asked once more, and
- * its second answer leaves after FS_GRACE_MS in any case: a server may be slow for good.
+ * The worker opens the inode with open_by_handle_at(2), which only root may use. On another user's mount, replies are
+ * not deferred. A worker is inside the mount only while a program is waiting there, so it does not keep the mount busy.
+ * All workers may block in the kernel on pages under write-back, so no reply is deferred for longer than FS_GRACE_MS.
+ * If the worker is waiting for the server instead, the program's getattr is retried once. The second reply is sent
+ * after at most FS_GRACE_MS in any case, because a server may be permanently slow.
  */
 #ifndef KV_FSD_REQUEST_ATTR_BARRIER_H
 #define KV_FSD_REQUEST_ATTR_BARRIER_H
@@ -33,53 +32,56 @@
 #include <stdatomic.h>
 #include <uv.h>
 
-enum { ATTR_BARRIER_THREADS = 3 }; /* of libuv's pool, which has four */
+enum { ATTR_BARRIER_THREADS = 3 }; /* out of the four threads in libuv's pool */
 
 struct fs;
 struct fs_getattr_args;
 struct deferred_getattr;
 
-/* One thread, which brings one node up to date. */
+/* A worker thread that refreshes one inode. */
 struct attr_worker {
     struct attr_barrier *barrier;
     uv_work_t work;
-    uint64_t id;                                  /* 0: none */
-    struct kv_attr replied;                       /* the last answer that the thread got; id 0: none yet */
-    bool leased;                                  /* that answer was leased, and the node has not been recalled since */
-    bool listed, unleased_pages, unchecked_reply; /* flags of the node's attr_state, to restore if the thread fails */
-    bool drops_pages;        /* the thread must drop cached pages: no recall has, or its notice is held up */
-    bool awaits_server;      /* the server has not answered the thread's last question yet */
-    atomic_int thread;       /* the thread's number while it is in the mount */
-    atomic_bool is_fetching; /* the thread is asking for the attributes, not still on its way to the node */
-    int error;               /* why the thread has failed, or 0 */
+    uint64_t id; /* the inode, or 0 if the worker is idle */
+    /* the last reply that the worker received; its id is 0 before the first */
+    struct kv_attr replied;
+    bool leased;                                  /* that reply was leased, and the inode has not been recalled since */
+    bool listed, unleased_pages, unchecked_reply; /* flags of the inode's attr_state, restored if the worker fails */
+    /* the worker must invalidate cached pages, because there was no recall or its notification is stuck */
+    bool drops_pages;
+    bool awaits_server;      /* the server has not replied to the worker's last getattr yet */
+    atomic_int thread;       /* the thread id while the worker is inside the mount */
+    atomic_bool is_fetching; /* the worker has opened the inode and is fetching its attributes */
+    int error;               /* the worker's result: 0 or -errno */
 };
 
 struct attr_barrier {
     struct fs *fs;
     struct attr_worker workers[ATTR_BARRIER_THREADS];
-    struct deferred_getattr *first, **last; /* answers that wait */
-    uv_timer_t timer;                       /* until the first of them must leave */
-    /* answers wait no more: this user may not do this, or the mount ends */
+    struct deferred_getattr *first, **last; /* the deferred replies, oldest first */
+    uv_timer_t timer;                       /* fires when the oldest deferred reply is due */
+    /* replies are no longer deferred, because the user lacks the privilege or the mount is ending */
     bool is_stopped;
 };
 
 /* Borrows the loop and `fs`. */
 void attr_barrier_init(struct attr_barrier *barrier, uv_loop_t *loop, struct fs *fs);
-/* Sends all answers that wait. Accepts a zeroed struct. */
+/* Sends all deferred replies and defers no more. Accepts a zeroed struct. */
 void attr_barrier_stop(struct attr_barrier *barrier);
-/* After attr_barrier_stop. The loop must run once more. */
+/* Call this after attr_barrier_stop. The loop must run once more afterwards. */
 void attr_barrier_close(struct attr_barrier *barrier);
 
-/* Takes the answer to this question, to send it later. False: the caller may send it at once. */
+/* Defers the reply to a getattr if necessary. Returns false if the caller must send the reply itself. */
 bool attr_barrier_defer(struct attr_barrier *barrier, fuse_req_t req, const struct kv_attr *attr,
                         const struct fs_getattr_args *deferred);
 
-/* The thread that has sent this request. NULL: a program has. */
+/* Returns the worker that sent this request, or NULL if another program sent it. */
 struct attr_worker *attr_barrier_find_worker(struct attr_barrier *barrier, fuse_req_t req);
-/* The thread's request is answered with these attributes. */
+/* Records the attributes that are being returned to the worker. */
 void attr_barrier_on_reply(struct attr_worker *worker, const struct kv_attr *attr, bool leased);
 
-/* Others have changed this node, or may change it from now on without a recall. `id` 0: that holds for every node. */
+/* Records that another client has changed the inode, or may change it without a recall. An `id` of 0 means all
+ * inodes. */
 void attr_barrier_on_recall(struct attr_barrier *barrier, uint64_t id);
 
 #endif

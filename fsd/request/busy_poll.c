@@ -21,7 +21,7 @@ bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns)
     return state->is_polling;
 }
 
-/* Called once in each turn of the loop, before it polls for events. */
+/* Called once per loop iteration, before the loop polls for events. */
 static void on_idle(uv_idle_t *idle)
 {
     struct busy_poll *poll = idle->data;

@@ -1,13 +1,14 @@
-/* Staying awake for the next request. A program that uses a mount waits for one answer after the other. A daemon that
- * sleeps until the next request comes is woken late if its processor has gone idle: by 20 to 60 microseconds on a
- * virtual machine. So after each request or answer the loop polls for some microseconds instead of sleeping, and yields
- * the processor in between.
+/* Busy-polls briefly for the next request, to reduce latency.
  *
- * Polling must cost nothing where it gains nothing: because no request comes, or because other processes keep the
- * processor. Both show as a wait of more than BUSY_POLL_WAIT_NS. After such a wait the loop sleeps as usual for
- * BUSY_POLL_BACKOFF times as long. So polling wastes at most one part in BUSY_POLL_BACKOFF of any time.
+ * A program that uses a mount waits for each reply before it sends the next request. A daemon that sleeps between
+ * requests wakes late if its CPU has gone idle, by 20 to 60 microseconds on a virtual machine. So after each request or
+ * reply the event loop polls for some microseconds instead of sleeping, and yields the CPU between polls.
  *
- * kvcored does not poll: its requests come from many clients, and on two processors polling gained nothing.
+ * Polling gains nothing if no request arrives or other processes occupy the CPU. Both cases show as a wait longer than
+ * BUSY_POLL_WAIT_NS. After such a wait, polling is disabled for BUSY_POLL_BACKOFF times as long, so it wastes at most
+ * 1/BUSY_POLL_BACKOFF of the time.
+ *
+ * kvcored does not poll: its requests come from many clients, and on two CPUs polling gained nothing.
  */
 #ifndef KV_FSD_REQUEST_BUSY_POLL_H
 #define KV_FSD_REQUEST_BUSY_POLL_H
@@ -18,20 +19,20 @@
 
 enum { BUSY_POLL_WAIT_NS = 50 * 1000, BUSY_POLL_BACKOFF = 32 };
 
-/* When to poll and when to rest. Times are in nanoseconds, by a clock that never goes back. All zeros to begin with. */
+/* Decides when to poll and when to back off. Times are on a monotonic clock. Initialize it with zeros. */
 struct poll_state {
-    uint64_t served_ns;        /* when something was served last; valid while awake */
-    uint64_t backoff_until_ns; /* no polling before this time; valid while not awake */
+    uint64_t served_ns;        /* when the last request or reply was served; valid while polling */
+    uint64_t backoff_until_ns; /* no polling before this time; valid while not polling */
     bool is_polling;
 };
 
-/* A request or an answer was served. Returns whether to be awake now. */
+/* Call this after serving a request or reply. Returns whether to poll. */
 bool poll_state_on_served(struct poll_state *state, uint64_t now_ns);
-/* The loop found nothing to serve. Returns whether to stay awake. */
+/* Call this when the loop found nothing to serve. Returns whether to keep polling. */
 bool poll_state_on_idle(struct poll_state *state, uint64_t now_ns);
 
 struct busy_poll {
-    uv_idle_t idle; /* while it is active the loop does not sleep */
+    uv_idle_t idle; /* keeps the loop from sleeping while it is active */
     struct poll_state state;
 };
 

@@ -85,11 +85,11 @@ bool control_files_has_target(const struct kv_request *request)
     return is_control_ref(&request->node) || is_control_ref(&request->target);
 }
 
-/* --- the texts --- */
+/* --- file contents --- */
 
 static const char *timeout_text(const struct fs *fs)
 {
-    static_assert(FS_REPLICA_CACHE_MS == 1000, "the text says the same");
+    static_assert(FS_REPLICA_CACHE_MS == 1000, "the text below states this timeout");
     if (fs->from_replica)
         return "1 s";
     if (!fs->backend->shared)
@@ -150,7 +150,7 @@ static int snapshot_new(struct fs *fs, bool config, fuse_ino_t *ret_ino)
     return -ENFILE;
 }
 
-/* NULL: the kernel has forgotten the snapshot, or there never was one. */
+/* Returns NULL if the snapshot has been forgotten or never existed. */
 static struct control_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
 {
     if (ino < INO_SNAPSHOT || ino >= INO_SNAPSHOT + CONTROL_SNAPSHOTS_MAX)
@@ -159,18 +159,18 @@ static struct control_snapshot *snapshot_of(struct fs *fs, fuse_ino_t ino)
     return snapshot->text ? snapshot : NULL;
 }
 
-/* --- answers --- */
+/* --- replies --- */
 
 static bool is_dir(fuse_ino_t ino) { return ino == INO_DIR || ino == INO_WATCH_DIR; }
 
-/* False: the kernel has forgotten the file, or there never was one. */
+/* Returns false if the file has been forgotten or never existed. */
 static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
 {
     const struct control_snapshot *snapshot = snapshot_of(fs, ino);
     struct control_watch_file watch;
     *ret_attr = attr_placeholder_root(fs->root.btime_ns);
     ret_attr->id = id_of_ino(ino);
-    /* A watch tells names in directories that not everybody may list. */
+    /* Watch files are private, because they reveal names in directories that other users may not list. */
     unsigned readers = ino == INO_WATCH_DIR || ino >= CONTROL_INO_WATCH ? 0400 : 0444;
     if (is_dir(ino)) {
         ret_attr->mode = S_IFDIR | readers | readers >> 2;
@@ -190,7 +190,7 @@ static bool attr_of(struct fs *fs, fuse_ino_t ino, struct kv_attr *ret_attr)
     return true;
 }
 
-/* Answers a lookup, which the caller has counted already. */
+/* Replies to a lookup that the caller has already counted. */
 static void reply_entry(fuse_req_t req, fuse_ino_t ino)
 {
     struct fs *fs = fs_of(req);
@@ -207,9 +207,9 @@ static void reply_entry(fuse_req_t req, fuse_ino_t ino)
 
 /* --- watch --- */
 
-/* Answers a lookup in .kvfs/watch, and tells the kernel to drop the name again: otherwise the kernel would keep the
- * name, and with it the inode, when no program has the file open any more. The notice waits until the kernel has taken
- * the answer, since it holds the directory's lock until then. */
+/* Replies to a lookup in .kvfs/watch and invalidates the dentry, which would otherwise pin the inode after the last
+ * close. The notification takes effect only after the kernel has processed the reply, because the lookup holds the
+ * directory's lock until then. */
 static void reply_watch(fuse_req_t req, int number, const char *name)
 {
     struct notifier *notifier = fs_of(req)->notifier;
@@ -231,7 +231,7 @@ static const struct kv_request *finish_watch(struct fs_call *call, const struct 
     return NULL;
 }
 
-/* The lookup is answered when the store has said at which index it is: every change after that will be in the file. */
+/* Replies only after the store has returned its current index, so that the file contains every later change. */
 static void lookup_watch(fuse_req_t req, const char *name)
 {
     struct fs *fs = fs_of(req);
@@ -274,7 +274,7 @@ static const struct kv_request *finish_behind(struct fs_call *call, const struct
     return NULL;
 }
 
-/* The node is asked how far it is behind, but not waited for if it is away. */
+/* Queries the replica's lag, with a deadline in case the replica is unresponsive. */
 static void lookup_stats_of_replica(fuse_req_t req)
 {
     const struct kv_request info = {.op = KV_OP_INFO, .name = bytes_of("replication")};
@@ -283,7 +283,7 @@ static void lookup_stats_of_replica(fuse_req_t req)
         fs_set_deadline(call, -ETIMEDOUT);
 }
 
-/* --- what the kernel asks --- */
+/* --- FUSE requests --- */
 
 bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
 {
@@ -365,7 +365,7 @@ bool control_files_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offse
     return true;
 }
 
-/* With attributes or without, the kernel looks each name up. */
+/* Returns no attributes, even for readdirplus, so the kernel looks up each name. */
 bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, bool plus)
 {
     static const struct {
@@ -381,7 +381,7 @@ bool control_files_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t of
         return false;
     char data[1024];
     size_t len = 0, capacity = size < sizeof data ? size : sizeof data;
-    /* A file in watch exists when it is looked up, so there is nothing to list. */
+    /* Watch files are created by lookup, so their directory lists none. */
     size_t count = ino == INO_WATCH_DIR ? 2 : sizeof entries / sizeof entries[0];
     for (size_t i = (size_t)offset; i < count; i++) {
         struct fuse_entry_param entry = {.attr = {.st_ino = id_of_ino(entries[i].ino), .st_mode = entries[i].mode}};

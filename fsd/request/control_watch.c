@@ -9,18 +9,18 @@
 #include <stdlib.h>
 
 struct control_watch {
-    struct kv_call call; /* first: what the backend hands back */
+    struct kv_call call; /* must be first: the backend passes it to the callback */
     struct fs *fs;
     int number;
     uint64_t lookups;
     bool in_flight;
-    struct kv_request request; /* offset: the index of the last change in the file */
+    struct kv_request request; /* its `offset` is the index of the last change in the file */
     struct buf cursor;
     struct kv_ref key;
     struct buf text;
-    size_t size; /* what the kernel may know of the text's length */
+    size_t size; /* the size reported to the kernel */
     int64_t time_ns;
-    struct buf bytes; /* memory of the key */
+    struct buf bytes; /* the memory that `key` points to */
     char name[NAME_BYTES_MAX + 1];
 };
 
@@ -33,7 +33,7 @@ static int digit(char c)
     return found ? (int)(found - digits) : -1;
 }
 
-/* "a%2Fb" -> "a/b". A '%' without two digits stands for itself. */
+/* Decodes "a%2Fb" to "a/b". A '%' that is not followed by two hex digits is literal. */
 static struct bytes decode_name(const char *name, char *out)
 {
     size_t len = 0;
@@ -52,7 +52,7 @@ static struct control_watch *watch_of(struct fs *fs, uint64_t number)
     return number < CONTROL_WATCHES_MAX ? fs->control.watches.files[number] : NULL;
 }
 
-/* The key as this mount names it: without the directory that is mounted. */
+/* Returns the key relative to the mounted directory. */
 static struct bytes watch_key(const struct control_watch *watch)
 {
     struct event event = {.key = watch->key.name};
@@ -72,7 +72,7 @@ int control_watch_find(struct fs *fs, const char *name)
     return -ENOENT;
 }
 
-/* --- the text --------------------------------------------------------------------------------------------------- */
+/* --- file contents --- */
 
 static void add_line(struct control_watch *watch, const struct event *event)
 {
@@ -93,8 +93,8 @@ static void add_gone_line(struct control_watch *watch)
     add_line(watch, &event);
 }
 
-/* Shows the file's new size to the kernel. On an embedded store it must first drop its old pages (control_watch.h,
- * SIZE). */
+/* Makes the new size visible to the kernel. With an embedded store, that waits until the pages are invalidated (see
+ * "Page cache" in control_watch.h). */
 static void publish_size(struct control_watch *watch)
 {
     const struct fs *fs = watch->fs;
@@ -111,7 +111,7 @@ void control_watch_on_notified(struct fs *fs)
             fs->control.watches.files[i]->size = fs->control.watches.files[i]->text.len;
 }
 
-/* --- following -------------------------------------------------------------------------------------------------- */
+/* --- following changes --- */
 
 static void watch_free(struct control_watch *watch)
 {
@@ -122,7 +122,7 @@ static void watch_free(struct control_watch *watch)
     free(watch);
 }
 
-/* Adds the store's events to the file. False: do not ask again. */
+/* Appends the reply's events to the file. Returns false if no further request should be sent. */
 static bool append_events(struct control_watch *watch, const struct kv_reply *reply)
 {
     struct event event;
@@ -131,7 +131,7 @@ static bool append_events(struct control_watch *watch, const struct kv_reply *re
     if (reply->error) {
         add_gone_line(watch);
         publish_size(watch);
-        watch->request.options = 0; /* the next request begins at the store's present index */
+        watch->request.options = 0; /* restart at the store's current index */
         return reply->error == -ERANGE;
     }
     while (events_next(reply, &at, &event)) {
@@ -173,9 +173,9 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
         request_events(watch);
 }
 
-/* --- life ------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
-/* The key as the store names it: with the directory that is mounted. */
+/* Builds the key in the store, which includes the mounted directory. */
 static int build_full_key(const struct fs *fs, const char *name, struct buf *ret_key)
 {
     char out[NAME_BYTES_MAX + 1];

@@ -1,6 +1,6 @@
 #include "fsd/request/direct_io.h"
 
-/* Counts from 1, since 0 means never (struct lookup_entry). */
+/* Counts from 1, because 0 means never in struct lookup_entry. */
 static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->timer.loop) / 60000); }
 
 void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
@@ -9,7 +9,7 @@ void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_fil
         lookup_counts_set_paged(&fs->inodes, id, minute_now(fs));
 }
 
-/* Makes the kernel drop what the write has made out of date. True: the notifier does it, later. */
+/* Invalidates the cached data that the write has made stale. Returns true if that was queued for the notifier. */
 static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
     uint32_t paged = lookup_counts_paged(&fs->inodes, id);

@@ -1,20 +1,21 @@
-/* Direct reads and writes, which go past the kernel's page cache (O_DIRECT), beside others that go through it.
+/* Keeps the page cache coherent when a file gets both direct (O_DIRECT) writes and buffered I/O.
  *
- * Before the kernel sends a direct write, it drops the written range from the cache. If the program goes on meanwhile
- * (AIO, io_uring), the kernel does not drop the range again at the answer. A program that reads the file in between
- * puts the old bytes back into the cache, or the old size and mtime, and there they would stay for good.
+ * The kernel invalidates the written range before it sends a direct write. For an asynchronous write (AIO, io_uring) it
+ * does not invalidate the range again when the reply arrives. A buffered read in between would put the old data, or the
+ * old size and mtime, back into the cache permanently.
  *
- * So before a direct write is answered, the kernel is told to drop the range and the attributes. The attributes are
- * dropped at once. The bytes need the notifier's thread, which doubles the time of a small write; so they are dropped
- * only for a file of which the kernel was given bytes for its cache. When that was long ago, the whole file is dropped
- * once, and from then on its direct writes are fast again.
+ * So the mount invalidates the range and the attributes before it replies to a direct write. The attributes are
+ * invalidated inline. Invalidating pages needs the notifier thread, which doubles the latency of a small write, so it
+ * is done only for a file that has had buffered I/O. If that was DIRECT_IO_COLD_MINUTES ago or more, the whole file is
+ * invalidated once, and its later direct writes are fast again.
  *
- * A program that reads through the cache may keep a page locked while the kernel sends no further request, because too
- * many have no answer yet. The notifier would wait for that page, and the writes' answers for the notifier. So only
- * half of the requests that the kernel allows may wait for the notifier; a write beyond that is answered while the
- * kernel is still being told.
+ * A buffered read may keep a page locked while the kernel withholds its request because too many requests are in
+ * flight. The notifier would then wait for that page, and the write replies for the notifier. To avoid this deadlock,
+ * only half of the requests that the kernel allows may wait for the notifier. Further writes get their reply while the
+ * invalidation is still in progress.
  *
- * Rejected: to let programs wait for each write (no FUSE_CAP_ASYNC_DIO), which halves what a queue of 16 gets done.
+ * Rejected: making all direct writes synchronous (no FUSE_CAP_ASYNC_DIO), which halves the throughput at queue depth
+ * 16.
  */
 #ifndef KV_FSD_REQUEST_DIRECT_IO_H
 #define KV_FSD_REQUEST_DIRECT_IO_H
@@ -23,14 +24,14 @@
 
 enum { DIRECT_IO_COLD_MINUTES = 2 };
 
-/* Is this read or write direct? Only then does the kernel name an owner of locks with it. */
+/* Returns whether a read or write is direct. The kernel sets lock_owner only for direct I/O. */
 static inline bool direct_io_is_direct(const struct fuse_file_info *file) { return file->lock_owner; }
 
-/* Notes that the kernel's cache may get bytes of this file, unless the read or write is direct. */
+/* Records that the page cache may get data of this file, unless the read or write is direct. */
 void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file);
 
-/* Call it after each direct write. True: answer the write only when the notifier has told the kernel everything
- * (fs_await_kernel), and call direct_io_on_notified then. */
+/* Call this after each direct write. If it returns true, wait for the notifier (fs_await_kernel), call
+ * direct_io_on_notified, and only then reply to the write. */
 bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
 void direct_io_on_notified(struct fs *fs);
 

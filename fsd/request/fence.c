@@ -10,7 +10,7 @@ void fence_call_close(struct fence_call *fence)
     fence->id = 0;
 }
 
-/* The file whose contents the request uses, or on which it takes a lock. 0: none. */
+/* Returns the file whose contents the request accesses or locks, or 0. */
 static uint64_t file_of(const struct fs_call *call, const struct kv_request *request)
 {
     if (!(kv_op_info(request->op)->options & KV_OPT_LOCKED))
@@ -22,7 +22,7 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
     return request->op == KV_OP_COPY ? request->target.id : request->node.id;
 }
 
-/* --- who is fenced --- */
+/* --- fenced callers --- */
 
 struct fence_search {
     struct lock_owners *owners;
@@ -36,7 +36,7 @@ static bool on_lost_lock(void *user, uint64_t id, const struct lock_spec *spec, 
     struct fence_search *search = user;
     const struct tracked_owner *owner = lock_owners_find(search->owners, id, spec->owner);
     (void)waits;
-    if (!owner || owner != search->last) /* an owner without a holder is still being looked up */
+    if (!owner || owner != search->last) /* an untracked owner is still being inspected */
         search->found = !owner || !search->thread || lock_owners_includes(search->owners, owner, search->thread);
     search->last = owner;
     return !search->found;

@@ -1,24 +1,25 @@
-/* The mounted file system while it runs: its state, and how one request of the kernel becomes one or more requests to
- * the store.
+/* The state of a mounted file system, and the machinery that turns one FUSE request into one or more requests to the
+ * store.
  *
- * Every operation (ops_*.c) fills a struct kv_request from its arguments and gives it to fs_submit with a finish
- * function, which turns the store's reply into FUSE's:
+ * Each operation (ops_*.c) builds a struct kv_request and passes it to fs_submit with a finish function, which converts
+ * the store's reply to a FUSE reply:
  *
- *   kernel -> op_X -> fs_submit -> backend -+-> finish_X -> fuse_reply_*      the embedded store answers at once
- *                                           |        \-> the next request     (a few operations take two)
- *                                           +-> ... later: on_reply -> finish_X
+ *    kernel -> op_X -> fs_submit -> backend -+-> finish_X -> fuse_reply_*      an embedded store replies inline
+ *                                            |        \-> the next request     (a few operations take two)
+ *                                            +-> ... later: on_reply -> finish_X
  *
- * A request that is answered at once takes the same way as one that waits; but only one that waits can be interrupted.
- * Calls come from a free list, so an operation allocates nothing.
+ * Inline and deferred replies take the same path, but only a request that waits can be interrupted. Calls come from a
+ * free list, so an operation allocates nothing.
  *
- * INTERRUPTS. At any signal the kernel asks us to end a request that waits, but only once, and does not say which
- * signal it was. On a local file system unlink(2) and fsync(2) know no EINTR, and few programs expect it: a program
- * with a timer, children or Go's runtime would fail whenever a disk is slow, and a database gives up. So a call goes on
- * unless a signal is to end its program (signals.h). That is checked every FS_GRACE_MS, and while the server is away
- * also at once.
+ * Interrupts: the kernel sends FUSE_INTERRUPT for any signal, but only once per request and without the signal number.
+ * On a local file system, unlink(2) and fsync(2) never fail with EINTR, and few programs handle it. A program with
+ * timers, child processes or the Go runtime would fail whenever a disk is slow, and a database would abort. So a call
+ * continues unless a signal will terminate its process (signals.h). That is checked every FS_GRACE_MS, and also
+ * immediately if the server is disconnected.
  *
- * SERVER AWAY. Requests wait in the backend, but the attributes of the mount point are always answered: if the server
- * does not say them within FS_GRACE_MS, the last known ones. So stat(2) of the mount point and umount(8) never hang.
+ * Disconnected server: requests wait in the backend, except for a getattr of the mount point. If the server does not
+ * reply to that within FS_GRACE_MS, the last known attributes are used, so stat(2) of the mount point and umount(8)
+ * never hang.
  */
 #ifndef KV_FSD_REQUEST_FS_H
 #define KV_FSD_REQUEST_FS_H
@@ -48,9 +49,9 @@
 
 enum {
     FS_GRACE_MS = 1000,
-    FS_REPLICA_CACHE_MS = 1000,  /* how long the kernel keeps what a replica has said */
+    FS_REPLICA_CACHE_MS = 1000,  /* how long the kernel caches a replica's replies */
     FS_NEGATIVE_CACHE_MS = 1000, /* the timeout of a negative dentry whose record is not retained (dentries.h) */
-    FS_CALLS_MAX = 65536,        /* requests of the kernel that wait for the store; past that they fail with EAGAIN */
+    FS_CALLS_MAX = 65536,        /* FUSE requests that may wait for the store; further ones fail with EAGAIN */
 };
 
 struct lock_release;
@@ -58,58 +59,58 @@ struct device;
 struct recalls;
 struct fs_call;
 
-/* Replies to call->req and returns NULL, or returns the next request to the store for the same operation. */
+/* Handles the store's reply. Either replies to call->req and returns NULL, or returns the operation's next request. */
 typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv_reply *reply);
 
-/* What a getattr of the kernel asks for. */
+/* The parameters of a FUSE getattr. */
 struct fs_getattr_args {
     bool wants_btime;  /* see fs.wants_btime */
-    bool is_open_file; /* the kernel asks about an open file */
-    bool is_retry;     /* the server was asked once more (attr_barrier.h) */
+    bool is_open_file; /* the getattr refers to an open file */
+    bool is_retry;     /* the request is being sent to the server a second time (attr_barrier.h) */
 };
 
-/* A dentry that an operation names. The name is a copy, since the kernel's message is gone when the reply arrives. */
+/* A dentry that an operation refers to. The name is a copy, because the FUSE message is gone when the reply arrives. */
 struct fs_dentry {
-    uint64_t dir; /* 0: the operation names none, or this mount records no dentries */
-    uint64_t id;  /* rename: the inode that the kernel has under this name */
+    uint64_t dir; /* 0 if the operation has no such dentry, or this mount records no dentries */
+    uint64_t id;  /* for rename: the inode that the kernel has under this name */
     uint8_t name_len;
     char name[NAME_BYTES_MAX];
 };
 
-/* One request of the kernel under way. */
+/* One FUSE request in progress. */
 struct fs_call {
-    struct kv_call call; /* first: what the backend hands back */
+    struct kv_call call; /* must be first: the backend passes it to the callback */
     struct fs *fs;
     fuse_req_t req;
     fs_finish *finish;
-    uint64_t id;           /* the node that the operation names by id; 0: it names one by name */
+    uint64_t id;           /* the inode that the operation addresses, or 0 if it addresses a name */
     uint64_t offset;       /* readdir: the position; write: the offset that the kernel sent */
-    size_t size;           /* of the buffer to fill, or the bytes written */
-    uint64_t recall_count; /* fs.recall_count when the store was asked */
+    size_t size;           /* the size of the buffer to fill, or the number of bytes written */
+    uint64_t recall_count; /* fs.recall_count when the request was sent */
     struct meta_cache_request sent;
-    bool may_return_inode; /* the answer may tell of a node; counted in `era` (struct inuse_replies) */
+    bool may_return_inode; /* the call is counted in `generation` (inuse_replies.h) */
     unsigned generation;
     struct fs_getattr_args getattr;
-    int flags;                /* create: open(2)'s; rename: renameat2(2)'s; readdir: whether with attributes */
-    bool waits;               /* waits for a lock, for any time; a signal withdraws the request at once */
-    bool awaits_kernel;       /* waits for the notifier, not the store: see fs_await_kernel */
-    bool is_aborted;          /* ended without an answer: the store may still carry it out */
-    struct kv_request second; /* what an operation of two steps asks for next */
-    bool sends_second;        /* after awaits_kernel: send `second`; false: only answer the kernel */
-    struct buf second_bytes;  /* bytes that `second` borrows; the kernel's message is gone by then */
+    int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
+    bool waits;               /* a blocking lock request, which a signal withdraws immediately */
+    bool awaits_kernel;       /* the call waits for the notifier, not the store (fs_await_kernel) */
+    bool is_aborted;          /* the call ended without a reply, and the store may still execute it */
+    struct kv_request second; /* the next request of a two-step operation */
+    bool sends_second;        /* send `second` when the wait for the notifier ends */
+    struct buf second_bytes;  /* memory that `second` points to, since it outlives the FUSE message */
     struct fence_call fence;  /* the request that was sent under a lock */
-    struct lock_call lock;    /* of a lock request */
+    struct lock_call lock;    /* used by lock requests */
     fs_finish *saved_finish;  /* see caller_add_conditions */
     int end_code;             /* the error that ends the call at its deadline */
     int64_t deadline_ms;
-    struct fs_call *next, *previous; /* in the list of deadlines, or (next) in the free list */
+    struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
-    struct fs_dentry dentry, target; /* as `node` and `target` of the first request */
+    struct fs_dentry dentry, target; /* the `node` and `target` of the first request */
 };
 
-/* Lists a directory of the daemon's own accord, for struct known. */
+/* The request that prefetches a directory listing for the metadata cache. */
 struct fs_lister {
-    struct kv_call call; /* first */
+    struct kv_call call; /* must be first */
     struct fs *fs;
     struct meta_cache_request sent;
     bool in_flight;
@@ -120,126 +121,133 @@ struct fs {
     struct fuse_session *session; /* set by the device that serves this file system */
     struct device *device;
     char mountpoint[4096];
-    char device_number[32];    /* of the file system, "0:39"; empty: unknown */
-    struct notifier *notifier; /* borrowed; NULL: the kernel is told nothing, and may show old data for a while */
-    bool leased;         /* the kernel may keep answers that the server marks as leased, until they are recalled */
-    bool caches_entries; /* the kernel may keep directory entries as well (recalls.h) */
-    /* The store is read from a replica, which is a little behind and recalls nothing. So the kernel keeps each answer
-     * for a moment and no longer. */
+    char device_number[32]; /* the file system's device number, such as "0:39"; empty if unknown */
+    /* borrowed; if NULL, nothing is invalidated and the kernel may show stale data for a while */
+    struct notifier *notifier;
+    bool leased;         /* the kernel may cache replies that the server marks as leased, until they are recalled */
+    bool caches_entries; /* the kernel may also cache dentries (recalls.h) */
+    /* The mount reads from a replica, which lags slightly and sends no recalls. The kernel therefore caches each reply
+     * only for FS_REPLICA_CACHE_MS. */
     bool from_replica;
     struct kernel_features kernel;
-    bool no_negative_dentries; /* the kernel may not keep that a name is missing (kernel.h) */
-    bool has_stale_pages;      /* nor any attributes now: a recall was acknowledged before its pages were dropped */
-    struct bytes subdir;       /* the key of the directory that is mounted; empty: all of the store (subdir.h) */
-    bool submounts;            /* others may be mounted inside; then no entries are kept (recalls.h) */
-    int64_t lease_end_ms;      /* when the leases end, a time of clock_mono_ms */
-    uint64_t recall_count; /* recalls so far, and leases lost or got: no answer is kept if one came since its request */
-    struct lock_release *lock_release; /* ends locks; NULL: the kernel keeps the locks, for this host alone */
-    struct recalls *recalls;           /* for the stats; NULL: an embedded store */
-    struct meta_cache meta_cache;      /* what can be answered without asking the server */
+    bool no_negative_dentries; /* the kernel must not cache negative lookups (kernel.h) */
+    /* a recall was acknowledged before its pages were dropped, so the kernel must not cache attributes for now */
+    bool has_stale_pages;
+    struct bytes subdir;  /* the key of the mounted directory; empty for the whole store (subdir.h) */
+    bool submounts;       /* other file systems may be mounted inside, so no dentries are cached (recalls.h) */
+    int64_t lease_end_ms; /* when the leases expire, on clock_mono_ms */
+    /* counts recalls and gains or losses of leases; a reply is not cached if this changed while its request was in
+     * flight */
+    uint64_t recall_count;
+    struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
+    struct recalls *recalls;           /* NULL for an embedded store */
+    struct meta_cache meta_cache;
     struct fs_lister lister;
-    struct kv_request request; /* room for a request that gets more options before it is sent */
+    struct kv_request request; /* scratch space for adding options to a request */
     struct attr_view view;
-    bool syncs_writes; /* mount options sync and dirsync: changes are answered when they are on disk */
+    bool syncs_writes; /* the mount options sync and dirsync: a write completes only when it is on disk */
     struct control_files control;
     struct busy_poll busy;
-    bool wants_btime;          /* the request being run is a getattr that wants the time of birth too (statx.h) */
-    bool drops_setid;          /* the request being run takes set-id bits off a file that has them (kernel.h) */
-    uint64_t setid_pending_id; /* a node whose set-id bits the next write to it has to take off (ops_inode.c) */
-    bool is_tmpfile;           /* the request being run creates a file without a name (O_TMPFILE) */
+    bool wants_btime;          /* the current request is a getattr that also wants the creation time (statx.h) */
+    bool drops_setid;          /* the current request clears the file's set-id bits, if any (kernel.h) */
+    uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
+    bool is_tmpfile;           /* the current request creates an unlinked file (O_TMPFILE) */
     struct lookup_counts inodes;
     struct dentries dentries;
-    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS ends, a time of clock_mono_ms */
-    struct attr_barrier barrier; /* of a server */
+    int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
+    struct attr_barrier barrier; /* used only with a server */
     struct releases releases;
     struct inuse_replies inuse;
-    struct kv_attr root; /* the root's attributes, as last known */
-    struct buf scratch;  /* listings and xattr names */
-    struct buf groups;   /* the groups of the last asker (caller.h) */
+    struct kv_attr root; /* the root's last known attributes */
+    struct buf scratch;  /* a buffer for listings and xattr names */
+    struct buf groups;   /* the groups of the last identified caller (caller.h) */
     struct fs_call *free_calls;
-    size_t call_count;                           /* calls allocated so far; each is under way or in the free list */
-    struct fs_call *first, *last;                /* the calls with a deadline, the earliest first */
-    struct fs_call *awaiting;                    /* calls that wait for the notifier */
-    unsigned direct_waiting, direct_waiting_max; /* how many of those are direct writes (direct_io.h) */
-    uv_timer_t timer;                            /* runs until the first deadline */
+    size_t call_count;            /* calls allocated so far, either in progress or in the free list */
+    struct fs_call *first, *last; /* the calls with a deadline, earliest first */
+    struct fs_call *awaiting;     /* calls that wait for the notifier */
+    /* the number of direct writes among them, and its limit (direct_io.h) */
+    unsigned direct_waiting, direct_waiting_max;
+    uv_timer_t timer; /* fires at the earliest deadline */
 };
 
-/* Borrows the backend. libuv's error. */
+/* Borrows the backend. Returns a libuv error on failure. */
 int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struct attr_view *view);
 
-/* No call may be under way any more (the backend was closed). The loop must run once more afterwards. */
+/* Close the backend first, so that no call is in progress. The loop must run once more afterwards. */
 void fs_close(struct fs *fs);
 
-/* Call it after a batch of requests from the kernel: sends the releases that have gathered. */
+/* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases. */
 void fs_end_batch(struct fs *fs);
 
 static inline struct fs *fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
 
-/* submit.c */
+/* submit.c: the lifecycle of a call */
 
-/* Takes a call for `req`. NULL: there are too many, and `req` was answered with an error. */
+/* Allocates a call for `req`. If there are too many calls, fails `req` with EAGAIN and returns NULL. */
 struct fs_call *fs_call(fuse_req_t req, fs_finish *finish);
-/* Sends the call's first request. True: the call waits for the store. The request's bytes are borrowed only until this
- * returns. */
+/* Sends the call's first request. Returns true if the call is waiting, and false if it has completed. The request's
+ * memory is borrowed only until this function returns. */
 bool fs_submit(struct fs_call *call, const struct kv_request *request);
-/* For a finish function, which then returns NULL: the call goes on when the notifier has told the kernel everything.
- * With `asks` it then sends call->second; without, it calls call->finish with an empty reply. */
+/* Suspends the call until the notifier has sent all notifications. A finish function that calls this must return NULL.
+ * On resuming, the call sends call->second if `sends_second` is true, and otherwise runs call->finish with an empty
+ * reply. */
 void fs_await_kernel(struct fs_call *call, bool sends_second);
-/* The notifier has told the kernel everything, or ends. */
+/* Resumes the calls that wait for the notifier. Call it when the notifier has drained its queue or stopped. */
 void fs_on_notified(struct fs *fs);
-/* Asks for a node's attributes on behalf of a getattr. `soon`: it fails if the server does not answer soon. */
+/* Fetches an inode's attributes for a getattr. With `has_deadline`, the request times out after FS_GRACE_MS. */
 void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *getattr, bool has_deadline);
-/* Ends a call that waits with `code`, unless it is answered within FS_GRACE_MS. */
+/* Makes a waiting call fail with `code` unless its reply arrives within FS_GRACE_MS. */
 void fs_set_deadline(struct fs_call *call, int code);
 
-/* The usual case: an operation with one request and no state. `id`: see struct fs_call. */
+/* Runs an operation that has one request and no state, which is the usual case. `id` is as in struct fs_call. */
 void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_request *request);
 
-/* reply.c: answers to the kernel, and the finish functions that only answer */
+/* reply.c: FUSE replies, and the finish functions that only reply */
 
-/* The positive errno for a reply's error. ESTALE for a node that was asked for by id and does not exist: the kernel
- * then looks the path up again (open_by_handle_at(2), NFS). */
+/* Returns the positive errno for a reply's error. A missing inode that was addressed by id yields ESTALE, which makes
+ * the kernel resolve the path again (open_by_handle_at(2), NFS). */
 int fs_errno(const struct fs_call *call, int error);
 
-/* Answers with an entry, and counts the kernel's lookup; or with an error. */
+/* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
-/* Answers a getattr from `known`, without asking the server. */
+/* Replies to a getattr with attributes from the metadata cache. */
 void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
-/* Answers a getattr, with the time of birth if the kernel asked for it. */
+/* Replies to a getattr, including the creation time if `wants_btime` is true. */
 void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
 void fs_reply_last_known_root(fuse_req_t req, bool wants_btime);
-/* May `known` be used? The leases may have run out while kvfs was stopped or the machine slept, and the loop may not
- * have noticed yet. */
+/* Returns whether the leases are valid, so that the metadata cache may be used. Checks the clock, because the leases
+ * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
 static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
-/* May the kernel keep what this answer says? */
+/* Returns whether the kernel may cache this call's reply. */
 bool fs_may_cache(const struct fs_call *call, bool leased);
-/* Counts the kernel's lookup and fills *ret_entry for the answer. -ENOMEM. */
+/* Increments the inode's lookup count and fills *ret_entry for the reply. Returns -ENOMEM on failure. */
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry);
-/* Takes lookups back: the kernel has forgotten the inode, or did not get our answer. */
+/* Decrements the lookup count, after a FORGET or when a reply did not reach the kernel. */
 void fs_forget(struct fs *fs, uint64_t id, uint64_t lookups);
-/* The store holds this node for us, since it has lost its last name and the kernel may have it open. The hold ends when
- * the kernel has forgotten the node. */
+/* Records that the store holds an unlinked inode for this mount, because the kernel may have it open. The hold is
+ * released when the kernel forgets the inode. */
 void fs_hold(struct fs *fs, uint64_t id);
-/* Only a server leaves dentries in the kernel without a recall, and only a primary holds inodes for a mount. */
+/* Returns whether the mount tracks dentries. Only with a server can dentries stay cached without a recall, and only a
+ * primary holds inodes for a mount. */
 static inline bool fs_records_dentries(const struct fs *fs) { return fs->recalls && !fs->from_replica; }
-/* Records that the kernel has this name for inode `id`, or as a negative dentry (0). */
+/* Records that the kernel has this name for inode `id`, or as a negative dentry if `id` is 0. */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id);
 void fs_record_dentry(struct fs *fs, const struct fs_dentry *dentry, uint64_t id);
-/* The kernel is about to cache a recorded negative dentry. Returns its timeout in seconds. */
+/* Call this when the kernel is about to cache a recorded negative dentry. Returns its timeout in seconds. */
 double fs_cache_negative(struct fs *fs, const struct fs_dentry *dentry);
 /* Invalidates the dentries that pin an unlinked inode, so that the kernel forgets it as soon as no program uses it.
- * False: there are none. */
+ * Returns false if there are none. */
 bool fs_unpin(struct fs *fs, uint64_t id);
-/* Does the kernel know the inode, or is it about to make it from an answer of ours? */
+/* Returns whether the kernel has the inode, or is about to create it from a reply. */
 static inline bool fs_kernel_has_inode(const struct fs *fs, uint64_t id)
 {
     return id == FUSE_ROOT_ID || lookup_counts_get(&fs->inodes, id);
 }
 
-fs_finish finish_none;  /* answers with the error, which is 0 for success */
-fs_finish finish_entry; /* answers with an entry or an error */
-fs_finish finish_attr;  /* answers with attributes or an error */
+fs_finish finish_none;  /* replies with only the error code, or 0 for success */
+fs_finish finish_entry; /* replies with an entry or an error */
+fs_finish finish_attr;  /* replies with attributes or an error */
 
 #endif

@@ -41,7 +41,7 @@ static void expire_batch(struct overlay *overlay)
     overlay->is_last_batch = !dentries_scan(dentries, OVERLAY_BATCH_NAMES, expire_name, overlay);
     if (overlay->has_failed || dentries->incomplete)
         abort_preparation(overlay);
-    else if (overlay->is_last_batch) /* it may be empty, and only a notice leads to overlay_on_notified */
+    else if (overlay->is_last_batch) /* the batch may be empty, and only a notification triggers overlay_on_notified */
         notifier_inode(overlay->fs->notifier, FUSE_ROOT_ID, false);
 }
 
@@ -54,7 +54,8 @@ static void start_preparation(struct overlay *overlay)
     expire_batch(overlay);
 }
 
-/* A notice may wait long for a directory's lock. Then mount(2) continues, and the preparation ends later. */
+/* A notification may wait a long time for a directory's lock. In that case mount(2) continues, and the preparation
+ * finishes later. */
 static bool must_wait(struct overlay *overlay, struct deferred_statfs *statfs)
 {
     if (statfs->caller == PROC_SYSCALL_RUNNING) {

@@ -1,20 +1,22 @@
-/* Detects that an overlay is being mounted with a layer in this mount, and ends the use of epochs (recalls.h).
+/* Detects that an overlayfs is being mounted with a layer in this mount, and stops using FUSE epochs (recalls.h).
  *
- * An overlay keeps the dentries of its layers. One of an older epoch never becomes valid again, and the overlay fails
- * with ESTALE there until it is unmounted; a dentry that has only timed out is revalidated. So from the first mount of
- * an overlay on there are no epochs, and the kernel caches no names.
+ * An overlay keeps references to the dentries of its layers. A dentry from an older epoch never becomes valid again, so
+ * the overlay fails there with ESTALE until it is unmounted. A dentry that has only timed out is revalidated. So once
+ * an overlay has been mounted, the epoch is never incremented and the kernel caches no dentries.
  *
- * An overlay sends a statfs to each layer before it looks anything up there, and nothing else sends one from within
- * mount(2). The reply is deferred until /proc shows the caller's system call, and an overlay's until epochs end:
+ * An overlay sends a statfs to each layer before its first lookup there, and nothing else sends a statfs from within
+ * mount(2). Each statfs reply is deferred until /proc shows the caller's system call. The reply to an overlay is
+ * deferred further, until epochs are disabled:
  *
  *   UNDETECTED ── statfs in mount(2) ──> EXPIRING ── last batch sent ──> DRAINING ── negative timeout ──> READY
  *        ^                                  │
  *        └──── a name cannot be expired ────┘
  *
- * The cached names are expired one by one, in small batches, so that neither the event loop nor a recall waits long.
+ * The cached dentries are expired one by one, in small batches, so that neither the event loop nor a recall waits long.
  * Negative dentries without a record time out by themselves (dentries.h).
  *
- * Rejected: a last epoch instead. It would unmount everything inside this mount, possibly the overlay itself.
+ * Rejected: incrementing the epoch one last time. That would unmount everything inside this mount, possibly the overlay
+ * itself.
  */
 #ifndef KV_FSD_REQUEST_OVERLAY_H
 #define KV_FSD_REQUEST_OVERLAY_H
@@ -23,8 +25,8 @@
 
 enum {
     OVERLAY_POLL_MS = 1,
-    OVERLAY_CALLER_MS = 100,  /* the longest wait for the caller of a statfs to go to sleep */
-    OVERLAY_BATCH_NAMES = 128 /* take a small part of RECALLS_STUCK_MS */
+    OVERLAY_CALLER_MS = 100,  /* the longest wait for the caller of a statfs to block */
+    OVERLAY_BATCH_NAMES = 128 /* a batch takes a small fraction of RECALLS_STUCK_MS */
 };
 
 enum overlay_state { OVERLAY_UNDETECTED, OVERLAY_EXPIRING, OVERLAY_DRAINING, OVERLAY_READY };
@@ -39,7 +41,7 @@ struct overlay {
     LIST_HEAD(, deferred_statfs) deferred;
     uint64_t batch_ms; /* when the last batch was queued, in loop time */
     bool is_last_batch;
-    bool has_failed; /* the notifier had no room for a name */
+    bool has_failed; /* the notifier's queue was full */
 };
 
 /* Borrows all arguments. */
@@ -49,9 +51,9 @@ void overlay_close(struct overlay *overlay);
 
 /* Replies to a statfs of a mount that uses epochs, now or later. Never blocks. */
 void overlay_reply_statfs(struct overlay *overlay, fuse_req_t req, const struct statvfs *stat);
-/* The notifier has sent all notices. */
+/* Call this when the notifier has drained its queue. */
 void overlay_on_notified(struct overlay *overlay);
-/* A rename is about to move a dentry to this name, which the scan may have passed already. */
+/* Call this before a rename moves a dentry to this name, which the scan may already have passed. */
 void overlay_on_rename(struct overlay *overlay, const struct fs_dentry *dentry);
 
 #endif

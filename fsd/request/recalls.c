@@ -13,7 +13,7 @@ static void begin_epoch(const struct recalls *recalls)
         fuse_epoch_increment(fuse_session_fd(recalls->fs->session));
 }
 
-/* False: a program has yet to make the inode, from an older answer. */
+/* Invalidates the inode's attributes. Returns false if the kernel has yet to create the inode from an older reply. */
 static bool expire_attrs(struct fs *fs, uint64_t id)
 {
     return fuse_lowlevel_notify_inval_inode(fs->session, ino_of_id(id), -1, 0) != -ENOENT ||
@@ -89,8 +89,8 @@ static bool expire_pending_attrs(struct recalls *recalls)
     return all;
 }
 
-/* Makes everything invalid that the waiting notices are about, without taking a lock. If the kernel is just making an
- * inode from an older answer, it will look it up again, since its name is of the previous epoch. */
+/* Invalidates everything that the pending notifications cover, without taking a lock. An inode that the kernel is still
+ * creating from an older reply will be looked up again, because its dentry belongs to the previous epoch. */
 static void expire_pending(struct recalls *recalls)
 {
     begin_epoch(recalls);
@@ -131,7 +131,7 @@ void recalls_set_leased(struct recalls *recalls, bool has_leases)
         return;
     recalls->lost++;
     expire_all(recalls);
-    acknowledge(recalls); /* in case the session still lives: the kernel shows nothing old any more */
+    acknowledge(recalls); /* the session may still be alive, and the kernel now has no stale data */
 }
 
 static void on_stuck(uv_timer_t *timer)
@@ -149,7 +149,7 @@ static void on_stuck(uv_timer_t *timer)
     acknowledge(recalls);
 }
 
-/* False: there was no room for the notice, or for the node's id. */
+/* Returns false if the notifier's queue is full or memory runs out. */
 static bool queue_notification(struct recalls *recalls, const struct kv_change *change)
 {
     struct fs *fs = recalls->fs;
@@ -172,7 +172,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     recalls->received += recall->count;
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_change *change = &recall->changes[i];
-        if (change->kind != KV_CHANGE_RIGHTS) /* rights leave the directory as it was */
+        if (change->kind != KV_CHANGE_RIGHTS) /* a permission change does not modify the directory */
             meta_cache_recall(&recalls->fs->meta_cache, change->id);
         if (change->kind == KV_CHANGE_DATA)
             meta_cache_recall_listing(&recalls->fs->meta_cache, change->id);
@@ -189,7 +189,7 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
         queued |= fits;
         missed += !fits;
     }
-    if (missed || needs_epoch) { /* only an epoch reaches every entry of a directory */
+    if (missed || needs_epoch) { /* only a new epoch invalidates every dentry of a directory */
         expire_pending(recalls);
         recalls->fs->has_stale_pages |= queued;
         acknowledge(recalls);

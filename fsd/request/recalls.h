@@ -1,37 +1,36 @@
-/* Carries out a server's recalls in the kernel: what the server recalls is dropped from the kernel's caches, and then
- * acknowledged.
+/* Applies a server's lease recalls: invalidates the recalled data in the kernel's caches, then acknowledges the recall.
  *
- *   recall [7, ...] ──> notices, by the notifier's thread ──> told ──> recalled [7]
- *                              └─> not within RECALLS_STUCK_MS: the caches are made invalid from here ──> recalled [7]
+ *    recall [7, ...] ──> the notifier thread sends notifications ──> drained ──> recalled [7]
+ *                           └─> not within RECALLS_STUCK_MS: lock-free invalidation from the loop ──> recalled [7]
  *
- * STUCK. To drop an entry the kernel takes the directory's lock, and to drop a page it waits until that page is
- * written. One of our own requests may hold the lock or the page, and its answer may wait at the server for another
- * mount, which waits just so for us. Two notices take no lock: that an inode's attributes are out of date, and that all
- * entries are (an epoch: Linux 6.16). After these two the kernel shows nothing old: it looks up each entry again at its
- * next use, and checks pages against the new attributes (FUSE_CAP_AUTO_INVAL_DATA). But it drops those pages a moment
- * after it shows the new attributes. So until the notices have been told the kernel may keep no attributes, and whoever
- * reads an open file waits for its pages to be dropped (fs.has_stale_pages, attr_barrier.h). Where the kernel has no
- * epochs, it keeps no entries at all: it looks up each one at each use, with leases or without.
+ * Stuck notifications: invalidating a dentry takes the directory's lock, and invalidating a page waits for its
+ * write-back. One of this mount's requests may hold that lock or page while its reply waits at the server for another
+ * mount, which in turn waits for this one. Two notifications take no lock: invalidating an inode's attributes, and
+ * incrementing the FUSE epoch (Linux 6.16), which invalidates all dentries. After these two the kernel returns no stale
+ * data, because it repeats each lookup and validates pages against the new attributes (FUSE_CAP_AUTO_INVAL_DATA).
+ * However, it drops those pages only shortly after it shows the new attributes. So until the notifier has drained, the
+ * kernel must not cache attributes, and a reader of an open file waits until its pages are dropped (fs.has_stale_pages,
+ * attr_barrier.h). A kernel without epochs caches no dentries at all, with or without leases.
  *
- * UNKNOWN. A program may have got an older answer and not run since, so that the kernel has yet to make the inode. It
- * would then open the file and read what the answer said. So the acknowledgement waits a while for the inode. Not for
- * ever: the program may wait for an entry that another one looks up.
+ * Inodes not yet created: a program may have received an older reply and not run since, so that the kernel has not
+ * created the inode yet. The program would then open the file with stale attributes. So the acknowledgement waits for
+ * the inode, but only for a limited time, because the program may be blocked on another program's lookup.
  *
- * IN FLIGHT. Answers and recalls come in the server's order, except that an answer to a write may have waited there. So
- * an answer is not kept if a recall came after its request was sent (fs_call.recall_count).
+ * Replies in flight: replies and recalls arrive in the server's order, except that the reply to a write may have been
+ * delayed there. So a reply is not cached if a recall arrived after its request was sent (fs_call.recall_count).
  *
- * SUBMOUNTS. The kernel unmounts, in all namespaces, whatever is mounted on a directory whose entry is of an older
- * epoch. So with the option submounts there are no epochs, and no entries are kept. The option soft is refused then: a
- * directory that cannot be looked up in time loses its mount, too.
+ * Submounts: the kernel unmounts, in all namespaces, whatever is mounted on a dentry from an older epoch. So with the
+ * option submounts, epochs are not used and no dentries are cached. The option soft is then rejected, because a lookup
+ * that times out also unmounts.
  *
- * OVERLAYS. An overlay does not tolerate epochs, so they end when one is mounted (overlay.h).
+ * Overlays: overlayfs does not tolerate epochs, so they are disabled when an overlay is mounted (overlay.h).
  *
- * RENAMED. Another mount may change a name while a rename of ours is under way. The notice of that recall waits for the
- * directory's lock, which the rename holds. The server moves the node that the name leads to now, but the kernel gives
- * the new name the node that it knew under the old one, and the notice then finds no such name. So if notices of
- * entries wait when a rename is answered, all entries are made invalid first.
+ * Renames: another mount may change a name while this mount's rename is in flight. The notification for that recall
+ * waits for the directory's lock, which the rename holds. The server moves the inode that the name refers to now, but
+ * the kernel moves the inode that it had cached under the old name, and the notification then finds no such name. So if
+ * dentry notifications are pending when a rename completes, the epoch is incremented first.
  *
- * LOST. When the leases end, everything that the kernel has cached is made invalid in the same way.
+ * Lost leases: when the leases end, all dentries and attributes are invalidated in the same lock-free way.
  */
 #ifndef KV_FSD_REQUEST_RECALLS_H
 #define KV_FSD_REQUEST_RECALLS_H
@@ -42,7 +41,7 @@
 
 enum {
     RECALLS_STUCK_MS = 5,
-    RECALLS_WAITS_MAX = 20, /* times RECALLS_STUCK_MS, for a program to make an inode */
+    RECALLS_WAITS_MAX = 20, /* how many periods of RECALLS_STUCK_MS to wait for the kernel to create an inode */
 };
 
 struct watchdog;
@@ -53,17 +52,17 @@ struct recalls {
     struct watchdog *watchdog; /* borrowed; may be NULL */
     void (*acknowledge)(void *user, uint64_t recall_seq);
     void *user;
-    uv_timer_t timer;        /* runs while notices wait to be told */
-    uv_timer_t expire_timer; /* runs when all caches are to be made invalid, once for all reasons at a time */
+    uv_timer_t timer;        /* runs while notifications are pending */
+    uv_timer_t expire_timer; /* coalesces the calls of recalls_expire_soon */
     bool has_leases;         /* the server has granted leases */
-    bool started;            /* notices can reach the kernel */
-    uint64_t recall_seq;     /* to acknowledge when the notices are told; 0: none */
-    struct buf ids;          /* ids whose attributes the waiting notices are about */
-    bool has_entries;        /* some waiting notices are about entries */
-    unsigned waits;          /* how often the timer was started anew for an unknown inode */
+    bool started;            /* the notifier is running */
+    uint64_t recall_seq;     /* the recall to acknowledge when the notifier has drained, or 0 */
+    struct buf ids;          /* the inodes whose attributes the pending notifications invalidate */
+    bool has_entries;        /* some pending notifications invalidate dentries */
+    unsigned waits;          /* how often the timer was restarted without acknowledging */
     bool uses_epochs;
-    /* Recalls of entries are passed to the kernel. That continues under an overlay, since a reply that was in flight
-     * may have made an entry valid again after it was expired. */
+    /* Dentry recalls are passed to the kernel. That continues under an overlay, because a reply that was in flight may
+     * have revalidated a dentry after it was expired. */
     bool recalls_entries;
     struct overlay overlay;
     uint64_t received, stuck, lost;
@@ -72,18 +71,19 @@ struct recalls {
 /* Borrows all arguments. */
 void recalls_init(struct recalls *recalls, uv_loop_t *loop, struct fs *fs, struct notifier *notifier,
                   void (*acknowledge)(void *user, uint64_t recall_seq), void *user);
-/* The kernel has begun to use the mount. `notifies` false: the notifier does not run, so nothing will be kept. */
+/* Call this when the kernel starts to use the mount. If `notifies` is false, the notifier is not running and nothing
+ * will be cached. */
 void recalls_start(struct recalls *recalls, bool notifies);
-/* The kernel uses the mount no more. The loop must run once more. */
+/* Call this when the kernel no longer uses the mount. The loop must run once more afterwards. */
 void recalls_close(struct recalls *recalls);
 
 void recalls_set_leased(struct recalls *recalls, bool has_leases);
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
-/* Everything that the kernel has cached may be out of date: makes it invalid in the loop's next turn. */
+/* Invalidates all of the kernel's caches in the next loop iteration. */
 void recalls_expire_soon(struct recalls *recalls);
-/* All notices have been told. */
+/* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);
-/* A rename has been done, and the kernel is about to be told so. */
+/* Call this after a successful rename, before replying to the kernel. */
 void recalls_on_rename(struct recalls *recalls, const struct fs_call *call);
 
 #endif

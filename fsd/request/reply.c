@@ -1,4 +1,4 @@
-/* Turns the store's replies into FUSE's. */
+/* Converts the store's replies to FUSE replies. */
 #include "fsd/request/fs.h"
 
 #include "fsd/request/statx.h"
@@ -17,7 +17,8 @@ bool fs_may_cache(const struct fs_call *call, bool leased)
            (leased && fs_has_leases(fs) && !fs->has_stale_pages && call->recall_count == fs->recall_count);
 }
 
-/* Would a recall follow? Only the answer to a change may be older than a recall that came before it. */
+/* Returns whether a later change would cause a recall. Only the reply to a write can be older than a recall that
+ * arrived before it. */
 static bool is_leased(const struct fs_call *call, const struct kv_attr *attr)
 {
     return attr->leased && fs_has_leases(call->fs) &&
@@ -33,16 +34,16 @@ static double timeout_of(const struct fs_call *call, const struct kv_attr *attr)
     return from_replica && timeout_s > replica_s ? replica_s : timeout_s;
 }
 
-/* What the kernel knows of an inode's attributes, if that has to be followed: a server tells what others change. */
+/* Returns the inode's attribute state, or NULL if it is not tracked. Tracking needs a server that sends recalls. */
 static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
 {
     return fs->backend->shared && !fs->from_replica ? lookup_counts_attr(&fs->inodes, id) : NULL;
 }
 
-/* UNCHECKED. When the kernel gets the answer to a question, it checks whether it was told of something newer meanwhile,
- * for example by a recall. It does not check the attributes that answer a change. They may be older than attributes
- * that it has dropped already, so it must not keep them: their timeout is 0. The kernel asks again at the next use, and
- * `known` answers. */
+/* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
+ * newer, such as a recall, has arrived since the request. It does not check the attributes in the reply to a write,
+ * which may be older than attributes that it has already invalidated. They therefore get a timeout of 0. The kernel
+ * sends a getattr at the next use, and the metadata cache serves it. */
 static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->sent.is_write; }
 
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry)
@@ -53,7 +54,7 @@ int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry
         return rc;
     double timeout = timeout_of(call, attr);
     struct attr_state *state = attr_state_of(fs, attr->id);
-    if (state && state->perm_hash && is_unchecked(call)) /* a link to a file whose inode is there already */
+    if (state && state->perm_hash && is_unchecked(call)) /* a new link to an existing kernel inode */
         attr_state_on_write_reply(state);
     if (state)
         attr_state_on_reply(state, attr, is_leased(call, attr));
@@ -98,7 +99,7 @@ bool fs_unpin(struct fs *fs, uint64_t id)
     return dentries_visit_aliases(&fs->dentries, id, invalidate_dentry, fs) + children > 0;
 }
 
-/* An inode may be pinned again after fs_unpin: by a reply that was delayed, or by a lookup in a removed directory. */
+/* An inode may be pinned again after fs_unpin, by a delayed reply or by a lookup in a removed directory. */
 void fs_record_name(struct fs *fs, uint64_t dir, struct bytes name, uint64_t id)
 {
     if (!dir || !fs_records_dentries(fs))
@@ -130,12 +131,12 @@ void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr)
     if (rc < 0)
         fuse_reply_err(call->req, -rc);
     else if (fuse_reply_entry(call->req, &entry) < 0)
-        fs_forget(call->fs, attr->id, 1); /* the kernel had given up the request */
+        fs_forget(call->fs, attr->id, 1); /* the kernel has aborted the request */
     else
         fs_record_dentry(call->fs, call->target.dir ? &call->target : &call->dentry, attr->id);
 }
 
-/* The answer to a getattr; it may have to wait until the kernel's inode has it. */
+/* Replies to a getattr, or defers the reply until the kernel's inode is current. */
 static void reply_getattr(fuse_req_t req, const struct kv_attr *attr, const struct fs_getattr_args *getattr,
                           bool leased, double timeout_s)
 {
@@ -159,9 +160,9 @@ static void reply_setattr(struct fs_call *call, const struct kv_attr *attr)
         attr_state_on_reply(state, attr, is_leased(call, attr));
         attr_state_on_write_reply(state);
     }
-    /* Nor does the kernel check its cached pages against the mtime in the answer to a setattr, as it does for all other
-     * answers: pages from before another mount's write would look current for good. So the answer has a wrong mtime. At
-     * the next use the kernel asks, sees another mtime, and drops the pages. */
+    /* The kernel validates its cached pages against the mtime in every reply except that to a setattr. Pages from
+     * before another mount's write would thus appear current forever. So this reply has a wrong mtime on purpose: the
+     * next getattr returns a different one, and the kernel drops the pages. */
     struct kv_attr wrong = *attr;
     wrong.mtime_ns ^= 1;
     fs_reply_stat(call->req, call->getattr.wants_btime, &wrong, 0);
@@ -213,7 +214,7 @@ const struct kv_request *finish_entry(struct fs_call *call, const struct kv_repl
     return NULL;
 }
 
-/* The setattr has succeeded whatever became of the stat, so an error falls back on the setattr's own attributes. */
+/* The setattr has succeeded even if the stat fails, so an error falls back to the setattr's own attributes. */
 static const struct kv_request *finish_refetch(struct fs_call *call, const struct kv_reply *reply)
 {
     struct kv_attr original;
@@ -223,9 +224,9 @@ static const struct kv_request *finish_refetch(struct fs_call *call, const struc
     return NULL;
 }
 
-/* While the reply to a setattr waited at the server, another host may have written to the file. The kernel would take
- * the old size unchecked, even from under a read(2) that has just fetched the new one. So the attributes are fetched
- * again. NULL: there is no need, or no memory. */
+/* While the reply to a setattr waited at the server, another host may have written to the file. The kernel would apply
+ * the old size unchecked, even during a read(2) that has just fetched the new size. Returns a request that fetches the
+ * attributes again, or NULL if that is unnecessary or memory runs out. */
 static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const struct kv_attr *attr)
 {
     if (!is_unchecked(call) || !S_ISREG(attr->mode) || call->recall_count == call->fs->recall_count)

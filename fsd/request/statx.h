@@ -1,6 +1,9 @@
-/* FUSE_STATX (Linux 6.6): a getattr with the time of birth. libfuse 3.14 does not know this message, and the kernel's
- * header here may be older. But the message begins like FUSE_GETATTR, so the device passes it to libfuse as that
- * (fs.wants_btime), and the answer is sent as bytes. Layout: linux/fuse.h of 6.6, struct fuse_statx_out. */
+/* Encodes the reply to FUSE_STATX (Linux 6.6), a getattr that includes the creation time.
+ *
+ * libfuse 3.14 does not support this request, and the installed kernel headers may predate it. The request starts like
+ * FUSE_GETATTR, so device.c passes it to libfuse as one and sets fs.wants_btime. The reply is sent as raw bytes in the
+ * layout of struct fuse_statx_out in linux/fuse.h.
+ */
 #ifndef KV_FSD_REQUEST_STATX_H
 #define KV_FSD_REQUEST_STATX_H
 
@@ -31,7 +34,7 @@ struct statx_reply {
     uint64_t spare_end[14];
 };
 
-static_assert(sizeof(struct statx_reply) == 288, "as the kernel has it");
+static_assert(sizeof(struct statx_reply) == 288, "must match struct fuse_statx_out");
 
 struct statx_reply statx_make_reply(const struct stat *stat, struct timespec btime, double timeout_s);
 

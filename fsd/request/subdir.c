@@ -10,7 +10,7 @@ int subdir_resolve(struct client *client, const struct address *store, struct er
     const struct kv_reply *reply = client_call(client, &stat);
     int server_len = (int)address_store_len(store);
     if (reply->error == -ENOENT)
-        errmsg_set(errmsg, -ENOENT, "%s: the store has no directory '%s'; to make it, say: kv -s %.*s mkdir -p '%s'",
+        errmsg_set(errmsg, -ENOENT, "%s: the store has no directory '%s'; to create it, run: kv -s %.*s mkdir -p '%s'",
                    store->text, store->path, server_len, store->text, store->path);
     else if (reply->error)
         errmsg_set(errmsg, reply->error, "%s: %s", store->text,
@@ -22,10 +22,10 @@ int subdir_resolve(struct client *client, const struct address *store, struct er
     return reply->error ? reply->error : S_ISDIR(reply->attr.mode) ? 0 : -ENOTDIR;
 }
 
-/* Cuts off the directory's key `part` and the slash behind it. False: the key lies elsewhere. */
+/* Removes `subdir` and the following slash from the key. Returns false if the key is outside the directory. */
 static bool strip_prefix(struct bytes subdir, struct bytes *key)
 {
-    if (!key->data || !subdir.len) /* part.data is NULL on a mount of the whole store */
+    if (!key->data || !subdir.len) /* subdir.data is NULL for a mount of the whole store */
         return key->data;
     if (key->len < subdir.len || memcmp(key->data, subdir.data, subdir.len) != 0 ||
         (key->len > subdir.len && key->data[subdir.len] != '/'))

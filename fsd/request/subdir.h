@@ -1,8 +1,8 @@
-/* Mounting a part of a server's store: kv://HOST/DIRECTORY.
+/* Mounts a subdirectory of a server's store: kv://HOST/DIRECTORY.
  *
- * The client takes the directory for the root (kvcore/client/route/subtree_root.h), by its id: so the directory stays
- * mounted when it is renamed. Only .kvfs/watch gets whole keys from the store; this module cuts them down to the part
- * below the directory.
+ * The client uses the directory as its root (kvcore/client/route/root.h) and addresses it by id, so the mount survives
+ * a rename of the directory. Only .kvfs/watch receives full keys from the store, and this module makes them relative to
+ * the directory.
  */
 #ifndef KV_FSD_REQUEST_SUBDIR_H
 #define KV_FSD_REQUEST_SUBDIR_H
@@ -11,12 +11,12 @@
 #include "kvcore/client/client.h"
 #include "kvcore/client/watch/events.h"
 
-/* Finds the directory that the address names, and makes it the client's root. Waits for the server, as each request
- * does. Or a negative code, with a sentence in `errmsg`. */
+/* Looks up the directory in the address and makes it the client's root. Waits for the server like any other request. On
+ * failure, sets `errmsg` and returns a negative code. */
 int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg);
 
-/* Turns an event of the whole store into what a mount of the directory `part` sees: a rename that leads out of the
- * directory is a removal, one that leads into it makes a key. False: the event changes nothing in the directory. */
+/* Translates an event of the whole store for a mount of `subdir`. A rename out of the directory becomes a removal, and
+ * a rename into it becomes a creation. Returns false if the event does not affect the directory. */
 bool subdir_translate_event(struct bytes subdir, struct event *event);
 
 #endif

@@ -1,4 +1,4 @@
-/* Calls: how they begin, wait and end. fs.h has the whole picture. */
+/* The lifecycle of a struct fs_call: submitting, waiting, interrupts and deadlines. See fs.h for an overview. */
 #include "fsd/request/fs.h"
 
 #include "fsd/host/signals.h"
@@ -32,15 +32,16 @@ static void call_free(struct fs_call *call)
     call->may_return_inode = false;
 }
 
-/* Must the store sync this change before it answers? For writes to a file the kernel says so itself (op_write). */
+/* Returns whether the store must sync this request before it replies. For file writes the kernel passes O_SYNC itself
+ * (op_write). */
 static bool is_synced(const struct fs *fs, const struct kv_request *request)
 {
     return fs->syncs_writes && kv_op_info(request->op)->flags & KV_OP_W && request->op != KV_OP_WRITE &&
            request->op != KV_OP_APPEND;
 }
 
-/* Sends a request to the store. With leases, a server's answer is to tell more, so that less has to be asked later; a
- * listing asks for that itself. */
+/* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
+ * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
 static const struct kv_reply *send_request(struct fs_call *call, const struct kv_request *request)
 {
     struct fs *fs = call->fs;
@@ -56,7 +57,7 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     if (!fs->backend->shared)
         return backend_submit(fs->backend, request, &call->call);
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
-        releases_send(&fs->releases); /* this change may need the memory of released nodes */
+        releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
     if (fs->leased && request->op != KV_OP_READDIR)
         fs->request.options |= info->options & KV_OPT_LEASE;
@@ -70,7 +71,7 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     return reply;
 }
 
-/* Goes from reply to reply until the operation is done or has to wait. True: it waits. */
+/* Processes replies and follow-up requests until the operation completes or has to wait. Returns true if it waits. */
 static bool advance(struct fs_call *call, const struct kv_reply *reply)
 {
     while (reply) {
@@ -99,7 +100,7 @@ static void on_page(struct kv_call *call, const struct kv_reply *reply)
         prefetch_names(lister->fs);
 }
 
-/* Asks for one more page of a directory before the kernel asks for names in it (meta_cache_next_prefetch). */
+/* Prefetches one page of a directory listing, if the metadata cache suggests one. */
 static void prefetch_names(struct fs *fs)
 {
     struct fs_lister *lister = &fs->lister;
@@ -134,7 +135,7 @@ void fs_await_kernel(struct fs_call *call, bool sends_second)
     call->fs->awaiting = call;
 }
 
-/* getattr: attr, or err; for the root always attr */
+/* Replies to getattr with attributes or an error. The root never gets an error. */
 static const struct kv_request *finish_getattr(struct fs_call *call, const struct kv_reply *reply)
 {
     if (!reply->error || call->id != FUSE_ROOT_ID)
@@ -189,8 +190,9 @@ static void abort_call(struct fs_call *call, int code)
         backend_cancel(call->fs->backend, &call->call, code);
 }
 
-/* Is the interrupted call to end? A call that waits for a lock ends at every signal (fcntl(2), flock(2)). A call that
- * waits for a server also ends at signals by which somebody wishes the program to end. */
+/* Returns whether an interrupted call must be aborted. Any signal aborts a blocking lock request (fcntl(2), flock(2)),
+ * and a fatal signal aborts any call. A call to a server is also aborted by a termination signal that the program
+ * handles. */
 static bool should_abort(const struct fs_call *call)
 {
     return call->waits || signals_has_fatal(fuse_req_ctx(call->req)->pid, call->fs->backend->shared);
@@ -217,7 +219,7 @@ static void on_deadline(uv_timer_t *timer)
         struct fs_call *call = fs->first;
         clear_deadline(call);
         if (call->end_code == -EINTR && !should_abort(call))
-            fs_set_deadline(call, -EINTR); /* checked again later: the kernel does not report further signals */
+            fs_set_deadline(call, -EINTR); /* check again later, because the kernel does not report further signals */
         else
             abort_call(call, call->end_code);
     }
@@ -259,7 +261,7 @@ static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref 
     ret_dentry->dir = ref->id;
     ret_dentry->name_len = (uint8_t)ref->name.len;
     memcpy(ret_dentry->name, ref->name.data, ref->name.len);
-    if (op == KV_OP_RENAME) /* not at the reply, which a lookup that finds the name missing may overtake */
+    if (op == KV_OP_RENAME) /* done now, because a lookup that finds the name missing may overtake the reply */
         ret_dentry->id = dentries_find(&fs->dentries, ref->id, ref->name);
 }
 
