@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/purge.h"
-#include "kvcore/store/ops/exec_carry.h"
+#include "kvcore/store/ops/migrate_target.h"
 #include "replica/migrate/migrator_internal.h"
 
 #include <stdlib.h>

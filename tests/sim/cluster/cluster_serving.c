@@ -2,8 +2,8 @@
  * deposed primary has no lease, so none of its answers about the store leaves. */
 #include "kvcore/base/container_of.h"
 #include "kvcore/store/migrate/migrate_msg.h"
-#include "kvcore/store/ops/exec_carry.h"
 #include "kvcore/store/ops/execute.h"
+#include "kvcore/store/ops/migrate_target.h"
 #include "kvcore/store/session/exec_lock.h"
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"

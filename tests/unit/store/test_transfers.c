@@ -1,5 +1,5 @@
 /* Tests what may happen beside a rename between shards, and while its target is away. */
-#include "kvcore/store/ops/exec_carry.h"
+#include "kvcore/store/ops/migrate_target.h"
 #include "kvcore/store/session/session_auth.h"
 #include "tests/support/two_shards.h"
 

@@ -1,6 +1,6 @@
 /* The receiving side of the messages between shards (migrate_msg.h). */
-#ifndef KV_STORE_OPS_EXEC_CARRY_H
-#define KV_STORE_OPS_EXEC_CARRY_H
+#ifndef KV_STORE_OPS_MIGRATE_TARGET_H
+#define KV_STORE_OPS_MIGRATE_TARGET_H
 
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/migrate/migrate_msg.h"
@@ -21,7 +21,7 @@ enum { CARRY_SAME_TIME_NS = 100000000 }; /* timelines that differ by less are ta
 int64_t carry_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns);
 /* The least lead with which this store's next versions are above the sender's. */
 uint64_t carry_lead(const struct exec *exec, const struct migrate_request *msg);
-/* Decides on a MIGRATE_FILE (exec_take.c). Negative: it is not decided. */
+/* Decides on a MIGRATE_FILE (rename_target.c). Negative: it is not decided. */
 int exec_take(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *ret_reply);
 /* Refuses the long files of which no piece has come for long: their source may be gone for good. True: some are still
  * coming, so it is to be called again. */

@@ -4,7 +4,7 @@
  * does any change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and
  * remembers its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
  */
-#include "kvcore/store/ops/exec_carry.h"
+#include "kvcore/store/ops/migrate_target.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/exec_cluster.h"

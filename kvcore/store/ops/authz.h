@@ -12,8 +12,8 @@
  *
  * What the answers of allowed requests show is limited by dir_filter.h, by watches.c and by exec_lock.c.
  */
-#ifndef KV_STORE_OPS_WARDEN_H
-#define KV_STORE_OPS_WARDEN_H
+#ifndef KV_STORE_OPS_AUTHZ_H
+#define KV_STORE_OPS_AUTHZ_H
 
 #include "kvcore/store/exec/exec.h"
 

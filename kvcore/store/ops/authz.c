@@ -1,4 +1,4 @@
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/ops/authz.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/hash_set.h"

@@ -4,8 +4,8 @@
 #include "kvcore/store/migrate/lock_handoff.h"
 #include "kvcore/store/migrate/migrate_msg.h"
 #include "kvcore/store/migrate/slot_check.h"
-#include "kvcore/store/ops/exec_carry.h"
-#include "kvcore/store/ops/warden.h"
+#include "kvcore/store/ops/authz.h"
+#include "kvcore/store/ops/migrate_target.h"
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/inode_stream.h"
 
