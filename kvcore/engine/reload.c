@@ -19,7 +19,7 @@ static void on_files_closed(struct engine *engine)
     loading->is_reload = true;
     loading->closed = engine->end_error == 0;
     loading->closed_index = engine->last_index;
-    loading->rc = rc < 0 ? rc : store_begin_anew(&engine->store, engine->history_bytes, &loading->old);
+    loading->rc = rc < 0 ? rc : store_reset(&engine->store, engine->history_bytes, &loading->old);
     CHECK(engine_load(engine, engine->on_loaded, engine->loaded_user));
 }
 

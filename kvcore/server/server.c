@@ -583,7 +583,7 @@ static void on_ahead(struct conn *conn, const struct message *message, unsigned 
 {
     const struct peer *peer = conn->owner;
     if (message_asks(message) && message->error == 0 && peer->visitor.is_admitted)
-        store_fetch(peer->server->store, &message->request, steps_left);
+        store_prefetch(peer->server->store, &message->request, steps_left);
 }
 
 static void log_closed(const struct session *session, int error)

@@ -66,7 +66,7 @@ void store_adopt(struct store *store, struct store_state *from)
     *from = (struct store_state){0};
 }
 
-int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_state *ret_old)
+int store_reset(struct store *store, uint64_t history_bytes, struct store_state *ret_old)
 {
     const struct store_options *options = &store->options;
     struct store_state *state = &store->state, old = *state;

@@ -4,16 +4,16 @@
 
 #include "kvcore/store/exec/store.h"
 
-/* Makes a store with an empty tree. -ENOMEM. */
+/* Initializes a store with an empty tree. Returns -ENOMEM on failure. */
 int store_init(struct store *store, const struct store_options *options);
 void store_close(struct store *store);
 
-/* Replaces the empty state by the one that recovery has made. The store must be unchanged until then. Unless it
- * follows, the lasting sessions of the earlier run are expected back. */
+/* Replaces the store's initial, empty state by the one that recovery has built, and takes ownership of it. Unless the
+ * store is a replica, this starts the grace period for the recovered sessions. */
 void store_adopt(struct store *store, struct store_state *state);
 
-/* Moves the state of a store that follows to *ret_old, and begins with an empty one, as store_init does. No lasting
- * session may have a connection. -ENOMEM: nothing has changed. */
-int store_begin_anew(struct store *store, uint64_t history_bytes, struct store_state *ret_old);
+/* Moves a replica's state to *ret_old, and starts over with an empty state, as store_init does. No resumable session
+ * may be connected. Returns -ENOMEM on failure, leaving the store unchanged. */
+int store_reset(struct store *store, uint64_t history_bytes, struct store_state *ret_old);
 
 #endif

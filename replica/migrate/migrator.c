@@ -278,7 +278,7 @@ int64_t migrator_step(struct migrator *migrator, int64_t now_ms)
     notify_target(migrator);
     migration_step(migrator);
     renames_step(migrator);
-    if (store_drop_stalled(store, now_ms))
+    if (rename_target_abort_stalled(store, now_ms))
         migrator_wake_in(migrator, STALLED_POLL_MS);
     poll_register(migrator);
     if (!store->runtime.is_purged)

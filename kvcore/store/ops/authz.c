@@ -9,38 +9,38 @@
 #include "kvcore/store/migrate/slot_check.h"
 #include "kvcore/store/state/effective_perm.h"
 
-/* --- the table --- */
+/* --- required permissions --- */
 
 enum rule_flag {
-    ANYBODY = 1,     /* it names no node, or its handler looks only at what the session may know */
-    BY_NAME = 2,     /* it makes or removes the name, so better rights for other names of the file do not count */
-    HAS_MODE = 4,    /* the option `mode` becomes a file's */
-    REWRITES = 8,    /* it changes the contents, owner or permissions of its last node */
-    ON_THE_WAY = 16, /* also allowed for a directory above a prefix that the user may write */
+    ANY_USER = 1,        /* the operation names no inode, or its handler filters what the session may see */
+    BY_NAME = 2,         /* it creates or removes the name, so permissions for the file's other names do not count */
+    HAS_MODE = 4,        /* the option `mode` sets a file's mode */
+    REWRITES = 8,        /* it changes the contents, owner or mode of its last inode */
+    ABOVE_WRITABLE = 16, /* also allowed for a directory above a prefix that the user may write */
 };
 
-struct rule {
-    enum right node, target; /* `node` holds for each of many nodes, too */
+struct authz_rule {
+    enum right node, target; /* `node` also applies to each key of a multi-key request */
     unsigned flags;
 };
 
 /* An operation whose entry is missing, or empty, needs admin=/. */
-static const struct rule rules[KV_OP_COUNT] = {
-    [KV_OP_HELLO] = {.flags = ANYBODY},
-    [KV_OP_BYE] = {.flags = ANYBODY},
-    [KV_OP_WHOAMI] = {.flags = ANYBODY},
-    [KV_OP_CLAIM] = {.flags = ANYBODY},
-    [KV_OP_PING] = {.flags = ANYBODY},
-    [KV_OP_RECALLED] = {.flags = ANYBODY},
-    [KV_OP_CANCEL] = {.flags = ANYBODY},
-    [KV_OP_INFO] = {.flags = ANYBODY},
-    [KV_OP_WATCH] = {.flags = ANYBODY},
-    [KV_OP_KEEP] = {.flags = ANYBODY},
-    [KV_OP_INUSE] = {.flags = ANYBODY},
-    [KV_OP_RELEASE] = {.flags = ANYBODY},
-    [KV_OP_STATFS] = {.flags = ANYBODY},
-    [KV_OP_SLOT_MAP] = {.flags = ANYBODY},
-    [KV_OP_SLOT_LIST] = {.flags = ANYBODY},
+static const struct authz_rule rules[KV_OP_COUNT] = {
+    [KV_OP_HELLO] = {.flags = ANY_USER},
+    [KV_OP_BYE] = {.flags = ANY_USER},
+    [KV_OP_WHOAMI] = {.flags = ANY_USER},
+    [KV_OP_CLAIM] = {.flags = ANY_USER},
+    [KV_OP_PING] = {.flags = ANY_USER},
+    [KV_OP_RECALLED] = {.flags = ANY_USER},
+    [KV_OP_CANCEL] = {.flags = ANY_USER},
+    [KV_OP_INFO] = {.flags = ANY_USER},
+    [KV_OP_WATCH] = {.flags = ANY_USER},
+    [KV_OP_KEEP] = {.flags = ANY_USER},
+    [KV_OP_INUSE] = {.flags = ANY_USER},
+    [KV_OP_RELEASE] = {.flags = ANY_USER},
+    [KV_OP_STATFS] = {.flags = ANY_USER},
+    [KV_OP_SLOT_MAP] = {.flags = ANY_USER},
+    [KV_OP_SLOT_LIST] = {.flags = ANY_USER},
 
     [KV_OP_EXISTS] = {.node = RIGHT_PASS},
     [KV_OP_LS] = {.node = RIGHT_PASS},
@@ -57,7 +57,7 @@ static const struct rule rules[KV_OP_COUNT] = {
     [KV_OP_READLINK] = {.node = RIGHT_READ},
     [KV_OP_READ] = {.node = RIGHT_READ},
     [KV_OP_SEEK] = {.node = RIGHT_READ},
-    [KV_OP_LOCK] = {.node = RIGHT_READ}, /* if it is shared */
+    [KV_OP_LOCK] = {.node = RIGHT_READ}, /* for a shared lock; an exclusive lock needs write permission */
     [KV_OP_UNLOCK] = {.node = RIGHT_READ},
     [KV_OP_GETLOCK] = {.node = RIGHT_READ},
 
@@ -77,8 +77,8 @@ static const struct rule rules[KV_OP_COUNT] = {
 
     [KV_OP_CREATE] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
     [KV_OP_MKNOD] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
-    [KV_OP_TMPFILE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | ON_THE_WAY},
-    [KV_OP_MKDIR] = {.node = RIGHT_WRITE, .flags = ON_THE_WAY},
+    [KV_OP_TMPFILE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | ABOVE_WRITABLE},
+    [KV_OP_MKDIR] = {.node = RIGHT_WRITE, .flags = ABOVE_WRITABLE},
     [KV_OP_SYMLINK] = {.node = RIGHT_WRITE},
     [KV_OP_LINK] = {.node = RIGHT_WRITE, .target = RIGHT_WRITE},
     [KV_OP_DEL] = {.node = RIGHT_WRITE, .flags = BY_NAME},
@@ -89,151 +89,152 @@ static const struct rule rules[KV_OP_COUNT] = {
     [KV_OP_LOCKS] = {.node = RIGHT_ADMIN},
 };
 
-/* --- where a ref leads --- */
+/* --- resolving a reference --- */
 
-/* A ref while it is judged. */
-struct trial {
-    struct tree_walk_hook guard; /* first */
+/* The state of checking one reference. */
+struct ref_check {
+    struct tree_walk_hook guard; /* must be first */
     struct exec *exec;
     const struct user *user;
-    enum right right;         /* for the name that the ref leads to; if it is an id, for the node */
-    const struct inode *node; /* NULL: there is none, or the ref leads to no place */
-    struct key_builder way;   /* the key of that name, or of that directory */
+    enum right perm;           /* permission for the resolved name, or for the inode if the reference is an id */
+    const struct inode *inode; /* NULL if there is none, or the reference does not resolve */
+    struct key_builder path;   /* key of that name or directory */
 };
 
 enum {
-    IS_UNKNOWN = 1, /* the ref has an id that no node has here, or a hidden node has */
-    IS_HARMLESS,    /* the request will fail, or be sent to another shard, whatever this one has */
+    IS_UNKNOWN = 1, /* the id is unknown on this shard, or belongs to a hidden inode */
+    IS_HARMLESS,    /* the request will fail or be redirected, regardless of this shard's contents */
 };
 
 static int on_step(struct tree_walk_hook *guard, enum tree_step step, struct bytes name)
 {
-    struct trial *trial = (struct trial *)guard;
+    struct ref_check *check = (struct ref_check *)guard;
     if (step == TREE_STEP_DOWN) {
-        key_builder_push(&trial->way, name);
-    } else if (step == TREE_STEP_LINK && trial->right < RIGHT_READ) {
+        key_builder_push(&check->path, name);
+    } else if (step == TREE_STEP_LINK && check->perm < RIGHT_READ) {
         return -EACCES;
     } else {
-        trial->exec->authz.needs_recheck = true;
-        key_builder_pop(&trial->way);
+        check->exec->authz.needs_recheck = true;
+        key_builder_pop(&check->path);
     }
-    trial->right = rights_at(&trial->user->rights, key_builder_key(&trial->way));
-    return trial->right == RIGHT_NONE ? -EACCES : 0;
+    check->perm = rights_at(&check->user->rights, key_builder_key(&check->path));
+    return check->perm == RIGHT_NONE ? -EACCES : 0;
 }
 
-static void go_down(struct trial *trial, struct bytes key)
+static void descend(struct ref_check *check, struct bytes key)
 {
     struct bytes name;
     while (key_next(&key, &name))
-        key_builder_push(&trial->way, name);
-    trial->right = rights_at(&trial->user->rights, key_builder_key(&trial->way));
+        key_builder_push(&check->path, name);
+    check->perm = rights_at(&check->user->rights, key_builder_key(&check->path));
 }
 
-static bool is_elsewhere(const struct exec *exec, const struct kv_ref *ref)
+static bool is_remote(const struct exec *exec, const struct kv_ref *ref)
 {
     int slot;
     return exec->store->state.ownership.map && slot_check_ref(exec->store, ref, &slot) == SLOT_REMOTE;
 }
 
-/* Symlinks are followed only where the user may read. So a key with less than that right as it is written is decided
- * without the tree, unless it names a passage. If a walk fails, the right is that of where it has stopped. */
-static int follow_key(struct trial *trial, const struct kv_ref *ref, bool follow)
+/* Symlinks are followed only where the user may read. A key whose literal text has less than read permission is
+ * therefore decided without the tree, unless it names a traverse-only directory. If a walk fails, the permission is
+ * that of the point where it stopped. */
+static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool follow)
 {
-    struct exec *exec = trial->exec;
+    struct exec *exec = check->exec;
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct lookup_result lookup;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
-    trial->right = rights_at(&trial->user->rights, ref->name);
-    if (trial->right == RIGHT_NONE)
+    check->perm = rights_at(&check->user->rights, ref->name);
+    if (check->perm == RIGHT_NONE)
         return 0;
-    if (is_elsewhere(exec, ref)) {
-        go_down(trial, ref->name);
-        return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
+    if (is_remote(exec, ref)) {
+        descend(check, ref->name);
+        return check->perm >= RIGHT_READ ? IS_HARMLESS : 0;
     }
     exec->authz.used_tree = true;
-    int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &trial->guard, ref->name, follow,
+    int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &check->guard, ref->name, follow,
                               exec->expiry_now_ns, &lookup);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
-    if (rc < 0 && trial->right == RIGHT_PASS)
-        trial->right = RIGHT_NONE;
+    if (rc < 0 && check->perm == RIGHT_PASS)
+        check->perm = RIGHT_NONE;
     if (rc < 0)
         return 0;
     if (lookup.rest.len)
-        go_down(trial, lookup.rest);
-    trial->node = lookup.inode;
-    trial->right = effective_perm_for_type(trial->right, lookup.inode);
+        descend(check, lookup.rest);
+    check->inode = lookup.inode;
+    check->perm = effective_perm_for_type(check->perm, lookup.inode);
     return 0;
 }
 
-static int follow_id(struct trial *trial, uint64_t id, enum right enough)
+static int follow_id(struct ref_check *check, uint64_t id, enum right enough)
 {
-    struct exec *exec = trial->exec;
+    struct exec *exec = check->exec;
     const struct kv_ref ref = kv_ref_id(id);
-    const struct inode *inode = is_elsewhere(exec, &ref) ? NULL : tree_find(exec->tree, id);
+    const struct inode *inode = is_remote(exec, &ref) ? NULL : tree_find(exec->tree, id);
     exec->authz.used_tree |= id != ROOT_ID;
-    if (trial->user == exec->user)
-        trial->right = permission_on_inode(exec->store, exec->session, inode, enough);
+    if (check->user == exec->user)
+        check->perm = permission_on_inode(exec->store, exec->session, inode, enough);
     else
-        trial->right = inode && inode_nlink(inode) ? effective_perm_of_inode(trial->user, inode, enough) : RIGHT_NONE;
-    if (trial->right == RIGHT_NONE)
+        check->perm = inode && inode_nlink(inode) ? effective_perm_of_inode(check->user, inode, enough) : RIGHT_NONE;
+    if (check->perm == RIGHT_NONE)
         return IS_UNKNOWN;
     if (exec->session->revoked_ids)
         hash_set_remove(&exec->session->revoked_ids, session_revoked_hash(id));
-    trial->node = inode;
+    check->inode = inode;
     if (inode_is_dir(inode))
-        (void)key_builder_init_at(&trial->way, inode); /* it has a key, since it has a right */
+        (void)key_builder_init_at(&check->path, inode); /* cannot fail: a directory with a permission has a key */
     return 0;
 }
 
-static int follow_name(struct trial *trial, const struct kv_ref *ref)
+static int follow_name(struct ref_check *check, const struct kv_ref *ref)
 {
-    struct exec *exec = trial->exec;
-    int rc = follow_id(trial, ref->id, RIGHT_PASS);
+    struct exec *exec = check->exec;
+    int rc = follow_id(check, ref->id, RIGHT_PASS);
     if (rc != 0)
         return rc;
-    const struct inode *dir = trial->node;
-    trial->node = NULL;
+    const struct inode *dir = check->inode;
+    check->inode = NULL;
     if (!inode_is_dir(dir) || name_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
-    go_down(trial, ref->name);
-    if (trial->right == RIGHT_NONE)
+    descend(check, ref->name);
+    if (check->perm == RIGHT_NONE)
         return 0;
-    if (is_elsewhere(exec, ref)) /* only that shard knows the file's other names, which may have a better right */
-        return trial->right >= RIGHT_READ ? IS_HARMLESS : 0;
+    if (is_remote(exec, ref)) /* only that shard knows the file's other names, which may grant more */
+        return check->perm >= RIGHT_READ ? IS_HARMLESS : 0;
     exec->authz.used_tree = true;
     const struct inode *inode = tree_lookup(dir, ref->name);
-    trial->node = inode && !inode_has_expired(inode, exec->expiry_now_ns) ? inode : NULL;
-    trial->right = effective_perm_for_type(trial->right, trial->node);
+    check->inode = inode && !inode_has_expired(inode, exec->expiry_now_ns) ? inode : NULL;
+    check->perm = effective_perm_for_type(check->perm, check->inode);
     return 0;
 }
 
-static int follow_ref(struct trial *trial, const struct kv_ref *ref, bool follow)
+static int follow_ref(struct ref_check *check, const struct kv_ref *ref, bool follow)
 {
-    trial->guard.on_step = on_step;
-    trial->node = NULL;
-    key_builder_init(&trial->way);
+    check->guard.on_step = on_step;
+    check->inode = NULL;
+    key_builder_init(&check->path);
     if (ref->kind == KV_REF_KEY)
-        return follow_key(trial, ref, follow);
+        return follow_key(check, ref, follow);
     if (ref->kind == KV_REF_NAME)
-        return follow_name(trial, ref);
-    return follow_id(trial, ref->id, RIGHT_WRITE);
+        return follow_name(check, ref);
+    return follow_id(check, ref->id, RIGHT_WRITE);
 }
 
-/* --- what gives power on the hosts that mount --- */
+/* --- privilege escalation on the hosts that mount the store --- */
 
-static bool begins_with(struct bytes name, const char *beginning)
+static bool has_prefix(struct bytes name, const char *prefix)
 {
-    return name.len >= strlen(beginning) && memcmp(name.data, beginning, strlen(beginning)) == 0;
+    return name.len >= strlen(prefix) && memcmp(name.data, prefix, strlen(prefix)) == 0;
 }
 
 static bool is_device(uint32_t mode) { return S_ISCHR(mode) || S_ISBLK(mode); }
 
 static bool has_setid(uint32_t mode) { return mode & (S_ISUID | S_ISGID); }
 
-/* Would the node give power after the user has changed its contents, its owner or its permissions? */
-static bool keeps_power(const struct kv_request *request, const struct inode *inode)
+/* Returns whether the inode would still confer privileges after the user has changed its contents, owner or mode. */
+static bool stays_privileged(const struct kv_request *request, const struct inode *inode)
 {
     struct bytes capability;
     uint32_t mode = request->op == KV_OP_SETATTR && request->options & KV_OPT_MODE ? request->mode : inode->mode;
@@ -242,14 +243,14 @@ static bool keeps_power(const struct kv_request *request, const struct inode *in
     if (is_device(inode->mode) ||
         (inode_ext(inode) && xattrs_get(inode_ext(inode)->xattrs, bytes_of("security.capability"), &capability)))
         return true;
-    /* What drop_setid leaves of S_ISGID has no effect, since the group may not execute. */
+    /* If drop_setid leaves S_ISGID set, the bit has no effect, because the group may not execute the file. */
     return has_setid(mode) && !(request->options & KV_OPT_DROP_SETID);
 }
 
-static bool gives_power(const struct kv_request *request, unsigned flags, const struct inode *inode)
+static bool grants_privilege(const struct kv_request *request, unsigned flags, const struct inode *inode)
 {
     bool is_xattr = request->op == KV_OP_SETXATTR || request->op == KV_OP_REMOVEXATTR;
-    if (is_xattr && (begins_with(request->name, "trusted.") || begins_with(request->name, "security.")))
+    if (is_xattr && (has_prefix(request->name, "trusted.") || has_prefix(request->name, "security.")))
         return true;
     if (flags & HAS_MODE && request->options & KV_OPT_MODE) {
         if (has_setid(request->mode) && !(request->op == KV_OP_SETATTR && inode && inode_is_dir(inode)))
@@ -257,31 +258,31 @@ static bool gives_power(const struct kv_request *request, unsigned flags, const 
         if (request->op == KV_OP_MKNOD && is_device(request->mode))
             return true;
     }
-    return inode && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && keeps_power(request, inode);
+    return inode && (flags & REWRITES || (is_xattr && exec_is_acl(request->name))) && stays_privileged(request, inode);
 }
 
-/* --- refusals --- */
+/* --- denials --- */
 
-static int refuse(const struct trial *trial, const struct kv_ref *ref, enum right perm)
+static int deny(const struct ref_check *check, const struct kv_ref *ref, enum right perm)
 {
-    return permission_deny(trial->exec->reply, trial->exec->request->op, trial->user, perm, ref->name);
+    return permission_deny(check->exec->reply, check->exec->request->op, check->user, perm, ref->name);
 }
 
-static int refuse_unknown(const struct trial *trial, const struct kv_ref *ref, enum right perm)
+static int deny_unknown(const struct ref_check *check, const struct kv_ref *ref, enum right perm)
 {
-    struct exec *exec = trial->exec;
-    uint64_t stamp = slot_check_stale_version(exec->store);
-    bool may_have_moved = stamp && is_elsewhere(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
+    struct exec *exec = check->exec;
+    uint64_t routing_version = slot_check_stale_version(exec->store);
+    bool may_have_moved = routing_version && is_remote(exec, &(struct kv_ref){.kind = KV_REF_ID, .id = ref->id});
     if (hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id)) && !may_have_moved)
-        return refuse(trial, ref, perm);
+        return deny(check, ref, perm);
     kv_reply_fail(exec->reply, -ESTALE, "%s: %s", kv_op_info(exec->request->op)->name, error_text(-ESTALE));
-    exec->reply->stamp = stamp;
+    exec->reply->stamp = routing_version;
     return -ESTALE;
 }
 
 /* --- requests --- */
 
-static bool follows(const struct kv_request *request)
+static bool follows_symlinks(const struct kv_request *request)
 {
     return kv_op_info(request->op)->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS);
 }
@@ -293,76 +294,77 @@ static bool sets_expiry(const struct kv_request *request)
            (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
 }
 
-static bool has_right(const struct trial *trial, enum right perm, unsigned flags)
+static bool has_perm(const struct ref_check *check, enum right perm, unsigned flags)
 {
-    if (trial->right >= perm)
+    if (check->perm >= perm)
         return true;
-    return trial->right >= RIGHT_READ && trial->node && !(flags & BY_NAME) &&
-           effective_perm_of_inode(trial->user, trial->node, perm) >= perm;
+    return check->perm >= RIGHT_READ && check->inode && !(flags & BY_NAME) &&
+           effective_perm_of_inode(check->user, check->inode, perm) >= perm;
 }
 
-static bool is_on_the_way(const struct trial *trial)
+static bool is_above_writable(const struct ref_check *check)
 {
-    return trial->right != RIGHT_NONE && (!trial->node || inode_is_dir(trial->node)) &&
-           rights_write_below(&trial->user->rights, key_builder_key(&trial->way));
+    return check->perm != RIGHT_NONE && (!check->inode || inode_is_dir(check->inode)) &&
+           rights_write_below(&check->user->rights, key_builder_key(&check->path));
 }
 
-static int judge_place(const struct trial *trial, const struct kv_ref *ref, enum right perm, unsigned flags)
+static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum right perm, unsigned flags)
 {
-    const struct kv_request *request = trial->exec->request;
-    struct authz_result *authz = &trial->exec->authz;
-    if (!has_right(trial, perm, flags)) {
-        if (!(flags & ON_THE_WAY && is_on_the_way(trial)))
-            return refuse(trial, ref, perm);
+    const struct kv_request *request = check->exec->request;
+    struct authz_result *authz = &check->exec->authz;
+    if (!has_perm(check, perm, flags)) {
+        if (!(flags & ABOVE_WRITABLE && is_above_writable(check)))
+            return deny(check, ref, perm);
         authz->is_above_writable = true;
     }
-    authz->is_traverse_only = trial->right == RIGHT_PASS;
+    authz->is_traverse_only = check->perm == RIGHT_PASS;
     if (perm < RIGHT_WRITE)
         return 0;
-    if (gives_power(request, flags, trial->node) && !has_right(trial, RIGHT_ADMIN, 0))
-        return refuse(trial, ref, RIGHT_ADMIN);
-    if (trial->node && sets_expiry(request) && !effective_perm_on_all_names(trial->user, trial->node, RIGHT_WRITE))
-        return kv_reply_fail(trial->exec->reply, -EACCES,
-                             "%s: the file has another name, for which user %s lacks the right 'write'; remove this "
-                             "name instead",
-                             kv_op_info(request->op)->name, trial->user->name);
-    /* A file that is removed meanwhile, by expiry or eviction, takes the right of its other name along. */
-    authz->needs_recheck |= trial->right < perm || gives_power(request, flags, NULL);
+    if (grants_privilege(request, flags, check->inode) && !has_perm(check, RIGHT_ADMIN, 0))
+        return deny(check, ref, RIGHT_ADMIN);
+    if (check->inode && sets_expiry(request) && !effective_perm_on_all_names(check->user, check->inode, RIGHT_WRITE))
+        return kv_reply_fail(
+            check->exec->reply, -EACCES,
+            "%s: the file has another name, for which user %s lacks the permission 'write'; remove this name instead",
+            kv_op_info(request->op)->name, check->user->name);
+    /* If the file expires or is evicted before the handler runs, the permission from its other name no longer
+     * applies. */
+    authz->needs_recheck |= check->perm < perm || grants_privilege(request, flags, NULL);
     return 0;
 }
 
-/* In a cluster an unknown target may be another shard's, which then judges it (warden_judge_new_name). The gate does
- * the same with a hidden one, so that the two cannot be told apart. */
-static bool is_passed_on(const struct exec *exec, const struct kv_ref *ref)
+/* In a cluster an unknown target may be on another shard, which then checks it (authz_check_new_name). The slot check
+ * treats a hidden target the same way, so that the two are indistinguishable. */
+static bool is_checked_by_target(const struct exec *exec, const struct kv_ref *ref)
 {
     if (ref != &exec->request->target || !slot_check_stale_version(exec->store) || exec->authz.is_recheck)
         return false;
-    return is_elsewhere(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
+    return is_remote(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
 }
 
-static int judge_ref(struct exec *exec, const struct kv_ref *ref, enum right perm, unsigned flags)
+static int check_ref(struct exec *exec, const struct kv_ref *ref, enum right perm, unsigned flags)
 {
-    struct trial trial;
-    trial.exec = exec;
-    trial.user = exec->user;
-    int rc = follow_ref(&trial, ref, follows(exec->request));
+    struct ref_check check;
+    check.exec = exec;
+    check.user = exec->user;
+    int rc = follow_ref(&check, ref, follows_symlinks(exec->request));
     if (rc == 0)
-        return judge_place(&trial, ref, perm, flags);
-    if (rc == IS_UNKNOWN && !is_passed_on(exec, ref))
-        return refuse_unknown(&trial, ref, perm);
+        return check_resolved(&check, ref, perm, flags);
+    if (rc == IS_UNKNOWN && !is_checked_by_target(exec, ref))
+        return deny_unknown(&check, ref, perm);
     exec->authz.needs_recheck = true;
     return 0;
 }
 
-int warden_judge_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref)
+int authz_check_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref)
 {
-    struct trial trial;
-    trial.exec = exec;
-    trial.user = user;
-    int rc = follow_ref(&trial, ref, false);
+    struct ref_check check;
+    check.exec = exec;
+    check.user = user;
+    int rc = follow_ref(&check, ref, false);
     if (rc == IS_UNKNOWN)
         return -ESTALE;
-    return rc == IS_HARMLESS || trial.right >= RIGHT_WRITE ? 0 : refuse(&trial, ref, RIGHT_WRITE);
+    return rc == IS_HARMLESS || check.perm >= RIGHT_WRITE ? 0 : deny(&check, ref, RIGHT_WRITE);
 }
 
 struct lock_search {
@@ -370,25 +372,26 @@ struct lock_search {
     bool found;
 };
 
-static void on_locked_node(void *user, uint64_t id)
+static void on_locked_inode(void *user, uint64_t id)
 {
     struct lock_search *search = user;
     search->found |= id == search->id;
 }
 
-/* Locks can be given back whatever has become of their node. */
+/* A session may always release its own locks, whatever has happened to the inode. */
 static bool is_own_lock(const struct exec *exec)
 {
     struct lock_search search = {.id = exec->request->node.id};
     if (exec->request->node.kind != KV_REF_ID ||
         permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
         return false;
-    locker_each_inode(&exec->session->locker, on_locked_node, &search);
+    locker_each_inode(&exec->session->locker, on_locked_inode, &search);
     return search.found;
 }
 
-/* Will the gate answer without a look at the request's nodes? A rename to another shard was judged when it began. */
-static bool is_for_gate(const struct exec *exec)
+/* Returns whether the slot check will reply without examining the request's inodes. A cross-shard rename was authorized
+ * when it started. */
+static bool is_left_to_slot_check(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct slot_map *map = exec->store->state.ownership.map;
@@ -410,18 +413,19 @@ static bool lists_all_locks(const struct exec *exec)
     return false;
 }
 
-int warden_judge(struct exec *exec)
+int authz_check(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const struct kv_op_info *info = kv_op_info(request->op);
-    struct rule rule = rules[request->op];
-    if (rule.flags & ANYBODY || info->flags & KV_OP_S) /* a node answers to these only that it is no sentinel */
+    struct authz_rule rule = rules[request->op];
+    /* a store node replies to these only that it is not a sentinel */
+    if (rule.flags & ANY_USER || info->flags & KV_OP_S)
         return 0;
     if (rule.node == RIGHT_NONE)
-        return kv_reply_fail(exec->reply, -EACCES, "%s: that needs the right admin=/", info->name);
+        return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission admin=/", info->name);
     if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
         return 0;
-    if (is_for_gate(exec)) {
+    if (is_left_to_slot_check(exec)) {
         exec->authz.needs_recheck = true;
         return 0;
     }
@@ -430,9 +434,9 @@ int warden_judge(struct exec *exec)
     int rc = 0;
     if (!strchr(info->args, 'n')) {
         for (size_t i = 0; rc == 0 && i < request->node_count; i++)
-            rc = judge_ref(exec, &request->nodes[i], rule.node, rule.flags);
+            rc = check_ref(exec, &request->nodes[i], rule.node, rule.flags);
         return rc;
     }
-    rc = judge_ref(exec, &request->node, rule.node, rule.flags);
-    return rc == 0 && rule.target ? judge_ref(exec, &request->target, rule.target, rule.flags) : rc;
+    rc = check_ref(exec, &request->node, rule.node, rule.flags);
+    return rc == 0 && rule.target ? check_ref(exec, &request->target, rule.target, rule.flags) : rc;
 }

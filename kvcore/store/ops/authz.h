@@ -1,26 +1,28 @@
-/* Decides whether a restricted user may send a request (docs/operating/users.md). Internal to the store.
+/* Authorization: decides whether a non-admin user may send a request (docs/operating/users.md). Internal to the store.
  *
- *   request ──> warden ──> gate (in a cluster) ──> room ──> handler
+ *   request ──> authorization ──> slot check (in a cluster) ──> admission ──> handler
  *
- * The warden comes first, and changes nothing. So a refused request evicts nothing, is never parked, and has the same
- * answer whatever lies outside the user's prefixes:
+ * Authorization comes first, and changes nothing. A denied request therefore evicts nothing, is never parked, and gets
+ * the same reply regardless of what exists outside the user's prefixes:
  *
- *   a key, or a name in a visible directory    EACCES; each name is judged before it is looked up
- *   an id                                      ESTALE, as if there were no such node: a mount needs that error for
- *                                              nodes that are gone, so a hidden node must have it too
- *   an id that the session has lost            EACCES (session_auth.h)
+ *   a key, or a name in a visible directory    EACCES; each name is checked before it is looked up
+ *   an id                                      ESTALE, as if the inode did not exist: a mount needs that error for
+ *                                              removed inodes, so a hidden inode must give it too
+ *   an id whose permission was revoked         EACCES (session_auth.h)
  *
- * What the answers of allowed requests show is limited by dir_filter.h, by watches.c and by exec_lock.c.
+ * The replies to allowed requests are filtered by dir_filter.h, watches.c and exec_lock.c.
  */
 #ifndef KV_STORE_OPS_AUTHZ_H
 #define KV_STORE_OPS_AUTHZ_H
 
 #include "kvcore/store/exec/exec.h"
 
-/* Judges the request of exec->user, and fills exec->clearance. Negative with a text in the reply. */
-int warden_judge(struct exec *exec);
+/* Authorizes the request of exec->user, and fills exec->authz. On denial returns a negative error and sets a message in
+ * the reply. */
+int authz_check(struct exec *exec);
 
-/* May this user give a file the name that `ref` is? For a rename of which another shard has judged the source. */
-int warden_judge_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref);
+/* Checks that the user may give a file the name `ref`. Used for a cross-shard rename, whose source shard has checked
+ * the old name. */
+int authz_check_new_name(struct exec *exec, const struct user *user, const struct kv_ref *ref);
 
 #endif

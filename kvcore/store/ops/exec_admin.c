@@ -18,12 +18,12 @@ int exec_PING(struct exec *exec)
 int exec_RECALLED(struct exec *exec)
 {
     struct coherence *coherence = exec->store->coherence;
-    uint64_t ticket = exec->request->ticket;
+    uint64_t recall_seq = exec->request->ticket;
     if (!coherence || !exec->session->lease_client.joined)
-        return kv_reply_fail(exec->reply, -EINVAL, "recalled: this session has no leases; hello asks for them");
-    if (coherence_acknowledge(coherence, &exec->session->lease_client, ticket) < 0)
+        return kv_reply_fail(exec->reply, -EINVAL, "recalled: this session has no leases; request them with hello");
+    if (coherence_acknowledge(coherence, &exec->session->lease_client, recall_seq) < 0)
         return kv_reply_fail(exec->reply, -EINVAL, "recalled: there was no recall with ticket %llu",
-                             (unsigned long long)ticket);
+                             (unsigned long long)recall_seq);
     return 0;
 }
 
@@ -34,7 +34,7 @@ int exec_CANCEL(struct exec *exec)
     return 0;
 }
 
-static bool is_for_everybody(const char *name)
+static bool is_public_field(const char *name)
 {
     static const char *const names[] = {"server.version", "server.mode", "replication.role", "replication.primary",
                                         "replication.behind_ms"};
@@ -44,7 +44,7 @@ static bool is_for_everybody(const char *name)
     return false;
 }
 
-/* The other figures would tell a restricted user what others do. */
+/* Removes the fields that would reveal other users' activity to a non-admin user. */
 static int finish_info(struct exec *exec, struct kv_fields *fields)
 {
     int rc = fields_finish(fields, exec->reply);
@@ -53,10 +53,10 @@ static int finish_info(struct exec *exec, struct kv_fields *fields)
     struct kv_field *all = (struct kv_field *)(void *)fields->rows->data;
     size_t count = 0;
     for (size_t i = 0; i < exec->reply->count; i++)
-        if (is_for_everybody(all[i].name))
+        if (is_public_field(all[i].name))
             all[count++] = all[i];
     exec->reply->count = count;
-    return count ? 0 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the right admin=/");
+    return count ? 0 : kv_reply_fail(exec->reply, -EACCES, "info: that section needs the permission admin=/");
 }
 
 int exec_INFO(struct exec *exec)
@@ -111,31 +111,31 @@ int exec_SNAPSHOT(struct exec *exec)
     uint64_t index;
     if (!storage || !storage->snapshot)
         return kv_reply_fail(exec->reply, -ENOTSUP,
-                             "snapshot: this node keeps its data in memory alone; start it with a data directory and a "
-                             "persistence that is not none");
+                             "snapshot: this node keeps its data only in memory; start it with a data directory and a "
+                             "persistence other than none");
     int rc = storage->snapshot(storage, exec->reply, &index);
     if (rc == 0)
         exec_reply_uint(exec, index);
     return rc;
 }
 
-/* Free space is what can still be stored: the disk may have less room for the log than there is free memory. The total
- * is computed from that, so that total minus free is what the store contains. */
+/* Free space is the smaller of free memory and the disk space for the log. The total is derived from it, so that total
+ * minus free is what the store contains. */
 int exec_STATFS(struct exec *exec)
 {
-    /* About what a node costs with its names and a short value, to estimate how many more would fit. */
-    enum { NODE_TYPICAL_BYTES = 256 };
+    /* Approximate size of an inode with its names and a short value, to estimate how many more would fit. */
+    enum { INODE_TYPICAL_BYTES = 256 };
     uint64_t used = exec->tree->mem.used - exec->tree->mem.retained, max = exec->store->options.memory_bytes_max;
     uint64_t left = used < max ? max - used : 0;
     struct store_storage *storage = exec->store->storage;
-    uint64_t room = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
-    if (left > room)
-        left = room;
+    uint64_t disk_free = storage && storage->free_bytes ? storage->free_bytes(storage) : UINT64_MAX;
+    if (left > disk_free)
+        left = disk_free;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     fields_number(&fields, "bytes_total", used + left);
     fields_number(&fields, "bytes_free", left);
-    fields_number(&fields, "nodes_total", exec->tree->inode_count + left / NODE_TYPICAL_BYTES);
-    fields_number(&fields, "nodes_free", left / NODE_TYPICAL_BYTES);
+    fields_number(&fields, "nodes_total", exec->tree->inode_count + left / INODE_TYPICAL_BYTES);
+    fields_number(&fields, "nodes_free", left / INODE_TYPICAL_BYTES);
     fields_number(&fields, "name_bytes_max", NAME_BYTES_MAX);
     return fields_finish(&fields, exec->reply);
 }

@@ -1,5 +1,4 @@
-/* Handlers of the operations on nodes: attributes and extended attributes. exec_data.c has those on a file's
- * contents. */
+/* Handlers of the operations on attributes and extended attributes. */
 #include "kvcore/base/error.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/ops/exec_key.h"
@@ -87,14 +86,14 @@ static bool is_virtual(struct bytes name)
            !dir_policy_is_setting(name);
 }
 
-/* Sets the time to live: seconds from now, as text. */
+/* Sets the time to live from a decimal number of seconds. No other virtual xattr is writable. */
 static int set_virtual(struct exec *exec, struct inode *inode, struct bytes name, struct bytes value)
 {
     if (!bytes_equal(name, bytes_of(XATTR_TTL)))
         return kv_reply_fail(exec->reply, -EPERM, "setxattr: '%.*s' cannot be set", (int)name.len, name.data);
     int64_t seconds;
     if (exec_parse_integer(value, &seconds) < 0)
-        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a count of seconds");
+        return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL " takes a number of seconds");
     if (__builtin_mul_overflow(seconds, 1000, &seconds))
         return kv_reply_fail(exec->reply, -EINVAL, "setxattr: " XATTR_TTL ": the time is out of range");
     return exec_set_ttl(exec, inode, seconds);
@@ -107,7 +106,7 @@ static int check_xattr_name(struct bytes name)
     return name.len > XATTR_NAME_BYTES_MAX ? -ERANGE : 0;
 }
 
-/* Of a passage a user sees only the ACLs, which a kernel needs to let anybody through. */
+/* On a traverse-only directory a user sees only the ACLs, which a kernel needs in order to allow traversal. */
 static bool is_shown(const struct exec *exec, struct bytes name)
 {
     return !exec->authz.is_traverse_only || exec_is_acl(name);
@@ -149,10 +148,10 @@ int exec_SETXATTR(struct exec *exec)
     if (dir_policy_is_setting(request->name) && (rc = exec_check_setting(exec, inode, request->name, &value)) < 0)
         return rc;
     const struct inode_ext *ext = inode_ext(inode);
-    bool there = ext && xattrs_get(ext->xattrs, request->name, &old);
-    if (request->options & KV_OPT_NX && there)
+    bool exists = ext && xattrs_get(ext->xattrs, request->name, &old);
+    if (request->options & KV_OPT_NX && exists)
         return -EEXIST;
-    if (request->options & KV_OPT_XX && !there)
+    if (request->options & KV_OPT_XX && !exists)
         return -ENODATA;
     rc = exec_admit(exec, inode_ext_cost(inode) + request->name.len + value.len);
     if (rc < 0)

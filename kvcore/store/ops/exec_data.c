@@ -43,9 +43,9 @@ static bool is_too_long(uint64_t offset, uint64_t length)
     return offset > VALUE_BYTES_MAX || length > VALUE_BYTES_MAX - offset;
 }
 
-/* The effect of a fallocate on this file, and the memory that must be free for it. The memory is not reserved: the
- * answer promises only that there is enough now. */
-static struct effect allocation(const struct exec *exec, const struct inode *inode, uint64_t *ret_cost)
+/* Returns the effect of a fallocate on this file, and the memory that must be free for it. The memory is not reserved:
+ * a successful reply means only that there is enough now. */
+static struct effect fallocate_effect(const struct exec *exec, const struct inode *inode, uint64_t *ret_cost)
 {
     const struct kv_request *request = exec->request;
     uint64_t size = inode_size(inode), end = request->offset + request->length;
@@ -77,10 +77,10 @@ int exec_FALLOCATE(struct exec *exec)
     if (request->length == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "fallocate: the length must not be 0");
     if (request->options & KV_OPT_HOLE && request->options & KV_OPT_ZERO)
-        return kv_reply_fail(exec->reply, -EINVAL, "fallocate: hole and zero exclude each other");
+        return kv_reply_fail(exec->reply, -EINVAL, "fallocate: the options hole and zero are mutually exclusive");
     if (is_too_long(request->offset, request->length))
         return -EFBIG;
-    struct effect effect = allocation(exec, inode, &cost);
+    struct effect effect = fallocate_effect(exec, inode, &cost);
     rc = exec_admit_growth(exec, inode, cost);
     if (rc == 0)
         rc = exec_drop_setid(exec, &inode);
@@ -108,9 +108,9 @@ int exec_SEEK(struct exec *exec)
     return 0;
 }
 
-/* How many bytes of a copy are done at once, and how much memory they may take. Where files can share memory, only both
- * ends are copied, beside a pointer for each chunk. The part ends at a chunk's end, so that the next part can share
- * memory again. */
+/* Returns how many bytes of a copy are done in one request, and how much memory they may take. If the files can share
+ * chunks, only the two ends are copied, plus a pointer for each chunk. The part ends at a chunk boundary, so that the
+ * next part can share chunks again. */
 static uint64_t copy_part(const struct kv_request *request, uint64_t length, uint64_t *ret_cost)
 {
     if (request->offset % CHUNK_BYTES != request->target_offset % CHUNK_BYTES) {
@@ -145,8 +145,8 @@ static int copy(struct exec *exec, struct inode *target, uint64_t source_id, uin
     return 0;
 }
 
-/* copy_file_range(2): copies up to the end of the source. Whether source and target overlap depends on the whole
- * requested range, not only on the part that is done at once. */
+/* Like copy_file_range(2), copies up to the end of the source. The overlap check uses the whole requested range, not
+ * only the part that this request copies. */
 int exec_COPY(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -170,7 +170,7 @@ int exec_COPY(struct exec *exec)
     return copy(exec, target, source->id, length);
 }
 
-/* The answer waits until all changes so far, of this node and all others, are synced (wait_of). */
+/* The reply waits until all writes so far, to this inode and all others, are synced (commit_wait_of). */
 int exec_SYNC(struct exec *exec)
 {
     struct inode *inode;

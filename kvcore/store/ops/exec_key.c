@@ -1,4 +1,4 @@
-/* Handlers of the operations on keys, with the meaning that a Redis user expects, on nodes that are files. */
+/* Handlers of the Redis-style operations on keys. A key's value is a regular file. */
 #include "kvcore/store/ops/exec_key.h"
 
 #include "kvcore/base/check.h"
@@ -11,7 +11,7 @@
 
 #define AT_END UINT64_MAX
 
-/* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Makes an
+/* Finds the file for a write of the request's value at `offset`, which may be AT_END, and admits the write. Creates an
  * empty file with its parents if there is none. */
 static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_inode)
 {
@@ -47,7 +47,7 @@ static int write_value(struct exec *exec, enum effect_kind kind, struct inode *i
     return rc;
 }
 
-/* The time `ttl_ms` from now. -EINVAL: the time is out of range. */
+/* Computes the time `ttl_ms` from now. Returns -EINVAL if it is out of range. */
 static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 {
     int64_t ns;
@@ -76,7 +76,7 @@ int exec_check_version(struct exec *exec, const struct inode *inode)
                          (unsigned long long)version, (unsigned long long)request->if_version);
 }
 
-/* Do the options nx, xx and if_version allow this `set`? */
+/* Checks the options `nx`, `xx` and `if_version` of a `set`. */
 static int check_set(struct exec *exec, const struct inode *inode)
 {
     const struct kv_request *request = exec->request;
@@ -167,7 +167,7 @@ int exec_INCR(struct exec *exec)
     if (lookup.inode && (rc = integer_of(exec, lookup.inode, &number)) < 0)
         return rc;
     if (__builtin_add_overflow(number, request->delta, &number))
-        return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit 64 bits");
+        return kv_reply_fail(exec->reply, -ERANGE, "incr: the result does not fit in 64 bits");
     char text[INTEGER_BYTES];
     int len = snprintf(text, sizeof text, "%lld", (long long)number);
     rc = exec_set_at(exec, &lookup, bytes_make(text, (size_t)len), &inode);

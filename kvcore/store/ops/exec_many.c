@@ -12,7 +12,7 @@ static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
     struct lookup_result lookup;
     int rc = exec_lookup(exec, ref, false, &lookup);
     if (rc < 0)
-        /* Below a file, or in a node that is gone: there is nothing to delete. */
+        /* The key is below a file, or in an inode that no longer exists, so there is nothing to delete. */
         return rc == -ENOTDIR || rc == -ESTALE ? 0 : rc;
     if (!lookup.inode)
         return 0;
@@ -38,7 +38,7 @@ int exec_DEL(struct exec *exec)
 {
     uint64_t count = 0;
     if (exec->request->options & KV_OPT_IF_VERSION && exec->request->node_count > 1)
-        return kv_reply_fail(exec->reply, -EINVAL, "del: if_version is for one node at a time");
+        return kv_reply_fail(exec->reply, -EINVAL, "del: if_version requires a single key");
     for (size_t i = 0; i < exec->request->node_count; i++) {
         int rc = del_one(exec, &exec->request->nodes[i], &count);
         if (rc < 0)
@@ -62,8 +62,8 @@ int exec_EXISTS(struct exec *exec)
     return 0;
 }
 
-/* The file that a key leads to. NULL: mget answers nil, because there is no node or one without a value. Only an
- * invalid key is an error. */
+/* Finds the file for a key. Sets *ret_inode to NULL, for which `mget` replies nil, if there is no inode or it has no
+ * value. Only an invalid key is an error. */
 static int find_value(struct exec *exec, const struct kv_ref *ref, struct inode **ret_inode)
 {
     struct lookup_result lookup;
@@ -71,7 +71,7 @@ static int find_value(struct exec *exec, const struct kv_ref *ref, struct inode 
     *ret_inode = NULL;
     if (rc == -EINVAL || rc == -ENAMETOOLONG || rc == -ENOMEM || rc == KV_DETOUR)
         return rc;
-    exec->reply->error = 0; /* mget does not tell why there is no value */
+    exec->reply->error = 0; /* `mget` does not report why a value is missing */
     if (rc == 0 && lookup.inode && inode_is_file(lookup.inode))
         *ret_inode = lookup.inode;
     return 0;
@@ -90,7 +90,7 @@ static int copy_value(struct buf *text, const struct inode *inode)
     return rc;
 }
 
-/* Copies all values into one buffer, since each may lie in many pieces. */
+/* Copies all values into one buffer, because each may consist of many pieces. */
 int exec_MGET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
@@ -122,23 +122,22 @@ int exec_MGET(struct exec *exec)
 }
 
 /* One key of an mset. */
-struct planned {
-    struct bytes key; /* first; empty: the ref is not a key */
-    size_t
-        missing_from; /* offset in the key of the first missing name, if a parent is missing; else the key's length */
-    uint64_t parent_cost;         /* the least that one missing parent costs */
-    const struct planned *prefix; /* after sorting: the longest other key with which this one begins */
+struct planned_key {
+    struct bytes key;     /* must be first; empty if the reference is not a key */
+    size_t missing_from;  /* offset of the first missing parent in the key; the key's length if there is none */
+    uint64_t parent_cost; /* minimum memory for one missing parent */
+    const struct planned_key *prefix; /* after sorting: the longest other key that is a prefix of this one */
 };
 
 /* The missing parents of the last key that had any. */
 struct missing_parents {
-    struct bytes key;  /* of the lowest one; empty: none yet */
-    struct inode *dir; /* the directory in which the highest one would be created */
+    struct bytes key;  /* key of the deepest missing parent; empty if there is none yet */
+    struct inode *dir; /* the directory in which the topmost missing parent would be created */
     uint64_t bytes;
-    struct planned planned;
+    struct planned_key planned;
 };
 
-/* The memory of a new file below the missing parents, without theirs. */
+/* Returns the memory for a new file below the missing parents, excluding those parents. */
 static uint64_t file_cost(const struct exec *exec, struct inode *dir, struct bytes name, size_t value_len)
 {
     struct lookup_result lookup; /* no initializer, which would clear 16 KiB */
@@ -148,9 +147,9 @@ static uint64_t file_cost(const struct exec *exec, struct inode *dir, struct byt
     return exec_create_cost(exec, &lookup, S_IFREG, value_len);
 }
 
-/* Would a `set` of this key be refused in the present tree? Adds its memory to *bytes. */
+/* Checks whether a `set` of this key would succeed in the current tree, and adds its memory to *bytes. */
 static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes value, struct missing_parents *missing,
-                    uint64_t *bytes, struct planned *ret_planned)
+                    uint64_t *bytes, struct planned_key *ret_planned)
 {
     struct bytes key = ref->kind == KV_REF_KEY ? ref->name : (struct bytes){0}, name, parent = key_parent(key, &name);
     if (parent.len && bytes_equal(parent, missing->key) && key.len <= KEY_BYTES_MAX && name_check(name, NULL) == 0) {
@@ -168,7 +167,7 @@ static int plan_set(struct exec *exec, const struct kv_ref *ref, struct bytes va
     uint64_t cost =
         lookup.inode ? tree_set_cost(lookup.inode, value.len) : exec_create_cost(exec, &lookup, S_IFREG, value.len);
     *bytes += cost;
-    *ret_planned = (struct planned){.key = key, .missing_from = key.len};
+    *ret_planned = (struct planned_key){.key = key, .missing_from = key.len};
     if (lookup.rest.len && lookup.name.data >= key.data && lookup.name.data < key.data + key.len) { /* no symlink */
         ret_planned->missing_from = (size_t)(lookup.name.data - key.data);
         ret_planned->parent_cost = exec_parent_cost(&lookup, 0);
@@ -184,12 +183,12 @@ static int compare_keys(const void *a, const void *b)
     return bytes_compare(*(const struct bytes *)a, *(const struct bytes *)b);
 }
 
-/* Is one of the sorted keys a directory above another? Either could be set, but not both. */
-static int check_apart(struct exec *exec, struct planned *keys, size_t count)
+/* Fails if one of the sorted keys is an ancestor of another. Either could be set, but not both. */
+static int check_no_nesting(struct exec *exec, struct planned_key *keys, size_t count)
 {
     for (size_t i = 1; i < count; i++) {
         struct bytes key = keys[i].key;
-        const struct planned *prefix = &keys[i - 1];
+        const struct planned_key *prefix = &keys[i - 1];
         while (prefix &&
                !(prefix->key.len < key.len && bytes_equal(prefix->key, bytes_make(key.data, prefix->key.len))))
             prefix = prefix->prefix;
@@ -202,8 +201,8 @@ static int check_apart(struct exec *exec, struct planned *keys, size_t count)
     return 0;
 }
 
-/* The memory of missing parents that plan_set has counted for more than one of the sorted keys. */
-static uint64_t repeated_parents_cost(const struct planned *keys, size_t count)
+/* Returns the memory of missing parents that plan_set has counted for more than one of the sorted keys. */
+static uint64_t repeated_parents_cost(const struct planned_key *keys, size_t count)
 {
     uint64_t bytes = 0;
     for (size_t i = 1; i < count; i++) {
@@ -223,19 +222,19 @@ static int admit_mset(struct exec *exec)
     struct missing_parents missing = {0};
     uint64_t bytes = 0;
     rows->len = 0;
-    int rc = buf_reserve(rows, request->node_count * sizeof(struct planned));
-    struct planned *keys = (struct planned *)rows->data;
+    int rc = buf_reserve(rows, request->node_count * sizeof(struct planned_key));
+    struct planned_key *keys = (struct planned_key *)rows->data;
     for (size_t i = 0; rc == 0 && i < request->node_count; i++)
         rc = plan_set(exec, &request->nodes[i], request->values[i], &missing, &bytes, &keys[i]);
     if (rc < 0)
         return rc;
     qsort(keys, request->node_count, sizeof *keys, compare_keys);
-    rc = check_apart(exec, keys, request->node_count);
+    rc = check_no_nesting(exec, keys, request->node_count);
     return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->node_count));
 }
 
-/* Refuses everything that can be seen beforehand, so that all keys change or none. One case is found only while
- * setting: two refs that reach places below each other by different names. */
+/* Checks everything in advance, so that either all keys change or none. One conflict is found only while setting: two
+ * references that reach an inode and its descendant by different names. */
 int exec_MSET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;

@@ -8,8 +8,8 @@
 #include "kvcore/store/ops/handlers.h"
 
 enum {
-    COOKIE_GROUP_MIN = 64, /* the least array size that dir_scan requires */
-    AHEAD = 8,
+    COOKIE_GROUP_MIN = 64, /* the minimum array size that dir_scan requires */
+    PREFETCH_DISTANCE = 8,
 };
 
 static int find_directory(struct exec *exec, struct inode **ret_dir)
@@ -20,8 +20,8 @@ static int find_directory(struct exec *exec, struct inode **ret_dir)
     return inode_is_dir(*ret_dir) ? 0 : -ENOTDIR;
 }
 
-/* The directory above a directory. The root is its own. */
-static int directory_above(const struct exec *exec, const struct inode *inode, struct inode **ret_dir)
+/* Finds the parent of a directory. The root is its own parent. */
+static int find_parent(const struct exec *exec, const struct inode *inode, struct inode **ret_dir)
 {
     if (!inode_is_dir(inode))
         return -ENOTDIR; /* a file may have many names, or none */
@@ -40,15 +40,15 @@ int exec_STAT(struct exec *exec)
     struct inode *inode;
     int rc = exec_find_inode(exec, &exec->request->node, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
-        rc = directory_above(exec, inode, &inode);
+        rc = find_parent(exec, inode, &inode);
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
     return 0;
 }
 
-/* Makes a node at an empty place and answers with its attributes. */
-static int make(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
+/* Creates an inode at an unused name, and replies with its attributes. */
+static int create_and_reply(struct exec *exec, uint32_t type, uint32_t default_mode, struct bytes value, uint64_t rdev)
 {
     struct lookup_result lookup;
     struct inode *inode;
@@ -110,13 +110,14 @@ int exec_MKNOD(struct exec *exec)
     default:
         return kv_reply_fail(exec->reply, -EINVAL, "mknod: type 0%o is not a file, fifo, socket or device", type);
     }
-    return make(exec, type, 0644, (struct bytes){0}, exec->request->options & KV_OPT_RDEV ? exec->request->rdev : 0);
+    return create_and_reply(exec, type, 0644, (struct bytes){0},
+                            exec->request->options & KV_OPT_RDEV ? exec->request->rdev : 0);
 }
 
 int exec_MKDIR(struct exec *exec)
 {
     if (!(exec->request->options & KV_OPT_PARENTS))
-        return make(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
+        return create_and_reply(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
     struct lookup_result lookup;
     struct inode *inode;
     int rc = exec_lookup(exec, &exec->request->node, true, &lookup);
@@ -137,12 +138,12 @@ int exec_SYMLINK(struct exec *exec)
 {
     struct bytes target = exec->request->value;
     if (target.len == 0)
-        return -ENOENT; /* as symlink(2) says for an empty target */
+        return -ENOENT; /* as symlink(2) specifies for an empty target */
     if (target.len > SYMLINK_BYTES_MAX)
         return -ENAMETOOLONG;
     if (memchr(target.data, '\0', target.len))
         return kv_reply_fail(exec->reply, -EINVAL, "symlink: the target has a NUL byte");
-    return make(exec, S_IFLNK, 0777, target, 0);
+    return create_and_reply(exec, S_IFLNK, 0777, target, 0);
 }
 
 int exec_READLINK(struct exec *exec)
@@ -165,7 +166,7 @@ int exec_LINK(struct exec *exec)
         rc = lookup.inode ? -EEXIST : exec_check_parent(&lookup);
     if (rc == 0)
         rc = exec_check_key(exec, &lookup);
-    if (rc == 0 && inode_has_expired(inode, exec->expiry_now_ns)) /* as link(2) of a file that has been removed */
+    if (rc == 0 && inode_has_expired(inode, exec->expiry_now_ns)) /* like link(2) on a removed file */
         rc = -ENOENT;
     if (rc == 0) /* the first name becomes a separate link, too */
         rc = exec_admit(exec, inode_ext_cost(inode) + inode_link_cost(inode->dentry.name_len) +
@@ -187,17 +188,18 @@ int exec_LINK(struct exec *exec)
     return 0;
 }
 
-/* Makes the session keep a node that has lost its last name. Answers with the node's id, or 0. */
+/* With the option `hold`, makes the session hold an inode that has lost its last name. Replies with the held inode's
+ * id, or 0. */
 static int reply_held(struct exec *exec, uint64_t id)
 {
     bool holds = exec->request->options & KV_OPT_HOLD;
     if (id && holds)
-        (void)exec_hold(exec, exec->session, id); /* if this fails, the name is gone all the same */
+        (void)exec_hold(exec, exec->session, id); /* the name is removed even if this fails */
     exec_reply_uint(exec, holds ? id : 0);
     return 0;
 }
 
-/* Applies an effect that may need an empty directory. A directory with only expired nodes in it counts as empty: it is
+/* Applies an effect that may require an empty directory. A directory with only expired entries counts as empty, and is
  * detached with them, however many there are. */
 static int remove_or_replace(struct exec *exec, struct effect *effect, struct inode *dir)
 {
@@ -250,7 +252,7 @@ int exec_RENAME(struct exec *exec)
         return rc;
     if (!from.inode)
         return -ENOENT;
-    if (!from.dir || !to.dir) /* the root, or a ref by id, has no name that could change */
+    if (!from.dir || !to.dir) /* the root, or a reference by id, has no name that could change */
         return from.inode->id == ROOT_ID || (to.inode && to.inode->id == ROOT_ID) ? -EBUSY : -EINVAL;
     rc = exec_check_parent(&to);
     if (rc == 0)
@@ -268,7 +270,7 @@ int exec_RENAME(struct exec *exec)
     if ((effect.flags & EFFECT_NOREPLACE) && (effect.flags & EFFECT_EXCHANGE))
         return -EINVAL;
     if (from.inode == to.inode && !(effect.flags & (EFFECT_NOREPLACE | EFFECT_EXCHANGE)))
-        return reply_held(exec, 0); /* rename(2): if both names belong to one node, nothing happens */
+        return reply_held(exec, 0); /* rename(2) does nothing if both names refer to the same inode */
     rc = exec_remove_expired(exec, &to);
     if (rc == 0)
         rc = remove_or_replace(exec, &effect, to.inode);
@@ -291,24 +293,24 @@ static size_t page_size(const struct kv_request *request, size_t least)
     return limit < LISTING_MAX ? limit : LISTING_MAX;
 }
 
-/* Adds one entry to the answer, unless its node has expired. `whole`: with all attributes, which needs memory beside
- * the node itself. Otherwise only with what never changes: the id and the type. Such an answer tells of no change but
- * the directory's, so it need not wait until a changed node is on disk. */
-static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie, bool whole, struct kv_entry *entries,
-                      size_t *filled)
+/* Adds an entry to the reply, unless its inode has expired. `with_attrs` includes all attributes, which reads memory
+ * outside the inode. Otherwise the entry has only the immutable id and type. Such a reply depends only on the
+ * directory, so it need not wait until a changed inode is on disk. */
+static void add_entry(struct exec *exec, struct dentry *dentry, uint64_t cookie, bool with_attrs,
+                      struct kv_entry *entries, size_t *filled)
 {
     const struct inode *inode = dentry_inode(dentry);
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     if (ownership->map && dentry->dir->id == ROOT_ID && !slot_set_has(&ownership->open, key_slot(dentry_name(dentry))))
-        return; /* it is arriving, or has left */
+        return; /* the slot is migrating, or has migrated away */
     if (inode_has_expired(inode, exec->expiry_now_ns)) {
-        exec_record_read(exec, inode->version); /* that is why it is left out */
+        exec_record_read(exec, inode->version); /* the omission depends on this version */
         return;
     }
     struct kv_entry *entry = &entries[(*filled)++];
     *entry = (struct kv_entry){
         .name = dentry_name(dentry), .cookie = cookie, .attr = {.id = inode->id, .mode = inode->mode & S_IFMT}};
-    if (whole)
+    if (with_attrs)
         exec_fill_attr(exec, inode, &entry->attr);
 }
 
@@ -320,8 +322,8 @@ static void reply_entries(struct exec *exec, struct kv_entry *entries, size_t co
     exec->reply->count = count;
 }
 
-/* Scratch memory for one page of results of `one_bytes` each. */
-static void *page(struct exec *exec, size_t max, size_t one_bytes)
+/* Returns scratch memory for one page of results of `one_bytes` each. */
+static void *alloc_page(struct exec *exec, size_t max, size_t one_bytes)
 {
     struct buf *buf = &exec->store->scratch[1];
     buf->len = 0;
@@ -340,7 +342,7 @@ int exec_LS(struct exec *exec)
         return 0;
     }
     size_t max = page_size(request, 1), filled = 0;
-    struct dentry **found = page(exec, max, sizeof *found);
+    struct dentry **found = alloc_page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
     if (!entries)
         return -ENOMEM;
@@ -358,20 +360,20 @@ int exec_LS(struct exec *exec)
     return 0;
 }
 
-/* Loads entries some places ahead into the processor's cache, since nodes are scattered in memory: first the node, then
- * the parts that only its attributes need. */
-static void fetch_ahead(const struct dir_scan_entry *found, size_t i, size_t count, bool whole)
+/* Prefetches later entries into the CPU cache, because inodes are scattered in memory: first the inode, then the parts
+ * that only its attributes need. */
+static void prefetch_entries(const struct dir_scan_entry *found, size_t i, size_t count, bool with_attrs)
 {
-    if (i + 2 * AHEAD < count)
-        fetch_line(dentry_inode(found[i + 2 * AHEAD].dentry));
-    if (whole && i + AHEAD < count)
-        fetch_line(inode_ext(dentry_inode(found[i + AHEAD].dentry)));
+    if (i + 2 * PREFETCH_DISTANCE < count)
+        fetch_line(dentry_inode(found[i + 2 * PREFETCH_DISTANCE].dentry));
+    if (with_attrs && i + PREFETCH_DISTANCE < count)
+        fetch_line(inode_ext(dentry_inode(found[i + PREFETCH_DISTANCE].dentry)));
 }
 
 int exec_READDIR(struct exec *exec)
 {
     if (exec->request->options & KV_OPT_SHORT && exec->request->options & KV_OPT_LONG)
-        return kv_reply_fail(exec->reply, -EINVAL, "readdir: either short or long");
+        return kv_reply_fail(exec->reply, -EINVAL, "readdir: the options short and long are mutually exclusive");
     struct inode *dir;
     int rc = find_directory(exec, &dir);
     if (rc < 0)
@@ -381,11 +383,11 @@ int exec_READDIR(struct exec *exec)
         return 0;
     }
     size_t max = page_size(exec->request, COOKIE_GROUP_MIN), filled = 0;
-    struct dir_scan_entry *found = page(exec, max, sizeof *found);
+    struct dir_scan_entry *found = alloc_page(exec, max, sizeof *found);
     struct kv_entry *entries = found ? exec_entries(exec, max) : NULL;
     if (!entries)
         return -ENOMEM;
-    bool whole = !(exec->request->options & KV_OPT_SHORT);
+    bool with_attrs = !(exec->request->options & KV_OPT_SHORT);
     uint64_t after = exec->request->cookie;
     for (size_t count = 1; count && !filled;) { /* as in ls: an empty page would mean the end */
         if (!exec->authz.is_traverse_only)
@@ -393,8 +395,8 @@ int exec_READDIR(struct exec *exec)
         else if (dir_filter_scan(exec, dir, after, found, max, &count) < 0)
             return -ENOMEM;
         for (size_t i = 0; i < count; i++) {
-            fetch_ahead(found, i, count, whole);
-            add_entry(exec, found[i].dentry, found[i].cookie, whole, entries, &filled);
+            prefetch_entries(found, i, count, with_attrs);
+            add_entry(exec, found[i].dentry, found[i].cookie, with_attrs, entries, &filled);
         }
         if (count)
             after = found[count - 1].cookie;

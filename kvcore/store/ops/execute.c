@@ -1,4 +1,3 @@
-/* Executes a request: the steps that every operation has around its handler. */
 #include "kvcore/store/ops/execute.h"
 
 #include "kvcore/base/error.h"
@@ -14,7 +13,7 @@
 
 enum {
     SCRATCH_KEPT_BYTES_MAX = 4 << 20,
-    EVICTION_ROUNDS = 4, /* a request's need rises if a key or a parent that it names expires meanwhile */
+    EVICTION_ATTEMPTS = 4, /* a request's need rises if a key or parent that it names expires during the eviction */
 };
 
 static exec_handler *const handlers[KV_OP_COUNT] = {
@@ -25,23 +24,23 @@ static exec_handler *const handlers[KV_OP_COUNT] = {
 
 /* --- durability --- */
 
-/* The durability level that the answer to this request waits for. -EINVAL. */
+/* Determines the durability level that the reply must wait for. Returns -EINVAL for an unknown level. */
 static int level_of(struct store *store, const struct kv_request *request, enum durability *ret_level,
                     struct kv_reply *reply)
 {
-    enum durability asked = DURABILITY_MEMORY;
-    if (request->options & KV_OPT_DURABILITY && !durability_of(request->durability, &asked))
+    enum durability requested = DURABILITY_MEMORY;
+    if (request->options & KV_OPT_DURABILITY && !durability_of(request->durability, &requested))
         return kv_reply_fail(reply, -EINVAL, "%s: durability is memory, written, replicated or synced, not '%.*s'",
                              kv_op_info(request->op)->name,
                              request->durability.len < 32 ? (int)request->durability.len : 32,
                              request->durability.data);
-    *ret_level = asked > store->options.durability ? asked : store->options.durability;
+    *ret_level = requested > store->options.durability ? requested : store->options.durability;
     return 0;
 }
 
-/* The index of the newest change that the answer to a read tells of. Some operations do not note what they have read:
- * in a shard all changes so far count then. */
-static uint64_t newest_told(const struct exec *exec)
+/* Returns the index of the newest write on which a read's reply depends. Some operations do not record what they have
+ * read; with replicas, all writes so far then count. */
+static uint64_t newest_index_read(const struct exec *exec)
 {
     const struct store *store = exec->store;
     const struct kv_reply *reply = exec->reply;
@@ -63,9 +62,10 @@ static bool ping_needs_lease(const struct session *session)
     return session->lease_client.joined || (session->message == HEARTBEAT_ID && session->client[0]);
 }
 
-/* What the answer waits for. On a single node no answer leaves before earlier changes are written. So a read only has
- * to wait for a change of others if the level is `synced`. A replica shows what is committed, and waits for nothing. */
-static struct store_wait wait_of(const struct exec *exec, enum durability level)
+/* Returns what the reply must wait for. On a single node no reply is sent before earlier writes are written, so a read
+ * has to wait for other clients' writes only at the level `synced`. A replica serves only committed data, and waits for
+ * nothing. */
+static struct store_wait commit_wait_of(const struct exec *exec, enum durability level)
 {
     const struct store *store = exec->store;
     if (!store->storage || store->is_replica)
@@ -76,17 +76,18 @@ static struct store_wait wait_of(const struct exec *exec, enum durability level)
         return store_wait_least(store, (struct store_wait){exec->index, level, false});
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
         return (struct store_wait){0, DURABILITY_REPLICATED, true};
-    if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L) /* not about the contents */
+    /* the operation reads no data */
+    if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L)
         return (struct store_wait){0};
-    return store_wait_least(store, (struct store_wait){newest_told(exec), level, true});
+    return store_wait_least(store, (struct store_wait){newest_index_read(exec), level, true});
 }
 
 /* --- exactly once --- */
 
-/* The answer that the session has been given to this request before; NULL: the request is new. */
-static const struct cached_reply *find_answer(struct store *store, struct session *session, enum kv_op op)
+/* Returns the cached reply to this request, or NULL if the request is new. */
+static const struct cached_reply *find_cached_reply(struct store *store, struct session *session, enum kv_op op)
 {
-    if (!exec_can_replay(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* they go beside changes in flight */
+    if (!exec_can_replay(session) || op == KV_OP_PING || op == KV_OP_CLAIM) /* sent alongside writes in flight */
         return NULL;
     if (kv_op_info(op)->flags & KV_OP_W)
         return session_find_reply(&store->state.sessions, session->resumable, session->message);
@@ -94,21 +95,22 @@ static const struct cached_reply *find_answer(struct store *store, struct sessio
     return NULL;
 }
 
-/* Is the stored answer a 0? A rename over an expired file says so, although its record leaves that without a name. */
-static bool tells_of_no_node(const struct cached_reply *cached, const struct kv_request *request)
+/* Returns whether the cached reply is 0. A rename over an expired file replies 0, although its record leaves that file
+ * unlinked. */
+static bool is_zero_reply(const struct cached_reply *cached, const struct kv_request *request)
 {
     const struct kv_reply zero = {.kind = KV_REPLY_UINT,
                                   .tells_touched = kv_tells_touched(request->op, request->options)};
-    struct buf answer = {0};
-    bool is = encode_reply(&answer, (uint32_t)cached->message, &zero) == 0 &&
-              bytes_equal(buf_bytes(&answer), buf_bytes(&cached->encoded));
-    buf_close(&answer);
-    return is;
+    struct buf encoded = {0};
+    bool is_zero = encode_reply(&encoded, (uint32_t)cached->message, &zero) == 0 &&
+                   bytes_equal(buf_bytes(&encoded), buf_bytes(&cached->encoded));
+    buf_close(&encoded);
+    return is_zero;
 }
 
-/* Answers a request that was carried out over a connection which broke. The answer must wait for the same things as
- * then. It is no longer known which recalls these were, so it waits for all open ones. */
-static void repeat(struct store *store, const struct cached_reply *cached, enum durability level,
+/* Replays the reply to a request that was executed on a connection that then broke. The reply must wait for the same
+ * things as the original. The original recalls are no longer known, so it waits for all outstanding ones. */
+static void replay(struct store *store, const struct cached_reply *cached, enum durability level,
                    struct store_outcome *outcome)
 {
     store->state.sessions.replayed++;
@@ -119,9 +121,8 @@ static void repeat(struct store *store, const struct cached_reply *cached, enum 
         outcome->recalls = coherence_end_replay(store->coherence, &cached->write_set);
 }
 
-/* Stores the answer for a repetition of the request. Without memory for it, the change is like one without a
- * session. */
-static void remember(struct exec *exec)
+/* Caches the reply for a retransmission. If memory runs out, the write behaves like one without a resumable session. */
+static void cache_reply(struct exec *exec)
 {
     struct session *session = exec->session;
     struct cached_reply *cached = session_reply_slot(session->resumable, session->message);
@@ -136,7 +137,7 @@ static void remember(struct exec *exec)
 
 /* --- the whole request --- */
 
-/* Frees the memory that one huge answer took. */
+/* Frees the scratch memory that a very large reply has used. */
 static void trim_scratch(struct store *store)
 {
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)
@@ -156,64 +157,66 @@ static void clear_reply(struct kv_reply *reply)
     reply->touched = NULL;
 }
 
-/* May this session send this request now? */
-static int check(struct store *store, const struct session *session, const struct kv_request *request,
-                 struct kv_reply *reply)
+/* Checks that this session may send this request in the store's current state. */
+static int check_request(struct store *store, const struct session *session, const struct kv_request *request,
+                         struct kv_reply *reply)
 {
     const struct kv_op_info *info = kv_op_info(request->op);
     if (store->is_replica && session->authenticated && !(info->flags & KV_OP_L) &&
         store_check_role(store, session->reads_replica, request->op, reply) < 0)
         return reply->error;
     if (store->loading && !(info->flags & KV_OP_L))
-        return kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% are done; try again soon",
+        return kv_reply_fail(reply, KV_LOADING, "%s: the node is loading its data, %u %% done; try again soon",
                              info->name, store->loaded_percent);
     if (store->has_uncommitted && !(info->flags & KV_OP_L))
         return kv_reply_fail(reply, KV_LOADING,
-                             "%s: this replica has yet to hear what of its data counts; try again soon", info->name);
+                             "%s: this replica does not know yet which of its writes are committed; try again soon",
+                             info->name);
     if (!session->authenticated && !(info->flags & KV_OP_A))
-        return kv_reply_fail(reply, KV_NOAUTH, "%s: this node has a password: send it by hello first", info->name);
+        return kv_reply_fail(reply, KV_NOAUTH, "%s: this node requires a password: send it with hello first",
+                             info->name);
     if (store->suspended_reason && !store->state.ownership.map && !(info->flags & KV_OP_L) && request->op != KV_OP_JOIN)
         return kv_reply_fail(reply, -EBUSY, "%s: %s", info->name, store->suspended_reason);
     if (info->flags & KV_OP_M && !store_may_administer(session))
-        return kv_reply_fail(reply, -EACCES, "%s: that needs the right admin=/", info->name);
+        return kv_reply_fail(reply, -EACCES, "%s: this operation needs the permission admin=/", info->name);
     return 0;
 }
 
-/* Asks the warden about a restricted user's request. */
-static bool is_cleared(struct store *store, struct session *session, const struct kv_request *request,
-                       struct kv_reply *reply, struct authz_result *ret_authz)
+/* Returns whether a non-admin user's request is allowed (authz.h). */
+static bool authorize(struct store *store, struct session *session, const struct kv_request *request,
+                      struct kv_reply *reply, struct authz_result *ret_authz)
 {
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))
         exec_set_time(&exec);
-    int rc = warden_judge(&exec);
+    int rc = authz_check(&exec);
     if (rc == -EACCES && request->options & KV_OPT_LOCKED)
         fencing_explain_denial(&exec);
     *ret_authz = exec.authz;
     return rc == 0;
 }
 
-static int judge_again(struct exec *exec)
+static int reauthorize(struct exec *exec)
 {
     exec->authz = (struct authz_result){.is_recheck = true};
-    return warden_judge(exec);
+    return authz_check(exec);
 }
 
 static int call_handler(struct exec *exec)
 {
     exec->store->eviction.request_ids.len = 0;
-    int rc = exec->authz.needs_recheck ? judge_again(exec) : 0;
+    int rc = exec->authz.needs_recheck ? reauthorize(exec) : 0;
     if (rc == 0 && exec->request->options & KV_OPT_LOCKED)
         rc = fencing_check(exec);
     return rc < 0 ? rc : handlers[exec->request->op](exec);
 }
 
-/* The handler has run out of memory before its first effect: evicts, and calls it again. The evictions' records may
- * have used the room in the log, so that is checked again. */
+/* Evicts and calls the handler again, after it has run out of memory before its first effect. The evictions' records
+ * may have used up the space in the log, so that is checked again. */
 static int call_after_eviction(struct exec *exec)
 {
     bool is_rechecked = exec->authz.needs_recheck || exec->authz.is_recheck;
-    for (int round = 0; round < EVICTION_ROUNDS && !exec->changed; round++) {
+    for (int attempt = 0; attempt < EVICTION_ATTEMPTS && !exec->changed; attempt++) {
         int rc = exec_evict(exec);
         if (rc < 0)
             return rc == -EINPROGRESS ? rc : exec_reject_full(exec, rc);
@@ -228,7 +231,7 @@ static int call_after_eviction(struct exec *exec)
 }
 
 /* Runs the handler, with the steps that every request needs around it. */
-static void run(struct exec *exec, enum durability level)
+static void run_handler(struct exec *exec, enum durability level)
 {
     struct store *store = exec->store;
     struct kv_reply *reply = exec->reply;
@@ -236,21 +239,21 @@ static void run(struct exec *exec, enum durability level)
     const struct kv_op_info *info = kv_op_info(request->op);
     if (info->flags & KV_OP_W || expiry_count(&store->state.tree->expiry))
         exec_set_time(exec);
-    bool remembers = info->flags & KV_OP_W && exec_can_replay(exec->session);
-    if (remembers)
+    bool caches_reply = info->flags & KV_OP_W && exec_can_replay(exec->session);
+    if (caches_reply)
         store->session_entry = (struct session_entry){.session = exec->session->id, .message = exec->session->message};
-    exec->write_set.bounded = remembers && store->is_replicated;
+    exec->write_set.bounded = caches_reply && store->is_replicated;
     exec->wants_post_op_attrs = reply->tells_touched = kv_tells_touched(request->op, request->options);
     store->post_op_attrs.count = 0;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
         rc = call_after_eviction(exec);
-    if (rc == 0 && exec->changed && remembers)
-        remember(exec);
+    if (rc == 0 && exec->changed && caches_reply)
+        cache_reply(exec);
     exec_end(exec);
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
-        store->requests--; /* its last run counts */
+        store->requests--; /* only the final run of the request counts */
         store->op_counts[request->op]--;
     }
     if (rc < 0 && reply->error == 0)
@@ -259,7 +262,7 @@ static void run(struct exec *exec, enum durability level)
         reply->stamp = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)
         post_op_attrs_add_to_reply(exec, reply);
-    exec->outcome->commit_wait = wait_of(exec, level);
+    exec->outcome->commit_wait = commit_wait_of(exec, level);
 }
 
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
@@ -272,29 +275,29 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     store->requests++;
     store->op_counts[request->op]++;
     enum durability level = DURABILITY_MEMORY;
-    eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews it */
-    if (check(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
+    eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
+    if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
         return outcome;
     if (store->coherence && coherence_begin(store->coherence, &session->lease_client) < 0) {
         kv_reply_fail(reply, -ENOMEM, "%s: %s", info->name, error_text(-ENOMEM));
         return outcome;
     }
-    const struct cached_reply *cached = find_answer(store, session, request->op);
+    const struct cached_reply *cached = find_cached_reply(store, session, request->op);
     if (cached) {
-        if (cached->held && !tells_of_no_node(cached, request))
+        if (cached->held && !is_zero_reply(cached, request))
             store_take_reserved(store, session, request, cached->held);
-        repeat(store, cached, level, &outcome);
+        replay(store, cached, level, &outcome);
         return outcome;
     }
     struct authz_result authz = {0};
-    bool is_allowed = !session->non_admin || is_cleared(store, session, request, reply, &authz);
+    bool is_allowed = !session->non_admin || authorize(store, session, request, reply, &authz);
     bool passes =
         is_allowed && (!store->state.ownership.map || slot_check_request(store, session, request, reply, &outcome));
     if (!is_allowed) {
         if (authz.used_tree && store_reads_wait(store, level))
             outcome.commit_wait = store_wait_least(store, (struct store_wait){store->state.index, level, true});
     } else if (!passes) {
-        if (store->storage && !store->is_replica) /* the answer may rest on any change so far */
+        if (store->storage && !store->is_replica) /* the reply may depend on any write so far */
             outcome.commit_wait =
                 store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
@@ -302,7 +305,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         exec.outcome = &outcome;
         exec.authz = authz;
         store->request_value = request->value;
-        run(&exec, level);
+        run_handler(&exec, level);
         store->request_value = (struct bytes){0};
         if (exec.has_effects)
             eviction_prepare(store);
@@ -319,7 +322,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     return outcome;
 }
 
-void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
+void store_prefetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
 {
     if (request->node.kind == KV_REF_KEY && request->node.name.len)
         tree_prefetch(store->state.tree, request->node.name, steps_left);

@@ -1,16 +1,15 @@
-/* Executes requests on a store. */
+/* The entry point of the store: authorizes a request, runs its handler, and determines what the reply must wait for. */
 #ifndef KV_STORE_OPS_EXECUTE_H
 #define KV_STORE_OPS_EXECUTE_H
 
 #include "kvcore/store/exec/store.h"
 
-/* Runs one request and fills the reply, which need not be cleared before. The reply is borrowed until the next call. */
+/* Executes one request and fills the reply, which need not be initialized. The reply is valid until the next call. */
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply);
 
-/* Announces a request that will be executed after `steps_left` others; called for each of 3, 2 and 1. Begins to load
- * the nodes that it names into the processor's cache, since a small request spends most of its time waiting for memory.
- * Changes nothing. */
-void store_fetch(const struct store *store, const struct kv_request *request, unsigned steps_left);
+/* Prefetches the inodes that a request names into the CPU cache, because a small request spends most of its time
+ * waiting for memory. Call this when 3, 2 and 1 other requests (`steps_left`) remain before it. Changes nothing. */
+void store_prefetch(const struct store *store, const struct kv_request *request, unsigned steps_left);
 
 #endif

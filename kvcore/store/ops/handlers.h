@@ -1,4 +1,6 @@
-/* The handler of each operation. Those in lower folders are also declared there. Internal to the store. */
+/* Declares the handler of each operation. Handlers that are defined in other folders of the store are also declared
+ * there. Internal to the store.
+ */
 #ifndef KV_STORE_OPS_HANDLERS_H
 #define KV_STORE_OPS_HANDLERS_H
 

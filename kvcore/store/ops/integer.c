@@ -5,11 +5,11 @@
 
 int exec_parse_integer(struct bytes text, int64_t *ret_number)
 {
-    static const char blanks[] = " \t\r\n";
+    static const char spaces[] = " \t\r\n";
     size_t at = text_mark_len(text);
-    while (text.len && memchr(blanks, text.data[text.len - 1], sizeof blanks - 1))
+    while (text.len && memchr(spaces, text.data[text.len - 1], sizeof spaces - 1))
         text.len--;
-    while (at < text.len && memchr(blanks, text.data[at], sizeof blanks - 1))
+    while (at < text.len && memchr(spaces, text.data[at], sizeof spaces - 1))
         at++;
     bool negative = at < text.len && text.data[at] == '-';
     at += negative;
@@ -19,7 +19,8 @@ int exec_parse_integer(struct bytes text, int64_t *ret_number)
     for (; at < text.len; at++) {
         int digit = text.data[at] - '0';
         if (digit < 0 || digit > 9 || __builtin_mul_overflow(number, 10, &number) ||
-            __builtin_sub_overflow(number, digit, &number)) /* counts down: INT64_MIN has no positive twin */
+            /* accumulates a negative value, because INT64_MIN cannot be negated */
+            __builtin_sub_overflow(number, digit, &number))
             return -EINVAL;
     }
     if (!negative && __builtin_sub_overflow(0, number, &number))

@@ -1,8 +1,9 @@
-/* The operation `carry`, and the target's side of a move (replica/migrate/migrator.h).
+/* The operation `carry`, and the target side of a slot migration (replica/migrate/mover.h).
  *
- * The target applies the source's stream to its own tree, where nobody sees it (shard_runtime.h), and answers as it
- * does any change: when that is committed. It takes one stream for a move, that of the first run which reaches it, and
- * remembers its position in memory. Whatever does not apply refuses the move, which leaves the source as it was.
+ * The target applies the source's stream to its own tree, where clients cannot see it (shard_runtime.h), and replies
+ * once that is committed, as for any write. It accepts one stream for each migration, from the first attempt that
+ * reaches it, and keeps its position in memory. An effect that fails to apply aborts the migration, which leaves the
+ * source unchanged.
  */
 #include "kvcore/store/ops/migrate_target.h"
 
@@ -14,30 +15,30 @@
 #include "kvcore/store/ops/handlers.h"
 #include "kvcore/store/state/inode_stream.h"
 
-int64_t carry_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns)
+int64_t migrate_target_expiry(const struct exec *exec, const struct migrate_request *msg, int64_t expires_ns)
 {
     int64_t ahead_ns, own_ns;
     if (expires_ns == INT64_MAX || __builtin_sub_overflow(exec->expiry_now_ns, msg->expiry_now_ns, &ahead_ns) ||
-        (ahead_ns > -CARRY_SAME_TIME_NS && ahead_ns < CARRY_SAME_TIME_NS) ||
+        (ahead_ns > -MIGRATE_CLOCK_TOLERANCE_NS && ahead_ns < MIGRATE_CLOCK_TOLERANCE_NS) ||
         __builtin_add_overflow(expires_ns, ahead_ns, &own_ns))
         own_ns = expires_ns;
     return expires_ns <= msg->expiry_now_ns && own_ns > exec->expiry_now_ns ? exec->expiry_now_ns : own_ns;
 }
 
-uint64_t carry_lead(const struct exec *exec, const struct migrate_request *msg)
+uint64_t migrate_target_version_offset(const struct exec *exec, const struct migrate_request *msg)
 {
     uint64_t index = exec->store->state.index;
     return msg->version > index ? msg->version - index : 0;
 }
 
-int carry_later(struct migrate_reply *reply, const char *reason)
+int migrate_target_retry(struct migrate_reply *reply, const char *reason)
 {
     reply->status = MIGRATE_REPLY_RETRY;
     reply->text = bytes_of(reason);
-    return CARRY_LATER;
+    return MIGRATE_RETRY;
 }
 
-struct bytes carry_reason(const struct exec *exec, int error)
+struct bytes migrate_target_reason(const struct exec *exec, int error)
 {
     static const char prefix[] = "carry: ";
     const char *text = exec->reply->error ? exec->reply->text : error_text(error);
@@ -62,54 +63,54 @@ static uint64_t effects_cost(const struct migrate_request *msg)
     return bytes;
 }
 
-int carry_admit(struct exec *exec, const struct migrate_request *msg)
+int migrate_target_admit(struct exec *exec, const struct migrate_request *msg)
 {
-    uint64_t cost = effects_cost(msg), arriving = msg->kind == MIGRATE_FILE ? 0 : cost;
+    uint64_t cost = effects_cost(msg), importing = msg->kind == MIGRATE_FILE ? 0 : cost;
     exec->need.growing_id = msg->kind == MIGRATE_FILE ? msg->id : 0;
-    exec->store->runtime.import.bytes += arriving; /* for store_limit; import_batch adds the real amount */
+    exec->store->runtime.import.bytes += importing; /* for store_limit; import_batch adds the actual amount */
     int rc = exec_admit(exec, cost);
     if (rc == -ENOSPC) {
         rc = exec_evict(exec);
-        rc = rc < 0 ? exec_reject_full(exec, rc) : CARRY_EVICTED;
-        exec->need.bytes = 0; /* `carry` must not run twice */
+        rc = rc < 0 ? exec_reject_full(exec, rc) : MIGRATE_EVICTED;
+        exec->need.bytes = 0; /* keeps store_execute from running `carry` again */
     }
-    exec->store->runtime.import.bytes -= arriving;
+    exec->store->runtime.import.bytes -= importing;
     return rc;
 }
 
 /* --- the stream --- */
 
-static bool is_arriving(const struct exec *exec, int slot)
+static bool is_importing(const struct exec *exec, int slot)
 {
     return slot >= 0 && slot_set_has(&exec->store->state.ownership.migration->slots, (unsigned)slot);
 }
 
-static bool is_arriving_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
+static bool is_importing_name(const struct exec *exec, uint64_t dir_id, struct bytes name)
 {
     const struct inode *dir = tree_find(exec->tree, dir_id);
-    return dir && inode_is_dir(dir) && is_arriving(exec, tree_entry_slot(exec->tree, dir, name));
+    return dir && inode_is_dir(dir) && is_importing(exec, tree_entry_slot(exec->tree, dir, name));
 }
 
-static bool is_arriving_node(const struct exec *exec, uint64_t id)
+static bool is_importing_inode(const struct exec *exec, uint64_t id)
 {
     const struct inode *inode = tree_find(exec->tree, id);
-    return inode && is_arriving(exec, tree_inode_slot(exec->tree, inode));
+    return inode && is_importing(exec, tree_inode_slot(exec->tree, inode));
 }
 
-/* Does the effect change nothing but the arriving slots? */
+/* Returns whether the effect changes only the slots being imported. */
 static bool stays_inside(const struct exec *exec, const struct effect *effect)
 {
     switch (effect->kind) {
     case EFFECT_RENAME:
-        return is_arriving_name(exec, effect->dir, effect->name) &&
-               is_arriving_name(exec, effect->to_dir, effect->to_name);
+        return is_importing_name(exec, effect->dir, effect->name) &&
+               is_importing_name(exec, effect->to_dir, effect->to_name);
     case EFFECT_LINK:
-        return is_arriving_name(exec, effect->dir, effect->name) && is_arriving_node(exec, effect->id);
+        return is_importing_name(exec, effect->dir, effect->name) && is_importing_inode(exec, effect->id);
     case EFFECT_CREATE:
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
-        return is_arriving_name(exec, effect->dir, effect->name);
+        return is_importing_name(exec, effect->dir, effect->name);
     case EFFECT_ALIGN:
         return true;
     case EFFECT_COPY:
@@ -117,22 +118,22 @@ static bool stays_inside(const struct exec *exec, const struct effect *effect)
     case EFFECT_SLOT_OWNERSHIP:
         return false;
     default:
-        return is_arriving_node(exec, effect->id);
+        return is_importing_inode(exec, effect->id);
     }
 }
 
-static int import(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
-                  struct migrate_reply *reply)
+static int import_effect(struct exec *exec, const struct migrate_request *msg, struct effect *effect,
+                         struct migrate_reply *reply)
 {
-    bool is_roots = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
-    if (is_roots && slot_set_count(&exec->store->state.ownership.owned))
+    bool is_for_root = effect->id == ROOT_ID && (effect->kind == EFFECT_ATTR || effect->kind == EFFECT_SET_XATTR);
+    if (is_for_root && slot_set_count(&exec->store->state.ownership.owned))
         return 0;
-    if (effect->flags & EFFECT_HOLD || !(is_roots || stays_inside(exec, effect)))
+    if (effect->flags & EFFECT_HOLD || !(is_for_root || stays_inside(exec, effect)))
         return -EPROTO;
     if (effect->kind == EFFECT_CREATE && tree_find(exec->tree, effect->id))
-        return carry_later(reply, "it still has a file that it has given to the source by a rename");
+        return migrate_target_retry(reply, "the target still has a file that it has renamed to the source");
     effect->flags |= EFFECT_MIGRATING;
-    effect->expires_ns = carry_expiry(exec, msg, effect->expires_ns);
+    effect->expires_ns = migrate_target_expiry(exec, msg, effect->expires_ns);
     if (effect->kind != EFFECT_DETACH)
         return exec_apply(exec, effect);
     struct inode *dir = tree_lookup(tree_find(exec->tree, effect->dir), effect->name);
@@ -144,22 +145,22 @@ static int import_batch(struct exec *exec, const struct migrate_request *msg, st
     uint64_t *position = &exec->store->runtime.import.position;
     if (msg->position > *position)
         return -EPROTO;
-    uint64_t *arrived = &exec->store->runtime.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
+    uint64_t *imported = &exec->store->runtime.import.bytes, before = exec->tree->mem.used - exec->tree->mem.retained;
     int rc = 0;
     for (size_t at = (size_t)(*position - msg->position); rc == 0 && at < msg->effects.len;) {
         struct effect effect;
         rc = inode_stream_next(msg->effects, &at, &effect);
         if (rc == 0)
-            rc = import(exec, msg, &effect, reply);
+            rc = import_effect(exec, msg, &effect, reply);
         if (rc == 0)
             *position = msg->position + at;
     }
-    uint64_t after = *arrived + exec->tree->mem.used - exec->tree->mem.retained;
-    *arrived = after > before ? after - before : 0;
+    uint64_t after = *imported + exec->tree->mem.used - exec->tree->mem.retained;
+    *imported = after > before ? after - before : 0;
     return rc;
 }
 
-/* A repetition logs the stage again, so that its answer, too, waits for the disk. */
+/* A resent request logs the stage again, so that its reply also waits for the disk. */
 static int import_last(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     struct store *store = exec->store;
@@ -168,15 +169,17 @@ static int import_last(struct exec *exec, const struct migrate_request *msg, str
     if (rc != 0)
         return rc;
     if (store_is_reaping(store))
-        return carry_later(reply, "it is still removing an expired directory");
+        return migrate_target_retry(reply, "the target is still removing an expired directory");
     exec_end(exec);
     exec->changed = false;
     if (store->state.ownership.stage != STAGE_IMPORTED)
         rc = lock_handoff_receive(store, msg->handoff);
     exec_refresh(exec);
-    return rc < 0 ? rc
-                  : exec_apply_ownership(exec, slot_ownership_put_stage(&record, STAGE_IMPORTED, carry_lead(exec, msg)),
-                                         &record);
+    return rc < 0
+               ? rc
+               : exec_apply_ownership(
+                     exec, slot_ownership_put_stage(&record, STAGE_IMPORTED, migrate_target_version_offset(exec, msg)),
+                     &record);
 }
 
 static int begin_import(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
@@ -184,9 +187,10 @@ static int begin_import(struct exec *exec, const struct migrate_request *msg, st
     struct shard_runtime *runtime = &exec->store->runtime;
     struct buf record = {0};
     if (exec->store->state.ownership.stage != STAGE_NONE || msg->position)
-        return kv_reply_fail(exec->reply, -ECANCELED, "one of the two shards has changed its primary meanwhile");
+        return kv_reply_fail(exec->reply, -ECANCELED,
+                             "one of the two shards has changed its primary during the migration");
     if (!runtime->is_purged)
-        return carry_later(reply, "it is still removing slots that it no longer owns");
+        return migrate_target_retry(reply, "the target is still purging slots that it no longer owns");
     int rc = exec_apply_ownership(exec, slot_ownership_put_stage(&record, STAGE_IMPORTING, 0), &record);
     if (rc < 0)
         return rc;
@@ -202,8 +206,8 @@ static void receive_stream(struct exec *exec, const struct migrate_request *msg,
     const struct shard_runtime *runtime = &exec->store->runtime;
     int rc = 0;
     if (!migration || migration->number != msg->number || migration->from != msg->from)
-        rc = kv_reply_fail(exec->reply, -ECANCELED, "its map has no such move");
-    else if ((rc = carry_admit(exec, msg)) == CARRY_EVICTED)
+        rc = kv_reply_fail(exec->reply, -ECANCELED, "the target's slot map has no such migration");
+    else if ((rc = migrate_target_admit(exec, msg)) == MIGRATE_EVICTED)
         rc = 0;
     if (rc == 0 && (runtime->import.migration != msg->number || runtime->import.attempt != msg->attempt))
         rc = begin_import(exec, msg, reply);
@@ -212,12 +216,13 @@ static void receive_stream(struct exec *exec, const struct migrate_request *msg,
     bool is_bound = runtime->import.migration == msg->number && runtime->import.attempt == msg->attempt;
     reply->position = is_bound ? runtime->import.position : 0;
     if (rc < 0)
-        *reply = (struct migrate_reply){.status = MIGRATE_REPLY_REJECTED, .error = rc, .text = carry_reason(exec, rc)};
+        *reply = (struct migrate_reply){
+            .status = MIGRATE_REPLY_REJECTED, .error = rc, .text = migrate_target_reason(exec, rc)};
 }
 
 /* --- the operation --- */
 
-static int answer(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
+static int send_reply(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct slot_map *map = exec->store->state.ownership.map;
     struct buf newer = {0}, *out = &exec->store->scratch[1];
@@ -237,15 +242,16 @@ int exec_CARRY(struct exec *exec)
     struct migrate_reply reply = {MIGRATE_REPLY_OK};
     struct migrate_request msg;
     if (migrate_request_decode(exec->request->value, &msg) < 0)
-        return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is not valid, or of another version of kvfs");
+        return kv_reply_fail(exec->reply, -EPROTO, "carry: the message is invalid, or from another version of kvfs");
     if (!ownership->map || ownership->map->cluster != msg.cluster || ownership->number != msg.to)
-        return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not of shard %u of that cluster", msg.to);
+        return kv_reply_fail(exec->reply, -ENXIO, "carry: this node is not a member of shard %u of that cluster",
+                             msg.to);
     int rc = msg.map.len ? store_adopt_map(exec->store, msg.map) : 0;
     exec_refresh(exec);
     if (rc == 0 && msg.kind == MIGRATE_FILE)
-        rc = exec_take(exec, &msg, &reply);
+        rc = rename_target_receive(exec, &msg, &reply);
     else if (rc == 0 && msg.kind != MIGRATE_MAP)
         receive_stream(exec, &msg, &reply);
     exec_record_read_all(exec);
-    return rc < 0 ? rc : answer(exec, &msg, &reply);
+    return rc < 0 ? rc : send_reply(exec, &msg, &reply);
 }

@@ -1,4 +1,4 @@
-/* The target's side of a rename between shards (rename_source.h). */
+/* The target side of a cross-shard rename. rename_source.h describes the protocol. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/migrate/exec_cluster.h"
 #include "kvcore/store/migrate/lock_handoff.h"
@@ -9,40 +9,43 @@
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/inode_stream.h"
 
-enum { STALLED_MS = 30000 }; /* without a piece; then a long file is refused */
+enum { STALLED_MS = 30000 }; /* a large file is rejected after this long without a piece */
 
-/* Two renames that want each other's files would wait for ever. So only the one from the lower shard waits. */
-static int meet_intent(const struct migrate_request *msg, struct migrate_reply *reply)
+/* Two renames that target each other's files would deadlock, so only the one from the lower-numbered shard waits. */
+static int resolve_conflict(const struct migrate_request *msg, struct migrate_reply *reply)
 {
-    return msg->from < msg->to ? carry_later(reply, "the new name is itself on its way to another shard") : KV_BUSY;
+    return msg->from < msg->to ? migrate_target_retry(reply, "the new name is itself being renamed to another shard")
+                               : KV_BUSY;
 }
 
-/* The source cannot judge the new name: it does not know the key of a directory here, nor where a symlink leads. */
-static int find_place(struct exec *exec, const struct migrate_request *msg, struct lookup_result *ret_lookup)
+/* The source cannot authorize the new name: it knows neither the keys of this shard's directories nor where a symlink
+ * leads. */
+static int lookup_target(struct exec *exec, const struct migrate_request *msg, struct lookup_result *ret_lookup)
 {
     const struct user *user = msg->user.len ? session_auth_non_admin(exec->store, msg->user) : NULL;
-    int rc = user ? warden_judge_new_name(exec, user, &msg->target) : 0;
+    int rc = user ? authz_check_new_name(exec, user, &msg->target) : 0;
     return rc < 0 ? rc : exec_lookup(exec, &msg->target, false, ret_lookup);
 }
 
-/* May the file have this name? 0, CARRY_LATER, CARRY_EVICTED (check again), or the error to refuse it with. */
-static int check(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup,
-                 struct migrate_reply *reply)
+/* Checks that the file may have the new name. Returns 0, MIGRATE_RETRY, MIGRATE_EVICTED (check again), or the error
+ * with which to reject the rename. */
+static int check_target(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup,
+                        struct migrate_reply *reply)
 {
     int slot;
     enum slot_access access = slot_check_ref(exec->store, &msg->target, &slot);
     if (access == SLOT_REMOTE)
         return slot < 0 ? -ESTALE : KV_MOVED;
     if (access == SLOT_WAITING)
-        return carry_later(reply, "the slot of the new name is moving");
+        return migrate_target_retry(reply, "the slot of the new name is migrating");
     if (msg->position == 0 && tree_find(exec->tree, id))
-        return carry_later(reply, "it has not yet removed the file from when it had it before");
-    int rc = find_place(exec, msg, lookup);
+        return migrate_target_retry(reply, "the target has not yet removed its earlier copy of the file");
+    int rc = lookup_target(exec, msg, lookup);
     if (rc < 0)
         return rc == KV_DETOUR ? -EXDEV : rc;
     const struct inode *old = lookup->inode ? lookup->inode : lookup->expired;
     if (old && slot_ownership_intent_for(&exec->store->state.ownership, old->id))
-        return meet_intent(msg, reply);
+        return resolve_conflict(msg, reply);
     if (!lookup->dir)
         return -EINVAL;
     if (lookup->inode && (msg->noreplace || inode_is_dir(lookup->inode)))
@@ -50,10 +53,10 @@ static int check(struct exec *exec, const struct migrate_request *msg, uint64_t 
     rc = exec_check_parent(lookup);
     if (rc == 0)
         rc = exec_check_key(exec, lookup);
-    return rc < 0 ? rc : carry_admit(exec, msg);
+    return rc < 0 ? rc : migrate_target_admit(exec, msg);
 }
 
-/* Makes the file without a name, or adds a piece to it. */
+/* Creates the file as an unlinked inode, or adds a piece to it. */
 static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t id)
 {
     int rc = 0;
@@ -72,8 +75,8 @@ static int unpack(struct exec *exec, const struct migrate_request *msg, uint64_t
     return rc;
 }
 
-/* Takes the name from the node that has it, and gives it to the file. */
-static int name_file(struct exec *exec, uint64_t id, struct lookup_result *lookup)
+/* Links the file under the new name, replacing any inode there. */
+static int link_file(struct exec *exec, uint64_t id, struct lookup_result *lookup)
 {
     char name[NAME_BYTES_MAX];
     struct effect effect = exec_effect(exec, EFFECT_UNLINK);
@@ -89,12 +92,14 @@ static int name_file(struct exec *exec, uint64_t id, struct lookup_result *looku
     return rc < 0 ? rc : exec_apply(exec, &link);
 }
 
-static int note_receipt(struct exec *exec, const struct migrate_request *msg, int error)
+static int log_commit(struct exec *exec, const struct migrate_request *msg, int error)
 {
     struct buf record = {0};
     const struct commit_record commit = {msg->from, msg->number, error, false};
     return exec_apply_ownership(
-        exec, slot_ownership_put_commit(&record, &commit, msg->attempt, error ? 0 : carry_lead(exec, msg)), &record);
+        exec,
+        slot_ownership_put_commit(&record, &commit, msg->attempt, error ? 0 : migrate_target_version_offset(exec, msg)),
+        &record);
 }
 
 static int install(struct exec *exec, const struct migrate_request *msg, uint64_t id, struct lookup_result *lookup)
@@ -102,21 +107,22 @@ static int install(struct exec *exec, const struct migrate_request *msg, uint64_
     struct buf record = {0};
     int rc = lock_handoff_receive(exec->store, msg->handoff);
     exec_refresh(exec);
-    if (rc == 0) /* before the effects that give versions */
-        rc = exec_apply_ownership(
-            exec, slot_ownership_put_stage(&record, exec->store->state.ownership.stage, carry_lead(exec, msg)),
-            &record);
+    if (rc == 0) /* raise the version offset before any effect assigns a version */
+        rc = exec_apply_ownership(exec,
+                                  slot_ownership_put_stage(&record, exec->store->state.ownership.stage,
+                                                           migrate_target_version_offset(exec, msg)),
+                                  &record);
     if (rc == 0)
         rc = unpack(exec, msg, id);
-    if (rc == 0) /* the sessions may have let go of nodes */
-        rc = find_place(exec, msg, lookup);
+    if (rc == 0) /* importing sessions may have released inodes, so look up again */
+        rc = lookup_target(exec, msg, lookup);
     if (rc == 0)
-        rc = name_file(exec, id, lookup);
+        rc = link_file(exec, id, lookup);
     struct inode *inode = tree_find(exec->tree, id);
     if (rc == 0)
         exec_clear_creator(exec, inode);
     if (rc == 0 && msg->expires_ns != INT64_MAX)
-        (void)exec_set_expiry(exec, &inode, carry_expiry(exec, msg, msg->expires_ns));
+        (void)exec_set_expiry(exec, &inode, migrate_target_expiry(exec, msg, msg->expires_ns));
     if (rc == 0)
         exec_inherit_ttl(exec, &inode, NULL);
     if (rc < 0)
@@ -125,22 +131,22 @@ static int install(struct exec *exec, const struct migrate_request *msg, uint64_
     return rc;
 }
 
-/* --- long files --- */
+/* --- large files --- */
 
-static int ask_from(struct migrate_reply *reply, uint64_t position)
+static int request_more(struct migrate_reply *reply, uint64_t position)
 {
     *reply = (struct migrate_reply){.status = MIGRATE_REPLY_MORE, .position = position};
-    return CARRY_LATER;
+    return MIGRATE_RETRY;
 }
 
-/* The file has got its name, and there was no memory for the receipt. */
+/* Returns whether the file already has its name, which happens if there was no memory for the commit record. */
 static bool is_installed(const struct tree *tree, const struct incoming_file *incoming)
 {
     const struct inode *inode = incoming ? tree_find(tree, incoming->id) : NULL;
     return inode && inode_nlink(inode) > 0;
 }
 
-/* Removes the pieces that have come. */
+/* Removes the pieces received so far. */
 static void drop_pieces(struct exec *exec, const struct incoming_file *incoming)
 {
     const struct inode *inode = incoming ? tree_find(exec->tree, incoming->id) : NULL;
@@ -148,7 +154,7 @@ static void drop_pieces(struct exec *exec, const struct incoming_file *incoming)
         exec_release(exec, inode->id);
 }
 
-/* How much of the file is here. A new primary does not know, and begins anew. */
+/* Returns how much of the file has arrived. A new primary does not know that, and starts over. */
 static uint64_t position_of(struct exec *exec, const struct migrate_request *msg)
 {
     struct incoming_file *incoming = slot_ownership_incoming(&exec->store->state.ownership, msg->from, msg->number);
@@ -165,13 +171,13 @@ static uint64_t position_of(struct exec *exec, const struct migrate_request *msg
     return incoming->position;
 }
 
-static int take_piece(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
+static int receive_piece(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct incoming_file first = {.from = msg->from, .number = msg->number, .id = msg->id};
     struct buf record = {0};
-    int rc = carry_admit(exec, msg);
-    rc = rc == CARRY_EVICTED ? 0 : rc;
+    int rc = migrate_target_admit(exec, msg);
+    rc = rc == MIGRATE_EVICTED ? 0 : rc;
     if (rc == 0 && !slot_ownership_incoming(ownership, msg->from, msg->number))
         rc = exec_apply_ownership(exec, slot_ownership_put_incoming(&record, &first), &record);
     if (rc == 0)
@@ -182,11 +188,11 @@ static int take_piece(struct exec *exec, const struct migrate_request *msg, stru
     incoming->promotion = exec->store->runtime.promotions;
     incoming->position = msg->next;
     incoming->deadline_ms = 0;
-    return ask_from(reply, msg->next);
+    return request_more(reply, msg->next);
 }
 
-/* To refuse is always safe. A source that is still there hears KV_BUSY, and begins anew. */
-static int give_up(struct store *store, const struct incoming_file *incoming)
+/* Rejecting is always safe: a source that is still alive gets KV_BUSY, and starts over. */
+static int abort_incoming(struct store *store, const struct incoming_file *incoming)
 {
     if (!store_has_log_space(store, RECORD_NAME_BYTES))
         return -ENOSPC;
@@ -201,14 +207,14 @@ static int give_up(struct store *store, const struct incoming_file *incoming)
     return rc;
 }
 
-bool store_drop_stalled(struct store *store, int64_t now_ms)
+bool rename_target_abort_stalled(struct store *store, int64_t now_ms)
 {
     struct slot_ownership *ownership = &store->state.ownership;
     for (size_t i = ownership->incoming_count; i-- > 0;) {
         struct incoming_file *incoming = &ownership->incomings[i];
         if (!incoming->deadline_ms)
             incoming->deadline_ms = now_ms + STALLED_MS;
-        else if (now_ms >= incoming->deadline_ms && give_up(store, incoming) < 0)
+        else if (now_ms >= incoming->deadline_ms && abort_incoming(store, incoming) < 0)
             break;
     }
     return ownership->incoming_count > 0;
@@ -216,14 +222,15 @@ bool store_drop_stalled(struct store *store, int64_t now_ms)
 
 /* --- the decision --- */
 
-/* 0: the file has its name; CARRY_LATER: nothing is decided; or the error to refuse it with. */
+/* Returns 0 if the file now has its name, MIGRATE_RETRY if the rename is undecided, or the error with which to reject
+ * it. */
 static int decide(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *reply)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct incoming_file *incoming = slot_ownership_incoming(ownership, msg->from, msg->number);
     struct lookup_result lookup;
     if (ownership->commit_count + ownership->incoming_count >= RECEIPTS_MAX && !incoming)
-        return carry_later(reply, "it remembers too many renames");
+        return migrate_target_retry(reply, "the target has too many commit records of renames");
     if (is_installed(exec->tree, incoming))
         return 0;
     if (!msg->id)
@@ -232,34 +239,35 @@ static int decide(struct exec *exec, const struct migrate_request *msg, struct m
         return -EPROTO;
     uint64_t position = position_of(exec, msg);
     if (msg->position != position)
-        return ask_from(reply, position);
-    int rc = position == 0 || !msg->next ? check(exec, msg, msg->id, &lookup, reply) : 0;
-    if (rc == CARRY_EVICTED)
-        rc = check(exec, msg, msg->id, &lookup, reply);
+        return request_more(reply, position);
+    int rc = position == 0 || !msg->next ? check_target(exec, msg, msg->id, &lookup, reply) : 0;
+    if (rc == MIGRATE_EVICTED)
+        rc = check_target(exec, msg, msg->id, &lookup, reply);
     if (rc != 0)
         return rc;
-    return msg->next ? take_piece(exec, msg, reply) : install(exec, msg, msg->id, &lookup);
+    return msg->next ? receive_piece(exec, msg, reply) : install(exec, msg, msg->id, &lookup);
 }
 
-int exec_take(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *ret_reply)
+int rename_target_receive(struct exec *exec, const struct migrate_request *msg, struct migrate_reply *ret_reply)
 {
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     struct coherence *coherence = exec->store->coherence;
     const struct commit_record *commit = slot_ownership_commit(ownership, msg->from, msg->number);
     if (msg->number == 0)
         return -EPROTO;
-    /* A repetition waits for all that the first answer did: the recalls, and by a record of its own for the disk. */
+    /* The reply to a resent request waits for the same things as the first: the recalls and, through a new record, the
+     * disk. */
     if (commit && !commit->error && coherence)
         coherence_await_all_and_reclaims(coherence);
     int error = commit ? commit->error : decide(exec, msg, ret_reply);
-    if (error == CARRY_LATER)
+    if (error == MIGRATE_RETRY)
         return 0;
     *ret_reply = (struct migrate_reply){.status = error ? MIGRATE_REPLY_REJECTED : MIGRATE_REPLY_OK, .error = error};
     if (error) {
-        ret_reply->text = carry_reason(exec, error);
+        ret_reply->text = migrate_target_reason(exec, error);
         drop_pieces(exec, slot_ownership_incoming(ownership, msg->from, msg->number));
     }
-    if (msg->next) /* this answer does not wait for the disk, so the source must not act on it */
-        (void)ask_from(ret_reply, MIGRATE_POSITION_QUERY);
-    return note_receipt(exec, msg, error);
+    if (msg->next) /* this reply does not wait for the disk, so the source must not act on it */
+        (void)request_more(ret_reply, MIGRATE_POSITION_QUERY);
+    return log_commit(exec, msg, error);
 }

@@ -164,7 +164,7 @@ static void allow_for_delay(const struct store *store, const struct kv_request *
     if (request->op != KV_OP_CARRY || migrate_request_decode(request->value, &carry) < 0 || !carry.effects.len)
         return;
     int64_t now_ns = expiry_clock_now_ns(&store->expiry_clock, clock_mono_ms(store->options.clock));
-    if (now_ns - carry.expiry_now_ns >= CARRY_SAME_TIME_NS)
+    if (now_ns - carry.expiry_now_ns >= MIGRATE_CLOCK_TOLERANCE_NS)
         users_prolong((now_ns - carry.expiry_now_ns) / 1000000);
 }
 

@@ -311,7 +311,7 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     struct kv_request set = on_key(KV_OP_SET, "m");
     set.value = bytes_make(long_value, LONG_BYTES);
     pair->sides[1].store.expiry_clock.offset_ns =
-        pair->sides->store.expiry_clock.offset_ns - CARRY_SAME_TIME_NS * 9 / 10;
+        pair->sides->store.expiry_clock.offset_ns - MIGRATE_CLOCK_TOLERANCE_NS * 9 / 10;
     move_key(pair, "far");
     assert_int_equal(ask(pair, set), 0);
     expire_in(pair, "m", 10);
