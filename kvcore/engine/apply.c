@@ -18,7 +18,7 @@ static int begin_epoch(struct store_state *state, const struct record *record, u
     if (sequence > ID_SEQUENCE_MAX)
         return -EBADMSG;
     tree_skip_ids(state->tree, sequence);
-    history_skip(&state->history, state_version(state, before), state_version(state, record->head.index));
+    history_skip(&state->history, state_version(state, before), state_version(state, record->header.index));
     if (epoch_flags(record) & EPOCH_TAKEN_OVER)
         sessions_clear_same_host(&state->sessions);
     if (!(epoch_flags(record) & EPOCH_SCOPES_VALID))
@@ -30,7 +30,7 @@ int apply_record(struct store_state *state, const struct record *record, struct 
 {
     struct effect effect;
     uint64_t unlinked = 0; /* the inode that has lost its last name through this request; the session may hold it */
-    struct write_set changed = {.bounded = record->head.message != 0};
+    struct write_set changed = {.bounded = record->header.message != 0};
     size_t at = 0;
     int rc;
     while ((rc = record_next(record, &at, &effect)) > 0) {
@@ -50,9 +50,9 @@ int apply_record(struct store_state *state, const struct record *record, struct 
         return rc;
     /* If this runs out of memory, the client must start a new session. */
     (void)session_log_replay(&state->sessions, record, unlinked, &changed);
-    state_end(state, record->head.index, record->head.time_ns);
+    state_end(state, record->header.index, record->header.time_ns);
     for (struct store_sink *sink = sinks; sink; sink = sink->next)
         if (sink->on_end)
-            sink->on_end(sink, record->head.index);
+            sink->on_end(sink, record->header.index);
     return 0;
 }

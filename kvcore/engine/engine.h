@@ -50,9 +50,9 @@ struct engine_loading {
     struct buf epoch_record;
     bool is_complete; /* no write was ever lost */
     struct recovery recovery;
-    /* earlier values of the tree's origin, which log records have replaced; newest first */
-    uint64_t former_origins[HISTORY_FORMER_IDS_MAX];
-    size_t former_origin_count;
+    /* earlier base sequence numbers of the tree, which log records have replaced; newest first */
+    uint64_t former_bases[HISTORY_FORMER_IDS_MAX];
+    size_t former_base_count;
     int placement_rc; /* result of decoding the snapshot's cluster metadata */
     /* For engine_reload: the callback that modifies the directory before recovery, and the store's previous state. */
     int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg);
@@ -92,7 +92,7 @@ struct engine {
     uv_timer_t load_timer; /* shows the loading progress, and later times the grace period */
     size_t orphans;        /* unlinked inodes released since the store became primary */
     struct progress bar;
-    void (*on_loaded)(void *user, int rc, const char *why);
+    void (*on_loaded)(void *user, int rc, const char *error);
     void *loaded_user;
     void (*on_files_closed)(struct engine *engine);
     uint64_t last_index; /* last index in the log or snapshot when the files were closed */
@@ -106,7 +106,7 @@ int engine_open(struct engine *engine, uv_loop_t *loop, const struct engine_opti
 
 /* Starts loading the data directory in the background. Returns false if there is nothing to load, and otherwise calls
  * on_loaded later. If its rc is negative, its last argument is the error message, and the engine can only be closed. */
-bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *why), void *user);
+bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *error), void *user);
 /* Like engine_load, but blocks until loading has finished. On failure, returns a negative error and sets `errmsg`. */
 int engine_load_now(struct engine *engine, struct errmsg *errmsg);
 bool engine_is_loading(const struct engine *engine);

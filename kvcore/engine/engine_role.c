@@ -86,9 +86,9 @@ static int check(struct bytes records, struct log_end *end)
     for (size_t at = 0; at < records.len;) {
         struct record record;
         int rc = record_read(bytes_make(records.data + at, records.len - at), &record);
-        if (rc < 0 || record.head.epoch < end->epoch || !epoch_can_follow(&record, end->index))
+        if (rc < 0 || record.header.epoch < end->epoch || !epoch_can_follow(&record, end->index))
             return -EBADMSG;
-        *end = (struct log_end){record.head.epoch, record.head.index};
+        *end = (struct log_end){record.header.epoch, record.header.index};
         at += record.length;
     }
     return 0;
@@ -220,7 +220,7 @@ static int apply_first(struct engine *engine, const struct record *record)
     int rc = apply_record(&store->state, record, store->sinks);
     if (rc < 0)
         return mark_corrupt(engine, rc);
-    engine->writer.builder.epoch = record->head.epoch;
+    engine->writer.builder.epoch = record->header.epoch;
     pop(&engine->role, record->length);
     return 0;
 }
@@ -232,7 +232,7 @@ int engine_apply(struct engine *engine, uint64_t index)
     int rc = 0;
     if (engine->store.loading)
         return role->error ? role->error : KV_LOADING;
-    while (rc == 0 && peek(role, &record) && record.head.index <= index)
+    while (rc == 0 && peek(role, &record) && record.header.index <= index)
         rc = apply_first(engine, &record);
     if (index >= role->uncommitted_index)
         engine->store.has_uncommitted = false;

@@ -90,9 +90,9 @@ void engine_leave_shard(struct engine *engine);
  * reloaded again.
  */
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
-                   void (*on_loaded)(void *user, int rc, const char *why), void *user);
+                   void (*on_loaded)(void *user, int rc, const char *error), void *user);
 
-/* Keys expire by the primary's expiry clock (kvcore/store/state/timeline.h). The primary sends the result of
+/* Keys expire by the primary's expiry clock (expiry_clock.h). The primary sends the result of
  * engine_time_ns, and its replicas pass it to engine_adopt_time, so that a failover does not change any key's lifetime.
  */
 int64_t engine_time_ns(const struct engine *engine);

@@ -56,26 +56,26 @@ static void load_metadata(struct recovery_target *target, struct bytes metadata)
     (void)session_log_decode(&loading->state.sessions, metadata);
 }
 
-static void add_former_origin(struct engine_loading *loading, uint64_t origin)
+static void add_former_base(struct engine_loading *loading, uint64_t base)
 {
-    memmove(&loading->former_origins[1], &loading->former_origins[0], sizeof loading->former_origins - sizeof origin);
-    loading->former_origins[0] = origin;
-    loading->former_origin_count += loading->former_origin_count < HISTORY_FORMER_IDS_MAX;
+    memmove(&loading->former_bases[1], &loading->former_bases[0], sizeof loading->former_bases - sizeof base);
+    loading->former_bases[0] = base;
+    loading->former_base_count += loading->former_base_count < HISTORY_FORMER_IDS_MAX;
 }
 
 static int apply(struct recovery_target *target, struct tree *tree, const struct record *record)
 {
     struct store_state *state = &loading_of(target)->state;
-    uint64_t before = record->head.index - 1;
+    uint64_t before = record->header.index - 1;
     (void)epoch_is_first_record(record, &before);
     if (!state->tree) /* the history starts with the first replayed record */
         history_begin(&state->history, state_version(state, before));
     state->tree = tree;
     history_expect_reader(&state->history); /* for `watch` clients from before the restart */
-    uint64_t origin = tree->base_sequence;
+    uint64_t base = tree->base_sequence;
     int rc = apply_record(state, record, NULL);
-    if (tree->base_sequence != origin)
-        add_former_origin(loading_of(target), origin);
+    if (tree->base_sequence != base)
+        add_former_base(loading_of(target), base);
     return rc;
 }
 
@@ -286,10 +286,10 @@ static void restore_expiry_clock(struct engine *engine)
     clock_checkpoint_save(engine->disk, checkpoint);
 }
 
-static uint64_t history_id_at(const struct engine *engine, uint64_t origin)
+static uint64_t history_id_at(const struct engine *engine, uint64_t base)
 {
-    const uint64_t beginning[] = {origin, (uint64_t)engine->store.state.tree->root->btime_ns};
-    return engine->role.is_member ? XXH3_64bits(beginning, sizeof beginning) : engine->loading.conf.node_id;
+    const uint64_t identity[] = {base, (uint64_t)engine->store.state.tree->root->btime_ns};
+    return engine->role.is_member ? XXH3_64bits(identity, sizeof identity) : engine->loading.conf.node_id;
 }
 
 uint64_t engine_history_id(const struct engine *engine)
@@ -303,8 +303,8 @@ static void continue_history(struct engine *engine)
 {
     const struct engine_loading *loading = &engine->loading;
     uint64_t former_ids[HISTORY_FORMER_IDS_MAX] = {0};
-    for (size_t i = 0; i < loading->former_origin_count; i++)
-        former_ids[i] = history_id_at(engine, loading->former_origins[i]);
+    for (size_t i = 0; i < loading->former_base_count; i++)
+        former_ids[i] = history_id_at(engine, loading->former_bases[i]);
     watches_resume(&engine->watches, engine_history_id(engine), former_ids);
 }
 
@@ -386,7 +386,7 @@ static void on_load_end(uv_work_t *work, int status)
     engine->on_loaded(engine->loaded_user, rc, errmsg.text);
 }
 
-bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *why), void *user)
+bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, const char *error), void *user)
 {
     if (!engine->store.loading)
         return false;

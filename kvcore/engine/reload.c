@@ -24,7 +24,7 @@ static void on_files_closed(struct engine *engine)
 }
 
 void engine_reload(struct engine *engine, int (*prepare)(void *user, struct disk *disk, struct errmsg *errmsg),
-                   void (*on_loaded)(void *user, int rc, const char *why), void *user)
+                   void (*on_loaded)(void *user, int rc, const char *error), void *user)
 {
     CHECK(engine->role.is_member);
     engine_demote(engine, engine->store.primary);

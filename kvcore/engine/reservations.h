@@ -53,6 +53,7 @@ struct reservations {
 int reservations_open(struct reservations *reservations, uv_loop_t *loop, struct disk *disk, const struct store *store,
                       const struct nodeconf *conf);
 
+/* Tracks the highest sequence number in use. Call it for each effect. */
 static inline void reservations_track(struct reservations *reservations, const struct effect *effect)
 {
     uint64_t sequence = effect->kind == EFFECT_CREATE  ? id_sequence(effect->id)
@@ -71,12 +72,14 @@ int reservations_admit(struct reservations *reservations, uint64_t inodes, struc
 
 /* Extends a replica's reservations beyond the records that it has applied. Never blocks on the disk. */
 void reservations_advance(struct reservations *reservations);
-/* reservations_start_epoch determines where `epoch` starts on a store that is being promoted (epoch_plan_promotion). On
- * entry, start->sequence is the current lowest sequence number for new ids. On return, the reservations on disk cover
- * the start. Returns -errno on failure. */
+/* The index of an epoch's first record, and the lowest sequence number for its ids. */
 struct epoch_start {
     uint64_t index, sequence;
 };
+
+/* Determines where `epoch` starts on a store that is being promoted (epoch_plan_promotion), and ensures that the
+ * reservations on disk cover it. On entry, start->sequence must be the current lowest sequence number for new ids.
+ * Returns -errno on failure. */
 int reservations_start_epoch(struct reservations *reservations, uint64_t epoch, bool lost, struct epoch_start *start);
 
 /* Saves node.conf with a different node id. Returns -errno on failure. */

@@ -43,7 +43,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     start_server --dir "$T/disk/data" --save ""
     head -c 4000000 /dev/zero >"$T/disk/ballast"
     fill_up
-    grep -q 'no room on the disk' "$T/refused"
+    grep -q 'no disk space' "$T/refused"
     [ "$COUNT" -gt 20 ]
     is 65536 bash -c 'kv get k0 | wc -c'
     kv del k0 k2 k3
@@ -79,7 +79,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     cat /dev/zero >"$T/disk/ballast" 2>/dev/null || true
     start_server --dir "$T/disk/data" --save ""
     is 65536 bash -c 'kv get k1 | wc -c'
-    says 4 'no room on the disk.*delete keys' bash -c "kv set another <'$T/value'"
+    says 4 'no disk space.*delete keys' bash -c "kv set another <'$T/value'"
     kv del k0 k1
     rm "$T/disk/ballast"
     wait_until writes_go_on

@@ -63,7 +63,7 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
 @test "a log that somebody took away is missed" {
     crashed_store
     rm "$(log_file)"
-    refuses 'the log is missing: by node.conf there must be log-0*1.aof'
+    refuses 'the log is missing: node.conf requires log-0*1.aof'
     says 1 'a store cannot start from it: the log is missing' kv check "$T/data"
 }
 

@@ -432,7 +432,7 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
 @test "the log tells that a full store refuses changes, and how many" {
     start_server --maxmemory 1mb
     says 4 ENOSPC bash -c 'head -c 2000000 /dev/zero | kv set large'
-    wait_until grep -q 'warning: the store is full and refuses changes (1): ' "$T/server.log"
+    wait_until grep -q 'warning: the store is full and rejects writes (1): ' "$T/server.log"
     says 0 '^refused:1$' kv info keyspace
 }
 

@@ -34,17 +34,17 @@ static int check_record(const struct record *record, struct check_file *file)
     int rc;
     /* Records truncated from a repaired log may have gaps between them. */
     bool follows =
-        file->kind == CHECK_CUT ? record->head.index > file->last_index : epoch_can_follow(record, file->last_index);
+        file->kind == CHECK_CUT ? record->header.index > file->last_index : epoch_can_follow(record, file->last_index);
     if (!follows)
         return mark_corrupt(file, "a record is out of order");
     while ((rc = record_next(record, &at, &effect)) > 0)
         continue;
     if (rc < 0)
         return mark_corrupt(file, "an effect is malformed");
-    file->last_index = record->head.index;
+    file->last_index = record->header.index;
     file->count++;
-    if (record->head.epoch > file->epoch)
-        file->epoch = record->head.epoch;
+    if (record->header.epoch > file->epoch)
+        file->epoch = record->header.epoch;
     return 0;
 }
 

@@ -100,6 +100,7 @@ enum reply_readiness {
     REPLY_AFTER_FLUSH,  /* after aof_writer_flush has returned 0 */
     REPLY_AFTER_COMMIT, /* when its commit queue releases it (aof_writer_wait) */
 };
+/* Returns when the reply that has this durability requirement may be sent. */
 enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait);
 
 /* Queues `wait`, whose callback is called when the write is durable or can no longer become so. The caller sets only

@@ -23,7 +23,7 @@ struct commit_wait {
     void (*on_release)(struct commit_wait *wait, int error);
     uint64_t index;
     bool reads;
-    uint32_t replies;                    /* number of replies behind this entry, for `info` */
+    uint32_t replies;                    /* number of replies in this entry, for `info` */
     struct commit_queue *queue;          /* NULL if not queued */
     struct commit_wait *next, *previous; /* private to the queue */
 };

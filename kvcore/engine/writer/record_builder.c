@@ -15,16 +15,16 @@ static struct record_builder *builder_of(struct store_sink *sink)
 static void begin(struct record_builder *builder, uint64_t index, int64_t time_ns)
 {
     const struct session_entry *note = &builder->store->session_entry;
-    struct record_header head = {.epoch = builder->epoch,
-                                 .index = index,
-                                 .time_ns = time_ns,
-                                 .session = note->session,
-                                 .message = note->message};
+    struct record_header header = {.epoch = builder->epoch,
+                                   .index = index,
+                                   .time_ns = time_ns,
+                                   .session = note->session,
+                                   .message = note->message};
     size_t start;
     builder->record.len = 0;
     builder->gap = (struct record_gap){0};
     builder->recording = true;
-    builder->out_of_memory = record_begin(&builder->record, &head, &start) < 0;
+    builder->out_of_memory = record_begin(&builder->record, &header, &start) < 0;
 }
 
 /* Only the request's own value is known to stay valid until the record ends. */

@@ -37,16 +37,16 @@ static bool has_scopes(const struct resumable_session *session)
 
 int session_log_encode_event(struct buf *out, enum session_event event, const struct resumable_session *session)
 {
-    char head[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
+    char header[2 + VARINT_BYTES_MAX + KEY_BYTES] = {(char)event};
     if (event != SESSION_STARTED)
-        return buf_append(out, head, 1);
-    head[1] =
+        return buf_append(out, header, 1);
+    header[1] =
         (char)((session->same_host ? FLAG_SAME_HOST : 0) | (session->expired ? FLAG_EXPIRED : 0) |
                (has_scopes(session) ? FLAG_SCOPES : 0) | (session->was_expired ? FLAG_WAS_EXPIRED : 0) |
                (session->was_unknown ? FLAG_WAS_UNKNOWN : 0) | (session->locks_unchecked ? FLAG_LOCKS_UNCHECKED : 0));
-    char *at = put_varint(head + 2, session->lease_ms);
+    char *at = put_varint(header + 2, session->lease_ms);
     put_u64(at, session->key);
-    int rc = buf_append(out, head, (size_t)(at + KEY_BYTES - head));
+    int rc = buf_append(out, header, (size_t)(at + KEY_BYTES - header));
     return rc < 0 ? rc : buf_append(out, session->session.client, strlen(session->session.client));
 }
 
@@ -164,13 +164,13 @@ static int replay_event(struct sessions *sessions, uint64_t id, struct bytes eve
 int session_log_replay(struct sessions *sessions, const struct record *record, uint64_t unlinked,
                        const struct write_set *changed)
 {
-    const struct record_header *head = &record->head;
-    if (head->session == 0 || record->result.len == 0)
+    const struct record_header *header = &record->header;
+    if (header->session == 0 || record->result.len == 0)
         return 0;
-    if (head->message == 0)
-        return replay_event(sessions, head->session, record->result);
-    struct resumable_session *session = sessions_by_id(sessions, head->session);
-    return session ? restore_reply(sessions, session, head->message, head->index, record->result, unlinked, changed)
+    if (header->message == 0)
+        return replay_event(sessions, header->session, record->result);
+    struct resumable_session *session = sessions_by_id(sessions, header->session);
+    return session ? restore_reply(sessions, session, header->message, header->index, record->result, unlinked, changed)
                    : 0;
 }
 

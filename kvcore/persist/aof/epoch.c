@@ -101,22 +101,22 @@ uint64_t epoch_plan(struct nodeconf *conf, const struct recovered_state *found, 
 int epoch_encode_record(struct buf *out, uint64_t epoch, uint64_t index, int64_t time_ns, uint64_t before,
                         uint64_t sequence, unsigned flags)
 {
-    const struct record_header head = {.epoch = epoch, .index = index, .time_ns = time_ns};
+    const struct record_header header = {.epoch = epoch, .index = index, .time_ns = time_ns};
     char result[1 + 3 * VARINT_BYTES_MAX] = {RESULT_EPOCH};
     const char *end = put_varint(put_varint(put_varint(result + 1, before), sequence), flags);
     size_t start, len = (size_t)(end - result);
-    int rc = record_begin(out, &head, &start);
+    int rc = record_begin(out, &header, &start);
     return rc < 0 ? rc : record_end(out, start, bytes_make(result, len));
 }
 
 bool epoch_is_first_record(const struct record *record, uint64_t *ret_before)
 {
     struct bytes result = record->result;
-    if (record->head.session || record->head.message || result.len < 2 || result.data[0] != RESULT_EPOCH)
+    if (record->header.session || record->header.message || result.len < 2 || result.data[0] != RESULT_EPOCH)
         return false;
     struct decode decode = {result.data + 1, result.data + result.len, false};
     *ret_before = decode_varint(&decode);
-    return !decode.bad && *ret_before < record->head.index;
+    return !decode.bad && *ret_before < record->header.index;
 }
 
 /* Returns the varint after `skipped` others in the record's result, or 0 if the result ends earlier. */
@@ -135,5 +135,5 @@ uint64_t epoch_flags(const struct record *record) { return result_field(record, 
 bool epoch_can_follow(const struct record *record, uint64_t last)
 {
     uint64_t before;
-    return record->head.index == last + 1 || (epoch_is_first_record(record, &before) && before == last);
+    return record->header.index == last + 1 || (epoch_is_first_record(record, &before) && before == last);
 }

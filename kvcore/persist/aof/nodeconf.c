@@ -105,7 +105,7 @@ int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, struct errmsg *e
         errmsg_set(
             errmsg, rc,
             NODECONF_NAME
-            " is corrupt. Nothing was changed. `kv check --repair OUT DIR` writes a copy of the data with a new one");
+            " is damaged. Nothing was changed. `kv check --repair OUT DIR` writes a copy of the data with a new one");
     else if (rc < 0)
         errmsg_set(errmsg, rc, "cannot read " NODECONF_NAME ": %s", error_text(rc));
     return rc;

@@ -14,7 +14,7 @@ enum { NODECONF_VERSION = 2, NODECONF_BYTES = 136 };
 /* The state of a store before its first record: the seed that orders directory entries, and the root's attributes. */
 struct initial_state {
     uint64_t hash_seed;
-    uint64_t sequence; /* sequence number of the first ids (tree_begin_ids) */
+    uint64_t sequence; /* sequence number of the first ids (tree_set_base_sequence) */
     int64_t time_ns;
     uint32_t uid, gid, mode;
 };
@@ -33,7 +33,7 @@ struct nodeconf {
     bool lost_writes;    /* a start found that writes were lost, and no epoch has started since */
     bool installed;      /* the store came from a full sync, and has not been started here yet (full_sync.h) */
     uint64_t last_index; /* index of the last write when the file was saved */
-    uint64_t boot_id;    /* While disk_run still returns this value, the log has every write that a client has seen. */
+    uint64_t boot_id;    /* while disk_run returns this value, the log has every write that a client has seen */
 
     bool is_copy; /* set by nodeconf_load: the file was copied, so the original store may have continued */
 };

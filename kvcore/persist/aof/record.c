@@ -23,19 +23,19 @@ enum {
     HEADER_BYTES_MAX = AT_VARINTS + 5 * VARINT_BYTES_MAX,
 };
 
-int record_begin(struct buf *out, const struct record_header *head, size_t *ret_start)
+int record_begin(struct buf *out, const struct record_header *header, size_t *ret_start)
 {
     int rc = buf_reserve(out, HEADER_BYTES_MAX);
     if (rc < 0)
         return rc;
     char *start = out->data + out->len;
     memset(start, 0, AT_VARINTS);
-    put_u64(start + AT_TIME, (uint64_t)head->time_ns);
-    char *at = put_varint(start + AT_VARINTS, head->epoch);
-    at = put_varint(at, head->index);
-    at = put_varint(at, head->slot);
-    at = put_varint(at, head->session);
-    at = put_varint(at, head->message);
+    put_u64(start + AT_TIME, (uint64_t)header->time_ns);
+    char *at = put_varint(start + AT_VARINTS, header->epoch);
+    at = put_varint(at, header->index);
+    at = put_varint(at, header->slot);
+    at = put_varint(at, header->session);
+    at = put_varint(at, header->message);
     /* The field holds the offset of the effects until record_end replaces it with their length. */
     put_u32(start + AT_EFFECT_BYTES, (uint32_t)(at - start));
     *ret_start = out->len;
@@ -113,12 +113,12 @@ int record_read_checked(struct bytes bytes, struct record *ret_record)
         return -EBADMSG;
     struct record record = {.length = length, .effect_count = get_u32(bytes.data + AT_EFFECT_COUNT)};
     struct decode decode = {bytes.data + AT_VARINTS, bytes.data + length, false};
-    record.head.time_ns = (int64_t)get_u64(bytes.data + AT_TIME);
-    record.head.epoch = decode_varint(&decode);
-    record.head.index = decode_varint(&decode);
-    record.head.slot = (uint16_t)decode_varint_to(&decode, UINT16_MAX);
-    record.head.session = decode_varint(&decode);
-    record.head.message = decode_varint(&decode);
+    record.header.time_ns = (int64_t)get_u64(bytes.data + AT_TIME);
+    record.header.epoch = decode_varint(&decode);
+    record.header.index = decode_varint(&decode);
+    record.header.slot = (uint16_t)decode_varint_to(&decode, UINT16_MAX);
+    record.header.session = decode_varint(&decode);
+    record.header.message = decode_varint(&decode);
     uint32_t effect_bytes = get_u32(bytes.data + AT_EFFECT_BYTES);
     size_t left = (size_t)(decode.end - decode.at);
     if (decode.bad || effect_bytes > left)
@@ -152,7 +152,7 @@ int record_next(const struct record *record, size_t *at, struct effect *ret_effe
 {
     if (*at >= record->effects.len)
         return 0;
-    const struct effect_base base = {record->head.index, record->head.time_ns};
+    const struct effect_base base = {record->header.index, record->header.time_ns};
     int rc = effect_decode(record->effects, at, &base, ret_effect);
     liveness_report(LIVENESS_ITEM_BYTES);
     return rc < 0 ? rc : 1;

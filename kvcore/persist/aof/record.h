@@ -28,7 +28,7 @@ struct record_header {
 };
 
 struct record {
-    struct record_header head;
+    struct record_header header;
     uint32_t effect_count;
     struct bytes effects; /* the encoded effects, concatenated */
     struct bytes result;
@@ -45,7 +45,7 @@ struct record_gap {
 enum { RECORD_GAP_SLACK_BYTES = 64 << 10 }; /* reserved after a gap, because growing the buffer would copy the gap */
 
 /* Starts a record at the end of `out`, and sets *ret_start to its offset. Returns -ENOMEM on failure. */
-int record_begin(struct buf *out, const struct record_header *head, size_t *ret_start);
+int record_begin(struct buf *out, const struct record_header *header, size_t *ret_start);
 /* Adds an effect. Its version and time are stored only if they differ from the record's index and time. Returns -ENOMEM
  * on failure, and the caller must then discard the record (out->len = start). */
 int record_add(struct buf *out, size_t start, const struct effect *effect);

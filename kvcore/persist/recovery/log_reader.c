@@ -269,7 +269,7 @@ static int search_segment(struct log_reader *reader, uint64_t first_index, struc
     while (rc >= 0 && !(found && reader->end.index == ours.index) && (rc = segment_reader_next(&segment, &frame)) > 0) {
         if (frame.kind == FRAME_MARKER)
             continue;
-        struct log_end position = {frame.record.head.epoch, frame.record.head.index};
+        struct log_end position = {frame.record.header.epoch, frame.record.header.index};
         if (!log_end_reaches(theirs, position))
             break;
         found = true;
@@ -295,7 +295,7 @@ static int continues_epoch(struct log_reader *reader, struct log_end theirs, str
     int rc = open_next(reader);
     if (rc == 0)
         rc = peek_next(reader, ours.index, scratch, &record);
-    return rc <= 0 ? rc : record.head.epoch == theirs.epoch && !epoch_is_first_record(&record, &before);
+    return rc <= 0 ? rc : record.header.epoch == theirs.epoch && !epoch_is_first_record(&record, &before);
 }
 
 /* Positions the reader after the last record that both logs are certain to have. Returns 1, or 0 if there is none. */
@@ -351,7 +351,7 @@ static int search_snapshots(struct log_reader *reader, const struct recovery_fil
         rc = peek_next(reader, ours.index, scratch, &record);
     if (rc < 0 || log_end_equal(end, theirs))
         return rc < 0 ? rc : 1;
-    const struct log_end next = {record.head.epoch, record.head.index};
+    const struct log_end next = {record.header.epoch, record.header.index};
     return rc > 0 && !log_end_reaches(theirs, next) && theirs.epoch < ours.epoch;
 }
 

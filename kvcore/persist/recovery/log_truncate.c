@@ -114,7 +114,7 @@ static int search_segment(struct truncation *truncation, uint64_t first_index, u
         return rc;
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
-        const struct record_header *head = &frame.record.head;
+        const struct record_header *head = &frame.record.header;
         const struct log_end position = {head->epoch, head->index};
         if (frame.kind == FRAME_MARKER)
             continue;
@@ -178,7 +178,7 @@ static int save_segment(const struct truncation *truncation, uint64_t first_inde
     rc = segment_reader_header(&reader, &header);
     while (rc >= 0 && written == 0 && (rc = segment_reader_next(&reader, &frame)) > 0) {
         const struct bytes bytes = segment_reader_bytes(&reader, &frame);
-        if (frame.kind == FRAME_MARKER || frame.record.head.index <= truncation->last.index)
+        if (frame.kind == FRAME_MARKER || frame.record.header.index <= truncation->last.index)
             continue;
         written = buf_append(&tail->pending, bytes.data, bytes.len);
         if (written == 0 && tail->pending.len >= PENDING_BYTES)
@@ -240,11 +240,11 @@ static int find_end(struct segment_reader *reader, uint64_t index, uint64_t *ret
     while (rc >= 0 && (rc = segment_reader_next(reader, &frame)) > 0) {
         if (frame.kind == FRAME_MARKER)
             continue;
-        if (frame.record.head.index >= index) {
+        if (frame.record.header.index >= index) {
             *ret_end = segment_reader_offset(reader) - frame.length;
             return 0;
         }
-        last_index = frame.record.head.index;
+        last_index = frame.record.header.index;
     }
     if (rc != -EBADMSG && rc != -ENODATA)
         return rc;

@@ -168,7 +168,7 @@ static int fail_corrupt_log(struct recovery_run *run, const struct log_tail *tai
     if (run->replay.segment < run->files.segment_count)
         segment_name(run->files.segments[run->replay.segment], name);
     return errmsg_set(run->errmsg, -EBADMSG,
-                      "%s is corrupt at byte %" PRIu64 ": %s. %" PRIu64 " valid records follow%s. " ADVICE, name,
+                      "%s is damaged at byte %" PRIu64 ": %s. %" PRIu64 " valid records follow%s. " ADVICE, name,
                       run->replay.end, run->replay.text, tail->records, reason, run->replay.index);
 }
 
@@ -176,7 +176,7 @@ static int fail_corrupt_log(struct recovery_run *run, const struct log_tail *tai
 static int fail_corrupt_snapshot(struct recovery_run *run)
 {
     return errmsg_set(run->errmsg, -EBADMSG,
-                      "%s is corrupt at byte %" PRIu64 ": %s, and the log does not have all of its records. " ADVICE,
+                      "%s is damaged at byte %" PRIu64 ": %s, and the log does not have all of its records. " ADVICE,
                       run->bad_snapshot.file, run->bad_snapshot.offset, run->bad_snapshot.text, run->replay.index);
 }
 
@@ -188,7 +188,7 @@ static int fail_missing_start(struct recovery_run *run)
         snprintf(log, sizeof log, "a log that starts at record %" PRIu64, run->files.segments[0]);
     if (run->bad_snapshot.file[0])
         errmsg_set(run->errmsg, -EBADMSG,
-                   "%s is corrupt at byte %" PRIu64 ": %s. There is no other valid snapshot, and %s. " RESTORE_ADVICE,
+                   "%s is damaged at byte %" PRIu64 ": %s. There is no other valid snapshot, and %s. " RESTORE_ADVICE,
                    run->bad_snapshot.file, run->bad_snapshot.offset, run->bad_snapshot.text, log);
     else
         errmsg_set(run->errmsg, -EBADMSG, "there is no snapshot, and %s: the earlier data is missing. " RESTORE_ADVICE,
@@ -267,7 +267,7 @@ static int check_log_end(struct recovery_run *run, int replayed, struct log_tail
     }
     if (run->bad_snapshot.file[0])
         report(run,
-               "%s is corrupt at byte %" PRIu64
+               "%s is damaged at byte %" PRIu64
                " (%s) and was skipped: its contents were recovered from %s and the log",
                run->bad_snapshot.file, run->bad_snapshot.offset, run->bad_snapshot.text,
                run->snapshot[0] ? run->snapshot : "an empty store");

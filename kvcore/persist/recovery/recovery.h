@@ -31,7 +31,7 @@ struct recovery_options {
 /* Callbacks through which the caller recovers state other than the tree. */
 struct recovery_target {
     /* Called first, with the metadata that the caller has stored in the snapshot. May be NULL. */
-    void (*load_metadata)(struct recovery_target *target, struct bytes notes);
+    void (*load_metadata)(struct recovery_target *target, struct bytes metadata);
     /* Applies a record to the tree and to the caller's state. Returns -EBADMSG if the record is inconsistent with them,
      * or -ENOMEM. */
     int (*apply)(struct recovery_target *target, struct tree *tree, const struct record *record);

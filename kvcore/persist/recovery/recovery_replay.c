@@ -30,7 +30,7 @@ static int fail_inconsistent(struct replay *replay, const struct record *record,
 {
     snprintf(replay->text, sizeof replay->text,
              "record %" PRIu64 " has a valid checksum, but is inconsistent with the preceding data: %s",
-             record->head.index, rc == -EBADMSG ? "an effect is invalid" : error_text(rc));
+             record->header.index, rc == -EBADMSG ? "an effect is invalid" : error_text(rc));
     return rc == -ENOMEM ? rc : -EBADMSG;
 }
 
@@ -52,9 +52,9 @@ static int apply(struct replay *replay, const struct record *record)
         target && target->apply ? target->apply(target, replay->tree, record) : apply_effects(replay->tree, record);
     if (rc < 0)
         return fail_inconsistent(replay, record, rc);
-    replay->index = record->head.index;
-    replay->last_epoch = record->head.epoch;
-    replay->time_ns = record->head.time_ns;
+    replay->index = record->header.index;
+    replay->last_epoch = record->header.epoch;
+    replay->time_ns = record->header.time_ns;
     replay->records++;
     return 0;
 }
@@ -64,11 +64,11 @@ static int replay_record(struct replay *replay, const struct record *record)
 {
     if (!epoch_can_follow(record, replay->next_index - 1))
         return stop(replay, replay->next_index, "found record %" PRIu64 " where %" PRIu64 " was expected",
-                    record->head.index, replay->next_index);
-    replay->next_index = record->head.index + 1;
-    if (record->head.epoch > replay->epoch)
-        replay->epoch = record->head.epoch;
-    return record->head.index > replay->snapshot_index ? apply(replay, record) : 0;
+                    record->header.index, replay->next_index);
+    replay->next_index = record->header.index + 1;
+    if (record->header.epoch > replay->epoch)
+        replay->epoch = record->header.epoch;
+    return record->header.index > replay->snapshot_index ? apply(replay, record) : 0;
 }
 
 /* Handles a marker or header at replay->end that reports all records up to synced_index as synced. Record offsets are
@@ -114,7 +114,7 @@ static int read_frames(struct replay *replay, struct segment_reader *reader)
         if (frame.kind == FRAME_MARKER)
             update_synced(replay, frame.synced_index);
         else
-            add_offset_entry(replay, &frame.record.head);
+            add_offset_entry(replay, &frame.record.header);
         replay->end = segment_reader_offset(reader);
         report_progress(replay, reader, &reported);
     }

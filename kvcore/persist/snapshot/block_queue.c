@@ -167,14 +167,14 @@ static void commit(struct block_queue *blocks, const char *end)
     block->len = len;
 }
 
-int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
+int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t base_sequence,
                           uint64_t first_sequence)
 {
     char *at = reserve(blocks, SLOTS_BYTES_MAX);
     if (!at)
         return blocks->error;
     blocks->open->kind = BLOCK_SLOTS;
-    commit(blocks, at + slots_encode(next_sequence, origin, first_sequence, at));
+    commit(blocks, at + slots_encode(next_sequence, base_sequence, first_sequence, at));
     close_open(blocks);
     return 0;
 }

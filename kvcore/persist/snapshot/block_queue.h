@@ -1,7 +1,7 @@
 /* The queue that passes a snapshot's blocks from the store's thread, which fills them, to the writer thread.
  *
  *   open ──full──> ready ──taken──> (being written) ──> used ──> empty again
- *   store's thread   | lock |       writer's thread     | lock |  store's thread
+ *   store's thread   | lock |        writer thread      | lock |  store's thread
  *
  * Large chunks are not copied into a block. The block holds a reference, and the writer reads the chunk directly, which
  * is safe because shared chunks are immutable. Reference counts are not atomic, so only the store's thread releases the
@@ -68,7 +68,7 @@ void block_queue_close(struct block_queue *blocks);
 
 /* The following functions are for the store's thread. They return -ENOMEM or an earlier error; errors are sticky
  * (blocks->error). */
-int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t origin,
+int block_queue_put_slots(struct block_queue *blocks, const uint64_t next_sequence[SLOTS], uint64_t base_sequence,
                           uint64_t first_sequence);
 /* Metadata precedes all inodes in the file, but may be added incrementally. Inode blocks that are filled between begin
  * and end are queued only at the end. */

@@ -67,9 +67,9 @@ static int write_buffer(struct snapshot_file *file, size_t length)
 int snapshot_file_put(struct snapshot_file *file, const struct block *block)
 {
     char *at = file->buffer + file->filled;
-    const struct block_header head = {(uint32_t)block->length, file->number, block->kind};
+    const struct block_header header = {(uint32_t)block->length, file->number, block->kind};
     block_copy(block, at);
-    block_seal(at, &head, file->seed);
+    block_seal(at, &header, file->seed);
     file->number++;
     file->filled += block->length;
     if (file->filled < WRITE_BYTES)

@@ -74,39 +74,39 @@ static uint32_t block_crc(const char *block, size_t length, uint32_t seed)
     return crc32c(seed, block + BLOCK_AT_LENGTH, length - BLOCK_AT_LENGTH);
 }
 
-void block_seal(char *block, const struct block_header *head, uint32_t seed)
+void block_seal(char *block, const struct block_header *header, uint32_t seed)
 {
     memset(block, 0, BLOCK_HEADER_BYTES);
-    put_u32(block + BLOCK_AT_LENGTH, head->length);
-    put_u32(block + BLOCK_AT_NUMBER, head->number);
-    block[BLOCK_AT_KIND] = (char)head->kind;
-    put_u32(block, block_crc(block, head->length, seed));
+    put_u32(block + BLOCK_AT_LENGTH, header->length);
+    put_u32(block + BLOCK_AT_NUMBER, header->number);
+    block[BLOCK_AT_KIND] = (char)header->kind;
+    put_u32(block, block_crc(block, header->length, seed));
 }
 
-bool block_is_plausible(const char *head, struct block_header *ret_head)
+bool block_is_plausible(const char *header, struct block_header *ret_header)
 {
-    struct block_header read = {get_u32(head + BLOCK_AT_LENGTH), get_u32(head + BLOCK_AT_NUMBER), 0};
+    struct block_header read = {get_u32(header + BLOCK_AT_LENGTH), get_u32(header + BLOCK_AT_NUMBER), 0};
     static const char zeros[BLOCK_HEADER_BYTES - BLOCK_AT_KIND - 1];
-    read.kind = (enum block_kind)(uint8_t)head[BLOCK_AT_KIND];
+    read.kind = (enum block_kind)(uint8_t)header[BLOCK_AT_KIND];
     if (read.length < BLOCK_HEADER_BYTES || read.length > BLOCK_BYTES_MAX || read.kind < BLOCK_SLOTS ||
-        read.kind > BLOCK_METADATA || memcmp(head + BLOCK_AT_KIND + 1, zeros, sizeof zeros) != 0)
+        read.kind > BLOCK_METADATA || memcmp(header + BLOCK_AT_KIND + 1, zeros, sizeof zeros) != 0)
         return false;
-    *ret_head = read;
+    *ret_header = read;
     return true;
 }
 
-int block_check(struct bytes bytes, uint32_t seed, struct block_header *ret_head)
+int block_check(struct bytes bytes, uint32_t seed, struct block_header *ret_header)
 {
-    struct block_header head;
+    struct block_header header;
     if (bytes.len < BLOCK_HEADER_BYTES)
         return -ENODATA;
-    if (!block_is_plausible(bytes.data, &head))
+    if (!block_is_plausible(bytes.data, &header))
         return -EBADMSG;
-    if (bytes.len < head.length)
+    if (bytes.len < header.length)
         return -ENODATA;
-    if (block_crc(bytes.data, head.length, seed) != get_u32(bytes.data))
+    if (block_crc(bytes.data, header.length, seed) != get_u32(bytes.data))
         return -EBADMSG;
-    *ret_head = head;
+    *ret_header = header;
     return 0;
 }
 
@@ -122,24 +122,27 @@ void counts_decode(const char bytes[COUNTS_BYTES], struct snapshot_counts *ret_c
     *ret_counts = (struct snapshot_counts){get_u64(bytes), get_u64(bytes + 8), get_u64(bytes + 16)};
 }
 
-static bool has_issued_ids(uint64_t next_sequence, uint64_t origin) { return next_sequence > (origin ? origin : 1); }
+static bool has_issued_ids(uint64_t next_sequence, uint64_t base_sequence)
+{
+    return next_sequence > (base_sequence ? base_sequence : 1);
+}
 
-size_t slots_encode(const uint64_t next_sequence[SLOTS], uint64_t origin, uint64_t first_sequence, char *out)
+size_t slots_encode(const uint64_t next_sequence[SLOTS], uint64_t base_sequence, uint64_t first_sequence, char *out)
 {
     uint64_t count = 0;
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        count += has_issued_ids(next_sequence[slot], origin);
+        count += has_issued_ids(next_sequence[slot], base_sequence);
     char *at = put_varint(out, count);
     for (unsigned slot = 0; slot < SLOTS; slot++)
-        if (has_issued_ids(next_sequence[slot], origin))
-            at = put_varint(put_varint(at, slot), next_sequence[slot] - origin);
-    at = put_varint(put_varint(at, origin), first_sequence - origin);
+        if (has_issued_ids(next_sequence[slot], base_sequence))
+            at = put_varint(put_varint(at, slot), next_sequence[slot] - base_sequence);
+    at = put_varint(put_varint(at, base_sequence), first_sequence - base_sequence);
     return (size_t)(at - out);
 }
 
 /* The fields after the list of slots. Version 2 has neither number, and version 3 has only the first. */
 struct slots_trailer {
-    uint64_t origin, first_sequence;
+    uint64_t base_sequence, first_sequence;
     bool bad;
 };
 
@@ -151,10 +154,10 @@ static struct slots_trailer decode_trailer(struct decode decode)
         decode_varint(&decode);
     }
     if (decode.at < decode.end)
-        trailer.origin = decode_varint_to(&decode, ID_SEQUENCE_MAX);
-    trailer.first_sequence = trailer.origin;
+        trailer.base_sequence = decode_varint_to(&decode, ID_SEQUENCE_MAX);
+    trailer.first_sequence = trailer.base_sequence;
     if (decode.at < decode.end)
-        trailer.first_sequence += decode_varint_to(&decode, ID_SEQUENCE_MAX - trailer.origin);
+        trailer.first_sequence += decode_varint_to(&decode, ID_SEQUENCE_MAX - trailer.base_sequence);
     trailer.bad = decode.bad || decode.at != decode.end;
     return trailer;
 }
@@ -166,14 +169,14 @@ int slots_decode(struct bytes bytes, struct tree *tree)
     uint64_t count = decode_varint_to(&decode, SLOTS);
     for (; count && !decode.bad; count--) {
         uint64_t slot = decode_varint_to(&decode, SLOTS - 1);
-        uint64_t issued = decode_varint_to(&decode, ID_SEQUENCE_MAX + 1 - trailer.origin);
+        uint64_t issued = decode_varint_to(&decode, ID_SEQUENCE_MAX + 1 - trailer.base_sequence);
         if (issued == 0)
             decode.bad = true;
         if (tree)
-            tree->slots[slot].next_sequence = trailer.origin + issued;
+            tree->slots[slot].next_sequence = trailer.base_sequence + issued;
     }
     if (tree) {
-        tree_set_base_sequence(tree, trailer.origin);
+        tree_set_base_sequence(tree, trailer.base_sequence);
         tree_skip_ids(tree, trailer.first_sequence);
     }
     return decode.bad || trailer.bad ? -EBADMSG : 0;

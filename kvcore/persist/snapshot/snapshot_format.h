@@ -55,11 +55,11 @@ void snapshot_header_seal(char header[SNAPSHOT_HEADER_BYTES]);
 uint32_t snapshot_seed(const char header[SNAPSHOT_HEADER_BYTES]);
 
 /* Fills in the first BLOCK_HEADER_BYTES of a block whose payload is complete. */
-void block_seal(char *block, const struct block_header *head, uint32_t seed);
+void block_seal(char *block, const struct block_header *header, uint32_t seed);
 /* Verifies the block at the start of `bytes`. Returns -ENODATA if it is incomplete, and -EBADMSG if it is invalid. */
-int block_check(struct bytes bytes, uint32_t seed, struct block_header *ret_head);
+int block_check(struct bytes bytes, uint32_t seed, struct block_header *ret_header);
 /* Returns whether these BLOCK_HEADER_BYTES can be a block header. Does not verify the checksum. */
-bool block_is_plausible(const char *head, struct block_header *ret_head);
+bool block_is_plausible(const char *header, struct block_header *ret_header);
 
 void counts_encode(const struct snapshot_counts *counts, char out[COUNTS_BYTES]);
 void counts_decode(const char bytes[COUNTS_BYTES], struct snapshot_counts *ret_counts);
@@ -67,7 +67,7 @@ void counts_decode(const char bytes[COUNTS_BYTES], struct snapshot_counts *ret_c
 /* Encodes the payload of BLOCK_SLOTS from the tree's id counters. Returns its length, which is at most
  * SLOTS_BYTES_MAX. */
 enum { SLOTS_BYTES_MAX = 3 + SLOTS * 13 + 20 };
-size_t slots_encode(const uint64_t next_sequence[SLOTS], uint64_t origin, uint64_t first_sequence, char *out);
+size_t slots_encode(const uint64_t next_sequence[SLOTS], uint64_t base_sequence, uint64_t first_sequence, char *out);
 /* Restores the tree's id counters from the payload of BLOCK_SLOTS, or only validates the payload if `tree` is NULL.
  * Returns -EBADMSG if it is invalid. */
 int slots_decode(struct bytes bytes, struct tree *tree);

@@ -117,16 +117,16 @@ static int load_block(struct snapshot_loader *loader, struct tree *tree, enum bl
 static int load_blocks(struct snapshot_loader *loader, struct tree *tree, struct snapshot_reader *reader,
                        struct log_progress *progress)
 {
-    struct block_header head;
+    struct block_header header;
     struct bytes payload;
     size_t prefaulted = 0; /* the tree's memory has been requested in advance up to this size */
     int rc;
-    while ((rc = snapshot_reader_next(reader, &head, &payload)) > 0) {
+    while ((rc = snapshot_reader_next(reader, &header, &payload)) > 0) {
         if (tree && tree->mem.used >= prefaulted) {
             mem_ahead();
             prefaulted = tree->mem.used + MEM_AHEAD_BYTES;
         }
-        rc = load_block(loader, tree, head.kind, payload);
+        rc = load_block(loader, tree, header.kind, payload);
         if (rc == -EBADMSG)
             return snapshot_reader_reject(reader, loader->reason);
         if (rc < 0)
@@ -170,15 +170,15 @@ int snapshot_load(struct disk *disk, const char *name, struct log_progress *prog
 int snapshot_read_metadata(struct disk *disk, const char *name, struct buf *out, struct log_corruption *ret_corruption)
 {
     struct snapshot_reader reader;
-    struct block_header head = {.kind = BLOCK_SLOTS};
+    struct block_header header = {.kind = BLOCK_SLOTS};
     struct bytes payload;
     int rc = snapshot_reader_open(&reader, disk, name, ret_corruption);
     if (rc < 0)
         return rc;
-    while ((rc = snapshot_reader_next(&reader, &head, &payload)) > 0) {
-        if (head.kind != BLOCK_SLOTS && head.kind != BLOCK_METADATA)
+    while ((rc = snapshot_reader_next(&reader, &header, &payload)) > 0) {
+        if (header.kind != BLOCK_SLOTS && header.kind != BLOCK_METADATA)
             break;
-        rc = head.kind == BLOCK_METADATA ? buf_append(out, payload.data, payload.len) : 0;
+        rc = header.kind == BLOCK_METADATA ? buf_append(out, payload.data, payload.len) : 0;
         if (rc < 0)
             break;
     }
@@ -226,16 +226,16 @@ void snapshot_checker_free(struct snapshot_checker *checker)
 
 int snapshot_checker_put(struct snapshot_checker *checker, struct bytes bytes)
 {
-    struct block_header head;
+    struct block_header header;
     struct bytes payload;
     int rc = 0;
     while (rc >= 0 && bytes.len) {
         size_t len = snapshot_reader_put(&checker->reader, bytes);
         bytes = bytes_make(bytes.data + len, bytes.len - len);
         while ((rc = snapshot_reader_poll(&checker->reader)) > 0) {
-            rc = snapshot_reader_next(&checker->reader, &head, &payload);
+            rc = snapshot_reader_next(&checker->reader, &header, &payload);
             if (rc > 0)
-                rc = load_block(&checker->loader, NULL, head.kind, payload);
+                rc = load_block(&checker->loader, NULL, header.kind, payload);
             if (rc < 0)
                 break;
         }

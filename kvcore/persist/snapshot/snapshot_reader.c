@@ -18,9 +18,9 @@ static int fill(struct snapshot_reader *reader)
     reader->at = 0;
     if (!reader->file)
         return 0;
-    size_t room = BUFFER_BYTES - reader->filled;
+    size_t space = BUFFER_BYTES - reader->filled;
     int64_t got = disk_read(reader->file, reader->offset + reader->filled, reader->buffer + reader->filled,
-                            room < READ_BYTES ? room : READ_BYTES);
+                            space < READ_BYTES ? space : READ_BYTES);
     if (got < 0)
         return (int)got;
     reader->filled += (size_t)got;
@@ -34,12 +34,12 @@ static struct bytes unread(const struct snapshot_reader *reader)
 
 /* Returns the offset of the next valid block of this snapshot in possibly corrupt bytes, or bytes.len if there is
  * none. */
-static size_t find_block(const struct snapshot_reader *reader, struct bytes bytes, struct block_header *ret_head)
+static size_t find_block(const struct snapshot_reader *reader, struct bytes bytes, struct block_header *ret_header)
 {
     size_t at = 0;
     for (; at + BLOCK_HEADER_BYTES <= bytes.len; at++)
-        if (block_is_plausible(bytes.data + at, ret_head) && ret_head->number >= reader->number &&
-            block_check(bytes_make(bytes.data + at, bytes.len - at), reader->seed, ret_head) == 0)
+        if (block_is_plausible(bytes.data + at, ret_header) && ret_header->number >= reader->number &&
+            block_check(bytes_make(bytes.data + at, bytes.len - at), reader->seed, ret_header) == 0)
             return at;
     return bytes.len;
 }
@@ -48,12 +48,12 @@ static size_t find_block(const struct snapshot_reader *reader, struct bytes byte
 static uint64_t count_valid_blocks(struct snapshot_reader *reader)
 {
     uint64_t count = 0;
-    struct block_header head;
+    struct block_header header;
     while (fill(reader) == 0 && reader->filled >= BLOCK_HEADER_BYTES) {
-        size_t skip = find_block(reader, unread(reader), &head);
+        size_t skip = find_block(reader, unread(reader), &header);
         if (skip < reader->filled) {
             count++;
-            skip += head.length;
+            skip += header.length;
         } else { /* a block may start in the last bytes, so keep them */
             skip = reader->filled > BLOCK_BYTES_MAX ? reader->filled - BLOCK_BYTES_MAX : reader->filled;
         }
@@ -114,7 +114,7 @@ int snapshot_reader_begin(struct snapshot_reader *reader, struct log_corruption 
 size_t snapshot_reader_put(struct snapshot_reader *reader, struct bytes bytes)
 {
     (void)fill(reader);
-    size_t room = BUFFER_BYTES - reader->filled, len = bytes.len < room ? bytes.len : room;
+    size_t space = BUFFER_BYTES - reader->filled, len = bytes.len < space ? bytes.len : space;
     memcpy(reader->buffer + reader->filled, bytes.data, len);
     reader->filled += len;
     return len;
@@ -122,13 +122,13 @@ size_t snapshot_reader_put(struct snapshot_reader *reader, struct bytes bytes)
 
 int snapshot_reader_poll(struct snapshot_reader *reader)
 {
-    struct block_header head;
+    struct block_header header;
     if (!reader->has_header) {
         int rc = unread(reader).len < SNAPSHOT_HEADER_BYTES ? 0 : read_header(reader);
         if (rc < 0 || !reader->has_header)
             return rc;
     }
-    return reader->ended ? unread(reader).len > 0 : block_check(unread(reader), reader->seed, &head) != -ENODATA;
+    return reader->ended ? unread(reader).len > 0 : block_check(unread(reader), reader->seed, &header) != -ENODATA;
 }
 
 void snapshot_reader_close(struct snapshot_reader *reader)
@@ -148,13 +148,13 @@ static int check_end(struct snapshot_reader *reader)
                : 0;
 }
 
-int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_head, struct bytes *ret_payload)
+int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_header, struct bytes *ret_payload)
 {
     if (reader->ended)
         return check_end(reader);
-    struct block_header head;
+    struct block_header header;
     int rc;
-    while ((rc = block_check(unread(reader), reader->seed, &head)) == -ENODATA) {
+    while ((rc = block_check(unread(reader), reader->seed, &header)) == -ENODATA) {
         size_t before = unread(reader).len;
         rc = fill(reader);
         if (rc < 0)
@@ -171,13 +171,13 @@ int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *re
                                                     : "the file ends before its end block");
     if (rc == -EBADMSG)
         return report_corruption(reader, reader->current, "the block has a wrong checksum");
-    if (head.number != reader->number || (head.kind == BLOCK_SLOTS) != (head.number == 0))
+    if (header.number != reader->number || (header.kind == BLOCK_SLOTS) != (header.number == 0))
         return report_corruption(reader, reader->current, "the block is out of sequence");
-    *ret_payload = bytes_make(unread(reader).data + BLOCK_HEADER_BYTES, head.length - BLOCK_HEADER_BYTES);
-    *ret_head = head;
-    reader->at += head.length;
+    *ret_payload = bytes_make(unread(reader).data + BLOCK_HEADER_BYTES, header.length - BLOCK_HEADER_BYTES);
+    *ret_header = header;
+    reader->at += header.length;
     reader->number++;
-    reader->ended = head.kind == BLOCK_END;
+    reader->ended = header.kind == BLOCK_END;
     return 1;
 }
 

@@ -39,7 +39,7 @@ int snapshot_reader_poll(struct snapshot_reader *reader);
 
 /* Reads the next block. Returns 1 and its payload, which is valid until the next call, or 0 if the file ends after the
  * end block. Returns -EBADMSG for corruption, or -errno. */
-int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_head, struct bytes *ret_payload);
+int snapshot_reader_next(struct snapshot_reader *reader, struct block_header *ret_header, struct bytes *ret_payload);
 
 /* Reports that the most recently returned block has invalid contents despite a valid checksum. Returns -EBADMSG. */
 int snapshot_reader_reject(struct snapshot_reader *reader, const char *reason);

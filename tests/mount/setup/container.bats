@@ -76,7 +76,7 @@ EOF
     inside "$KV_BIN/kvcored" --unix "$T/s.sock" --maxmemory 1gb >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!
     wait_until server_is_ready
-    grep -q "maxmemory is 1024 MiB, but there are only 64 MiB.*$LIMIT" "$T/server.log"
+    grep -q "maxmemory is 1024 MiB, but only 64 MiB are available.*$LIMIT" "$T/server.log"
     export KV_STORE=kv+unix://$T/s.sock
     [ "$(memory max_source)" = maxmemory ]
 }

@@ -159,7 +159,7 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
         struct record record = record_at(&shard->log, at);
         int rc = apply_record(&ret_store->state, &record, NULL);
         if (rc < 0) {
-            universe_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.head.index, shard->number,
+            universe_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.header.index, shard->number,
                           error_text(rc));
             return;
         }

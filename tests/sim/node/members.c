@@ -53,7 +53,7 @@ static void read_segment(struct disk *disk, uint64_t first_index, uint64_t after
     segment_name(first_index, name);
     char *bytes = disk_sim_bytes(disk, name, &len);
     for (; at < len && segment_frame_read(bytes_make(bytes + at, len - at), at, &frame) == 0; at += frame.length)
-        if (frame.kind == FRAME_RECORD && frame.record.head.index > after)
+        if (frame.kind == FRAME_RECORD && frame.record.header.index > after)
             assert_int_equal(buf_append(out, bytes + at, frame.length), 0);
 }
 

@@ -247,7 +247,7 @@ static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
     segment_name(1, name);
     assert_int_equal(disk_remove(disk, name), 0);
     assert_int_equal(log_truncate(disk, at(CUT), &errmsg), -ENODATA);
-    assert_non_null(strstr(errmsg.text, "whole copy"));
+    assert_non_null(strstr(errmsg.text, "full sync"));
     disk_free(disk);
     disk = another(store);
     assert_int_equal(log_truncate(disk, at(CUT / 2), &errmsg), 0);

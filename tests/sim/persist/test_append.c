@@ -74,8 +74,8 @@ static void records_are_taken_whole_and_in_order(void **state)
     assert_int_equal(disk_sim_calls(f.nodes[REPLICA].disk, DISK_SIM_WRITE), writes + 1);
     assert_int_equal(engine_append(replica(), bytes_make(records.data, first.length)), -EBADMSG);
     assert_int_equal(replica()->store.state.index, applied);
-    assert_int_equal(engine_apply(replica(), first.head.index), 0);
-    assert_int_equal(replica()->store.state.index, first.head.index);
+    assert_int_equal(engine_apply(replica(), first.header.index), 0);
+    assert_int_equal(replica()->store.state.index, first.header.index);
     expect_same();
 }
 
@@ -98,7 +98,7 @@ static void a_record_in_parts_is_logged_only_when_it_is_complete_and_valid(void 
     assert_int_equal(engine_append_part(replica(), 0, head), 0); /* after a reconnection */
     assert_int_equal(engine_log_end(replica()).index, end);
     assert_int_equal(engine_append_part(replica(), head.len, rest), 0);
-    assert_int_equal(engine_log_end(replica()).index, first.head.index);
+    assert_int_equal(engine_log_end(replica()).index, first.header.index);
     expect_same();
 }
 
@@ -233,11 +233,11 @@ static void the_owner_hears_of_the_log_once_a_turn(void **state)
     assert_int_equal(news, 0);
     node_sim_turn(&f.nodes[REPLICA]);
     assert_int_equal(news, 1);
-    assert_true(engine_log_synced(replica()) < record.head.index);
+    assert_true(engine_log_synced(replica()) < record.header.index);
     engine_sync(replica());
     node_sim_settle(&f.nodes[REPLICA]);
     assert_int_equal(news, 2);
-    assert_int_equal(engine_log_synced(replica()), record.head.index);
+    assert_int_equal(engine_log_synced(replica()), record.header.index);
 }
 
 static void nobody_hears_of_the_log_who_has_left_within_the_turn(void **state)

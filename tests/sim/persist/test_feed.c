@@ -622,7 +622,7 @@ static void damage_anywhere_ends_the_feed(void **state)
                 if (record_read(bytes_make(out.data + from, out.len - from), &record) < 0)
                     rc = -EBADMSG; /* as the replica finds */
                 else
-                    assert_int_equal(record.head.index, had + 1);
+                    assert_int_equal(record.header.index, had + 1);
         }
         whole += had == 100;
         ended += had < 100;

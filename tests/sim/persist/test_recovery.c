@@ -319,7 +319,7 @@ static void a_record_out_of_order_is_not_taken(void **state)
     disk_close(file);
     story_expect_recovered(disk, 1, 1, &recovery);
     assert_int_equal(recovery.torn_bytes, story_record(3).len);
-    assert_non_null(strstr(recovery.report, "record 3 stands where 2 belongs"));
+    assert_non_null(strstr(recovery.report, "found record 3 where 2 was expected"));
     disk_free(disk);
 }
 
@@ -444,7 +444,7 @@ static int apply(struct recovery_target *target, struct tree *tree, const struct
 {
     struct watcher *watcher = container_of(target, struct watcher, target);
     assert_non_null(tree);
-    assert_int_equal(record->head.index, ++watcher->records);
+    assert_int_equal(record->header.index, ++watcher->records);
     return 0;
 }
 

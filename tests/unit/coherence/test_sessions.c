@@ -156,7 +156,7 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     struct sessions sessions, again;
     struct resumable_session *lasting;
     struct buf bytes = {0}, same = {0}, event = {0};
-    struct record record = {.head = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
+    struct record record = {.header = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
     (void)state;
     sessions_init(&sessions);
     sessions_init(&again);
@@ -168,9 +168,9 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);
     encode_all(&sessions, &bytes);
 
-    record = (struct record){.head = {.session = 9, .index = 76}, .result = buf_bytes(&event)};
+    record = (struct record){.header = {.session = 9, .index = 76}, .result = buf_bytes(&event)};
     assert_int_equal(session_log_replay(&again, &record, 0, NULL), 0);
-    record = (struct record){.head = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
+    record = (struct record){.header = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
     assert_int_equal(session_log_replay(&again, &record, 0, NULL), 0);
     encode_all(&again, &same);
     assert_true(bytes_equal(buf_bytes(&bytes), buf_bytes(&same)));
@@ -183,7 +183,7 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
         if (found)
             sessions_remove(&again, found);
     }
-    record = (struct record){.head = {.session = 9, .index = 78}, .result = bytes_of("\x03")};
+    record = (struct record){.header = {.session = 9, .index = 78}, .result = bytes_of("\x03")};
     assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);
     assert_null(sessions_any(&sessions));
     buf_close(&bytes);

@@ -379,7 +379,7 @@ static struct session *return_to(struct fixture *f, uint64_t id, struct bytes an
 {
     struct sessions sessions;
     struct resumable_session *lasting;
-    const struct record record = {.head = {.session = 99, .message = STORED_MESSAGE}, .result = answer};
+    const struct record record = {.header = {.session = 99, .message = STORED_MESSAGE}, .result = answer};
     sessions_init(&sessions);
     assert_int_equal(sessions_add(&sessions, 5, 99, 0, &lasting), 0);
     lasting->lease_ms = TERM_MS;

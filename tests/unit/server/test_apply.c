@@ -45,8 +45,8 @@ static void on_record(struct record_builder *recorder, uint64_t index, struct by
     struct record record;
     (void)recorder;
     assert_int_equal(record_read(bytes, &record), 0);
-    assert_int_equal(record.head.index, index);
-    assert_int_equal(record.head.index, f.copy.index + 1);
+    assert_int_equal(record.header.index, index);
+    assert_int_equal(record.header.index, f.copy.index + 1);
     assert_int_equal(apply_record(&f.copy, &record, NULL), 0);
     f.records++;
 }

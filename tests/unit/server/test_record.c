@@ -114,12 +114,12 @@ static void what_stands_before_the_effects_comes_back(void **state)
     assert_int_equal(buf_append(&out, "xyz", 3), 0); /* it begins where the buffer ends */
     make_record(&out);
     assert_int_equal(record_read(bytes_make(out.data + 3, out.len - 3), &record), 0);
-    assert_int_equal(record.head.epoch, some_head.epoch);
-    assert_int_equal(record.head.index, some_head.index);
-    assert_int_equal(record.head.time_ns, some_head.time_ns);
-    assert_int_equal(record.head.session, some_head.session);
-    assert_int_equal(record.head.message, some_head.message);
-    assert_int_equal(record.head.slot, some_head.slot);
+    assert_int_equal(record.header.epoch, some_head.epoch);
+    assert_int_equal(record.header.index, some_head.index);
+    assert_int_equal(record.header.time_ns, some_head.time_ns);
+    assert_int_equal(record.header.session, some_head.session);
+    assert_int_equal(record.header.message, some_head.message);
+    assert_int_equal(record.header.slot, some_head.slot);
     assert_int_equal(record.effect_count, 2);
     assert_true(bytes_equal(record.result, bytes_of("result")));
     assert_int_equal(record_next(&record, &at, &effect), 1);
