@@ -16,9 +16,9 @@
 #ifndef KV_COHERENCE_LEASE_SCOPE_H
 #define KV_COHERENCE_LEASE_SCOPE_H
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/id.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/varint.h"
 
 struct effect;
 

@@ -13,8 +13,8 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/fetch.h"
 #include "kvcore/base/mem.h"
+#include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dentry.h"
 #include "kvcore/containers/size_class.h"
 

@@ -1,7 +1,7 @@
 #include "kvcore/engine/clock_checkpoint.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
+#include "kvcore/base/varint.h"
 
 #include <string.h>
 

@@ -5,7 +5,7 @@
 #define KV_TOPOLOGY_MEMBERSHIP_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/base/code.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/topology/register_value.h"
 
 enum { SHARD_MEMBERS_MAX = 16 };

@@ -1,14 +1,14 @@
 /* Encodes and decodes the messages between daemons, which are sent as the single argument of an operation or as its
  * reply.
  *
- * A message is a version number followed by varints and byte strings (kvcore/base/code.h). A newer kvfs may append
+ * A message is a version number followed by varints and byte strings (kvcore/base/varint.h). A newer kvfs may append
  * fields: older versions ignore them, and newer versions test for them with peer_codec_has_more.
  */
 #ifndef KV_TOPOLOGY_PEER_CODEC_H
 #define KV_TOPOLOGY_PEER_CODEC_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/base/code.h"
+#include "kvcore/base/varint.h"
 
 #include <errno.h>
 

@@ -1,8 +1,8 @@
 #include "sentinel/paxos/paxos_file.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/varint.h"
 
 #include <errno.h>
 

@@ -3,8 +3,8 @@
  */
 #include "kvcore/engine/writer/session_log.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 
 enum {
     FLAG_SAME_HOST = 1,

@@ -2,8 +2,8 @@
  * docs/reference/formats.md. */
 #include "kvcore/persist/aof/epoch.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/id.h"
+#include "kvcore/base/varint.h"
 
 enum { RESULT_EPOCH = 1 };
 

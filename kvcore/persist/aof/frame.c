@@ -1,9 +1,9 @@
 #include "kvcore/persist/aof/frame.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/varint.h"
 
 void frame_seal(char *frame, size_t length, enum frame_kind kind, uint32_t seed)
 {

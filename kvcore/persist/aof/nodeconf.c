@@ -9,9 +9,9 @@
  */
 #include "kvcore/persist/aof/nodeconf.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 
 #include <stdio.h>
 

@@ -7,11 +7,11 @@
 #include "kvcore/persist/aof/record.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/frame.h"
 #include "kvcore/tree/mutate/effect_codec.h"
 

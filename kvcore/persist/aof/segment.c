@@ -1,9 +1,9 @@
 /* See "Log segment" in docs/reference/formats.md for the layout of the header and of sync markers. */
 #include "kvcore/persist/aof/segment.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -1,7 +1,7 @@
 #include "kvcore/persist/aof/segment_reader.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 
 /* Large enough to amortize the system call, and small enough that the data is still in the CPU cache when it is
  * decoded. */

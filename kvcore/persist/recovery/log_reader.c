@@ -1,7 +1,7 @@
 #include "kvcore/persist/recovery/log_reader.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/segment_reader.h"
 #include "kvcore/persist/recovery/log_seek.h"

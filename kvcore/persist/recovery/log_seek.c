@@ -1,7 +1,7 @@
 #include "kvcore/persist/recovery/log_seek.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 #include "kvcore/persist/recovery/recovery_replay.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/epoch.h"
 #include "kvcore/persist/aof/salt.h"
 #include "kvcore/persist/aof/segment_reader.h"

@@ -7,8 +7,8 @@
 #ifndef KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 #define KV_PERSIST_SNAPSHOT_INODE_CODEC_H
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/limits.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/tree/mutate/inode_record.h"
 
 enum codec_kind {

@@ -1,9 +1,9 @@
 /* See "Snapshot" in docs/reference/formats.md for the layout of the header and of blocks. */
 #include "kvcore/persist/snapshot/snapshot_format.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 
 #include <inttypes.h>

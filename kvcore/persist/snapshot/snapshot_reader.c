@@ -1,7 +1,7 @@
 #include "kvcore/persist/snapshot/snapshot_reader.h"
 
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 
 #include <stdio.h>
 #include <stdlib.h>

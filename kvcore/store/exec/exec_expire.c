@@ -1,7 +1,7 @@
 /* Removes inodes that have expired or are evicted. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/base/fetch.h"
+#include "kvcore/base/prefetch.h"
 #include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/exec.h"
 

@@ -13,10 +13,10 @@
 #include "kvcore/tree/mutate/effect_codec.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/base/code.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/base/liveness.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/containers/key.h"
 #include "kvcore/tree/tree.h"
 

@@ -1,7 +1,7 @@
 /* Tests that node.conf is complete after every power loss, and refused if it is damaged. */
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/nodeconf.h"
 #include "tests/support/disk_sim.h"
 

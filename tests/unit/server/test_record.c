@@ -1,7 +1,7 @@
 /* Tests records: decoding gives what was encoded, and an incomplete or damaged record is never accepted. */
-#include "kvcore/base/code.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/varint.h"
 #include "kvcore/persist/aof/frame.h"
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/aof/segment.h"

@@ -1,8 +1,8 @@
 /* Encoding of numbers in the files: little-endian with a fixed length, and varints (LEB128: seven bits a byte, lowest
  * first; the top bit means that more bytes follow). Signed varints are zigzag, so that small numbers of either sign are
  * short. */
-#ifndef KV_BASE_CODE_H
-#define KV_BASE_CODE_H
+#ifndef KV_BASE_VARINT_H
+#define KV_BASE_VARINT_H
 
 #include "kvcore/base/bytes.h"
 
