@@ -151,7 +151,7 @@ static void pause_replies(void *user, bool paused) { local_hold_answers(((struct
 static void open_first_file(uv_work_t *opener)
 {
     struct kvfs *kvfs = opener->data;
-    mountpoint_open(kvfs->fs.mountpoint, OWN_NAME "/config");
+    mountpoint_open(kvfs->fs.mountpoint, CONTROL_DIR_NAME "/config");
     kvfs->denies_write = mountpoint_denies_write(kvfs->fs.mountpoint);
 }
 

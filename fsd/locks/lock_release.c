@@ -300,7 +300,7 @@ static void on_inspected(uv_work_t *work, int status)
 
 void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const struct kv_request *lock)
 {
-    bool record = lock->options & KV_OPT_OFFSET, has_space = release->owners.count < HOLDERS_MAX;
+    bool record = lock->options & KV_OPT_OFFSET, has_space = release->owners.count < LOCK_OWNERS_MAX;
     struct new_owner *pending = has_space ? calloc(1, sizeof *pending) : NULL;
     struct tracked_owner *owner = pending ? calloc(1, sizeof *owner) : NULL;
     if (!owner) {

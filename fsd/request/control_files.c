@@ -75,7 +75,7 @@ static bool is_control_ref(const struct kv_ref *ref)
 {
     if (ref->kind == KV_REF_KEY)
         return false;
-    if (ref->kind == KV_REF_NAME && ref->id == FUSE_ROOT_ID && bytes_equal(ref->name, bytes_of(OWN_NAME)))
+    if (ref->kind == KV_REF_NAME && ref->id == FUSE_ROOT_ID && bytes_equal(ref->name, bytes_of(CONTROL_DIR_NAME)))
         return true;
     return control_files_has_ino(ino_of_id(ref->id));
 }
@@ -298,7 +298,7 @@ bool control_files_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
         lookup_stats_of_replica(req);
         return true;
     }
-    if (parent == FUSE_ROOT_ID && strcmp(name, OWN_NAME) == 0)
+    if (parent == FUSE_ROOT_ID && strcmp(name, CONTROL_DIR_NAME) == 0)
         rc = 0;
     else if (parent == INO_DIR && (strcmp(name, "stats") == 0 || strcmp(name, "config") == 0))
         rc = snapshot_new(fs_of(req), name[0] == 'c', &ino);

@@ -167,9 +167,9 @@ void door_enter(struct door *door, struct visitor *visitor, struct conn *conn)
         door_admit(visitor, NULL, NULL);
         return;
     }
-    conn->message_bytes_max = STRANGER_BYTES_MAX;
+    conn->message_bytes_max = UNAUTH_BYTES_MAX;
     conn->trusts_handshake = !door->password[0];
-    visitor->until_ms = uv_now(door->loop) + STRANGER_MS;
+    visitor->until_ms = uv_now(door->loop) + UNAUTH_TIMEOUT_MS;
     visitor->is_listed = true;
     TAILQ_INSERT_TAIL(&door->strangers, visitor, list);
     door->stranger_count++;
@@ -264,7 +264,7 @@ static bool authenticate(struct visitor *visitor, const struct message *message)
     }
     if (!visitor->is_admitted && !door->password[0])
         door_admit(visitor, NULL, NULL);
-    if (!visitor->is_admitted && visitor->messages++ == STRANGER_MESSAGES_MAX) {
+    if (!visitor->is_admitted && visitor->messages++ == UNAUTH_MESSAGES_MAX) {
         dismiss(visitor, "it has sent many messages without logging in");
         return false;
     }

@@ -6,8 +6,8 @@
  *                  │   ^────wrong──────┘                                        or has a new hash
  *                  └── over a limit ──> closed
  *
- * A STRANGER has STRANGER_MS, STRANGER_MESSAGES_MAX messages and STRANGER_BYTES_MAX for each. When the server is full,
- * an address with many strangers gives way to one with fewer, and an old stranger to a new one of its address.
+ * A STRANGER has UNAUTH_TIMEOUT_MS, UNAUTH_MESSAGES_MAX messages and UNAUTH_BYTES_MAX for each. When the server is
+ * full, an address with many strangers gives way to one with fewer, and an old stranger to a new one of its address.
  *
  * A USER'S PASSWORD is checked by crypt(3) in libuv's pool, one at a time, since the disk needs the other threads. One
  * that was right is known by a keyed digest from then on, so a script's many short connections do not wait. A name that

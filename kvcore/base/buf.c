@@ -10,9 +10,9 @@
 #include <unistd.h>
 
 enum {
-    BUF_FIRST_BYTES = 256,
-    READ_PIECE_BYTES = 65536,
-    MOVE_IN_STEPS_BYTES = 8 << 20, /* realloc would copy a larger buffer without reporting liveness */
+    INITIAL_BYTES = 256,
+    READ_STEP_BYTES = 65536,
+    REALLOC_BYTES_MAX = 8 << 20, /* realloc would copy a larger buffer without reporting liveness */
 };
 
 void buf_close(struct buf *buf)
@@ -27,10 +27,10 @@ int buf_reserve(struct buf *buf, size_t more)
         return 0;
     if (more > SIZE_MAX / 2 - buf->len)
         return -ENOMEM;
-    size_t need = buf->len + more, capacity = buf->capacity ? buf->capacity : BUF_FIRST_BYTES;
+    size_t need = buf->len + more, capacity = buf->capacity ? buf->capacity : INITIAL_BYTES;
     while (capacity < need)
         capacity += capacity / 2;
-    bool is_large = buf->len > MOVE_IN_STEPS_BYTES;
+    bool is_large = buf->len > REALLOC_BYTES_MAX;
     char *data = is_large ? malloc(capacity) : realloc(buf->data, capacity);
     if (!data)
         return -ENOMEM;
@@ -74,7 +74,7 @@ int buf_printf(struct buf *buf, const char *format, ...)
 int buf_read_all(struct buf *buf, int fd, size_t bytes_max)
 {
     for (;;) {
-        int rc = buf_reserve(buf, READ_PIECE_BYTES);
+        int rc = buf_reserve(buf, READ_STEP_BYTES);
         if (rc < 0)
             return rc;
         ssize_t len = read(fd, buf->data + buf->len, buf->capacity - buf->len);

@@ -1,4 +1,4 @@
-/* A borrowed run of bytes: how functions receive a key, a name or a value that they only read. */
+/* A read-only view of bytes that the caller owns. Keys, names and values are passed in this form. */
 #ifndef KV_BASE_BYTES_H
 #define KV_BASE_BYTES_H
 
@@ -21,7 +21,7 @@ static inline bool bytes_equal(struct bytes a, struct bytes b)
     return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
 }
 
-/* The order of names: as memcmp, and a prefix before the longer name. */
+/* Compares like memcmp, with a prefix sorting before the longer string. This is the sort order of names. */
 static inline int bytes_compare(struct bytes a, struct bytes b)
 {
     size_t len = a.len < b.len ? a.len : b.len;

@@ -5,7 +5,7 @@
 
 void check_failed(const char *condition, const char *file, int line)
 {
-    fprintf(stderr, "%s:%d: invariant broken: %s. This is a bug in kvfs; please report it with the core dump.\n", file,
+    fprintf(stderr, "%s:%d: assertion failed: %s. This is a bug in kvfs; please report it with the core dump.\n", file,
             line, condition);
     abort();
 }

@@ -1,5 +1,6 @@
-/* CHECK is an assertion against our own mistakes, never against input. It stays on in release builds: a store that goes
- * on with a broken invariant loses data, a store that stops loses a second. */
+/* CHECK asserts an internal invariant; never use it to validate input. It stays enabled in release builds, because
+ * continuing with a broken invariant can lose data, while aborting costs only a restart.
+ */
 #ifndef KV_BASE_CHECK_H
 #define KV_BASE_CHECK_H
 
@@ -9,7 +10,7 @@
             check_failed(#condition, __FILE__, __LINE__);                                                              \
     } while (0)
 
-/* Prints the broken condition and its place to stderr, then abort()s. */
+/* Prints the failed condition and its source location to stderr, then aborts. */
 void check_failed(const char *condition, const char *file, int line) __attribute__((noreturn, cold));
 
 #endif

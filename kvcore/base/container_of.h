@@ -3,7 +3,8 @@
 
 #include <stddef.h>
 
-/* The struct of type `type` whose field `member` is at `pointer`. The result is not const, even if `pointer` is. */
+/* Returns the struct of type `type` whose field `member` is at `pointer`. The result is not const, even if `pointer`
+ * is. */
 #define container_of(pointer, type, member) ((type *)((char *)(pointer)-offsetof(type, member)))
 
 #endif

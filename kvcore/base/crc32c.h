@@ -5,8 +5,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* The checksum of `bytes`, continuing from `crc`: 0 at the start, else the result for the bytes before these. crc32c(0,
- * "123456789", 9) is 0xe3069283. */
+/* Returns the checksum of `bytes`, continuing from `crc`. Pass 0 for the first block and the previous result for later
+ * blocks. For example, crc32c(0, "123456789", 9) is 0xe3069283. */
 uint32_t crc32c(uint32_t crc, const void *bytes, size_t length);
 
 #endif

@@ -1,4 +1,4 @@
-/* A hash table (hash_table.h) whose entries are the keys alone; at most 3/4 full. */
+/* The set is a hash table (hash_table.h) of keys without values, with a maximum load factor of 3/4. */
 #include "kvcore/base/hash_set.h"
 
 #include "kvcore/base/hash_table.h"

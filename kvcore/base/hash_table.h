@@ -24,16 +24,16 @@ static inline uint64_t *hash_table_entry(struct hash_table table, size_t index)
     return (uint64_t *)(void *)((char *)table.entries + index * table.entry_bytes);
 }
 
-/* The index at which probing for a key starts. Inode ids differ in their low bits (below one top-level name they count
- * up) or only in their high bits (top-level names are spread over the hash slots). A multiplication carries only
- * upwards, so the high half is folded down before and after it. */
+/* Returns the index at which probing for a key starts. Inode ids differ either in their low bits (ids under one
+ * top-level name are sequential) or only in their high bits (top-level names are spread over the hash slots).
+ * Multiplication carries only upwards, so the high half is folded down before and after it. */
 static inline size_t hash_table_bucket(struct hash_table table, uint64_t key)
 {
     key = (key ^ key >> 32) * 0x9e3779b97f4a7c15ull;
     return (size_t)(key ^ key >> 32) & (table.capacity - 1);
 }
 
-/* The entry with this key, or else the free entry in which to insert the key. */
+/* Returns the entry with this key, or else the free entry in which to insert the key. */
 static inline void *hash_table_probe(struct hash_table table, uint64_t key)
 {
     for (size_t i = hash_table_bucket(table, key);; i = (i + 1) & (table.capacity - 1)) {
@@ -43,14 +43,14 @@ static inline void *hash_table_probe(struct hash_table table, uint64_t key)
     }
 }
 
-/* The entry with this key; NULL: there is none. */
+/* Returns the entry with this key, or NULL if the key is absent. */
 static inline void *hash_table_find(struct hash_table table, uint64_t key)
 {
     uint64_t *entry = table.capacity ? hash_table_probe(table, key) : NULL;
     return entry && *entry ? entry : NULL;
 }
 
-/* Invalidates pointers to other entries, which may move. */
+/* Removes an entry. Other entries may move, which invalidates pointers to them. */
 static inline void hash_table_remove(struct hash_table table, void *entry)
 {
     size_t mask = table.capacity - 1, gap = (size_t)((char *)entry - (char *)table.entries) / table.entry_bytes;

@@ -1,13 +1,13 @@
-/* A node's id: the slot in which the node was created, and a sequence number within that slot. No id is ever used
- * twice.
+/* Inode ids. An id combines the hash slot in which the inode was created with a sequence number within that slot. Ids
+ * are never reused.
  *
  *    63            50 49        36 35                 0
  *   [ sequence, high | slot       | sequence, low      ]
  *
- * Programs see the id as the inode number, and some of them keep that number in a double, as JavaScript does. So the
- * slot lies below the sequence's seldom used high bits: an id stays below 2^53 until its slot has given 2^39 sequence
- * numbers. Ids from before this layout had the slot above bit 50. Read in this layout they have a sequence of 2^36 or
- * more, so they lead to no node.
+ * Applications see the id as the inode number, and some store it in a double, as JavaScript does. The slot is therefore
+ * placed below the rarely used high bits of the sequence: ids stay below 2^53 until a slot has allocated 2^39 sequence
+ * numbers. An earlier layout had the slot above bit 50. Such ids decode to a sequence of 2^36 or more, so they match no
+ * inode.
  */
 #ifndef KV_BASE_ID_H
 #define KV_BASE_ID_H

@@ -44,7 +44,7 @@ void liveness_copy_large(void *to, const void *from, size_t bytes)
 {
     for (size_t at = 0; at < bytes; at += LIVENESS_STEP_BYTES) {
         size_t step = bytes - at < LIVENESS_STEP_BYTES ? bytes - at : LIVENESS_STEP_BYTES;
-        mem_touch((char *)to + at, step);
+        mem_prefault((char *)to + at, step);
         memcpy((char *)to + at, (const char *)from + at, step);
         liveness_report(step);
     }

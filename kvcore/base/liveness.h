@@ -1,11 +1,11 @@
-/* Lets a thread show that it is alive while one long operation keeps it from its event loop.
+/* Lets a thread send heartbeats while one long operation blocks its event loop.
  *
- * Code that copies, checksums or writes an unbounded number of bytes reports them here. After every
- * LIVENESS_STEP_BYTES the thread's observer is called, which may send heartbeats. A thread that is paused, or blocked
- * on a dead disk, reports nothing, so its peers still detect that within their normal timeouts.
+ * Code that copies, checksums or writes an unbounded number of bytes reports them here. After every LIVENESS_STEP_BYTES
+ * the thread's observer is called, which may send heartbeats. A thread that is paused, or blocked on a dead disk,
+ * reports nothing, so its peers still detect the failure within their normal timeouts.
  *
- * The observer is thread-local, because the reports come from the lowest layers, which know no owner. It runs in the
- * middle of the operation, so it must not touch the store, the log or a client's connection.
+ * The observer is thread-local, because the reports come from low-level code that has no context pointer. It runs in
+ * the middle of the operation, so it must not touch the store, the log or a client's connection.
  *
  * Rejected: longer timeouts for large requests, which would also delay the detection of a real failure; and a thread
  * for heartbeats, which would have to share connections and TLS state with the event loop.
@@ -18,12 +18,12 @@
 
 enum {
     LIVENESS_STEP_BYTES = 1 << 20,
-    LIVENESS_ITEM_BYTES = 1024,    /* what to report for one small unit of work, such as a key */
-    LIVENESS_COMPONENT_BYTES = 64, /* the same for one component of a key */
+    LIVENESS_ITEM_BYTES = 1024,    /* nominal cost of one small unit of work, such as a key */
+    LIVENESS_COMPONENT_BYTES = 64, /* nominal cost of one component of a key */
 };
 
 struct liveness_observer {
-    void (*on_progress)(void *user); /* NULL: none */
+    void (*on_progress)(void *user); /* may be NULL */
     void *user;
 };
 
@@ -33,7 +33,8 @@ struct liveness_observer liveness_observe(struct liveness_observer observer);
 /* Reports that the calling thread has processed this many bytes. */
 void liveness_report(size_t bytes);
 
-/* Call before a block is freed. If it is large, returns its pages to the kernel in steps; its contents are lost. */
+/* Returns the pages of a large block to the kernel in steps, discarding its contents. Call this before freeing the
+ * block. */
 void liveness_discard(void *block, size_t bytes);
 
 void liveness_copy_large(void *to, const void *from, size_t bytes);

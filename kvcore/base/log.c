@@ -8,7 +8,7 @@
 
 const char *const log_level_names[] = {"error", "warning", "info", "debug", NULL};
 
-/* The only process-wide state of kvfs: where the log goes. */
+/* The log destination is process-wide. */
 static const char *log_name = "kvfs";
 static enum log_level log_max = LOG_LEVEL_INFO;
 static bool log_syslog;

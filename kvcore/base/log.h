@@ -1,15 +1,18 @@
-/* Writes a daemon's log: to stderr with time and level, or to syslog(3) once the daemon is in the background. Modules
- * return errors. Only daemons log, and the parts that run in them without a caller (a connection, a reconnect). */
+/* Diagnostic logging for daemons: to stderr with a timestamp and level, or to syslog(3) after daemonizing.
+ *
+ * Modules return errors instead of logging them. Only daemons log, along with event-driven code that has no caller to
+ * return an error to, such as a connection or a reconnect.
+ */
 #ifndef KV_BASE_LOG_H
 #define KV_BASE_LOG_H
 
 enum log_level { LOG_LEVEL_NONE = -1, LOG_LEVEL_ERROR, LOG_LEVEL_WARNING, LOG_LEVEL_INFO, LOG_LEVEL_DEBUG };
 
-extern const char *const log_level_names[]; /* indexed by level; ends with NULL */
+extern const char *const log_level_names[]; /* indexed by level; NULL-terminated */
 
-/* `name` is the program's name, static. Lines above `level` are dropped. */
+/* Sets the program name, which must be a static string. Messages more verbose than `level` are dropped. */
 void log_open(const char *name, enum log_level level);
-/* Sends all further lines to syslog. */
+/* Sends all further messages to syslog. */
 void log_to_syslog(void);
 
 void log_line(enum log_level level, const char *format, ...) __attribute__((format(printf, 2, 3)));

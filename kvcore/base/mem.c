@@ -9,8 +9,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-/* Counts a block whose size has changed from `before` to `after`. */
-static void count(struct mem *mem, size_t before, size_t after)
+/* Accounts for a block whose size has changed from `before` to `after`. */
+static void account(struct mem *mem, size_t before, size_t after)
 {
     if (mem->parent) {
         mem = mem->parent;
@@ -21,7 +21,7 @@ static void count(struct mem *mem, size_t before, size_t after)
     mem->used += after - before;
 }
 
-static bool fails(struct mem *mem)
+static bool should_fail(struct mem *mem)
 {
     if (mem->parent)
         mem = mem->parent;
@@ -36,53 +36,53 @@ static bool fails(struct mem *mem)
 
 void *mem_alloc(struct mem *mem, size_t bytes)
 {
-    void *block = fails(mem) ? NULL : malloc(bytes);
+    void *block = should_fail(mem) ? NULL : malloc(bytes);
     if (block)
-        count(mem, 0, malloc_usable_size(block));
+        account(mem, 0, malloc_usable_size(block));
     return block;
 }
 
 void *mem_calloc(struct mem *mem, size_t bytes)
 {
-    void *block = fails(mem) ? NULL : calloc(1, bytes);
+    void *block = should_fail(mem) ? NULL : calloc(1, bytes);
     if (block)
-        count(mem, 0, malloc_usable_size(block));
+        account(mem, 0, malloc_usable_size(block));
     return block;
 }
 
 void *mem_realloc(struct mem *mem, void *block, size_t bytes)
 {
     size_t before = malloc_usable_size(block);
-    void *moved = fails(mem) ? NULL : realloc(block, bytes);
+    void *moved = should_fail(mem) ? NULL : realloc(block, bytes);
     if (moved)
-        count(mem, before, malloc_usable_size(moved));
+        account(mem, before, malloc_usable_size(moved));
     return moved;
 }
 
-/* The block is freed at once: the allocator keeps its pages for the next allocations. (It would return a block of 8 MiB
- * to the kernel: jemalloc(3), opt.oversize_threshold.) */
-void mem_ahead(void)
+/* The block is freed immediately, and the allocator keeps its pages for later allocations. A block of 8 MiB would be
+ * returned to the kernel instead; see opt.oversize_threshold in jemalloc(3). */
+void mem_prefault_heap(void)
 {
     enum { PAGE = 4096 };
-    char *block = malloc(MEM_AHEAD_BYTES);
+    char *block = malloc(MEM_PREFAULT_BYTES);
     if (block)
-        (void)madvise(block + (-(uintptr_t)block & (PAGE - 1)), MEM_AHEAD_BYTES - PAGE, MADV_POPULATE_WRITE);
+        (void)madvise(block + (-(uintptr_t)block & (PAGE - 1)), MEM_PREFAULT_BYTES - PAGE, MADV_POPULATE_WRITE);
     free(block);
 }
 
-void mem_touch(void *block, size_t bytes)
+void mem_prefault(void *block, size_t bytes)
 {
     uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE), start = (uintptr_t)block & ~(page - 1);
     uintptr_t last = ((uintptr_t)block + bytes - 1) & ~(page - 1);
-    unsigned char there;
-    if (mincore((void *)last, page, &there) == 0 && !(there & 1))
-        (void)madvise((void *)start, last + page - start, MADV_POPULATE_WRITE); /* since Linux 5.14; an error before */
+    unsigned char residency;
+    if (mincore((void *)last, page, &residency) == 0 && !(residency & 1))
+        (void)madvise((void *)start, last + page - start, MADV_POPULATE_WRITE); /* fails before Linux 5.14 */
 }
 
 void mem_free(struct mem *mem, void *block)
 {
     if (!block)
         return;
-    count(mem, malloc_usable_size(block), 0);
+    account(mem, malloc_usable_size(block), 0);
     free(block);
 }

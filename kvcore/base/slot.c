@@ -13,7 +13,7 @@ static uint16_t crc_add(uint16_t crc, char byte)
     return (uint16_t)(crc << 8 ^ table[crc >> 8 ^ (unsigned char)byte]);
 }
 
-/* The part between the first '{' and the next '}', or the whole component. */
+/* Returns the text between the first '{' and the next '}', or the whole component if it has no tag. */
 static struct bytes hash_tag(struct bytes component)
 {
     const char *open = memchr(component.data, '{', component.len);
@@ -34,7 +34,7 @@ static unsigned tagged_slot(struct bytes key)
     return crc % SLOTS;
 }
 
-/* Every request in a cluster pays for this, at its client and at its node. So a name without a brace takes one pass. */
+/* In a cluster this runs for every request on both client and server, so a name without a brace takes a single pass. */
 unsigned key_slot(struct bytes key)
 {
     uint16_t crc = 0;

@@ -1,15 +1,16 @@
-/* Slots: the units in which keys are spread over nodes, and sets of them. Pure. */
+/* Hash slots, the units in which keys are distributed over shards, and sets of slots. */
 #ifndef KV_BASE_SLOT_H
 #define KV_BASE_SLOT_H
 
 #include "kvcore/base/bytes.h"
 #include "kvcore/base/limits.h"
 
-/* The slot of a key, 0..SLOTS-1: CRC-16/XMODEM of its first component. If that has a non-empty part between its first
- * '{' and the next '}', only this part counts (Redis cluster specification, "hash tags"). The root is in slot 0. */
+/* Returns the slot of a key, 0..SLOTS-1: the CRC-16/XMODEM of its first component. If that component has a non-empty
+ * hash tag between its first '{' and the next '}', only the tag is hashed, as in Redis Cluster. The root is in slot 0.
+ */
 unsigned key_slot(struct bytes key);
 
-/* Zeroed: empty. */
+/* A bitmap of slots. A zeroed struct is the empty set. */
 struct slot_set {
     uint64_t words[(SLOTS + 63) / 64];
 };
@@ -28,7 +29,7 @@ static inline void slot_set_remove(struct slot_set *set, unsigned slot)
 
 unsigned slot_set_count(const struct slot_set *set);
 
-/* The first run of slots from `from` on. False: there is none. */
+/* Finds the first range of consecutive slots at or after `from`. Returns false if there is none. */
 bool slot_set_next_range(const struct slot_set *set, unsigned from, unsigned *ret_first, unsigned *ret_last);
 
 #endif

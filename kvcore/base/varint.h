@@ -1,6 +1,7 @@
-/* Encoding of numbers in the files: little-endian with a fixed length, and varints (LEB128: seven bits a byte, lowest
- * first; the top bit means that more bytes follow). Signed varints are zigzag, so that small numbers of either sign are
- * short. */
+/* Integer encodings for the on-disk formats: fixed-width little-endian, and varints (LEB128: seven bits per byte, least
+ * significant first, with the top bit set if more bytes follow). Signed varints use zigzag encoding, so that small
+ * values of either sign are short.
+ */
 #ifndef KV_BASE_VARINT_H
 #define KV_BASE_VARINT_H
 
@@ -36,7 +37,7 @@ static inline uint64_t get_u64(const char *at)
     return le64toh(value);
 }
 
-/* Returns the address behind the varint, which takes at most VARINT_BYTES_MAX bytes. */
+/* Writes at most VARINT_BYTES_MAX bytes and returns the address after them. */
 static inline char *put_varint(char *at, uint64_t value)
 {
     for (; value > 0x7f; value >>= 7)
@@ -49,8 +50,8 @@ static inline char *put_varint(char *at, uint64_t value)
 static inline uint64_t zigzag(int64_t value) { return (uint64_t)value << 1 ^ (value < 0 ? UINT64_MAX : 0); }
 static inline int64_t unzigzag(uint64_t value) { return (int64_t)(value >> 1) ^ -(int64_t)(value & 1); }
 
-/* Reads values from the front of a run of bytes. If too few bytes are left, or they are not a varint, `bad` is set, and
- * every further value is 0. */
+/* A cursor that reads values from a byte range. Truncated input or an invalid varint sets `bad`, and all further reads
+ * return 0. */
 struct decode {
     const char *at, *end;
     bool bad;
@@ -79,7 +80,7 @@ static inline uint64_t decode_varint(struct decode *decode)
     return decode_varint_long(decode);
 }
 
-/* A number larger than `max` sets `bad`. */
+/* Reads a varint, and sets `bad` if its value exceeds `max`. */
 static inline uint64_t decode_varint_to(struct decode *decode, uint64_t max)
 {
     uint64_t value = decode_varint(decode);
@@ -89,7 +90,7 @@ static inline uint64_t decode_varint_to(struct decode *decode, uint64_t max)
     return 0;
 }
 
-/* Reads a length and that many bytes, which are borrowed. */
+/* Reads a length-prefixed string. The result points into the input. */
 static inline struct bytes decode_bytes(struct decode *decode)
 {
     uint64_t len = decode_varint(decode);

@@ -53,7 +53,7 @@ static void add_recall(struct coherence *coherence, struct lease_client *client,
 {
     if (recall_add(&client->changes, change) < 0)
         client->must_close = true;
-    else if (++client->change_count == RECALL_CHANGES_MAX)
+    else if (++client->change_count == RECALL_ITEMS_MAX)
         seal_recalls(coherence, client);
     queue_output(coherence, client);
 }
@@ -590,7 +590,7 @@ int coherence_add_unlinked(struct coherence *coherence, uint64_t id, uint64_t by
 {
     int rc = inuse_queries_add(&coherence->inuse_queries, id, bytes, now_of(coherence));
     const struct inuse_batch *open = coherence->inuse_queries.open;
-    if (rc == 0 && (inuse_batch_count(open) == FAREWELL_NODES_MAX || open->bytes >= INUSE_FLUSH_BYTES))
+    if (rc == 0 && (inuse_batch_count(open) == INUSE_BATCH_INODES_MAX || open->bytes >= INUSE_FLUSH_BYTES))
         coherence_send_inuse_queries(coherence);
     return rc;
 }

@@ -38,7 +38,7 @@ void lease_scope_add(struct lease_scope *scope, uint64_t entry)
         return;
     uint32_t at = lower_bound(scope, entry);
     uint64_t *entries =
-        scope->count < COVER_AREAS_MAX ? realloc(scope->entries, (scope->count + 1) * sizeof *entries) : NULL;
+        scope->count < SCOPE_ENTRIES_MAX ? realloc(scope->entries, (scope->count + 1) * sizeof *entries) : NULL;
     if (!entries) {
         lease_scope_close(scope);
         return;
@@ -82,7 +82,7 @@ char *lease_scope_encode(char *at, const struct lease_scope *scope, bool replace
 void lease_scope_decode(struct lease_scope *scope, struct decode *decode)
 {
     uint64_t code = decode_varint_to(decode, CODE_UNBOUNDED);
-    uint64_t count = decode_varint_to(decode, COVER_AREAS_MAX);
+    uint64_t count = decode_varint_to(decode, SCOPE_ENTRIES_MAX);
     if (code != CODE_ADD)
         lease_scope_close(scope);
     if (code == CODE_REPLACE)

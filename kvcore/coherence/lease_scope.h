@@ -35,7 +35,7 @@ static inline uint64_t lease_scope_slot_entry(uint64_t id) { return id_make(id_s
 
 /* Frees the scope's memory, and leaves it unbounded. */
 void lease_scope_close(struct lease_scope *scope);
-/* Adds an entry. The scope becomes unbounded if it would exceed COVER_AREAS_MAX entries, or if out of memory. */
+/* Adds an entry. The scope becomes unbounded if it would exceed SCOPE_ENTRIES_MAX entries, or if out of memory. */
 void lease_scope_add(struct lease_scope *scope, uint64_t entry);
 void lease_scope_add_all(struct lease_scope *scope, const struct lease_scope *more);
 
@@ -43,7 +43,7 @@ bool lease_scope_has(const struct lease_scope *scope, uint64_t id);
 bool lease_scope_equal(const struct lease_scope *a, const struct lease_scope *b);
 
 /* The maximum size of a scope update in the AOF (docs/reference/formats.md). */
-enum { LEASE_SCOPE_ENCODED_BYTES_MAX = 1 + VARINT_BYTES_MAX + COVER_AREAS_MAX * (2 + VARINT_BYTES_MAX) };
+enum { LEASE_SCOPE_ENCODED_BYTES_MAX = 1 + VARINT_BYTES_MAX + SCOPE_ENTRIES_MAX * (2 + VARINT_BYTES_MAX) };
 
 /* Encodes an update that adds the entries of `scope`, or replaces all entries with them. Returns the end of the
  * output. */

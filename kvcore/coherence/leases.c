@@ -335,10 +335,10 @@ static bool is_throttled(struct leases *leases, uint64_t key, int64_t now_ms)
 static void count_recall(struct leases *leases, uint64_t key, int64_t now_ms)
 {
     struct lease_throttle *throttle = throttle_of(leases, key);
-    if (throttle->key != key || now_ms - throttle->since_ms >= LEASE_DAMP_MS)
+    if (throttle->key != key || now_ms - throttle->since_ms >= LEASE_THROTTLE_MS)
         *throttle = (struct lease_throttle){.key = key, .since_ms = now_ms};
-    if (++throttle->recalls >= LEASE_DAMP_RECALLS)
-        throttle->until_ms = now_ms + LEASE_DAMP_MS;
+    if (++throttle->recalls >= LEASE_THROTTLE_RECALLS)
+        throttle->until_ms = now_ms + LEASE_THROTTLE_MS;
 }
 
 static uint64_t throttle_key(const struct lease_holder *holder, uint64_t inode, uint64_t hash)

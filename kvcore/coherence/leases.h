@@ -28,10 +28,10 @@
  *
  * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_CHANGE_ALL).
  *
- * Throttling: after an inode or entry was recalled from a holder LEASE_DAMP_RECALLS times within LEASE_DAMP_MS, that
- * holder gets no lease on it for LEASE_DAMP_MS, unless the caller passes `always`. A client that reads a directory
- * which another keeps modifying then pays one round trip per access, and the writer no longer waits for the reader's
- * kernel. The writer keeps its leases, because nothing is recalled from it. Recalls are counted in a small
+ * Throttling: after an inode or entry was recalled from a holder LEASE_THROTTLE_RECALLS times within LEASE_THROTTLE_MS,
+ * that holder gets no lease on it for LEASE_THROTTLE_MS, unless the caller passes `always`. A client that reads a
+ * directory which another keeps modifying then pays one round trip per access, and the writer no longer waits for the
+ * reader's kernel. The writer keeps its leases, because nothing is recalled from it. Recalls are counted in a small
  * direct-mapped table, so a collision resets a count and only delays throttling.
  */
 #ifndef KV_COHERENCE_LEASES_H

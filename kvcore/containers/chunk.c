@@ -23,7 +23,7 @@ static struct chunk *new_whole(struct mem *mem)
         mem_free(mem, chunk);
         return NULL;
     }
-    mem_touch(bytes, CHUNK_BYTES);
+    mem_prefault(bytes, CHUNK_BYTES);
     liveness_report(CHUNK_BYTES);
     *chunk = (struct chunk){.references = 1, .capacity = CHUNK_BYTES, .bytes = bytes};
     return chunk;

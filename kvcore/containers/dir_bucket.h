@@ -116,7 +116,7 @@ static inline void dir_bucket_prefetch(const struct dir_bucket *bucket)
 {
     struct dentry **entries = dir_bucket_entries(bucket);
     for (size_t i = 0; i < bucket->count; i++)
-        fetch_line(entries[i]->name);
+        prefetch_line(entries[i]->name);
 }
 
 #endif

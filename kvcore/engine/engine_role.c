@@ -26,7 +26,7 @@ struct pending_records {
 /* Allocates a batch of `len` bytes. Returns NULL if out of memory, or if too many records are not yet applied. */
 static struct pending_records *records_new(const struct engine_role *role, size_t len)
 {
-    if (role->pending_bytes && role->pending_bytes + len > FOLLOW_BYTES_MAX)
+    if (role->pending_bytes && role->pending_bytes + len > UNAPPLIED_BYTES_MAX)
         return NULL;
     struct pending_records *records = malloc(sizeof *records + len);
     if (records)
@@ -146,7 +146,7 @@ int engine_append_part(struct engine *engine, uint64_t offset, struct bytes part
     struct pending_records *record = role->partial;
     if (!record || offset != role->partial_bytes || part.len > record->len - offset)
         return -EBADMSG;
-    mem_touch(record->bytes + offset, part.len);
+    mem_prefault(record->bytes + offset, part.len);
     memcpy(record->bytes + offset, part.data, part.len);
     role->partial_bytes += part.len;
     if (role->partial_bytes < record->len)

@@ -51,7 +51,7 @@ void engine_demote(struct engine *engine, const char *primary);
 
 /* Appends complete records from the primary to the log, without applying them. Returns -EBADMSG if a record is corrupt
  * or does not follow its predecessor; -ENOMEM if out of memory or if too many records are not yet applied
- * (FOLLOW_BYTES_MAX); -ENOSPC, -EIO or KV_LOADING. On failure, none of the records is in the log. */
+ * (UNAPPLIED_BYTES_MAX); -ENOSPC, -EIO or KV_LOADING. On failure, none of the records is in the log. */
 int engine_append(struct engine *engine, struct bytes records);
 /* Like engine_append, for one large record that arrives in parts. `offset` is the position of the part in the record; 0
  * starts a new record and discards an incomplete one. The last part writes the record to the log. `part` must not be

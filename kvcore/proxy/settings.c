@@ -38,7 +38,7 @@ static const struct setting rows[] = {
      .help = "the store's password, if it differs from the proxy's"},
     {"eject", SETTING_BOOL, FIELD(ejects), .flags = SETTING_SWITCH,
      .help = "for caches at kv+hash://: take a node out of the ring while it is down; mounts are then rejected"},
-    {"timeout", SETTING_DURATION, FIELD(timeout_ms), .min = 1, .max = SESSION_KEPT_MS,
+    {"timeout", SETTING_DURATION, FIELD(timeout_ms), .min = 1, .max = SESSION_RETENTION_MS,
      .initial = PROXY_TIMEOUT_MS_DEFAULT, .help = "how long a request waits for the store"},
     {DAEMON_SETTING_MAX_CONNECTIONS(struct proxy_settings)},
     {DAEMON_SETTING_LOG_LEVEL(struct proxy_settings)},

@@ -110,7 +110,7 @@ void replies_send_recalls(struct server *server)
     store_release_unused(server->store);
     if (inuse_queries_has_unsent(&coherence->inuse_queries) && !server->closing &&
         !uv_is_active((uv_handle_t *)&server->ask_timer))
-        uv_timer_start(&server->ask_timer, on_ask_timer, FAREWELL_GATHER_MS, 0);
+        uv_timer_start(&server->ask_timer, on_ask_timer, INUSE_BATCH_MS, 0);
     while ((member = coherence_next_output(coherence, &messages))) {
         if (peer_of_member(member))
             append(peer_of_member(member), &messages);

@@ -40,7 +40,7 @@ void migrator_set_frozen_ms(struct migrator *migrator, int64_t frozen_ms) { migr
 static void reset(struct migrator *migrator)
 {
     migration_reset(migrator);
-    for (int i = 0; i < TRANSFERS_MAX; i++)
+    for (int i = 0; i < CROSS_RENAMES_MAX; i++)
         rename_reset(&migrator->renames[i]);
     migrator->store->runtime.renames_paused = false;
     migrator->notifies_left = 0;
@@ -150,7 +150,7 @@ void migrator_handle_reply(struct migrator *migrator, uint64_t tag, const struct
         migration_handle_reply(migrator, result, reply);
     if (complete_rpc(migrator, &migrator->notify_rpc, tag, result) && result)
         migrator->notifies_left = 0;
-    for (int i = 0; i < TRANSFERS_MAX; i++)
+    for (int i = 0; i < CROSS_RENAMES_MAX; i++)
         if (complete_rpc(migrator, &migrator->renames[i].rpc, tag, result))
             rename_handle_reply(migrator, &migrator->renames[i], result, reply);
 }

@@ -68,7 +68,7 @@ struct migrator {
     int64_t now_ms, wake_ms;
     int64_t frozen_limit_ms;
     struct migration migration;
-    struct rename_state renames[TRANSFERS_MAX];
+    struct rename_state renames[CROSS_RENAMES_MAX];
     int64_t paused_until_ms;
     /* The slot map's register: */
     unsigned register_calls; /* calls in flight */

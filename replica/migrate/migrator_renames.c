@@ -81,7 +81,7 @@ static int recall(struct migrator *migrator, const struct rename_intent *intent,
 static struct rename_state *find_or_begin(struct migrator *migrator, const struct rename_intent *intent)
 {
     struct rename_state *unused = NULL;
-    for (struct rename_state *rename = migrator->renames; rename < migrator->renames + TRANSFERS_MAX; rename++) {
+    for (struct rename_state *rename = migrator->renames; rename < migrator->renames + CROSS_RENAMES_MAX; rename++) {
         if (rename->number == intent->number)
             return rename;
         unused = unused || rename->number ? unused : rename;

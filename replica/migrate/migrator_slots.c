@@ -25,7 +25,7 @@ void migration_reset(struct migrator *migrator)
     runtime->exporter = NULL;
     runtime->is_freezing = false;
     migrator->migration = (struct migration){0};
-    for (int i = 0; i < TRANSFERS_MAX; i++)
+    for (int i = 0; i < CROSS_RENAMES_MAX; i++)
         migrator->renames[i].position = 0;
 }
 

@@ -119,7 +119,7 @@ static void knock(struct bytes input, size_t step, bool shakes_hands)
     else
         send_all(pair[1], input, step);
     CHECK(!guest.visitor.is_admitted || memmem(input.data, input.len, "sesame", 6));
-    CHECK(guest.visitor.is_admitted || hub.input_bytes <= 4 * STRANGER_BYTES_MAX);
+    CHECK(guest.visitor.is_admitted || hub.input_bytes <= 4 * UNAUTH_BYTES_MAX);
     conn_close(&guest.conn, -ECANCELED);
     uv_run(&loop, UV_RUN_NOWAIT);
     door_free(door);

@@ -18,7 +18,7 @@ void site_open(struct site *site)
                                           .clock = &site->clock,
                                           .mode = "test"};
     assert_int_equal(store_init(&site->store, &options), 0);
-    assert_int_equal(coherence_init(&site->coherence, LEASE_TERM_MS_MAX, 7, &site->clock), 0);
+    assert_int_equal(coherence_init(&site->coherence, LEASE_MS_MAX, 7, &site->clock), 0);
     site->store.coherence = &site->coherence;
     assert_int_equal(watches_open(&site->watches, &site->store, 1 << 22, 5), 0);
     site->root = site_login(site, NULL);

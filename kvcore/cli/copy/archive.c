@@ -26,8 +26,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define ENTRY_FIRST   OWN_NAME "/dump"
-#define ENTRY_LAST    OWN_NAME "/end"
+#define ENTRY_FIRST   CONTROL_DIR_NAME "/dump"
+#define ENTRY_LAST    CONTROL_DIR_NAME "/end"
 #define XATTR_EXPIRES "user.kv.expires"
 
 enum { FORMAT_VERSION = 1, BLOCK_BYTES = 65536, META_TEXT_BYTES = 128 };

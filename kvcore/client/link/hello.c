@@ -94,7 +94,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
             .map_version = kv_reply_number(&raw, "map"),
             .number = (uint32_t)number_of(&raw, "number", SHARD_NUMBER_MAX),
         };
-        reply.lease_ms = (int64_t)number_of(&raw, "lease_ms", LEASE_TERM_MS_MAX);
+        reply.lease_ms = (int64_t)number_of(&raw, "lease_ms", LEASE_MS_MAX);
         reply.session = kv_reply_number(&raw, "session");
         reply.resumed = number_of(&raw, "resumed", 1);
         reply.restarted = number_of(&raw, "restarted", 1);

@@ -514,7 +514,7 @@ int router_new(const struct router_ops *ops, void *user, const struct router_opt
                               .connects_all = options->for_mount,
                               .wake_ms = INT64_MAX,
                               .queues = queues,
-                              .locations.count_max = CLIENT_PLACES_MAX};
+                              .locations.count_max = CLIENT_ID_CACHE_MAX};
     TAILQ_INIT(&router->shards);
     TAILQ_INIT(&router->routes);
     TAILQ_INIT(&router->blocked);

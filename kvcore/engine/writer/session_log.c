@@ -89,7 +89,7 @@ static int restore_session(struct sessions *sessions, uint64_t id, struct bytes 
                            struct resumable_session **ret_session)
 {
     struct decode decode = {event.data + 2, event.data + event.len, event.len < 2};
-    uint64_t lease_ms = decode.bad ? 0 : decode_varint_to(&decode, LEASE_TERM_MS_MAX);
+    uint64_t lease_ms = decode.bad ? 0 : decode_varint_to(&decode, LEASE_MS_MAX);
     size_t left = (size_t)(decode.end - decode.at);
     if (decode.bad || left < KEY_BYTES || left - KEY_BYTES >= sizeof(*ret_session)->session.client)
         return 0;

@@ -123,8 +123,8 @@ static int load_blocks(struct snapshot_loader *loader, struct tree *tree, struct
     int rc;
     while ((rc = snapshot_reader_next(reader, &header, &payload)) > 0) {
         if (tree && tree->mem.used >= prefaulted) {
-            mem_ahead();
-            prefaulted = tree->mem.used + MEM_AHEAD_BYTES;
+            mem_prefault_heap();
+            prefaulted = tree->mem.used + MEM_PREFAULT_BYTES;
         }
         rc = load_block(loader, tree, header.kind, payload);
         if (rc == -EBADMSG)

@@ -101,7 +101,7 @@ static uint64_t growth_of(const struct kv_request *request)
         for (size_t i = 0; i < request->node_count; i++)
             bytes += request->values[i].len;
     if (request->op == KV_OP_COPY)
-        bytes += request->length < COPY_MOVED_MAX ? request->length : COPY_MOVED_MAX;
+        bytes += request->length < COPY_UNALIGNED_MAX ? request->length : COPY_UNALIGNED_MAX;
     return bytes;
 }
 

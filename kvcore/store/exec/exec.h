@@ -102,8 +102,8 @@ uint64_t exec_parent_cost(const struct lookup_result *lookup, size_t name_len);
 int exec_check_parent(const struct lookup_result *lookup);
 
 /* Checks that the looked-up name may be created. Returns -EPERM if it is reserved for a mount's control files
- * (OWN_NAME), or -ENAMETOOLONG if the resulting key would be too long. Names that are created by directory id can add
- * up to a longer key than a client could send. */
+ * (CONTROL_DIR_NAME), or -ENAMETOOLONG if the resulting key would be too long. Names that are created by directory id
+ * can add up to a longer key than a client could send. */
 int exec_check_key(struct exec *exec, const struct lookup_result *lookup);
 
 /* --- changing inodes (exec.c) --- */
@@ -121,7 +121,7 @@ void exec_end(struct exec *exec);
 /* Returns the lease duration: how long a session may be unresponsive before it loses what it holds. */
 static inline int64_t store_lease_ms(const struct store *store)
 {
-    return store->coherence ? store->coherence->lease_ms : LEASE_TERM_MS_DEFAULT;
+    return store->coherence ? store->coherence->lease_ms : LEASE_MS_DEFAULT;
 }
 
 /* Returns whether the log, including its reserve for deletes, has space for a record that the store itself writes. If

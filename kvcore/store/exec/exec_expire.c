@@ -64,9 +64,9 @@ int exec_check_children_expired(const struct exec *exec, const struct inode *dir
         return -ENOTEMPTY;
     for (; (count = dir_list(inode_dir(dir), after, found, CHECK_BATCH)); after = dentry_name(found[count - 1])) {
         for (size_t i = 0; i < count; i++) /* inodes are scattered in memory, so prefetch them all */
-            fetch_line(found[i]);
+            prefetch_line(found[i]);
         for (size_t i = 0; i < count; i++)
-            fetch_line(inode_ext(dentry_inode(found[i])));
+            prefetch_line(inode_ext(dentry_inode(found[i])));
         for (size_t i = 0; i < count; i++)
             if (!inode_has_expired(dentry_inode(found[i]), exec->expiry_now_ns))
                 return -ENOTEMPTY;

@@ -205,7 +205,7 @@ static bool may_be_open_elsewhere(const struct exec *exec, const struct effect *
     const struct coherence *coherence = exec->store->coherence;
     if (!coherence || effect->flags & EFFECT_EXCHANGE)
         return false;
-    if (!exec->session && coherence->inuse_queries.bytes >= FAREWELL_BYTES_MAX)
+    if (!exec->session && coherence->inuse_queries.bytes >= INUSE_PENDING_BYTES_MAX)
         return false;
     bool holds_itself = effect->flags & EFFECT_HOLD && exec->session && exec->session->lease_client.inuse.joined;
     return coherence->inuse_queries.client_count > holds_itself;

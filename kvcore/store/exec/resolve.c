@@ -243,8 +243,9 @@ int exec_check_parent(const struct lookup_result *lookup) { return lookup->rest.
 
 int exec_check_key(struct exec *exec, const struct lookup_result *lookup)
 {
-    if (lookup->dir->id == ROOT_ID && bytes_equal(lookup->name, bytes_of(OWN_NAME)))
-        return kv_reply_fail(exec->reply, -EPERM, "%s: the key " OWN_NAME " is reserved for the mounts' control files",
+    if (lookup->dir->id == ROOT_ID && bytes_equal(lookup->name, bytes_of(CONTROL_DIR_NAME)))
+        return kv_reply_fail(exec->reply, -EPERM,
+                             "%s: the key " CONTROL_DIR_NAME " is reserved for the mounts' control files",
                              kv_op_info(exec->request->op)->name);
     if (tree_key_fits(exec->tree, lookup->dir, lookup->name))
         return 0;

@@ -8,10 +8,10 @@ uint64_t store_used(const struct store *store)
 {
     const struct mem *mem = &store->state.tree->mem;
     uint64_t max = store->options.memory_bytes_max;
-    bool is_large_cache = store->evict.policy != EVICT_NONE && max / 2 > FAREWELL_BYTES_MAX;
-    uint64_t queried = store->coherence
-                           ? lower(store->coherence->inuse_queries.bytes, is_large_cache ? max / 2 : FAREWELL_BYTES_MAX)
-                           : 0;
+    bool is_large_cache = store->evict.policy != EVICT_NONE && max / 2 > INUSE_PENDING_BYTES_MAX;
+    uint64_t queried = store->coherence ? lower(store->coherence->inuse_queries.bytes,
+                                                is_large_cache ? max / 2 : INUSE_PENDING_BYTES_MAX)
+                                        : 0;
     uint64_t draining = lower(eviction_draining_bytes(&store->eviction), max);
     uint64_t used = mem->used - mem->retained;
     return used - lower(used, queried > draining ? queried : draining);

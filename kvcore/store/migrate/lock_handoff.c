@@ -153,7 +153,7 @@ int lock_handoff_receive(struct store *store, struct bytes list)
     int rc = 0;
     for (uint64_t left = decode_varint_to(&decode, SESSIONS_MAX); rc == 0 && left; left--) {
         uint64_t key = decode_varint(&decode);
-        uint32_t lease_ms = (uint32_t)decode_varint_to(&decode, LEASE_TERM_MS_MAX);
+        uint32_t lease_ms = (uint32_t)decode_varint_to(&decode, LEASE_MS_MAX);
         struct bytes client = decode_bytes(&decode);
         rc = decode.bad || !key ? -EPROTO : store_session_import(store, key, lease_ms, client);
     }

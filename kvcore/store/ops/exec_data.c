@@ -114,7 +114,7 @@ int exec_SEEK(struct exec *exec)
 static uint64_t copy_part(const struct kv_request *request, uint64_t length, uint64_t *ret_cost)
 {
     if (request->offset % CHUNK_BYTES != request->target_offset % CHUNK_BYTES) {
-        length = length < COPY_MOVED_MAX ? length : COPY_MOVED_MAX;
+        length = length < COPY_UNALIGNED_MAX ? length : COPY_UNALIGNED_MAX;
         *ret_cost = length + CHUNK_BYTES;
         return length;
     }

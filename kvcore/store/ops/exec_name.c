@@ -365,9 +365,9 @@ int exec_LS(struct exec *exec)
 static void prefetch_entries(const struct dir_scan_entry *found, size_t i, size_t count, bool with_attrs)
 {
     if (i + 2 * PREFETCH_DISTANCE < count)
-        fetch_line(dentry_inode(found[i + 2 * PREFETCH_DISTANCE].dentry));
+        prefetch_line(dentry_inode(found[i + 2 * PREFETCH_DISTANCE].dentry));
     if (with_attrs && i + PREFETCH_DISTANCE < count)
-        fetch_line(inode_ext(dentry_inode(found[i + PREFETCH_DISTANCE].dentry)));
+        prefetch_line(inode_ext(dentry_inode(found[i + PREFETCH_DISTANCE].dentry)));
 }
 
 int exec_READDIR(struct exec *exec)

@@ -229,7 +229,7 @@ static int decide(struct exec *exec, const struct migrate_request *msg, struct m
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct incoming_file *incoming = slot_ownership_incoming(ownership, msg->from, msg->number);
     struct lookup_result lookup;
-    if (ownership->commit_count + ownership->incoming_count >= RECEIPTS_MAX && !incoming)
+    if (ownership->commit_count + ownership->incoming_count >= COMMIT_RECORDS_MAX && !incoming)
         return migrate_target_retry(reply, "the target has too many commit records of renames");
     if (is_installed(exec->tree, incoming))
         return 0;

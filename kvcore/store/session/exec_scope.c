@@ -26,7 +26,7 @@
  *
  * Unbounded scopes: a scope covers everything, and nothing is logged, where it cannot be trusted or would be too large:
  * without replicas; after an epoch that started with data loss or under an older kvfs (kvcore/engine/apply.c); and
- * beyond COVER_AREAS_MAX entries. With replicas, the next review shrinks such a scope again.
+ * beyond SCOPE_ENTRIES_MAX entries. With replicas, the next review shrinks such a scope again.
  *
  * Limits: a scope takes 8 bytes for each entry. Between two reviews an entry costs at most one record.
  */
@@ -178,12 +178,12 @@ static size_t review_scopes(struct store *store, struct resumable_session *resum
     struct scope_review review = {store->state.tree, LEASE_SCOPE_EMPTY, LEASE_SCOPE_EMPTY};
     size_t leases = session->lease_client.joined ? session->lease_client.holder.count : 0,
            locks = session->locker.count;
-    if (leases > COVER_REVIEW_MAX)
+    if (leases > SCOPE_REVIEW_MAX)
         lease_scope_add_all(&review.lease_scope, &resumable->lease_scope);
     else if (session->lease_client.joined)
         leases_each_inode(&store->coherence->leases, &session->lease_client.holder, on_leased, &review);
     /* Requests that wait for the grace period are not in the lock table yet. */
-    if (resumable->lock_scope.bounded || locks > COVER_REVIEW_MAX || !TAILQ_EMPTY(&store->grace_lock_requests))
+    if (resumable->lock_scope.bounded || locks > SCOPE_REVIEW_MAX || !TAILQ_EMPTY(&store->grace_lock_requests))
         lease_scope_add_all(&review.lock_scope, &resumable->lock_scope);
     else
         locker_each_inode(&session->locker, on_locked, &review);
@@ -198,7 +198,7 @@ static size_t review_scopes(struct store *store, struct resumable_session *resum
     }
     lease_scope_close(&review.lease_scope);
     lease_scope_close(&review.lock_scope);
-    return (leases > COVER_REVIEW_MAX ? 0 : leases) + (locks > COVER_REVIEW_MAX ? 0 : locks);
+    return (leases > SCOPE_REVIEW_MAX ? 0 : leases) + (locks > SCOPE_REVIEW_MAX ? 0 : locks);
 }
 
 void store_review_scopes(struct store *store)
@@ -213,7 +213,7 @@ void store_review_scopes(struct store *store)
             continue;
         resumable->review_ms = now_ms + store_lease_ms(store);
         seen += review_scopes(store, resumable);
-        if (seen >= COVER_REVIEW_MAX)
+        if (seen >= SCOPE_REVIEW_MAX)
             return;
     }
 }

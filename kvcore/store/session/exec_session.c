@@ -209,7 +209,7 @@ void store_session_disconnect(struct store *store, struct session *session)
         store->has_postponed_ends |= resumable->is_closing;
         sessions_disconnect(&store->state.sessions, resumable, clock_mono_ms(store->options.clock));
         if (session->lease_client.joined && resumable->same_host)
-            coherence_shorten_lease(store->coherence, &session->lease_client, SESSION_NEARBY_MS);
+            coherence_shorten_lease(store->coherence, &session->lease_client, SESSION_SAME_HOST_MS);
     }
 }
 

@@ -43,7 +43,7 @@ static void await_reclaim(struct store *store, struct resumable_session *resumab
     /* If memory runs out here, writes do not wait for the client's kernel. */
     if (store->coherence && resumable->awaiting_reclaim && resumable->lease_ms)
         (void)coherence_await_reclaim(store->coherence, &session->lease_client, &resumable->lease_scope,
-                                      resumable->same_host ? SESSION_NEARBY_MS : lease_ms);
+                                      resumable->same_host ? SESSION_SAME_HOST_MS : lease_ms);
 }
 
 static void start_grace_period(struct store *store)

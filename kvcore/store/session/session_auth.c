@@ -59,7 +59,7 @@ static void record_if_revoked(const struct revocation *revocation, uint64_t id)
     struct session *session = revocation->session;
     if (!session->non_admin || !hides_inode(revocation->store, &session->lease_client, id))
         return;
-    if (session->revoked_ids && session->revoked_ids->count >= SESSION_LOST_MAX)
+    if (session->revoked_ids && session->revoked_ids->count >= SESSION_REVOKED_MAX)
         hash_set_free(&session->revoked_ids);
     (void)hash_set_add(&session->revoked_ids, session_revoked_hash(id));
 }

@@ -53,7 +53,7 @@ static void check_result(struct exporter *exporter, int rc)
         return;
     if (rc < 0)
         snprintf(exporter->failure, sizeof exporter->failure, "the source cannot copy the slots: %s", error_text(rc));
-    else if (exporter->stream.len > MOVE_BACKLOG_BYTES_MAX)
+    else if (exporter->stream.len > MIGRATION_BACKLOG_BYTES_MAX)
         snprintf(exporter->failure, sizeof exporter->failure,
                  "the slots are written faster than the target can import them");
 }

@@ -15,7 +15,7 @@
  * Rejected: resending modified inodes in rounds, which never finishes for a large file that a client keeps appending
  * to.
  *
- * Memory: about 8 bytes for each sent inode, plus at most MOVE_BACKLOG_BYTES_MAX of unacknowledged stream.
+ * Memory: about 8 bytes for each sent inode, plus at most MIGRATION_BACKLOG_BYTES_MAX of unacknowledged stream.
  */
 #ifndef KV_STORE_STATE_EXPORT_H
 #define KV_STORE_STATE_EXPORT_H

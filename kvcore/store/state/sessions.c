@@ -150,9 +150,9 @@ struct resumable_session *sessions_next_timed_out(struct sessions *sessions, int
         int64_t disconnected_ms = now_ms - resumable->since_ms;
         if (disconnected_ms < lease_ms)
             return NULL; /* all remaining sessions disconnected later */
-        if (resumable->was_unknown && !resumable->lease_ms && disconnected_ms < SESSION_ALONG_MS)
+        if (resumable->was_unknown && !resumable->lease_ms && disconnected_ms < SESSION_MIGRATED_MS)
             continue; /* the client has no leases, so no recall has led it to this shard */
-        if (resumable->expired ? disconnected_ms >= SESSION_KEPT_MS : !resumable->session.lease_client.joined)
+        if (resumable->expired ? disconnected_ms >= SESSION_RETENTION_MS : !resumable->session.lease_client.joined)
             return resumable;
     }
     return NULL;
@@ -266,7 +266,7 @@ static int slots_grow(struct sessions *sessions, struct resumable_session *resum
     uint32_t count = resumable->slot_count ? resumable->slot_count : SLOTS_FIRST;
     while (count <= slot)
         count *= 2;
-    if (sessions->reply_slots + count - resumable->slot_count > SESSION_ANSWERS_MAX)
+    if (sessions->reply_slots + count - resumable->slot_count > CACHED_REPLIES_MAX)
         return KV_BUSY;
     struct cached_reply **slots = realloc(resumable->slots, count * sizeof(struct cached_reply *));
     if (!slots)

@@ -31,7 +31,7 @@
  * `restarted` in the reply to `hello` tells a client to reclaim its state and then finish with the operation `claim`.
  * It need not reclaim an inode that it holds through a reply that it may not have received (`reserved`).
  *
- * Limits: at most SESSIONS_MAX resumable sessions, with SESSION_ANSWERS_MAX reply slots in total. Beyond that, the
+ * Limits: at most SESSIONS_MAX resumable sessions, with CACHED_REPLIES_MAX reply slots in total. Beyond that, the
  * sessions that have been disconnected longest are removed.
  */
 #ifndef KV_STORE_STATE_SESSIONS_H
@@ -212,9 +212,9 @@ struct bytes session_scopes_encode(char *out, const struct lease_scope *lease_sc
 /* Frees the session, which must hold nothing but cached replies. */
 void sessions_remove(struct sessions *sessions, struct resumable_session *resumable);
 
-/* Returns the next session that has been disconnected for `lease_ms`, or for SESSION_KEPT_MS if it has already expired.
- * Returns NULL if there is none. The caller must expire the session, or remove it if it has expired. Sessions with
- * leases are skipped, because coherence_next_expired reports them. */
+/* Returns the next session that has been disconnected for `lease_ms`, or for SESSION_RETENTION_MS if it has already
+ * expired. Returns NULL if there is none. The caller must expire the session, or remove it if it has expired. Sessions
+ * with leases are skipped, because coherence_next_expired reports them. */
 struct resumable_session *sessions_next_timed_out(struct sessions *sessions, int64_t now_ms, int64_t lease_ms);
 
 /* Returns the cached reply if the request is a retransmission. Otherwise clears the reply slot and returns NULL. */
@@ -222,7 +222,7 @@ const struct cached_reply *session_find_reply(struct sessions *sessions, struct 
                                               uint64_t message);
 /* Returns whether this request's reply slot caches the reply to a higher request number. */
 bool session_has_later_reply(struct resumable_session *resumable, uint64_t message);
-/* Reserves memory for the reply before a write runs. Returns -ENOMEM, or KV_BUSY at SESSION_ANSWERS_MAX. */
+/* Reserves memory for the reply before a write runs. Returns -ENOMEM, or KV_BUSY at CACHED_REPLIES_MAX. */
 int session_reserve_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);
 /* Clears the reply slot of a request that writes nothing. */
 void session_clear_reply(struct sessions *sessions, struct resumable_session *resumable, uint64_t message);

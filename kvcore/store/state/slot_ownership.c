@@ -214,9 +214,9 @@ static int apply_intent(struct slot_ownership *ownership, struct decode *decode)
     intent.target = ref_decode(decode);
     if (flags & FLAG_USER)
         peer_codec_get_text(decode, intent.user, sizeof intent.user);
-    if (decode->bad || !ownership->map || ownership->intent_count == TRANSFERS_MAX)
+    if (decode->bad || !ownership->map || ownership->intent_count == CROSS_RENAMES_MAX)
         return -EBADMSG;
-    if (!ownership->intents && !(ownership->intents = calloc(TRANSFERS_MAX, sizeof intent)))
+    if (!ownership->intents && !(ownership->intents = calloc(CROSS_RENAMES_MAX, sizeof intent)))
         return -ENOMEM;
     char *name = malloc(intent.target.name.len + 1);
     if (!name)

@@ -28,7 +28,7 @@ static int begin(void **state)
 static int begin_with_leases(void **state)
 {
     (void)state;
-    members_begin(&f, 1, LEASE_TERM_MS_DEFAULT);
+    members_begin(&f, 1, LEASE_MS_DEFAULT);
     mount_connect(&f, &f.mounts[0]);
     return 0;
 }
@@ -240,7 +240,7 @@ static void nothing_happens_by_itself_in_a_store_that_follows(void **state)
     mount_disconnect(&f, mount);
     struct log_end end = engine_log_end(members_engine(&f, 0));
     for (int i = 0; i < 100; i++) {
-        loop_sim_advance(SESSION_KEPT_MS / 50);
+        loop_sim_advance(SESSION_RETENTION_MS / 50);
         for (unsigned nth = 0; nth < MEMBERS; nth++)
             node_sim_settle(&f.nodes[nth]);
     }
@@ -253,7 +253,7 @@ static void nothing_happens_by_itself_in_a_store_that_follows(void **state)
     }
     lead(1, false); /* and now it does */
     for (int i = 0; i < 10; i++) {
-        loop_sim_advance(LEASE_TERM_MS_DEFAULT);
+        loop_sim_advance(LEASE_MS_DEFAULT);
         node_sim_settle(members_primary(&f));
     }
     assert_int_equal(members_engine(&f, 1)->store.state.tree->inode_count, 1);

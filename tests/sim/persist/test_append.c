@@ -150,7 +150,7 @@ static void a_full_disk_takes_nothing_until_there_is_room(void **state)
 static void what_waits_to_be_applied_is_bounded(void **state)
 {
     (void)state;
-    replica()->role.pending_bytes = FOLLOW_BYTES_MAX; /* as if there were so many */
+    replica()->role.pending_bytes = UNAPPLIED_BYTES_MAX; /* as if there were so many */
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), -ENOMEM);
     replica()->role.pending_bytes = 0;
     expect_same();

@@ -65,7 +65,7 @@ static void a_cover_that_is_too_large_or_cut_short_has_everything(void **state)
     struct lease_scope cover = LEASE_SCOPE_EMPTY;
     char code[LEASE_SCOPE_ENCODED_BYTES_MAX];
     (void)state;
-    for (unsigned i = 0; i < COVER_AREAS_MAX; i++)
+    for (unsigned i = 0; i < SCOPE_ENTRIES_MAX; i++)
         lease_scope_add(&cover, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
     const char *end = lease_scope_encode(code, &cover, true);
     for (const char *cut = end; cut >= code; cut -= cut > end - 30 || cut < code + 200 ? 1 : 97) {

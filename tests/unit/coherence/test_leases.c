@@ -112,7 +112,7 @@ static void table_does_what_the_naive_model_does(void **state)
     for (int step = 0; step < STEPS; step++) {
         int i = (int)(chance_next(&rng) % LESSEES);
         unsigned node = (unsigned)(chance_next(&rng) % NODES), name = (unsigned)(chance_next(&rng) % (NAMES + 1));
-        now_ms += LEASE_DAMP_MS; /* so that nothing is damped */
+        now_ms += LEASE_THROTTLE_MS; /* so that nothing is damped */
         switch (chance_next(&rng) % 8) {
         default:
             assert_true(name ? leases_grant_entry(&leases, &lessees[i], node + 1, name_of(name), false, now_ms)
@@ -190,18 +190,18 @@ static void what_is_recalled_often_is_not_leased_for_a_while(void **state)
     struct kv_change change = {.id = 7, .kind = KV_CHANGE_DATA};
     assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
     assert_int_equal(leases_join(&leases, &lessees[0]), 0);
-    for (int i = 0; i < LEASE_DAMP_RECALLS; i++) {
+    for (int i = 0; i < LEASE_THROTTLE_RECALLS; i++) {
         assert_true(leases_grant(&leases, &lessees[0], 7, false, i));
         memset(&heard, 0, sizeof heard);
         leases_recall(&leases, &change, NULL, i);
     }
-    assert_false(leases_grant(&leases, &lessees[0], 7, false, LEASE_DAMP_RECALLS));
+    assert_false(leases_grant(&leases, &lessees[0], 7, false, LEASE_THROTTLE_RECALLS));
     assert_int_equal(leases_join(&leases, &lessees[1]), 0); /* from whom nothing was recalled */
-    assert_true(leases_grant(&leases, &lessees[1], 7, false, LEASE_DAMP_RECALLS));
+    assert_true(leases_grant(&leases, &lessees[1], 7, false, LEASE_THROTTLE_RECALLS));
     leases_leave(&leases, &lessees[1]);
-    assert_true(leases_grant(&leases, &lessees[0], 7, true, LEASE_DAMP_RECALLS)); /* who has to be told */
-    assert_true(leases_grant(&leases, &lessees[0], 8, false, LEASE_DAMP_RECALLS));
-    assert_true(leases_grant(&leases, &lessees[0], 7, false, LEASE_DAMP_RECALLS + LEASE_DAMP_MS));
+    assert_true(leases_grant(&leases, &lessees[0], 7, true, LEASE_THROTTLE_RECALLS)); /* who has to be told */
+    assert_true(leases_grant(&leases, &lessees[0], 8, false, LEASE_THROTTLE_RECALLS));
+    assert_true(leases_grant(&leases, &lessees[0], 7, false, LEASE_THROTTLE_RECALLS + LEASE_THROTTLE_MS));
     leases_leave(&leases, &lessees[0]);
     leases_close(&leases);
 }
@@ -215,7 +215,7 @@ static void name_stays_leased_when_only_the_rights_of_its_node_have_changed(void
     assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
     assert_int_equal(leases_join(&leases, &lessees[0]), 0);
     assert_true(leases_grant_entry(&leases, &lessees[0], 7, bytes_of("a"), false, 0));
-    for (int i = 0; i < 2 * LEASE_DAMP_RECALLS; i++) {
+    for (int i = 0; i < 2 * LEASE_THROTTLE_RECALLS; i++) {
         memset(&heard, 0, sizeof heard);
         leases_recall(&leases, &rights, NULL, 0);
         assert_true(heard.told[0]);

@@ -92,13 +92,13 @@ static void ask(struct fixture *f, struct known *known)
 static bool is_over(const struct fixture *f, const struct known *known)
 {
     int64_t away_ms = f->now_ms - known->since_ms;
-    return known->lasting && known->away && away_ms >= (known->lapsed ? SESSION_KEPT_MS : TERM_MS);
+    return known->lasting && known->away && away_ms >= (known->lapsed ? SESSION_RETENTION_MS : TERM_MS);
 }
 
 static void let_time_pass(struct fixture *f)
 {
     struct resumable_session *lasting;
-    f->now_ms += (int64_t)chance_below(&f->chance, chance_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_KEPT_MS);
+    f->now_ms += (int64_t)chance_below(&f->chance, chance_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_RETENTION_MS);
     while ((lasting = sessions_next_timed_out(&f->sessions, f->now_ms, TERM_MS))) {
         struct known *known = f->known;
         while (known->lasting != lasting)
@@ -243,7 +243,7 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
 
 static void room_for_answers_is_bounded_however_few_there_are(void **state)
 {
-    enum { LAST_SLOT = 0x1ffff, TABLES = SESSION_ANSWERS_MAX / 65536 };
+    enum { LAST_SLOT = 0x1ffff, TABLES = CACHED_REPLIES_MAX / 65536 };
     struct sessions sessions;
     struct resumable_session *lasting;
     (void)state;

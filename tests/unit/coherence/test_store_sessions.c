@@ -205,7 +205,7 @@ static void of_one_on_this_host_for_a_moment_only(void **state)
     look(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
     assert_true(change_waits(f, "seen"));
-    pass(f, SESSION_NEARBY_MS);
+    pass(f, SESSION_SAME_HOST_MS);
     assert_int_equal(answers_leave(f), 1);
 }
 

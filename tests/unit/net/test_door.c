@@ -292,8 +292,8 @@ static void a_stranger_has_little_memory_and_few_messages(void **state)
     for (int i = 0; i < 100; i++)
         send_set(talker, 1);
     assert_int_equal(last_answer(talker), -ECONNRESET);
-    assert_int_equal(talker->answered, STRANGER_MESSAGES_MAX);
-    send_set(big, 2 * STRANGER_BYTES_MAX);
+    assert_int_equal(talker->answered, UNAUTH_MESSAGES_MAX);
+    send_set(big, 2 * UNAUTH_BYTES_MAX);
     assert_int_equal(last_answer(big), -ECONNRESET);
     assert_int_equal(f.served, 0);
 }

@@ -616,7 +616,7 @@ static void a_copy_does_so_much_at_once_that_the_rest_can_be_shared_again(void *
     assert_int_equal(run(fixture, &grow), 0);
     assert_int_equal(copy(fixture, "a", 5, "b", 5, UINT64_MAX), COPY_BYTES_MAX - 5);
     assert_int_equal(copy(fixture, "a", COPY_BYTES_MAX, "b", COPY_BYTES_MAX, UINT64_MAX), COPY_BYTES_MAX);
-    assert_int_equal(copy(fixture, "a", 5, "b", 6, UINT64_MAX), COPY_MOVED_MAX);
+    assert_int_equal(copy(fixture, "a", 5, "b", 6, UINT64_MAX), COPY_UNALIGNED_MAX);
     assert_int_equal(copy(fixture, "a", 0, "a", 1, UINT64_MAX), -EINVAL);
     assert_int_equal(size_of(fixture, "b"), 2ull * COPY_BYTES_MAX);
 }

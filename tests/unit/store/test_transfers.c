@@ -117,8 +117,8 @@ static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(
     put(pair, "m", "x");
     assert_int_equal(run_as(pair->sides, lasting_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
     move_key(pair, "m");
-    assert_null(sessions_next_timed_out(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_TERM_MS_MIN));
-    assert_non_null(sessions_next_timed_out(sessions, pair->now_ms + SESSION_ALONG_MS, LEASE_TERM_MS_MIN));
+    assert_null(sessions_next_timed_out(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_MS_MIN));
+    assert_non_null(sessions_next_timed_out(sessions, pair->now_ms + SESSION_MIGRATED_MS, LEASE_MS_MIN));
 }
 
 /* --- a target that is away --- */
