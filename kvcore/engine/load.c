@@ -297,7 +297,7 @@ uint64_t engine_history_id(const struct engine *engine)
     return history_id_at(engine, engine->store.state.tree->base_sequence);
 }
 
-/* A slot migration can change the tree's origin, and with it the history's id. `watch` clients may still have a former
+/* A slot migration can change the tree's base sequence number, and so the history's id. Clients may still have a former
  * id. */
 static void continue_history(struct engine *engine)
 {

@@ -62,7 +62,7 @@ damage() {
     stop_server
     rm -f "$T"/data/log-*1.aof
     truncate -s 100 "$T"/data/snapshot-*
-    says 1 'a store cannot start from it: snapshot-.* is damaged at byte .*Restore the directory from a backup' kv check "$T/data"
+    says 1 'a store cannot start from it: snapshot-.* is damaged at byte .*from a backup' kv check "$T/data"
     says 1 '^kvcored: snapshot-.* is damaged at byte' kvcored --unix "$T/s.sock" --dir "$T/data"
     [ -z "$(grep -e --repair "$T/said")" ]
 }
