@@ -23,7 +23,7 @@
 
 #include "fsd/cache/lookup_counts.h"
 #include "kvcore/base/buf.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/rpc/request.h"
 
 enum {

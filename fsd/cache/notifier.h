@@ -13,7 +13,7 @@
 #ifndef KV_FSD_CACHE_NOTIFIER_H
 #define KV_FSD_CACHE_NOTIFIER_H
 
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 
 #include <stdatomic.h>
 #include <uv.h>

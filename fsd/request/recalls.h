@@ -37,7 +37,7 @@
 
 #include "fsd/request/fs.h"
 #include "fsd/request/overlay.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 
 enum {
     RECALLS_STUCK_MS = 5,

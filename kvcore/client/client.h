@@ -40,7 +40,7 @@
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/rpc/backend.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/topology/address.h"
 #include "kvcore/topology/slot_map.h"
 

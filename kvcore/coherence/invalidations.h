@@ -2,7 +2,7 @@
 #ifndef KV_COHERENCE_INVALIDATIONS_H
 #define KV_COHERENCE_INVALIDATIONS_H
 
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/tree/effect.h"
 
 enum { INVALIDATIONS_MAX = 6 };

@@ -37,7 +37,7 @@
 #ifndef KV_COHERENCE_LEASES_H
 #define KV_COHERENCE_LEASES_H
 
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 
 struct lease_throttle;
 struct lease_record;

@@ -13,7 +13,7 @@
 #define KV_RPC_MESSAGE_H
 
 #include "kvcore/base/buf.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/rpc/request.h"
 
 /* State of a scan. A zeroed struct: at the start of a message. */

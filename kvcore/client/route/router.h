@@ -22,7 +22,7 @@
 #define KV_CLIENT_ROUTE_ROUTER_H
 
 #include "kvcore/rpc/backend.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/topology/slot_map.h"
 
 struct router;

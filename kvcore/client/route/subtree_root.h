@@ -8,7 +8,7 @@
 #define KV_CLIENT_ROUTE_SUBTREE_ROOT_H
 
 #include "kvcore/base/id.h"
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/rpc/request.h"
 
 /* Translates an id in either direction: the caller's 1 is the server's `root`. If `root` is 0, the id is unchanged. */

@@ -1,13 +1,14 @@
-/* The notifications that a server sends (docs/reference/protocol.md, "Leases", "Open files" and "Inodes in use"): `recall` ends
- * leases, `gone` asks whether unlinked inodes are still in use, and `inuse?` asks which inodes eviction must spare.
+/* The notifications that a server sends (docs/reference/protocol.md, "Leases", "Open files" and "Inodes in use"):
+ * `recall` ends leases, `gone` asks whether unlinked inodes are still in use, and `inuse?` asks which inodes eviction
+ * must spare.
  *
  *   [2, "recall", [ticket, change, change, ...]]       change: [id] | [id, true] | [id, name] |
  *                                                   [id, name, true] | [id, nil]
  *   [2, "gone", [number, id, id, ...]]
  *   [2, "inuse?", []]
  */
-#ifndef KV_RPC_RECALL_H
-#define KV_RPC_RECALL_H
+#ifndef KV_RPC_NOTIFICATIONS_H
+#define KV_RPC_NOTIFICATIONS_H
 
 #include "kvcore/base/buf.h"
 

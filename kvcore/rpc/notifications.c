@@ -1,4 +1,4 @@
-#include "kvcore/rpc/recall.h"
+#include "kvcore/rpc/notifications.h"
 
 #include "kvcore/rpc/message.h"
 #include "kvcore/rpc/writer.h"
