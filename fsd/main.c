@@ -111,7 +111,7 @@ static int __attribute__((format(printf, 2, 3))) fail(int code, const char *form
 
 /* --- an embedded store, which `kv` can also access --- */
 
-static void on_change(struct local_watcher *watcher, const struct kv_change *changes, size_t count)
+static void on_change(struct local_watcher *watcher, const struct kv_invalidation *changes, size_t count)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     for (size_t i = 0; i < count; i++)

@@ -22,9 +22,9 @@ static void pause_replies(struct store_events *events, bool paused)
     events->replies_paused = paused;
 }
 
-void store_events_on_change(struct store_events *events, const struct kv_change *change)
+void store_events_on_change(struct store_events *events, const struct kv_invalidation *change)
 {
-    if (change->kind == KV_CHANGE_RIGHTS && !events->fs->kernel.can_expire_entries)
+    if (change->kind == KV_INVAL_PERMS && !events->fs->kernel.can_expire_entries)
         return; /* the attributes get their own notification, and the store also checks the owner */
     if (fs_kernel_has_inode(events->fs, change->id) && notifier_change(&events->notifier, change))
         pause_replies(events, true);
@@ -57,9 +57,9 @@ static void send_reclaim(void *user, const struct kv_request *request)
 static void reclaim_inodes(struct store_events *events, struct buf *refs)
 {
     const struct kv_request claim = {.op = KV_OP_CLAIM,
-                                     .nodes = (const struct kv_ref *)(const void *)refs->data,
-                                     .node_count = refs->len / sizeof(struct kv_ref)};
-    if (claim.node_count)
+                                     .inodes = (const struct kv_ref *)(const void *)refs->data,
+                                     .inode_count = refs->len / sizeof(struct kv_ref)};
+    if (claim.inode_count)
         client_notify(events->client, &claim);
     refs->len = 0;
 }
@@ -131,7 +131,7 @@ static void on_overdue(uv_timer_t *timer)
         uv_timer_stop(timer);
 }
 
-static void on_gone(void *user, const struct kv_gone *query)
+static void on_gone(void *user, const struct kv_inuse_query *query)
 {
     struct store_events *events = user;
     if (client_is_routed(events->client) && !uv_is_active((uv_handle_t *)&events->overdue_timer) &&
@@ -168,7 +168,7 @@ static void free_call(struct kv_call *call, const struct kv_reply *reply)
 static void send_keep(void *user, uint64_t number, const struct kv_ref *refs, size_t count)
 {
     struct store_events *events = user;
-    struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .nodes = refs, .node_count = count};
+    struct kv_request request = {.op = KV_OP_KEEP, .ticket = number, .inodes = refs, .inode_count = count};
     struct kv_call *call = calloc(1, sizeof *call);
     if (!call)
         return; /* the query will time out at the server */

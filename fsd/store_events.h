@@ -42,7 +42,7 @@ struct store_events {
 void store_events_init_embedded(struct store_events *events, struct fs *fs,
                                 void (*pause_replies)(void *user, bool held), void *user);
 /* Invalidates the kernel's caches after a change by another client of the embedded store, or by expiry. */
-void store_events_on_change(struct store_events *events, const struct kv_change *change);
+void store_events_on_change(struct store_events *events, const struct kv_invalidation *change);
 /* Handles a write that succeeded after its caller had already received an error or been interrupted. The kernel still
  * has the old state cached, and the store may hold a newly unlinked inode for this mount. */
 void store_events_on_late_reply(struct store_events *events, enum kv_op op, const struct kv_reply *reply);

@@ -348,7 +348,7 @@ static void dispatch(struct caller *caller, const struct message *message)
 void requests_on_message(struct conn *conn, const struct message *message)
 {
     struct caller *caller = conn->owner;
-    if (!message_asks(message))
+    if (!message_has_request(message))
         conn_close(conn, -EPROTO);
     else if (!door_passes(&caller->visitor, message) || message->type == MESSAGE_NOTIFICATION)
         return;

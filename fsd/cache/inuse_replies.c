@@ -79,7 +79,7 @@ static void start_next_batch(struct inuse_replies *replies)
     }
 }
 
-void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_gone *query)
+void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inuse_query *query)
 {
     if (buf_append(&replies->next.ids, query->ids, query->count * sizeof *query->ids) < 0)
         return;

@@ -60,7 +60,7 @@ void inuse_replies_init(struct inuse_replies *replies, struct lookup_counts *ino
 void inuse_replies_close(struct inuse_replies *replies);
 
 /* Queues a query. If memory runs out, the query gets no reply and times out at the server. */
-void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_gone *query);
+void inuse_replies_add_query(struct inuse_replies *replies, const struct kv_inuse_query *query);
 /* Replies to the queries that have waited since the previous call, regardless of requests in flight. Call it every
  * INUSE_OVERDUE_MS. Returns whether any query is still waiting. */
 bool inuse_replies_send_overdue(struct inuse_replies *replies);

@@ -193,22 +193,22 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
         .invalidations = cache->invalidations,
     };
     if (request->op == KV_OP_READDIR) {
-        sent.dir = request->node.id;
+        sent.dir = request->inode.id;
         sent.cookie = request->cookie;
     }
     if (lists_root(&sent)) {
         cache->is_root_listed = true;
         cache->root_readdirs++;
     }
-    if (request->op == KV_OP_STAT && request->node.kind == KV_REF_NAME)
-        sent.dir = request->node.id;
+    if (request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME)
+        sent.dir = request->inode.id;
     if (!sent.is_write || !cache->enabled)
         return sent;
     bool removes = request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR || request->op == KV_OP_RENAME;
-    const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->node;
-    if (removes && request->node.kind == KV_REF_NAME && !(request->options & KV_OPT_EXCHANGE)) {
-        sent.dir = request->node.id;
-        sent.removed = hash_of(cache, request->node.name);
+    const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->inode;
+    if (removes && request->inode.kind == KV_REF_NAME && !(request->options & KV_OPT_EXCHANGE)) {
+        sent.dir = request->inode.id;
+        sent.removed = hash_of(cache, request->inode.name);
     }
     if (created->kind == KV_REF_NAME) {
         sent.to_dir = created->id;
@@ -271,13 +271,13 @@ static void apply_page(struct meta_cache *cache, const struct meta_cache_request
 static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
                         bool is_newest)
 {
-    if (!reply->tells_touched || !reply->touched) {
+    if (!reply->has_post_op || !reply->post_op_attrs) {
         drop_all(cache);
         return;
     }
-    for (size_t i = 0; i < reply->touched_count; i++)
-        update_attr(cache, &reply->touched[i], is_newest);
-    if (sent->removed && is_newest && reply->touched_count) /* rename(2) between two links to one inode does nothing */
+    for (size_t i = 0; i < reply->post_op_count; i++)
+        update_attr(cache, &reply->post_op_attrs[i], is_newest);
+    if (sent->removed && is_newest && reply->post_op_count) /* rename(2) between two links to one inode does nothing */
         remove_name(cache, sent->dir, sent->removed);
     if (sent->created)
         add_name(cache, sent->to_dir, sent->created);
@@ -321,7 +321,7 @@ bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_r
         return false;
     *ret_request = (struct kv_request){.op = KV_OP_READDIR,
                                        .options = KV_OPT_LIMIT,
-                                       .node = kv_ref_id(id),
+                                       .inode = kv_ref_id(id),
                                        .cookie = dir ? dir->cookie : 0,
                                        .limit = META_CACHE_PAGE};
     return true;
@@ -339,7 +339,7 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 {
-    if (!cache->enabled || attr_at(cache, id)->id != id || !attr_at(cache, id)->plain)
+    if (!cache->enabled || attr_at(cache, id)->id != id || !attr_at(cache, id)->no_xattrs)
         return false;
     cache->hits++;
     return true;

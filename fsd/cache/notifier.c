@@ -178,11 +178,11 @@ bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes
                    name);
 }
 
-bool notifier_change(struct notifier *notifier, const struct kv_change *change)
+bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change)
 {
-    if (!kv_change_is_named(change))
-        return notifier_inode(notifier, change->id, change->kind == KV_CHANGE_DATA);
-    if (change->kind == KV_CHANGE_RIGHTS)
+    if (!kv_invalidation_has_name(change))
+        return notifier_inode(notifier, change->id, change->kind == KV_INVAL_DATA);
+    if (change->kind == KV_INVAL_PERMS)
         return notifier_expire_entry(notifier, change->id, change->name);
     return notifier_entry(notifier, change->id, change->name);
 }

@@ -67,7 +67,7 @@ bool notifier_range(struct notifier *notifier, uint64_t id, uint64_t offset, uin
 bool notifier_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
 /* Makes the kernel look the name up again at its next use, without dropping it. Needs Linux 6.2. */
 bool notifier_expire_entry(struct notifier *notifier, uint64_t dir, struct bytes name);
-/* Queues the notification that matches `change`, which must not be KV_CHANGE_ALL. */
-bool notifier_change(struct notifier *notifier, const struct kv_change *change);
+/* Queues the notification that matches `change`, which must not be KV_INVAL_ALL. */
+bool notifier_change(struct notifier *notifier, const struct kv_invalidation *change);
 
 #endif

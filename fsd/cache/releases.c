@@ -75,10 +75,10 @@ void releases_send(struct releases *releases)
 {
     while (releases->count && !releases->in_flight && !releases->is_backing_off) {
         size_t count = releases->count < REFS_MAX ? releases->count : REFS_MAX, first = releases->count - count;
-        struct kv_request request = {.op = KV_OP_RELEASE, .nodes = releases->refs + first, .node_count = count};
+        struct kv_request request = {.op = KV_OP_RELEASE, .inodes = releases->refs + first, .inode_count = count};
         releases->batch.len = 0;
         /* If memory runs out, the batch cannot be retried. */
-        (void)buf_append(&releases->batch, request.nodes, count * sizeof *request.nodes);
+        (void)buf_append(&releases->batch, request.inodes, count * sizeof *request.inodes);
         releases->count = first;
         releases->in_flight = true;
         const struct kv_reply *reply = backend_submit(releases->backend, &request, &releases->call);

@@ -10,7 +10,7 @@ enum { PAUSE_MS_MIN = 100, PAUSE_PER_SCAN = 32 };
 
 static void send_report(struct open_reporter *reporter, const struct kv_ref *refs, size_t count)
 {
-    reporter->send(reporter->user, &(struct kv_request){.op = KV_OP_INUSE, .nodes = refs, .node_count = count});
+    reporter->send(reporter->user, &(struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
 }
 
 void open_reporter_start(struct open_reporter *reporter, uv_loop_t *loop, const char *device, struct bytes subdir,

@@ -55,12 +55,12 @@ static bool specs_overlap(const struct lock_spec *one, const struct lock_spec *o
 bool held_locks_conflicts(struct held_locks *held, const struct kv_request *lock)
 {
     struct lock_spec spec = spec_of(held, lock);
-    return locks_test(&held->locks, lock->node.id, &spec);
+    return locks_test(&held->locks, lock->inode.id, &spec);
 }
 
 bool held_locks_overlap(const struct kv_request *one, const struct kv_request *other)
 {
-    if (one->node.id != other->node.id || one->owner != other->owner)
+    if (one->inode.id != other->inode.id || one->owner != other->owner)
         return false;
     struct lock_spec first = range_of(one), second = range_of(other);
     return specs_overlap(&first, &second);
@@ -94,7 +94,7 @@ void held_locks_split(struct held_locks *held, const struct kv_request *lock,
     struct first_part part;
     do {
         part = (struct first_part){.range = rest};
-        locks_each(&held->locks, lock->node.id, trim_part, &part);
+        locks_each(&held->locks, lock->inode.id, trim_part, &part);
         request.offset = rest.start;
         request.length = part.range.last == UINT64_MAX ? 0 : part.range.last - rest.start + 1;
         visit(user, &request, part.is_held);
@@ -190,24 +190,24 @@ void held_locks_record(struct held_locks *held, const struct kv_request *request
     struct lock_spec spec = spec_of(held, request);
     const struct lock_spec *stale;
     if (request->op != KV_OP_LOCK) {
-        (void)locks_release(&held->locks, request->node.id, &spec);
+        (void)locks_release(&held->locks, request->inode.id, &spec);
         spec.locker = &held->lost_locker;
-        (void)locks_release(&held->lost, request->node.id, &spec);
+        (void)locks_release(&held->lost, request->inode.id, &spec);
         return;
     }
-    while ((stale = locks_test(&held->locks, request->node.id, &spec))) {
+    while ((stale = locks_test(&held->locks, request->inode.id, &spec))) {
         struct lock_spec conflict = *stale;
-        add_lost(held, request->node.id, &conflict);
-        if (locks_release(&held->locks, request->node.id, &conflict) < 0)
+        add_lost(held, request->inode.id, &conflict);
+        if (locks_release(&held->locks, request->inode.id, &conflict) < 0)
             return;
     }
-    (void)locks_acquire(&held->locks, request->node.id, &spec, NULL);
+    (void)locks_acquire(&held->locks, request->inode.id, &spec, NULL);
 }
 
 /* For record locks, only a downgrade within a single lock is certain to succeed. */
 void held_locks_record_conversion(struct held_locks *held, const struct kv_request *lock)
 {
-    uint64_t id = lock->node.id;
+    uint64_t id = lock->inode.id;
     struct lock_spec spec = spec_of(held, lock), reader = spec;
     if (!locks_has_own(&held->locks, id, &spec))
         return;
@@ -236,7 +236,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
         .op = KV_OP_LOCK,
         .options = KV_OPT_RECLAIM | KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_PID |
                    (record ? KV_OPT_OFFSET | KV_OPT_LENGTH : 0) | (spec->shared ? KV_OPT_SHARED : 0),
-        .node = kv_ref_id(id),
+        .inode = kv_ref_id(id),
         .name = bytes_of(record ? "posix" : "flock"),
         .owner = spec->owner,
         .pid = spec->pid,

@@ -45,8 +45,8 @@ void lock_check_count_rejection(struct lock_check *check, uint64_t id, unsigned 
 static void send_probe(struct lock_probe *probe)
 {
     struct lock_check *check = probe->check;
-    const struct kv_request request = {.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .node = kv_ref_id(probe->id)};
-    probe->call = (struct kv_call){.on_reply = on_reply, .patient = true};
+    const struct kv_request request = {.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .inode = kv_ref_id(probe->id)};
+    probe->call = (struct kv_call){.on_reply = on_reply, .no_deadline = true};
     if (!locks_has(&check->held->locks, probe->id)) {
         probe->id = 0;
     } else if (backend_submit(check->mount->backend, &request, &probe->call)) {

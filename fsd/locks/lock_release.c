@@ -37,7 +37,7 @@ void lock_release_unlock(struct lock_release *release, const struct kv_request *
         return;
     }
     lock_calls_record_unlock(&release->lock_calls, unlock);
-    *call = (struct kv_call){.on_reply = on_unlocked, .patient = true};
+    *call = (struct kv_call){.on_reply = on_unlocked, .no_deadline = true};
     if (backend_submit(release->mount.backend, unlock, call))
         free(call);
 }
@@ -59,7 +59,7 @@ static void on_owner_closed(void *user, const struct tracked_owner *owner)
     for (int record = 0; record < 2; record++) {
         struct kv_request unlock = {.op = KV_OP_UNLOCK,
                                     .options = KV_OPT_KIND | KV_OPT_OWNER,
-                                    .node = kv_ref_id(owner->id),
+                                    .inode = kv_ref_id(owner->id),
                                     .name = bytes_of(record ? "posix" : "flock"),
                                     .owner = owner->number};
         if (!owner->has_locks[record])
@@ -308,7 +308,7 @@ void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const 
         reject_lock(release, req, lock);
         return;
     }
-    *owner = (struct tracked_owner){.id = lock->node.id, .number = lock->owner, .process = record ? lock->pid : 0};
+    *owner = (struct tracked_owner){.id = lock->inode.id, .number = lock->owner, .process = record ? lock->pid : 0};
     owner->has_locks[record] = true;
     *pending = (struct new_owner){req, *lock, owner, NULL};
     *release->last = pending;
@@ -319,11 +319,11 @@ void lock_release_add_owner(struct lock_release *release, fuse_req_t req, const 
 void lock_release_before_lock(struct lock_release *release, const struct kv_request *lock)
 {
     read_events(release);
-    lock_owners_check(&release->owners, lock->node.id, false);
-    const struct tracked_owner *owner = lock_owners_find(&release->owners, lock->node.id, lock->owner);
+    lock_owners_check(&release->owners, lock->inode.id, false);
+    const struct tracked_owner *owner = lock_owners_find(&release->owners, lock->inode.id, lock->owner);
     /* The owner number may have been reused after a process exited. */
     if (owner && owner->process && (owner->process != lock->pid || !lock_owners_has_open(owner)))
-        lock_owners_check(&release->owners, lock->node.id, true);
+        lock_owners_check(&release->owners, lock->inode.id, true);
 }
 
 void lock_release_poll(struct lock_release *release, uint64_t id)

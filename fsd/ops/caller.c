@@ -131,6 +131,6 @@ const struct kv_request *caller_add_conditions(struct fs_call *call)
         return add_conditions(call, &caller, NULL);
     call->saved_finish = call->finish;
     call->finish = finish_stat;
-    call->fs->request = (struct kv_request){.op = KV_OP_STAT, .node = call->second.node};
+    call->fs->request = (struct kv_request){.op = KV_OP_STAT, .inode = call->second.inode};
     return &call->fs->request;
 }

@@ -66,7 +66,7 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
         return;
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     struct kv_request request = {
-        .op = KV_OP_READ, .node = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
+        .op = KV_OP_READ, .inode = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
     fs_run(req, finish_read, id_of_ino(ino), &request);
 }
 
@@ -159,7 +159,7 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
     call->offset = (uint64_t)offset;
     call->size = size;
     struct kv_request request = {
-        .op = append ? KV_OP_APPEND : KV_OP_WRITE, .node = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
+        .op = append ? KV_OP_APPEND : KV_OP_WRITE, .inode = kv_ref_id(id_of_ino(ino)), .value = bytes_make(data, size)};
     if (!append)
         request.offset = call->offset;
     if (call->fs->setid_pending_id == call->id)
@@ -187,7 +187,7 @@ void op_fallocate(fuse_req_t req, fuse_ino_t ino, int mode, off_t offset, off_t 
 {
     (void)file;
     struct kv_request request = {.op = KV_OP_FALLOCATE,
-                                 .node = kv_ref_id(id_of_ino(ino)),
+                                 .inode = kv_ref_id(id_of_ino(ino)),
                                  .offset = (uint64_t)offset,
                                  .length = (uint64_t)length};
     switch (mode) {
@@ -248,7 +248,7 @@ void op_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, struct f
     if (!call)
         return;
     call->id = id_of_ino(ino);
-    call->second = (struct kv_request){.op = KV_OP_SEEK, .node = kv_ref_id(call->id), .offset = (uint64_t)offset};
+    call->second = (struct kv_request){.op = KV_OP_SEEK, .inode = kv_ref_id(call->id), .offset = (uint64_t)offset};
     if (whence == SEEK_HOLE)
         call->second.options = KV_OPT_HOLE;
     fs_submit(call, &call->second);
@@ -273,7 +273,7 @@ void op_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, struct fus
         return;
     }
     struct kv_request request = {.op = KV_OP_COPY,
-                                 .node = kv_ref_id(id_of_ino(ino)),
+                                 .inode = kv_ref_id(id_of_ino(ino)),
                                  .offset = (uint64_t)offset,
                                  .target = kv_ref_id(id_of_ino(target)),
                                  .target_offset = (uint64_t)target_offset,
@@ -291,6 +291,6 @@ void op_fsync(fuse_req_t req, fuse_ino_t ino, int datasync, struct fuse_file_inf
         fuse_reply_err(req, 0);
         return;
     }
-    struct kv_request request = {.op = KV_OP_SYNC, .node = kv_ref_id(id_of_ino(ino))};
+    struct kv_request request = {.op = KV_OP_SYNC, .inode = kv_ref_id(id_of_ino(ino))};
     fs_run(req, finish_none, id_of_ino(ino), &request);
 }

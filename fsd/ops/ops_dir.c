@@ -136,7 +136,7 @@ static void run_readdir(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offse
     struct kv_request request = {
         .op = KV_OP_READDIR,
         .options = KV_OPT_LIMIT,
-        .node = kv_ref_id(id_of_ino(ino)),
+        .inode = kv_ref_id(id_of_ino(ino)),
         .cookie = call->offset,
         .limit = limit < LISTING_MAX ? (uint32_t)limit : LISTING_MAX,
     };

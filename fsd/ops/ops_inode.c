@@ -73,7 +73,7 @@ static const struct kv_request *finish_setattr(struct fs_call *call, const struc
     if (reply->error || !leaves_setgid(call, &reply->attr))
         return finish_attr(call, reply);
     *request = (struct kv_request){
-        .op = KV_OP_SETATTR, .options = KV_OPT_DROP_SETID | KV_OPT_GROUPS, .node = kv_ref_id(call->id)};
+        .op = KV_OP_SETATTR, .options = KV_OPT_DROP_SETID | KV_OPT_GROUPS, .inode = kv_ref_id(call->id)};
     return request;
 }
 
@@ -98,7 +98,7 @@ static const struct kv_request *defer_setid(struct fs_call *call)
 {
     call->fs->setid_pending_id = call->id;
     call->finish = finish_deferred_setid;
-    call->second = (struct kv_request){.op = KV_OP_SETATTR, .node = kv_ref_id(call->id)};
+    call->second = (struct kv_request){.op = KV_OP_SETATTR, .inode = kv_ref_id(call->id)};
     return &call->second;
 }
 

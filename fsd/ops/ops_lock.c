@@ -12,7 +12,7 @@ static struct kv_request lock_request(enum kv_op op, fuse_ino_t ino, const struc
 {
     return (struct kv_request){.op = op,
                                .options = KV_OPT_KIND | KV_OPT_OWNER,
-                               .node = kv_ref_id(id_of_ino(ino)),
+                               .inode = kv_ref_id(id_of_ino(ino)),
                                .name = bytes_of(record ? "posix" : "flock"),
                                .owner = file->lock_owner};
 }
@@ -129,7 +129,7 @@ static void lock(fuse_req_t req, const struct kv_request *request, bool waits)
     struct fs_call *call = fs_call(req, finish_lock);
     if (!call)
         return;
-    call->id = request->node.id;
+    call->id = request->inode.id;
     call->second = *request;
     call->waits = waits;
     call->lock = (struct lock_call){0};
@@ -161,7 +161,7 @@ static void unlock(fuse_req_t req, const struct kv_request *request)
     if (!call)
         return;
     struct fs *fs = call->fs;
-    call->id = request->node.id;
+    call->id = request->inode.id;
     call->second = *request;
     if (held_locks_has_lost(&fs->lock_release->held, call->id, request->owner) &&
         notifier_inode(fs->notifier, call->id, true))

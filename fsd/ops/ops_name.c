@@ -29,7 +29,7 @@ static struct kv_request new_inode_request(fuse_req_t req, enum kv_op op, fuse_i
     return (struct kv_request){
         .op = op,
         .options = KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID,
-        .node = name_ref(parent, name),
+        .inode = name_ref(parent, name),
         .mode = mode,
         .umask = context->umask,
         .uid = context->uid,
@@ -75,7 +75,7 @@ void op_lookup(fuse_req_t req, fuse_ino_t parent, const char *name)
     }
     struct kv_request request = {.op = KV_OP_STAT,
                                  .options = up ? KV_OPT_PARENT : 0,
-                                 .node = by_id ? kv_ref_id(id_of_ino(parent)) : name_ref(parent, name)};
+                                 .inode = by_id ? kv_ref_id(id_of_ino(parent)) : name_ref(parent, name)};
     fs_run(req, finish_lookup, by_id ? id_of_ino(parent) : 0, &request);
 }
 
@@ -128,7 +128,7 @@ static const struct kv_request *finish_create(struct fs_call *call, const struct
     if (!reply->attr.size || !(call->flags & O_TRUNC))
         return reply_created(call, reply);
     call->finish = reply_created;
-    call->second = (struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_SIZE, .node = kv_ref_id(reply->attr.id)};
+    call->second = (struct kv_request){.op = KV_OP_SETATTR, .options = KV_OPT_SIZE, .inode = kv_ref_id(reply->attr.id)};
     return &call->second;
 }
 
@@ -161,7 +161,7 @@ static bool create_tmpfile(fuse_req_t req, fuse_ino_t parent, mode_t mode, int f
         return true;
     call->flags = flags;
     struct kv_request request = new_inode_request(req, KV_OP_TMPFILE, parent, "", mode);
-    request.node = kv_ref_id(id_of_ino(parent));
+    request.inode = kv_ref_id(id_of_ino(parent));
     fs_submit(call, &request);
     return true;
 }
@@ -221,7 +221,8 @@ void op_link(fuse_req_t req, fuse_ino_t ino, fuse_ino_t parent, const char *name
 {
     if (reject_long_name(req, name))
         return;
-    struct kv_request request = {.op = KV_OP_LINK, .node = kv_ref_id(id_of_ino(ino)), .target = name_ref(parent, name)};
+    struct kv_request request = {
+        .op = KV_OP_LINK, .inode = kv_ref_id(id_of_ino(ino)), .target = name_ref(parent, name)};
     fs_run(req, finish_link, 0, &request);
 }
 
@@ -246,7 +247,7 @@ static const struct kv_request *finish_readlink(struct fs_call *call, const stru
 
 void op_readlink(fuse_req_t req, fuse_ino_t ino)
 {
-    struct kv_request request = {.op = KV_OP_READLINK, .node = kv_ref_id(id_of_ino(ino))};
+    struct kv_request request = {.op = KV_OP_READLINK, .inode = kv_ref_id(id_of_ino(ino))};
     fs_run(req, finish_readlink, id_of_ino(ino), &request);
 }
 
@@ -273,7 +274,7 @@ static void run_removal(fuse_req_t req, enum kv_op op, fuse_ino_t parent, const 
 {
     if (reject_long_name(req, name))
         return;
-    struct kv_request request = {.op = op, .options = KV_OPT_HOLD, .node = name_ref(parent, name)};
+    struct kv_request request = {.op = op, .options = KV_OPT_HOLD, .inode = name_ref(parent, name)};
     fs_run(req, finish_removal, 0, &request);
 }
 
@@ -297,7 +298,7 @@ void op_rename(fuse_req_t req, fuse_ino_t parent, const char *name, fuse_ino_t n
         .op = KV_OP_RENAME,
         .options = KV_OPT_HOLD | (flags & RENAME_NOREPLACE ? KV_OPT_NOREPLACE : 0) |
                    (flags & RENAME_EXCHANGE ? KV_OPT_EXCHANGE : 0),
-        .node = name_ref(parent, name),
+        .inode = name_ref(parent, name),
         .target = name_ref(new_parent, new_name),
     };
     struct fs_call *call = fs_call(req, finish_rename);

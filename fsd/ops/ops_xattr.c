@@ -69,7 +69,7 @@ void op_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
         return;
     call->id = id_of_ino(ino);
     call->size = size;
-    struct kv_request request = {.op = KV_OP_GETXATTR, .node = kv_ref_id(id_of_ino(ino)), .name = bytes_of(name)};
+    struct kv_request request = {.op = KV_OP_GETXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(name)};
     fs_submit(call, &request);
 }
 
@@ -90,7 +90,7 @@ static void run_setxattr(fuse_req_t req, const struct kv_request *request)
     struct fs_call *call = fs_call(req, finish_setxattr);
     if (!call)
         return;
-    call->id = request->node.id;
+    call->id = request->inode.id;
     call->flags = request->name.len > 8 && memcmp(request->name.data, "user.kv.", 8) == 0;
     fs_submit(call, request);
 }
@@ -107,7 +107,7 @@ static void run_acl(fuse_req_t req, fs_finish *finish, const struct kv_request *
         buf_close(&value);
         return;
     }
-    call->id = request->node.id;
+    call->id = request->inode.id;
     call->second_bytes = value;
     call->second = *request;
     call->second.value = buf_bytes(&value);
@@ -122,7 +122,7 @@ void op_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *v
     struct kv_request request = {
         .op = KV_OP_SETXATTR,
         .options = (flags & XATTR_CREATE ? KV_OPT_NX : 0) | (flags & XATTR_REPLACE ? KV_OPT_XX : 0),
-        .node = kv_ref_id(id_of_ino(ino)),
+        .inode = kv_ref_id(id_of_ino(ino)),
         .name = bytes_of(acl ? acl : name),
         .value = bytes_make(value, size),
     };
@@ -151,7 +151,7 @@ void op_removexattr(fuse_req_t req, fuse_ino_t ino, const char *name)
     }
     const char *acl = acl_name(name);
     struct kv_request request = {
-        .op = KV_OP_REMOVEXATTR, .node = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};
+        .op = KV_OP_REMOVEXATTR, .inode = kv_ref_id(id_of_ino(ino)), .name = bytes_of(acl ? acl : name)};
     if (acl)
         run_acl(req, finish_remove_acl, &request);
     else
@@ -204,6 +204,6 @@ void op_listxattr(fuse_req_t req, fuse_ino_t ino, size_t size)
         return;
     call->id = id_of_ino(ino);
     call->size = size;
-    struct kv_request request = {.op = KV_OP_LISTXATTR, .node = kv_ref_id(id_of_ino(ino))};
+    struct kv_request request = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(id_of_ino(ino))};
     fs_submit(call, &request);
 }

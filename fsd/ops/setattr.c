@@ -16,7 +16,7 @@ struct kv_request setattr_request(uint64_t id, const struct stat *attr, int vali
 {
     struct kv_request request = {
         .op = KV_OP_SETATTR,
-        .node = kv_ref_id(id),
+        .inode = kv_ref_id(id),
         .mode = attr->st_mode & 07777,
         .uid = attr->st_uid,
         .gid = attr->st_gid,

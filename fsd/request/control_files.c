@@ -82,7 +82,7 @@ static bool is_control_ref(const struct kv_ref *ref)
 
 bool control_files_has_target(const struct kv_request *request)
 {
-    return is_control_ref(&request->node) || is_control_ref(&request->target);
+    return is_control_ref(&request->inode) || is_control_ref(&request->target);
 }
 
 /* --- file contents --- */

@@ -207,7 +207,7 @@ int control_watch_new(struct fs *fs, const char *name)
     watch->lookups = 1;
     snprintf(watch->name, sizeof watch->name, "%s", name);
     watch->key = kv_ref_key(buf_bytes(&watch->bytes));
-    watch->request = (struct kv_request){.op = KV_OP_WATCH, .nodes = &watch->key, .node_count = 1};
+    watch->request = (struct kv_request){.op = KV_OP_WATCH, .inodes = &watch->key, .inode_count = 1};
     watch->time_ns = clock_real_ns(clock_system());
     fs->control.watches.files[number] = watch;
     return number;

@@ -19,7 +19,7 @@ static uint64_t file_of(const struct fs_call *call, const struct kv_request *req
         return 0;
     if (request->op == KV_OP_SETATTR && !(request->options & KV_OPT_SIZE))
         return 0;
-    return request->op == KV_OP_COPY ? request->target.id : request->node.id;
+    return request->op == KV_OP_COPY ? request->target.id : request->inode.id;
 }
 
 /* --- fenced callers --- */
@@ -57,7 +57,7 @@ static bool is_fenced(const struct fs_call *call, const struct kv_request *reque
 {
     if (request->op == KV_OP_LOCK)
         return held_locks_has_lost(&call->fs->lock_release->held, id, request->owner);
-    return has_caller_lost(call, id) || (request->op == KV_OP_COPY && has_caller_lost(call, request->node.id));
+    return has_caller_lost(call, id) || (request->op == KV_OP_COPY && has_caller_lost(call, request->inode.id));
 }
 
 /* --- requests --- */

@@ -150,11 +150,11 @@ static void on_stuck(uv_timer_t *timer)
 }
 
 /* Returns false if the notifier's queue is full or memory runs out. */
-static bool queue_notification(struct recalls *recalls, const struct kv_change *change)
+static bool queue_notification(struct recalls *recalls, const struct kv_invalidation *change)
 {
     struct fs *fs = recalls->fs;
-    bool named = kv_change_is_named(change);
-    if (named || change->kind == KV_CHANGE_ALL)
+    bool named = kv_invalidation_has_name(change);
+    if (named || change->kind == KV_INVAL_ALL)
         recalls->has_entries = true;
     if (!named && buf_append(&recalls->ids, &change->id, sizeof change->id) < 0) {
         expire_attrs(fs, change->id);
@@ -171,20 +171,21 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
     for (size_t i = 0; i < recall->count; i++) {
-        const struct kv_change *change = &recall->changes[i];
-        if (change->kind != KV_CHANGE_RIGHTS) /* a permission change does not modify the directory */
+        const struct kv_invalidation *change = &recall->invalidations[i];
+        if (change->kind != KV_INVAL_PERMS) /* a permission change does not modify the directory */
             meta_cache_recall(&recalls->fs->meta_cache, change->id);
-        if (change->kind == KV_CHANGE_DATA)
+        if (change->kind == KV_INVAL_DATA)
             meta_cache_recall_listing(&recalls->fs->meta_cache, change->id);
-        if (!kv_change_is_named(change))
+        if (!kv_invalidation_has_name(change))
             attr_barrier_on_recall(&recalls->fs->barrier, change->id);
     }
     for (size_t i = 0; i < recall->count && recalls->started; i++) {
-        const struct kv_change *change = &recall->changes[i];
-        if (!fs_kernel_has_inode(recalls->fs, change->id) || (kv_change_is_named(change) && !recalls->recalls_entries))
+        const struct kv_invalidation *change = &recall->invalidations[i];
+        if (!fs_kernel_has_inode(recalls->fs, change->id) ||
+            (kv_invalidation_has_name(change) && !recalls->recalls_entries))
             continue;
         must_notify = true;
-        needs_epoch |= change->kind == KV_CHANGE_ALL;
+        needs_epoch |= change->kind == KV_INVAL_ALL;
         bool fits = queue_notification(recalls, change);
         queued |= fits;
         missed += !fits;

@@ -235,7 +235,7 @@ static const struct kv_request *refetch_if_overtaken(struct fs_call *call, const
     if (buf_append(&call->second_bytes, attr, sizeof *attr) < 0)
         return NULL;
     call->finish = finish_refetch;
-    call->second = (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(attr->id)};
+    call->second = (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(attr->id)};
     return &call->second;
 }
 

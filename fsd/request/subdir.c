@@ -6,7 +6,7 @@
 
 int subdir_resolve(struct client *client, const struct address *store, struct errmsg *errmsg)
 {
-    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(store->path))};
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(store->path))};
     const struct kv_reply *reply = client_call(client, &stat);
     int server_len = (int)address_store_len(store);
     if (reply->error == -ENOENT)

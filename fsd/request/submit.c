@@ -153,7 +153,7 @@ void fs_fetch_attr(fuse_req_t req, uint64_t id, const struct fs_getattr_args *ge
     call->getattr = *getattr;
     bool only_traverses = id == ROOT_ID && call->fs->leased && !meta_cache_is_root_listed(&call->fs->meta_cache);
     struct kv_request request = {
-        .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .node = kv_ref_id(id)};
+        .op = KV_OP_STAT, .options = only_traverses ? KV_OPT_TRAVERSE : 0, .inode = kv_ref_id(id)};
     if (fs_submit(call, &request) && has_deadline)
         fs_set_deadline(call, -ETIMEDOUT);
 }
@@ -268,7 +268,7 @@ static void copy_dentry(const struct fs *fs, enum kv_op op, const struct kv_ref 
 bool fs_submit(struct fs_call *call, const struct kv_request *request)
 {
     static const struct kv_reply rejected = {.error = -EPERM};
-    copy_dentry(call->fs, request->op, &request->node, &call->dentry);
+    copy_dentry(call->fs, request->op, &request->inode, &call->dentry);
     copy_dentry(call->fs, request->op, &request->target, &call->target);
     if (control_files_has_target(request))
         return advance(call, &rejected);

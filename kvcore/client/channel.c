@@ -320,17 +320,17 @@ static void on_down(struct primary_conn *link, int code, bool was_up, bool rejec
 /* Clears the lease flags of a reply. The node still sets them after the leases have expired at the client. */
 static void strip_leases(struct kv_reply *reply)
 {
-    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->touched;
+    struct kv_attr *touched = (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
     reply->leased = false;
     if (reply->error)
         return;
     if (reply->kind == KV_REPLY_ATTR)
-        reply->attr.leased = reply->attr.plain = false;
+        reply->attr.leased = reply->attr.no_xattrs = false;
     for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && i < reply->count; i++)
-        entries[i].attr.leased = entries[i].attr.plain = false;
-    for (size_t i = 0; touched && i < reply->touched_count; i++)
-        touched[i].leased = touched[i].plain = false;
+        entries[i].attr.leased = entries[i].attr.no_xattrs = false;
+    for (size_t i = 0; touched && i < reply->post_op_count; i++)
+        touched[i].leased = touched[i].no_xattrs = false;
 }
 
 static void deliver_reply(struct channel *channel, struct pending_request *pending)
@@ -347,7 +347,7 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
                            kv_op_info(op)->name, kv_op_info(op)->name);
         return;
     }
-    if (reply.error == KV_MOVED && !reply.stamp && channel->link.mode == CONNECT_PRIMARY &&
+    if (reply.error == KV_MOVED && !reply.routing_version && channel->link.mode == CONNECT_PRIMARY &&
         pending_may_resend(&channel->table, pending)) {
         primary_conn_redirect(&channel->link, reply.primary);
         return;
@@ -361,7 +361,7 @@ static void deliver_reply(struct channel *channel, struct pending_request *pendi
         send_waiting(channel);
         return;
     }
-    if (reply.error && reply.stamp)
+    if (reply.error && reply.routing_version)
         channel->on_redirect(channel->options.user);
     if (channel->is_routed && channel->lease.duration_ms && !channel->lease.held)
         strip_leases(&reply);
@@ -384,11 +384,12 @@ static void on_message(struct primary_conn *link, const struct message *message)
         channel->options.on_recall(channel->options.user, &message->recall);
         return;
     }
-    if (message->type == MESSAGE_NOTIFICATION && message->is_gone && channel->lease.duration_ms) {
-        channel->options.on_unlinked(channel->options.user, &message->gone);
+    if (message->type == MESSAGE_NOTIFICATION && message->is_inuse_query && channel->lease.duration_ms) {
+        channel->options.on_unlinked(channel->options.user, &message->inuse_query);
         return;
     }
-    if (message->type == MESSAGE_NOTIFICATION && message->is_inuse_query && channel->options.on_open_inodes_query) {
+    if (message->type == MESSAGE_NOTIFICATION && message->is_open_inodes_query &&
+        channel->options.on_open_inodes_query) {
         channel->options.on_open_inodes_query(channel->options.user);
         return;
     }
@@ -453,7 +454,7 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
         rooted = subtree_root_request(channel->root, request);
         request = &rooted;
     }
-    int rc = pending_add(&channel->table, request, call, call->patient ? 0 : deadline_from_now(channel), &pending);
+    int rc = pending_add(&channel->table, request, call, call->no_deadline ? 0 : deadline_from_now(channel), &pending);
     if (rc == KV_BUSY)
         return reject(channel, rc, "too many outstanding requests");
     if (rc == -E2BIG)

@@ -96,12 +96,12 @@ void client_recalled(struct client *client, uint64_t recall_seq)
 static void reclaim_at(const struct shard_channel *conn, struct kv_request claim)
 {
     struct buf copy = {0};
-    if (conn->shard && buf_append(&copy, claim.nodes, claim.node_count * sizeof *claim.nodes) == 0) {
+    if (conn->shard && buf_append(&copy, claim.inodes, claim.inode_count * sizeof *claim.inodes) == 0) {
         struct kv_ref *nodes = (struct kv_ref *)(void *)copy.data;
-        claim.node_count = router_filter_reclaim(conn->shard, nodes, claim.node_count);
-        claim.nodes = nodes;
+        claim.inode_count = router_filter_reclaim(conn->shard, nodes, claim.inode_count);
+        claim.inodes = nodes;
     }
-    if (claim.node_count) /* an empty `claim` would end the reclaim */
+    if (claim.inode_count) /* an empty `claim` would end the reclaim */
         channel_notify(conn->channel, &claim);
     buf_close(&copy);
 }
@@ -115,7 +115,7 @@ void client_notify(struct client *client, const struct kv_request *request)
         return;
     }
     struct kv_request rooted = subtree_root_request(client->root, request);
-    if (client->restarted && rooted.op == KV_OP_CLAIM && rooted.node_count)
+    if (client->restarted && rooted.op == KV_OP_CLAIM && rooted.inode_count)
         reclaim_at(client->restarted, rooted);
     else if (client->restarted)
         channel_notify(client->restarted->channel, &rooted);
@@ -127,10 +127,10 @@ int client_report_inuse(struct client *client, const struct kv_request *report)
 {
     const struct shard_channel *conn;
     client->inuse.len = 0;
-    int rc = buf_reserve(&client->inuse, report->node_count * sizeof *report->nodes);
+    int rc = buf_reserve(&client->inuse, report->inode_count * sizeof *report->inodes);
     client->reports_inuse = rc == 0;
-    for (size_t i = 0; rc == 0 && i < report->node_count; i++) {
-        struct kv_ref ref = report->nodes[i];
+    for (size_t i = 0; rc == 0 && i < report->inode_count; i++) {
+        struct kv_ref ref = report->inodes[i];
         ref.id = subtree_root_swap(client->root, ref.id);
         rc = buf_append(&client->inuse, &ref, sizeof ref);
     }

@@ -104,7 +104,7 @@ struct client_options {
     void (*on_connect)(void *user);
     /* In-use query: these inodes have lost their last link. The caller must respond with a KV_OP_KEEP request that
      * lists those still in use. Borrowed for the callback. */
-    void (*on_unlinked)(void *user, const struct kv_gone *gone);
+    void (*on_unlinked)(void *user, const struct kv_inuse_query *gone);
     /* A node is short of memory, and the caller should call client_report_inuse soon. Only a caller that has reported
      * before is queried. May be NULL. */
     void (*on_open_inodes_query)(void *user);

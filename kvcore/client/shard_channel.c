@@ -19,8 +19,8 @@ void shard_channel_report_inuse(const struct shard_channel *conn)
 {
     const struct client *client = conn->client;
     const struct kv_request report = {.op = KV_OP_INUSE,
-                                      .nodes = (const struct kv_ref *)(const void *)client->inuse.data,
-                                      .node_count = client->inuse.len / sizeof(struct kv_ref)};
+                                      .inodes = (const struct kv_ref *)(const void *)client->inuse.data,
+                                      .inode_count = client->inuse.len / sizeof(struct kv_ref)};
     if (client->reports_inuse && !conn->closing && channel_has_leases(conn->channel))
         channel_notify(conn->channel, &report);
 }
@@ -48,7 +48,7 @@ static void start_routing(struct client *client, uint32_t number)
     if (client->open_recall)
         router_recall(client->router, seed->shard, &(struct kv_recall){.ticket = client->open_recall});
     if (client->open_query)
-        router_inuse_query(seed->shard, &(struct kv_gone){.number = client->open_query});
+        router_inuse_query(seed->shard, &(struct kv_inuse_query){.number = client->open_query});
     channel_transfer_requests(seed->channel, client->router);
 }
 
@@ -163,8 +163,8 @@ static void on_lease_deadline(void *user, int64_t until_ms)
 static bool recalls_whole_root(const struct client *client, const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
-        if (recall->changes[i].kind == KV_CHANGE_ALL &&
-            subtree_root_swap(client->root, recall->changes[i].id) == ROOT_ID)
+        if (recall->invalidations[i].kind == KV_INVAL_ALL &&
+            subtree_root_swap(client->root, recall->invalidations[i].id) == ROOT_ID)
             return true;
     return false;
 }
@@ -185,11 +185,11 @@ static void on_recall(void *user, const struct kv_recall *recall)
     client->options.on_recall(client->options.user, &translated);
 }
 
-static void on_unlinked(void *user, const struct kv_gone *gone)
+static void on_unlinked(void *user, const struct kv_inuse_query *gone)
 {
     const struct shard_channel *conn = user;
     struct client *client = conn->client;
-    struct kv_gone translated = *gone;
+    struct kv_inuse_query translated = *gone;
     if (conn->shard)
         translated.number = router_inuse_query(conn->shard, gone);
     else
@@ -408,8 +408,8 @@ static void wake(void *user, int64_t at_ms)
 /* Invalidates the caller's cached root, which was merged from a different set of shards. */
 static void recall_root(struct client *client)
 {
-    struct kv_change change = {.id = ROOT_ID, .kind = KV_CHANGE_ALL};
-    struct kv_recall recall = {.changes = &change, .count = 1};
+    struct kv_invalidation change = {.id = ROOT_ID, .kind = KV_INVAL_ALL};
+    struct kv_recall recall = {.invalidations = &change, .count = 1};
     recall.ticket = router_recall(client->router, NULL, &recall);
     subtree_root_recall(client->root, &recall);
     client->options.on_recall(client->options.user, &recall);

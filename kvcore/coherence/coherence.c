@@ -49,7 +49,7 @@ static void seal_recalls(struct coherence *coherence, struct lease_client *clien
     coherence->messages++;
 }
 
-static void add_recall(struct coherence *coherence, struct lease_client *client, const struct kv_change *change)
+static void add_recall(struct coherence *coherence, struct lease_client *client, const struct kv_invalidation *change)
 {
     if (recall_add(&client->changes, change) < 0)
         client->must_close = true;
@@ -81,7 +81,8 @@ static void add_stale_client(struct coherence *coherence, struct lease_client *c
     client->stale_seq = recall_seq > client->stale_seq ? recall_seq : client->stale_seq;
 }
 
-static void on_recall(void *user, struct lease_holder *holder, const struct kv_change *change, uint64_t recall_seq)
+static void on_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change,
+                      uint64_t recall_seq)
 {
     struct coherence *coherence = user;
     await_ack_of_other(coherence, holder, recall_seq);
@@ -93,7 +94,7 @@ static void on_recall(void *user, struct lease_holder *holder, const struct kv_c
     add_recall(coherence, client_of(holder), change);
 }
 
-static void on_advisory_recall(void *user, struct lease_holder *holder, const struct kv_change *change,
+static void on_advisory_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *change,
                                uint64_t recall_seq)
 {
     struct coherence *coherence = user;
@@ -233,7 +234,7 @@ static void send_inuse_query(struct coherence *coherence, struct lease_client *c
         (void)inuse_queries_record_reply(&coherence->inuse_queries, &client->inuse, batch->number);
         return;
     }
-    if (!has_ids || gone_encode(&client->messages, batch->number, ids) < 0)
+    if (!has_ids || inuse_query_encode(&client->messages, batch->number, ids) < 0)
         client->must_close = true;
     buf_close(&visible);
     queue_output(coherence, client);
@@ -247,7 +248,7 @@ void coherence_renew(struct coherence *coherence, struct lease_client *client)
         return;
     client->is_active = true;
     if (client->missed_root_recall)
-        on_recall(coherence, &client->holder, &(struct kv_change){.id = ROOT_ID, .kind = KV_CHANGE_ALL},
+        on_recall(coherence, &client->holder, &(struct kv_invalidation){.id = ROOT_ID, .kind = KV_INVAL_ALL},
                   client->holder.recall_seq);
     while (client->inuse.joined &&
            (batch = inuse_queries_next_pending(&coherence->inuse_queries, &client->inuse, batch)))
@@ -302,7 +303,7 @@ static bool is_entry_hidden(void *user, const struct lease_holder *holder)
  */
 static void recall_subtree(struct coherence *coherence, uint64_t dir)
 {
-    struct kv_change all = {.id = dir, .kind = KV_CHANGE_ALL};
+    struct kv_invalidation all = {.id = dir, .kind = KV_INVAL_ALL};
     struct lease_client *client;
     TAILQ_FOREACH(client, &coherence->clients, list)
         if (!client->is_active && !client->awaits_reclaim && !client->holder.count)
@@ -313,7 +314,7 @@ static void recall_subtree(struct coherence *coherence, uint64_t dir)
 
 /* Returns the inode that the effect linked under `entry`, or NULL if the effect removed the entry. */
 static const struct inode *linked_inode(const struct tree *tree, const struct effect *effect,
-                                        const struct kv_change *entry)
+                                        const struct kv_invalidation *entry)
 {
     if (effect->kind != EFFECT_RENAME)
         return effect->kind == EFFECT_CREATE || effect->kind == EFFECT_LINK ? effect->ret_inode : NULL;
@@ -339,8 +340,8 @@ static struct dir_memo *memo_of(struct coherence *coherence, uint64_t dir)
 
 /* Recalls a changed entry and its directory's listing, and records the entry as pending for each client that may still
  * serve its old state. `linked` is the entry's new inode, or NULL. */
-static void recall_entry(struct coherence *coherence, const struct kv_change *entry, const struct kv_change *listing,
-                         const struct inode *linked, struct lease_holder *by)
+static void recall_entry(struct coherence *coherence, const struct kv_invalidation *entry,
+                         const struct kv_invalidation *listing, const struct inode *linked, struct lease_holder *by)
 {
     struct leases *leases = &coherence->leases;
     struct lease_client *client;
@@ -385,7 +386,7 @@ static void revalidate_at_linkers(struct coherence *coherence, const struct inod
 {
     for (struct lease_holder *linker; (linker = leases_take_linker(&coherence->leases, inode->id, by));)
         for (const struct dentry *name = inode_first_dentry(inode); name && name->dir; name = inode_next_dentry(name)) {
-            struct kv_change change = {.id = name->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(name)};
+            struct kv_invalidation change = {.id = name->dir->id, .kind = KV_INVAL_PERMS, .name = dentry_name(name)};
             if (!leases_has_entry(&coherence->leases, linker, change.id, change.name))
                 continue;
             add_pending(coherence, client_of(linker), change.id, change.name, linker->recall_seq);
@@ -447,11 +448,11 @@ static void await_paths(struct coherence *coherence, const struct effect *effect
 /* Makes the reply wait until every client resolves the modified inodes' keys correctly (coherence.h, "Writes by
  * key"). */
 static void await_keys(struct coherence *coherence, const struct tree *tree, const struct effect *effect,
-                       const struct kv_change *changes, size_t count, const struct lease_holder *by)
+                       const struct kv_invalidation *changes, size_t count, const struct lease_holder *by)
 {
     leases_each_pending(&coherence->leases, ANY_SYMLINK, bytes_of(""), await_ack_of_other);
     for (size_t i = 0; i < count; i++) {
-        if (kv_change_is_named(&changes[i]))
+        if (kv_invalidation_has_name(&changes[i]))
             continue;
         bool is_result = effect->ret_inode && effect->ret_inode->id == changes[i].id;
         const struct inode *inode = is_result ? effect->ret_inode : tree_find(tree, changes[i].id);
@@ -463,7 +464,7 @@ static void await_keys(struct coherence *coherence, const struct tree *tree, con
 void coherence_recall_effect(struct coherence *coherence, const struct tree *tree, struct lease_client *by,
                              const struct effect *effect)
 {
-    struct kv_change changes[INVALIDATIONS_MAX];
+    struct kv_invalidation changes[INVALIDATIONS_MAX];
     if (coherence->reclaim_count && coherence->in_request) {
         struct write_set changed = WRITE_SET_EMPTY;
         write_set_add_effect(&changed, effect);
@@ -471,7 +472,7 @@ void coherence_recall_effect(struct coherence *coherence, const struct tree *tre
     }
     if (!coherence->leases.record_count && !coherence->reclaim_count)
         return;
-    coherence->entry = (struct kv_change){.id = effect->dir, .name = effect->name};
+    coherence->entry = (struct kv_invalidation){.id = effect->dir, .name = effect->name};
     if (effect->kind == EFFECT_DETACH && !(effect->flags & EFFECT_MIGRATING))
         recall_subtree(coherence, effect->ret_other);
     struct lease_holder *holder = by && by->joined ? &by->holder : NULL;
@@ -479,8 +480,8 @@ void coherence_recall_effect(struct coherence *coherence, const struct tree *tre
     if (count && coherence->in_request && !(effect->flags & (EFFECT_EXPIRED | EFFECT_EVICTED)))
         await_keys(coherence, tree, effect, changes, count, holder);
     for (size_t i = 0; i < count; i++) {
-        const struct kv_change *change = &changes[i];
-        if (change->kind == KV_CHANGE_ENTRY) /* each entry is followed by its directory */
+        const struct kv_invalidation *change = &changes[i];
+        if (change->kind == KV_INVAL_ENTRY) /* each entry is followed by its directory */
             recall_entry(coherence, change, &changes[++i], linked_inode(tree, effect, change), holder);
         else
             leases_recall(&coherence->leases, change, holder, now_of(coherence));
@@ -558,7 +559,8 @@ bool coherence_recall_attributes(struct coherence *coherence, uint64_t id)
     if (!leases_has(&coherence->leases, id))
         return false;
     coherence->in_request = false;
-    leases_recall(&coherence->leases, &(struct kv_change){.id = id, .kind = KV_CHANGE_ATTR}, NULL, now_of(coherence));
+    leases_recall(&coherence->leases, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_ATTR}, NULL,
+                  now_of(coherence));
     coherence->in_request = in_request;
     return true;
 }
@@ -609,7 +611,7 @@ void coherence_send_inuse_queries(struct coherence *coherence)
 
 void coherence_query_open_inodes(struct coherence *coherence, struct lease_client *client)
 {
-    if (client->is_active && inuse_query_encode(&client->messages) == 0)
+    if (client->is_active && open_inodes_query_encode(&client->messages) == 0)
         queue_output(coherence, client);
 }
 

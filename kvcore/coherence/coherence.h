@@ -137,7 +137,7 @@ struct coherence {
     struct dir_memo memos[DIR_MEMOS]; /* indexed by a hash of the id; a collision only repeats work */
     struct grants grants;
     struct lease_visibility visibility;
-    struct kv_change entry; /* the entry that is being recalled */
+    struct kv_invalidation entry; /* the entry that is being recalled */
     bool is_recalling_entry;
     SLIST_HEAD(, lease_client) stale_clients; /* during that recall, the clients that may still serve the old entry */
     struct lease_client_list clients, output_clients;

@@ -37,7 +37,7 @@ static bool grant_named(struct coherence *coherence, const struct kv_ref *ref, u
 
 static void recall_granted_entry(struct coherence *coherence, struct lease_holder *holder, const struct kv_ref *ref)
 {
-    struct kv_change entry = {.id = ref->id, .kind = KV_CHANGE_ENTRY, .name = ref->name};
+    struct kv_invalidation entry = {.id = ref->id, .kind = KV_INVAL_ENTRY, .name = ref->name};
     if (ref->kind == KV_REF_NAME)
         coherence->leases.on_recall(coherence, holder, &entry, holder->recall_seq);
 }
@@ -55,14 +55,14 @@ static void grant_renamed(struct coherence *coherence, const struct kv_ref *ref)
 static void grant_attr(struct coherence *coherence, const struct kv_ref *ref, struct kv_attr *attr, bool sends_plain)
 {
     attr->leased = grant_named(coherence, ref, attr->id, !S_ISDIR(attr->mode));
-    attr->plain &= sends_plain;
+    attr->no_xattrs &= sends_plain;
 }
 
 static void grant_post_op_attrs(struct coherence *coherence, struct kv_reply *reply)
 {
     /* The array is in the store's memory, which is writable. */
-    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->touched;
-    for (size_t i = 0; i < reply->touched_count; i++) {
+    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
+    for (size_t i = 0; i < reply->post_op_count; i++) {
         struct kv_ref ref = kv_ref_id(post_op_attrs[i].id);
         if (post_op_attrs[i].mode)
             post_op_attrs[i].leased = grant_named(coherence, &ref, post_op_attrs[i].id, false);
@@ -74,7 +74,7 @@ static void grant_listing(struct coherence *coherence, const struct kv_request *
     /* The array is in the store's scratch memory, which is writable. */
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries;
     for (size_t i = 0; i < reply->count; i++) {
-        struct kv_ref ref = kv_ref_name(request->node.id, entries[i].name);
+        struct kv_ref ref = kv_ref_name(request->inode.id, entries[i].name);
         grant_attr(coherence, &ref, &entries[i].attr, request->options & KV_OPT_LONG);
     }
 }
@@ -84,10 +84,10 @@ static void update_traversal(struct coherence *coherence, const struct kv_reques
                              const struct kv_reply *reply)
 {
     const struct lease_holder *holder = &coherence->current->holder;
-    if (reply->error || request->node.kind != KV_REF_ID)
+    if (reply->error || request->inode.kind != KV_REF_ID)
         return;
     if (request->op == KV_OP_READDIR || request->op == KV_OP_LS)
-        leases_set_traversal(&coherence->leases, holder, request->node.id, false);
+        leases_set_traversal(&coherence->leases, holder, request->inode.id, false);
     else if (request->op == KV_OP_STAT && request->options & KV_OPT_TRAVERSE && S_ISDIR(reply->attr.mode))
         leases_set_traversal(&coherence->leases, holder, reply->attr.id, true);
 }
@@ -95,34 +95,34 @@ static void update_traversal(struct coherence *coherence, const struct kv_reques
 static void grant(struct coherence *coherence, const struct kv_request *request, struct kv_reply *reply)
 {
     bool has_lease_option = request->options & KV_OPT_LEASE;
-    if (!reply->error && reply->tells_touched && reply->touched)
+    if (!reply->error && reply->has_post_op && reply->post_op_attrs)
         grant_post_op_attrs(coherence, reply);
     switch (request->op) {
     case KV_OP_STAT:
-        if (reply->error == -ENOENT && request->node.kind == KV_REF_NAME)
-            reply->leased = grant_entry(coherence, &request->node, false);
+        if (reply->error == -ENOENT && request->inode.kind == KV_REF_NAME)
+            reply->leased = grant_entry(coherence, &request->inode, false);
         /* fall through */
     case KV_OP_CREATE:
     case KV_OP_MKNOD:
     case KV_OP_MKDIR:
     case KV_OP_SYMLINK:
     case KV_OP_SETATTR:
-        if (!reply->error && request->node.kind != KV_REF_KEY)
-            grant_attr(coherence, &request->node, &reply->attr, has_lease_option);
+        if (!reply->error && request->inode.kind != KV_REF_KEY)
+            grant_attr(coherence, &request->inode, &reply->attr, has_lease_option);
         return;
     case KV_OP_LINK:
         if (!reply->error && request->target.kind == KV_REF_NAME)
             grant_attr(coherence, &request->target, &reply->attr, has_lease_option);
         return;
     case KV_OP_READDIR:
-        if (!reply->error && request->options & KV_OPT_LEASE && request->node.kind == KV_REF_ID)
+        if (!reply->error && request->options & KV_OPT_LEASE && request->inode.kind == KV_REF_ID)
             grant_listing(coherence, request, reply);
         return;
     case KV_OP_RENAME:
         if (!reply->error)
             grant_renamed(coherence, &request->target);
         if (!reply->error && request->options & KV_OPT_EXCHANGE)
-            grant_renamed(coherence, &request->node);
+            grant_renamed(coherence, &request->inode);
         return;
     default:
         return;
@@ -138,9 +138,9 @@ void grants_add(struct coherence *coherence, const struct kv_request *request, s
 void coherence_hide_leases(struct kv_reply *reply)
 {
     struct kv_entry *entries = (struct kv_entry *)(uintptr_t)reply->entries; /* as in grant_listing */
-    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->touched;
+    struct kv_attr *post_op_attrs = (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
     reply->leased = false;
-    for (size_t i = 0; !reply->error && reply->tells_touched && post_op_attrs && i < reply->touched_count; i++)
+    for (size_t i = 0; !reply->error && reply->has_post_op && post_op_attrs && i < reply->post_op_count; i++)
         post_op_attrs[i].leased = false;
     if (reply->error || (reply->kind != KV_REPLY_ATTR && reply->kind != KV_REPLY_ENTRIES))
         return;
@@ -155,5 +155,5 @@ void coherence_recall_renamed(struct coherence *coherence, struct lease_client *
 {
     recall_granted_entry(coherence, &client->holder, &rename->target);
     if (rename->options & KV_OPT_EXCHANGE)
-        recall_granted_entry(coherence, &client->holder, &rename->node);
+        recall_granted_entry(coherence, &client->holder, &rename->inode);
 }

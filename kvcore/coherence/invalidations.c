@@ -4,14 +4,14 @@
 #include "kvcore/tree/inode.h"
 
 struct invalidation_list {
-    struct kv_change *changes;
+    struct kv_invalidation *changes;
     size_t count;
 };
 
 static void add_inode(struct invalidation_list *list, uint64_t id, bool data)
 {
     CHECK(list->count < INVALIDATIONS_MAX);
-    list->changes[list->count++] = (struct kv_change){.id = id, .kind = data ? KV_CHANGE_DATA : KV_CHANGE_ATTR};
+    list->changes[list->count++] = (struct kv_invalidation){.id = id, .kind = data ? KV_INVAL_DATA : KV_INVAL_ATTR};
 }
 
 /* Invalidates the entry and then its directory. The second is needed because the kernel ignores the invalidation of a
@@ -19,7 +19,7 @@ static void add_inode(struct invalidation_list *list, uint64_t id, bool data)
 static void add_entry(struct invalidation_list *list, uint64_t dir, struct bytes name)
 {
     CHECK(list->count < INVALIDATIONS_MAX);
-    list->changes[list->count++] = (struct kv_change){.id = dir, .kind = KV_CHANGE_ENTRY, .name = name};
+    list->changes[list->count++] = (struct kv_invalidation){.id = dir, .kind = KV_INVAL_ENTRY, .name = name};
     add_inode(list, dir, true);
 }
 
@@ -32,12 +32,12 @@ static void add_permission_change(struct invalidation_list *list, const struct i
     const struct dentry *dentry = inode_first_dentry(inode);
     while (dentry && dentry->dir && list->count < INVALIDATIONS_MAX) {
         list->changes[list->count++] =
-            (struct kv_change){.id = dentry->dir->id, .kind = KV_CHANGE_RIGHTS, .name = dentry_name(dentry)};
+            (struct kv_invalidation){.id = dentry->dir->id, .kind = KV_INVAL_PERMS, .name = dentry_name(dentry)};
         dentry = inode_next_dentry(dentry);
     }
 }
 
-size_t invalidations_for_effect(const struct effect *effect, struct kv_change *changes)
+size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidation *changes)
 {
     struct invalidation_list list = {changes, 0};
     if (effect->flags & EFFECT_MIGRATING)

@@ -9,6 +9,6 @@ enum { INVALIDATIONS_MAX = 6 };
 
 /* Stores the invalidations for an applied effect in `changes`, which needs INVALIDATIONS_MAX elements, and returns
  * their number. Their order is significant. Their names are borrowed from the effect and its inode. */
-size_t invalidations_for_effect(const struct effect *effect, struct kv_change *changes);
+size_t invalidations_for_effect(const struct effect *effect, struct kv_invalidation *changes);
 
 #endif

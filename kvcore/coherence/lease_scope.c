@@ -121,7 +121,7 @@ void write_set_add(struct write_set *write_set, uint64_t id)
 
 void write_set_add_effect(struct write_set *write_set, const struct effect *effect)
 {
-    struct kv_change changes[INVALIDATIONS_MAX];
+    struct kv_invalidation changes[INVALIDATIONS_MAX];
     if (effect->kind == EFFECT_DETACH) /* its descendants may have any origin slot */
         *write_set = (struct write_set){0};
     size_t count = invalidations_for_effect(effect, changes);

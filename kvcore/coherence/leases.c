@@ -515,16 +515,16 @@ struct lease_holder *leases_take_linker(struct leases *leases, uint64_t id, cons
 /* --- recalls --- */
 
 /* Returns whether the change affects only the times and link count of a directory under a traversal lease. */
-static bool is_advisory(const struct lease_record *record, const struct kv_change *change)
+static bool is_advisory(const struct lease_record *record, const struct kv_invalidation *change)
 {
-    return record->is_traversal && change->kind == KV_CHANGE_DATA;
+    return record->is_traversal && change->kind == KV_INVAL_DATA;
 }
 
-static void report_recall(struct leases *leases, struct lease_record *record, const struct kv_change *change)
+static void report_recall(struct leases *leases, struct lease_record *record, const struct kv_invalidation *change)
 {
     struct lease_holder *holder = leases->holders[record->holder];
     record->was_recalled_fully &= record->recall_seq > holder->acknowledged;
-    record->was_recalled_fully |= !is_advisory(record, change) && !kv_change_is_named(change);
+    record->was_recalled_fully |= !is_advisory(record, change) && !kv_invalidation_has_name(change);
     record->recall_seq = holder->recall_seq;
     leases->recalled++;
     (is_advisory(record, change) ? leases->on_advisory_recall : leases->on_recall)(leases->user, holder, change,
@@ -534,12 +534,12 @@ static void report_recall(struct leases *leases, struct lease_record *record, co
 /* Reports the record's unacknowledged recall for a change that found no lease to end. Under a traversal lease, nothing
  * is reported for a changed entry: if that same entry was recalled, it is tracked as pending. */
 static void report_unacknowledged(struct leases *leases, const struct lease_record *record,
-                                  const struct kv_change *change)
+                                  const struct kv_invalidation *change)
 {
     struct lease_holder *holder = leases->holders[record->holder];
     if (record->recall_seq <= holder->acknowledged)
         return;
-    if (!record->is_traversal || record->was_recalled_fully || change->kind == KV_CHANGE_ATTR)
+    if (!record->is_traversal || record->was_recalled_fully || change->kind == KV_INVAL_ATTR)
         leases->on_recall(leases->user, holder, NULL, record->recall_seq);
     else if (is_advisory(record, change))
         leases->on_advisory_recall(leases->user, holder, NULL, record->recall_seq);
@@ -548,7 +548,7 @@ static void report_unacknowledged(struct leases *leases, const struct lease_reco
 static void recall_all(struct leases *leases, uint32_t index)
 {
     struct lease_record *record = at(leases, index);
-    struct kv_change all = {.id = record->inode, .kind = KV_CHANGE_ALL};
+    struct kv_invalidation all = {.id = record->inode, .kind = KV_INVAL_ALL};
     adjust_count(leases, leases->holders[record->holder], -count_leases(record));
     record->attributes = false;
     names_drop(leases, record);
@@ -587,14 +587,14 @@ void leases_recall_holder(struct leases *leases, struct lease_holder *holder,
 
 /* Ends the lease that the change affects. Returns false if the record has no such lease. An entry lease survives if
  * only the permissions of its inode have changed (coherence.h). */
-static bool record_recall(struct leases *leases, struct lease_record *record, const struct kv_change *change,
+static bool record_recall(struct leases *leases, struct lease_record *record, const struct kv_invalidation *change,
                           uint64_t hash)
 {
     struct lease_holder *holder = leases->holders[record->holder];
-    if (kv_change_is_named(change)) {
+    if (kv_invalidation_has_name(change)) {
         if (!hash_set_has(record->names, hash))
             return false;
-        if (change->kind == KV_CHANGE_RIGHTS)
+        if (change->kind == KV_INVAL_PERMS)
             return true;
         leases->memory_bytes -= hash_set_bytes(record->names);
         hash_set_remove(&record->names, hash);
@@ -608,16 +608,17 @@ static bool record_recall(struct leases *leases, struct lease_record *record, co
     return true;
 }
 
-void leases_recall(struct leases *leases, const struct kv_change *change, const struct lease_holder *by, int64_t now_ms)
+void leases_recall(struct leases *leases, const struct kv_invalidation *change, const struct lease_holder *by,
+                   int64_t now_ms)
 {
     leases_recall_except(leases, change, by, NULL, now_ms);
 }
 
-void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+void leases_recall_except(struct leases *leases, const struct kv_invalidation *change, const struct lease_holder *by,
                           bool (*is_exempt)(void *user, const struct lease_holder *holder), int64_t now_ms)
 {
-    uint64_t hash = kv_change_is_named(change) ? hash_of(leases, change->name) : 0;
-    CHECK(change->kind != KV_CHANGE_ALL);
+    uint64_t hash = kv_invalidation_has_name(change) ? hash_of(leases, change->name) : 0;
+    CHECK(change->kind != KV_INVAL_ALL);
     for (uint32_t index = *bucket_of(leases, change->id), next; index; index = next) {
         struct lease_record *record = at(leases, index);
         next = record->next;
@@ -626,7 +627,7 @@ void leases_recall_except(struct leases *leases, const struct kv_change *change,
             (is_exempt && is_exempt(leases->user, leases->holders[record->holder])))
             continue;
         if (record_recall(leases, record, change, hash)) {
-            if (change->kind != KV_CHANGE_RIGHTS)
+            if (change->kind != KV_INVAL_PERMS)
                 count_recall(leases, throttle_key(leases->holders[record->holder], change->id, hash), now_ms);
             report_recall(leases, record, change);
             end_if_empty(leases, index);

@@ -26,7 +26,7 @@
  * walks, and caches no listing. Adding or removing a name then makes only the times and the link count stale, so that
  * recall is reported through on_advisory_recall instead of on_recall.
  *
- * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_CHANGE_ALL).
+ * Limit: at LEASES_MAX, all leases of the record with the least recent grant are recalled (KV_INVAL_ALL).
  *
  * Throttling: after an inode or entry was recalled from a holder LEASE_THROTTLE_RECALLS times within LEASE_THROTTLE_MS,
  * that holder gets no lease on it for LEASE_THROTTLE_MS, unless the caller passes `always`. A client that reads a
@@ -58,7 +58,7 @@ struct lease_holder {
 
 /* Reports a recall: the caller must send `change` to the holder in the message with this sequence number. `change` is
  * NULL if the recall was issued earlier and is still unacknowledged. */
-typedef void leases_recall_fn(void *user, struct lease_holder *holder, const struct kv_change *change,
+typedef void leases_recall_fn(void *user, struct lease_holder *holder, const struct kv_invalidation *change,
                               uint64_t recall_seq);
 
 struct leases {
@@ -136,11 +136,11 @@ void leases_each_inode(const struct leases *leases, const struct lease_holder *h
                        void (*on_inode)(void *user, uint64_t id), void *user);
 
 /* Recalls the leases that a change affects. `by` is the holder that made the change, or NULL. */
-void leases_recall(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+void leases_recall(struct leases *leases, const struct kv_invalidation *change, const struct lease_holder *by,
                    int64_t now_ms);
 
 /* Like leases_recall, but skips each holder for which is_exempt, called with the table's `user`, returns true. */
-void leases_recall_except(struct leases *leases, const struct kv_change *change, const struct lease_holder *by,
+void leases_recall_except(struct leases *leases, const struct kv_invalidation *change, const struct lease_holder *by,
                           bool (*is_exempt)(void *user, const struct lease_holder *holder), int64_t now_ms);
 
 /* Recalls all leases on a directory and its entries from the holders that have entry leases in it. */

@@ -33,10 +33,10 @@ struct wait_queue {
 /* A delayed reply. */
 struct wait {
     struct buf reply;
-    uint32_t id;            /* the request's message id */
-    struct store_wait safe; /* the durability that the reply must wait for next */
-    void *owner;            /* NULL if the reply should be discarded */
-    uint64_t output_bytes;  /* for the owner's accounting of pending output */
+    uint32_t id;                 /* the request's message id */
+    struct durability_wait safe; /* the durability that the reply must wait for next */
+    void *owner;                 /* NULL if the reply should be discarded */
+    uint64_t output_bytes;       /* for the owner's accounting of pending output */
     /* The fields below are private. */
     size_t acks_left;
     int64_t since_ms;

@@ -41,9 +41,9 @@ bool classify_may_block(const struct kv_request *request)
 
 uint64_t classify_bytes(const struct kv_request *request)
 {
-    uint64_t bytes = REQUEST_BYTES + request->node.name.len + request->target.name.len + request->value.len +
+    uint64_t bytes = REQUEST_BYTES + request->inode.name.len + request->target.name.len + request->value.len +
                      request->name.len + request->after.len + request->groups.len + request->durability.len;
-    for (size_t i = 0; i < request->node_count; i++)
-        bytes += REF_BYTES + request->nodes[i].name.len + (request->values ? request->values[i].len : 0);
+    for (size_t i = 0; i < request->inode_count; i++)
+        bytes += REF_BYTES + request->inodes[i].name.len + (request->values ? request->values[i].len : 0);
     return bytes;
 }

@@ -196,7 +196,7 @@ static void on_message(struct conn *conn, const struct message *message)
 {
     struct downstream *downstream = conn->owner;
     downstream->proxy->requests++;
-    if (!message_asks(message))
+    if (!message_has_request(message))
         conn_close(conn, -EPROTO);
     else if (!door_passes(&downstream->auth, message) || conn->closing)
         return;

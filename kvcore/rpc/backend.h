@@ -1,5 +1,5 @@
-/* The one interface to a store, whether the store runs in this process or at the other end of a connection. The mount
- * and the tools use nothing else.
+/* The interface to a store, whether embedded in this process or reached over a connection. The mount and the tools
+ * access a store only through this interface.
  */
 #ifndef KV_RPC_BACKEND_H
 #define KV_RPC_BACKEND_H
@@ -8,34 +8,35 @@
 
 struct backend;
 
-/* One request on its way. The owner allocates it (zeroed), sets on_reply, and keeps it until the reply. */
+/* One in-flight request. The caller allocates it zeroed, sets on_reply, and keeps it valid until the reply. */
 struct kv_call {
-    /* Fires exactly once if submit returned NULL, never inside submit or cancel. The reply is borrowed for the duration
-     * of the callback. The callback may free the call or submit it again, except after -ECANCELED: then the backend is
-     * being closed. */
+    /* Fires exactly once if submit returned NULL, and never inside submit or cancel. The reply is borrowed for the
+     * duration of the callback. The callback may free the call or resubmit it, except that it must not resubmit after
+     * -ECANCELED, which means that the backend is closing. */
     void (*on_reply)(struct kv_call *call, const struct kv_reply *reply);
-    bool patient;        /* this call has no deadline, whatever the backend's default */
+    bool no_deadline;    /* overrides the backend's default timeout */
     void *backend_state; /* private to the backend */
 };
 
 struct backend_ops {
-    /* Sends a request, which is borrowed for the duration of this function. Returns the reply if the store answers at
-     * once (borrowed until the next submit), else NULL: the reply then comes by call->on_reply. */
+    /* Sends a request, which is borrowed for the duration of this function. Returns the reply if the store completes
+     * the request synchronously; that reply is valid until the next submit. Otherwise returns NULL and delivers the
+     * reply to call->on_reply. */
     const struct kv_reply *(*submit)(struct backend *backend, const struct kv_request *request, struct kv_call *call);
-    /* Stops waiting for the reply: on_reply fires soon with error `code`, or with the reply if that had already
-     * arrived. The server may still carry out the request. */
+    /* Stops waiting for the reply. on_reply fires soon with the error `code`, or with the reply if it has already
+     * arrived. The server may still execute the request. */
     void (*cancel)(struct backend *backend, struct kv_call *call, int code);
-    /* Asks the server to give up a request that may take its time (flag KV_OP_T). on_reply still fires when the server
-     * answers: with -EINTR, or with the result if the request was done first. A caller that cannot wait for the answer
-     * uses cancel. Other requests that have reached the server are not affected. */
+    /* Asks the server to abort a blocking request (flag KV_OP_T). on_reply still fires when the server replies: with
+     * -EINTR, or with the result if the request completed first. A caller that cannot wait for the reply uses cancel.
+     * Other requests that have reached the server are not affected. */
     void (*withdraw)(struct backend *backend, struct kv_call *call);
-    /* Is there a server at the other end right now? The embedded store always says yes. */
+    /* Returns whether the server is currently connected. Always true for an embedded store. */
     bool (*connected)(struct backend *backend);
 };
 
 struct backend {
     const struct backend_ops *ops;
-    bool shared; /* other clients can change the store: the kernel has to ask again for what it caches */
+    bool shared; /* other clients can modify the store, so the kernel must revalidate its caches */
 };
 
 static inline const struct kv_reply *backend_submit(struct backend *backend, const struct kv_request *request,

@@ -1,9 +1,9 @@
-/* Decodes messages: the envelope and the requests. Replies are in decode_result.c.
+/* Decodes message envelopes, requests and notifications. Replies are decoded in decode_result.c.
  *
- * msgpack-c turns the whole message into a tree of objects whose strings point into the bytes. The operation's row in
- * op_list.h says what that tree must look like. An invalid request is answered with an error that names the operation
- * and the argument ("set: argument 2 (value) must be str or bin, not a map"), and the connection continues. Only if the
- * envelope is not MessagePack-RPC is there no request to answer, and the connection ends.
+ * msgpack-c parses the whole message into an object tree whose strings point into the input. The tree is validated
+ * against the operation's row in op_list.h. An invalid request gets an error reply that names the operation and the
+ * argument ("set: argument 2 (value) must be str or bin, not a map"), and the connection stays open. The connection is
+ * closed only if the envelope is not MessagePack-RPC, because there is then no request to reply to.
  */
 #include "kvcore/rpc/decoder.h"
 
@@ -42,19 +42,19 @@ void decoder_trim(struct decoder *decoder)
     msgpack_zone_clear(&decoder->zone);
 }
 
-/* A request while it is being decoded. */
+/* State of a request that is being decoded. */
 struct reader {
     struct decoder *decoder;
     struct message *message;
     const struct kv_op_info *info;
     const msgpack_object *params;
-    size_t count; /* of params, without the options */
+    size_t count; /* number of params, not counting the options map */
 };
 
-static int refuse(struct message *message, int code, const char *format, ...)
+static int reject(struct message *message, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4), cold));
 
-static int refuse(struct message *message, int code, const char *format, ...)
+static int reject(struct message *message, int code, const char *format, ...)
 {
     message->error = code;
     va_list args;
@@ -64,25 +64,25 @@ static int refuse(struct message *message, int code, const char *format, ...)
     return code;
 }
 
-/* A peer's bytes, made printable and cut to a length that fits an error message. */
-struct shown {
+/* Untrusted bytes, made printable and truncated to fit an error message. */
+struct excerpt {
     char text[52];
 };
 
-static struct shown shown(struct bytes bytes)
+static struct excerpt excerpt(struct bytes bytes)
 {
-    struct shown shown;
+    struct excerpt excerpt;
     size_t len = bytes.len < 48 ? bytes.len : 48;
     for (size_t i = 0; i < len; i++)
-        shown.text[i] = bytes.data[i] >= ' ' && bytes.data[i] <= '~' ? bytes.data[i] : '?';
-    strcpy(shown.text + len, len < bytes.len ? "..." : "");
-    return shown;
+        excerpt.text[i] = bytes.data[i] >= ' ' && bytes.data[i] <= '~' ? bytes.data[i] : '?';
+    strcpy(excerpt.text + len, len < bytes.len ? "..." : "");
+    return excerpt;
 }
 
-/* Might a float of this size have been rounded to a whole number? */
+/* Returns whether a float of this magnitude may have been rounded to an integer. */
 static bool is_inexact(double number) { return number >= 1 << 24 || number <= -(1 << 24); }
 
-static const char *kind_of(const msgpack_object *object)
+static const char *type_name(const msgpack_object *object)
 {
     switch (object->type) {
     case MSGPACK_OBJECT_NIL:
@@ -90,7 +90,7 @@ static const char *kind_of(const msgpack_object *object)
     case MSGPACK_OBJECT_BOOLEAN:
         return "a boolean";
     case MSGPACK_OBJECT_POSITIVE_INTEGER:
-        return object->via.u64 > INT64_MAX ? "an integer past 2^63-1" : "an integer";
+        return object->via.u64 > INT64_MAX ? "an integer above 2^63-1" : "an integer";
     case MSGPACK_OBJECT_NEGATIVE_INTEGER:
         return "a negative integer";
     case MSGPACK_OBJECT_FLOAT32:
@@ -159,21 +159,21 @@ static const char *argument_kind(char letter)
     case 'l':
     case 'c':
     case 'k':
-        return "an integer from 0 on";
+        return "a non-negative integer";
     default:
-        return "an integer of 64 bits";
+        return "a 64-bit integer";
     }
 }
 
-static int refuse_argument(struct reader *reader, size_t at, char letter)
+static int reject_argument(struct reader *reader, size_t at, char letter)
 {
-    return refuse(reader->message, -EINVAL, "%s: argument %zu (%s) must be %s, not %s", reader->info->name, at + 1,
-                  argument_name(letter), argument_kind(letter), kind_of(&reader->params[at]));
+    return reject(reader->message, -EINVAL, "%s: argument %zu (%s) must be %s, not %s", reader->info->name, at + 1,
+                  argument_name(letter), argument_kind(letter), type_name(&reader->params[at]));
 }
 
-static int refuse_missing(struct reader *reader, char letter)
+static int reject_missing(struct reader *reader, char letter)
 {
-    return refuse(reader->message, -EINVAL, "%s: argument %zu (%s) is missing", reader->info->name, reader->count + 1,
+    return reject(reader->message, -EINVAL, "%s: argument %zu (%s) is missing", reader->info->name, reader->count + 1,
                   argument_name(letter));
 }
 
@@ -196,30 +196,30 @@ static bool read_ref(const msgpack_object *object, struct kv_ref *ret_ref)
     return true;
 }
 
-/* Reads all remaining parameters as nodes (N), or as pairs of a node and a value (P). */
-static int read_nodes(struct reader *reader, size_t at, bool with_values)
+/* Reads all remaining parameters as inodes (N), or as pairs of an inode and a value (P). */
+static int read_inodes(struct reader *reader, size_t at, bool with_values)
 {
     struct kv_request *request = &reader->message->request;
     size_t stride = with_values ? 2 : 1, count = (reader->count - at) / stride;
     if (count == 0 || (reader->count - at) % stride)
-        return refuse_missing(reader, with_values && reader->count > at ? 'v' : 'N');
+        return reject_missing(reader, with_values && reader->count > at ? 'v' : 'N');
     if (count > REFS_MAX)
-        return refuse(reader->message, -E2BIG, "%s: %zu nodes, at most %d in one request", reader->info->name, count,
+        return reject(reader->message, -E2BIG, "%s: %zu keys, at most %d in one request", reader->info->name, count,
                       REFS_MAX);
-    struct kv_ref *nodes = msgpack_zone_malloc(&reader->decoder->zone, count * sizeof *nodes);
+    struct kv_ref *inodes = msgpack_zone_malloc(&reader->decoder->zone, count * sizeof *inodes);
     struct bytes *values = with_values ? msgpack_zone_malloc(&reader->decoder->zone, count * sizeof *values) : NULL;
-    if (!nodes || (with_values && !values))
-        return refuse(reader->message, -ENOMEM, "%s: no memory for %zu nodes", reader->info->name, count);
+    if (!inodes || (with_values && !values))
+        return reject(reader->message, -ENOMEM, "%s: out of memory for %zu keys", reader->info->name, count);
 
     for (size_t i = 0; i < count; i++, at += stride) {
-        if (!read_ref(&reader->params[at], &nodes[i]))
-            return refuse_argument(reader, at, 'N');
+        if (!read_ref(&reader->params[at], &inodes[i]))
+            return reject_argument(reader, at, 'N');
         if (with_values && !object_bytes(&reader->params[at + 1], &values[i]))
-            return refuse_argument(reader, at + 1, 'v');
+            return reject_argument(reader, at + 1, 'v');
     }
-    request->nodes = nodes;
+    request->inodes = inodes;
     request->values = values;
-    request->node_count = count;
+    request->inode_count = count;
     return 0;
 }
 
@@ -227,7 +227,7 @@ static bool read_argument(struct kv_request *request, char letter, const msgpack
 {
     switch (letter) {
     case 'n':
-        return read_ref(object, &request->node);
+        return read_ref(object, &request->inode);
     case 't':
         return read_ref(object, &request->target);
     case 'v':
@@ -261,19 +261,19 @@ static int read_arguments(struct reader *reader)
     bool optional = false;
     for (const char *letter = reader->info->args; *letter; letter++) {
         if ((*letter == 'N' || *letter == 'P') && !(optional && at == reader->count))
-            return read_nodes(reader, at, *letter == 'P');
+            return read_inodes(reader, at, *letter == 'P');
         if (*letter == '?') {
             optional = true;
             continue;
         }
         if (at == reader->count)
-            return optional ? 0 : refuse_missing(reader, *letter);
+            return optional ? 0 : reject_missing(reader, *letter);
         if (!read_argument(&reader->message->request, *letter, &reader->params[at]))
-            return refuse_argument(reader, at, *letter);
+            return reject_argument(reader, at, *letter);
         at++;
     }
     if (at < reader->count)
-        return refuse(reader->message, -EINVAL, "%s: %zu arguments, at most %zu", reader->info->name, reader->count,
+        return reject(reader->message, -EINVAL, "%s: %zu arguments, at most %zu", reader->info->name, reader->count,
                       at);
     return 0;
 }
@@ -290,7 +290,7 @@ static const struct {
 #undef X
 };
 
-/* The option of this name among `allowed`, or KV_OPTION_COUNT. */
+/* Returns the option with this name among `allowed`, or KV_OPTION_COUNT. */
 static unsigned find_option(uint64_t allowed, struct bytes name)
 {
     for (; allowed; allowed &= allowed - 1) {
@@ -301,11 +301,11 @@ static unsigned find_option(uint64_t allowed, struct bytes name)
     return KV_OPTION_COUNT;
 }
 
-static int refuse_option(struct reader *reader, struct bytes name)
+static int reject_option(struct reader *reader, struct bytes name)
 {
     bool known = find_option((1ull << KV_OPTION_COUNT) - 1, name) != KV_OPTION_COUNT;
-    return refuse(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: unknown option '%s'",
-                  reader->info->name, shown(name).text);
+    return reject(reader->message, -EINVAL, known ? "%s: takes no option '%s'" : "%s: unknown option '%s'",
+                  reader->info->name, excerpt(name).text);
 }
 
 static const char *option_kind_text(enum option_kind kind)
@@ -314,9 +314,9 @@ static const char *option_kind_text(enum option_kind kind)
     case OPTION_BOOL:
         return "true or false";
     case OPTION_INT:
-        return "an integer of 64 bits";
+        return "a 64-bit integer";
     case OPTION_UINT:
-        return "an integer from 0 on";
+        return "a non-negative integer";
     case OPTION_UINT32:
         return "an integer from 0 to 4294967295";
     default:
@@ -354,21 +354,21 @@ static int read_options(struct reader *reader, const msgpack_object_map *map)
         struct bytes name;
         const msgpack_object *value = &map->ptr[i].val;
         if (!object_bytes(&map->ptr[i].key, &name))
-            return refuse(reader->message, -EINVAL, "%s: an option's name must be a str, not %s", reader->info->name,
-                          kind_of(&map->ptr[i].key));
+            return reject(reader->message, -EINVAL, "%s: an option's name must be a str, not %s", reader->info->name,
+                          type_name(&map->ptr[i].key));
         unsigned bit = find_option(reader->info->options, name);
         if (bit == KV_OPTION_COUNT)
-            return refuse_option(reader, name);
+            return reject_option(reader, name);
         if (!read_option(request, bit, value))
-            return refuse(reader->message, -EINVAL, "%s: option '%s' must be %s, not %s", reader->info->name,
-                          options[bit].name, option_kind_text(options[bit].kind), kind_of(value));
+            return reject(reader->message, -EINVAL, "%s: option '%s' must be %s, not %s", reader->info->name,
+                          options[bit].name, option_kind_text(options[bit].kind), type_name(value));
         bool off = options[bit].kind == OPTION_BOOL && !value->via.boolean;
         request->options = off ? request->options & ~(1ull << bit) : request->options | 1ull << bit;
     }
     return 0;
 }
 
-/* The number of required parameters. A map behind them holds the options. */
+/* Returns the number of required parameters. A map after them holds the options. */
 static size_t required_count(const char *args) { return args[0] == 'P' ? 2 : (size_t)(strchrnul(args, '?') - args); }
 
 static void read_request(struct decoder *decoder, struct bytes name, const msgpack_object *params,
@@ -377,15 +377,15 @@ static void read_request(struct decoder *decoder, struct bytes name, const msgpa
     memset(&message->request, 0, sizeof message->request);
     enum kv_op op = kv_op_from_name(name);
     if (op == KV_OP_COUNT) {
-        refuse(message, -ENOSYS, "unknown method '%s'; docs/reference/protocol.md lists them", shown(name).text);
+        reject(message, -ENOSYS, "unknown method '%s'; see docs/reference/operations.md", excerpt(name).text);
         return;
     }
     struct reader reader = {decoder, message, kv_op_info(op), params->via.array.ptr, params->via.array.size};
     message->request.op = op;
     if (op == KV_OP_INCR)
-        message->request.delta = 1; /* the default if the argument is left out */
+        message->request.delta = 1; /* the default if the argument is omitted */
     if (params->type != MSGPACK_OBJECT_ARRAY) {
-        refuse(message, -EINVAL, "%s: the parameters must be an array, not %s", reader.info->name, kind_of(params));
+        reject(message, -EINVAL, "%s: the parameters must be an array, not %s", reader.info->name, type_name(params));
         return;
     }
     const msgpack_object_map *map = NULL;
@@ -410,46 +410,48 @@ static int unpack(struct decoder *decoder, struct bytes frame, msgpack_object *r
     }
 }
 
-static bool read_change(const msgpack_object *object, struct kv_change *ret_change)
+static bool read_invalidation(const msgpack_object *object, struct kv_invalidation *ret_invalidation)
 {
     const msgpack_object *parts = object->via.array.ptr;
-    *ret_change = (struct kv_change){.kind = KV_CHANGE_ATTR};
+    *ret_invalidation = (struct kv_invalidation){.kind = KV_INVAL_ATTR};
     if (object->type != MSGPACK_OBJECT_ARRAY || object->via.array.size < 1 || object->via.array.size > 3 ||
-        !object_uint(&parts[0], &ret_change->id))
+        !object_uint(&parts[0], &ret_invalidation->id))
         return false;
     if (object->via.array.size == 1)
         return true;
-    ret_change->kind = parts[1].type == MSGPACK_OBJECT_BOOLEAN ? KV_CHANGE_DATA
-                       : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_CHANGE_ALL
-                       : object->via.array.size == 3           ? KV_CHANGE_RIGHTS
-                                                               : KV_CHANGE_ENTRY;
-    return !kv_change_is_named(ret_change) ||
-           (object_bytes(&parts[1], &ret_change->name) && ret_change->name.len <= NAME_BYTES_MAX);
+    ret_invalidation->kind = parts[1].type == MSGPACK_OBJECT_BOOLEAN ? KV_INVAL_DATA
+                             : parts[1].type == MSGPACK_OBJECT_NIL   ? KV_INVAL_ALL
+                             : object->via.array.size == 3           ? KV_INVAL_PERMS
+                                                                     : KV_INVAL_ENTRY;
+    return !kv_invalidation_has_name(ret_invalidation) ||
+           (object_bytes(&parts[1], &ret_invalidation->name) && ret_invalidation->name.len <= NAME_BYTES_MAX);
 }
 
-/* Reads [ticket, change, ...]. Any other shape is -EPROTO: a notification has no answer that could tell the error. */
+/* Reads [ticket, invalidation, ...]. Any other shape is -EPROTO, because a notification has no reply that could report
+ * the error. */
 static int read_recall(struct decoder *decoder, const msgpack_object *params, struct kv_recall *ret_recall)
 {
     if (params->type != MSGPACK_OBJECT_ARRAY || params->via.array.size < 1 ||
         !object_uint(&params->via.array.ptr[0], &ret_recall->ticket))
         return -EPROTO;
     size_t count = params->via.array.size - 1;
-    struct kv_change *changes = msgpack_zone_malloc(&decoder->zone, (count ? count : 1) * sizeof *changes);
-    if (!changes)
+    struct kv_invalidation *invalidations =
+        msgpack_zone_malloc(&decoder->zone, (count ? count : 1) * sizeof *invalidations);
+    if (!invalidations)
         return -ENOMEM;
     for (size_t i = 0; i < count; i++)
-        if (!read_change(&params->via.array.ptr[i + 1], &changes[i]))
+        if (!read_invalidation(&params->via.array.ptr[i + 1], &invalidations[i]))
             return -EPROTO;
-    ret_recall->changes = changes;
+    ret_recall->invalidations = invalidations;
     ret_recall->count = count;
     return 0;
 }
 
 /* Reads [number, id, ...], with errors as in read_recall. */
-static int read_gone(struct decoder *decoder, const msgpack_object *params, struct kv_gone *ret_gone)
+static int read_inuse_query(struct decoder *decoder, const msgpack_object *params, struct kv_inuse_query *ret_query)
 {
     if (params->type != MSGPACK_OBJECT_ARRAY || params->via.array.size < 1 ||
-        !object_uint(&params->via.array.ptr[0], &ret_gone->number))
+        !object_uint(&params->via.array.ptr[0], &ret_query->number))
         return -EPROTO;
     size_t count = params->via.array.size - 1;
     uint64_t *ids = msgpack_zone_malloc(&decoder->zone, (count ? count : 1) * sizeof *ids);
@@ -458,8 +460,8 @@ static int read_gone(struct decoder *decoder, const msgpack_object *params, stru
     for (size_t i = 0; i < count; i++)
         if (!object_uint(&params->via.array.ptr[i + 1], &ids[i]))
             return -EPROTO;
-    ret_gone->ids = ids;
-    ret_gone->count = count;
+    ret_query->ids = ids;
+    ret_query->count = count;
     return 0;
 }
 
@@ -488,7 +490,7 @@ int message_decode(struct decoder *decoder, struct bytes frame, struct message *
     ret_message->id = id;
     ret_message->error = 0;
     ret_message->text[0] = 0;
-    ret_message->is_recall = ret_message->is_gone = ret_message->is_inuse_query = false;
+    ret_message->is_recall = ret_message->is_inuse_query = ret_message->is_open_inodes_query = false;
     if (type == MESSAGE_RESPONSE) {
         decoder->error = body[0];
         decoder->result = body[1];
@@ -497,11 +499,11 @@ int message_decode(struct decoder *decoder, struct bytes frame, struct message *
         ret_message->request = (struct kv_request){0};
         return read_recall(decoder, &body[1], &ret_message->recall);
     } else if (notification && bytes_equal(method, bytes_of("gone"))) {
-        ret_message->is_gone = true;
-        ret_message->request = (struct kv_request){0};
-        return read_gone(decoder, &body[1], &ret_message->gone);
-    } else if (notification && bytes_equal(method, bytes_of("inuse?"))) {
         ret_message->is_inuse_query = true;
+        ret_message->request = (struct kv_request){0};
+        return read_inuse_query(decoder, &body[1], &ret_message->inuse_query);
+    } else if (notification && bytes_equal(method, bytes_of("inuse?"))) {
+        ret_message->is_open_inodes_query = true;
         ret_message->request = (struct kv_request){0};
     } else {
         read_request(decoder, method, &body[1], ret_message);

@@ -1,7 +1,7 @@
-/* Decodes a response's error and result into struct kv_reply, in the shape that the request determines.
+/* Decodes the error and result of a response into struct kv_reply. The request determines the expected shape.
  *
- * The peer may be a broken or hostile server: any other shape is -EPROTO, and every count is checked before memory is
- * taken for it.
+ * The server is not trusted: any other shape is -EPROTO, and every count is validated before memory is allocated for
+ * it.
  */
 #include "kvcore/rpc/decoder.h"
 
@@ -21,7 +21,7 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
         if (at[i].type != MSGPACK_OBJECT_BOOLEAN || !at[i].via.boolean)
             return false;
     ret_attr->leased = size > ATTR_FIELDS;
-    ret_attr->plain = size > ATTR_FIELDS + 1;
+    ret_attr->no_xattrs = size > ATTR_FIELDS + 1;
     return object_uint(at, &ret_attr->id) && ret_attr->id && object_uint(at + 1, &ret_attr->version) &&
            object_uint32(at + 2, &ret_attr->mode) && object_uint32(at + 3, &ret_attr->uid) &&
            object_uint32(at + 4, &ret_attr->gid) && object_uint32(at + 5, &ret_attr->nlink) &&
@@ -31,7 +31,7 @@ static bool read_attr(const msgpack_object *object, struct kv_attr *ret_attr)
            object_uint(at + 12, &ret_attr->rdev) && object_int(at + 13, &ret_attr->expires_ns);
 }
 
-/* name, [name, attr] or [name, cookie, attr] */
+/* Reads name, [name, attr] or [name, cookie, attr]. */
 static bool read_entry(const msgpack_object *object, enum kv_entry_shape shape, struct kv_entry *ret_entry)
 {
     ret_entry->present = true;
@@ -45,7 +45,7 @@ static bool read_entry(const msgpack_object *object, enum kv_entry_shape shape, 
            (shape == KV_ENTRY_ATTR || object_uint(&parts[1], &ret_entry->cookie));
 }
 
-/* bin, or nil for a key that does not exist */
+/* Reads a bin, or nil for a key that does not exist. */
 static bool read_value(const msgpack_object *object, struct kv_entry *ret_entry)
 {
     ret_entry->present = object->type != MSGPACK_OBJECT_NIL;
@@ -73,7 +73,7 @@ static int read_entries(struct decoder *decoder, const msgpack_object *result, s
     return 0;
 }
 
-/* Joins section and key: "section.field" or "field", with a terminator. NULL: out of memory. */
+/* Returns "section.field" or "field" as a NUL-terminated string, or NULL if out of memory. */
 static const char *field_name(struct decoder *decoder, const struct bytes *section, struct bytes key)
 {
     size_t section_len = section ? section->len + 1 : 0;
@@ -107,7 +107,7 @@ static int read_field(struct decoder *decoder, const struct bytes *section, cons
     return ret_field->name ? 0 : -ENOMEM;
 }
 
-/* The number of fields in a map, including those of its sections. */
+/* Returns the number of fields in a map, including those of its sections. */
 static size_t field_count(const msgpack_object_map *map)
 {
     size_t count = 0;
@@ -176,7 +176,7 @@ static int read_rows(struct decoder *decoder, const msgpack_object *result, stru
             int rc = read_field(decoder, NULL, &row->ptr[j], &fields[filled]);
             if (rc < 0)
                 return rc;
-            fields[filled].begins = j == 0;
+            fields[filled].starts_row = j == 0;
         }
     }
     reply->fields = fields;
@@ -184,7 +184,7 @@ static int read_rows(struct decoder *decoder, const msgpack_object *result, stru
     return 0;
 }
 
-/* [code, text, detail] */
+/* Reads [code, text, detail], optionally followed by the routing version. */
 static int read_error(const msgpack_object *error, struct kv_reply *reply)
 {
     struct bytes code, text;
@@ -199,10 +199,10 @@ static int read_error(const msgpack_object *error, struct kv_reply *reply)
     bool has_detail = object_str(&error->via.array.ptr[2], &detail);
     reply->leased = reply->error != KV_DETOUR && has_detail && bytes_equal(detail, bytes_of("leased"));
     reply->primary = reply->error == KV_MOVED && has_detail ? detail : (struct bytes){0};
-    reply->stamp = 0;
+    reply->routing_version = 0;
     if (reply->error == KV_DETOUR && !object_bytes(&error->via.array.ptr[2], &reply->primary))
         return -EPROTO;
-    return error->via.array.size == 3 || object_uint(&error->via.array.ptr[3], &reply->stamp) ? 0 : -EPROTO;
+    return error->via.array.size == 3 || object_uint(&error->via.array.ptr[3], &reply->routing_version) ? 0 : -EPROTO;
 }
 
 static bool read_piece(struct decoder *decoder, const msgpack_object *result, struct kv_reply *reply)
@@ -215,7 +215,7 @@ static bool read_piece(struct decoder *decoder, const msgpack_object *result, st
     return true;
 }
 
-static bool read_plain(const msgpack_object *result, struct kv_reply *reply)
+static bool read_scalar(const msgpack_object *result, struct kv_reply *reply)
 {
     switch (reply->kind) {
     case KV_REPLY_NIL:
@@ -232,31 +232,31 @@ static bool read_plain(const msgpack_object *result, struct kv_reply *reply)
     }
 }
 
-/* nil, or an array of attributes */
-static int read_touched(struct decoder *decoder, const msgpack_object *object, struct kv_reply *reply)
+/* Reads nil or an array of attributes. */
+static int read_post_op_attrs(struct decoder *decoder, const msgpack_object *object, struct kv_reply *reply)
 {
     if (object->type == MSGPACK_OBJECT_NIL)
         return 0;
-    if (object->type != MSGPACK_OBJECT_ARRAY || object->via.array.size > KV_TOUCHED_MAX)
+    if (object->type != MSGPACK_OBJECT_ARRAY || object->via.array.size > KV_POST_OP_MAX)
         return -EPROTO;
-    struct kv_attr *touched = msgpack_zone_malloc(&decoder->zone, KV_TOUCHED_MAX * sizeof *touched);
-    if (!touched)
+    struct kv_attr *attrs = msgpack_zone_malloc(&decoder->zone, KV_POST_OP_MAX * sizeof *attrs);
+    if (!attrs)
         return -ENOMEM;
     for (uint32_t i = 0; i < object->via.array.size; i++)
-        if (!read_attr(&object->via.array.ptr[i], &touched[i]))
+        if (!read_attr(&object->via.array.ptr[i], &attrs[i]))
             return -EPROTO;
-    reply->touched = touched;
-    reply->touched_count = object->via.array.size;
+    reply->post_op_attrs = attrs;
+    reply->post_op_count = object->via.array.size;
     return 0;
 }
 
-/* [result, touched] */
-static int read_change(struct decoder *decoder, const msgpack_object *result, struct kv_reply *reply)
+/* Reads [result, post-op attributes]. */
+static int read_write_result(struct decoder *decoder, const msgpack_object *result, struct kv_reply *reply)
 {
     if (result->type != MSGPACK_OBJECT_ARRAY || result->via.array.size != 2 ||
-        !read_plain(&result->via.array.ptr[0], reply))
+        !read_scalar(&result->via.array.ptr[0], reply))
         return -EPROTO;
-    return read_touched(decoder, &result->via.array.ptr[1], reply);
+    return read_post_op_attrs(decoder, &result->via.array.ptr[1], reply);
 }
 
 static enum kv_entry_shape entry_shape(enum kv_op op, uint64_t options)
@@ -280,9 +280,9 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
     reply->fields = NULL;
     reply->count = 0;
     reply->bytes = 0;
-    reply->tells_touched = false;
-    reply->touched = NULL;
-    reply->touched_count = 0;
+    reply->has_post_op = false;
+    reply->post_op_attrs = NULL;
+    reply->post_op_count = 0;
     if (decoder->error.type != MSGPACK_OBJECT_NIL)
         return read_error(&decoder->error, reply);
 
@@ -301,9 +301,9 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
     case KV_REPLY_ROWS:
         return read_rows(decoder, result, reply);
     default:
-        reply->tells_touched = kv_tells_touched(op, options);
-        if (reply->tells_touched)
-            return read_change(decoder, result, reply);
-        return read_plain(result, reply) ? 0 : -EPROTO;
+        reply->has_post_op = kv_op_has_post_op(op, options);
+        if (reply->has_post_op)
+            return read_write_result(decoder, result, reply);
+        return read_scalar(result, reply) ? 0 : -EPROTO;
     }
 }

@@ -1,4 +1,4 @@
-/* What decode.c and decode_result.c share: the decoder's memory, and how a msgpack object becomes a C value. */
+/* Internal to decode.c and decode_result.c: the decoder's memory, and conversions from msgpack objects to C values. */
 #ifndef KV_RPC_DECODER_H
 #define KV_RPC_DECODER_H
 
@@ -7,17 +7,17 @@
 #include <msgpack/unpack.h>
 #include <msgpack/zone.h>
 
-/* Everything that a decoded message points to, apart from the message's own bytes, lies in the zone: msgpack-c's
- * objects first, then our arrays. The zone keeps one chunk between messages, so that a small message allocates
- * nothing. */
+/* A decoded message points either into its input or into the zone, which holds msgpack-c's objects and the decoded
+ * arrays. The zone keeps one chunk between messages, so decoding a small message does not allocate. */
 struct decoder {
     msgpack_zone zone;
-    msgpack_object error, result; /* of the last response */
+    msgpack_object error, result; /* parts of the last response */
     struct bytes piece;           /* reply->pieces points here */
 };
 
-/* Each function below converts one object and returns false, with its out-parameter untouched, if the object has
- * another type. msgpack-c gives an empty string a NULL address; here its data is "", since NULL means "no text". */
+/* Each function below converts one object. It returns false, with the out-parameter untouched, if the object has a
+ * different type. msgpack-c represents an empty string as NULL; these functions return "", because NULL means "no
+ * text". */
 
 static inline bool object_str(const msgpack_object *object, struct bytes *ret_bytes)
 {
@@ -40,8 +40,8 @@ static inline bool object_bytes(const msgpack_object *object, struct bytes *ret_
     return object_str(object, ret_bytes) || object_bin(object, ret_bytes);
 }
 
-/* Accepts a float that holds a whole number, since some languages send every number as a float. Refuses magnitudes from
- * 2^53 on (32-bit floats: from 2^24 on), where the float may be a rounded neighbour of the number that was meant. */
+/* Accepts a float with an integral value, because some languages send every number as a float. Rejects magnitudes of
+ * 2^53 or more (2^24 for 32-bit floats), where the value may have been rounded. */
 static inline bool object_whole_float(const msgpack_object *object, int64_t *ret_value)
 {
     bool single = object->type == MSGPACK_OBJECT_FLOAT32;

@@ -4,7 +4,7 @@
 
 const char *const durability_names[] = {"memory", "written", "replicated", "synced", NULL};
 
-bool durability_of(struct bytes name, enum durability *ret_level)
+bool durability_parse(struct bytes name, enum durability *ret_level)
 {
     for (int level = 0; durability_names[level]; level++)
         if (bytes_equal(name, bytes_of(durability_names[level]))) {

@@ -1,5 +1,6 @@
-/* Durability levels: how safe a change must be before its answer leaves. A node has a default, a request may ask for
- * more. */
+/* Durability levels: how far a write must have progressed before its reply is sent. Each node has a default level, and
+ * a request may ask for a higher one.
+ */
 #ifndef KV_RPC_DURABILITY_H
 #define KV_RPC_DURABILITY_H
 
@@ -8,23 +9,23 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Each level includes those before it. */
+/* Each level implies the preceding ones. */
 enum durability {
-    DURABILITY_MEMORY,     /* the change is in memory; it is logged at the loop's next turn */
-    DURABILITY_WRITTEN,    /* write(2) of its record has returned: the change survives the end of the process */
-    DURABILITY_REPLICATED, /* so it has on every replica in sync: the change survives the end of the machine */
-    DURABILITY_SYNCED,     /* fdatasync(2) has returned as well, everywhere: the change survives a power loss */
+    DURABILITY_MEMORY,     /* applied in memory; logged in the next event-loop iteration */
+    DURABILITY_WRITTEN,    /* write(2) of the record has returned; survives a process crash */
+    DURABILITY_REPLICATED, /* also written on every in-sync replica; survives the loss of the machine */
+    DURABILITY_SYNCED,     /* fdatasync(2) has also returned on all of these nodes; survives a power failure */
 };
 
-/* What the answer to a request waits for: until the log has reached `level` up to `index`. Index 0: nothing. */
-struct store_wait {
+/* The condition for sending a reply: the log must reach `level` up to `index`. With index 0 the reply does not wait. */
+struct durability_wait {
     uint64_t index;
     enum durability level;
-    bool reads; /* the request changed nothing; it waits for the changes of others that it has read */
+    bool is_read; /* the request wrote nothing, and waits for the writes that it has observed */
 };
 
-extern const char *const durability_names[]; /* indexed by level; ends with NULL */
+extern const char *const durability_names[]; /* indexed by level; NULL-terminated */
 
-bool durability_of(struct bytes name, enum durability *ret_level);
+bool durability_parse(struct bytes name, enum durability *ret_level);
 
 #endif

@@ -1,7 +1,6 @@
-/* Encodes requests; replies are in encode_reply.c. The parameters follow the order of the letters in op_list.h.
+/* Encodes requests; replies are encoded in encode_reply.c. Parameters are written in the order given in op_list.h.
  *
- * First the most bytes that the message can take are counted and reserved. Then the message is written without further
- * checks.
+ * The maximum size of the message is reserved first, so that it can be written without bounds checks.
  */
 #include "kvcore/rpc/message.h"
 #include "kvcore/rpc/writer.h"
@@ -10,18 +9,18 @@ enum {
     REF_BYTES = 3 * WRITER_HEADER_BYTES,                       /* without the name */
     ENVELOPE_BYTES = 6 * WRITER_HEADER_BYTES + 16,             /* includes the operation's name */
     OPTION_BYTES = 2 * WRITER_HEADER_BYTES + 16,               /* includes the option's name */
-    ARGUMENTS_BYTES = 2 * REF_BYTES + 4 * WRITER_HEADER_BYTES, /* all but the lists N and P */
+    ARGUMENTS_BYTES = 2 * REF_BYTES + 4 * WRITER_HEADER_BYTES, /* all arguments except the lists N and P */
 };
 
-static uint64_t most_bytes(const struct kv_request *request)
+static uint64_t max_encoded_bytes(const struct kv_request *request)
 {
     uint64_t bytes = ENVELOPE_BYTES + ARGUMENTS_BYTES + WRITER_HEADER_BYTES;
     for (uint64_t bits = request->options; bits; bits &= bits - 1)
         bytes += OPTION_BYTES;
-    bytes += request->node.name.len + request->target.name.len + request->value.len + request->name.len +
+    bytes += request->inode.name.len + request->target.name.len + request->value.len + request->name.len +
              request->after.len + request->durability.len + request->host.len + request->groups.len;
-    for (size_t i = 0; i < request->node_count; i++)
-        bytes += REF_BYTES + request->nodes[i].name.len +
+    for (size_t i = 0; i < request->inode_count; i++)
+        bytes += REF_BYTES + request->inodes[i].name.len +
                  (request->values ? WRITER_HEADER_BYTES + request->values[i].len : 0);
     return bytes;
 }
@@ -47,7 +46,7 @@ static void write_argument(struct writer *writer, const struct kv_request *reque
 {
     switch (letter) {
     case 'n':
-        write_ref(writer, &request->node);
+        write_ref(writer, &request->inode);
         return;
     case 't':
         write_ref(writer, &request->target);
@@ -88,10 +87,10 @@ static void write_argument(struct writer *writer, const struct kv_request *reque
     }
 }
 
-static void write_nodes(struct writer *writer, const struct kv_request *request, bool with_values)
+static void write_inodes(struct writer *writer, const struct kv_request *request, bool with_values)
 {
-    for (size_t i = 0; i < request->node_count; i++) {
-        write_ref(writer, &request->nodes[i]);
+    for (size_t i = 0; i < request->inode_count; i++) {
+        write_ref(writer, &request->inodes[i]);
         if (with_values)
             writer_value(writer, request->values[i]);
     }
@@ -120,12 +119,12 @@ static void write_option(struct writer *writer, const struct kv_request *request
     }
 }
 
-/* The number of parameters that the letters of op_list.h stand for. */
-static size_t argument_count(const char *args, size_t node_count)
+/* Returns the number of parameters for an argument string of op_list.h. */
+static size_t argument_count(const char *args, size_t inode_count)
 {
     size_t count = 0;
     for (; *args; args++)
-        count += *args == 'N' ? node_count : *args == 'P' ? 2 * node_count : *args != '?';
+        count += *args == 'N' ? inode_count : *args == 'P' ? 2 * inode_count : *args != '?';
     return count;
 }
 
@@ -133,10 +132,10 @@ static int encode(struct buf *out, enum message_type type, uint32_t id, const st
 {
     const struct kv_op_info *info = kv_op_info(request->op);
     CHECK(request->options >> KV_OPTION_COUNT == 0);
-    if (request->node_count > REFS_MAX)
+    if (request->inode_count > REFS_MAX)
         return -E2BIG;
     struct writer writer;
-    int rc = writer_begin(&writer, out, most_bytes(request));
+    int rc = writer_begin(&writer, out, max_encoded_bytes(request));
     if (rc < 0)
         return rc;
 
@@ -145,10 +144,10 @@ static int encode(struct buf *out, enum message_type type, uint32_t id, const st
     if (type == MESSAGE_REQUEST)
         writer_uint32(&writer, id);
     writer_text(&writer, bytes_of(info->name));
-    writer_array(&writer, argument_count(info->args, request->node_count) + (request->options != 0));
+    writer_array(&writer, argument_count(info->args, request->inode_count) + (request->options != 0));
     for (const char *letter = info->args; *letter; letter++) {
         if (*letter == 'N' || *letter == 'P')
-            write_nodes(&writer, request, *letter == 'P');
+            write_inodes(&writer, request, *letter == 'P');
         else if (*letter != '?')
             write_argument(&writer, request, *letter);
     }

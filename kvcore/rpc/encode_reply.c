@@ -1,7 +1,7 @@
 /* Encodes replies: `[1, msgid, error, result]`.
  *
- * A value's pieces are written straight to the end of `out`, so its bytes are copied once on their way to the socket.
- * Most answers are one number: a reservation and a few stores.
+ * The pieces of a value are appended directly to `out`, so its bytes are copied only once before they reach the socket.
+ * Most replies are a single number, which costs one reservation and a few stores.
  */
 #include "kvcore/base/liveness.h"
 #include "kvcore/rpc/message.h"
@@ -12,40 +12,40 @@ enum {
     ATTR_FIELDS = 14,
     ATTR_BYTES = (3 + ATTR_FIELDS) * WRITER_HEADER_BYTES, /* includes the lease */
     ENTRY_BYTES = 3 * WRITER_HEADER_BYTES,                /* without the name and the attributes */
-    /* The headers of a field: its key, its value, and perhaps a section's map. */
+    /* The headers of a field: its key, its value, and possibly the map of its section. */
     FIELD_BYTES = 3 * WRITER_HEADER_BYTES,
 };
 
-static void begin(struct writer *writer, uint32_t id)
+static void write_envelope(struct writer *writer, uint32_t id)
 {
     writer_array(writer, 4);
     writer_uint32(writer, MESSAGE_RESPONSE);
     writer_uint32(writer, id);
 }
 
-/* The error's text as valid UTF-8, which str requires. A text that contains file names may hold any bytes, and one that
- * was cut may end within a character. */
-static struct bytes printable(const char *text, char room[ERROR_TEXT_BYTES])
+/* Returns the error message as valid UTF-8, which str requires. File names in a message may contain arbitrary bytes,
+ * and truncation may have split a character. */
+static struct bytes sanitize_text(const char *text, char scratch[ERROR_TEXT_BYTES])
 {
     struct bytes bytes = {text, strnlen(text, ERROR_TEXT_BYTES)};
     if (utf8_valid(bytes))
         return bytes;
     for (size_t i = 0; i < bytes.len; i++)
-        room[i] = text[i] & 0x80 ? '?' : text[i];
-    return bytes_make(room, bytes.len);
+        scratch[i] = text[i] & 0x80 ? '?' : text[i];
+    return bytes_make(scratch, bytes.len);
 }
 
 static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
-    char room[ERROR_TEXT_BYTES];
-    struct bytes text = printable(reply->text, room), code = bytes_of(error_name(reply->error));
+    char scratch[ERROR_TEXT_BYTES];
+    struct bytes text = sanitize_text(reply->text, scratch), code = bytes_of(error_name(reply->error));
     struct writer writer;
     int rc =
         writer_begin(&writer, out, ENVELOPE_BYTES + 6 * WRITER_HEADER_BYTES + code.len + text.len + reply->primary.len);
     if (rc < 0)
         return rc;
-    begin(&writer, id);
-    writer_array(&writer, reply->stamp ? 4 : 3);
+    write_envelope(&writer, id);
+    writer_array(&writer, reply->routing_version ? 4 : 3);
     writer_text(&writer, code);
     writer_text(&writer, text);
     if (reply->leased)
@@ -56,8 +56,8 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
         writer_name(&writer, reply->primary);
     else
         writer_nil(&writer);
-    if (reply->stamp)
-        writer_uint64(&writer, reply->stamp);
+    if (reply->routing_version)
+        writer_uint64(&writer, reply->routing_version);
     writer_nil(&writer);
     writer_end(&writer, out);
     return 0;
@@ -65,7 +65,7 @@ static int encode_error(struct buf *out, uint32_t id, const struct kv_reply *rep
 
 static void write_attr(struct writer *writer, const struct kv_attr *attr)
 {
-    writer_array(writer, ATTR_FIELDS + attr->leased + (attr->leased && attr->plain));
+    writer_array(writer, ATTR_FIELDS + attr->leased + (attr->leased && attr->no_xattrs));
     writer_uint64(writer, attr->id);
     writer_uint64(writer, attr->version);
     writer_uint32(writer, attr->mode);
@@ -82,7 +82,7 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
     writer_int64(writer, attr->expires_ns);
     if (attr->leased)
         writer_true(writer);
-    if (attr->leased && attr->plain)
+    if (attr->leased && attr->no_xattrs)
         writer_true(writer);
 }
 
@@ -92,7 +92,7 @@ static int encode_pieces(struct buf *out, uint32_t id, const struct kv_reply *re
     int rc = writer_begin(&writer, out, ENVELOPE_BYTES + WRITER_HEADER_BYTES + reply->bytes);
     if (rc < 0)
         return rc;
-    begin(&writer, id);
+    write_envelope(&writer, id);
     writer_nil(&writer);
     if (reply->kind == KV_REPLY_TEXT)
         writer_str(&writer, reply->bytes);
@@ -127,14 +127,14 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
     bool values = reply->kind == KV_REPLY_VALUES, plain = values || reply->shape == KV_ENTRY_NAME;
     if (reply->count > (plain ? REFS_MAX : LISTING_MAX))
         return -E2BIG;
-    uint64_t most = ENVELOPE_BYTES + WRITER_HEADER_BYTES + reply->count * (ENTRY_BYTES + (plain ? 0 : ATTR_BYTES));
+    uint64_t max_bytes = ENVELOPE_BYTES + WRITER_HEADER_BYTES + reply->count * (ENTRY_BYTES + (plain ? 0 : ATTR_BYTES));
     for (size_t i = 0; i < reply->count; i++)
-        most += reply->entries[i].name.len;
+        max_bytes += reply->entries[i].name.len;
     struct writer writer;
-    int rc = writer_begin(&writer, out, most);
+    int rc = writer_begin(&writer, out, max_bytes);
     if (rc < 0)
         return rc;
-    begin(&writer, id);
+    write_envelope(&writer, id);
     writer_nil(&writer);
     writer_array(&writer, reply->count);
     for (size_t i = 0; i < reply->count; i++) {
@@ -150,14 +150,14 @@ static int encode_entries(struct buf *out, uint32_t id, const struct kv_reply *r
     return 0;
 }
 
-/* The section in "section.field". Its data is NULL if the name has no section. */
+/* Returns the section of "section.field". Its data is NULL if the name has no section. */
 static struct bytes section_of(const struct kv_field *field)
 {
     const char *dot = strchr(field->name, '.');
     return dot ? bytes_make(field->name, (size_t)(dot - field->name)) : (struct bytes){0};
 }
 
-/* The number of fields from `at` on that share its section; 1 for a field without a section. */
+/* Returns the number of consecutive fields from `at` that share its section, or 1 for a field without a section. */
 static size_t section_len(const struct kv_reply *reply, size_t at)
 {
     struct bytes section = section_of(&reply->fields[at]);
@@ -181,17 +181,17 @@ static void write_field(struct writer *writer, const char *name, const struct kv
 /* Writes a map. Adjacent fields of one section become a map within it. */
 static int encode_map(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
-    uint64_t most = ENVELOPE_BYTES + WRITER_HEADER_BYTES;
+    uint64_t max_bytes = ENVELOPE_BYTES + WRITER_HEADER_BYTES;
     size_t keys = 0;
     for (size_t at = 0; at < reply->count; at++)
-        most += 2 * FIELD_BYTES + strlen(reply->fields[at].name) + reply->fields[at].text.len;
+        max_bytes += 2 * FIELD_BYTES + strlen(reply->fields[at].name) + reply->fields[at].text.len;
     for (size_t at = 0; at < reply->count; at += section_len(reply, at))
         keys++;
     struct writer writer;
-    int rc = writer_begin(&writer, out, most);
+    int rc = writer_begin(&writer, out, max_bytes);
     if (rc < 0)
         return rc;
-    begin(&writer, id);
+    write_envelope(&writer, id);
     writer_nil(&writer);
     writer_map(&writer, keys);
     for (size_t at = 0; at < reply->count;) {
@@ -212,22 +212,22 @@ static int encode_map(struct buf *out, uint32_t id, const struct kv_reply *reply
 /* Writes an array of maps. */
 static int encode_rows(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
-    uint64_t most = ENVELOPE_BYTES + WRITER_HEADER_BYTES;
+    uint64_t max_bytes = ENVELOPE_BYTES + WRITER_HEADER_BYTES;
     size_t rows = 0;
     for (size_t i = 0; i < reply->count; i++) {
-        most += FIELD_BYTES + strlen(reply->fields[i].name) + reply->fields[i].text.len;
-        rows += reply->fields[i].begins;
+        max_bytes += FIELD_BYTES + strlen(reply->fields[i].name) + reply->fields[i].text.len;
+        rows += reply->fields[i].starts_row;
     }
     struct writer writer;
-    int rc = writer_begin(&writer, out, most);
+    int rc = writer_begin(&writer, out, max_bytes);
     if (rc < 0)
         return rc;
-    begin(&writer, id);
+    write_envelope(&writer, id);
     writer_nil(&writer);
     writer_array(&writer, rows);
     for (size_t at = 0, end; at < reply->count; at = end) {
-        CHECK(reply->fields[at].begins);
-        for (end = at + 1; end < reply->count && !reply->fields[end].begins;)
+        CHECK(reply->fields[at].starts_row);
+        for (end = at + 1; end < reply->count && !reply->fields[end].starts_row;)
             end++;
         writer_map(&writer, end - at);
         for (size_t i = at; i < end; i++)
@@ -237,28 +237,28 @@ static int encode_rows(struct buf *out, uint32_t id, const struct kv_reply *repl
     return 0;
 }
 
-static void write_touched(struct writer *writer, const struct kv_reply *reply)
+static void write_post_op_attrs(struct writer *writer, const struct kv_reply *reply)
 {
-    if (!reply->touched) {
+    if (!reply->post_op_attrs) {
         writer_nil(writer);
         return;
     }
-    writer_array(writer, reply->touched_count);
-    for (size_t i = 0; i < reply->touched_count; i++)
-        write_attr(writer, &reply->touched[i]);
+    writer_array(writer, reply->post_op_count);
+    for (size_t i = 0; i < reply->post_op_count; i++)
+        write_attr(writer, &reply->post_op_attrs[i]);
 }
 
-static int encode_plain(struct buf *out, uint32_t id, const struct kv_reply *reply)
+static int encode_scalar(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
     struct writer writer;
-    CHECK(!reply->touched || reply->touched_count <= KV_TOUCHED_MAX);
+    CHECK(!reply->post_op_attrs || reply->post_op_count <= KV_POST_OP_MAX);
     int rc = writer_begin(&writer, out,
-                          ENVELOPE_BYTES + ATTR_BYTES + (reply->tells_touched ? (1 + KV_TOUCHED_MAX) * ATTR_BYTES : 0));
+                          ENVELOPE_BYTES + ATTR_BYTES + (reply->has_post_op ? (1 + KV_POST_OP_MAX) * ATTR_BYTES : 0));
     if (rc < 0)
         return rc;
-    begin(&writer, id);
+    write_envelope(&writer, id);
     writer_nil(&writer);
-    if (reply->tells_touched)
+    if (reply->has_post_op)
         writer_array(&writer, 2);
     switch (reply->kind) {
     case KV_REPLY_BOOL:
@@ -280,8 +280,8 @@ static int encode_plain(struct buf *out, uint32_t id, const struct kv_reply *rep
         writer_nil(&writer);
         break;
     }
-    if (reply->tells_touched)
-        write_touched(&writer, reply);
+    if (reply->has_post_op)
+        write_post_op_attrs(&writer, reply);
     writer_end(&writer, out);
     return 0;
 }
@@ -302,6 +302,6 @@ int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
     case KV_REPLY_ROWS:
         return encode_rows(out, id, reply);
     default:
-        return encode_plain(out, id, reply);
+        return encode_scalar(out, id, reply);
     }
 }

@@ -5,7 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-static bool wanted(const struct kv_fields *fields, const char *name)
+static bool is_requested(const struct kv_fields *fields, const char *name)
 {
     const char *dot = strchr(name, '.');
     if (fields->section.len == 0 || !dot)
@@ -15,24 +15,24 @@ static bool wanted(const struct kv_fields *fields, const char *name)
 
 static void add(struct kv_fields *fields, struct kv_field row)
 {
-    row.begins = fields->begins;
-    fields->begins = false;
+    row.starts_row = fields->starts_row;
+    fields->starts_row = false;
     if (fields->error == 0)
         fields->error = buf_append(fields->rows, &row, sizeof row);
 }
 
 void fields_number(struct kv_fields *fields, const char *name, uint64_t number)
 {
-    if (wanted(fields, name))
+    if (is_requested(fields, name))
         add(fields, (struct kv_field){.name = name, .number = number});
 }
 
 void fields_bytes(struct kv_fields *fields, const char *name, struct bytes text)
 {
-    if (!wanted(fields, name))
+    if (!is_requested(fields, name))
         return;
-    /* The text buffer may still move. So until fields_finish `number` holds the text's offset, and text.data is only a
-     * mark that this field has a text. */
+    /* The text buffer may still be reallocated. Until fields_finish, `number` therefore holds the text's offset, and
+     * text.data only indicates that the field is text. */
     add(fields, (struct kv_field){.name = name, .number = fields->text->len, .text = {"", text.len}});
     if (fields->error == 0)
         fields->error = buf_append(fields->text, text.data, text.len);
@@ -49,8 +49,8 @@ void fields_text(struct kv_fields *fields, const char *name, const char *format,
     fields_bytes(fields, name, bytes_make(line, (size_t)len));
 }
 
-/* Moves a field up behind the earlier ones of its section. Several sources add to one section, and a map that has a key
- * twice loses one of the values in most decoders. */
+/* Moves a field to just after the earlier fields of its section. Several modules add to one section, and most decoders
+ * would lose a value if a map had the same key twice. */
 static void join_section(struct kv_field *rows, size_t at)
 {
     const struct kv_field row = rows[at];

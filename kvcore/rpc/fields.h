@@ -1,5 +1,6 @@
-/* Builds the reply of an operation that answers with named fields: a map (info, statfs, hello) or rows of them. The
- * memory is the caller's, reused from reply to reply. */
+/* Builds replies that consist of named fields: a map (info, statfs, hello) or an array of rows. The caller owns the
+ * buffers and reuses them between replies.
+ */
 #ifndef KV_RPC_FIELDS_H
 #define KV_RPC_FIELDS_H
 
@@ -8,23 +9,23 @@
 
 struct kv_fields {
     struct buf *rows;     /* array of struct kv_field */
-    struct buf *text;     /* the fields' texts; until fields_finish a field holds an offset into it */
-    struct bytes section; /* the only section that the request asks for; empty: all */
+    struct buf *text;     /* text values; a field holds an offset into this buffer until fields_finish */
+    struct bytes section; /* the requested section, or empty for all */
     int error;
-    bool begins; /* the next field is the first of a row */
+    bool starts_row; /* the next field is the first of a row */
 };
 
-/* Begins a new row, in a reply of rows. The names of its fields have no section. */
-static inline void fields_row(struct kv_fields *fields) { fields->begins = true; }
+/* Starts a new row. Field names in a row have no section. */
+static inline void fields_row(struct kv_fields *fields) { fields->starts_row = true; }
 
-/* Adds a field, unless the request asks for another section. `name` is "section.field" and must be a static string. */
+/* Add a field, unless a different section was requested. `name` is "section.field" and must be a static string. */
 void fields_number(struct kv_fields *fields, const char *name, uint64_t number);
 void fields_text(struct kv_fields *fields, const char *name, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
 void fields_bytes(struct kv_fields *fields, const char *name, struct bytes text);
 
-/* Makes the fields the reply: a map, or rows. 0 or -ENOMEM. */
+/* Store the fields in the reply, as a map or as rows. Return 0 or -ENOMEM. */
 int fields_finish(struct kv_fields *fields, struct kv_reply *reply);
 int fields_finish_rows(struct kv_fields *fields, struct kv_reply *reply);
 

@@ -1,12 +1,11 @@
-/* Where a MessagePack message ends (https://github.com/msgpack/msgpack/blob/master/spec.md).
+/* Finds the end of a MessagePack message in a byte stream (https://github.com/msgpack/msgpack/blob/master/spec.md).
  *
- * The scan is one pass over the object headers; it skips the bytes of strings. `left` counts the objects still to come
- * in each open container. The message ends when the outermost container is complete. The scan only moves past complete
- * objects. So struct frame_scan is all the state it needs to continue later: it reads the header of the incomplete
- * object again.
+ * The scan makes one pass over the object headers and skips the contents of strings. `left` counts the remaining
+ * objects in each open container, and the message ends when the outermost container is complete. The scan advances only
+ * past complete objects, so it can resume from struct frame_scan by rereading the header of the incomplete object.
  *
- * The objects of a container are counted when its header is read, so "an array of four billion" is refused at its fifth
- * byte. A message must be an array, so a peer that speaks another protocol is refused at its first byte.
+ * A container's objects are counted when its header is read, so an array of four billion elements is rejected at its
+ * fifth byte. A message must be an array, so a peer that uses another protocol is rejected at its first byte.
  */
 #include "kvcore/rpc/message.h"
 
@@ -34,19 +33,19 @@ static uint64_t big_endian(const char *data, size_t width)
     return be32toh(value);
 }
 
-/* The header of an object that takes `fixed` bytes, of which `width` behind the first byte hold the length of the data
- * that follows. While those have not arrived, the data's length is taken as 0, which is enough to wait for them. */
-static inline struct header sized(const char *data, size_t len, size_t width, size_t fixed)
+/* Returns the header of an object that has `fixed` bytes before its data, with a length field of `width` bytes after
+ * the first byte. Until that field has arrived the length counts as 0, which still makes the scan wait for it. */
+static inline struct header data_header(const char *data, size_t len, size_t width, size_t fixed)
 {
     return (struct header){fixed + (len > width ? big_endian(data + 1, width) : 0), 0};
 }
 
-static inline struct header container(const char *data, size_t len, size_t width, uint64_t per_count)
+static inline struct header container_header(const char *data, size_t len, size_t width, uint64_t per_count)
 {
     return (struct header){1 + width, len > width ? big_endian(data + 1, width) * per_count : 0};
 }
 
-/* Reads the header at data (len > 0). `bytes` is 0 if the first byte begins no valid object. */
+/* Reads the header at `data`; len must be positive. Sets `bytes` to 0 if the first byte is not a valid type. */
 static inline struct header header_read(const char *data, size_t len)
 {
     unsigned char first = (unsigned char)data[0];
@@ -65,19 +64,19 @@ static inline struct header header_read(const char *data, size_t len)
         return (struct header){1 + (first & 0x1f), 0};
     case 0xc4: /* bin 8 */
     case 0xd9: /* str 8 */
-        return sized(data, len, 1, 2);
+        return data_header(data, len, 1, 2);
     case 0xc5: /* bin 16 */
     case 0xda: /* str 16 */
-        return sized(data, len, 2, 3);
+        return data_header(data, len, 2, 3);
     case 0xc6: /* bin 32 */
     case 0xdb: /* str 32 */
-        return sized(data, len, 4, 5);
+        return data_header(data, len, 4, 5);
     case 0xc7: /* ext 8: a length, then a type */
-        return sized(data, len, 1, 3);
+        return data_header(data, len, 1, 3);
     case 0xc8: /* ext 16 */
-        return sized(data, len, 2, 4);
+        return data_header(data, len, 2, 4);
     case 0xc9: /* ext 32 */
-        return sized(data, len, 4, 6);
+        return data_header(data, len, 4, 6);
     case 0xcc: /* uint 8 */
     case 0xd0: /* int 8 */
         return (struct header){2, 0};
@@ -102,19 +101,19 @@ static inline struct header header_read(const char *data, size_t len)
     case 0xd8: /* fixext 16 */
         return (struct header){18, 0};
     case 0xdc: /* array 16 */
-        return container(data, len, 2, 1);
+        return container_header(data, len, 2, 1);
     case 0xdd: /* array 32 */
-        return container(data, len, 4, 1);
+        return container_header(data, len, 4, 1);
     case 0xde: /* map 16 */
-        return container(data, len, 2, 2);
+        return container_header(data, len, 2, 2);
     case 0xdf: /* map 32 */
-        return container(data, len, 4, 2);
+        return container_header(data, len, 4, 2);
     default: /* 0xc1: never used */
         return (struct header){0, 0};
     }
 }
 
-static bool begins_array(char first)
+static bool is_array_header(char first)
 {
     unsigned char byte = (unsigned char)first;
     return (byte & 0xf0) == 0x90 || byte == 0xdc || byte == 0xdd;
@@ -124,11 +123,11 @@ int frame_scan(struct frame_scan *scan, const char *data, size_t len)
 {
     size_t at = scan->at;
     uint32_t depth = scan->depth;
-    /* Objects still to come in the innermost open container. Outside all containers: the message itself. */
+    /* Remaining objects in the innermost open container; at the top level, the message itself. */
     uint32_t left = depth ? scan->left[depth - 1] : 1;
     uint64_t need = at + 1;
 
-    if (at == 0 && len > 0 && !begins_array(data[0]))
+    if (at == 0 && len > 0 && !is_array_header(data[0]))
         return -EPROTO;
     while (at < len) {
         struct header header = header_read(data + at, len - at);

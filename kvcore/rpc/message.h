@@ -1,13 +1,13 @@
-/* MessagePack-RPC messages: structs to bytes and back (https://github.com/msgpack-rpc/msgpack-rpc/blob/master/spec.md).
+/* Encodes and decodes MessagePack-RPC messages (https://github.com/msgpack-rpc/msgpack-rpc/blob/master/spec.md).
  *
  *   request       [0, msgid, method, params]
  *   response      [1, msgid, error, result]      error: nil, or [code, text, detail]
  *   notification  [2, method, params]
  *
- * Decoding takes two steps. First `frame_scan` walks the raw bytes to the end of the message and checks every length,
- * depth and count against limits.h, before anything is allocated. It can stop and continue as bytes arrive, so a long
- * message is walked once. Then msgpack-c unpacks the whole message, pointing into the bytes, and message_decode fills
- * the struct. The names of operations, arguments and options come from op_list.h.
+ * Decoding has two steps. First frame_scan finds the end of the message and validates every length, depth and count
+ * against limits.h, before anything is allocated. The scan is incremental, so a long message is scanned only once. Then
+ * message_decode unpacks the message with msgpack-c, without copying strings, and fills the struct. The names of
+ * operations, arguments and options come from op_list.h.
  */
 #ifndef KV_RPC_MESSAGE_H
 #define KV_RPC_MESSAGE_H
@@ -16,65 +16,75 @@
 #include "kvcore/rpc/notifications.h"
 #include "kvcore/rpc/request.h"
 
-/* State of a scan. A zeroed struct: at the start of a message. */
+/* State of an incremental scan. Zero it at the start of each message. */
 struct frame_scan {
-    size_t at;                        /* bytes walked */
-    uint32_t items;                   /* objects announced by all containers so far */
+    size_t at;                        /* bytes scanned */
+    uint32_t items;                   /* objects declared by all containers so far */
     uint32_t depth;                   /* number of open containers */
-    uint32_t left[MESSAGE_DEPTH_MAX]; /* objects still to come in each open container */
-    uint64_t need;                    /* least length of the message, by the headers read so far */
+    uint32_t left[MESSAGE_DEPTH_MAX]; /* remaining objects in each open container */
+    uint64_t need;                    /* minimum length of the message, given the headers read so far */
 };
 
-/* Continues a scan. `data` always begins with the message's first byte; `len` grows from call to call. 1: the message
- * is complete and scan->at bytes long; 0: more bytes are needed; -EPROTO: not MessagePack, or not an array; -E2BIG: the
- * message exceeds a limit. */
+/* Continues a scan. `data` must start at the message's first byte, and `len` grows from call to call.
+ *
+ * Returns 1 if the message is complete (its length is scan->at), 0 if more bytes are needed, -EPROTO if the input is
+ * not a MessagePack array, or -E2BIG if the message exceeds a limit.
+ */
 int frame_scan(struct frame_scan *scan, const char *data, size_t len);
 
-/* The memory that a decoded message points to, reused from message to message. */
+/* Owns the memory that decoded messages point to, and reuses it between messages. */
 struct decoder;
-struct decoder *decoder_new(void);          /* NULL: out of memory */
+struct decoder *decoder_new(void);          /* returns NULL if out of memory */
 void decoder_free(struct decoder *decoder); /* accepts NULL */
 
-/* Invalidates all messages decoded so far and frees the memory that a huge one took. Cheap: call it after each
+/* Invalidates all decoded messages and frees the extra memory used by a large one. Cheap enough to call after every
  * batch. */
 void decoder_trim(struct decoder *decoder);
 
 enum message_type { MESSAGE_REQUEST = 0, MESSAGE_RESPONSE = 1, MESSAGE_NOTIFICATION = 2 };
 
-/* The message id of the pings by which a client checks that its primary is alive (docs/reference/protocol.md, ping). */
+/* The message id of a client's heartbeat pings to its primary (docs/reference/operations.md, "ping"). */
 enum { HEARTBEAT_ID = 1 };
 
 struct message {
     enum message_type type;
     uint32_t id;               /* requests and responses */
     struct kv_request request; /* requests and notifications */
-    bool is_recall;            /* a notification from the server: `recall` is set, not `request` */
+    bool is_recall;            /* the notification `recall`: `recall` is set instead of `request` */
     struct kv_recall recall;
-    bool is_gone; /* a notification from the server: `gone` is set, not `request` */
-    struct kv_gone gone;
-    bool is_inuse_query; /* the notification `inuse?` from the server: `request` is not set */
-    int error;           /* an invalid request, to be answered with this: -ENOSYS (unknown operation), -EINVAL, ... */
-    char text[ERROR_TEXT_BYTES]; /* why the request is invalid */
+    bool is_inuse_query; /* the notification `gone`: `inuse_query` is set instead of `request` */
+    struct kv_inuse_query inuse_query;
+    bool is_open_inodes_query; /* the notification `inuse?`: `request` is not set */
+    /* the error to reply with if the request is invalid: -ENOSYS (unknown operation), -EINVAL, ... */
+    int error;
+    char text[ERROR_TEXT_BYTES]; /* the message for `error` */
 };
 
-/* Is it a request or a notification that a client may send, valid or not? Only then does `request` count. */
-static inline bool message_asks(const struct message *message)
+/* Returns whether the message is a request or a client notification, valid or not. `request` is meaningful only
+ * then. */
+static inline bool message_has_request(const struct message *message)
 {
-    return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_gone && !message->is_inuse_query;
+    return message->type != MESSAGE_RESPONSE && !message->is_recall && !message->is_inuse_query &&
+           !message->is_open_inodes_query;
 }
 
-/* Decodes one whole message that frame_scan has accepted. 0: *ret_message is filled; an invalid request has its `error`
- * set, and then only type, id, error and text are valid. -EPROTO: not MessagePack-RPC, close the connection. -ENOMEM.
- * The message points into `frame` and the decoder, until the decoder's next use. The result of a response is left to
- * decode_result, since its shape depends on the request. */
+/* Decodes one complete message that frame_scan has accepted. The message points into `frame` and the decoder, and is
+ * valid until the decoder is next used. The result of a response is left to decode_result, because its shape depends on
+ * the request.
+ *
+ * Returns 0 on success. That includes an invalid request, for which `error` is set and only type, id, error and text
+ * are valid. Returns -ENOMEM, or -EPROTO if the frame is not MessagePack-RPC; the caller must then close the
+ * connection.
+ */
 int message_decode(struct decoder *decoder, struct bytes frame, struct message *ret_message);
 
-/* Decodes the result of the response that message_decode has just decoded, as the reply to a request of `op` with
- * `options`. 0; -EPROTO: the result has another shape; -ENOMEM. After an error *ret_reply is undefined. */
+/* Decodes the result of the response that message_decode has just decoded, as the reply to a request with `op` and
+ * `options`. Returns 0, -EPROTO if the result has an unexpected shape, or -ENOMEM. After an error *ret_reply is
+ * undefined. */
 int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, struct kv_reply *ret_reply);
 
-/* Each appends one message to `out`. -ENOMEM; -E2BIG: longer than MESSAGE_BYTES_MAX. After an error `out` is
- * unchanged. */
+/* Append one message to `out`. Return -ENOMEM, or -E2BIG if the message exceeds MESSAGE_BYTES_MAX. After an error `out`
+ * is unchanged. */
 int encode_request(struct buf *out, uint32_t id, const struct kv_request *request);
 int encode_notification(struct buf *out, const struct kv_request *request);
 int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply);

@@ -3,30 +3,30 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/rpc/writer.h"
 
-int recall_add(struct buf *changes, const struct kv_change *change)
+int recall_add(struct buf *invalidations, const struct kv_invalidation *invalidation)
 {
     struct writer writer;
-    int rc = writer_begin(&writer, changes, 4 * WRITER_HEADER_BYTES + change->name.len);
+    int rc = writer_begin(&writer, invalidations, 4 * WRITER_HEADER_BYTES + invalidation->name.len);
     if (rc < 0)
         return rc;
-    writer_array(&writer, change->kind == KV_CHANGE_ATTR ? 1 : change->kind == KV_CHANGE_RIGHTS ? 3 : 2);
-    writer_uint64(&writer, change->id);
-    if (change->kind == KV_CHANGE_DATA)
+    writer_array(&writer, invalidation->kind == KV_INVAL_ATTR ? 1 : invalidation->kind == KV_INVAL_PERMS ? 3 : 2);
+    writer_uint64(&writer, invalidation->id);
+    if (invalidation->kind == KV_INVAL_DATA)
         writer_true(&writer);
-    else if (kv_change_is_named(change))
-        writer_name(&writer, change->name);
-    else if (change->kind == KV_CHANGE_ALL)
+    else if (kv_invalidation_has_name(invalidation))
+        writer_name(&writer, invalidation->name);
+    else if (invalidation->kind == KV_INVAL_ALL)
         writer_nil(&writer);
-    if (change->kind == KV_CHANGE_RIGHTS)
+    if (invalidation->kind == KV_INVAL_PERMS)
         writer_true(&writer);
-    writer_end(&writer, changes);
+    writer_end(&writer, invalidations);
     return 0;
 }
 
-int recall_encode(struct buf *out, uint64_t ticket, const struct buf *changes, size_t count)
+int recall_encode(struct buf *out, uint64_t ticket, const struct buf *invalidations, size_t count)
 {
     struct writer writer;
-    int rc = writer_begin(&writer, out, 6 * WRITER_HEADER_BYTES + changes->len);
+    int rc = writer_begin(&writer, out, 6 * WRITER_HEADER_BYTES + invalidations->len);
     if (rc < 0)
         return rc;
     writer_array(&writer, 3);
@@ -34,12 +34,12 @@ int recall_encode(struct buf *out, uint64_t ticket, const struct buf *changes, s
     writer_text(&writer, bytes_of("recall"));
     writer_array(&writer, count + 1);
     writer_uint64(&writer, ticket);
-    writer_bytes(&writer, buf_bytes(changes));
+    writer_bytes(&writer, buf_bytes(invalidations));
     writer_end(&writer, out);
     return 0;
 }
 
-int gone_encode(struct buf *out, uint64_t number, const struct buf *ids)
+int inuse_query_encode(struct buf *out, uint64_t number, const struct buf *ids)
 {
     struct writer writer;
     size_t count = ids->len / sizeof(uint64_t);
@@ -60,7 +60,7 @@ int gone_encode(struct buf *out, uint64_t number, const struct buf *ids)
     return 0;
 }
 
-int inuse_query_encode(struct buf *out)
+int open_inodes_query_encode(struct buf *out)
 {
     struct writer writer;
     int rc = writer_begin(&writer, out, 6 * WRITER_HEADER_BYTES);

@@ -1,59 +1,58 @@
-/* The notifications that a server sends (docs/reference/protocol.md, "Leases", "Open files" and "Inodes in use"):
- * `recall` ends leases, `gone` asks whether unlinked inodes are still in use, and `inuse?` asks which inodes eviction
- * must spare.
+/* The notifications that a server sends to its clients (docs/reference/protocol.md, "Leases", "Open files" and "Inodes
+ * in use").
  *
- *   [2, "recall", [ticket, change, change, ...]]       change: [id] | [id, true] | [id, name] |
- *                                                   [id, name, true] | [id, nil]
- *   [2, "gone", [number, id, id, ...]]
- *   [2, "inuse?", []]
+ *    [2, "recall", [ticket, invalidation, ...]]   revokes leases; the client must drop the cached data
+ *    [2, "gone", [number, id, ...]]               in-use query: which of these unlinked inodes are still open?
+ *    [2, "inuse?", []]                            open-inodes query: which inodes must eviction skip?
  */
 #ifndef KV_RPC_NOTIFICATIONS_H
 #define KV_RPC_NOTIFICATIONS_H
 
 #include "kvcore/base/buf.h"
 
-enum kv_change_kind {
-    KV_CHANGE_ATTR,   /* [id]: the node's attributes */
-    KV_CHANGE_DATA,   /* [id, true]: the node's attributes and bytes, or a directory's listing */
-    KV_CHANGE_ENTRY,  /* [id, name]: which node this name in directory id leads to */
-    KV_CHANGE_RIGHTS, /* [id, name, true]: the name leads to the same node, whose permissions have changed */
-    KV_CHANGE_ALL,    /* [id, nil]: everything about the node, and every entry in it */
+enum kv_invalidation_kind {
+    KV_INVAL_ATTR,  /* [id]: the inode's attributes */
+    KV_INVAL_DATA,  /* [id, true]: the attributes and the file data or directory listing */
+    KV_INVAL_ENTRY, /* [id, name]: the dentry `name` in directory `id` */
+    KV_INVAL_PERMS, /* [id, name, true]: the dentry is unchanged, but the permissions of its inode have changed */
+    KV_INVAL_ALL,   /* [id, nil]: everything cached for the inode, including its dentries */
 };
 
-/* One thing that the client must forget. */
-struct kv_change {
+/* One item that the client must drop from its cache. */
+struct kv_invalidation {
     uint64_t id;
-    enum kv_change_kind kind;
-    struct bytes name; /* set for ENTRY and RIGHTS */
+    enum kv_invalidation_kind kind;
+    struct bytes name; /* set for KV_INVAL_ENTRY and KV_INVAL_PERMS */
 };
 
-static inline bool kv_change_is_named(const struct kv_change *change)
+static inline bool kv_invalidation_has_name(const struct kv_invalidation *invalidation)
 {
-    return change->kind == KV_CHANGE_ENTRY || change->kind == KV_CHANGE_RIGHTS;
+    return invalidation->kind == KV_INVAL_ENTRY || invalidation->kind == KV_INVAL_PERMS;
 }
 
 struct kv_recall {
     uint64_t ticket;
-    const struct kv_change *changes;
+    const struct kv_invalidation *invalidations;
     size_t count;
 };
 
-struct kv_gone {
+struct kv_inuse_query {
     uint64_t number;
     const uint64_t *ids;
     size_t count;
 };
 
-/* Appends one encoded change. -ENOMEM: `changes` is untouched. */
-int recall_add(struct buf *changes, const struct kv_change *change);
+/* Appends one encoded invalidation. Returns -ENOMEM on failure, with the buffer unchanged. */
+int recall_add(struct buf *invalidations, const struct kv_invalidation *invalidation);
 
-/* Appends the message `recall` with the `count` changes that recall_add has gathered. -ENOMEM: `out` is untouched. */
-int recall_encode(struct buf *out, uint64_t ticket, const struct buf *changes, size_t count);
+/* Appends a `recall` with the `count` invalidations encoded by recall_add. Returns -ENOMEM on failure, with `out`
+ * unchanged. */
+int recall_encode(struct buf *out, uint64_t ticket, const struct buf *invalidations, size_t count);
 
-/* Appends the message `gone`; `ids` holds one uint64_t for each node. -ENOMEM: `out` is untouched. */
-int gone_encode(struct buf *out, uint64_t number, const struct buf *ids);
+/* Appends a `gone` notification; `ids` is an array of uint64_t. Returns -ENOMEM on failure, with `out` unchanged. */
+int inuse_query_encode(struct buf *out, uint64_t number, const struct buf *ids);
 
-/* Appends the message `inuse?`. -ENOMEM: `out` is untouched. */
-int inuse_query_encode(struct buf *out);
+/* Appends an `inuse?` notification. Returns -ENOMEM on failure, with `out` unchanged. */
+int open_inodes_query_encode(struct buf *out);
 
 #endif

@@ -19,7 +19,7 @@ const struct kv_op_info *kv_op_info(enum kv_op op)
     return &operations[op];
 }
 
-/* The first eight bytes of a name as one number; a shorter name is padded with zeros. No two operations share them. */
+/* Returns the first eight bytes of a name as an integer, zero-padded. This value is unique for each operation. */
 static uint64_t first_word(const char *name, size_t len)
 {
     if (len >= 8) {
@@ -45,8 +45,8 @@ static uint64_t first_word(const char *name, size_t len)
     (LITERAL_BYTE(name, 0) | LITERAL_BYTE(name, 1) | LITERAL_BYTE(name, 2) | LITERAL_BYTE(name, 3) |                   \
      LITERAL_BYTE(name, 4) | LITERAL_BYTE(name, 5) | LITERAL_BYTE(name, 6) | LITERAL_BYTE(name, 7))
 
-/* A chain of comparisons with constants, the busiest operations first. A hash table would cost a multiplication, a
- * lookup and a cache line. */
+/* Compares with constants, the most frequent operations first. A hash table would cost a multiplication, a lookup and a
+ * cache line. */
 static enum kv_op op_from_word(uint64_t word)
 {
     if (word == LITERAL_WORD("get"))
@@ -73,7 +73,7 @@ int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...)
 {
     CHECK(code < 0);
     reply->error = code;
-    reply->stamp = 0;
+    reply->routing_version = 0;
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;
     reply->bytes = 0;

@@ -1,29 +1,29 @@
-/* The one table of operations. The codec, the server's handlers, the client and docs/reference/protocol.md are generated from
- * this table or checked against it.
+/* The table of operations. The codec, the server's dispatch table, the client and docs/reference/operations.md are
+ * generated from this table or checked against it.
  *
  *   X(SYMBOL, "name", "arguments", options, flags, REPLY)
  *
- * Arguments: one letter each, in their order on the wire. The arguments behind a '?' may be left out.
- *     n node       a key (str or bin), an id (uint), or [directory id, name]
- *     t target     a second node: the target of a rename, link or copy
- *     N nodes      all remaining parameters are nodes
- *     P pairs      all remaining parameters are node, value, node, value, ...
- *     v value      str or bin
- *     x name       str or bin: an xattr's name, a section of info
- *     o offset, p target offset, l length, c cookie, k ticket (uint);  b first, e last, d delta, m milliseconds (int)
+ * Arguments have one letter each, in wire order. Those after a '?' are optional.
+ *      n inode      a key (str or bin), an id (uint), or [directory id, name]
+ *      t target     a second inode: the target of a rename, link or copy
+ *      N inodes     all remaining parameters are inodes
+ *      P pairs      all remaining parameters are inode, value, inode, value, ...
+ *      v value      str or bin
+ *      x name       str or bin, such as the name of an xattr or a section of info
+ *      o offset, p target offset, l length, c cookie, k ticket (uint);  b first, e last, d delta, m milliseconds (int)
  *
- * Options are a map behind the arguments, {"nx": true, "ttl": 5000}. An option that the operation does not list is
- * refused.
+ * Options are a map after the arguments, such as {"nx": true, "ttl": 5000}. An option that the operation does not list
+ * is rejected.
  *
  * Flags:
- *     W   writes; the operation also takes the options KV_WRITE_OPTIONS
- *     I   idempotent: after a broken connection the request may be sent again without harm
- *     A   allowed before the password was given
- *     F   if a key ends at a symlink, the operation follows it
- *     L   answered even while the node loads its data
- *     M   about the node as a member of a shard: answered by replica/, not by the store
- *     S   answered by sentinels, not by nodes
- *     T   takes its time: once the server has the request, the client sets no deadline for the answer
+ *      W   write; the operation also accepts KV_WRITE_OPTIONS
+ *      I   idempotent: safe to resend after a broken connection
+ *      A   allowed before authentication
+ *      F   follows a symlink in the last component of a key
+ *      L   allowed while the node is loading its data
+ *      M   membership operation: handled by replica/, not by the store
+ *      S   handled by sentinels, not by nodes
+ *      T   may block: once the server has the request, the client applies no timeout
  */
 #ifndef KV_RPC_OP_LIST_H
 #define KV_RPC_OP_LIST_H
@@ -31,7 +31,7 @@
 #define KV_OWNER_OPTIONS   (KV_OPT_MODE | KV_OPT_UID | KV_OPT_GID)
 #define KV_LOCK_OPTIONS    (KV_OPT_KIND | KV_OPT_OWNER | KV_OPT_OFFSET | KV_OPT_LENGTH)
 #define KV_FENCING_OPTIONS (KV_OPT_LOCKED | KV_OPT_RECLAIM | KV_OPT_CHECKED) /* need `fencing` in the reply to hello */
-#define KV_WRITE_OPTIONS   (KV_OPT_DURABILITY | KV_OPT_ROUND) /* of every operation that writes, beside its own */
+#define KV_WRITE_OPTIONS   (KV_OPT_DURABILITY | KV_OPT_ROUND)                /* accepted by every write operation */
 
 #define KV_OP_LIST(X)                                                                                                  \
     /* connection and server */                                                                                        \
@@ -51,7 +51,7 @@
     X(SNAPSHOT, "snapshot", "", 0, KV_OP_I, UINT)                                                                      \
     X(WATCH, "watch", "?N", KV_OPT_SINCE | KV_OPT_HISTORY | KV_OPT_LIMIT | KV_OPT_MAP | KV_OPT_CURSOR,                 \
       KV_OP_I | KV_OP_T, ROWS)                                                                                         \
-    /* the node as a member of a shard */                                                                              \
+    /* replication */                                                                                                  \
     X(MEMBER, "member", "?v", 0, KV_OP_I | KV_OP_L | KV_OP_M, BYTES)                                                   \
     X(FOLLOW, "follow", "v", 0, KV_OP_L | KV_OP_M, BYTES)                                                              \
     X(FEED, "feed", "v", 0, KV_OP_L | KV_OP_M, NIL)                                                                    \
@@ -106,7 +106,7 @@
       UINT)                                                                                                            \
     X(READDIR, "readdir", "nc", KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_SHORT | KV_OPT_MAP, KV_OP_I,        \
       ENTRIES)                                                                                                         \
-    /* nodes */                                                                                                        \
+    /* inodes */                                                                                                       \
     X(SETATTR, "setattr", "n",                                                                                         \
       KV_OWNER_OPTIONS | KV_OPT_SIZE | KV_OPT_ATIME | KV_OPT_MTIME | KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW |             \
           KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS | KV_OPT_LEASE | KV_OPT_LOCKED,                          \
@@ -135,15 +135,15 @@
     X(LISTXATTR, "listxattr", "n", 0, KV_OP_I, ENTRIES)                                                                \
     X(REMOVEXATTR, "removexattr", "nx", KV_OPT_IF_OWNER | KV_OPT_LEASE, KV_OP_W, NIL)                                  \
     X(STATFS, "statfs", "", 0, KV_OP_I, MAP)                                                                           \
-    /* the shard as a part of a cluster */                                                                             \
+    /* cluster */                                                                                                      \
     X(SLOT_MAP, "map", "", 0, KV_OP_I | KV_OP_L, BYTES)                                                                \
     X(SLOT_LIST, "slots", "", 0, KV_OP_I | KV_OP_L, ROWS)                                                              \
     X(TIES, "ties", "c", 0, KV_OP_I, ROWS)                                                                             \
     X(JOIN, "join", "v", KV_OPT_SHARD, KV_OP_W | KV_OP_I, NIL)                                                         \
     X(CARRY, "carry", "v", 0, KV_OP_W, BYTES)
 
-/* X(SYMBOL, "name", TYPE, field of struct kv_request): the options that the map may hold. A BOOL option has no field:
- * true sets its bit in request->options, false is the same as leaving the option out. */
+/* The table of options: X(SYMBOL, "name", TYPE, field of struct kv_request). A BOOL option has no field: true sets its
+ * bit in request->options, and false is the same as omitting the option. */
 #define KV_OPTION_LIST(X)                                                                                              \
     X(NX, "nx", BOOL, op)                                                                                              \
     X(XX, "xx", BOOL, op)                                                                                              \

@@ -4,8 +4,8 @@
 
 #include <stdlib.h>
 
-/* Size of all bytes that a reply points to. They go into one buffer, reserved at its full size first, so that it does
- * not move while pointers into it are made. */
+/* Returns the total size of the data that a reply points to. The buffer is reserved at this size first, so that it is
+ * not reallocated after pointers into it have been taken. */
 static size_t reply_bytes_total(const struct kv_reply *reply)
 {
     size_t total = 0;
@@ -31,7 +31,7 @@ static size_t reply_bytes_total(const struct kv_reply *reply)
     return total;
 }
 
-static struct bytes keep(struct buf *buf, struct bytes bytes)
+static struct bytes append_bytes(struct buf *buf, struct bytes bytes)
 {
     char *at = buf->data + buf->len;
     if (bytes.len)
@@ -43,7 +43,7 @@ static struct bytes keep(struct buf *buf, struct bytes bytes)
 static void copy_pieces(struct reply_copy *copy, const struct kv_reply *reply)
 {
     for (size_t i = 0; i < reply->count; i++)
-        keep(&copy->bytes, reply->pieces[i]);
+        append_bytes(&copy->bytes, reply->pieces[i]);
     copy->piece = buf_bytes(&copy->bytes);
     copy->reply.pieces = &copy->piece;
     copy->reply.count = 1;
@@ -55,7 +55,7 @@ static void copy_entries(struct reply_copy *copy, const struct kv_reply *reply)
     struct kv_entry *entries = copy->items;
     for (size_t i = 0; i < reply->count; i++) {
         entries[i] = reply->entries[i];
-        entries[i].name = keep(&copy->bytes, reply->entries[i].name);
+        entries[i].name = append_bytes(&copy->bytes, reply->entries[i].name);
     }
     copy->reply.entries = entries;
 }
@@ -66,9 +66,9 @@ static void copy_fields(struct reply_copy *copy, const struct kv_reply *reply)
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];
         fields[i] = *field;
-        fields[i].name = keep(&copy->bytes, bytes_make(field->name, strlen(field->name) + 1)).data;
+        fields[i].name = append_bytes(&copy->bytes, bytes_make(field->name, strlen(field->name) + 1)).data;
         if (field->text.data)
-            fields[i].text = keep(&copy->bytes, field->text);
+            fields[i].text = append_bytes(&copy->bytes, field->text);
     }
     copy->reply.fields = fields;
 }
@@ -97,10 +97,10 @@ int reply_copy_set(struct reply_copy *copy, const struct kv_reply *reply)
     int rc = copy_reserve(copy, reply);
     if (rc < 0) {
         reply_copy_close(copy);
-        return kv_reply_fail(&copy->reply, rc, "no memory for the answer");
+        return kv_reply_fail(&copy->reply, rc, "out of memory for the reply");
     }
     copy->reply = *reply;
-    copy->reply.touched = NULL; /* whoever copies a reply caches no attributes */
+    copy->reply.post_op_attrs = NULL; /* users of a copy do not cache attributes */
     switch (reply->kind) {
     case KV_REPLY_TEXT:
     case KV_REPLY_BYTES:

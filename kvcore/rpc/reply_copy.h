@@ -1,4 +1,4 @@
-/* A copy of a reply, to keep one that was borrowed for a callback. */
+/* A deep copy of a reply, for use after the callback that received it has returned. */
 #ifndef KV_RPC_REPLY_COPY_H
 #define KV_RPC_REPLY_COPY_H
 
@@ -12,8 +12,8 @@ struct reply_copy {
     struct buf bytes;
 };
 
-/* Replaces the copy by one of `reply` and of everything that it points to. Several pieces become one. -ENOMEM: the copy
- * is then a reply with this error. */
+/* Replaces the contents of `copy` with a deep copy of `reply`, merging its pieces into one. Returns -ENOMEM on failure,
+ * and the copy then holds a reply with that error. */
 int reply_copy_set(struct reply_copy *copy, const struct kv_reply *reply);
 
 /* Accepts a zeroed struct. */

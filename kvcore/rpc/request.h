@@ -1,9 +1,9 @@
-/* An operation's request and its reply as plain structs. rpc encodes and decodes them, the server executes them, and an
- * embedded mount passes them to its store as they are.
+/* Requests and replies as plain structs. The codec (message.h) converts them to and from the wire format, the store
+ * executes them, and an embedded mount passes them to its store without encoding.
  *
- * All pointers in them are borrowed. A request's bytes must stay valid until the call that takes the request returns. A
- * reply's bytes are valid until the callback that received the reply returns, or, from a store that answers at once,
- * until its next request.
+ * All pointers are borrowed. A request's data must stay valid until the function that takes the request returns. A
+ * reply's data is valid until the callback that received the reply returns or, for a synchronous reply, until the
+ * store's next request.
  */
 #ifndef KV_RPC_REQUEST_H
 #define KV_RPC_REQUEST_H
@@ -45,15 +45,15 @@ enum kv_option {
 #undef X
 };
 
-static_assert(KV_OPTION_COUNT < 64, "options are bits of one number");
+static_assert(KV_OPTION_COUNT < 64, "the options fit a 64-bit mask");
 
 enum kv_ref_kind {
-    KV_REF_KEY,  /* name: a whole key; empty: the root */
-    KV_REF_ID,   /* id: the node's id */
-    KV_REF_NAME, /* name: one component, in the directory `id` */
+    KV_REF_KEY,  /* `name` is a full key; empty for the root */
+    KV_REF_ID,   /* `id` is an inode id */
+    KV_REF_NAME, /* `name` is one component in the directory `id` */
 };
 
-/* How a request names a node. A zeroed ref is the root. */
+/* A reference to an inode. A zeroed struct refers to the root. */
 struct kv_ref {
     enum kv_ref_kind kind;
     uint64_t id;
@@ -62,21 +62,21 @@ struct kv_ref {
 
 struct kv_request {
     enum kv_op op;
-    uint64_t options; /* set of enum kv_option: which of the option fields below are given */
-    struct kv_ref node;
+    uint64_t options; /* mask of enum kv_option: the options that are present */
+    struct kv_ref inode;
     struct kv_ref target;
-    const struct kv_ref *nodes; /* for the arguments N and P of op_list.h */
-    const struct bytes *values; /* for P: one for each node */
-    size_t node_count;
+    const struct kv_ref *inodes; /* the arguments N and P of op_list.h */
+    const struct bytes *values;  /* for P, one value per inode */
+    size_t inode_count;
     struct bytes value;
     struct bytes name;
     union {
         uint64_t offset;
         uint64_t cookie;
-        int64_t first; /* getrange: inclusive, negative from the end */
+        int64_t first; /* getrange: inclusive; a negative value counts from the end */
         int64_t delta;
-        uint64_t ticket;  /* recalled: the recall's number; cancel: a message's id; kill: a session's id */
-        uint64_t session; /* hello: the key of the session to resume; 0: begin a new one */
+        uint64_t ticket;  /* recalled: the recall sequence number; cancel: a message id; kill: a session id */
+        uint64_t session; /* hello: the key of the session to resume, or 0 to start a new one */
         int64_t ttl_ms; /* expire; also the option ttl, which no operation combines with another field of this union */
     };
     union {
@@ -86,7 +86,7 @@ struct kv_request {
     uint64_t target_offset;
     uint64_t if_version;
     uint32_t mode;
-    uint32_t umask; /* for new nodes: bits to take off the mode, unless the directory has a default ACL */
+    uint32_t umask; /* mode bits to clear in a new inode, unless the directory has a default ACL */
     uint32_t uid;
     uint32_t gid;
     uint32_t if_owner;
@@ -96,18 +96,18 @@ struct kv_request {
     int64_t atime_ns;
     int64_t mtime_ns;
     struct bytes after;
-    struct bytes groups; /* the caller's groups, 4 bytes each, little endian */
-    struct bytes host;   /* hello: identifies the client's running kernel */
-    struct bytes user;   /* hello: whose password it is */
-    uint64_t owner;      /* the owner of a lock */
-    uint32_t pid;        /* the process that asks for a lock */
-    uint32_t round;      /* how often the client's message ids have come round: the upper half of the change's number */
-    uint32_t shard;      /* the number of a shard in its cluster (slot_map.h) */
-    uint64_t map_version;    /* of the slot map by which the client has chosen this node */
-    struct bytes durability; /* "written", "replicated" or "synced": a higher level than the node's for this answer */
+    struct bytes groups;     /* the caller's group ids, as 32-bit little-endian integers */
+    struct bytes host;       /* hello: identifies the client's running kernel */
+    struct bytes user;       /* hello: the user name */
+    uint64_t owner;          /* the owner of a lock */
+    uint32_t pid;            /* the process that requests a lock */
+    uint32_t round;          /* wrap count of the client's message ids: the upper half of a write's sequence number */
+    uint32_t shard;          /* a shard number within the cluster (slot_map.h) */
+    uint64_t map_version;    /* version of the slot map that the client used to route this request */
+    struct bytes durability; /* "written", "replicated" or "synced": raises the level above the node's default */
 };
 
-/* A node's attributes. On the wire: an array in this order. */
+/* The attributes of an inode, encoded as an array in this order. */
 struct kv_attr {
     uint64_t id;
     uint64_t version;
@@ -116,26 +116,26 @@ struct kv_attr {
     uint32_t gid;
     uint32_t nlink;
     uint64_t size;
-    uint64_t stored; /* bytes of memory that the value takes */
+    uint64_t stored; /* bytes of memory used by the value */
     int64_t atime_ns;
     int64_t mtime_ns;
     int64_t ctime_ns;
     int64_t btime_ns;
     uint64_t rdev;
-    int64_t expires_ns; /* 0: never */
-    bool leased;        /* the session may cache these attributes, and the entry that led to the node, until a recall */
-    bool plain;         /* leased, and the node has no xattrs; set only if the request has KV_OPT_LEASE */
+    int64_t expires_ns; /* 0 if the inode has no TTL */
+    bool leased;        /* the session may cache these attributes, and the dentry that was looked up, until a recall */
+    bool no_xattrs;     /* leased, and the inode has no xattrs; set only if the request has KV_OPT_LEASE */
 };
 
-/* The mode after a write, truncate or chown, which clear S_ISUID, and S_ISGID if the group may execute. (S_ISGID
- * without group execution once meant mandatory locking; inode(7).) */
+/* Returns the mode after a write, truncate or chown. These clear S_ISUID, and also S_ISGID if the file is
+ * group-executable. (Otherwise S_ISGID historically meant mandatory locking; see inode(7).) */
 static inline uint32_t kv_mode_without_setid(uint32_t mode)
 {
     mode &= ~(uint32_t)S_ISUID;
     return mode & S_IXGRP ? mode & ~(uint32_t)S_ISGID : mode;
 }
 
-enum { KV_TOUCHED_MAX = 8 };
+enum { KV_POST_OP_MAX = 8 };
 
 enum kv_reply_kind {
     KV_REPLY_NIL,
@@ -146,38 +146,40 @@ enum kv_reply_kind {
     KV_REPLY_BYTES,   /* pieces, in order, as one bin */
     KV_REPLY_ATTR,    /* attr */
     KV_REPLY_ENTRIES, /* entries: names (ls, listxattr), [name, attr] (ls long), [name, cookie, attr] (readdir) */
-    KV_REPLY_VALUES,  /* entries: value or, where !present, nil */
+    KV_REPLY_VALUES,  /* entries: a value, or nil if !present */
     KV_REPLY_MAP,     /* fields */
-    KV_REPLY_ROWS,    /* fields, one row after the other; a row is a map without sections */
+    KV_REPLY_ROWS,    /* fields, row by row; a row is a map without sections */
 };
 
 struct kv_entry {
-    struct bytes name; /* in VALUES: the value */
+    struct bytes name; /* holds the value in a KV_REPLY_VALUES reply */
     bool present;
     uint64_t cookie;
     struct kv_attr attr;
 };
 
-/* What each entry of a listing carries beside its name. */
+/* The data that each entry of a listing carries in addition to its name. */
 enum kv_entry_shape { KV_ENTRY_NAME, KV_ENTRY_ATTR, KV_ENTRY_COOKIE_ATTR };
 
-/* One field of a map: the text if text.data is set, else the number. */
+/* One field of a map. Its value is `text` if text.data is set, and otherwise `number`. */
 struct kv_field {
     const char *name; /* "section.field" or "field" */
     uint64_t number;
     struct bytes text;
-    bool begins; /* in ROWS: this field is the first of its row */
+    bool starts_row; /* in KV_REPLY_ROWS, marks the first field of a row */
 };
 
 struct kv_reply {
-    int error;                   /* 0, or a negative error; after an error only the next four fields are valid */
-    char text[ERROR_TEXT_BYTES]; /* the reason, for people; "" if the error's name says everything */
+    int error;                   /* 0 or a negative error code; after an error only the next four fields are valid */
+    char text[ERROR_TEXT_BYTES]; /* human-readable error message; "" if the code is sufficient */
     bool leased;                 /* the session may cache this error (ENOENT) until a recall */
-    /* With KV_MOVED: HOST:PORT of the node to ask instead; empty: none is known. With KV_DETOUR: the key. */
+    /* For KV_MOVED, the HOST:PORT of the node to retry at, or empty if unknown. For KV_DETOUR, the key to retry
+     * with. */
     struct bytes primary;
-    /* Not 0: another shard of the cluster may know better (docs/reference/protocol.md, "Clusters"). With -ESTALE it is the
-     * shard's count of arrivals, else the version of its slot map. */
-    uint64_t stamp;
+    /* If non-zero, the request may succeed on another shard (docs/reference/protocol.md, "Clusters"). For -ESTALE this
+     * is the number of files that the shard has received from other shards, and otherwise the version of its slot map.
+     */
+    uint64_t routing_version;
     enum kv_reply_kind kind;
     enum kv_entry_shape shape;
     union {
@@ -188,13 +190,13 @@ struct kv_reply {
     const struct bytes *pieces;
     const struct kv_entry *entries;
     const struct kv_field *fields;
-    size_t count;   /* of pieces, entries or fields */
-    uint64_t bytes; /* sum of the pieces */
-    bool tells_touched;
-    /* If tells_touched (see kv_tells_touched): the present attributes of the other nodes that the change has touched;
-     * mode 0 means that the node is gone. NULL: the store cannot tell which nodes these are. */
-    const struct kv_attr *touched;
-    size_t touched_count;
+    size_t count;   /* number of pieces, entries or fields */
+    uint64_t bytes; /* total length of the pieces */
+    bool has_post_op;
+    /* If has_post_op is set, the current attributes of the other inodes that the write modified, like post-op
+     * attributes in NFS. Mode 0 means that the inode was deleted. NULL if the store cannot determine these inodes. */
+    const struct kv_attr *post_op_attrs;
+    size_t post_op_count;
 };
 
 /* One row of the table in op_list.h. */
@@ -208,11 +210,11 @@ struct kv_op_info {
 
 const struct kv_op_info *kv_op_info(enum kv_op op);
 
-/* KV_OP_COUNT: there is no such operation. */
+/* Returns KV_OP_COUNT if there is no such operation. */
 enum kv_op kv_op_from_name(struct bytes name);
 
-/* Does the answer also tell which other nodes the change has touched? */
-static inline bool kv_tells_touched(enum kv_op op, uint64_t options)
+/* Returns whether the reply to this request includes post-op attributes. */
+static inline bool kv_op_has_post_op(enum kv_op op, uint64_t options)
 {
     return options & KV_OPT_LEASE && kv_op_info(op)->flags & KV_OP_W;
 }
@@ -224,18 +226,18 @@ static inline struct kv_ref kv_ref_name(uint64_t dir, struct bytes name)
     return (struct kv_ref){KV_REF_NAME, dir, name};
 }
 
-/* Turns the reply into this error, with a text for people. Returns `code`. */
+/* Turns the reply into an error with a human-readable message. Returns `code`. */
 int kv_reply_fail(struct kv_reply *reply, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
-/* The first piece of a BYTES or TEXT reply. A reply that came over a connection has only one. */
+/* Returns the first piece of a BYTES or TEXT reply. A reply received over a connection has only one piece. */
 static inline struct bytes kv_reply_bytes(const struct kv_reply *reply)
 {
     return reply->count ? reply->pieces[0] : (struct bytes){"", 0};
 }
 
-/* The first field with this name in a MAP or ROWS reply; NULL: there is none. */
+/* Returns the first field with this name in a MAP or ROWS reply, or NULL if there is none. */
 const struct kv_field *kv_reply_field(const struct kv_reply *reply, const char *name);
-/* The value of that field; 0 or "" if the field is missing or has the other type. */
+/* Return the value of the named field, or 0 or "" if the field is missing or has the other type. */
 uint64_t kv_reply_number(const struct kv_reply *reply, const char *name);
 struct bytes kv_reply_text(const struct kv_reply *reply, const char *name);
 

@@ -1,8 +1,8 @@
-/* Writes MessagePack into memory reserved beforehand. It uses msgpack-c's packing templates over a bare pointer instead
- * of a callback, so that a small number is one store and not a call.
+/* Writes MessagePack into preallocated memory. It instantiates msgpack-c's packing templates over a raw pointer instead
+ * of a callback, so that writing a small number is a single store.
  *
- * writer_begin reserves the most bytes that the message can take; the caller counts them with the bounds below. The
- * functions that write check nothing. writer_end CHECKs that the reservation was large enough.
+ * The caller computes the maximum size of the message and reserves it with writer_begin. The write functions do no
+ * bounds checks; writer_end asserts that the reservation was large enough.
  */
 #ifndef KV_RPC_WRITER_H
 #define KV_RPC_WRITER_H
@@ -30,20 +30,20 @@ struct writer {
         memcpy((writer)->at, (data), (len));                                                                           \
         (writer)->at += (len);                                                                                         \
     } while (0)
-#define msgpack_pack_ext writer_ext /* which the template's timestamps call by msgpack-c's name */
+#define msgpack_pack_ext writer_ext /* the template's timestamp code calls this function by msgpack-c's name */
 #include <msgpack/pack_template.h>
 #undef msgpack_pack_ext
 
-/* The most bytes that a number takes, or the header of any other object. */
+/* The maximum size of an encoded number, or of the header of any other object. */
 enum { WRITER_HEADER_BYTES = 9 };
 
-/* Reserves `most` bytes at the end of `out`. -ENOMEM; -E2BIG: more than MESSAGE_BYTES_MAX. */
-static inline int writer_begin(struct writer *writer, struct buf *out, uint64_t most)
+/* Reserves `max_bytes` at the end of `out`. Returns -ENOMEM, or -E2BIG if that exceeds MESSAGE_BYTES_MAX. */
+static inline int writer_begin(struct writer *writer, struct buf *out, uint64_t max_bytes)
 {
-    if (most > MESSAGE_BYTES_MAX)
+    if (max_bytes > MESSAGE_BYTES_MAX)
         return -E2BIG;
-    if (most > out->capacity - out->len) {
-        int rc = buf_reserve(out, most);
+    if (max_bytes > out->capacity - out->len) {
+        int rc = buf_reserve(out, max_bytes);
         if (rc < 0)
             return rc;
     }
@@ -75,7 +75,8 @@ static inline void writer_value(struct writer *writer, struct bytes value)
     writer_bytes(writer, value);
 }
 
-/* Writes a name as str if it is valid UTF-8, else as bin: some decoders insist on UTF-8 in str. */
+/* Writes a name as str if it is valid UTF-8, and otherwise as bin, because some decoders reject invalid UTF-8 in
+ * str. */
 static inline void writer_name(struct writer *writer, struct bytes name)
 {
     if (utf8_valid(name))

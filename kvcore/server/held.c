@@ -14,13 +14,13 @@ void held_close(struct held *held)
     buf_close(&held->notes);
 }
 
-int held_note_last(struct held *held, uint32_t id, size_t start, const struct store_wait *wait)
+int held_note_last(struct held *held, uint32_t id, size_t start, const struct durability_wait *wait)
 {
     struct held_note note = {.index = wait->index,
                              .id = id,
                              .len = (uint32_t)(held->bytes.len - start) & ((1u << 28) - 1),
                              .level = wait->level & 3u,
-                             .reads = wait->reads};
+                             .reads = wait->is_read};
     int rc = buf_append(&held->notes, &note, sizeof note);
     if (rc < 0)
         held->bytes.len = start;

@@ -26,16 +26,16 @@ void held_close(struct held *held);
 
 /* Notes that the answer to `id`, which begins at `start` of the buffer and ends where that ends, waits for `wait`.
  * -ENOMEM: the answer is removed. */
-int held_note_last(struct held *held, uint32_t id, size_t start, const struct store_wait *wait);
+int held_note_last(struct held *held, uint32_t id, size_t start, const struct durability_wait *wait);
 
 static inline size_t held_count(const struct held *held) { return held->notes.len / sizeof(struct held_note); }
 static inline const struct held_note *held_notes(const struct held *held)
 {
     return (const struct held_note *)(const void *)held->notes.data;
 }
-static inline struct store_wait held_wait(const struct held_note *note)
+static inline struct durability_wait held_wait(const struct held_note *note)
 {
-    return (struct store_wait){note->index, (enum durability)note->level, note->reads};
+    return (struct durability_wait){note->index, (enum durability)note->level, note->reads};
 }
 
 /* Moves the answers at the front to `out`, up to the first that waits for a change behind `index`. Returns how many

@@ -22,7 +22,7 @@ struct local {
     struct store_sink sink;
     struct store_holder keeper;
     struct local_watcher *watcher;
-    struct buf changes;  /* changes of the running request: each a struct kv_change followed by its name */
+    struct buf changes;  /* changes of the running request: each a struct kv_invalidation followed by its name */
     uv_idle_t canceller; /* runs while there are cancelled calls */
     struct parked_call *cancelled;
     void (*on_closed)(void *user, int error);
@@ -49,7 +49,7 @@ struct parked_call {
  * that nothing has changed. But only the log lacks the changes; the store has them. */
 static void tell_failed(struct local *local, enum kv_op op, const struct kv_reply *reply, const struct buf *changes)
 {
-    struct kv_change change;
+    struct kv_invalidation change;
     if (!local->watcher || reply->error || !(kv_op_info(op)->flags & KV_OP_W))
         return;
     for (size_t at = 0; at < changes->len; at += sizeof change + change.name.len) {
@@ -99,7 +99,7 @@ static struct parked_call *parked_new(struct local *local, enum kv_op op, struct
 
 /* Parks the answer until the disk has synced. NULL: the answer comes later. */
 static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv_call *call,
-                                   const struct store_wait *wait)
+                                   const struct durability_wait *wait)
 {
     struct parked_call *parked = parked_new(local, op, call);
     if (!parked || reply_copy_set(&parked->copy, &local->reply) < 0) {
@@ -118,7 +118,7 @@ static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv
 
 /* Returns the reply if it may be given now; NULL: the answer comes when its changes are synced. */
 static const struct kv_reply *settle(struct local *local, enum kv_op op, struct kv_call *call,
-                                     const struct store_wait *wait)
+                                     const struct durability_wait *wait)
 {
     struct aof_writer *journal = engine_aof_writer(&local->engine);
     if (!journal || (wait->level == DURABILITY_MEMORY && local->engine.store.options.durability == DURABILITY_MEMORY))
@@ -147,7 +147,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
     struct parked_call *parked = deferred->owner;
     struct local *local = parked->local;
     struct kv_call *call = parked->call;
-    struct store_wait safe = deferred->commit_wait;
+    struct durability_wait safe = deferred->commit_wait;
     enum kv_op op = parked->op;
     free(parked);
     call->backend_state = NULL;
@@ -229,7 +229,7 @@ static const struct backend_ops local_ops = {submit, cancel, withdraw, connected
 
 /* Keeps the changes of a request for tell_failed. Without memory for them, the owner shows old data if the request
  * fails. */
-static void keep_changes(struct buf *kept, const struct kv_change *changes, size_t count)
+static void keep_changes(struct buf *kept, const struct kv_invalidation *changes, size_t count)
 {
     for (size_t i = 0; i < count; i++)
         if (buf_reserve(kept, sizeof *changes + changes[i].name.len) == 0) {
@@ -243,7 +243,7 @@ static void keep_changes(struct buf *kept, const struct kv_change *changes, size
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     struct local *local = container_of(sink, struct local, sink);
-    struct kv_change changes[INVALIDATIONS_MAX];
+    struct kv_invalidation changes[INVALIDATIONS_MAX];
     if (!local->watcher)
         return;
     size_t count = invalidations_for_effect(effect, changes);
@@ -265,7 +265,7 @@ static bool is_cached(struct store_holder *keeper, uint64_t id, bool recall)
     if (!watcher || !watcher->knows(watcher, id))
         return false;
     if (recall)
-        watcher->on_change(watcher, &(struct kv_change){.id = id, .kind = KV_CHANGE_ATTR}, 1);
+        watcher->on_change(watcher, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_ATTR}, 1);
     return true;
 }
 

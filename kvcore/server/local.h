@@ -29,7 +29,7 @@ struct backend *local_backend(struct local *local);
 /* The owner's side: it caches what the backend has answered, and has files open. */
 struct local_watcher {
     /* Another client has changed the store, or nodes have expired: the owner must forget these things. */
-    void (*on_change)(struct local_watcher *watcher, const struct kv_change *changes, size_t count);
+    void (*on_change)(struct local_watcher *watcher, const struct kv_invalidation *changes, size_t count);
     /* Another client is about to remove a node's last name. True: the owner uses the node. It is then held for the
      * backend's session, as if the backend had unlinked it with the option `hold`, and must be released in the same
      * way. */

@@ -124,9 +124,9 @@ static struct queue *queue_of(struct outbox *outbox, enum outbox_reason reason)
 }
 
 /* Whether an answer only reads matters to the queue, not to the gate. */
-static struct store_wait queued(struct store_wait wait)
+static struct durability_wait queued(struct durability_wait wait)
 {
-    wait.reads = false;
+    wait.is_read = false;
     return wait;
 }
 
@@ -135,7 +135,7 @@ static void wait_on(struct queue *queue)
 {
     if (held_count(&queue->held) == 0)
         return;
-    struct store_wait first = queued(held_wait(held_notes(&queue->held)));
+    struct durability_wait first = queued(held_wait(held_notes(&queue->held)));
     aof_writer_enqueue(queue->outbox->outboxes->journal, &first, &queue->wait);
 }
 
@@ -152,7 +152,7 @@ static int let_out(struct queue *queue, uint64_t index)
 }
 
 /* Adds the answer that was just appended to the queue's buffer, where it begins at `start`. */
-static int add(struct queue *queue, uint32_t id, size_t start, const struct store_wait *wait)
+static int add(struct queue *queue, uint32_t id, size_t start, const struct durability_wait *wait)
 {
     int rc = held_note_last(&queue->held, id, start, wait);
     if (rc < 0)
@@ -175,7 +175,7 @@ static struct held take_all(struct queue *queue)
 static int after_failure(struct queue *queue, const struct held_note *note, struct bytes answer, int error)
 {
     struct outbox *outbox = queue->outbox;
-    struct store_wait wait = held_wait(note);
+    struct durability_wait wait = held_wait(note);
     size_t start = queue->held.bytes.len;
     int rc = 0;
     switch (aof_writer_failure_action(outbox->outboxes->journal, &wait)) {
@@ -226,7 +226,7 @@ bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub)
     return !outboxes->holds || outboxes->has_lease;
 }
 
-static enum outbox_reason reason_of(struct outbox *outbox, const struct store_wait *wait)
+static enum outbox_reason reason_of(struct outbox *outbox, const struct durability_wait *wait)
 {
     const struct aof_writer *journal = outbox->outboxes->journal;
     if (!journal)
@@ -251,7 +251,7 @@ struct place {
     size_t start;
 };
 
-static int place_begin(struct outbox *outbox, const struct store_wait *wait, struct place *ret_place)
+static int place_begin(struct outbox *outbox, const struct durability_wait *wait, struct place *ret_place)
 {
     *ret_place = (struct place){reason_of(outbox, wait), &outbox->conn->out, 0};
     if (ret_place->reason < OUTBOX_WRITTEN) {
@@ -264,7 +264,7 @@ static int place_begin(struct outbox *outbox, const struct store_wait *wait, str
     return 0;
 }
 
-static int place_end(struct outbox *outbox, uint32_t id, const struct store_wait *wait, const struct place *place)
+static int place_end(struct outbox *outbox, uint32_t id, const struct durability_wait *wait, const struct place *place)
 {
     if (place->reason == OUTBOX_NOTHING)
         return 0;
@@ -272,24 +272,24 @@ static int place_end(struct outbox *outbox, uint32_t id, const struct store_wait
         return promise(outbox, id, place->start);
     struct queue *queue = outbox->queues[place->reason];
     int rc = add(queue, id, place->start, wait);
-    struct store_wait first = queued(*wait);
+    struct durability_wait first = queued(*wait);
     if (rc == 0 && place->reason != OUTBOX_LEASE)
         aof_writer_wait(outbox->outboxes->journal, &first, &queue->wait);
     return rc;
 }
 
-int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct store_wait *wait)
+int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait)
 {
     struct place place;
     int rc = place_begin(outbox, wait, &place);
-    if (rc == 0 && wait->reads && place.reason < OUTBOX_WRITTEN)
+    if (rc == 0 && wait->is_read && place.reason < OUTBOX_WRITTEN)
         coherence_hide_leases(reply);
     if (rc == 0)
         rc = outbox_encode(place.out, id, reply);
     return rc < 0 ? rc : place_end(outbox, id, wait, &place);
 }
 
-int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct store_wait *wait)
+int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct durability_wait *wait)
 {
     struct place place;
     int rc = place_begin(outbox, wait, &place);
@@ -307,7 +307,7 @@ void outbox_resume(struct outbox *outbox)
     const struct held_note *notes = held_notes(&all);
     int rc = 0;
     for (size_t i = 0, at = 0; rc == 0 && i < held_count(&all); at += notes[i++].len) {
-        struct store_wait wait = held_wait(&notes[i]);
+        struct durability_wait wait = held_wait(&notes[i]);
         rc = outbox_take(outbox, notes[i].id, bytes_make(all.bytes.data + at, notes[i].len), &wait);
     }
     held_close(&all);

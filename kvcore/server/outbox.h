@@ -47,12 +47,12 @@ void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *
 void outbox_close(struct outbox *outbox);
 
 /* Encodes an answer, which leaves when `wait` is fulfilled. Negative: the connection must be closed. */
-int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct store_wait *wait);
+int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait);
 
 /* The same in two steps, for an answer that first waits for something else: outbox_encode writes it to `out`, and
  * outbox_take later takes it from there. */
 int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
-int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct store_wait *wait);
+int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct durability_wait *wait);
 
 /* Does the lease hold? Checked once for all requests that have arrived since the last check. */
 bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub);

@@ -8,7 +8,7 @@ enum {
 };
 
 void replies_send(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                  const struct store_wait *wait)
+                  const struct durability_wait *wait)
 {
     int rc =
         repeated.len ? outbox_take(&peer->outbox, id, repeated, wait) : outbox_answer(&peer->outbox, id, reply, wait);
@@ -17,7 +17,7 @@ void replies_send(struct peer *peer, uint32_t id, struct kv_reply *reply, struct
 }
 
 void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                                struct wait *wait, const struct store_wait *safe)
+                                struct wait *wait, const struct durability_wait *safe)
 {
     wait->id = id;
     wait->safe = *safe;
@@ -48,7 +48,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
     struct peer *peer = deferred->owner;
     struct coherence *coherence = peer->server->store->coherence;
     struct wait *wait = deferred->reports_writes && coherence ? coherence_deferred_wait(coherence) : NULL;
-    struct store_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
+    struct durability_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
     peer->conn.apart = false;
     if (wait)
         replies_send_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);

@@ -349,7 +349,7 @@ static void cancel_parked(struct peer *peer, uint32_t id)
     else if (!lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
         return;
     kv_reply_fail(&reply, -EINTR, "taken back before it was done");
-    replies_send(peer, id, &reply, (struct bytes){0}, &(struct store_wait){0});
+    replies_send(peer, id, &reply, (struct bytes){0}, &(struct durability_wait){0});
 }
 
 /* A shard without slots has left its cluster, and is an empty store of its own. Its clients must not take it for the
@@ -526,7 +526,7 @@ static void on_message(struct conn *conn, const struct message *message)
 {
     struct peer *peer = conn->owner;
     struct server *server = peer->server;
-    if (!message_asks(message)) {
+    if (!message_has_request(message)) {
         conn_close(conn, -EPROTO);
         return;
     }
@@ -582,7 +582,7 @@ static void session_timer_start(struct server *server)
 static void on_ahead(struct conn *conn, const struct message *message, unsigned steps_left)
 {
     const struct peer *peer = conn->owner;
-    if (message_asks(message) && message->error == 0 && peer->visitor.is_admitted)
+    if (message_has_request(message) && message->error == 0 && peer->visitor.is_admitted)
         store_prefetch(peer->server->store, &message->request, steps_left);
 }
 

@@ -60,11 +60,11 @@ struct server {
 
 /* Sends an answer when the disk allows it. `repeated`: the whole encoded answer, if the request is a repetition. */
 void replies_send(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                  const struct store_wait *wait);
+                  const struct durability_wait *wait);
 
 /* Holds an answer back, first until no cache has the old state, then until the change is safe on disk. */
 void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                                struct wait *wait, const struct store_wait *safe);
+                                struct wait *wait, const struct durability_wait *safe);
 
 /* Prepares a deferred answer. The request's own recalls need not be waited for: they come from expired nodes that it
  * met, not from a change of its own. */

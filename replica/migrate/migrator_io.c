@@ -242,7 +242,7 @@ static bool is_durable(void *user, uint64_t index)
 {
     struct migrator_io *io = user;
     struct aof_writer *journal = engine_aof_writer(io->replication->engine);
-    const struct store_wait target = {index, DURABILITY_SYNCED, false};
+    const struct durability_wait target = {index, DURABILITY_SYNCED, false};
     if (!journal || aof_writer_check_reply(journal, &target) == REPLY_READY)
         return journal;
     if (aof_writer_error(journal) == 0)

@@ -86,7 +86,7 @@ static void on_tick(uv_timer_t *tick)
     char key[KEY_BYTES];
     for (uint64_t now_ns = uv_hrtime(); load->sent < load->total && due_ns(load, load->sent) <= now_ns; load->sent++) {
         struct change *change = &load->changes[load->sent];
-        const struct kv_request request = {.op = KV_OP_INCR, .node = counter_of(load, load->sent, key), .delta = 1};
+        const struct kv_request request = {.op = KV_OP_INCR, .inode = counter_of(load, load->sent, key), .delta = 1};
         *change = (struct change){.call.on_reply = on_reply, .load = load};
         const struct kv_reply *reply = backend_submit(client_backend(load->client), &request, &change->call);
         if (reply)
@@ -108,7 +108,7 @@ static long long miscounted(struct load *load)
     long long sum = 0;
     char key[KEY_BYTES];
     for (size_t i = 0; i < COUNTERS; i++) {
-        const struct kv_request request = {.op = KV_OP_INCR, .node = counter_of(load, i, key), .delta = 1};
+        const struct kv_request request = {.op = KV_OP_INCR, .inode = counter_of(load, i, key), .delta = 1};
         const struct kv_reply *reply = client_call(load->client, &request);
         if (reply->error)
             fail(key, reply->text[0] ? reply->text : error_text(reply->error));

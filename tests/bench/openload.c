@@ -111,7 +111,7 @@ static void add_set(struct load *load, int64_t due_ns, unsigned keys)
     unsigned number = (unsigned)((load->chance >> 33) % keys);
     snprintf(key, sizeof key, "dir%03u/file%06u", number / PER_DIRECTORY, number);
     struct kv_request request = {
-        .op = KV_OP_SET, .node = kv_ref_key(bytes_of(key)), .value = bytes_make(value, sizeof value)};
+        .op = KV_OP_SET, .inode = kv_ref_key(bytes_of(key)), .value = bytes_make(value, sizeof value)};
     if (encode_request(&load->out, (uint32_t)load->sent, &request) < 0)
         fail("encode");
     load->due_ns[load->sent++] = due_ns;

@@ -62,25 +62,27 @@ static void key_ask(int client, const struct kv_request *request)
 
 static void key_set(int client, const char *key, const char *value)
 {
-    key_ask(client, &(struct kv_request){.op = KV_OP_SET, .node = kv_ref_key(bytes_of(key)), .value = bytes_of(value)});
+    key_ask(client,
+            &(struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of(value)});
 }
 
 static void key_append(int client, const char *key)
 {
     key_ask(client,
-            &(struct kv_request){.op = KV_OP_APPEND, .node = kv_ref_key(bytes_of(key)), .value = bytes_of("+")});
+            &(struct kv_request){.op = KV_OP_APPEND, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of("+")});
 }
 
 static void key_chmod(int client, const char *key, uint32_t mode)
 {
     key_ask(client, &(struct kv_request){
-                        .op = KV_OP_SETATTR, .options = KV_OPT_MODE, .node = kv_ref_key(bytes_of(key)), .mode = mode});
+                        .op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = kv_ref_key(bytes_of(key)), .mode = mode});
 }
 
 static void key_rename(int client, const char *key, const char *target)
 {
-    key_ask(client, &(struct kv_request){
-                        .op = KV_OP_RENAME, .node = kv_ref_key(bytes_of(key)), .target = kv_ref_key(bytes_of(target))});
+    key_ask(client, &(struct kv_request){.op = KV_OP_RENAME,
+                                         .inode = kv_ref_key(bytes_of(key)),
+                                         .target = kv_ref_key(bytes_of(target))});
 }
 
 /* --- the file, and what others do with it --- */
@@ -140,7 +142,7 @@ static void create_beside(int client, struct file *file, unsigned turn)
     (void)file;
     snprintf(key, sizeof key, "beside%u", turn % 8);
     key_set(client, key, "");
-    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .node = kv_ref_key(bytes_of(key))});
+    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(key))});
 }
 
 static void *run_others(void *user)
@@ -233,7 +235,7 @@ static bool move_and_list(int client, struct file *file)
     if (!dir)
         give_up(mount);
     closedir(dir);
-    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .node = kv_ref_key(bytes_of(target))});
+    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(target))});
     return found;
 }
 

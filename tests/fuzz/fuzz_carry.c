@@ -160,7 +160,7 @@ static void carry(struct bytes bytes, bool done)
     const struct store_options options = {
         .memory_bytes_max = 64 << 20, .hash_seed = SEED, .root_mode = 0755, .clock = &target.clock, .mode = "test"};
     const struct kv_request set = {
-        .op = KV_OP_SET, .options = KV_OPT_PARENTS, .node = kv_ref_key(bytes_of("far/old")), .value = bytes_of("v")};
+        .op = KV_OP_SET, .options = KV_OPT_PARENTS, .inode = kv_ref_key(bytes_of("far/old")), .value = bytes_of("v")};
     size_t len;
     CHECK(store_init(&target.store, &options) == 0);
     tree_set_base_sequence(target.store.state.tree, ORIGIN);

@@ -69,7 +69,7 @@ struct guest {
 static void on_message(struct conn *conn, const struct message *message)
 {
     struct guest *guest = conn->owner;
-    if (!message_asks(message))
+    if (!message_has_request(message))
         conn_close(conn, -EPROTO);
     else
         CHECK(door_passes(&guest->visitor, message) <= guest->visitor.is_admitted);

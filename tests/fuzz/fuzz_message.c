@@ -17,14 +17,14 @@ static void touch(struct bytes bytes)
 
 static void touch_request(const struct kv_request *request)
 {
-    touch(request->node.name);
+    touch(request->inode.name);
     touch(request->target.name);
     touch(request->value);
     touch(request->name);
     touch(request->after);
     touch(request->user);
-    for (size_t i = 0; i < request->node_count; i++) {
-        touch(request->nodes[i].name);
+    for (size_t i = 0; i < request->inode_count; i++) {
+        touch(request->inodes[i].name);
         if (request->values)
             touch(request->values[i]);
     }
@@ -33,10 +33,11 @@ static void touch_request(const struct kv_request *request)
 static void touch_notice(const struct message *message)
 {
     for (size_t i = 0; message->is_recall && i < message->recall.count; i++)
-        if (kv_change_is_named(&message->recall.changes[i]))
-            touch(message->recall.changes[i].name);
-    if (message->is_gone)
-        touch(bytes_make((const char *)message->gone.ids, message->gone.count * sizeof *message->gone.ids));
+        if (kv_invalidation_has_name(&message->recall.invalidations[i]))
+            touch(message->recall.invalidations[i].name);
+    if (message->is_inuse_query)
+        touch(bytes_make((const char *)message->inuse_query.ids,
+                         message->inuse_query.count * sizeof *message->inuse_query.ids));
 }
 
 /* May the reply be sent again as it is? A map's names can become too long in another division into sections. */
@@ -109,7 +110,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (message.type == MESSAGE_RESPONSE) {
         if (decode_result(decoder, op, options, &reply) == 0 && touch_reply(&reply))
             reply_again(&message, &reply, op, options);
-    } else if (!message_asks(&message)) {
+    } else if (!message_has_request(&message)) {
         touch_notice(&message);
     } else if (message.error == 0) {
         touch_request(&message.request);

@@ -70,7 +70,7 @@ static inline int cache_run(const struct kv_request *request)
     return cache.reply.error;
 }
 
-#define RUN(operation, ...)       cache_run(&(struct kv_request){.op = KV_OP_##operation, .node = __VA_ARGS__})
+#define RUN(operation, ...)       cache_run(&(struct kv_request){.op = KV_OP_##operation, .inode = __VA_ARGS__})
 #define DO(...)                   assert_int_equal(RUN(__VA_ARGS__), 0)
 #define ZEROS(length)             bytes_make(cache.zeros, length)
 #define SETTING(dir, xattr, text) RUN(SETXATTR, dir, .name = bytes_of(xattr), .value = bytes_of(text))

@@ -54,7 +54,7 @@ static void on_call_reply(struct kv_call *kv_call, const struct kv_reply *reply)
 static inline const struct kv_reply *call_submit_value(struct fixture *f, struct call *call, enum kv_op op,
                                                        uint64_t tag, struct bytes value)
 {
-    struct kv_request request = {.op = op, .node = kv_ref_id(tag), .value = value};
+    struct kv_request request = {.op = op, .inode = kv_ref_id(tag), .value = value};
     *call = (struct call){.call.on_reply = on_call_reply, .submitting = true};
     const struct kv_reply *reply = backend_submit(client_backend(f->client), &request, &call->call);
     call->submitting = false;

@@ -53,10 +53,10 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     assert_in_range(stand_in->count, 0, ASKED_MAX - 1);
     size_t i = stand_in->count++;
     stand_in->asked[i] = *request;
-    snprintf(stand_in->names[i], sizeof stand_in->names[i], "%.*s", (int)request->node.name.len,
-             request->node.name.data ? request->node.name.data : "");
-    for (size_t n = 0; n < request->node_count; n++)
-        stand_in->released[stand_in->released_count++] = request->nodes[n].id;
+    snprintf(stand_in->names[i], sizeof stand_in->names[i], "%.*s", (int)request->inode.name.len,
+             request->inode.name.data ? request->inode.name.data : "");
+    for (size_t n = 0; n < request->inode_count; n++)
+        stand_in->released[stand_in->released_count++] = request->inodes[n].id;
     if (!stand_in->later)
         return &stand_in->replies[i];
     stand_in->waiting = call;

@@ -15,7 +15,7 @@ struct random_message {
     struct bytes values[RANDOM_ITEMS_MAX];
     struct kv_entry entries[RANDOM_ITEMS_MAX];
     struct kv_field fields[RANDOM_ITEMS_MAX];
-    struct kv_attr touched[KV_TOUCHED_MAX];
+    struct kv_attr touched[KV_POST_OP_MAX];
     char names[RANDOM_ITEMS_MAX][64];
 };
 
@@ -71,17 +71,17 @@ static inline void random_argument(struct random_message *random, char letter, s
 {
     switch (letter) {
     case 'n':
-        request->node = random_ref(random);
+        request->inode = random_ref(random);
         return;
     case 't':
         request->target = random_ref(random);
         return;
     case 'P':
     case 'N':
-        request->node_count = 1 + chance_below(&random->chance, RANDOM_ITEMS_MAX);
-        request->nodes = random->nodes;
+        request->inode_count = 1 + chance_below(&random->chance, RANDOM_ITEMS_MAX);
+        request->inodes = random->nodes;
         request->values = letter == 'P' ? random->values : NULL;
-        for (size_t i = 0; i < request->node_count; i++) {
+        for (size_t i = 0; i < request->inode_count; i++) {
             random->nodes[i] = random_ref(random);
             random->values[i] = random_bytes(random);
         }
@@ -148,15 +148,16 @@ static inline bool same_ref(const struct kv_ref *a, const struct kv_ref *b)
 /* All fields: those that an operation has no use for are zero on both sides. */
 static inline bool same_request(const struct kv_request *a, const struct kv_request *b)
 {
-    bool same = a->op == b->op && a->options == b->options && same_ref(&a->node, &b->node) &&
-                same_ref(&a->target, &b->target) && a->node_count == b->node_count && bytes_equal(a->value, b->value) &&
-                bytes_equal(a->name, b->name) && a->offset == b->offset && a->length == b->length &&
-                a->target_offset == b->target_offset && a->if_version == b->if_version && a->if_owner == b->if_owner &&
-                a->mode == b->mode && a->uid == b->uid && a->gid == b->gid && a->limit == b->limit &&
-                a->rdev == b->rdev && a->size == b->size && a->atime_ns == b->atime_ns && a->mtime_ns == b->mtime_ns &&
-                bytes_equal(a->after, b->after) && bytes_equal(a->groups, b->groups) && !a->values == !b->values;
-    for (size_t i = 0; same && i < a->node_count; i++)
-        same = same_ref(&a->nodes[i], &b->nodes[i]) && (!a->values || bytes_equal(a->values[i], b->values[i]));
+    bool same = a->op == b->op && a->options == b->options && same_ref(&a->inode, &b->inode) &&
+                same_ref(&a->target, &b->target) && a->inode_count == b->inode_count &&
+                bytes_equal(a->value, b->value) && bytes_equal(a->name, b->name) && a->offset == b->offset &&
+                a->length == b->length && a->target_offset == b->target_offset && a->if_version == b->if_version &&
+                a->if_owner == b->if_owner && a->mode == b->mode && a->uid == b->uid && a->gid == b->gid &&
+                a->limit == b->limit && a->rdev == b->rdev && a->size == b->size && a->atime_ns == b->atime_ns &&
+                a->mtime_ns == b->mtime_ns && bytes_equal(a->after, b->after) && bytes_equal(a->groups, b->groups) &&
+                !a->values == !b->values;
+    for (size_t i = 0; same && i < a->inode_count; i++)
+        same = same_ref(&a->inodes[i], &b->inodes[i]) && (!a->values || bytes_equal(a->values[i], b->values[i]));
     return same;
 }
 
@@ -180,7 +181,7 @@ static inline struct kv_attr random_attr(struct random_message *random)
         .rdev = random_uint(random),
         .expires_ns = random_int(random),
         .leased = leased,
-        .plain = leased && chance_below(&random->chance, 2),
+        .no_xattrs = leased && chance_below(&random->chance, 2),
     };
 }
 
@@ -205,7 +206,7 @@ static inline void random_rows(struct random_message *random, struct kv_reply *r
     random_map(random, reply);
     for (size_t i = 0; i < reply->count; i++) {
         snprintf(random->names[i], sizeof random->names[i], "field%zu", i);
-        random->fields[i].begins = i == 0 || chance_below(&random->chance, 3) == 0;
+        random->fields[i].starts_row = i == 0 || chance_below(&random->chance, 3) == 0;
     }
 }
 
@@ -235,10 +236,10 @@ static inline void random_pieces(struct random_message *random, struct kv_reply 
 
 static inline void random_touched(struct random_message *random, struct kv_reply *reply)
 {
-    reply->tells_touched = true;
-    reply->touched = chance_below(&random->chance, 4) ? random->touched : NULL;
-    reply->touched_count = reply->touched ? chance_below(&random->chance, KV_TOUCHED_MAX + 1) : 0;
-    for (size_t i = 0; i < reply->touched_count; i++)
+    reply->has_post_op = true;
+    reply->post_op_attrs = chance_below(&random->chance, 4) ? random->touched : NULL;
+    reply->post_op_count = reply->post_op_attrs ? chance_below(&random->chance, KV_POST_OP_MAX + 1) : 0;
+    for (size_t i = 0; i < reply->post_op_count; i++)
         random->touched[i] = random_attr(random);
 }
 
@@ -293,7 +294,7 @@ static inline void random_reply(struct random_message *random, enum kv_op op, ui
         random_rows(random, &reply);
         break;
     }
-    if (kv_tells_touched(op, options))
+    if (kv_op_has_post_op(op, options))
         random_touched(random, &reply);
     *ret_reply = reply;
 }
@@ -311,7 +312,8 @@ static inline bool same_pieces(const struct kv_reply *sent, const struct kv_repl
 
 static inline bool same_attr(const struct kv_attr *a, const struct kv_attr *b)
 {
-    return memcmp(a, b, offsetof(struct kv_attr, leased)) == 0 && a->leased == b->leased && a->plain == b->plain;
+    return memcmp(a, b, offsetof(struct kv_attr, leased)) == 0 && a->leased == b->leased &&
+           a->no_xattrs == b->no_xattrs;
 }
 
 static inline bool same_entries(const struct kv_reply *sent, const struct kv_reply *got)
@@ -330,7 +332,7 @@ static inline bool same_fields(const struct kv_reply *sent, const struct kv_repl
     bool same = sent->count == got->count;
     for (size_t i = 0; same && i < sent->count; i++) {
         const struct kv_field *a = &sent->fields[i], *b = &got->fields[i];
-        same = strcmp(a->name, b->name) == 0 && a->begins == b->begins && a->number == b->number &&
+        same = strcmp(a->name, b->name) == 0 && a->starts_row == b->starts_row && a->number == b->number &&
                !a->text.data == !b->text.data && bytes_equal(a->text, b->text);
     }
     return same;
@@ -338,10 +340,10 @@ static inline bool same_fields(const struct kv_reply *sent, const struct kv_repl
 
 static inline bool same_touched(const struct kv_reply *sent, const struct kv_reply *got)
 {
-    bool same = sent->tells_touched == got->tells_touched && sent->touched_count == got->touched_count &&
-                !sent->touched == !got->touched;
-    for (size_t i = 0; same && i < sent->touched_count; i++)
-        same = same_attr(&sent->touched[i], &got->touched[i]);
+    bool same = sent->has_post_op == got->has_post_op && sent->post_op_count == got->post_op_count &&
+                !sent->post_op_attrs == !got->post_op_attrs;
+    for (size_t i = 0; same && i < sent->post_op_count; i++)
+        same = same_attr(&sent->post_op_attrs[i], &got->post_op_attrs[i]);
     return same;
 }
 

@@ -147,7 +147,7 @@ static inline void peer_on_message(struct conn *conn, const struct message *mess
     peer->before_hello |= !peer->greeted;
     assert_true(peer->count < PEER_REQUESTS_MAX);
     struct peer_request *request = &peer->requests[peer->count++];
-    *request = (struct peer_request){conn, message->id, message->request.op, message->request.node.id, false};
+    *request = (struct peer_request){conn, message->id, message->request.op, message->request.inode.id, false};
     if (peer->on_request)
         peer->on_request(peer, request);
 }

@@ -216,7 +216,7 @@ static inline void move_key(struct pair *pair, const char *key)
 static inline int ask(struct pair *pair, struct kv_request request)
 {
     for (int left = 100000;; pair_step(pair)) {
-        struct side *side = &pair->sides[pair->map->owners[key_slot(request.node.name)] - 1];
+        struct side *side = &pair->sides[pair->map->owners[key_slot(request.inode.name)] - 1];
         int rc = run_at(side, request);
         for (uint64_t changes; pair->outcome.parks; store_finish_unparking(&side->store)) {
             for (changes = side->store.state.ownership.generation; changes == side->store.state.ownership.generation;
@@ -232,12 +232,12 @@ static inline int ask(struct pair *pair, struct kv_request request)
 
 static inline struct kv_request on_key(enum kv_op op, const char *key)
 {
-    return (struct kv_request){.op = op, .node = kv_ref_key(bytes_of(key))};
+    return (struct kv_request){.op = op, .inode = kv_ref_key(bytes_of(key))};
 }
 
 static inline struct kv_request on_keys(enum kv_op op, const char *key, const char *target)
 {
-    return (struct kv_request){.op = op, .node = kv_ref_key(bytes_of(key)), .target = kv_ref_key(bytes_of(target))};
+    return (struct kv_request){.op = op, .inode = kv_ref_key(bytes_of(key)), .target = kv_ref_key(bytes_of(target))};
 }
 
 static inline void put(struct pair *pair, const char *key, const char *value)

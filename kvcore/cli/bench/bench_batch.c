@@ -58,11 +58,11 @@ static int encode_all(const struct bench_test *test, const struct bench_options 
     }
     struct kv_request request = {.op = test->op, .value = value};
     if (test->keys > 1) {
-        request.nodes = refs;
+        request.inodes = refs;
         request.values = values;
-        request.node_count = test->keys;
+        request.inode_count = test->keys;
     } else if (test->keys || test->listing) {
-        request.node = refs[0];
+        request.inode = refs[0];
     }
     if (test->op == KV_OP_INCR)
         request.delta = 1;
@@ -150,7 +150,7 @@ int bench_batch_build_listing(const struct bench_options *options, struct bench_
         refs[i] = kv_ref_key(bytes_of(keys[i].text));
         values[i] = bytes_of("x");
     }
-    struct kv_request request = {.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = LISTING_ENTRIES};
+    struct kv_request request = {.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = LISTING_ENTRIES};
     if (rc == 0)
         rc = encode_request(&batch.bytes, 0, &request);
     free(keys);

@@ -45,7 +45,7 @@ static uint64_t parse_link_groups(const struct kv_reply *reply, struct link_grou
 {
     for (size_t first = 0, end; first < reply->count; first = end) {
         struct bytes key = {0};
-        for (end = first; end < reply->count && (end == first || !reply->fields[end].begins); end++)
+        for (end = first; end < reply->count && (end == first || !reply->fields[end].starts_row); end++)
             key = strcmp(reply->fields[end].name, "key") == 0 ? reply->fields[end].text : key;
         const struct kv_reply row = {.fields = reply->fields + first, .count = end - first};
         unsigned slot = (unsigned)(kv_reply_number(&row, "slot") % SLOTS);

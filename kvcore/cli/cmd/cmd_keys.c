@@ -12,8 +12,8 @@
 static int count_keys(struct cli *cli, const struct args *args, struct kv_request *request)
 {
     struct kv_ref *refs = cli_refs_new(args->operands, args->count, 1);
-    request->nodes = refs;
-    request->node_count = (size_t)args->count;
+    request->inodes = refs;
+    request->inode_count = (size_t)args->count;
     const struct kv_reply *reply = cli_call(cli, request);
     free(refs);
     int exit_code = cli_check(cli, args->count == 1 ? args->operands[0] : NULL, reply);
@@ -53,7 +53,7 @@ static int add(struct cli *cli, int argc, char **argv, int sign)
     args_parse_operands(&args, cli, argc, argv, 1, 2);
     /* INT64_MIN is excluded because it cannot be negated. */
     int64_t delta = args.count > 1 ? args_integer(&args, "DELTA", args.operands[1], -INT64_MAX, INT64_MAX) : 1;
-    struct kv_request request = {.op = KV_OP_INCR, .node = cli_ref(args.operands[0]), .delta = sign * delta};
+    struct kv_request request = {.op = KV_OP_INCR, .inode = cli_ref(args.operands[0]), .delta = sign * delta};
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code == EXIT_OK)
@@ -83,7 +83,7 @@ int run_expire(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 2, 2);
-    struct kv_request request = {.op = KV_OP_EXPIRE, .node = cli_ref(args.operands[0])};
+    struct kv_request request = {.op = KV_OP_EXPIRE, .inode = cli_ref(args.operands[0])};
     request.ttl_ms = args_duration_ms(&args, args.operands[1]);
     return send_boolean_request(cli, args.operands[0], &request);
 }
@@ -92,7 +92,7 @@ int run_persist(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_PERSIST, .node = cli_ref(args.operands[0])};
+    struct kv_request request = {.op = KV_OP_PERSIST, .inode = cli_ref(args.operands[0])};
     return send_boolean_request(cli, args.operands[0], &request);
 }
 
@@ -105,7 +105,7 @@ int run_ttl(struct cli *cli, int argc, char **argv)
     while (args_next(&args) != ARGS_END)
         in_ms = true;
     args_expect(&args, 1, 1);
-    struct kv_request request = {.op = KV_OP_TTL, .node = cli_ref(args.operands[0])};
+    struct kv_request request = {.op = KV_OP_TTL, .inode = cli_ref(args.operands[0])};
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code)

@@ -27,7 +27,7 @@ int run_mv(struct cli *cli, int argc, char **argv)
     args_expect(&args, 2, 2);
     if ((request.options & KV_OPT_NOREPLACE) && (request.options & KV_OPT_EXCHANGE))
         args_fail(&args, "--no-replace and --exchange are mutually exclusive");
-    request.node = cli_ref(args_directory(args.operands[0]));
+    request.inode = cli_ref(args_directory(args.operands[0]));
     request.target = cli_ref(args_directory(args.operands[1]));
     return send_pair_request(cli, args.operands, &request);
 }
@@ -42,10 +42,10 @@ int run_ln(struct cli *cli, int argc, char **argv)
         symbolic = true;
     args_expect(&args, 2, 2);
     struct kv_request request = {
-        .op = KV_OP_LINK, .node = cli_ref(args.operands[0]), .target = cli_ref(args.operands[1])};
+        .op = KV_OP_LINK, .inode = cli_ref(args.operands[0]), .target = cli_ref(args.operands[1])};
     if (symbolic)
         request = (struct kv_request){
-            .op = KV_OP_SYMLINK, .node = cli_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
+            .op = KV_OP_SYMLINK, .inode = cli_ref(args.operands[1]), .value = bytes_of(args.operands[0])};
     return send_pair_request(cli, args.operands, &request);
 }
 
@@ -53,7 +53,7 @@ int run_readlink(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 1, 1);
-    struct kv_request request = {.op = KV_OP_READLINK, .node = cli_ref(args.operands[0])};
+    struct kv_request request = {.op = KV_OP_READLINK, .inode = cli_ref(args.operands[0])};
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, args.operands[0], reply);
     if (exit_code)

@@ -20,7 +20,7 @@ static void print_target(struct cli *cli, const struct kv_attr *attr, bool quote
 {
     if (!S_ISLNK(attr->mode))
         return;
-    struct kv_request request = {.op = KV_OP_READLINK, .node = kv_ref_id(attr->id)};
+    struct kv_request request = {.op = KV_OP_READLINK, .inode = kv_ref_id(attr->id)};
     const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error)
         return;
@@ -116,7 +116,7 @@ static void print_end(struct ls *ls)
 /* Lists a single file, as ls(1) does when its argument is not a directory. */
 static int ls_file(struct ls *ls, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    struct kv_request request = {.op = KV_OP_STAT, .inode = cli_ref(key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = cli_call(ls->cli, &request);
     int exit_code = cli_check(ls->cli, key, reply);
     if (exit_code)
@@ -239,7 +239,7 @@ static int tree_level(struct tree_print *tree, uint64_t id, int depth)
 
 static int print_tree(struct tree_print *tree, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    struct kv_request request = {.op = KV_OP_STAT, .inode = cli_ref(key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = cli_call(tree->cli, &request);
     int exit_code = cli_check(tree->cli, key, reply);
     if (exit_code)

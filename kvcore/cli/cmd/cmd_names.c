@@ -58,7 +58,7 @@ int run_stat(struct cli *cli, int argc, char **argv)
         request.options |= KV_OPT_FOLLOW;
     args_expect(&args, 1, 1);
     const char *key = args_directory(args.operands[0]);
-    request.node = cli_ref(key);
+    request.inode = cli_ref(key);
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, key, reply);
     if (exit_code)
@@ -79,7 +79,7 @@ static int for_each_key(struct cli *cli, const struct args *args, struct kv_requ
     int worst = EXIT_OK;
     for (int i = 0; i < args->count; i++) {
         const char *key = args_directory(args->operands[i]);
-        request->node = cli_ref(key);
+        request->inode = cli_ref(key);
         int exit_code = cli_check(cli, key, cli_call(cli, request));
         if (exit_code == EXIT_UNREACHABLE)
             return exit_code;

@@ -21,7 +21,7 @@ static bool is_inherit(const char *value) { return strcmp(value, "inherit") == 0
 static int change_setting(struct cli *cli, const char *key, const char *xattr, const char *value)
 {
     struct kv_request request = {
-        .op = is_inherit(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .node = cli_ref(key), .name = bytes_of(xattr)};
+        .op = is_inherit(value) ? KV_OP_REMOVEXATTR : KV_OP_SETXATTR, .inode = cli_ref(key), .name = bytes_of(xattr)};
     if (!is_inherit(value))
         request.value = bytes_of(value);
     const struct kv_reply *reply = cli_call(cli, &request);
@@ -36,7 +36,7 @@ static int change_setting(struct cli *cli, const char *key, const char *xattr, c
 static const struct kv_reply *find_setting(struct cli *cli, char *key, const char *xattr)
 {
     for (;;) {
-        const struct kv_request request = {.op = KV_OP_GETXATTR, .node = cli_ref(key), .name = bytes_of(xattr)};
+        const struct kv_request request = {.op = KV_OP_GETXATTR, .inode = cli_ref(key), .name = bytes_of(xattr)};
         const struct kv_reply *reply = cli_call(cli, &request);
         char *slash = strrchr(key, '/');
         if (reply->error != -ENODATA || !*key)

@@ -64,7 +64,7 @@ static int check_reply(struct remover *remover, const char *key, const struct kv
 
 static int remove_files(struct remover *remover, const struct kv_ref *refs, size_t count)
 {
-    struct kv_request request = {.op = KV_OP_DEL, .nodes = refs, .node_count = count};
+    struct kv_request request = {.op = KV_OP_DEL, .inodes = refs, .inode_count = count};
     if (count == 0 || remover->unreachable)
         return EXIT_OK;
     const struct kv_reply *reply = cli_call(remover->cli, &request);
@@ -77,7 +77,7 @@ static int remove_files(struct remover *remover, const struct kv_ref *refs, size
 
 static int remove_directory(struct remover *remover, const struct kv_ref *ref, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_RMDIR, .node = *ref};
+    struct kv_request request = {.op = KV_OP_RMDIR, .inode = *ref};
     if (remover->unreachable)
         return EXIT_OK;
     const struct kv_reply *reply = cli_call(remover->cli, &request);
@@ -133,7 +133,7 @@ static int empty_directory(struct remover *remover, uint64_t id)
 
 static int remove_key(struct remover *remover, const char *key)
 {
-    struct kv_request request = {.op = KV_OP_UNLINK, .node = cli_ref(key)};
+    struct kv_request request = {.op = KV_OP_UNLINK, .inode = cli_ref(key)};
     const struct kv_reply *reply = cli_call(remover->cli, &request);
     if ((reply->error == -ENOENT || reply->error == -ENOTDIR) && remover->force)
         return EXIT_OK;
@@ -147,7 +147,7 @@ static int remove_key(struct remover *remover, const char *key)
         return check_reply(remover, key, reply);
     int exit_code = empty_directory(remover, reply->attr.id);
     if (exit_code == EXIT_OK)
-        exit_code = remove_directory(remover, &request.node, key);
+        exit_code = remove_directory(remover, &request.inode, key);
     progress_clear(remover);
     return exit_code;
 }

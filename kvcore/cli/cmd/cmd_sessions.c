@@ -16,7 +16,7 @@ static int run_kill(struct cli *cli, uint64_t session)
 static uint64_t last_session(const struct kv_reply *reply)
 {
     const struct kv_field *field = &reply->fields[reply->count - 1];
-    while (!field->begins)
+    while (!field->starts_row)
         field--;
     return field->number;
 }
@@ -25,7 +25,7 @@ static uint32_t count_rows(const struct kv_reply *reply)
 {
     uint32_t rows = 0;
     for (size_t i = 0; i < reply->count; i++)
-        rows += reply->fields[i].begins;
+        rows += reply->fields[i].starts_row;
     return rows;
 }
 
@@ -36,7 +36,7 @@ static void add_rows(struct rows *rows, const struct cli *cli, const struct kv_r
     struct buf fields = {0};
     for (size_t i = 0; i < reply->count; i++) {
         CHECK(buf_append(&fields, &reply->fields[i], sizeof column) == 0);
-        if (*server && (i + 1 == reply->count || reply->fields[i + 1].begins))
+        if (*server && (i + 1 == reply->count || reply->fields[i + 1].starts_row))
             CHECK(buf_append(&fields, &column, sizeof column) == 0);
     }
     rows_add(rows, cli,
@@ -105,7 +105,7 @@ int run_locks(struct cli *cli, int argc, char **argv)
     struct kv_request request = {.op = KV_OP_LOCKS, .options = KV_OPT_LIMIT, .limit = LISTING_MAX};
     struct rows rows = {0};
     if (key)
-        request.node = cli_ref(key);
+        request.inode = cli_ref(key);
     const struct kv_reply *reply = cli_call(cli, &request);
     int exit_code = cli_check(cli, key, reply);
     if (exit_code != EXIT_OK)

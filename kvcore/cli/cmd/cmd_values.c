@@ -91,7 +91,7 @@ static void count_print(const struct cli *cli, uint64_t count)
  * reported as an error. */
 static int get_in_chunks(struct cli *cli, const char *key)
 {
-    struct kv_request stat = {.op = KV_OP_STAT, .node = cli_ref(key), .options = KV_OPT_FOLLOW};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = cli_call(cli, &stat);
     int exit_code = cli_check(cli, key, reply);
     if (exit_code)
@@ -102,7 +102,7 @@ static int get_in_chunks(struct cli *cli, const char *key)
                   (unsigned long long)attr.size);
         return EXIT_FAILED;
     }
-    struct kv_request request = {.op = KV_OP_READ, .node = kv_ref_id(attr.id), .length = READ_CHUNK_BYTES};
+    struct kv_request request = {.op = KV_OP_READ, .inode = kv_ref_id(attr.id), .length = READ_CHUNK_BYTES};
     while (request.offset < attr.size && !output_failed()) {
         reply = cli_call(cli, &request);
         exit_code = cli_check(cli, key, reply);
@@ -114,7 +114,7 @@ static int get_in_chunks(struct cli *cli, const char *key)
         output_bytes(chunk);
         request.offset += chunk.len;
     }
-    stat.node = kv_ref_id(attr.id);
+    stat.inode = kv_ref_id(attr.id);
     reply = cli_call(cli, &stat);
     exit_code = cli_check(cli, key, reply);
     if (exit_code == EXIT_OK && reply->attr.version != attr.version) {
@@ -129,7 +129,7 @@ int run_get(struct cli *cli, int argc, char **argv)
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 1, 1);
     const char *key = args.operands[0];
-    struct kv_request request = {.op = KV_OP_GET, .node = cli_ref(key)};
+    struct kv_request request = {.op = KV_OP_GET, .inode = cli_ref(key)};
     const struct kv_reply *reply = cli_call(cli, &request);
     if (reply->error == -EFBIG)
         return get_in_chunks(cli, key);
@@ -179,7 +179,7 @@ static int send_value(struct cli *cli, const char *key, const char *operand, str
                       void (*print)(const struct cli *cli, uint64_t number))
 {
     struct buf input = {0};
-    request->node = cli_ref(key);
+    request->inode = cli_ref(key);
     int exit_code = read_value(cli, key, operand, request, &input);
     if (exit_code == EXIT_OK) {
         const struct kv_reply *reply = cli_call(cli, request);
@@ -240,7 +240,7 @@ int run_getrange(struct cli *cli, int argc, char **argv)
 {
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 3, 3);
-    struct kv_request request = {.op = KV_OP_GETRANGE, .node = cli_ref(args.operands[0])};
+    struct kv_request request = {.op = KV_OP_GETRANGE, .inode = cli_ref(args.operands[0])};
     request.first = args_integer(&args, "START", args.operands[1], INT64_MIN, INT64_MAX);
     request.last = args_integer(&args, "END", args.operands[2], INT64_MIN, INT64_MAX);
     const struct kv_reply *reply = cli_call(cli, &request);
@@ -272,7 +272,7 @@ int run_mget(struct cli *cli, int argc, char **argv)
     struct args args;
     args_parse_operands(&args, cli, argc, argv, 1, REFS_MAX);
     struct kv_ref *refs = cli_refs_new(args.operands, args.count, 1);
-    struct kv_request request = {.op = KV_OP_MGET, .nodes = refs, .node_count = (size_t)args.count};
+    struct kv_request request = {.op = KV_OP_MGET, .inodes = refs, .inode_count = (size_t)args.count};
     const struct kv_reply *reply = cli_call(cli, &request);
     free(refs);
     int exit_code = cli_check(cli, NULL, reply);
@@ -321,7 +321,7 @@ int run_mset(struct cli *cli, int argc, char **argv)
     struct kv_ref *refs = cli_refs_new(args.operands, args.count, 2);
     struct bytes *values = values_new(args.operands, args.count);
     struct kv_request request = {
-        .op = KV_OP_MSET, .options = split, .nodes = refs, .values = values, .node_count = count};
+        .op = KV_OP_MSET, .options = split, .inodes = refs, .values = values, .inode_count = count};
     const struct kv_reply *reply = cli_call(cli, &request);
     free(values);
     free(refs);

@@ -225,8 +225,8 @@ int run_watch(struct cli *cli, int argc, char **argv)
     for (int i = 0; i < args.count; i++)
         args_directory(args.operands[i]);
     struct kv_ref *prefixes = args.count ? cli_refs_new(args.operands, args.count, 1) : NULL;
-    watch.request.nodes = prefixes;
-    watch.request.node_count = (size_t)args.count;
+    watch.request.inodes = prefixes;
+    watch.request.inode_count = (size_t)args.count;
     int exit_code = connect_to(&watch, timeout_ms);
     if (exit_code == EXIT_OK) {
         exit_code = follow(&watch);

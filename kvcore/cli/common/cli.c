@@ -286,7 +286,7 @@ int cli_check_pair(struct cli *cli, const char *from, const char *to, const stru
 int cli_stat(struct cli *cli, const char *key, uint64_t options, struct kv_attr *ret_attr)
 {
     enum kv_op op = cli->last_op;
-    struct kv_request request = {.op = KV_OP_STAT, .node = cli_ref(key), .options = options};
+    struct kv_request request = {.op = KV_OP_STAT, .inode = cli_ref(key), .options = options};
     const struct kv_reply *reply = cli_call(cli, &request);
     cli->last_op = op;
     if (reply->error)

@@ -21,7 +21,7 @@ void listing_limit(struct listing *listing, uint32_t limit)
 static int fetch_page(struct listing *listing)
 {
     struct kv_request request = {
-        .op = KV_OP_LS, .node = listing->dir, .options = KV_OPT_LIMIT, .limit = listing->limit};
+        .op = KV_OP_LS, .inode = listing->dir, .options = KV_OPT_LIMIT, .limit = listing->limit};
     const struct kv_reply *page = &listing->page.reply;
     if (listing->with_attr)
         request.options |= KV_OPT_LONG;

@@ -41,7 +41,7 @@ static char *cell_name(const struct kv_field *field)
 
 static void add_cell(struct rows *rows, const struct kv_field *field, char *(*text)(const struct kv_field *field))
 {
-    struct cell cell = {.text = text(field), .is_number = !field->text.data, .starts_row = field->begins};
+    struct cell cell = {.text = text(field), .is_number = !field->text.data, .starts_row = field->starts_row};
     CHECK(buf_append(&rows->cells, &cell, sizeof cell) == 0);
 }
 
@@ -86,7 +86,7 @@ static void add_json(json_t *rows, const struct kv_reply *reply)
     json_t *row = NULL;
     for (size_t i = 0; i < reply->count; i++) {
         const struct kv_field *field = &reply->fields[i];
-        if (field->begins)
+        if (field->starts_row)
             json_array_append_new(rows, row = json_object());
         json_object_set_new(row, field->name, cell_json(field));
     }
@@ -107,7 +107,7 @@ void rows_add(struct rows *rows, const struct cli *cli, const struct kv_reply *r
         return;
     }
     bool needs_titles = !rows->cells.len;
-    for (size_t i = 0; needs_titles && i < reply->count && (i == 0 || !reply->fields[i].begins); i++)
+    for (size_t i = 0; needs_titles && i < reply->count && (i == 0 || !reply->fields[i].starts_row); i++)
         add_cell(rows, &reply->fields[i], cell_name);
     for (size_t i = 0; i < reply->count; i++)
         add_cell(rows, &reply->fields[i], cell_text);
@@ -152,7 +152,7 @@ static void add_columns(struct rows *rows, const json_t *row, const struct colum
 {
     for (const struct column *column = columns; column->title; column++) {
         const json_t *value = json_object_get(row, column->field);
-        struct kv_field field = {.name = column->title, .begins = column == columns};
+        struct kv_field field = {.name = column->title, .starts_row = column == columns};
         struct buf formatted = {0};
         if (value && column->format)
             column->format(&formatted, value, row);

@@ -13,7 +13,7 @@ uint64_t self_copy_inode_id(struct cli *cli, const char *path)
     if (getxattr(path, "user.kv.version", NULL, 0) < 0 ||
         statx(AT_FDCWD, path, 0, STATX_INO | STATX_BTIME, &existing) < 0)
         return 0;
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(existing.stx_ino)};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(existing.stx_ino)};
     const struct kv_reply *reply = cli_call(cli, &stat);
     int64_t btime_ns = existing.stx_btime.tv_sec * 1000000000 + existing.stx_btime.tv_nsec;
     return reply->error == 0 && reply->attr.btime_ns == btime_ns ? existing.stx_ino : 0;

@@ -232,7 +232,7 @@ static int64_t left_ms(int64_t expires_ns)
 static int put_attributes(struct sink_store *store, const struct copy_item *item, const char *key)
 {
     struct kv_request request = {.op = KV_OP_SETATTR,
-                                 .node = cli_ref(key),
+                                 .inode = cli_ref(key),
                                  .options = KV_OWNER_OPTIONS | KV_OPT_ATIME | KV_OPT_MTIME,
                                  .mode = item->mode & 07777,
                                  .uid = item->uid,
@@ -244,13 +244,13 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
         request.options &= ~KV_OPT_MODE;
     for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
         struct kv_request set = {
-            .op = KV_OP_SETXATTR, .node = cli_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+            .op = KV_OP_SETXATTR, .inode = cli_ref(key), .name = item->xattrs[i].name, .value = item->xattrs[i].value};
         rc = put(store, item->path, &set, 0);
     }
     if (rc == 0)
         rc = put(store, item->path, &request, 0);
     if (rc == 0 && item->expires_ns) {
-        struct kv_request expire = {.op = KV_OP_EXPIRE, .node = cli_ref(key), .ttl_ms = left_ms(item->expires_ns)};
+        struct kv_request expire = {.op = KV_OP_EXPIRE, .inode = cli_ref(key), .ttl_ms = left_ms(item->expires_ns)};
         rc = put(store, item->path, &expire, 0);
     }
     return rc;
@@ -258,13 +258,13 @@ static int put_attributes(struct sink_store *store, const struct copy_item *item
 
 static int put_unlink(struct sink_store *store, const struct copy_item *item, const char *key)
 {
-    struct kv_request unlink = {.op = KV_OP_UNLINK, .node = cli_ref(key)};
+    struct kv_request unlink = {.op = KV_OP_UNLINK, .inode = cli_ref(key)};
     return put(store, item->path, &unlink, -ENOENT);
 }
 
 static int make_dir(struct sink_store *store, const struct copy_item *item)
 {
-    struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = cli_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
+    struct kv_request mkdir = {.op = KV_OP_MKDIR, .inode = cli_ref(store->key), .options = KV_OPT_MODE, .mode = 0700};
     bool is_new = !store->exists;
     if (store->exists && !S_ISDIR(store->existing.mode))
         return -EEXIST;
@@ -279,7 +279,7 @@ static int make_dir(struct sink_store *store, const struct copy_item *item)
      * fills. */
     for (size_t i = 0; rc == 0 && i < item->xattr_count; i++) {
         struct kv_request set = {
-            .op = KV_OP_SETXATTR, .node = mkdir.node, .name = item->xattrs[i].name, .value = item->xattrs[i].value};
+            .op = KV_OP_SETXATTR, .inode = mkdir.inode, .name = item->xattrs[i].name, .value = item->xattrs[i].value};
         if (bytes_equal(set.name, bytes_of(XATTR_EVICT)))
             rc = put(store, item->path, &set, -EPERM);
     }
@@ -321,7 +321,7 @@ static int link_across(struct sink_store *store, const struct copy_item *item, c
     const char *copy = id_paths_find_or_add(&store->copies, key_slot(link->target.name), attr.id, store->key);
     if (!copy)
         return make_copy(store, item, first);
-    link->node = cli_ref(copy);
+    link->inode = cli_ref(copy);
     return put(store, item->path, link, 0);
 }
 
@@ -332,8 +332,8 @@ static int make_link(struct sink_store *store, const struct copy_item *item)
     int len = snprintf(first, sizeof first, "%s%s%s", store->top, slash, item->hard_link);
     if (len < 0 || (size_t)len >= sizeof first)
         return -ENAMETOOLONG;
-    struct kv_request link = {.op = KV_OP_LINK, .node = cli_ref(first), .target = cli_ref(store->key)};
-    if (key_slot(link.node.name) != key_slot(link.target.name))
+    struct kv_request link = {.op = KV_OP_LINK, .inode = cli_ref(first), .target = cli_ref(store->key)};
+    if (key_slot(link.inode.name) != key_slot(link.target.name))
         return link_across(store, item, first, &link);
     return put(store, item->path, &link, 0);
 }
@@ -341,12 +341,12 @@ static int make_link(struct sink_store *store, const struct copy_item *item)
 static int make_other(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request make = {.op = KV_OP_MKNOD,
-                              .node = cli_ref(store->key),
+                              .inode = cli_ref(store->key),
                               .options = KV_OPT_MODE | KV_OPT_RDEV,
                               .mode = item->mode,
                               .rdev = item->rdev};
     if (S_ISLNK(item->mode)) {
-        make = (struct kv_request){.op = KV_OP_SYMLINK, .node = cli_ref(store->key), .value = bytes_of(item->target)};
+        make = (struct kv_request){.op = KV_OP_SYMLINK, .inode = cli_ref(store->key), .value = bytes_of(item->target)};
     }
     int rc = put(store, item->path, &make, 0);
     return rc < 0 ? rc : put_attributes(store, item, store->key);
@@ -387,7 +387,7 @@ static int begin_temporary(struct sink_store *store, const struct copy_item *ite
                  store->temp_count++);
     while (key_slot(bytes_of(store->temp_key)) != slot);
     struct kv_request create = {
-        .op = KV_OP_CREATE, .node = cli_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
+        .op = KV_OP_CREATE, .inode = cli_ref(store->temp_key), .options = KV_OPT_MODE | KV_OPT_NX, .mode = 0600};
     int rc = put(store, item->path, &create, 0);
     store->is_temporary = rc == 0;
     return rc;
@@ -399,20 +399,20 @@ static int store_write(struct item_sink *sink, struct copy *copy, const struct c
     struct sink_store *store = (struct sink_store *)sink;
     (void)copy;
     if (offset == 0 && chunk.len == item->size) {
-        struct kv_request set = {.op = KV_OP_SET, .node = cli_ref(store->key), .value = chunk};
+        struct kv_request set = {.op = KV_OP_SET, .inode = cli_ref(store->key), .value = chunk};
         store->is_set = true;
         return put(store, item->path, &set, 0);
     }
     int rc = store->is_temporary ? 0 : begin_temporary(store, item);
-    struct kv_request write = {.op = KV_OP_WRITE, .node = cli_ref(store->temp_key), .offset = offset, .value = chunk};
+    struct kv_request write = {.op = KV_OP_WRITE, .inode = cli_ref(store->temp_key), .offset = offset, .value = chunk};
     return rc < 0 ? rc : put(store, item->path, &write, 0);
 }
 
 static int end_temporary(struct sink_store *store, const struct copy_item *item)
 {
     struct kv_request size = {
-        .op = KV_OP_SETATTR, .node = cli_ref(store->temp_key), .options = KV_OPT_SIZE, .size = item->size};
-    struct kv_request rename = {.op = KV_OP_RENAME, .node = cli_ref(store->temp_key), .target = cli_ref(store->key)};
+        .op = KV_OP_SETATTR, .inode = cli_ref(store->temp_key), .options = KV_OPT_SIZE, .size = item->size};
+    struct kv_request rename = {.op = KV_OP_RENAME, .inode = cli_ref(store->temp_key), .target = cli_ref(store->key)};
     int rc = put(store, item->path, &size, 0);
     if (rc == 0)
         rc = put_attributes(store, item, store->temp_key);
@@ -435,7 +435,7 @@ static int store_end(struct item_sink *sink, struct copy *copy, const struct cop
         return rc;
     }
     if (!store->is_set && !store->is_temporary && item->size == 0) {
-        struct kv_request set = {.op = KV_OP_SET, .node = cli_ref(store->key), .value = bytes_of("")};
+        struct kv_request set = {.op = KV_OP_SET, .inode = cli_ref(store->key), .value = bytes_of("")};
         rc = put(store, item->path, &set, 0);
         store->is_set = true;
     }

@@ -95,8 +95,8 @@ static void prefetch_page(struct dir_level *level)
     const struct kv_entry *entries = level->listing.page.reply.entries;
     for (size_t i = 0; i < level->count; i++) {
         const struct kv_attr *attr = &entries[i].attr;
-        struct kv_request value = {.op = KV_OP_READ, .node = kv_ref_id(attr->id), .length = PAGE_VALUE_BYTES + 1};
-        struct kv_request names = {.op = KV_OP_LISTXATTR, .node = kv_ref_id(attr->id)};
+        struct kv_request value = {.op = KV_OP_READ, .inode = kv_ref_id(attr->id), .length = PAGE_VALUE_BYTES + 1};
+        struct kv_request names = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(attr->id)};
         if (S_ISLNK(attr->mode))
             value.op = KV_OP_READLINK;
         if (S_ISLNK(attr->mode) || (S_ISREG(attr->mode) && attr->size && attr->size <= PAGE_VALUE_BYTES))
@@ -164,7 +164,7 @@ static int fill_item(struct source_store *store, struct copy_item *item)
 
 static int first_item(struct source_store *store, struct copy *copy, struct copy_item *ret_item)
 {
-    struct kv_request stat = {.op = KV_OP_STAT, .node = cli_ref(store->key), .options = KV_OPT_FOLLOW};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = cli_ref(store->key), .options = KV_OPT_FOLLOW};
     const struct kv_reply *reply = cli_call(store->cli, &stat);
     store->is_started = true;
     if (!reply->error && !S_ISDIR(reply->attr.mode)) {
@@ -211,7 +211,7 @@ static int update_size(struct source_store *store)
     attr->size = attr->stored = size;
     if (size <= PAGE_VALUE_BYTES)
         return 0;
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(attr->id)}; /* now too large: read in chunks */
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(attr->id)}; /* now too large: read in chunks */
     const struct kv_reply *reply = cli_call(store->cli, &stat);
     if (reply->error == 0)
         *attr = reply->attr;
@@ -255,7 +255,7 @@ int source_store_single(struct item_source *source, struct copy_item *ret_item)
     if (rc < 0)
         return rc;
     struct kv_request value = {.op = S_ISLNK(store->attr.mode) ? KV_OP_READLINK : KV_OP_READ,
-                               .node = kv_ref_id(store->attr.id),
+                               .inode = kv_ref_id(store->attr.id),
                                .length = PAGE_VALUE_BYTES};
     reply_copy_set(&store->single, cli_call(store->cli, &value));
     store->value = &store->single.reply;
@@ -317,7 +317,7 @@ static struct bytes bytes_copy(struct bytes bytes)
 
 static int find_xattrs(struct source_store *store)
 {
-    struct kv_request list = {.op = KV_OP_LISTXATTR, .node = kv_ref_id(store->attr.id)};
+    struct kv_request list = {.op = KV_OP_LISTXATTR, .inode = kv_ref_id(store->attr.id)};
     struct reply_copy fetched = {0};
     const struct kv_reply *names = store->names;
     xattrs_clear(store);
@@ -330,7 +330,7 @@ static int find_xattrs(struct source_store *store)
     CHECK(store->xattrs);
     for (size_t i = 0; rc == 0 && i < names->count; i++) {
         struct kv_request get = {
-            .op = KV_OP_GETXATTR, .node = kv_ref_id(store->attr.id), .name = names->entries[i].name};
+            .op = KV_OP_GETXATTR, .inode = kv_ref_id(store->attr.id), .name = names->entries[i].name};
         const struct kv_reply *reply = cli_call(store->cli, &get);
         if (reply->error == -ENODATA)
             continue;
@@ -362,7 +362,7 @@ static int add_extent(struct source_store *store, uint64_t offset, uint64_t leng
 static int seek(struct source_store *store, uint64_t offset, bool hole, uint64_t *ret_offset)
 {
     struct kv_request request = {
-        .op = KV_OP_SEEK, .node = kv_ref_id(store->attr.id), .offset = offset, .options = hole ? KV_OPT_HOLE : 0};
+        .op = KV_OP_SEEK, .inode = kv_ref_id(store->attr.id), .offset = offset, .options = hole ? KV_OPT_HOLE : 0};
     const struct kv_reply *reply = cli_call(store->cli, &request);
     if (reply->error == 0)
         *ret_offset = reply->uint;
@@ -439,7 +439,7 @@ static int store_read(struct item_source *source, const struct copy_item *item, 
             chunk = prefetched_chunk(store, length);
         } else if (length) {
             struct kv_request read = {
-                .op = KV_OP_READ, .node = kv_ref_id(store->attr.id), .offset = store->offset, .length = length};
+                .op = KV_OP_READ, .inode = kv_ref_id(store->attr.id), .offset = store->offset, .length = length};
             const struct kv_reply *reply = cli_call(store->cli, &read);
             if (reply->error)
                 return reply->error;

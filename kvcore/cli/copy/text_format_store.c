@@ -94,13 +94,13 @@ static int check_target(const struct import *import, const struct text_row *row,
 /* Checks that every row can be set in the store's current state. */
 static int check_targets(struct import *import)
 {
-    struct kv_request root = {.op = KV_OP_STAT, .node = cli_ref("")};
+    struct kv_request root = {.op = KV_OP_STAT, .inode = cli_ref("")};
     size_t count = text_table_count(import->table);
     int exit_code = cli_check(import->copy->cli, NULL, cli_call(import->copy->cli, &root)); /* connects */
     for (size_t from = 0; exit_code == EXIT_OK && from < count; from += REQUESTS_MAX) {
         size_t window = count - from < REQUESTS_MAX ? count - from : REQUESTS_MAX;
         for (size_t i = 0; i < window; i++) {
-            struct kv_request stat = {.op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .node = import->refs[from + i]};
+            struct kv_request stat = {.op = KV_OP_STAT, .options = KV_OPT_FOLLOW, .inode = import->refs[from + i]};
             batch_submit(&import->batch, i, &stat);
         }
         batch_wait(&import->batch);
@@ -134,9 +134,9 @@ static int set_some(struct import *import, size_t *at)
          sent_bytes += bytes) {
         lens[requests] = batch_len(import, *at, &bytes);
         struct kv_request set = {.op = KV_OP_MSET,
-                                 .nodes = import->refs + *at,
+                                 .inodes = import->refs + *at,
                                  .values = import->values + *at,
-                                 .node_count = lens[requests]};
+                                 .inode_count = lens[requests]};
         batch_submit(&import->batch, requests, &set);
         *at += lens[requests++];
     }
@@ -244,7 +244,7 @@ static int write_link(struct sink_text *to, struct copy *copy, const struct copy
 {
     char key[KEY_BYTES_MAX + 1];
     snprintf(key, sizeof key, "%s%s%s", to->directory, *to->directory ? "/" : "", item->path);
-    struct kv_request get = {.op = KV_OP_GET, .node = cli_ref(key)};
+    struct kv_request get = {.op = KV_OP_GET, .inode = cli_ref(key)};
     const struct kv_reply *reply = cli_call(copy->cli, &get);
     if (!reply->error)
         write_row(to, copy, item, kv_reply_bytes(reply));

@@ -57,7 +57,7 @@ void merge_root(struct kv_attr *whole, const struct kv_attr *part)
     whole->mtime_ns = later(whole->mtime_ns, part->mtime_ns);
     whole->ctime_ns = later(whole->ctime_ns, part->ctime_ns);
     whole->leased = whole->leased && part->leased;
-    whole->plain = whole->plain && part->plain;
+    whole->no_xattrs = whole->no_xattrs && part->no_xattrs;
 }
 
 static bool is_summed(const char *name)

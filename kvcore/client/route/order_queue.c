@@ -17,9 +17,9 @@ void order_queue_assign(struct order_queue_set *set, const struct kv_request *re
     set->count = 0;
     if (!inode || route_may_block(request) || request->op == KV_OP_KEEP || request->op == KV_OP_RELEASE)
         return;
-    for (size_t i = 0; i < request->node_count; i++)
-        set->indexes[set->count++] = order_queue_index(&request->nodes[i]);
-    if (request->node_count || ref_is_root(inode))
+    for (size_t i = 0; i < request->inode_count; i++)
+        set->indexes[set->count++] = order_queue_index(&request->inodes[i]);
+    if (request->inode_count || ref_is_root(inode))
         return;
     set->indexes[set->count++] = order_queue_index(inode);
     if (target)

@@ -28,17 +28,17 @@ static void copy_bytes(char **at, struct bytes *bytes)
 
 static size_t request_bytes(const struct kv_request *request)
 {
-    size_t bytes = request->node.name.len + request->target.name.len + request->value.len + request->name.len +
+    size_t bytes = request->inode.name.len + request->target.name.len + request->value.len + request->name.len +
                    request->after.len + request->groups.len + request->host.len + request->durability.len;
-    for (size_t i = 0; i < request->node_count; i++)
-        bytes += request->nodes[i].name.len + (request->values ? request->values[i].len : 0);
+    for (size_t i = 0; i < request->inode_count; i++)
+        bytes += request->inodes[i].name.len + (request->values ? request->values[i].len : 0);
     return bytes;
 }
 
 /* A single allocation holds the route, then its refs, values, positions and queue indexes, then all byte strings. */
 struct route *route_new(struct router *router, struct route *parent, const struct kv_request *request)
 {
-    size_t count = request->node_count;
+    size_t count = request->inode_count;
     size_t arrays = count * (sizeof(struct kv_ref) + sizeof(struct bytes) + sizeof(uint32_t));
     size_t queues = (count + 2) * sizeof(uint16_t), bytes = arrays + queues + request_bytes(request);
     struct route *route = malloc(sizeof *route + bytes);
@@ -47,27 +47,28 @@ struct route *route_new(struct router *router, struct route *parent, const struc
     struct kv_ref *refs = (struct kv_ref *)(route + 1);
     struct bytes *values = (struct bytes *)(refs + count);
     uint32_t *positions = (uint32_t *)(values + count);
-    *route = (struct route){.shard_call = {.on_reply = on_shard_reply, .patient = parent && parent->shard_call.patient},
-                            .router = router,
-                            .request = *request,
-                            .sequence = parent ? parent->sequence : ++router->sequence,
-                            .parent = parent,
-                            .queues.indexes = (uint16_t *)(positions + count),
-                            .positions = positions,
-                            .bytes = parent ? 0 : bytes};
+    *route = (struct route){
+        .shard_call = {.on_reply = on_shard_reply, .no_deadline = parent && parent->shard_call.no_deadline},
+        .router = router,
+        .request = *request,
+        .sequence = parent ? parent->sequence : ++router->sequence,
+        .parent = parent,
+        .queues.indexes = (uint16_t *)(positions + count),
+        .positions = positions,
+        .bytes = parent ? 0 : bytes};
     struct kv_request *copy = &route->request;
-    struct bytes *fields[] = {&copy->node.name, &copy->target.name, &copy->value, &copy->name,
-                              &copy->after,     &copy->groups,      &copy->host,  &copy->durability};
+    struct bytes *fields[] = {&copy->inode.name, &copy->target.name, &copy->value, &copy->name,
+                              &copy->after,      &copy->groups,      &copy->host,  &copy->durability};
     char *at = (char *)route->queues.indexes + queues;
     for (size_t i = 0; i < sizeof fields / sizeof *fields; i++)
         copy_bytes(&at, fields[i]);
     for (size_t i = 0; i < count; i++) {
-        refs[i] = request->nodes[i];
+        refs[i] = request->inodes[i];
         values[i] = request->values ? request->values[i] : (struct bytes){0};
         copy_bytes(&at, &refs[i].name);
         copy_bytes(&at, &values[i]);
     }
-    copy->nodes = count ? refs : NULL;
+    copy->inodes = count ? refs : NULL;
     copy->values = count && request->values ? values : NULL;
     order_queue_assign(&route->queues, &route->request);
     TAILQ_INIT(&route->subrequests);
@@ -90,7 +91,7 @@ struct route *route_send_internal(struct router_shard *shard, const struct kv_re
     struct route *route = shard->router->stopped ? NULL : route_new(shard->router, NULL, request);
     if (!route)
         return NULL;
-    route->shard_call.patient = true;
+    route->shard_call.no_deadline = true;
     route->on_done = on_done;
     route->due_ms = due_ms;
     pin(route, shard);
@@ -120,7 +121,7 @@ static void dequeue(struct route *route)
 static void deadline_start(struct route *route, int64_t deadline_ms)
 {
     struct router *router = route->router;
-    if (!route->call || route->call->patient || !router->options.timeout_ms || route->deadline_ms)
+    if (!route->call || route->call->no_deadline || !router->options.timeout_ms || route->deadline_ms)
         return;
     route->deadline_ms = deadline_ms ? deadline_ms : router_now_ms(router) + router->options.timeout_ms;
     TAILQ_INSERT_TAIL(&router->deadlines, route, by_deadline);
@@ -333,7 +334,7 @@ static void fail_as_removed(struct route *route)
 {
     struct kv_reply reply = {0};
     kv_reply_fail(&reply, KV_MOVED, "there is no shard %u", route->pinned->number);
-    reply.stamp = route->router->map->version;
+    reply.routing_version = route->router->map->version;
     route_finish_soon(route, &reply);
 }
 
@@ -444,8 +445,8 @@ void route_retry_later(struct route *route, struct router_shard *shard, const st
 {
     if (reply != &route->result.reply)
         memcpy(route->result.reply.text, reply->text, sizeof reply->text);
-    if (shard && reply->stamp && reply->error != -ESTALE)
-        router_hint_map(shard, reply->stamp);
+    if (shard && reply->routing_version && reply->error != -ESTALE)
+        router_hint_map(shard, reply->routing_version);
     block_until(route, router_now_ms(route->router) + redirect_wait_ms(route));
 }
 
@@ -472,15 +473,15 @@ static void record_reply(struct route *route, const struct kv_reply *reply)
         route_record_location(linked ? linked : shard, reply->attr.id);
     for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape != KV_ENTRY_NAME && i < reply->count; i++)
         route_record_location(shard, reply->entries[i].attr.id);
-    for (size_t i = 0; reply->touched && i < reply->touched_count; i++)
-        if (reply->touched[i].mode)
-            route_record_location(shard, reply->touched[i].id);
+    for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++)
+        if (reply->post_op_attrs[i].mode)
+            route_record_location(shard, reply->post_op_attrs[i].id);
 }
 
 static void follow_symlink(struct route *route, const struct kv_reply *reply)
 {
     struct kv_request *request = &route->request;
-    struct kv_ref *inode = request->node_count ? (struct kv_ref *)(route + 1) : &request->node;
+    struct kv_ref *inode = request->inode_count ? (struct kv_ref *)(route + 1) : &request->inode;
     route->rewritten.len = 0;
     if (++route->symlinks > SYMLINK_DEPTH_MAX) {
         route_fail(route, -ELOOP, "%s: %s", kv_op_info(request->op)->name, error_text(-ELOOP));
@@ -498,7 +499,7 @@ static void handle_moved(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
     const struct kv_ref *inode = route_inode(&route->request);
-    bool is_known = router->map && reply->stamp <= router->map->version;
+    bool is_known = router->map && reply->routing_version <= router->map->version;
     order_queue_serialize(route->router->queues, &route->queues, true);
     if (inode && ref_routes_by_id(inode))
         id_shard_map_remove(&router->locations, id_shard_map_find(&router->locations, inode->id));
@@ -518,7 +519,7 @@ static bool should_locate(const struct route *route, const struct kv_reply *repl
     const struct router *router = route->router;
     if (reply->error != -ESTALE || !route->shard)
         return false;
-    return reply->stamp ||
+    return reply->routing_version ||
            (router->map && (router->map->cluster ? !route->shard->in_map : router->map->shard_count > 1));
 }
 
@@ -537,7 +538,7 @@ static void finish_reroute(struct route *route)
 static void handle_reply(struct route *route, const struct kv_reply *reply)
 {
     struct router *router = route->router;
-    bool has_version = reply->error && reply->stamp;
+    bool has_version = reply->error && reply->routing_version;
     dequeue(route);
     if (route->shard && !has_version)
         record_reply(route, reply);
@@ -547,9 +548,10 @@ static void handle_reply(struct route *route, const struct kv_reply *reply)
         fail_as_overdue(route);
     } else if (route->pinned || (!route->call && !route->parent)) {
         if (has_version && route->shard && reply->error != -ESTALE)
-            router_hint_map(route->shard, reply->stamp);
+            router_hint_map(route->shard, reply->routing_version);
         route_finish(route, reply);
-    } else if (route->request.node_count > 1 && has_version && (reply->error == KV_DETOUR || reply->error == -ESTALE)) {
+    } else if (route->request.inode_count > 1 && has_version &&
+               (reply->error == KV_DETOUR || reply->error == -ESTALE)) {
         route->split_each_key = true;
         route_retry(route);
     } else if (should_locate(route, reply)) {
@@ -628,7 +630,7 @@ void route_withdraw(struct route *route)
 static void attach_call(struct route *route, struct kv_call *call, int64_t deadline_ms)
 {
     route->call = call;
-    route->shard_call.patient = call->patient;
+    route->shard_call.no_deadline = call->no_deadline;
     route->router->call_count++;
     call->backend_state = route;
     deadline_start(route, deadline_ms);

@@ -76,7 +76,7 @@ static int collect_rows(const struct route *parent, struct buf *rows)
     TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
         const struct kv_reply *reply = &sub->result.reply;
         for (size_t first = 0, end; first < reply->count; first = end) {
-            for (end = first + 1; end < reply->count && !reply->fields[end].begins;)
+            for (end = first + 1; end < reply->count && !reply->fields[end].starts_row;)
                 end++;
             struct row row = {&reply->fields[first], end - first, sub->pinned->number,
                               parent->request.op == KV_OP_CLIENTS ? reply->fields[first].number : rows->len};
@@ -118,7 +118,7 @@ static void finish_rows(struct route *parent)
 static void on_subrequest(struct route *parent, struct route *sub)
 {
     enum kv_reply_kind kind = kv_op_info(parent->request.op)->reply;
-    if (sub->result.reply.error == KV_MOVED && sub->result.reply.stamp)
+    if (sub->result.reply.error == KV_MOVED && sub->result.reply.routing_version)
         route_retry_later(parent, sub->pinned, &sub->result.reply);
     else if (sub->result.reply.error)
         route_finish(parent, &sub->result.reply);
@@ -170,7 +170,7 @@ bool all_begin(struct route *route)
     case KV_OP_SNAPSHOT:
     case KV_OP_INFO:
     case KV_OP_CLIENTS:
-        if (!ref_is_root(&route->request.node))
+        if (!ref_is_root(&route->request.inode))
             return false;
         send_to_all(route);
         return true;

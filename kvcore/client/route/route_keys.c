@@ -12,9 +12,9 @@ struct sorted_key {
 bool keys_are_spread(const struct route *route)
 {
     const struct kv_request *request = &route->request;
-    const struct router_shard *first = request->node_count ? route_shard_of(route->router, &request->nodes[0]) : NULL;
-    for (size_t i = 1; i < request->node_count; i++)
-        if (route_shard_of(route->router, &request->nodes[i]) != first)
+    const struct router_shard *first = request->inode_count ? route_shard_of(route->router, &request->inodes[0]) : NULL;
+    for (size_t i = 1; i < request->inode_count; i++)
+        if (route_shard_of(route->router, &request->inodes[i]) != first)
             return true;
     return false;
 }
@@ -28,7 +28,7 @@ void keys_reject(struct route *route)
 
 static void finish_values(struct route *parent)
 {
-    size_t count = parent->request.node_count;
+    size_t count = parent->request.inode_count;
     struct kv_entry *entries = calloc(count, sizeof *entries);
     const struct route *sub;
     bool fits = true;
@@ -37,8 +37,8 @@ static void finish_values(struct route *parent)
         return;
     }
     TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
-        fits = fits && sub->result.reply.count == sub->request.node_count;
-        for (size_t i = 0; fits && i < sub->request.node_count; i++)
+        fits = fits && sub->result.reply.count == sub->request.inode_count;
+        for (size_t i = 0; fits && i < sub->request.inode_count; i++)
             entries[sub->positions[i]] = sub->result.reply.entries[i];
     }
     if (fits)
@@ -81,14 +81,14 @@ static bool add_subrequests(struct route *route, const struct sorted_key *keys, 
 {
     const struct kv_request *whole = &route->request;
     struct kv_request request = *whole;
-    request.nodes = refs;
+    request.inodes = refs;
     request.values = whole->values ? values : NULL;
-    for (size_t first = 0, n; first < whole->node_count; first += n) {
-        for (n = 0; first + n < whole->node_count && keys[first + n].shard == keys[first].shard; n++) {
-            refs[n] = whole->nodes[keys[first + n].position];
+    for (size_t first = 0, n; first < whole->inode_count; first += n) {
+        for (n = 0; first + n < whole->inode_count && keys[first + n].shard == keys[first].shard; n++) {
+            refs[n] = whole->inodes[keys[first + n].position];
             values[n] = whole->values ? whole->values[keys[first + n].position] : (struct bytes){0};
         }
-        request.node_count = n;
+        request.inode_count = n;
         struct route *sub = route_new(route->router, route, &request);
         if (!sub)
             return false;
@@ -100,13 +100,13 @@ static bool add_subrequests(struct route *route, const struct sorted_key *keys, 
 
 static void split(struct route *route)
 {
-    size_t count = route->request.node_count;
+    size_t count = route->request.inode_count;
     struct sorted_key *keys = calloc(count, sizeof *keys);
     struct kv_ref *refs = calloc(count, sizeof *refs);
     struct bytes *values = calloc(count, sizeof *values);
     for (uint32_t i = 0; keys && i < count; i++)
         keys[i] = (struct sorted_key){
-            route->split_each_key ? i : route_shard_of(route->router, &route->request.nodes[i])->number, i};
+            route->split_each_key ? i : route_shard_of(route->router, &route->request.inodes[i])->number, i};
     if (keys)
         qsort(keys, count, sizeof *keys, compare_keys);
     if (keys && refs && values && add_subrequests(route, keys, refs, values))
@@ -124,7 +124,7 @@ bool keys_begin(struct route *route)
 {
     const struct kv_request *request = &route->request;
     enum kv_op op = request->op;
-    if (request->node_count < 2 || request->options & KV_OPT_IF_VERSION ||
+    if (request->inode_count < 2 || request->options & KV_OPT_IF_VERSION ||
         (op != KV_OP_MGET && op != KV_OP_EXISTS && op != KV_OP_DEL && op != KV_OP_MSET))
         return false;
     if (!route->split_each_key && !keys_are_spread(route))

@@ -23,7 +23,7 @@ static void query_all(struct route *route)
     struct router_shard *shard;
     struct kv_request stat = {.op = KV_OP_STAT,
                               .options = router_in_cluster(router) ? KV_OPT_MAP : 0,
-                              .node = kv_ref_id(wanted_ref(route)->id),
+                              .inode = kv_ref_id(wanted_ref(route)->id),
                               .map_version = router->map->version};
     route->locate.round++;
     route_drop_subrequests(route);
@@ -91,7 +91,7 @@ static void finish_round(struct route *route)
             route_finish(route, reply);
             return;
         }
-        versions_hash = (versions_hash + reply->stamp + sub->pinned->number) * 0x9e3779b97f4a7c15ull;
+        versions_hash = (versions_hash + reply->routing_version + sub->pinned->number) * 0x9e3779b97f4a7c15ull;
     }
     bool is_certain =
         !router_in_cluster(route->router) || (route->locate.round > 1 && versions_hash == route->locate.versions_hash);
@@ -105,7 +105,7 @@ static void finish_round(struct route *route)
 static void on_subrequest(struct route *route, struct route *sub)
 {
     const struct kv_reply *reply = &sub->result.reply;
-    if (reply->error == KV_MOVED && reply->stamp)
+    if (reply->error == KV_MOVED && reply->routing_version)
         route_retry_later(route, sub->pinned, reply);
     else if (reply->error && !route->outstanding)
         finish_round(route);

@@ -4,8 +4,8 @@ const struct kv_ref *route_inode(const struct kv_request *request)
 {
     const char *args = kv_op_info(request->op)->args;
     if (args[args[0] == '?'] == 'n')
-        return &request->node;
-    return request->node_count ? &request->nodes[0] : NULL;
+        return &request->inode;
+    return request->inode_count ? &request->inodes[0] : NULL;
 }
 
 const struct kv_ref *route_target(const struct kv_request *request)

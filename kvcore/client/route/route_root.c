@@ -139,7 +139,7 @@ void root_tick(struct router *router)
 
 void root_invalidate(struct router_shard *shard)
 {
-    shard->root.leased = shard->root.plain = false;
+    shard->root.leased = shard->root.no_xattrs = false;
     shard->root_invalidated_at = ++shard->router->invalidations;
 }
 
@@ -170,7 +170,7 @@ static bool merged_root(struct router *router, bool is_partial, struct kv_attr *
         whole.mtime_ns += router->mtime.added_ns;
     /* A shard that has gained slots may be missing until the new map has been read. */
     whole.leased = whole.leased && !router_map_is_stale(router);
-    whole.plain = whole.plain && whole.leased;
+    whole.no_xattrs = whole.no_xattrs && whole.leased;
     *ret_attr = whole;
     return true;
 }
@@ -181,10 +181,10 @@ static void cache_attr(struct router_shard *shard, const struct route *route, co
 {
     if (shard->root.leased && attr->version < shard->root.version)
         return;
-    bool was_plain = shard->root.plain && attr->version == shard->root.version;
+    bool was_plain = shard->root.no_xattrs && attr->version == shard->root.version;
     shard->root = *attr;
     shard->root.leased = attr->leased && shard->root_invalidated_at <= route->invalidations;
-    shard->root.plain = shard->root.leased && (attr->plain || was_plain);
+    shard->root.no_xattrs = shard->root.leased && (attr->no_xattrs || was_plain);
 }
 
 /* A session's own writes cause no recall. So unless the reply lists the modified inodes, any write may have modified
@@ -192,18 +192,18 @@ static void cache_attr(struct router_shard *shard, const struct route *route, co
 void root_update(struct router_shard *shard, const struct route *route, const struct kv_reply *reply)
 {
     struct router *router = shard->router;
-    struct kv_attr *touched = reply->error ? NULL : (struct kv_attr *)(uintptr_t)reply->touched;
+    struct kv_attr *touched = reply->error ? NULL : (struct kv_attr *)(uintptr_t)reply->post_op_attrs;
     if (shard->root.leased && !touched && kv_op_info(route->request.op)->flags & KV_OP_W &&
         route->request.op != KV_OP_RELEASE)
         root_invalidate(shard);
     if (!reply->error && reply->kind == KV_REPLY_ATTR && reply->attr.id == ROOT_ID)
         cache_attr(shard, route, &reply->attr);
-    for (size_t i = 0; touched && i < reply->touched_count; i++) {
+    for (size_t i = 0; touched && i < reply->post_op_count; i++) {
         if (touched[i].id != ROOT_ID)
             continue;
         cache_attr(shard, route, &touched[i]);
         if (!router->map || !merged_root(router, false, &touched[i]) || !touched[i].leased) {
-            touched[i].leased = touched[i].plain = false;
+            touched[i].leased = touched[i].no_xattrs = false;
             touched[i].version = UINT64_MAX; /* newer than any version that the caller has cached */
         }
     }
@@ -231,7 +231,7 @@ static bool is_partial(const struct route *parent)
 
 static bool is_redirect(const struct route *sub)
 {
-    return sub && sub->result.reply.error == KV_MOVED && sub->result.reply.stamp;
+    return sub && sub->result.reply.error == KV_MOVED && sub->result.reply.routing_version;
 }
 
 /* Returns true if the subrequest failed, in which case the parent has been finished or will be retried. */
@@ -262,7 +262,7 @@ static void stat_begin(struct route *route)
 {
     struct router *router = route->router;
     const struct kv_request stat = {.op = KV_OP_STAT,
-                                    .node = kv_ref_id(ROOT_ID), /* a shard grants no lease for a key */
+                                    .inode = kv_ref_id(ROOT_ID), /* a shard grants no lease for a key */
                                     .options = (route->request.options & (KV_OPT_LEASE | KV_OPT_TRAVERSE)) |
                                                (router_in_cluster(router) ? KV_OPT_MAP : 0),
                                     .map_version = router->map->version};
@@ -276,7 +276,7 @@ static void stat_begin(struct route *route)
 static void on_written_all(struct route *parent, struct route *sub)
 {
     struct kv_reply reply = {.kind = kv_op_info(parent->request.op)->reply,
-                             .tells_touched = kv_tells_touched(parent->request.op, parent->request.options)};
+                             .has_post_op = kv_op_has_post_op(parent->request.op, parent->request.options)};
     if (parent->outstanding)
         return;
     TAILQ_FOREACH(sub, &parent->subrequests, sibling) {
@@ -372,7 +372,7 @@ static void finish_page(struct route *parent, struct merged_page *page)
                              .count = merged_page_finish(page, limit_of(&parent->request)),
                              .entries = entries};
     for (size_t i = 0; i < reply.count && parent->invalidations != parent->router->invalidations; i++)
-        entries[i].attr.leased = entries[i].attr.plain = false;
+        entries[i].attr.leased = entries[i].attr.no_xattrs = false;
     if (!reply.count && page->has_end)
         list_after(parent, &page->end);
     else if (!page->by_cookie && page->has_end && reply.count < limit_of(&parent->request))

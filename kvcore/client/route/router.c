@@ -414,7 +414,7 @@ static const struct kv_reply *start(struct router *router, const struct kv_reque
         return reject(router, router->stopped, "the connections are being closed");
     if (router->call_count >= CLIENT_REQUESTS_MAX || router->request_bytes > CLIENT_HELD_BYTES_MAX)
         return reject(router, KV_BUSY, "too many outstanding requests");
-    if (request->node_count > REFS_MAX)
+    if (request->inode_count > REFS_MAX)
         return reject(router, -E2BIG, "the request exceeds the maximum message size");
     struct kv_request rooted;
     if (router->root) {

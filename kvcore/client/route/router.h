@@ -142,7 +142,7 @@ uint64_t router_recall(struct router *router, struct router_shard *shard, const 
 void router_recalled(struct router *router, uint64_t ticket);
 /* Registers a shard's in-use query. Returns the sequence number for the KV_OP_KEEP request, which the router forwards
  * to the querying shards. */
-uint64_t router_inuse_query(struct router_shard *shard, const struct kv_gone *gone);
+uint64_t router_inuse_query(struct router_shard *shard, const struct kv_inuse_query *gone);
 /* Reports that the shard's leases have expired. */
 void router_shard_expired(struct router_shard *shard);
 /* Reports a reply to a write that arrived after its call had timed out or was cancelled. */

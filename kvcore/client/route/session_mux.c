@@ -75,10 +75,10 @@ uint64_t router_recall(struct router *router, struct router_shard *shard, const 
 {
     router->invalidations++;
     for (size_t i = 0; shard && i < recall->count; i++) {
-        if (recall->changes[i].id != ROOT_ID)
+        if (recall->invalidations[i].id != ROOT_ID)
             continue;
         root_invalidate(shard);
-        if (recall->changes[i].kind == KV_CHANGE_ALL)
+        if (recall->invalidations[i].kind == KV_INVAL_ALL)
             router_hint_map(shard, 0);
     }
     return sequence_add(&router->sessions.recalls, shard, recall->ticket);
@@ -132,7 +132,7 @@ static void hold_add(struct router_shard *shard, uint64_t id)
     struct router *router = shard->router;
     struct id_shard_entry *held = id_shard_map_add(&router->sessions.holds, id);
     const struct kv_ref ref = kv_ref_id(id);
-    const struct kv_request release = {.op = KV_OP_RELEASE, .nodes = &ref, .node_count = 1};
+    const struct kv_request release = {.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1};
     route_record_location(shard, id);
     if (!held)
         return; /* the hold lasts until the session ends */
@@ -190,7 +190,7 @@ void router_late_reply(struct router_shard *shard, enum kv_op op, const struct k
 
 /* --- in-use queries --- */
 
-uint64_t router_inuse_query(struct router_shard *shard, const struct kv_gone *gone)
+uint64_t router_inuse_query(struct router_shard *shard, const struct kv_inuse_query *gone)
 {
     struct router *router = shard->router;
     uint64_t number = sequence_add(&router->sessions.queries, shard, gone->number);
@@ -237,12 +237,12 @@ static void send_bound(struct router *router, enum kv_op op, const struct bound_
 {
     struct router_shard *shard;
     TAILQ_FOREACH(shard, &router->shards, list) {
-        struct kv_request request = {.op = op, .ticket = shard->ack_number, .nodes = refs};
+        struct kv_request request = {.op = op, .ticket = shard->ack_number, .inodes = refs};
         shard->ack_number = 0;
         for (size_t i = 0; i < count; i++)
             if (ids[i].shard == shard)
-                refs[request.node_count++] = kv_ref_id(ids[i].id);
-        if (shard->backend && (request.node_count || request.ticket))
+                refs[request.inode_count++] = kv_ref_id(ids[i].id);
+        if (shard->backend && (request.inode_count || request.ticket))
             route_send_internal(shard, &request, op == KV_OP_RELEASE ? on_released : NULL, 0);
     }
 }
@@ -254,19 +254,19 @@ bool session_mux_begin(struct route *route)
     bool keeps = request->op == KV_OP_KEEP;
     if (!keeps && request->op != KV_OP_RELEASE)
         return false;
-    struct bound_id *ids = calloc(request->node_count + 1, sizeof *ids);
-    struct kv_ref *refs = calloc(request->node_count + 1, sizeof *refs);
+    struct bound_id *ids = calloc(request->inode_count + 1, sizeof *ids);
+    struct kv_ref *refs = calloc(request->inode_count + 1, sizeof *refs);
     if (ids && refs) {
-        for (size_t i = 0; i < request->node_count; i++) {
-            uint64_t id = request->nodes[i].id;
-            if (request->nodes[i].kind == KV_REF_ID)
+        for (size_t i = 0; i < request->inode_count; i++) {
+            uint64_t id = request->inodes[i].id;
+            if (request->inodes[i].kind == KV_REF_ID)
                 ids[i] = (struct bound_id){keeps ? keep_at(router, id) : hold_remove(router, id), id};
         }
         if (keeps) {
             sequence_acknowledge(&router->sessions.queries, request->ticket);
             queried_remove(router, request->ticket);
         }
-        send_bound(router, request->op, ids, request->node_count, refs);
+        send_bound(router, request->op, ids, request->inode_count, refs);
         route_finish_soon(route, &(struct kv_reply){.kind = KV_REPLY_NIL});
     } else {
         route_fail(route, -ENOMEM, "out of memory for the request");

@@ -35,7 +35,7 @@ bool events_next(const struct kv_reply *reply, size_t *at, struct event *ret_eve
             ret_event->to_shard = (uint32_t)field->number;
         else if (strcmp(field->name, "emptied") == 0)
             ret_event->emptied = field->number;
-    } while (*at < reply->count && !reply->fields[*at].begins);
+    } while (*at < reply->count && !reply->fields[*at].starts_row);
     return true;
 }
 

@@ -85,10 +85,10 @@ static void find_owners(const struct slot_map *map, struct shard_set *owners)
 
 static void find_concerned(const struct slot_map *map, const struct kv_request *request, struct shard_set *concerned)
 {
-    bool all = request->node_count == 0;
-    for (size_t i = 0; i < request->node_count; i++) {
-        all |= request->nodes[i].name.len == 0;
-        shard_set_add(concerned, map->owners[key_slot(request->nodes[i].name)]);
+    bool all = request->inode_count == 0;
+    for (size_t i = 0; i < request->inode_count; i++) {
+        all |= request->inodes[i].name.len == 0;
+        shard_set_add(concerned, map->owners[key_slot(request->inodes[i].name)]);
     }
     if (all)
         find_owners(map, concerned);
@@ -228,7 +228,7 @@ static bool is_valid_marker(const struct event *marker)
 static bool last_row(const struct kv_reply *reply, struct event *ret_last)
 {
     size_t at = reply->count;
-    while (at > 0 && !reply->fields[--at].begins)
+    while (at > 0 && !reply->fields[--at].starts_row)
         continue;
     return events_next(reply, &at, ret_last) && !ret_last->kind.data && !ret_last->migration;
 }

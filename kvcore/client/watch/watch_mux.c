@@ -174,8 +174,8 @@ static int sub_send(struct shard_watch *sub, const struct cursor_part *part, con
                              "watch: shard %" PRIu32
                              " was removed before all its events were read; read the keys again and watch from there",
                              part->shard);
-    sub->call =
-        (struct kv_call){.on_reply = on_sub_reply, .patient = part->stage != CURSOR_STARTING || watcher->call->patient};
+    sub->call = (struct kv_call){.on_reply = on_sub_reply,
+                                 .no_deadline = part->stage != CURSOR_STARTING || watcher->call->no_deadline};
     sub->state = SHARD_WATCH_SENT;
     const struct kv_reply *reply = router_submit_to(watcher->mux->router, part->shard, request, &sub->call);
     if (reply)
@@ -225,14 +225,15 @@ static int handle_error(struct mux_watcher *watcher, size_t part, struct kv_repl
     const struct kv_reply *reply = &sub->result.reply;
     bool starts = watcher->cursor.parts[part].stage == CURSOR_STARTING;
     sub->state = SHARD_WATCH_IDLE;
-    if (starts && reply->error == KV_MOVED && reply->stamp) {
-        watcher->wanted_map = reply->stamp > watcher->wanted_map ? reply->stamp : watcher->wanted_map;
+    if (starts && reply->error == KV_MOVED && reply->routing_version) {
+        watcher->wanted_map =
+            reply->routing_version > watcher->wanted_map ? reply->routing_version : watcher->wanted_map;
         return 0;
     }
     if (reply->error == -ERANGE && watch_cursor_rule_out(&watcher->cursor, part))
         return 0;
     if (!starts && is_transient(reply->error)) {
-        if (reply->error == KV_MOVED && reply->stamp) /* the shard is newer than the map */
+        if (reply->error == KV_MOVED && reply->routing_version) /* the shard is newer than the map */
             router_refresh(watcher->mux->router, 0);
         sub->resume_ms = now_ms(watcher) + RETRY_MS;
         return 0;
@@ -349,7 +350,7 @@ static int add_last_row(struct mux_watcher *watcher)
             watcher->index = watcher->cursor.parts[i].index;
     if (!sole)
         recent_cursors_add(&watcher->mux->recent, text);
-    const struct kv_field last[] = {{.name = "index", .number = watcher->index, .begins = true},
+    const struct kv_field last[] = {{.name = "index", .number = watcher->index, .starts_row = true},
                                     {.name = "history", .number = watcher->history},
                                     {.name = "cursor", .text = text}};
     return buf_append(&watcher->rows, last, sizeof last);
@@ -455,30 +456,30 @@ static bool continues(const struct mux_watcher *watcher, const struct kv_request
                     ? bytes_equal(request->after, buf_bytes(&watcher->cursor_text))
                     : (request->options & both) == both && request->if_version == watcher->history &&
                           request->offset == watcher->index;
-    same = same && request->node_count == watcher->request.node_count;
-    for (size_t i = 0; same && i < request->node_count; i++)
-        same =
-            request->nodes[i].kind == KV_REF_KEY && bytes_equal(request->nodes[i].name, watcher->request.nodes[i].name);
+    same = same && request->inode_count == watcher->request.inode_count;
+    for (size_t i = 0; same && i < request->inode_count; i++)
+        same = request->inodes[i].kind == KV_REF_KEY &&
+               bytes_equal(request->inodes[i].name, watcher->request.inodes[i].name);
     return same;
 }
 
 static int copy_keys(struct mux_watcher *watcher, const struct kv_request *request)
 {
-    size_t bytes = request->node_count * sizeof(struct kv_ref);
-    for (size_t i = 0; i < request->node_count; i++)
-        bytes += request->nodes[i].name.len;
+    size_t bytes = request->inode_count * sizeof(struct kv_ref);
+    for (size_t i = 0; i < request->inode_count; i++)
+        bytes += request->inodes[i].name.len;
     if (buf_reserve(&watcher->keys, bytes + 1) < 0)
         return -ENOMEM;
     struct kv_ref *refs = (struct kv_ref *)(void *)watcher->keys.data;
-    char *names = (char *)&refs[request->node_count];
-    for (size_t i = 0; i < request->node_count; i++) {
-        refs[i] = request->nodes[i];
+    char *names = (char *)&refs[request->inode_count];
+    for (size_t i = 0; i < request->inode_count; i++) {
+        refs[i] = request->inodes[i];
         if (refs[i].name.len)
             memcpy(names, refs[i].name.data, refs[i].name.len);
         refs[i].name.data = names;
         names += refs[i].name.len;
     }
-    watcher->request = (struct kv_request){.op = KV_OP_WATCH, .nodes = refs, .node_count = request->node_count};
+    watcher->request = (struct kv_request){.op = KV_OP_WATCH, .inodes = refs, .inode_count = request->inode_count};
     return 0;
 }
 

@@ -270,7 +270,7 @@ static void on_timer(uv_timer_t *timer)
 
 /* --- replies --- */
 
-enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait)
+enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait)
 {
     bool synced = wait->level == DURABILITY_SYNCED;
     if (wait->index == 0)
@@ -279,23 +279,23 @@ enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, con
         return wait->index <= (synced ? writer->committed_synced : writer->committed) ? REPLY_READY
                                                                                       : REPLY_AFTER_COMMIT;
     /* commit_queue.h explains why reads proceed */
-    if (wait->level == DURABILITY_MEMORY || (wait->reads && aof_writer_error(writer) < 0))
+    if (wait->level == DURABILITY_MEMORY || (wait->is_read && aof_writer_error(writer) < 0))
         return REPLY_READY;
     if (synced)
         return wait->index <= aof_synced(writer->aof) ? REPLY_READY : REPLY_AFTER_COMMIT;
     return wait->index <= aof_written(writer->aof) ? REPLY_READY : REPLY_AFTER_FLUSH;
 }
 
-void aof_writer_enqueue(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait)
+void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
 {
     if (wait->queue)
         return;
     wait->index = target->index;
-    wait->reads = target->reads;
+    wait->reads = target->is_read;
     commit_queue_add(target->level == DURABILITY_SYNCED ? &writer->synced : &writer->replicated, wait);
 }
 
-void aof_writer_wait(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait)
+void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait)
 {
     aof_writer_enqueue(writer, target, wait);
     if (target->level == DURABILITY_SYNCED)
@@ -304,12 +304,12 @@ void aof_writer_wait(struct aof_writer *writer, const struct store_wait *target,
         uv_idle_start(&writer->flush_idle, on_flush_idle);
 }
 
-enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct store_wait *target)
+enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct durability_wait *target)
 {
     uint64_t safe_index = target->level == DURABILITY_SYNCED ? aof_synced(writer->aof) : aof_written(writer->aof);
     if (target->index <= safe_index)
         return LOG_FAILURE_KEEP_WAITING;
-    if (!target->reads)
+    if (!target->is_read)
         return LOG_FAILURE_SEND_ERROR;
     return writer->is_replicated ? LOG_FAILURE_KEEP_WAITING : LOG_FAILURE_SEND_REPLY;
 }

@@ -101,12 +101,12 @@ enum reply_readiness {
     REPLY_AFTER_COMMIT, /* when its commit queue releases it (aof_writer_wait) */
 };
 /* Returns when the reply that has this durability requirement may be sent. */
-enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct store_wait *wait);
+enum reply_readiness aof_writer_check_reply(const struct aof_writer *writer, const struct durability_wait *wait);
 
 /* Queues `wait`, whose callback is called when the write is durable or can no longer become so. The caller sets only
  * wait->on_release and wait->replies. If `wait` is already queued for an earlier write, it keeps its position, but the
  * log is still synced as far as `target` requires. */
-void aof_writer_wait(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait);
+void aof_writer_wait(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait);
 
 /* What to do with a waiting reply when the log fails. */
 enum log_failure_action {
@@ -114,9 +114,10 @@ enum log_failure_action {
     LOG_FAILURE_SEND_REPLY,   /* the request only read, and a snapshot will save what it saw */
     LOG_FAILURE_KEEP_WAITING, /* requeue it (aof_writer_enqueue): the replicas may not have the write yet */
 };
-enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer, const struct store_wait *target);
+enum log_failure_action aof_writer_failure_action(const struct aof_writer *writer,
+                                                  const struct durability_wait *target);
 /* Like aof_writer_wait, but does not trigger a write or sync. */
-void aof_writer_enqueue(struct aof_writer *writer, const struct store_wait *target, struct commit_wait *wait);
+void aof_writer_enqueue(struct aof_writer *writer, const struct durability_wait *target, struct commit_wait *wait);
 
 /* Sets whether replies also wait for a shard's replicas. Nothing counts as committed until aof_writer_set_committed is
  * called. */

@@ -78,7 +78,7 @@ int exec_evict(struct exec *exec)
     store->session_entry = (struct session_entry){0};
     if (exec->session) {
         /* Each slice checks all keys of the request again, so a request with many keys gets longer slices. */
-        exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->node_count / 2 : 0;
+        exec->need.slice_steps = exec->session->may_yield ? EVICTION_SLICE_STEPS + exec->request->inode_count / 2 : 0;
         exec->need.session = exec->session->id;
     }
     int rc = eviction_free_memory(store, &exec->need);
@@ -98,7 +98,7 @@ static uint64_t growth_of(const struct kv_request *request)
 {
     uint64_t bytes = request->value.len;
     if (request->op == KV_OP_MSET)
-        for (size_t i = 0; i < request->node_count; i++)
+        for (size_t i = 0; i < request->inode_count; i++)
             bytes += request->values[i].len;
     if (request->op == KV_OP_COPY)
         bytes += request->length < COPY_UNALIGNED_MAX ? request->length : COPY_UNALIGNED_MAX;
@@ -121,12 +121,12 @@ static uint64_t ref_bytes(const struct kv_ref *ref) { return RECORD_NAME_BYTES +
 /* Returns an upper bound on the size of the request's record. */
 static uint64_t record_bytes(const struct kv_request *request)
 {
-    uint64_t bytes = RECORD_BASE_BYTES + growth_of(request) + request->name.len + ref_bytes(&request->node) +
+    uint64_t bytes = RECORD_BASE_BYTES + growth_of(request) + request->name.len + ref_bytes(&request->inode) +
                      ref_bytes(&request->target);
     struct bytes previous = {0};
-    for (size_t i = 0; i < request->node_count; i++) {
-        struct bytes name, parent = key_parent(request->nodes[i].name, &name);
-        bytes += ref_bytes(&request->nodes[i]);
+    for (size_t i = 0; i < request->inode_count; i++) {
+        struct bytes name, parent = key_parent(request->inodes[i].name, &name);
+        bytes += ref_bytes(&request->inodes[i]);
         /* Shared parents are created once. An unlinked inode may keep the start of its key (effective_perm.h). */
         if (bytes_equal(parent, previous))
             bytes -= parent.len * RECORD_KEY_FACTOR - (parent.len < PREFIX_BYTES_MAX ? parent.len : PREFIX_BYTES_MAX);
@@ -139,9 +139,9 @@ static uint64_t record_bytes(const struct kv_request *request)
  * snapshot stores it in full. Only a source named by id is counted, which is what mounts send. */
 static uint64_t shared_bytes(const struct store *store, const struct kv_request *request)
 {
-    if (request->op != KV_OP_COPY || request->node.kind != KV_REF_ID)
+    if (request->op != KV_OP_COPY || request->inode.kind != KV_REF_ID)
         return 0;
-    const struct inode *source = tree_find(store->state.tree, request->node.id);
+    const struct inode *source = tree_find(store->state.tree, request->inode.id);
     uint64_t bytes = source && inode_is_file(source) ? inode_stored_bytes(source) : 0;
     return bytes < request->length ? bytes : request->length;
 }

@@ -272,8 +272,8 @@ int exec_KEEP(struct exec *exec)
     if (!coherence || !session->lease_client.inuse.joined)
         return kv_reply_fail(exec->reply, -EINVAL,
                              "keep: only a resumable session with leases receives in-use queries; see hello");
-    for (size_t i = 0; i < request->node_count; i++) {
-        const struct kv_ref *ref = &request->nodes[i];
+    for (size_t i = 0; i < request->inode_count; i++) {
+        const struct kv_ref *ref = &request->inodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         int rc = holds_of(inode) && inode_nlink(inode) == 0 && exec_is_visible(exec, inode)
                      ? exec_hold(exec, session, ref->id)
@@ -290,8 +290,8 @@ int exec_KEEP(struct exec *exec)
 int exec_RELEASE(struct exec *exec)
 {
     struct radix *held = &exec->session->held;
-    for (size_t i = 0; i < exec->request->node_count; i++) {
-        const struct kv_ref *ref = &exec->request->nodes[i];
+    for (size_t i = 0; i < exec->request->inode_count; i++) {
+        const struct kv_ref *ref = &exec->request->inodes[i];
         if (ref->kind == KV_REF_ID)
             end_reservation(exec, exec->session, ref->id);
         if (ref->kind != KV_REF_ID || !radix_find(held, ref->id))

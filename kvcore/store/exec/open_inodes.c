@@ -140,15 +140,15 @@ int exec_INUSE(struct exec *exec)
     struct open_report *report = &session->open_report;
     if (!session->lease_client.joined && !(store->holder && store->holder->session == session))
         return kv_reply_fail(exec->reply, -EINVAL, "inuse: only a session with leases can report; see hello");
-    if (request->node_count > OPEN_INODES_MAX)
+    if (request->inode_count > OPEN_INODES_MAX)
         return kv_reply_fail(exec->reply, -E2BIG, "inuse: a report has at most %u inodes", OPEN_INODES_MAX);
     if (!report->received)
         LIST_INSERT_HEAD(&open->reports, report, list);
     report->received = true;
     set_awaited(open, report, false);
     clear_ids(open, report);
-    for (size_t i = 0; i < request->node_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
-        uint64_t id = id_of(exec, &request->nodes[i]);
+    for (size_t i = 0; i < request->inode_count && open->total < OPEN_INODES_TOTAL_MAX; i++) {
+        uint64_t id = id_of(exec, &request->inodes[i]);
         int rc = id && may_report(exec, id) ? add_id(store, report, id) : 0;
         if (rc < 0)
             return rc;

@@ -12,9 +12,9 @@ struct exec;
 
 /* A zeroed struct is empty. */
 struct post_op_attrs {
-    size_t count; /* above KV_TOUCHED_MAX if there are too many to report */
-    uint64_t ids[KV_TOUCHED_MAX];
-    struct kv_attr attrs[KV_TOUCHED_MAX]; /* the reply points here */
+    size_t count; /* above KV_POST_OP_MAX if there are too many to report */
+    uint64_t ids[KV_POST_OP_MAX];
+    struct kv_attr attrs[KV_POST_OP_MAX]; /* the reply points here */
 };
 
 /* Records the inodes that an effect of the request has changed. */

@@ -61,7 +61,7 @@ void exec_fill_attr(const struct exec *exec, const struct inode *inode, struct k
         .btime_ns = inode->btime_ns,
         .rdev = device ? ext->rdev : 0,
         .expires_ns = expires ? ext->expires_ns + exec->store->expiry_clock.wall_offset_ns : 0,
-        .plain = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
+        .no_xattrs = !ext || !ext->xattrs || !dir_policy_has_other_xattrs(inode),
     };
     if (exec->user && inode_is_dir(inode))
         dir_filter_attr(exec, inode, ret_attr);

@@ -98,7 +98,7 @@ static int walk_key(struct exec *exec, struct bytes key, bool follow, struct loo
     const struct slot_ownership *ownership = &exec->store->state.ownership;
     const struct slot_set *slots = ownership->map ? &ownership->open : NULL;
     struct walk_cache *cache = &exec->store->walk_cache;
-    if (exec->request->node_count <= 1)
+    if (exec->request->inode_count <= 1)
         return tree_walk_within(exec->tree, slots, key, follow, exec->expiry_now_ns, ret_lookup);
     if (!exec->walk_generation || exec->walk_generation != cache->generation) {
         walk_cache_reset(cache, slots, exec->expiry_now_ns);
@@ -151,7 +151,7 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
     const struct kv_request *request = exec->request;
     const char *op_name = kv_op_info(request->op)->name;
     struct buf *key = &exec->store->scratch[1];
-    if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->node_count > 1) ||
+    if (strchr(kv_op_info(request->op)->args, 't') || (request->op == KV_OP_MSET && request->inode_count > 1) ||
         !write_redirect_key(key, lookup))
         return kv_reply_fail(exec->reply, -EXDEV,
                              "%s: a symlink in the path leads to another shard; use the key that it points to",
@@ -159,14 +159,14 @@ static int redirect_symlink(struct exec *exec, const struct lookup_result *looku
     kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to '%.*s', which is on another shard", op_name,
                   key->len < 200 ? (int)key->len : 200, key->data);
     exec->reply->primary = buf_bytes(key);
-    exec->reply->stamp = exec->store->state.ownership.map->version;
+    exec->reply->routing_version = exec->store->state.ownership.map->version;
     return exec->reply->error;
 }
 
 static int lookup_key(struct exec *exec, struct bytes key, bool follow, struct lookup_result *ret_lookup)
 {
     const char *reason;
-    if (exec->request->node_count > 1 && lookup_in_last_parent(exec, key, follow, ret_lookup)) {
+    if (exec->request->inode_count > 1 && lookup_in_last_parent(exec, key, follow, ret_lookup)) {
         record_lookup(exec, ret_lookup);
         return 0;
     }

@@ -198,7 +198,7 @@ struct store {
 /* What the caller must do for a request, in addition to sending the reply. */
 struct store_outcome {
     /* The index and durability level that the log must reach before the reply is sent. */
-    struct store_wait commit_wait;
+    struct durability_wait commit_wait;
     /* The lease recalls that the reply must wait for, or NULL. The caller parks the encoded reply with them. */
     struct wait *recalls;
     /* If not NULL, the reply comes later (deferred.h), and the caller now owns this struct. */
@@ -218,7 +218,7 @@ struct store_outcome {
 };
 
 /* Raises the durability level to the minimum for a reply about the store's contents. */
-static inline struct store_wait store_wait_least(const struct store *store, struct store_wait wait)
+static inline struct durability_wait store_wait_least(const struct store *store, struct durability_wait wait)
 {
     if (store->is_replicated && wait.level < DURABILITY_REPLICATED)
         wait.level = DURABILITY_REPLICATED;

@@ -130,7 +130,7 @@ static int receive_lock(struct store *store, struct decode *decode)
     struct resumable_session *resumable = sessions_find(&store->state.sessions, decode_varint(decode));
     uint64_t id = decode_varint(decode);
     struct lock_spec spec = {.owner = decode_varint(decode)};
-    struct store_wait scope_wait = {0};
+    struct durability_wait scope_wait = {0};
     struct kv_reply reply = {0};
     spec.start = decode_varint(decode);
     spec.last = decode_varint(decode);

@@ -92,7 +92,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
     int rc = store->runtime.is_parking_full ? KV_BUSY : store_admit(store, exec->session, request, exec->reply);
     exec_refresh(exec);
     if (rc == 0)
-        rc = exec_lookup(exec, &request->node, false, &from);
+        rc = exec_lookup(exec, &request->inode, false, &from);
     if (rc == 0)
         rc = check_file(exec, &from);
     if (rc < 0 || must_wait(store, from.inode))
@@ -103,7 +103,7 @@ int rename_source_start(struct exec *exec, uint32_t to)
                                    .target = request->target,
                                    .is_link = request->op == KV_OP_LINK,
                                    .noreplace = request->op == KV_OP_LINK || request->options & KV_OPT_NOREPLACE,
-                                   .wants_post_op_attrs = kv_tells_touched(request->op, request->options),
+                                   .wants_post_op_attrs = kv_op_has_post_op(request->op, request->options),
                                    .session = exec->session->resumable ? exec->session->id : 0,
                                    .message = exec->session->message};
     bool is_readable =
@@ -184,9 +184,9 @@ static void fill_reply(const struct rename_result *result, bool is_link, bool wa
         reply->attr = result->attr;
     else
         reply->uint = 0;
-    reply->tells_touched = wants_post_op_attrs;
-    reply->touched = NULL;
-    reply->touched_count = 0;
+    reply->has_post_op = wants_post_op_attrs;
+    reply->post_op_attrs = NULL;
+    reply->post_op_count = 0;
 }
 
 /* Caches the reply in the resumable session, as if its request had written this record. */
@@ -303,11 +303,11 @@ int rename_source_reply(struct exec *exec)
     if (!result->error) {
         if (exec->store->coherence) /* the removal ran outside any request */
             coherence_await_all(exec->store->coherence);
-        fill_reply(result, request->op == KV_OP_LINK, kv_tells_touched(request->op, request->options), exec->reply);
+        fill_reply(result, request->op == KV_OP_LINK, kv_op_has_post_op(request->op, request->options), exec->reply);
         return RENAME_REPLIED;
     }
     kv_reply_fail(exec->reply, result->error, "%s: %s", kv_op_info(request->op)->name,
                   result->text[0] ? result->text : error_text(result->error));
-    exec->reply->stamp = result->error == -ESTALE ? slot_check_stale_version(exec->store) : 0;
+    exec->reply->routing_version = result->error == -ESTALE ? slot_check_stale_version(exec->store) : 0;
     return result->error;
 }

@@ -50,7 +50,7 @@ uint64_t slot_check_stale_version(const struct store *store)
 
 static int set_routing_version(struct exec *exec)
 {
-    exec->reply->stamp = placement_of(exec)->map->version;
+    exec->reply->routing_version = placement_of(exec)->map->version;
     return exec->reply->error;
 }
 
@@ -67,7 +67,7 @@ static int redirect(struct exec *exec, int slot)
     const struct slot_map *map = placement_of(exec)->map;
     if (slot < 0) {
         kv_reply_fail(exec->reply, -ESTALE, "%s: this shard has no inode with that id", op_name(exec));
-        exec->reply->stamp = slot_check_stale_version(exec->store);
+        exec->reply->routing_version = slot_check_stale_version(exec->store);
         return -ESTALE;
     }
     struct bytes address = map_shard_primary(slot_map_shard(map, map->owners[slot]));
@@ -173,8 +173,8 @@ static bool has_one_owner(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     const uint16_t *owners = placement_of(exec)->map->owners;
-    for (size_t i = 1; i < request->node_count; i++)
-        if (owners[key_slot(request->nodes[i].name)] != owners[key_slot(request->nodes[0].name)])
+    for (size_t i = 1; i < request->inode_count; i++)
+        if (owners[key_slot(request->inodes[i].name)] != owners[key_slot(request->inodes[0].name)])
             return false;
     return true;
 }
@@ -183,8 +183,8 @@ static int check_many(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     int rc = PASSES;
-    for (size_t i = 0; rc == PASSES && i < request->node_count; i++)
-        rc = check_one(exec, &request->nodes[i]);
+    for (size_t i = 0; rc == PASSES && i < request->inode_count; i++)
+        rc = check_one(exec, &request->inodes[i]);
     if (rc == KV_MOVED && !has_one_owner(exec)) {
         kv_reply_fail(exec->reply, KV_CROSSSLOT,
                       "%s: the keys are on different shards; keys with the same first component, or the same {tag} in "
@@ -193,10 +193,10 @@ static int check_many(struct exec *exec)
         return set_routing_version(exec);
     }
     /* `del` must not stop halfway with an error after which the client resends it. */
-    for (size_t i = 0; rc == PASSES && request->op == KV_OP_DEL && request->node_count > 1 && i < request->node_count;
+    for (size_t i = 0; rc == PASSES && request->op == KV_OP_DEL && request->inode_count > 1 && i < request->inode_count;
          i++) {
         struct lookup_result lookup;
-        if (exec_lookup(exec, &request->nodes[i], false, &lookup) == KV_DETOUR)
+        if (exec_lookup(exec, &request->inodes[i], false, &lookup) == KV_DETOUR)
             return KV_DETOUR;
         exec->reply->error = 0;
     }
@@ -220,7 +220,7 @@ static bool is_changing_owner(const struct slot_ownership *ownership)
 /* A symlink such as "a/up" -> ".." leads to the root, too. */
 static bool lists_root(struct exec *exec)
 {
-    const struct kv_ref *ref = &exec->request->node;
+    const struct kv_ref *ref = &exec->request->inode;
     struct lookup_result lookup;
     if (is_root(ref) || ref->kind != KV_REF_KEY)
         return is_root(ref);
@@ -231,10 +231,10 @@ static bool lists_root(struct exec *exec)
 
 static int check_listing(struct exec *exec)
 {
-    int rc = check_one(exec, &exec->request->node);
+    int rc = check_one(exec, &exec->request->inode);
     if (rc != PASSES || !lists_root(exec))
         return rc;
-    if (!is_root(&exec->request->node) && !placement_of(exec)->is_only_shard) {
+    if (!is_root(&exec->request->inode) && !placement_of(exec)->is_only_shard) {
         kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to the root, which is on all shards", op_name(exec));
         exec->reply->primary = bytes_of("");
         return set_routing_version(exec);
@@ -249,11 +249,11 @@ static int check_watch(struct exec *exec)
     const struct kv_request *request = exec->request;
     if (has_current_map(exec) || (request->options & KV_OPT_MAP && request->options & KV_OPT_SINCE))
         return PASSES; /* migration markers report the slots that have moved */
-    if (request->options & KV_OPT_MAP || request->node_count == 0)
+    if (request->options & KV_OPT_MAP || request->inode_count == 0)
         return reject_partial_view(exec);
-    for (size_t i = 0; i < request->node_count; i++) {
-        unsigned slot = key_slot(request->nodes[i].name);
-        if (is_root(&request->nodes[i]))
+    for (size_t i = 0; i < request->inode_count; i++) {
+        unsigned slot = key_slot(request->inodes[i].name);
+        if (is_root(&request->inodes[i]))
             return reject_partial_view(exec);
         if (!slot_set_has(&placement_of(exec)->owned, slot))
             return redirect(exec, (int)slot);
@@ -264,7 +264,7 @@ static int check_watch(struct exec *exec)
 /* For operations whose state must be on a single shard, the root belongs to slot 0. */
 static int check_root_as_slot_zero(struct exec *exec)
 {
-    const struct kv_ref *ref = &exec->request->node;
+    const struct kv_ref *ref = &exec->request->inode;
     if (!is_root(ref))
         return check_one(exec, ref);
     enum slot_access access = check_slot(placement_of(exec), 0);
@@ -278,7 +278,7 @@ static int check_tmpfile(struct exec *exec)
 {
     struct lookup_result lookup;
     int rc = check_root_as_slot_zero(exec);
-    if (rc != PASSES || exec_lookup(exec, &exec->request->node, false, &lookup) < 0 || !lookup.inode) {
+    if (rc != PASSES || exec_lookup(exec, &exec->request->inode, false, &lookup) < 0 || !lookup.inode) {
         exec->reply->error = rc < 0 ? rc : 0;
         return rc;
     }
@@ -296,7 +296,7 @@ static bool crosses_migration(struct exec *exec)
     struct lookup_result from, to;
     if (!ownership->migration || ownership->migration->from != ownership->number || request->op == KV_OP_COPY)
         return false;
-    bool found = exec_lookup(exec, &request->node, false, &from) == 0 && from.inode &&
+    bool found = exec_lookup(exec, &request->inode, false, &from) == 0 && from.inode &&
                  exec_lookup(exec, &request->target, false, &to) == 0 && to.dir;
     exec->reply->error = 0;
     int from_slot = found ? tree_inode_slot(exec->tree, from.inode) : -1,
@@ -350,7 +350,7 @@ static int check_two(struct exec *exec)
     int slot, rc = rename_source_reply(exec);
     if (rc != RENAME_NO_RESULT)
         return rc;
-    rc = check_one(exec, &request->node);
+    rc = check_one(exec, &request->inode);
     if (rc != PASSES)
         return rc;
     if (!is_target_remote(exec, &slot) || placement_of(exec)->is_only_shard) {
@@ -391,8 +391,8 @@ static int check_request(struct exec *exec)
     case KV_OP_TMPFILE:
         return check_tmpfile(exec);
     case KV_OP_UNLOCK: /* also allowed if the inode has been freed */
-        if (request->node.kind == KV_REF_ID && !tree_find(exec->tree, request->node.id) &&
-            locks_has(&exec->store->locks, request->node.id))
+        if (request->inode.kind == KV_REF_ID && !tree_find(exec->tree, request->inode.id) &&
+            locks_has(&exec->store->locks, request->inode.id))
             return PASSES;
         return check_root_as_slot_zero(exec);
     case KV_OP_LOCK:
@@ -401,9 +401,9 @@ static int check_request(struct exec *exec)
     case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */
         if (request->options & KV_OPT_MAP && request->map_version < placement_of(exec)->map->version)
             return reject_partial_view(exec);
-        return check_one(exec, &request->node);
+        return check_one(exec, &request->inode);
     default:
-        return strchr(kv_op_info(request->op)->args, 'n') ? check_one(exec, &request->node) : PASSES;
+        return strchr(kv_op_info(request->op)->args, 'n') ? check_one(exec, &request->inode) : PASSES;
     }
 }
 
@@ -412,8 +412,8 @@ bool slot_check_request(struct store *store, struct session *session, const stru
 {
     const struct slot_ownership *ownership = &store->state.ownership;
     enum kv_op op = request->op;
-    if ((op == KV_OP_GET || op == KV_OP_SET) && request->node.kind == KV_REF_KEY && !ownership->intent_count &&
-        slot_set_has(&ownership->open, key_slot(request->node.name)))
+    if ((op == KV_OP_GET || op == KV_OP_SET) && request->inode.kind == KV_REF_KEY && !ownership->intent_count &&
+        slot_set_has(&ownership->open, key_slot(request->inode.name)))
         return true; /* fast path for the most common case */
     struct exec exec = exec_begin(store, session, request, reply);
     if (expiry_count(&exec.tree->expiry))

@@ -276,7 +276,7 @@ static int deny_unknown(const struct ref_check *check, const struct kv_ref *ref,
     if (hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id)) && !may_have_moved)
         return deny(check, ref, perm);
     kv_reply_fail(exec->reply, -ESTALE, "%s: %s", kv_op_info(exec->request->op)->name, error_text(-ESTALE));
-    exec->reply->stamp = routing_version;
+    exec->reply->routing_version = routing_version;
     return -ESTALE;
 }
 
@@ -381,8 +381,8 @@ static void on_locked_inode(void *user, uint64_t id)
 /* A session may always release its own locks, whatever has happened to the inode. */
 static bool is_own_lock(const struct exec *exec)
 {
-    struct lock_search search = {.id = exec->request->node.id};
-    if (exec->request->node.kind != KV_REF_ID ||
+    struct lock_search search = {.id = exec->request->inode.id};
+    if (exec->request->inode.kind != KV_REF_ID ||
         permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
         return false;
     locker_each_inode(&exec->session->locker, on_locked_inode, &search);
@@ -405,7 +405,7 @@ static bool is_left_to_slot_check(const struct exec *exec)
 
 static bool lists_all_locks(const struct exec *exec)
 {
-    const struct kv_ref *ref = &exec->request->node;
+    const struct kv_ref *ref = &exec->request->inode;
     const struct rights *rights = &exec->user->rights;
     for (size_t i = 0; ref->kind == KV_REF_KEY && ref->name.len == 0 && i < rights->count; i++)
         if (rights->grants[i].right == RIGHT_ADMIN)
@@ -433,10 +433,10 @@ int authz_check(struct exec *exec)
         rule.node = RIGHT_WRITE;
     int rc = 0;
     if (!strchr(info->args, 'n')) {
-        for (size_t i = 0; rc == 0 && i < request->node_count; i++)
-            rc = check_ref(exec, &request->nodes[i], rule.node, rule.flags);
+        for (size_t i = 0; rc == 0 && i < request->inode_count; i++)
+            rc = check_ref(exec, &request->inodes[i], rule.node, rule.flags);
         return rc;
     }
-    rc = check_ref(exec, &request->node, rule.node, rule.flags);
+    rc = check_ref(exec, &request->inode, rule.node, rule.flags);
     return rc == 0 && rule.target ? check_ref(exec, &request->target, rule.target, rule.flags) : rc;
 }

@@ -25,7 +25,7 @@ int exec_SETATTR(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
-    int rc = exec_find_inode(exec, &request->node, &inode);
+    int rc = exec_find_inode(exec, &request->inode, &inode);
     if (rc == 0 && request->options & KV_OPT_SIZE)
         rc = exec_admit(exec, tree_truncate_cost(inode, request->size));
     if (rc == 0)
@@ -118,7 +118,7 @@ int exec_GETXATTR(struct exec *exec)
     struct bytes value, name = exec->request->name;
     int rc = check_xattr_name(name);
     if (rc == 0)
-        rc = exec_find_inode(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     if (!is_shown(exec, name))
@@ -138,7 +138,7 @@ int exec_SETXATTR(struct exec *exec)
     struct bytes old, value = request->value;
     int rc = check_xattr_name(request->name);
     if (rc == 0)
-        rc = exec_find_inode(exec, &request->node, &inode);
+        rc = exec_find_inode(exec, &request->inode, &inode);
     if (rc < 0)
         return rc;
     if (request->value.len > XATTR_VALUE_BYTES_MAX)
@@ -169,7 +169,7 @@ int exec_SETXATTR(struct exec *exec)
 int exec_LISTXATTR(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     const struct xattrs *xattrs = inode_ext(inode) ? inode_ext(inode)->xattrs : NULL;
@@ -195,7 +195,7 @@ int exec_REMOVEXATTR(struct exec *exec)
     struct inode *inode;
     int rc = check_xattr_name(exec->request->name);
     if (rc == 0)
-        rc = exec_find_inode(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     if (is_virtual(exec->request->name)) {

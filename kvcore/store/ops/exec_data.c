@@ -5,7 +5,7 @@
 int exec_READ(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_file(exec, &exec->request->node, &inode);
+    int rc = exec_find_file(exec, &exec->request->inode, &inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, exec->request->offset, exec->request->length);
 }
 
@@ -13,7 +13,7 @@ int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
-    int rc = exec_find_file(exec, &request->node, &inode);
+    int rc = exec_find_file(exec, &request->inode, &inode);
     if (rc == 0)
         rc = exec_admit_growth(exec, inode, tree_write_cost(inode, request->offset, request->value.len));
     if (rc == 0)
@@ -71,7 +71,7 @@ int exec_FALLOCATE(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct inode *inode;
     uint64_t cost;
-    int rc = exec_find_file(exec, &request->node, &inode);
+    int rc = exec_find_file(exec, &request->inode, &inode);
     if (rc < 0)
         return rc;
     if (request->length == 0)
@@ -99,7 +99,7 @@ int exec_SEEK(struct exec *exec)
     const struct kv_request *request = exec->request;
     struct inode *inode;
     uint64_t offset;
-    int rc = exec_find_file(exec, &request->node, &inode);
+    int rc = exec_find_file(exec, &request->inode, &inode);
     if (rc == 0)
         rc = tree_seek(inode, request->offset, request->options & KV_OPT_HOLE, &offset);
     if (rc < 0)
@@ -154,7 +154,7 @@ int exec_COPY(struct exec *exec)
     struct inode *target, *source;
     int rc = exec_find_file(exec, &request->target, &target);
     if (rc == 0)
-        rc = exec_find_file(exec, &request->node, &source);
+        rc = exec_find_file(exec, &request->inode, &source);
     if (rc < 0)
         return rc;
     uint64_t size = inode_size(source), left = from < size ? size - from : 0;
@@ -174,5 +174,5 @@ int exec_COPY(struct exec *exec)
 int exec_SYNC(struct exec *exec)
 {
     struct inode *inode;
-    return exec_find_inode(exec, &exec->request->node, &inode);
+    return exec_find_inode(exec, &exec->request->inode, &inode);
 }

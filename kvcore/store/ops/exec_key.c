@@ -17,7 +17,7 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
 {
     struct lookup_result lookup;
     uint64_t length = exec->request->value.len;
-    int rc = exec_lookup(exec, &exec->request->node, true, &lookup);
+    int rc = exec_lookup(exec, &exec->request->inode, true, &lookup);
     if (rc < 0)
         return rc;
     if (lookup.inode && !inode_is_file(lookup.inode))
@@ -62,7 +62,7 @@ static int expiry_time(struct exec *exec, int64_t ttl_ms, int64_t *ret_ns)
 int exec_GET(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_file(exec, &exec->request->node, &inode);
+    int rc = exec_find_file(exec, &exec->request->inode, &inode);
     return rc < 0 ? rc : exec_reply_value(exec, inode, 0, UINT64_MAX);
 }
 
@@ -110,7 +110,7 @@ int exec_SET(struct exec *exec)
     struct lookup_result lookup;
     struct inode *inode;
     int64_t expires_ns = INT64_MAX;
-    int rc = exec_lookup(exec, &request->node, true, &lookup);
+    int rc = exec_lookup(exec, &request->inode, true, &lookup);
     if (rc == 0)
         rc = check_set(exec, lookup.inode);
     if (rc == 0 && request->options & KV_OPT_TTL)
@@ -159,7 +159,7 @@ int exec_INCR(struct exec *exec)
     struct lookup_result lookup;
     struct inode *inode;
     int64_t number = 0;
-    int rc = exec_lookup(exec, &request->node, true, &lookup);
+    int rc = exec_lookup(exec, &request->inode, true, &lookup);
     if (rc < 0)
         return rc;
     if (lookup.inode && !inode_is_file(lookup.inode))
@@ -180,7 +180,7 @@ int exec_INCR(struct exec *exec)
 int exec_GETRANGE(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_file(exec, &exec->request->node, &inode);
+    int rc = exec_find_file(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     int64_t size = (int64_t)inode_size(inode), first = exec->request->first, last = exec->request->last;
@@ -217,7 +217,7 @@ int exec_set_ttl(struct exec *exec, struct inode *inode, int64_t ttl_ms)
 int exec_EXPIRE(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0)
         rc = exec_set_ttl(exec, inode, exec->request->ttl_ms);
     if (rc < 0)
@@ -229,7 +229,7 @@ int exec_EXPIRE(struct exec *exec)
 int exec_TTL(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     int64_t expires_ns = exec_expires_ns(exec, inode);
@@ -240,7 +240,7 @@ int exec_TTL(struct exec *exec)
 int exec_PERSIST(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     bool expires = inode->flags & INODE_EXPIRES;

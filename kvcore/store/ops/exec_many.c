@@ -37,10 +37,10 @@ static int del_one(struct exec *exec, const struct kv_ref *ref, uint64_t *count)
 int exec_DEL(struct exec *exec)
 {
     uint64_t count = 0;
-    if (exec->request->options & KV_OPT_IF_VERSION && exec->request->node_count > 1)
+    if (exec->request->options & KV_OPT_IF_VERSION && exec->request->inode_count > 1)
         return kv_reply_fail(exec->reply, -EINVAL, "del: if_version requires a single key");
-    for (size_t i = 0; i < exec->request->node_count; i++) {
-        int rc = del_one(exec, &exec->request->nodes[i], &count);
+    for (size_t i = 0; i < exec->request->inode_count; i++) {
+        int rc = del_one(exec, &exec->request->inodes[i], &count);
         if (rc < 0)
             return rc;
     }
@@ -51,9 +51,9 @@ int exec_DEL(struct exec *exec)
 int exec_EXISTS(struct exec *exec)
 {
     uint64_t count = 0;
-    for (size_t i = 0; i < exec->request->node_count; i++) {
+    for (size_t i = 0; i < exec->request->inode_count; i++) {
         struct inode *inode;
-        int rc = exec_find_inode(exec, &exec->request->nodes[i], &inode);
+        int rc = exec_find_inode(exec, &exec->request->inodes[i], &inode);
         if (rc < 0 && rc != -ENOENT && rc != -ENOTDIR && rc != -ESTALE)
             return rc;
         count += rc == 0;
@@ -95,13 +95,13 @@ int exec_MGET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct buf *text = &exec->store->scratch[1];
-    struct kv_entry *entries = exec_entries(exec, request->node_count);
+    struct kv_entry *entries = exec_entries(exec, request->inode_count);
     int rc = entries ? 0 : -ENOMEM;
     text->len = 0;
-    for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
+    for (size_t i = 0; rc == 0 && i < request->inode_count; i++) {
         struct inode *inode;
         entries[i] = (struct kv_entry){0};
-        rc = find_value(exec, &request->nodes[i], &inode);
+        rc = find_value(exec, &request->inodes[i], &inode);
         if (rc < 0 || !inode)
             continue;
         if (inode_size(inode) > READ_BYTES_MAX - text->len)
@@ -112,12 +112,12 @@ int exec_MGET(struct exec *exec)
     }
     if (rc < 0)
         return rc;
-    for (size_t i = 0; i < request->node_count; i++)
+    for (size_t i = 0; i < request->inode_count; i++)
         if (entries[i].present)
             entries[i].name.data = text->data ? text->data + entries[i].cookie : "";
     exec->reply->kind = KV_REPLY_VALUES;
     exec->reply->entries = entries;
-    exec->reply->count = request->node_count;
+    exec->reply->count = request->inode_count;
     return 0;
 }
 
@@ -222,15 +222,15 @@ static int admit_mset(struct exec *exec)
     struct missing_parents missing = {0};
     uint64_t bytes = 0;
     rows->len = 0;
-    int rc = buf_reserve(rows, request->node_count * sizeof(struct planned_key));
+    int rc = buf_reserve(rows, request->inode_count * sizeof(struct planned_key));
     struct planned_key *keys = (struct planned_key *)rows->data;
-    for (size_t i = 0; rc == 0 && i < request->node_count; i++)
-        rc = plan_set(exec, &request->nodes[i], request->values[i], &missing, &bytes, &keys[i]);
+    for (size_t i = 0; rc == 0 && i < request->inode_count; i++)
+        rc = plan_set(exec, &request->inodes[i], request->values[i], &missing, &bytes, &keys[i]);
     if (rc < 0)
         return rc;
-    qsort(keys, request->node_count, sizeof *keys, compare_keys);
-    rc = check_no_nesting(exec, keys, request->node_count);
-    return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->node_count));
+    qsort(keys, request->inode_count, sizeof *keys, compare_keys);
+    rc = check_no_nesting(exec, keys, request->inode_count);
+    return rc < 0 ? rc : exec_admit(exec, bytes - repeated_parents_cost(keys, request->inode_count));
 }
 
 /* Checks everything in advance, so that either all keys change or none. One conflict is found only while setting: two
@@ -239,10 +239,10 @@ int exec_MSET(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     int rc = admit_mset(exec);
-    for (size_t i = 0; rc == 0 && i < request->node_count; i++) {
+    for (size_t i = 0; rc == 0 && i < request->inode_count; i++) {
         struct lookup_result lookup;
         struct inode *inode;
-        rc = exec_lookup(exec, &request->nodes[i], true, &lookup);
+        rc = exec_lookup(exec, &request->inodes[i], true, &lookup);
         if (rc == 0)
             rc = exec_set_at(exec, &lookup, request->values[i], &inode);
         if (rc == 0)

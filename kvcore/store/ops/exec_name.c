@@ -14,7 +14,7 @@ enum {
 
 static int find_directory(struct exec *exec, struct inode **ret_dir)
 {
-    int rc = exec_find_inode(exec, &exec->request->node, ret_dir);
+    int rc = exec_find_inode(exec, &exec->request->inode, ret_dir);
     if (rc < 0)
         return rc;
     return inode_is_dir(*ret_dir) ? 0 : -ENOTDIR;
@@ -38,7 +38,7 @@ static int find_parent(const struct exec *exec, const struct inode *inode, struc
 int exec_STAT(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
         rc = find_parent(exec, inode, &inode);
     if (rc < 0)
@@ -52,7 +52,7 @@ static int create_and_reply(struct exec *exec, uint32_t type, uint32_t default_m
 {
     struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
+    int rc = exec_lookup(exec, &exec->request->inode, false, &lookup);
     if (rc == 0)
         rc = lookup.inode ? -EEXIST : exec_check_parent(&lookup);
     if (rc == 0)
@@ -67,7 +67,7 @@ int exec_CREATE(struct exec *exec)
 {
     struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
+    int rc = exec_lookup(exec, &exec->request->inode, false, &lookup);
     if (rc == 0)
         rc = exec_check_parent(&lookup);
     if (rc < 0)
@@ -120,7 +120,7 @@ int exec_MKDIR(struct exec *exec)
         return create_and_reply(exec, S_IFDIR, 0755, (struct bytes){0}, 0);
     struct lookup_result lookup;
     struct inode *inode;
-    int rc = exec_lookup(exec, &exec->request->node, true, &lookup);
+    int rc = exec_lookup(exec, &exec->request->inode, true, &lookup);
     if (rc < 0)
         return rc;
     inode = lookup.inode;
@@ -149,7 +149,7 @@ int exec_SYMLINK(struct exec *exec)
 int exec_READLINK(struct exec *exec)
 {
     struct inode *inode;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc < 0)
         return rc;
     return S_ISLNK(inode->mode) ? exec_reply_value(exec, inode, 0, SYMLINK_BYTES_MAX) : -EINVAL;
@@ -159,7 +159,7 @@ int exec_LINK(struct exec *exec)
 {
     struct inode *inode;
     struct lookup_result lookup;
-    int rc = exec_find_inode(exec, &exec->request->node, &inode);
+    int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0)
         rc = exec_lookup(exec, &exec->request->target, false, &lookup);
     if (rc == 0)
@@ -222,7 +222,7 @@ static int remove_or_replace(struct exec *exec, struct effect *effect, struct in
 static int remove_name(struct exec *exec, enum effect_kind kind)
 {
     struct lookup_result lookup;
-    int rc = exec_lookup(exec, &exec->request->node, false, &lookup);
+    int rc = exec_lookup(exec, &exec->request->inode, false, &lookup);
     if (rc < 0)
         return rc;
     if (!lookup.inode)
@@ -245,7 +245,7 @@ int exec_RENAME(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct lookup_result from, to;
-    int rc = exec_lookup(exec, &request->node, false, &from);
+    int rc = exec_lookup(exec, &request->inode, false, &from);
     if (rc == 0)
         rc = exec_lookup(exec, &request->target, false, &to);
     if (rc < 0)

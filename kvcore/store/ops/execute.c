@@ -29,7 +29,7 @@ static int level_of(struct store *store, const struct kv_request *request, enum 
                     struct kv_reply *reply)
 {
     enum durability requested = DURABILITY_MEMORY;
-    if (request->options & KV_OPT_DURABILITY && !durability_of(request->durability, &requested))
+    if (request->options & KV_OPT_DURABILITY && !durability_parse(request->durability, &requested))
         return kv_reply_fail(reply, -EINVAL, "%s: durability is memory, written, replicated or synced, not '%.*s'",
                              kv_op_info(request->op)->name,
                              request->durability.len < 32 ? (int)request->durability.len : 32,
@@ -65,21 +65,21 @@ static bool ping_needs_lease(const struct session *session)
 /* Returns what the reply must wait for. On a single node no reply is sent before earlier writes are written, so a read
  * has to wait for other clients' writes only at the level `synced`. A replica serves only committed data, and waits for
  * nothing. */
-static struct store_wait commit_wait_of(const struct exec *exec, enum durability level)
+static struct durability_wait commit_wait_of(const struct exec *exec, enum durability level)
 {
     const struct store *store = exec->store;
     if (!store->storage || store->is_replica)
-        return (struct store_wait){0};
+        return (struct durability_wait){0};
     if (exec->request->op == KV_OP_SYNC)
-        return (struct store_wait){store->state.index, DURABILITY_SYNCED, false};
+        return (struct durability_wait){store->state.index, DURABILITY_SYNCED, false};
     if (exec->changed)
-        return store_wait_least(store, (struct store_wait){exec->index, level, false});
+        return store_wait_least(store, (struct durability_wait){exec->index, level, false});
     if (store->is_replicated && exec->request->op == KV_OP_PING && ping_needs_lease(exec->session))
-        return (struct store_wait){0, DURABILITY_REPLICATED, true};
+        return (struct durability_wait){0, DURABILITY_REPLICATED, true};
     /* the operation reads no data */
     if (!store_reads_wait(store, level) || kv_op_info(exec->request->op)->flags & KV_OP_L)
-        return (struct store_wait){0};
-    return store_wait_least(store, (struct store_wait){newest_index_read(exec), level, true});
+        return (struct durability_wait){0};
+    return store_wait_least(store, (struct durability_wait){newest_index_read(exec), level, true});
 }
 
 /* --- exactly once --- */
@@ -100,7 +100,7 @@ static const struct cached_reply *find_cached_reply(struct store *store, struct 
 static bool is_zero_reply(const struct cached_reply *cached, const struct kv_request *request)
 {
     const struct kv_reply zero = {.kind = KV_REPLY_UINT,
-                                  .tells_touched = kv_tells_touched(request->op, request->options)};
+                                  .has_post_op = kv_op_has_post_op(request->op, request->options)};
     struct buf encoded = {0};
     bool is_zero = encode_reply(&encoded, (uint32_t)cached->message, &zero) == 0 &&
                    bytes_equal(buf_bytes(&encoded), buf_bytes(&cached->encoded));
@@ -116,7 +116,7 @@ static void replay(struct store *store, const struct cached_reply *cached, enum 
     store->state.sessions.replayed++;
     outcome->replayed = buf_bytes(&cached->encoded);
     if (store->storage)
-        outcome->commit_wait = store_wait_least(store, (struct store_wait){cached->index, level, false});
+        outcome->commit_wait = store_wait_least(store, (struct durability_wait){cached->index, level, false});
     if (store->coherence)
         outcome->recalls = coherence_end_replay(store->coherence, &cached->write_set);
 }
@@ -153,8 +153,8 @@ static void clear_reply(struct kv_reply *reply)
     reply->primary = (struct bytes){0};
     reply->kind = KV_REPLY_NIL;
     reply->count = 0;
-    reply->tells_touched = false;
-    reply->touched = NULL;
+    reply->has_post_op = false;
+    reply->post_op_attrs = NULL;
 }
 
 /* Checks that this session may send this request in the store's current state. */
@@ -243,7 +243,7 @@ static void run_handler(struct exec *exec, enum durability level)
     if (caches_reply)
         store->session_entry = (struct session_entry){.session = exec->session->id, .message = exec->session->message};
     exec->write_set.bounded = caches_reply && store->is_replicated;
-    exec->wants_post_op_attrs = reply->tells_touched = kv_tells_touched(request->op, request->options);
+    exec->wants_post_op_attrs = reply->has_post_op = kv_op_has_post_op(request->op, request->options);
     store->post_op_attrs.count = 0;
     int rc = call_handler(exec);
     if (rc == -ENOSPC && exec->need.bytes && !reply->error)
@@ -259,7 +259,7 @@ static void run_handler(struct exec *exec, enum durability level)
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
     if (reply->error == -ESTALE)
-        reply->stamp = slot_check_stale_version(store);
+        reply->routing_version = slot_check_stale_version(store);
     if (exec->wants_post_op_attrs)
         post_op_attrs_add_to_reply(exec, reply);
     exec->outcome->commit_wait = commit_wait_of(exec, level);
@@ -295,11 +295,11 @@ struct store_outcome store_execute(struct store *store, struct session *session,
         is_allowed && (!store->state.ownership.map || slot_check_request(store, session, request, reply, &outcome));
     if (!is_allowed) {
         if (authz.used_tree && store_reads_wait(store, level))
-            outcome.commit_wait = store_wait_least(store, (struct store_wait){store->state.index, level, true});
+            outcome.commit_wait = store_wait_least(store, (struct durability_wait){store->state.index, level, true});
     } else if (!passes) {
         if (store->storage && !store->is_replica) /* the reply may depend on any write so far */
             outcome.commit_wait =
-                store_wait_least(store, (struct store_wait){store->state.index, level, reply->error != 0});
+                store_wait_least(store, (struct durability_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
         struct exec exec = exec_begin(store, session, request, reply);
         exec.outcome = &outcome;
@@ -324,6 +324,6 @@ struct store_outcome store_execute(struct store *store, struct session *session,
 
 void store_prefetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
 {
-    if (request->node.kind == KV_REF_KEY && request->node.name.len)
-        tree_prefetch(store->state.tree, request->node.name, steps_left);
+    if (request->inode.kind == KV_REF_KEY && request->inode.name.len)
+        tree_prefetch(store->state.tree, request->inode.name, steps_left);
 }

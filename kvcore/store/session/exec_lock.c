@@ -72,7 +72,7 @@ static int read_spec(struct exec *exec, struct lock_spec *ret_spec)
 static int find_lock_id(struct exec *exec, uint64_t *ret_id)
 {
     struct inode *inode;
-    const struct kv_ref *ref = &exec->request->node;
+    const struct kv_ref *ref = &exec->request->inode;
     if (ref->kind == KV_REF_ID && locks_has(&exec->store->locks, ref->id)) {
         *ret_id = ref->id;
         return 0;
@@ -107,7 +107,7 @@ static void build_reply(struct deferred *deferred, struct kv_reply *reply)
     const struct map_shard *own = slot_map_shard(ownership->map, ownership->number);
     kv_reply_fail(reply, KV_MOVED, "lock: the file is migrating to another shard; try again");
     reply->primary = own ? map_shard_primary(own) : (struct bytes){0};
-    reply->stamp = ownership->map->version;
+    reply->routing_version = ownership->map->version;
 }
 
 static void withdraw(struct deferred *deferred)
@@ -219,12 +219,12 @@ static int lock(struct exec *exec, uint64_t id, const struct lock_spec *spec)
 
 int exec_LOCK(struct exec *exec)
 {
-    struct store_wait scope_wait = {.reads = true};
+    struct durability_wait scope_wait = {.is_read = true};
     struct inode *inode;
     struct lock_spec spec;
     int rc = read_spec(exec, &spec);
     if (rc == 0)
-        rc = exec_find_inode(exec, &exec->request->node, &inode);
+        rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0)
         rc = exec_scope_add_lock(exec, inode->id, &scope_wait);
     if (rc < 0)
@@ -407,7 +407,7 @@ int exec_LOCKS(struct exec *exec)
     const struct kv_request *request = exec->request;
     uint32_t limit = request->options & KV_OPT_LIMIT && request->limit < LISTING_MAX ? request->limit : LISTING_MAX;
     struct lock_list list = {.exec = exec, .left = limit};
-    bool one = request->node.kind != KV_REF_KEY || request->node.name.len;
+    bool one = request->inode.kind != KV_REF_KEY || request->inode.name.len;
     uint64_t only = 0;
     int rc = one ? find_lock_id(exec, &only) : 0;
     if (rc < 0)

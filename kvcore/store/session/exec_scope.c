@@ -98,7 +98,8 @@ static bool grow_scope(struct store *store, struct resumable_session *resumable,
     return true;
 }
 
-static void await_scopes(const struct store *store, const struct resumable_session *resumable, struct store_wait *wait)
+static void await_scopes(const struct store *store, const struct resumable_session *resumable,
+                         struct durability_wait *wait)
 {
     if (wait->index < resumable->scope_index)
         wait->index = resumable->scope_index;
@@ -106,7 +107,7 @@ static void await_scopes(const struct store *store, const struct resumable_sessi
 }
 
 void store_scope_add_leases(struct store *store, struct resumable_session *resumable, const struct kv_request *request,
-                            struct kv_reply *reply, struct store_wait *wait)
+                            struct kv_reply *reply, struct durability_wait *wait)
 {
     const struct grants *grants = &store->coherence->grants;
     if (!resumable->lease_scope.bounded && !resumable->scope_index)
@@ -129,7 +130,7 @@ void store_scope_add_leases(struct store *store, struct resumable_session *resum
         coherence_recall_renamed(store->coherence, &resumable->session.lease_client, request);
 }
 
-int exec_scope_add_lock(struct exec *exec, uint64_t id, struct store_wait *wait)
+int exec_scope_add_lock(struct exec *exec, uint64_t id, struct durability_wait *wait)
 {
     struct store *store = exec->store;
     struct resumable_session *resumable = exec->session->resumable;

@@ -20,9 +20,9 @@ uint64_t store_session_only_end(const struct store *store);
 /* Call this after a request that has granted leases. Adds them to the session's scope, and raises *wait so that the
  * reply is sent only after the scope is committed. If that is impossible, removes the leases from the reply. */
 void store_scope_add_leases(struct store *store, struct resumable_session *resumable, const struct kv_request *request,
-                            struct kv_reply *reply, struct store_wait *wait);
+                            struct kv_reply *reply, struct durability_wait *wait);
 /* Like store_scope_add_leases, before the request's session acquires a lock on this inode. Returns -ENOLCK with a
  * message on failure. */
-int exec_scope_add_lock(struct exec *exec, uint64_t id, struct store_wait *wait);
+int exec_scope_add_lock(struct exec *exec, uint64_t id, struct durability_wait *wait);
 
 #endif

@@ -500,19 +500,19 @@ int exec_CLAIM(struct exec *exec)
     struct session *session = exec->session;
     if (request->options & KV_OPT_CHECKED)
         return fencing_clear_unchecked(exec);
-    if (!request->node_count)
+    if (!request->inode_count)
         fencing_end_expired_locks(exec->store, session);
     if (!session->resumable || !session->resumable->awaiting_reclaim)
         return 0; /* a resent claim, or a session that has lost nothing */
-    for (size_t i = 0; i < request->node_count; i++) {
-        const struct kv_ref *ref = &request->nodes[i];
+    for (size_t i = 0; i < request->inode_count; i++) {
+        const struct kv_ref *ref = &request->inodes[i];
         const struct inode *inode = ref->kind == KV_REF_ID ? tree_find(exec->tree, ref->id) : NULL;
         bool is_held = inode && inode->flags & INODE_EXT && inode_ext(inode)->holds && exec_is_visible(exec, inode);
         int rc = is_held && !radix_find(&session->held, ref->id) ? exec_hold(exec, session, ref->id) : 0;
         if (rc < 0)
             return rc;
     }
-    if (request->node_count)
+    if (request->inode_count)
         return 0;
     sessions_end_reclaim(&exec->store->state.sessions, session->resumable);
     (void)store_end_grace_if_due(exec->store);

@@ -16,7 +16,7 @@ static int fail_as_lost(struct exec *exec)
 
 static const struct kv_ref *locked_ref(const struct kv_request *request)
 {
-    return request->op == KV_OP_COPY ? &request->target : &request->node;
+    return request->op == KV_OP_COPY ? &request->target : &request->inode;
 }
 
 static int check_id(struct exec *exec, uint64_t id)
@@ -56,11 +56,11 @@ int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *sp
     return rc;
 }
 
-void fencing_delay_grant(const struct store *store, struct store_wait *wait)
+void fencing_delay_grant(const struct store *store, struct durability_wait *wait)
 {
     enum durability level = store->options.durability;
     if (store_reads_wait(store, level) && wait->index < store->revoked_index)
-        *wait = store_wait_least(store, (struct store_wait){store->revoked_index, level, true});
+        *wait = store_wait_least(store, (struct durability_wait){store->revoked_index, level, true});
 }
 
 /* --- reclaims --- */
@@ -97,7 +97,7 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec
 int fencing_clear_unchecked(struct exec *exec)
 {
     struct resumable_session *resumable = exec->session->resumable;
-    if (exec->request->node_count)
+    if (exec->request->inode_count)
         return kv_reply_fail(exec->reply, -EINVAL, "claim: the option checked takes no ids");
     /* In the grace period a reclaim that follows would be trusted. */
     if (!resumable || !resumable->locks_unchecked || resumable->must_reconnect || resumable->awaiting_reclaim)

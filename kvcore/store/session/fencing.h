@@ -42,7 +42,7 @@ void fencing_explain_denial(struct exec *exec);
 int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait);
 void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec);
 /* Makes the reply to a grant wait until every earlier loss of a lock is durable in the log. */
-void fencing_delay_grant(const struct store *store, struct store_wait *wait);
+void fencing_delay_grant(const struct store *store, struct durability_wait *wait);
 
 /* Executes `lock` with the option `reclaim`. Returns KV_LOCKLOST, -ENOLCK or -ENOMEM on failure. */
 int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec);

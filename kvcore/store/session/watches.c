@@ -131,7 +131,7 @@ enum { EVENT_FIELDS = 6 };
 static int add_event(struct buf *rows, const struct history_event *event)
 {
     struct kv_field fields[EVENT_FIELDS] = {
-        {.name = "index", .number = event->index, .begins = true},
+        {.name = "index", .number = event->index, .starts_row = true},
         {.name = "time_ns", .number = (uint64_t)event->time_ns},
         {.name = "event", .text = bytes_of(history_kind_name(event->kind))},
         {.name = "key", .text = event->key},
@@ -148,7 +148,7 @@ static int add_marker(struct buf *rows, const struct history_event *event)
 {
     struct history_marker marker = history_marker_of(event);
     const struct kv_field fields[] = {
-        {.name = "index", .number = event->index, .begins = true},
+        {.name = "index", .number = event->index, .starts_row = true},
         {.name = "move", .number = marker.migration},
         {.name = "source", .number = marker.from},
         {.name = "target", .number = marker.to},
@@ -206,7 +206,7 @@ static int build_reply(struct watches *watches, const struct watch_query *query,
     if (rc == -ERANGE)
         return reject_since(watches, query->since, reply);
     bool quiet = rows->len == 0;
-    struct kv_field last[] = {{.name = "index", .number = *ret_index, .begins = true},
+    struct kv_field last[] = {{.name = "index", .number = *ret_index, .starts_row = true},
                               {.name = "history", .number = watches->id}};
     if (rc == 0)
         rc = buf_append(rows, last, sizeof last);
@@ -233,7 +233,7 @@ static void watch_build_reply(struct deferred *deferred, struct kv_reply *reply)
     deferred->reports_writes = true;
     if (store_reads_wait(store, store->options.durability))
         deferred->commit_wait = store_wait_least(
-            store, (struct store_wait){state_index(&store->state, index), store->options.durability, true});
+            store, (struct durability_wait){state_index(&store->state, index), store->options.durability, true});
 }
 
 static void remove_entry(struct watches *watches, struct watch_entry *entry)
@@ -446,10 +446,10 @@ static int check_prefixes(struct exec *exec, struct bytes *prefixes)
 {
     const struct kv_request *request = exec->request;
     const char *reason;
-    for (size_t i = 0; i < request->node_count; i++) {
-        if (request->nodes[i].kind != KV_REF_KEY)
+    for (size_t i = 0; i < request->inode_count; i++) {
+        if (request->inodes[i].kind != KV_REF_KEY)
             return kv_reply_fail(exec->reply, -EINVAL, "watch: takes keys, not ids");
-        prefixes[i] = request->nodes[i].name;
+        prefixes[i] = request->inodes[i].name;
         int rc = prefixes[i].len ? key_check(prefixes[i], &reason) : 0;
         if (rc < 0)
             return kv_reply_fail(exec->reply, rc, "watch: the key '%.*s' %s",
@@ -560,7 +560,7 @@ static int check_not_migrated(struct exec *exec, const struct watch_query *query
     kv_reply_fail(exec->reply, KV_MOVED,
                   "watch: slots have migrated after index %llu; watch all shards, with the option map",
                   (unsigned long long)query->since);
-    exec->reply->stamp = ownership->map->version;
+    exec->reply->routing_version = ownership->map->version;
     return KV_MOVED;
 }
 
@@ -593,8 +593,8 @@ int exec_WATCH(struct exec *exec)
     if (!watches || !watches->store->state.history.max)
         return kv_reply_fail(exec->reply, -ENOTSUP,
                              "watch: this node keeps no history of changes; enable it with the setting watch-history");
-    if (request->node_count > WATCH_PREFIXES_MAX)
-        return kv_reply_fail(exec->reply, -E2BIG, "watch: %zu keys, at most %d in one request", request->node_count,
+    if (request->inode_count > WATCH_PREFIXES_MAX)
+        return kv_reply_fail(exec->reply, -E2BIG, "watch: %zu keys, at most %d in one request", request->inode_count,
                              WATCH_PREFIXES_MAX);
     int rc = check_prefixes(exec, prefixes);
     if (rc < 0)
@@ -604,7 +604,7 @@ int exec_WATCH(struct exec *exec)
                                                                          : watches->store->state.history.index,
                                 .limit = request->options & KV_OPT_LIMIT ? request->limit : LISTING_DEFAULT,
                                 .wants_markers = request->options & KV_OPT_MAP,
-                                .count = request->node_count ? request->node_count : 1,
+                                .count = request->inode_count ? request->inode_count : 1,
                                 .prefixes = prefixes};
     query.limit = query.limit < LISTING_MAX ? query.limit : LISTING_MAX;
     rc = check_perms(&query, exec->reply);

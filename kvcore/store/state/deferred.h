@@ -40,7 +40,7 @@ struct deferred {
     bool cancelled;
     LIST_ENTRY(deferred) in_session;
     TAILQ_ENTRY(deferred) in_ready;
-    struct store_wait commit_wait;
+    struct durability_wait commit_wait;
     /* set by build_reply if the reply reports writes; it must then wait until no cache has the old state */
     bool reports_writes;
     /* The fields below belong to the sender. */

@@ -82,7 +82,7 @@ static void load_file(struct primary *primary, const char *name)
     for (size_t i = noise[1] ? sizeof noise : 0; i < sizeof noise; i++)
         noise[i] = (char)(i * i % 251);
     struct kv_request request = {
-        .op = KV_OP_SET, .node = key(name), .value = bytes_make(noise + sim_below(100), length)};
+        .op = KV_OP_SET, .inode = key(name), .value = bytes_make(noise + sim_below(100), length)};
     load(primary, request);
     watch(name);
     snprintf(other, sizeof other, "%s'", name);
@@ -103,13 +103,13 @@ void checks_load_ballast(struct primary *primary)
     static const char *const dirs[] = {"d0/s/t", "d1/s/t", "d2/s/t", "d0/z/y", "d1/z/y", "d2/z/y"};
     char name[32];
     for (size_t i = 0; i < sizeof dirs / sizeof *dirs; i++)
-        load(primary, (struct kv_request){.op = KV_OP_MKDIR, .options = KV_OPT_PARENTS, .node = key(dirs[i])});
-    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .node = key("l0"), .value = bytes_of("f0")});
-    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .node = key("l1"), .value = bytes_of("d1/s/t/b")});
-    load(primary, (struct kv_request){.op = KV_OP_SET, .node = key("c0"), .value = bytes_of("0")});
-    load(primary, (struct kv_request){.op = KV_OP_SET, .node = key("c1"), .value = bytes_of("0")});
+        load(primary, (struct kv_request){.op = KV_OP_MKDIR, .options = KV_OPT_PARENTS, .inode = key(dirs[i])});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l0"), .value = bytes_of("f0")});
+    load(primary, (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("l1"), .value = bytes_of("d1/s/t/b")});
+    load(primary, (struct kv_request){.op = KV_OP_SET, .inode = key("c0"), .value = bytes_of("0")});
+    load(primary, (struct kv_request){.op = KV_OP_SET, .inode = key("c1"), .value = bytes_of("0")});
     load(primary, (struct kv_request){
-                      .op = KV_OP_MKNOD, .options = KV_OPT_MODE, .node = key("d0/z/fifo"), .mode = S_IFIFO | 0600});
+                      .op = KV_OP_MKNOD, .options = KV_OPT_MODE, .inode = key("d0/z/fifo"), .mode = S_IFIFO | 0600});
     static const char *const watched[] = {"l0", "l1", "d0/z", "d0/z/y", "d0/z/fifo", "d1/z", "d2/z/y"};
     for (size_t i = 0; i < sizeof watched / sizeof *watched; i++)
         watch(watched[i]);
@@ -176,7 +176,7 @@ static bool serves(struct primary *primary, const char *top)
     if (!primary || primary->log.len || !primary->store.state.ownership.map)
         return false;
     struct store_outcome outcome =
-        primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .node = key(top)}, &reply);
+        primary_execute(primary, &(struct kv_request){.op = KV_OP_STAT, .inode = key(top)}, &reply);
     return !outcome.parks && reply.error != KV_MOVED;
 }
 

@@ -33,7 +33,7 @@ static void ask(enum kv_op op, unsigned number, unsigned other)
     char names[2][16];
     struct actor *user = universe.users;
     const struct kv_request request = {
-        .op = op, .node = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
+        .op = op, .inode = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
     user->is_busy = true;
     user->pending = (struct kv_call){.on_reply = on_reply};
     CHECK(!backend_submit(router_backend(user->router), &request, &user->pending));

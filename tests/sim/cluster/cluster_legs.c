@@ -112,9 +112,9 @@ static void claim(struct leg *leg)
     if (user->locked && !user->knows_loss && universe.flaw != CLUSTER_CLAIMS_NO_LOCK)
         line_request(
             leg->line, 0,
-            &(struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = kv_ref_id(user->locked)});
+            &(struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = kv_ref_id(user->locked)});
     if (user->held && router_filter_reclaim(leg->entry, &held, 1))
-        line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .nodes = &held, .node_count = 1});
+        line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM, .inodes = &held, .inode_count = 1});
     line_request(leg->line, 0, &(struct kv_request){.op = KV_OP_CLAIM});
 }
 
@@ -162,13 +162,13 @@ void user_confirm_lock(struct actor *user)
 static void on_recall(struct leg *leg, const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count && universe.flaw != CLUSTER_DROPS_RECALLS; i++)
-        user_forget(leg, &recall->changes[i]);
+        user_forget(leg, &recall->invalidations[i]);
     router_recalled(leg->user->router, router_recall(leg->user->router, leg->entry, recall));
 }
 
 static void on_kept(struct kv_call *call, const struct kv_reply *reply) { (void)call, (void)reply; }
 
-static void on_gone(struct leg *leg, const struct kv_gone *gone)
+static void on_gone(struct leg *leg, const struct kv_inuse_query *gone)
 {
     const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = router_inuse_query(leg->entry, gone)};
     struct kv_call *call = sim_alloc(sizeof *call);
@@ -212,8 +212,8 @@ static void on_message(struct line *line, struct bytes frame)
                       leg->user->number);
     else if (message.is_recall)
         on_recall(leg, &message.recall);
-    else if (message.is_gone)
-        on_gone(leg, &message.gone);
+    else if (message.is_inuse_query)
+        on_gone(leg, &message.inuse_query);
     else if (message.id == HELLO_ID)
         on_hello(leg);
     else if (message.id != PING_ID)

@@ -252,7 +252,7 @@ void user_start(struct actor *user);
 /* `leg` has an answer that may be cached. */
 void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply);
 /* NULL: all that the leg has leased. */
-void user_forget(struct leg *leg, const struct kv_change *change);
+void user_forget(struct leg *leg, const struct kv_invalidation *change);
 bool users_are_idle(void);
 void users_check_calls(void);
 /* Files that had not expired so many ms ago may live that much longer. */

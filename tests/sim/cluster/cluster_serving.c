@@ -44,7 +44,7 @@ static void send_when_committed(struct line *line, uint64_t index, struct bytes 
         keep(&line->primary->answers, line, index, message);
 }
 
-static void send_when_safe(struct line *line, struct store_wait safe, struct bytes message)
+static void send_when_safe(struct line *line, struct durability_wait safe, struct bytes message)
 {
     if (safe.level < DURABILITY_REPLICATED)
         line_to_client(line, message);
@@ -56,7 +56,7 @@ static void answer(struct line *line, uint32_t id, struct kv_reply *reply, const
 {
     struct buf message = {0};
     struct wait *wait = outcome->recalls;
-    if (outcome->commit_wait.reads && outcome->commit_wait.index > line->primary->store.committed)
+    if (outcome->commit_wait.is_read && outcome->commit_wait.index > line->primary->store.committed)
         coherence_hide_leases(reply);
     if (outcome->replayed.len)
         CHECK(buf_append(&message, outcome->replayed.data, outcome->replayed.len) == 0);
@@ -142,7 +142,7 @@ static void tell_request(const struct line *line, const struct kv_request *reque
     const struct primary *primary = line->primary;
     if (request->op == KV_OP_PING || !universe.tells)
         return;
-    const struct kv_ref *node = request->node_count ? request->nodes : &request->node;
+    const struct kv_ref *node = request->inode_count ? request->inodes : &request->inode;
     const char *result = outcome->parks          ? "parked"
                          : outcome->deferred     ? "deferred"
                          : outcome->replayed.len ? "repeated"
@@ -152,8 +152,8 @@ static void tell_request(const struct line *line, const struct kv_request *reque
                  line->session->client, kv_op_info(request->op)->name, node->id, (int)node->name.len,
                  node->name.len ? node->name.data : "", (int)request->target.name.len,
                  request->target.name.len ? request->target.name.data : "",
-                 reply->error && !outcome->parks ? reply->text : result, reply->error ? reply->stamp : reply->uint,
-                 outcome->recalls ? ", after recalls" : "");
+                 reply->error && !outcome->parks ? reply->text : result,
+                 reply->error ? reply->routing_version : reply->uint, outcome->recalls ? ", after recalls" : "");
 }
 
 /* A target takes the time that a message was under way for a difference of the clocks, so what it brings lives
@@ -196,7 +196,7 @@ static void execute(struct line *line, uint64_t was_parked, struct bytes frame)
     if (universe.flaw == (message.request.op == KV_OP_CARRY ? CLUSTER_CARRIES_EARLY : CLUSTER_ANSWERS_EARLY))
         outcome.commit_wait.index = 0;
     if (universe.flaw == CLUSTER_NO_STAMP && reply.error == -ESTALE)
-        reply.stamp = 0;
+        reply.routing_version = 0;
     if (outcome.parks) {
         universe.result.counts.parked += !was_parked;
         keep(&primary->parked, line, true, frame);

@@ -135,7 +135,7 @@ static struct kv_request churn(void)
                                      KV_OP_EXPIRE, KV_OP_PERSIST, KV_OP_SETXATTR, KV_OP_FALLOCATE, KV_OP_SYMLINK};
     static char texts[2][16];
     struct kv_request request = {.op = ops[sim_below(sizeof ops / sizeof *ops)],
-                                 .node = churned_key(texts[0]),
+                                 .inode = churned_key(texts[0]),
                                  .name = bytes_of("user.x"),
                                  .value = bytes_of("q")};
     request.target = churned_key(texts[1]);
@@ -148,7 +148,7 @@ static struct kv_request request_for(const struct actor *user, const struct call
 {
     if (call->kind == CALL_CHURN)
         return churn();
-    struct kv_request request = {.node = ref_of(user, call->place, call->kind == CALL_SET || call->kind == CALL_READ),
+    struct kv_request request = {.inode = ref_of(user, call->place, call->kind == CALL_SET || call->kind == CALL_READ),
                                  .target = ref_of(user, call->other, false),
                                  .offset = cells[call->cell].offset,
                                  .target_offset = cells[call->cell].offset,
@@ -195,17 +195,17 @@ static struct kv_request request_for(const struct actor *user, const struct call
     if (call->kind == CALL_EXPIRE)
         request.ttl_ms = (int64_t)call->answer;
     if (call->kind == CALL_INCR)
-        request.delta = 1, request.node = key(counters[call->place]);
+        request.delta = 1, request.inode = key(counters[call->place]);
     if (call->kind == CALL_EXCHANGE)
-        request.node = key(subtrees[call->place]), request.target = key(subtrees[call->other]);
+        request.inode = key(subtrees[call->place]), request.target = key(subtrees[call->other]);
     if (call->kind == CALL_MKDIR || call->kind == CALL_RMDIR)
-        request.node = key(dirs[call->place]);
+        request.inode = key(dirs[call->place]);
     if (call->kind == CALL_PUBLISH || call->kind == CALL_LIST)
-        request.node = key("");
+        request.inode = key("");
     if (call->kind == CALL_LIST && user->is_mount)
         request.op = KV_OP_READDIR, request.cookie = 0;
     if (call->id)
-        request.node = kv_ref_id(call->id);
+        request.inode = kv_ref_id(call->id);
     return request;
 }
 
@@ -301,7 +301,7 @@ static void note_lock(struct actor *user)
 
 static struct kv_request probe_of(uint64_t id)
 {
-    return (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .node = kv_ref_id(id)};
+    return (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_LOCKED, .inode = kv_ref_id(id)};
 }
 
 /* Validates the reply to a probe that was sent at `sent_ms`. */
@@ -436,7 +436,7 @@ static void release(struct actor *user)
     const struct kv_ref held = kv_ref_id(user->held);
     user->held = 0;
     user->pending.on_reply = on_released;
-    submit(user, &(struct kv_request){.op = KV_OP_RELEASE, .nodes = &held, .node_count = 1});
+    submit(user, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = &held, .inode_count = 1});
 }
 
 static bool is_any_move_known(void)
@@ -458,7 +458,7 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
     if (call->kind == CALL_PUBLISH && !user->held && !reply->error) {
         user->held = call->id = reply->attr.id;
         submit(user, &(struct kv_request){
-                         .op = KV_OP_LINK, .node = kv_ref_id(user->held), .target = ref_of(user, call->place, false)});
+                         .op = KV_OP_LINK, .inode = kv_ref_id(user->held), .target = ref_of(user, call->place, false)});
         return;
     }
     if (call->kind == CALL_LIST && !reply->error && reply->count) {
@@ -495,23 +495,23 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 
 void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply)
 {
-    if (request->node.kind != KV_REF_NAME || (!reply->error && reply->attr.expires_ns))
+    if (request->inode.kind != KV_REF_NAME || (!reply->error && reply->attr.expires_ns))
         return;
     for (unsigned place = 0; place < TOP_PLACES; place++)
-        if (bytes_equal(request->node.name, bytes_of(places[place])))
+        if (bytes_equal(request->inode.name, bytes_of(places[place])))
             leg->user->cache[place] = reply->error ? (struct cached){leg, CALL_FAILED, {0}}
                                                    : (struct cached){leg, CALL_DONE, sight_of(&reply->attr)};
 }
 
-void user_forget(struct leg *leg, const struct kv_change *change)
+void user_forget(struct leg *leg, const struct kv_invalidation *change)
 {
     for (unsigned place = 0; place < TOP_PLACES; place++) {
         struct cached *cached = &leg->user->cache[place];
         bool is_meant = !change ? cached->from == leg
                         : change->id != ROOT_ID
                             ? change->id == cached->sight.id
-                            : change->kind == KV_CHANGE_ALL ||
-                                  (kv_change_is_named(change) && bytes_equal(change->name, bytes_of(places[place])));
+                            : change->kind == KV_INVAL_ALL || (kv_invalidation_has_name(change) &&
+                                                               bytes_equal(change->name, bytes_of(places[place])));
         if (is_meant)
             cached->from = NULL;
     }

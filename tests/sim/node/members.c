@@ -353,7 +353,7 @@ static void ask(struct members *members, struct mount *mount)
     struct kv_request request = {.op = ops[chance_below(chance, sizeof ops / sizeof ops[0])], .delta = 1};
     unsigned slot = (unsigned)chance_below(chance, MOUNT_SLOTS);
     memset(value, 'v', sizeof value);
-    request.node = key_of(chance, keys[0], sizeof keys[0]);
+    request.inode = key_of(chance, keys[0], sizeof keys[0]);
     request.target = key_of(chance, keys[1], sizeof keys[1]);
     request.value = bytes_make(value, chance_below(chance, sizeof value));
     if (request.op == KV_OP_EXPIRE)

@@ -206,7 +206,7 @@ int client_sim_ask(struct client_sim *client, struct node_sim *node, const struc
 struct kv_request request_set(const char *key, struct bytes value, const char *durability)
 {
     return (struct kv_request){.op = KV_OP_SET,
-                               .node = kv_ref_key(bytes_of(key)),
+                               .inode = kv_ref_key(bytes_of(key)),
                                .value = value,
                                .options = durability ? KV_OPT_DURABILITY : 0,
                                .durability = durability ? bytes_of(durability) : (struct bytes){0}};
@@ -214,5 +214,5 @@ struct kv_request request_set(const char *key, struct bytes value, const char *d
 
 struct kv_request request_get(const char *key)
 {
-    return (struct kv_request){.op = KV_OP_GET, .node = kv_ref_key(bytes_of(key))};
+    return (struct kv_request){.op = KV_OP_GET, .inode = kv_ref_key(bytes_of(key))};
 }

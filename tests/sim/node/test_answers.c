@@ -267,23 +267,23 @@ static void every_read_waits_for_what_it_tells_of(void **state)
     (void)state;
     const struct kv_ref a = kv_ref_key(bytes_of("d/a")), b = kv_ref_key(bytes_of("d/b")), d = kv_ref_key(bytes_of("d"));
     const struct kv_request changes[] = {
-        {.op = KV_OP_SET, .node = b, .value = bytes_of("new")},
-        {.op = KV_OP_EXPIRE, .node = b, .ttl_ms = 1000000},
-        {.op = KV_OP_SETXATTR, .node = b, .name = bytes_of("user.x"), .value = bytes_of("v")},
-        {.op = KV_OP_DEL, .nodes = &b, .node_count = 1},
-        {.op = KV_OP_RENAME, .node = d, .target = kv_ref_key(bytes_of("e"))},
+        {.op = KV_OP_SET, .inode = b, .value = bytes_of("new")},
+        {.op = KV_OP_EXPIRE, .inode = b, .ttl_ms = 1000000},
+        {.op = KV_OP_SETXATTR, .inode = b, .name = bytes_of("user.x"), .value = bytes_of("v")},
+        {.op = KV_OP_DEL, .inodes = &b, .inode_count = 1},
+        {.op = KV_OP_RENAME, .inode = d, .target = kv_ref_key(bytes_of("e"))},
     };
     const struct kv_request reads[] = {
-        {.op = KV_OP_GET, .node = b},
-        {.op = KV_OP_EXISTS, .nodes = &b, .node_count = 1},
-        {.op = KV_OP_MGET, .nodes = &b, .node_count = 1},
-        {.op = KV_OP_TTL, .node = b},
-        {.op = KV_OP_STAT, .node = b},
-        {.op = KV_OP_LISTXATTR, .node = b},
-        {.op = KV_OP_GETXATTR, .node = b, .name = bytes_of("user.x")},
-        {.op = KV_OP_LS, .node = d},
-        {.op = KV_OP_READ, .node = b, .length = 100},
-        {.op = KV_OP_SET, .node = b, .options = KV_OPT_IF_VERSION, .if_version = 99999},
+        {.op = KV_OP_GET, .inode = b},
+        {.op = KV_OP_EXISTS, .inodes = &b, .inode_count = 1},
+        {.op = KV_OP_MGET, .inodes = &b, .inode_count = 1},
+        {.op = KV_OP_TTL, .inode = b},
+        {.op = KV_OP_STAT, .inode = b},
+        {.op = KV_OP_LISTXATTR, .inode = b},
+        {.op = KV_OP_GETXATTR, .inode = b, .name = bytes_of("user.x")},
+        {.op = KV_OP_LS, .inode = d},
+        {.op = KV_OP_READ, .inode = b, .length = 100},
+        {.op = KV_OP_SET, .inode = b, .options = KV_OPT_IF_VERSION, .if_version = 99999},
         {.op = KV_OP_LOCKS},
         {.op = KV_OP_STATFS},
     };
@@ -309,7 +309,7 @@ static void every_read_waits_for_what_it_tells_of(void **state)
         commit(*index, 0);
         assert_true(client_sim_hears(&f.client));
         assert_int_equal(f.client.reply.error, 0);
-        assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_GET, .node = a}), i < 4 ? 0 : -ENOENT);
+        assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_GET, .inode = a}), i < 4 ? 0 : -ENOENT);
     }
 }
 
@@ -404,7 +404,7 @@ static void an_answer_that_has_waited_to_read_is_not_leased(void **state)
 {
     (void)state;
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_LEASE};
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(1, bytes_of("a"))};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(1, bytes_of("a"))};
     assert_int_equal(ask(&f.member, hello), 0);
     assert_int_equal(ask(&f.client, request_set("a", bytes_of("v"), NULL)), 0);
     aof_writer_set_replicated(&f.node.engine.writer, true);
@@ -497,7 +497,7 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
 static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
 {
     (void)state;
-    const struct kv_request get = request_get("a"), ttl = {.op = KV_OP_TTL, .node = get.node};
+    const struct kv_request get = request_get("a"), ttl = {.op = KV_OP_TTL, .inode = get.inode};
     const uint64_t *counts = f.node.engine.store.op_counts;
     aof_writer_set_replicated(&f.node.engine.writer, true);
     server_use_lease(f.node.server, holds, &f);
@@ -603,8 +603,8 @@ static void who_says_so_reads_from_a_replica_and_changes_nothing(void **state)
     assert_non_null(strstr(f.client.reply.text, "b:7400"));
     assert_int_equal(error_to_errno(f.client.reply.error), EROFS);
     struct kv_ref a = kv_ref_key(bytes_of("a"));
-    assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_LOCK, .node = a}), KV_READONLY);
-    assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_DEL, .nodes = &a, .node_count = 1}), KV_READONLY);
+    assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_LOCK, .inode = a}), KV_READONLY);
+    assert_int_equal(ask(&f.client, (struct kv_request){.op = KV_OP_DEL, .inodes = &a, .inode_count = 1}), KV_READONLY);
 }
 
 static void a_replica_that_leads_serves_everybody(void **state)

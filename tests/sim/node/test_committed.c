@@ -94,7 +94,7 @@ static void send_something(struct actor *user, struct chance *chance)
     struct kv_ref node = kv_ref_key(bytes_of(names[user->key]));
     struct kv_request request = request_set(names[user->key], bytes_of("v"), user->synced ? "synced" : NULL);
     if (user->op != KV_OP_SET)
-        request = (struct kv_request){.op = user->op, .node = node, .nodes = &node, .node_count = 1};
+        request = (struct kv_request){.op = user->op, .inode = node, .inodes = &node, .inode_count = 1};
     client_sim_send(&user->client, &request);
 }
 

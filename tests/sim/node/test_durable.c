@@ -230,7 +230,7 @@ static int set_without_pool(const char *key, size_t bytes)
 
 static int ask(enum kv_op op, const char *key)
 {
-    struct kv_request request = {.op = op, .node = kv_ref_key(bytes_of(key))};
+    struct kv_request request = {.op = op, .inode = kv_ref_key(bytes_of(key))};
     return client_sim_ask(&f.client, &f.node, &request);
 }
 
@@ -290,7 +290,7 @@ static void a_sync_on_a_broken_log_fails_at_once(void **state)
 static void let_cache(struct client_sim *mount, const char *key)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_LEASE};
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(1, bytes_of(key))};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(1, bytes_of(key))};
     client_sim_open(mount, &f.node);
     assert_int_equal(client_sim_ask(mount, &f.node, &hello), 0);
     assert_int_equal(client_sim_ask(mount, &f.node, &stat), 0);
@@ -411,7 +411,7 @@ static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
     assert_true(count > 20);
     for (int i = 0; i < count - 1; i++) {
         struct kv_ref node = kv_ref_key(bytes_of(key));
-        struct kv_request request = {.op = KV_OP_DEL, .nodes = &node, .node_count = 1};
+        struct kv_request request = {.op = KV_OP_DEL, .inodes = &node, .inode_count = 1};
         snprintf(key, sizeof key, "%d", i);
         node.name = bytes_of(key);
         assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);

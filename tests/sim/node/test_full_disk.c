@@ -51,7 +51,7 @@ static void delete (struct life *life, unsigned key)
     char name[16];
     key_name(key, name);
     struct kv_ref node = kv_ref_key(bytes_of(name));
-    struct kv_request request = {.op = KV_OP_DEL, .nodes = &node, .node_count = 1};
+    struct kv_request request = {.op = KV_OP_DEL, .inodes = &node, .inode_count = 1};
     assert_int_equal(client_sim_ask(&life->client, &life->node, &request), 0);
     life->sizes[key] = 0;
 }

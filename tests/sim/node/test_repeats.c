@@ -74,7 +74,7 @@ static int ask(uint32_t id, const struct kv_request *request)
 static int64_t count(uint32_t id, uint32_t round)
 {
     const struct kv_request request = {.op = KV_OP_INCR,
-                                       .node = kv_ref_key(bytes_of("n")),
+                                       .inode = kv_ref_key(bytes_of("n")),
                                        .delta = 1,
                                        .options = round ? KV_OPT_ROUND : 0,
                                        .round = round};

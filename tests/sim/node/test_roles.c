@@ -42,7 +42,7 @@ static int end(void **state)
 
 static struct kv_attr create(const char *key)
 {
-    const struct kv_request request = {.op = KV_OP_CREATE, .node = kv_ref_key(bytes_of(key))};
+    const struct kv_request request = {.op = KV_OP_CREATE, .inode = kv_ref_key(bytes_of(key))};
     assert_int_equal(client_sim_ask(&f.mounts[0].client, members_primary(&f), &request), 0);
     return f.mounts[0].client.reply.attr;
 }
@@ -164,7 +164,7 @@ static int watch(uint64_t since, uint64_t *history, uint64_t *ret_index)
     for (size_t i = 0; rc == 0 && i < client->reply.count; i++) {
         if (strcmp(client->reply.fields[i].name, "history") == 0)
             *history = client->reply.fields[i].number;
-        if (client->reply.fields[i].begins)
+        if (client->reply.fields[i].starts_row)
             *ret_index = client->reply.fields[i].number;
     }
     return rc;
@@ -206,8 +206,8 @@ static void a_key_lives_as_long_as_it_should_whoever_leads(void **state)
 {
     (void)state;
     const int64_t hour_ns = 3600000000000;
-    const struct kv_request expire = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 1800000};
-    const struct kv_request ttl = {.op = KV_OP_TTL, .node = kv_ref_key(bytes_of("a"))};
+    const struct kv_request expire = {.op = KV_OP_EXPIRE, .inode = kv_ref_key(bytes_of("a")), .ttl_ms = 1800000};
+    const struct kv_request ttl = {.op = KV_OP_TTL, .inode = kv_ref_key(bytes_of("a"))};
     struct client_sim *client = &f.mounts[0].client;
     members_engine(&f, 0)->store.expiry_clock.offset_ns += hour_ns;
     members_engine(&f, 0)->store.expiry_clock.wall_offset_ns -= hour_ns;
@@ -226,8 +226,8 @@ static void a_key_lives_as_long_as_it_should_whoever_leads(void **state)
 static void nothing_happens_by_itself_in_a_store_that_follows(void **state)
 {
     (void)state;
-    const struct kv_request expire = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 1000};
-    const struct kv_request unlink = {.op = KV_OP_UNLINK, .node = kv_ref_key(bytes_of("b")), .options = KV_OPT_HOLD};
+    const struct kv_request expire = {.op = KV_OP_EXPIRE, .inode = kv_ref_key(bytes_of("a")), .ttl_ms = 1000};
+    const struct kv_request unlink = {.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of("b")), .options = KV_OPT_HOLD};
     const struct kv_request bye = {.op = KV_OP_BYE};
     struct mount *mount = &f.mounts[0];
     create("a");
@@ -265,8 +265,8 @@ static void a_file_without_a_name_outlives_hand_overs(void **state)
 {
     (void)state;
     struct kv_attr attr = create("a");
-    const struct kv_request unlink = {.op = KV_OP_UNLINK, .node = kv_ref_key(bytes_of("a")), .options = KV_OPT_HOLD};
-    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(attr.id)};
+    const struct kv_request unlink = {.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of("a")), .options = KV_OPT_HOLD};
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(attr.id)};
     struct mount *mount = &f.mounts[0];
     assert_int_equal(client_sim_ask(&mount->client, members_primary(&f), &unlink), 0);
     for (unsigned next = 1; next <= MEMBERS; next++) { /* the last one is the first again */

@@ -114,7 +114,7 @@ static void a_large_value_is_logged_from_the_request(void **state)
     store_session_begin(store, &session);
     for (unsigned i = 0; i < sizeof ops / sizeof *ops; i++) {
         const struct kv_request request = {
-            .op = ops[i], .node = kv_ref_key(bytes_of("large")), .value = bytes_make(value, sizeof value)};
+            .op = ops[i], .inode = kv_ref_key(bytes_of("large")), .value = bytes_make(value, sizeof value)};
         memset(value, 'a' + (int)i, sizeof value);
         node_sim_settle(members_primary(&f));
         disk_sim_fail(members_primary(&f)->disk, DISK_SIM_WRITE, i == 1 ? 2 : 0, -ENOSPC, false);

@@ -74,7 +74,7 @@ static int clean(void **state)
 
 static struct kv_attr create(const char *key)
 {
-    const struct kv_request request = {.op = KV_OP_CREATE, .node = kv_ref_key(bytes_of(key))};
+    const struct kv_request request = {.op = KV_OP_CREATE, .inode = kv_ref_key(bytes_of(key))};
     assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
     return f.client.reply.attr;
 }
@@ -190,8 +190,8 @@ static void break_log_and_be_killed(bool lasts)
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     create("{a}1");
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, lasts);
-    const struct kv_request request = {.op = KV_OP_CREATE, .node = kv_ref_key(bytes_of("{a}2"))};
-    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of("{a}2"))};
+    const struct kv_request request = {.op = KV_OP_CREATE, .inode = kv_ref_key(bytes_of("{a}2"))};
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of("{a}2"))};
     assert_int_equal(client_sim_ask(&f.client, &f.node, &request), -EIO);
     assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
     struct kv_attr lost = f.client.reply.attr;
@@ -242,8 +242,8 @@ static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
     const uint64_t large = 1ull << 40;
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
-    const struct kv_request sync = {.op = KV_OP_SYNC, .node = kv_ref_key(bytes_of(""))};
-    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of("{a}1"))};
+    const struct kv_request sync = {.op = KV_OP_SYNC, .inode = kv_ref_key(bytes_of(""))};
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of("{a}1"))};
     uint64_t id = create("{a}1").id;
     assert_int_equal(client_sim_ask(&f.client, &f.node, &sync), 0);
     create("{a}2");
@@ -270,7 +270,7 @@ static int watch(uint64_t since, uint64_t *ret_index)
     const struct kv_request request = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = since};
     int rc = client_sim_ask(&f.client, &f.node, &request);
     for (size_t i = 0; rc == 0 && i < f.client.reply.count; i++)
-        if (f.client.reply.fields[i].begins)
+        if (f.client.reply.fields[i].starts_row)
             *ret_index = f.client.reply.fields[i].number;
     return rc;
 }
@@ -281,7 +281,7 @@ static void who_was_told_of_lost_changes_learns_it(void **state)
     uint64_t index = 0;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     uint64_t kept = create("kept").version;
-    const struct kv_request sync = {.op = KV_OP_SYNC, .node = kv_ref_key(bytes_of(""))};
+    const struct kv_request sync = {.op = KV_OP_SYNC, .inode = kv_ref_key(bytes_of(""))};
     assert_int_equal(client_sim_ask(&f.client, &f.node, &sync), 0);
     uint64_t told = 0;
     for (int i = 0; i < 30; i++) {
@@ -295,7 +295,7 @@ static void who_was_told_of_lost_changes_learns_it(void **state)
     for (int i = 0; i < 30; i++) {
         char key[16];
         snprintf(key, sizeof key, "%d", i);
-        const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(key))};
+        const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(key))};
         if (client_sim_ask(&f.client, &f.node, &stat) == 0)
             last = f.client.reply.attr.version;
     }
@@ -316,7 +316,7 @@ static void who_was_told_of_lost_changes_learns_it(void **state)
 static void list(uint64_t *cookie, unsigned limit, int *seen)
 {
     const struct kv_request request = {.op = KV_OP_READDIR,
-                                       .node = kv_ref_key(bytes_of("")),
+                                       .inode = kv_ref_key(bytes_of("")),
                                        .offset = *cookie,
                                        .options = KV_OPT_LIMIT,
                                        .limit = limit};
@@ -332,7 +332,7 @@ static void list(uint64_t *cookie, unsigned limit, int *seen)
 
 static struct kv_attr root(void)
 {
-    const struct kv_request request = {.op = KV_OP_STAT, .node = kv_ref_key(bytes_of(""))};
+    const struct kv_request request = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(""))};
     assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
     return f.client.reply.attr;
 }

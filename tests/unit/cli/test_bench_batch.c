@@ -42,7 +42,7 @@ static void expect_set(const struct message *message, void *user)
 {
     (void)user;
     assert_int_equal(message->request.op, KV_OP_SET);
-    assert_true(bytes_equal(message->request.node.name, bytes_of("key:000000000000")));
+    assert_true(bytes_equal(message->request.inode.name, bytes_of("key:000000000000")));
     assert_int_equal(message->request.value.len, 1);
 }
 
@@ -82,9 +82,9 @@ static void note_keys(const struct message *message, void *user)
 {
     const struct kv_request *request = &message->request;
     if (request->op != KV_OP_MSET)
-        note_key(request->node.name, user);
-    for (size_t i = 0; i < request->node_count; i++) {
-        note_key(request->nodes[i].name, user);
+        note_key(request->inode.name, user);
+    for (size_t i = 0; i < request->inode_count; i++) {
+        note_key(request->inodes[i].name, user);
         assert_int_equal(request->values[i].len, 12);
     }
 }

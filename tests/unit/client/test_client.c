@@ -64,11 +64,11 @@ static void client_call_waits_for_its_answer(void **state)
 {
     struct fixture *f = *state;
     f->peer.on_request = on_request_answer;
-    struct kv_request request = {.op = KV_OP_GET, .node = kv_ref_id(7)};
+    struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(7)};
     const struct kv_reply *reply = client_call(f->client, &request);
     assert_int_equal(reply->error, 0);
     assert_true(bytes_equal(kv_reply_bytes(reply), bytes_of("7")));
-    request.node = kv_ref_id(8);
+    request.inode = kv_ref_id(8);
     reply = client_call(f->client, &request);
     assert_true(bytes_equal(kv_reply_bytes(reply), bytes_of("8")));
 }
@@ -83,7 +83,7 @@ static void on_chain_reply(struct kv_call *kv_call, const struct kv_reply *reply
 {
     struct chain *chain = (struct chain *)kv_call;
     assert_int_equal(reply->error, 0);
-    struct kv_request request = {.op = KV_OP_GET, .node = kv_ref_id(1)};
+    struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(1)};
     if (--chain->left)
         assert_null(backend_submit(client_backend(chain->f->client), &request, kv_call));
 }
@@ -92,7 +92,7 @@ static void a_call_may_be_submitted_again_in_its_callback(void **state)
 {
     struct fixture *f = *state;
     struct chain chain = {.call.call.on_reply = on_chain_reply, .f = f, .left = 100};
-    struct kv_request request = {.op = KV_OP_GET, .node = kv_ref_id(1)};
+    struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(1)};
     f->peer.on_request = on_request_answer;
     assert_null(backend_submit(client_backend(f->client), &request, &chain.call.call));
     run_until(f, chain.left == 0);

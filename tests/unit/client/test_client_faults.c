@@ -234,7 +234,7 @@ static void start_lock(struct fixture *f, struct call *call, bool waits)
 {
     struct kv_request request = {.op = KV_OP_LOCK,
                                  .options = KV_OPT_KIND | KV_OPT_OWNER | (waits ? KV_OPT_WAIT : 0),
-                                 .node = kv_ref_id(1),
+                                 .inode = kv_ref_id(1),
                                  .name = bytes_of("flock"),
                                  .owner = 7};
     *call = (struct call){.call.on_reply = on_call_reply};

@@ -95,13 +95,13 @@ static void request_make(struct request *request)
     struct actor *user = request->user;
     struct kv_request *made = &request->request;
     *made = (struct kv_request){.op = ops[chance_below(&user->chance, sizeof ops / sizeof ops[0])]};
-    made->node = key_of(request, 0);
+    made->inode = key_of(request, 0);
     made->target = key_of(request, 1);
     snprintf(request->value, sizeof request->value, "%u", (unsigned)chance_below(&user->chance, 10));
     made->value = bytes_of(request->value);
     if (made->op == KV_OP_DEL) {
-        made->nodes = &made->node;
-        made->node_count = 1;
+        made->inodes = &made->inode;
+        made->inode_count = 1;
     }
     if (made->op == KV_OP_INCR)
         made->delta = 1;
@@ -116,13 +116,13 @@ static void assert_same_answer(const struct kv_request *request, const struct kv
                                const struct kv_reply *want)
 {
     if (got->error != want->error)
-        fail_msg("%s %.*s: %s, not %s", kv_op_info(request->op)->name, (int)request->node.name.len,
-                 request->node.name.data, got->error ? error_name(got->error) : "done",
+        fail_msg("%s %.*s: %s, not %s", kv_op_info(request->op)->name, (int)request->inode.name.len,
+                 request->inode.name.data, got->error ? error_name(got->error) : "done",
                  want->error ? error_name(want->error) : "done");
     if (want->error)
         return;
     assert_int_equal(got->kind, want->kind);
-    assert_int_equal(got->tells_touched, want->tells_touched);
+    assert_int_equal(got->has_post_op, want->has_post_op);
     if (want->kind == KV_REPLY_INT)
         assert_int_equal(got->integer, want->integer);
     if (want->kind == KV_REPLY_UINT)
@@ -181,7 +181,7 @@ static void make_directory(struct store *store, unsigned number)
     struct session session;
     char name[16];
     snprintf(name, sizeof name, "%u", number);
-    struct kv_request mkdir = {.op = KV_OP_MKDIR, .node = kv_ref_key(bytes_of(name))};
+    struct kv_request mkdir = {.op = KV_OP_MKDIR, .inode = kv_ref_key(bytes_of(name))};
     store_session_begin(store, &session);
     store_execute(store, &session, &mkdir, &f.reply);
     assert_int_equal(f.reply.error, 0);

@@ -61,7 +61,7 @@ static void on_reply(void *user, const struct kv_reply *reply)
 
 static int call(struct outcome *outcome, uint64_t tag, uint32_t patience_ms)
 {
-    const struct kv_request request = {.op = KV_OP_GET, .node = kv_ref_id(tag)};
+    const struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(tag)};
     return peers_call(&f.peers, f.address, &request, patience_ms, on_reply, outcome);
 }
 

@@ -59,14 +59,14 @@ static const struct kv_reply *fake_submit(struct backend *backend, const struct 
                                           struct kv_call *call)
 {
     struct fake *fake = (struct fake *)backend;
-    assert_true(!fake->closed && fake->count < QUEUE_MAX && request->node_count <= KEYS_MAX);
+    assert_true(!fake->closed && fake->count < QUEUE_MAX && request->inode_count <= KEYS_MAX);
     struct asked *asked = &fake->queue[fake->count++];
     *asked = (struct asked){.call = call, .request = *request};
-    keep_name(asked->names[0], request->node.name);
+    keep_name(asked->names[0], request->inode.name);
     keep_name(asked->after, request->after);
-    for (size_t i = 0; i < request->node_count; i++)
-        keep_name(asked->names[i], request->nodes[i].name);
-    asked->first_id = request->node_count ? request->nodes[0].id : request->node.id;
+    for (size_t i = 0; i < request->inode_count; i++)
+        keep_name(asked->names[i], request->inodes[i].name);
+    asked->first_id = request->inode_count ? request->inodes[0].id : request->inode.id;
     return NULL;
 }
 
@@ -196,8 +196,8 @@ static void take_down(int shard)
 }
 
 #define OK            ((struct kv_reply){0})
-#define MOVED         ((struct kv_reply){.error = KV_MOVED, .stamp = world.map->version, .text = "not mine"})
-#define STALE(number) ((struct kv_reply){.error = -ESTALE, .stamp = number})
+#define MOVED         ((struct kv_reply){.error = KV_MOVED, .routing_version = world.map->version, .text = "not mine"})
+#define STALE(number) ((struct kv_reply){.error = -ESTALE, .routing_version = number})
 
 /* --- the caller --- */
 
@@ -206,8 +206,8 @@ static void on_result(struct kv_call *call, const struct kv_reply *reply)
     struct result *result = (struct result *)call;
     assert_false(result->done);
     result->done = true;
-    if (!reply->error && reply->touched)
-        result->touched = reply->touched[0];
+    if (!reply->error && reply->post_op_attrs)
+        result->touched = reply->post_op_attrs[0];
     reply_copy_set(&result->copy, reply);
 }
 
@@ -280,7 +280,7 @@ static void a_request_goes_to_its_shard_and_connects_to_no_other(void **state)
 {
     (void)state;
     begin(7, false);
-    struct result *get = ask((struct kv_request){.op = KV_OP_GET, .node = key_at(2)});
+    struct result *get = ask((struct kv_request){.op = KV_OP_GET, .inode = key_at(2)});
     assert_queues(0, 1, 0);
     answer(2, KV_OP_GET, (struct kv_reply){.error = -ENOENT});
     ended(get, -ENOENT);
@@ -300,7 +300,7 @@ static void changes_of_a_key_happen_once_and_in_order_while_it_moves(void **stat
         int shard = 1 + (int)chance_below(&chance, SHARDS);
         uint64_t dice = chance_below(&chance, 40);
         if (dice < 6 && submitted - done < 50) {
-            ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(1), .delta = submitted++});
+            ask((struct kv_request){.op = KV_OP_INCR, .inode = key_at(1), .delta = submitted++});
         } else if (dice == 6 && !world.fakes[shard].count && shard != owner) {
             move_key(key_at(1), owner = (uint16_t)shard);
             router_refresh(world.router, world.map->version);
@@ -322,7 +322,7 @@ static void the_deadline_holds_across_redirects_which_slow_down(void **state)
     int attempts = 0;
     (void)state;
     begin(7, false);
-    struct result *set = ask((struct kv_request){.op = KV_OP_SET, .node = key_at(1)});
+    struct result *set = ask((struct kv_request){.op = KV_OP_SET, .inode = key_at(1)});
     for (int ms = 0; ms < TIMEOUT_MS; ms++) {
         assert_false(set->done);
         for (; world.fakes[1].count; attempts++)
@@ -337,7 +337,7 @@ static void a_withdrawn_lock_is_not_asked_for_at_the_next_shard(void **state)
 {
     (void)state;
     begin(7, false);
-    struct result *lock = ask((struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_WAIT, .node = key_at(1)});
+    struct result *lock = ask((struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_WAIT, .inode = key_at(1)});
     pass(2 * TIMEOUT_MS);
     assert_false(lock->done);
     backend_withdraw(router_backend(world.router), &lock->call);
@@ -360,9 +360,9 @@ static void only_what_was_never_sent_leaves_a_shard_that_is_gone(void **state)
 {
     (void)state;
     begin(7, false);
-    struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
+    struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .inode = key_at(3), .delta = 1});
     take_down(3);
-    struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 2});
+    struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .inode = key_at(3), .delta = 2});
     remove_third_shard();
     pass(1500 + CLIENT_REMOVED_MS);
     ended(sent, KV_UNCERTAIN);
@@ -376,7 +376,7 @@ static void a_removed_shard_that_returns_in_time_answers_for_its_change(void **s
 {
     (void)state;
     begin(7, false);
-    struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
+    struct result *sent = ask((struct kv_request){.op = KV_OP_INCR, .inode = key_at(3), .delta = 1});
     take_down(3);
     remove_third_shard();
     router_set_map(world.router, slot_map_next(world.map));
@@ -394,10 +394,10 @@ static void a_change_that_was_never_sent_goes_on_although_its_old_shard_returns(
 {
     (void)state;
     begin(7, false);
-    ask((struct kv_request){.op = KV_OP_GET, .node = key_at(3)});
+    ask((struct kv_request){.op = KV_OP_GET, .inode = key_at(3)});
     answer(3, KV_OP_GET, OK);
     take_down(3);
-    struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .node = key_at(3), .delta = 1});
+    struct result *unsent = ask((struct kv_request){.op = KV_OP_INCR, .inode = key_at(3), .delta = 1});
     move_key(key_at(3), 1);
     router_set_map(world.router, slot_map_next(world.map));
     assert_int_equal(next_at(3, KV_OP_INCR)->cancelled, KV_MOVED);
@@ -412,10 +412,10 @@ static void detours_are_followed_but_not_for_ever(void **state)
 {
     (void)state;
     begin(7, false);
-    struct result *get = ask((struct kv_request){.op = KV_OP_GET, .node = key_at(1)});
+    struct result *get = ask((struct kv_request){.op = KV_OP_GET, .inode = key_at(1)});
     for (unsigned i = 0; i <= SYMLINK_DEPTH_MAX; i++)
         answer(1 + i % 2, KV_OP_GET,
-               (struct kv_reply){.error = KV_DETOUR, .stamp = 1, .primary = key_at(2 - i % 2).name});
+               (struct kv_reply){.error = KV_DETOUR, .routing_version = 1, .primary = key_at(2 - i % 2).name});
     ended(get, -ELOOP);
 }
 
@@ -425,9 +425,9 @@ static void answer_with_names(int shard)
 {
     const struct asked asked = *next_at(shard, KV_OP_MGET);
     struct kv_entry entries[KEYS_MAX];
-    for (size_t i = 0; i < asked.request.node_count; i++)
+    for (size_t i = 0; i < asked.request.inode_count; i++)
         entries[i] = (struct kv_entry){.name = bytes_of(asked.names[i]), .present = true};
-    answer(shard, KV_OP_MGET, (struct kv_reply){.entries = entries, .count = asked.request.node_count});
+    answer(shard, KV_OP_MGET, (struct kv_reply){.entries = entries, .count = asked.request.inode_count});
 }
 
 static void mget_keeps_its_order_when_a_part_is_split_again(void **state)
@@ -437,10 +437,10 @@ static void mget_keeps_its_order_when_a_part_is_split_again(void **state)
     const struct kv_ref keys[] = {key_at(3), moving, key_at(1), key_at(2), key_at(3), moving};
     (void)state;
     begin(7, false);
-    struct result *mget = ask((struct kv_request){.op = KV_OP_MGET, .nodes = keys, .node_count = 6});
+    struct result *mget = ask((struct kv_request){.op = KV_OP_MGET, .inodes = keys, .inode_count = 6});
     assert_queues(1, 1, 1);
     move_key(moving, (uint16_t)to);
-    answer(from, KV_OP_MGET, (struct kv_reply){.error = KV_CROSSSLOT, .stamp = world.map->version});
+    answer(from, KV_OP_MGET, (struct kv_reply){.error = KV_CROSSSLOT, .routing_version = world.map->version});
     for (int shard = 1; shard <= SHARDS; shard++)
         while (world.fakes[shard].count)
             answer_with_names(shard);
@@ -453,11 +453,11 @@ static void mset_across_shards_needs_split_which_no_shard_sees(void **state)
 {
     const struct kv_ref keys[] = {key_at(1), key_at(2)};
     const struct bytes values[2] = {0};
-    struct kv_request request = {.op = KV_OP_MSET, .nodes = keys, .values = values, .node_count = 2};
+    struct kv_request request = {.op = KV_OP_MSET, .inodes = keys, .values = values, .inode_count = 2};
     (void)state;
     begin(7, false);
     struct result *mset = ask(request);
-    answer(1, KV_OP_MSET, (struct kv_reply){.error = KV_CROSSSLOT, .stamp = world.map->version});
+    answer(1, KV_OP_MSET, (struct kv_reply){.error = KV_CROSSSLOT, .routing_version = world.map->version});
     assert_non_null(strstr(ended(mset, KV_CROSSSLOT)->text, "--split"));
     request.options = KV_OPT_SPLIT;
     mset = ask(request);
@@ -472,7 +472,7 @@ static void mset_across_shards_needs_split_which_no_shard_sees(void **state)
 
 static void an_id_is_sought_once_and_a_shard_that_is_down_does_not_hinder(void **state)
 {
-    const struct kv_request read = {.op = KV_OP_READ, .node = kv_ref_id(id_at(1))};
+    const struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(id_at(1))};
     (void)state;
     begin(7, true);
     take_down(2);
@@ -490,21 +490,21 @@ static void an_id_is_gone_after_two_rounds_without_arrivals(void **state)
 {
     (void)state;
     begin(7, false);
-    struct result *read = ask((struct kv_request){.op = KV_OP_READ, .node = kv_ref_id(id_at(1))});
+    struct result *read = ask((struct kv_request){.op = KV_OP_READ, .inode = kv_ref_id(id_at(1))});
     answer(1, KV_OP_READ, STALE(1));
     for (int round = 0; round < 3; round++)
         for (int shard = 1; shard <= SHARDS; shard++) {
             assert_false(read->done);
             answer(shard, KV_OP_STAT, STALE(shard == 2 && round ? 2 : 1));
         }
-    assert_int_equal(ended(read, -ESTALE)->stamp, 0);
+    assert_int_equal(ended(read, -ESTALE)->routing_version, 0);
 }
 
 static void a_rename_says_where_its_target_directory_was_found(void **state)
 {
     (void)state;
     begin(7, false);
-    ask((struct kv_request){.op = KV_OP_RENAME, .node = key_at(1), .target = kv_ref_name(id_at(2), bytes_of("n"))});
+    ask((struct kv_request){.op = KV_OP_RENAME, .inode = key_at(1), .target = kv_ref_name(id_at(2), bytes_of("n"))});
     assert_int_equal(next_at(1, KV_OP_RENAME)->request.shard, 2);
     answer(1, KV_OP_RENAME, STALE(1));
     answer(3, KV_OP_STAT, (struct kv_reply){.attr.id = id_at(2)});
@@ -590,7 +590,7 @@ static struct kv_attr root_part(int shard, uint64_t version, int64_t mtime_ns)
                             .leased = true};
 }
 
-static struct result *ask_root(void) { return ask((struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(ROOT_ID)}); }
+static struct result *ask_root(void) { return ask((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ROOT_ID)}); }
 
 static struct kv_attr learn_root(void)
 {
@@ -602,7 +602,7 @@ static struct kv_attr learn_root(void)
 
 static uint64_t recall(int shard, uint64_t ticket, uint64_t id)
 {
-    const struct kv_change change = {.id = id};
+    const struct kv_invalidation change = {.id = id};
     return router_recall(world.router, world.fakes[shard].shard, &(struct kv_recall){ticket, &change, 1});
 }
 
@@ -613,9 +613,9 @@ static void a_change_at_a_shard_with_a_slow_clock_shows_in_the_whole_root(void *
     begin(7, true);
     struct kv_attr root = learn_root();
     assert_true(root.leased && root.mode == (S_IFDIR | 1) && root.nlink == 5 && root.mtime_ns == 3000);
-    struct result *create = ask((struct kv_request){.op = KV_OP_CREATE, .options = KV_OPT_LEASE, .node = key_at(2)});
+    struct result *create = ask((struct kv_request){.op = KV_OP_CREATE, .options = KV_OPT_LEASE, .inode = key_at(2)});
     answer(2, KV_OP_CREATE,
-           (struct kv_reply){.attr.id = id_at(2), .tells_touched = true, .touched = &touched, .touched_count = 1});
+           (struct kv_reply){.attr.id = id_at(2), .has_post_op = true, .post_op_attrs = &touched, .post_op_count = 1});
     assert_true(create->touched.leased && create->touched.mode == root.mode && create->touched.nlink == 5);
     assert_true(create->touched.version > root.version && create->touched.mtime_ns > root.mtime_ns);
     recall(3, 1, ROOT_ID);
@@ -640,12 +640,12 @@ static void a_silent_shard_delays_the_root_once(void **state)
 
 static void what_locks_the_root_does_not_wait_for_a_shard_for_ever(void **state)
 {
-    const struct kv_request lookup = {.op = KV_OP_STAT, .node = kv_ref_name(ROOT_ID, key_at(2).name)};
+    const struct kv_request lookup = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, key_at(2).name)};
     (void)state;
     begin(7, true);
     take_down(2);
     struct result *looked = ask(lookup),
-                  *read = ask((struct kv_request){.op = KV_OP_READ, .node = kv_ref_id(id_at(2))});
+                  *read = ask((struct kv_request){.op = KV_OP_READ, .inode = kv_ref_id(id_at(2))});
     pass(ROOT_WAIT_MS - 1);
     assert_false(looked->done);
     pass(1);
@@ -704,13 +704,13 @@ static void a_node_is_kept_and_released_at_the_shard_that_asked(void **state)
     const struct kv_ref ref = kv_ref_id(id);
     (void)state;
     begin(7, true);
-    router_inuse_query(world.fakes[3].shard, &(struct kv_gone){8, &id, 1});
-    uint64_t number = router_inuse_query(world.fakes[2].shard, &(struct kv_gone){2, &other, 1});
-    ended(ask((struct kv_request){.op = KV_OP_KEEP, .ticket = number, .nodes = &ref, .node_count = 1}), 0);
-    assert_true(next_at(2, KV_OP_KEEP)->request.ticket == 2 && next_at(2, KV_OP_KEEP)->request.node_count == 0);
+    router_inuse_query(world.fakes[3].shard, &(struct kv_inuse_query){8, &id, 1});
+    uint64_t number = router_inuse_query(world.fakes[2].shard, &(struct kv_inuse_query){2, &other, 1});
+    ended(ask((struct kv_request){.op = KV_OP_KEEP, .ticket = number, .inodes = &ref, .inode_count = 1}), 0);
+    assert_true(next_at(2, KV_OP_KEEP)->request.ticket == 2 && next_at(2, KV_OP_KEEP)->request.inode_count == 0);
     assert_true(next_at(3, KV_OP_KEEP)->request.ticket == 8 && next_at(3, KV_OP_KEEP)->first_id == id);
     answer(3, KV_OP_KEEP, OK);
-    ended(ask((struct kv_request){.op = KV_OP_RELEASE, .nodes = &ref, .node_count = 1}), 0);
+    ended(ask((struct kv_request){.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1}), 0);
     answer(3, KV_OP_RELEASE, (struct kv_reply){.error = -ENOSPC});
     pass(200);
     assert_int_equal(next_at(3, KV_OP_RELEASE)->first_id, id);
@@ -745,7 +745,7 @@ static void freeing_ends_each_call_once(void **state)
     (void)state;
     begin(7, false);
     struct result *listing = ask((struct kv_request){.op = KV_OP_LS});
-    struct result *set = ask((struct kv_request){.op = KV_OP_SET, .node = key_at(1)});
+    struct result *set = ask((struct kv_request){.op = KV_OP_SET, .inode = key_at(1)});
     router_free(world.router);
     world.router = NULL;
     ended(listing, -ECANCELED);

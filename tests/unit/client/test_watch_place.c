@@ -128,7 +128,7 @@ static void add_field(struct shard *shard, struct kv_field field) { shard->field
 static void add_row(struct shard *shard, size_t at)
 {
     const struct row *row = &shard->rows[at];
-    add_field(shard, (struct kv_field){.name = "index", .number = at + 1, .begins = true});
+    add_field(shard, (struct kv_field){.name = "index", .number = at + 1, .starts_row = true});
     if (row->key >= 0) {
         add_field(shard, (struct kv_field){.name = "time_ns", .number = row->change});
         add_field(shard, (struct kv_field){.name = "event", .text = bytes_of("change")});
@@ -166,7 +166,7 @@ static int serve(struct world *world, uint32_t number, const struct kv_request *
     shard->at = 0;
     for (uint32_t left = 1 + pick(world, PAGE_ROWS); left && at < shard->count; left--)
         add_row(shard, at++);
-    add_field(shard, (struct kv_field){.name = "index", .number = at, .begins = true});
+    add_field(shard, (struct kv_field){.name = "index", .number = at, .starts_row = true});
     add_field(shard, (struct kv_field){.name = "history", .number = HISTORY + number});
     return 0;
 }

@@ -13,12 +13,12 @@
 static void expect_changes(const struct effect *effect, const char *expected)
 {
     static const char kinds[] = {
-        [KV_CHANGE_ATTR] = 'i', [KV_CHANGE_DATA] = 'd', [KV_CHANGE_ENTRY] = 'e', [KV_CHANGE_RIGHTS] = 'r'};
-    struct kv_change changes[INVALIDATIONS_MAX];
+        [KV_INVAL_ATTR] = 'i', [KV_INVAL_DATA] = 'd', [KV_INVAL_ENTRY] = 'e', [KV_INVAL_PERMS] = 'r'};
+    struct kv_invalidation changes[INVALIDATIONS_MAX];
     char text[200] = "";
     size_t count = invalidations_for_effect(effect, changes), at = 0;
     for (size_t i = 0; i < count; i++) {
-        const struct kv_change *change = &changes[i];
+        const struct kv_invalidation *change = &changes[i];
         at += (size_t)snprintf(text + at, sizeof text - at, "%s%c%llu", i ? " " : "", kinds[change->kind],
                                (unsigned long long)change->id);
         if (change->name.data)

@@ -73,7 +73,7 @@ static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); 
 
 static uint64_t id_of(const char *text)
 {
-    assert_false(waits(&f.client, (struct kv_request){.op = KV_OP_STAT, .node = key(text)}));
+    assert_false(waits(&f.client, (struct kv_request){.op = KV_OP_STAT, .inode = key(text)}));
     return f.reply.attr.id;
 }
 
@@ -81,12 +81,12 @@ static struct kv_ref entry(const char *dir, const char *name) { return kv_ref_na
 
 static bool set_waits(const char *text)
 {
-    return waits(&f.client, (struct kv_request){.op = KV_OP_SET, .node = key(text), .value = bytes_of("v")});
+    return waits(&f.client, (struct kv_request){.op = KV_OP_SET, .inode = key(text), .value = bytes_of("v")});
 }
 
 static bool rename_waits(struct session *session, struct kv_ref from, struct kv_ref to, uint64_t options)
 {
-    return waits(session, (struct kv_request){.op = KV_OP_RENAME, .options = options, .node = from, .target = to});
+    return waits(session, (struct kv_request){.op = KV_OP_RENAME, .options = options, .inode = from, .target = to});
 }
 
 static void create_keys(const char *first, const char *second)
@@ -98,7 +98,7 @@ static void create_keys(const char *first, const char *second)
 /* Leases the entry, whether or not the name exists, or the inode. */
 static void lease(struct session *mount, struct kv_ref ref)
 {
-    store_execute(&f.store, mount, &(struct kv_request){.op = KV_OP_STAT, .node = ref}, &f.reply);
+    store_execute(&f.store, mount, &(struct kv_request){.op = KV_OP_STAT, .inode = ref}, &f.reply);
     assert_true(f.reply.error ? f.reply.leased : f.reply.attr.leased);
 }
 
@@ -159,7 +159,7 @@ TEST(writes_at_any_depth_wait_for_the_rename_of_an_ancestor)
     assert_true(rename_waits(&f.client, key("new"), key("current"), 0));
     assert_true(set_waits("current/a/b/file"));
     assert_true(set_waits("current/a/b/created"));
-    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("current/a/b/created")}));
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .inode = key("current/a/b/created")}));
     assert_false(set_waits("elsewhere/file"));
     assert_true(rename_waits(&f.client, key("elsewhere/file"), key("current/a/moved"), 0));
     assert_int_equal(acknowledge(&f.mount), 5);
@@ -184,7 +184,7 @@ TEST(a_write_waits_for_any_of_many_hard_links)
         snprintf(name, sizeof name, "link%d", links);
         lease(&f.mount, entry("", name));
         assert_true(
-            waits(&f.client, (struct kv_request){.op = KV_OP_LINK, .node = key("d/file"), .target = key(name)}));
+            waits(&f.client, (struct kv_request){.op = KV_OP_LINK, .inode = key("d/file"), .target = key(name)}));
         assert_true(set_waits("d/file"));
         assert_int_equal(acknowledge(&f.mount), 2);
     }
@@ -196,7 +196,7 @@ TEST(every_write_waits_for_a_changed_symlink)
     assert_false(set_waits("release/file"));
     lease(&f.mount, entry("", "current"));
     assert_true(waits(&f.client,
-                      (struct kv_request){.op = KV_OP_SYMLINK, .node = key("current"), .value = bytes_of("release")}));
+                      (struct kv_request){.op = KV_OP_SYMLINK, .inode = key("current"), .value = bytes_of("release")}));
     assert_true(set_waits("current/file"));
     assert_int_equal(acknowledge(&f.mount), 2);
     assert_false(set_waits("current/file"));
@@ -207,7 +207,7 @@ TEST(the_first_write_by_another_session_waits_for_the_mount_that_renamed)
     create_keys("new/file", "new/other");
     lease(&f.mount, entry("", "current"));
     assert_false(rename_waits(&f.mount, entry("", "new"), entry("", "current"), 0));
-    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .node = key("current/file")}));
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .inode = key("current/file")}));
     assert_true(set_waits("current/file"));
     assert_true(set_waits("current/other"));
     assert_int_equal(f.mount.lease_client.change_count, 1);
@@ -226,7 +226,7 @@ TEST(a_write_waits_for_the_writers_own_outdated_listing)
 {
     lease(&f.mount, kv_ref_id(ROOT_ID));
     assert_true(set_waits("file"));
-    assert_true(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .node = kv_ref_id(id_of("file"))}));
+    assert_true(waits(&f.mount, (struct kv_request){.op = KV_OP_SET, .inode = kv_ref_id(id_of("file"))}));
     assert_int_equal(acknowledge(&f.mount), 2);
 }
 
@@ -266,8 +266,8 @@ TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_l
 static void traverse_root(void)
 {
     create_keys("own/file", "other/file");
-    assert_false(
-        waits(&f.mount, (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_TRAVERSE, .node = kv_ref_id(ROOT_ID)}));
+    assert_false(waits(&f.mount,
+                       (struct kv_request){.op = KV_OP_STAT, .options = KV_OPT_TRAVERSE, .inode = kv_ref_id(ROOT_ID)}));
     lease(&f.mount, entry("", "own"));
 }
 
@@ -307,13 +307,13 @@ TEST(a_mount_that_responds_again_is_waited_for_again)
 
 TEST(a_traversal_lease_still_protects_names_and_permissions)
 {
-    const struct kv_request chmod = {.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .node = key(""), .mode = 0700};
+    const struct kv_request chmod = {.op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = key(""), .mode = 0700};
     traverse_root();
     lease(&f.mount, entry("", "missing"));
     assert_true(set_waits("first"));
     assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
     assert_true(set_waits("missing"));
-    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .node = key("missing")}));
+    assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .inode = key("missing")}));
     assert_true(waits(&f.client, chmod));
     assert_non_null(coherence_deferred_wait(&f.coherence));
     assert_false(set_waits("second"));
@@ -324,7 +324,7 @@ TEST(a_traversal_lease_still_protects_names_and_permissions)
 TEST(a_listing_ends_a_traversal_lease)
 {
     traverse_root();
-    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)}));
+    assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID)}));
     assert_true(set_waits("new"));
     assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 1);

@@ -201,25 +201,25 @@ static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); 
 
 static uint64_t id_of(const char *text)
 {
-    return run(NULL, (struct kv_request){.op = KV_OP_STAT, .node = key(text)}) == 0 ? f.reply.attr.id : 0;
+    return run(NULL, (struct kv_request){.op = KV_OP_STAT, .inode = key(text)}) == 0 ? f.reply.attr.id : 0;
 }
 
 static bool set_waits(struct session *session, const char *text)
 {
-    assert_int_equal(run(session, (struct kv_request){.op = KV_OP_SET, .node = key(text), .value = bytes_of("v")}), 0);
+    assert_int_equal(run(session, (struct kv_request){.op = KV_OP_SET, .inode = key(text), .value = bytes_of("v")}), 0);
     return f.outcome.recalls;
 }
 
 /* True: the answer is leased. */
 static bool look(struct session *mount, const char *text)
 {
-    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(id_of(text))}), 0);
+    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id_of(text))}), 0);
     return f.reply.attr.leased;
 }
 
 static int lock(struct session *session, const char *text)
 {
-    return run(session, (struct kv_request){.op = KV_OP_LOCK, .node = key(text)});
+    return run(session, (struct kv_request){.op = KV_OP_LOCK, .inode = key(text)});
 }
 
 static void pass(int64_t ms)
@@ -360,13 +360,13 @@ static void only_locks_that_a_dead_mount_may_claim_wait(void **state)
 
 static int reclaim(struct session *session, const char *text)
 {
-    return run(session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = key(text)});
+    return run(session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = key(text)});
 }
 
 static int write_locked(struct session *session, const char *text)
 {
     return run(session, (struct kv_request){
-                            .op = KV_OP_WRITE, .options = KV_OPT_LOCKED, .node = key(text), .value = bytes_of("w")});
+                            .op = KV_OP_WRITE, .options = KV_OPT_LOCKED, .inode = key(text), .value = bytes_of("w")});
 }
 
 static void claim(struct session *session, uint64_t options)
@@ -384,7 +384,7 @@ static struct session *mount_that_lost_a(void)
     assert_int_equal(lock(NULL, "a/x"), 0);
     /* the grant waits for the expiry's record */
     assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
-    assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .inode = key("a/x")}), 0);
     return hello(f.key);
 }
 
@@ -439,7 +439,7 @@ static int lock_byte(struct session *session, uint64_t options, uint64_t offset)
 {
     return run(session, (struct kv_request){.op = KV_OP_LOCK,
                                             .options = options | KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
-                                            .node = key("a/x"),
+                                            .inode = key("a/x"),
                                             .name = bytes_of("posix"),
                                             .offset = offset,
                                             .length = 1});
@@ -507,7 +507,7 @@ static void a_lock_cover_outlasts_idle_terms(void **state)
     (void)state;
     struct session *mount = mount_of_a();
     assert_int_equal(lock(mount, "a/x"), 0);
-    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .node = key("a/x")}), 0);
+    assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .inode = key("a/x")}), 0);
     f.now_ms += 2 * TERM_MS;
     store_review_scopes(&f.primary->store);
     assert_true(lease_scope_has(&mount->resumable->lock_scope, id_of("a/x")));
@@ -541,7 +541,7 @@ static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
     struct session *mount = mount_of_a();
     uint64_t dir = id_of("b/sub");
     const struct kv_request rename = {
-        .op = KV_OP_RENAME, .node = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
+        .op = KV_OP_RENAME, .inode = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
     f.backing.admit = admit_requests_only;
     assert_int_equal(run(mount, rename), 0);
     assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
@@ -561,7 +561,7 @@ static void change_at_random(void)
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_RENAME, KV_OP_LINK, KV_OP_UNLINK, KV_OP_RMDIR};
     char one[16], other[16];
     (void)run(NULL, (struct kv_request){.op = ops[random() % 6],
-                                        .node = key(any_key(one)),
+                                        .inode = key(any_key(one)),
                                         .target = key(any_key(other)),
                                         .value = bytes_of("v")});
 }

@@ -25,13 +25,13 @@ struct model {
 static struct {
     bool told[LESSEES];
     uint64_t ticket[LESSEES]; /* 0: nothing was told */
-    enum kv_change_kind kind;
+    enum kv_invalidation_kind kind;
     uint64_t id;
 } heard;
 
 static struct lease_holder lessees[LESSEES];
 
-static void on_tell(void *user, struct lease_holder *lessee, const struct kv_change *change, uint64_t ticket)
+static void on_tell(void *user, struct lease_holder *lessee, const struct kv_invalidation *change, uint64_t ticket)
 {
     (void)user;
     size_t i = (size_t)(lessee - lessees);
@@ -50,19 +50,19 @@ static struct bytes name_of(unsigned name)
     return bytes_of(names[name]);
 }
 
-static struct kv_change change_of(unsigned node, unsigned name)
+static struct kv_invalidation change_of(unsigned node, unsigned name)
 {
-    return (struct kv_change){.id = node + 1,
-                              .kind = name       ? KV_CHANGE_ENTRY
-                                      : node % 2 ? KV_CHANGE_ATTR
-                                                 : KV_CHANGE_DATA,
-                              .name = name_of(name)};
+    return (struct kv_invalidation){.id = node + 1,
+                                    .kind = name       ? KV_INVAL_ENTRY
+                                            : node % 2 ? KV_INVAL_ATTR
+                                                       : KV_INVAL_DATA,
+                                    .name = name_of(name)};
 }
 
 static void expect_recall(struct model *model, struct leases *leases, unsigned node, unsigned name, int by,
                           int64_t now_ms)
 {
-    struct kv_change change = change_of(node, name);
+    struct kv_invalidation change = change_of(node, name);
     memset(&heard, 0, sizeof heard);
     leases_recall(leases, &change, by < 0 ? NULL : &lessees[by], now_ms);
     for (int i = 0; i < LESSEES; i++) {
@@ -176,7 +176,7 @@ static void at_the_bound_the_oldest_is_recalled_whole(void **state)
     memset(&heard, 0, sizeof heard);
     assert_true(leases_grant(&leases, &lessees[0], 9, false, 0));
     assert_true(heard.told[0]);
-    assert_int_equal(heard.kind, KV_CHANGE_ALL);
+    assert_int_equal(heard.kind, KV_INVAL_ALL);
     assert_int_equal(heard.id, 7);
     assert_int_equal(leases.count, 2);
     leases_leave(&leases, &lessees[0]);
@@ -187,7 +187,7 @@ static void what_is_recalled_often_is_not_leased_for_a_while(void **state)
 {
     (void)state;
     struct leases leases;
-    struct kv_change change = {.id = 7, .kind = KV_CHANGE_DATA};
+    struct kv_invalidation change = {.id = 7, .kind = KV_INVAL_DATA};
     assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
     assert_int_equal(leases_join(&leases, &lessees[0]), 0);
     for (int i = 0; i < LEASE_THROTTLE_RECALLS; i++) {
@@ -210,8 +210,8 @@ static void name_stays_leased_when_only_the_rights_of_its_node_have_changed(void
 {
     (void)state;
     struct leases leases;
-    struct kv_change rights = {.id = 7, .kind = KV_CHANGE_RIGHTS, .name = bytes_of("a")};
-    struct kv_change entry = {.id = 7, .kind = KV_CHANGE_ENTRY, .name = bytes_of("a")};
+    struct kv_invalidation rights = {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("a")};
+    struct kv_invalidation entry = {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("a")};
     assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
     assert_int_equal(leases_join(&leases, &lessees[0]), 0);
     assert_true(leases_grant_entry(&leases, &lessees[0], 7, bytes_of("a"), false, 0));

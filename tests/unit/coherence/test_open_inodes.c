@@ -12,14 +12,14 @@ static uint64_t dir, file;
 
 static int report(struct session *session, const struct kv_ref *refs, size_t count)
 {
-    return site_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .nodes = refs, .node_count = count});
+    return site_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
 }
 
 static bool has(uint64_t id) { return open_inodes_has(&site.store, id); }
 
 static uint64_t put(const char *key)
 {
-    const struct kv_request set = {.op = KV_OP_SET, .node = key_ref(key), .value = bytes_of("v")};
+    const struct kv_request set = {.op = KV_OP_SET, .inode = key_ref(key), .value = bytes_of("v")};
     assert_int_equal(site_run(&site, site.root, set), 0);
     return site_id(&site, key);
 }
@@ -37,7 +37,7 @@ static bool was_queried(const struct session *session)
     assert_int_equal(frame_scan(&scan, sent.data, sent.len), 1);
     assert_int_equal(scan.at, sent.len);
     assert_int_equal(message_decode(decoder, buf_bytes(&sent), &message), 0);
-    assert_true(message.is_inuse_query && !message_asks(&message));
+    assert_true(message.is_open_inodes_query && !message_has_request(&message));
     decoder_free(decoder);
     buf_close(&sent);
     return true;

@@ -91,7 +91,7 @@ static struct session *hello(struct fixture *f, uint64_t key, const char *host)
 /* The mount has seen this name, and may show it. */
 static void look(struct fixture *f, struct session *session, const char *name)
 {
-    const struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(ROOT_ID, bytes_of(name))};
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, bytes_of(name))};
     assert_int_equal(run(f, session, &stat), 0);
     assert_true(f->reply.attr.leased);
 }
@@ -99,7 +99,7 @@ static void look(struct fixture *f, struct session *session, const char *name)
 /* True: the answer has to wait. */
 static bool change_waits(struct fixture *f, const char *name)
 {
-    const struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of(name)), .value = bytes_of("v")};
+    const struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of(name)), .value = bytes_of("v")};
     assert_int_equal(run(f, &f->writer, &set), 0);
     return f->outcome.recalls;
 }
@@ -225,7 +225,8 @@ static void who_said_bye_is_not_waited_for(void **state)
 static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state)
 {
     struct fixture *f = *state;
-    const struct kv_request append = {.op = KV_OP_APPEND, .node = kv_ref_key(bytes_of("seen")), .value = bytes_of("v")};
+    const struct kv_request append = {
+        .op = KV_OP_APPEND, .inode = kv_ref_key(bytes_of("seen")), .value = bytes_of("v")};
     change_waits(f, "seen");
     look(f, hello(f, 0, "elsewhere"), "seen");
     struct session *mount = hello(f, 0, "elsewhere");
@@ -242,7 +243,7 @@ static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state
     assert_int_equal(answers_leave(f), 2);
     assert_int_equal(run(f, mount, &append), 0);
     assert_null(f->outcome.recalls);
-    const struct kv_request get = {.op = KV_OP_GET, .node = kv_ref_key(bytes_of("seen"))};
+    const struct kv_request get = {.op = KV_OP_GET, .inode = kv_ref_key(bytes_of("seen"))};
     assert_int_equal(run(f, &f->writer, &get), 0);
     assert_int_equal(f->reply.bytes, 2);
 }
@@ -254,7 +255,7 @@ static size_t count_clients_in_order(struct fixture *f)
     size_t rows = 0;
     while (run(f, &f->writer, &request) == 0 && f->reply.count)
         for (size_t i = 0; i < f->reply.count; i++)
-            if (f->reply.fields[i].begins) {
+            if (f->reply.fields[i].starts_row) {
                 assert_true(f->reply.fields[i].number > request.offset);
                 request.offset = f->reply.fields[i].number;
                 rows++;
@@ -309,7 +310,7 @@ static void after_a_restart_every_change_waits_for_those_who_had_leases(void **s
     start_anew(f, 5);
     assert_true(change_waits(f, "any"));
     assert_false(store_end_grace_if_due(&f->store));
-    const struct kv_request get = {.op = KV_OP_GET, .node = kv_ref_key(bytes_of("any"))};
+    const struct kv_request get = {.op = KV_OP_GET, .inode = kv_ref_key(bytes_of("any"))};
     assert_int_equal(run(f, &f->writer, &get), 0);
     assert_null(f->outcome.recalls);
     struct session *mount = hello(f, 5, "elsewhere");
@@ -339,7 +340,7 @@ static void after_a_restart_each_session_has_a_number_of_its_own(void **state)
 /* A file without a name, held by a session of the last run: only the tree knows it now. */
 static uint64_t leave_orphan(struct fixture *f)
 {
-    const struct kv_request tmpfile = {.op = KV_OP_TMPFILE, .node = kv_ref_id(ROOT_ID)};
+    const struct kv_request tmpfile = {.op = KV_OP_TMPFILE, .inode = kv_ref_id(ROOT_ID)};
     assert_int_equal(run(f, &f->opener, &tmpfile), 0);
     radix_close(&f->opener.held, &f->store.state.tree->mem);
     radix_close(&f->store.holder_counts, &f->store.state.tree->mem);
@@ -354,8 +355,8 @@ static void what_is_claimed_stays_and_the_rest_goes(void **state)
     struct session *mount = hello(f, 5, "elsewhere");
     const struct kv_ref ids[] = {kv_ref_id(claimed), kv_ref_id(claimed + 1000)};
     const struct kv_ref more = kv_ref_id(second);
-    const struct kv_request claims[] = {{.op = KV_OP_CLAIM, .nodes = ids, .node_count = 2},
-                                        {.op = KV_OP_CLAIM, .nodes = &more, .node_count = 1},
+    const struct kv_request claims[] = {{.op = KV_OP_CLAIM, .inodes = ids, .inode_count = 2},
+                                        {.op = KV_OP_CLAIM, .inodes = &more, .inode_count = 1},
                                         {.op = KV_OP_CLAIM}};
     for (int i = 0; i < 3; i++) {
         assert_false(store_end_grace_if_due(&f->store));
@@ -415,7 +416,7 @@ static void expect_release_ends(struct fixture *f, struct session *mount, uint64
 {
     const struct kv_ref ref = kv_ref_id(id);
     assert_non_null(tree_find(f->store.state.tree, id));
-    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_RELEASE, .nodes = &ref, .node_count = 1}), 0);
+    assert_int_equal(run(f, mount, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = &ref, .inode_count = 1}), 0);
     assert_null(tree_find(f->store.state.tree, id));
 }
 

@@ -98,8 +98,8 @@ static void setattr_asks_for_what_is_valid_only(void **state)
         setattr_request(9, &attr, FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_GID | FUSE_SET_ATTR_SIZE, false);
     assert_int_equal(request.op, KV_OP_SETATTR);
     assert_int_equal(request.options, KV_OPT_MODE | KV_OPT_GID | KV_OPT_SIZE);
-    assert_int_equal(request.node.kind, KV_REF_ID);
-    assert_int_equal(request.node.id, 9);
+    assert_int_equal(request.inode.kind, KV_REF_ID);
+    assert_int_equal(request.inode.id, 9);
     assert_int_equal(request.mode, 0600);
     assert_int_equal(request.gid, 2);
     assert_int_equal(request.size, 3);

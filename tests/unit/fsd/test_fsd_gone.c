@@ -49,7 +49,7 @@ static int end(void **state)
 
 static void ask(struct fixture *fixture, uint64_t number, uint64_t id)
 {
-    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){number, &id, 1});
+    inuse_replies_add_query(&fixture->gone, &(struct kv_inuse_query){number, &id, 1});
 }
 
 static void what_the_kernel_knows_is_kept_once(void **state)
@@ -57,7 +57,7 @@ static void what_the_kernel_knows_is_kept_once(void **state)
     struct fixture *fixture = *state;
     uint64_t ids[] = {5, 6, 7};
     lookup_counts_add(&fixture->inodes, 6);
-    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){1, ids, 3});
+    inuse_replies_add_query(&fixture->gone, &(struct kv_inuse_query){1, ids, 3});
     assert_int_equal(fixture->number, 1);
     assert_int_equal(fixture->count, 1);
     assert_int_equal(fixture->kept[0], 6);
@@ -150,7 +150,7 @@ static void an_inode_that_only_a_dentry_pins_is_not_kept(void **state)
     fixture->gone.unpin = on_unpin;
     lookup_counts_add(&fixture->inodes, 5);
     lookup_counts_add(&fixture->inodes, 6);
-    inuse_replies_add_query(&fixture->gone, &(struct kv_gone){1, ids, 3});
+    inuse_replies_add_query(&fixture->gone, &(struct kv_inuse_query){1, ids, 3});
     ask(fixture, 2, 8);
     assert_true(inuse_replies_send_overdue(&fixture->gone) && inuse_replies_send_overdue(&fixture->gone));
     assert_int_equal(fixture->unpinned, 2);

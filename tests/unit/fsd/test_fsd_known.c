@@ -127,7 +127,7 @@ static void check_node(const struct inode *node)
     exec_fill_attr(&exec, node, &attr);
     if (claimed->version == attr.version) {
         assert_memory_equal(claimed, &attr, offsetof(struct kv_attr, leased));
-        assert_true(attr.plain || !claimed->plain);
+        assert_true(attr.no_xattrs || !claimed->no_xattrs);
     } else {
         assert_true(claimed->version < attr.version);
         assert_false(is_outdated(node->id, claimed->version));
@@ -197,7 +197,7 @@ static void on_response(const struct message *message)
 static void on_recall(const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
-        meta_cache_recall(&world.known, recall->changes[i].id);
+        meta_cache_recall(&world.known, recall->invalidations[i].id);
     assert_int_equal(coherence_acknowledge(&world.coherence, &world.ours.lease_client, recall->ticket), 0);
     send_coherence();
 }
@@ -248,7 +248,7 @@ static struct kv_request random_request(struct chance *chance)
     size_t dir = chance_below(chance, DIRS), to_dir = chance_below(chance, DIRS);
     if (chance_below(chance, 3) == 0 && id) {
         request.op = by_id[chance_below(chance, sizeof by_id / sizeof by_id[0])];
-        request.node = kv_ref_id(id);
+        request.inode = kv_ref_id(id);
         request.name = bytes_of("user.x");
         request.value = bytes_of("value");
         request.options = request.op == KV_OP_SETATTR ? KV_OPT_MODE : 0;
@@ -256,13 +256,13 @@ static struct kv_request random_request(struct chance *chance)
         return request;
     }
     request.op = named[chance_below(chance, sizeof named / sizeof named[0])];
-    request.node = kv_ref_name(world.dirs[dir], name_of(chance_below(chance, NAMES)));
+    request.inode = kv_ref_name(world.dirs[dir], name_of(chance_below(chance, NAMES)));
     if (request.op == KV_OP_RENAME || request.op == KV_OP_LINK)
         request.target = kv_ref_name(world.dirs[to_dir], name_of(chance_below(chance, NAMES)));
     if (request.op == KV_OP_RENAME && chance_below(chance, 8) == 0)
         request.options = KV_OPT_EXCHANGE;
     if (request.op == KV_OP_LINK)
-        request.node = kv_ref_id(id ? id : 1);
+        request.inode = kv_ref_id(id ? id : 1);
     return request;
 }
 
@@ -303,7 +303,7 @@ static bool is_locked(uint64_t dir)
 static void list_dir(struct chance *chance, struct kv_request *request)
 {
     request->op = KV_OP_READDIR;
-    request->node = kv_ref_id(world.dirs[chance_below(chance, DIRS)]);
+    request->inode = kv_ref_id(world.dirs[chance_below(chance, DIRS)]);
     request->cookie = world.known.dirs[0].cookie; /* some go on, most begin anew */
     request->options = KV_OPT_LEASE | KV_OPT_LONG;
     if (chance_below(chance, 2))
@@ -323,7 +323,7 @@ static void we_ask(struct chance *chance)
         list_dir(chance, &request);
     else if (meta_cache_next_prefetch(&world.known, &request))
         world.pages++;
-    uint64_t dir = request.node.kind == KV_REF_NAME ? request.node.id : 0;
+    uint64_t dir = request.inode.kind == KV_REF_NAME ? request.inode.id : 0;
     uint64_t to_dir = request.target.kind == KV_REF_NAME ? request.target.id : 0;
     if (is_locked(dir) || is_locked(to_dir))
         return;
@@ -367,7 +367,7 @@ static void lose_the_session(void)
 
 static void make_top(const char *name, size_t dir)
 {
-    struct kv_request request = {.op = KV_OP_MKDIR, .node = kv_ref_name(1, bytes_of(name))};
+    struct kv_request request = {.op = KV_OP_MKDIR, .inode = kv_ref_name(1, bytes_of(name))};
     struct kv_reply reply;
     struct wait *wait;
     execute(&world.theirs, &request, &reply, &wait);
@@ -452,7 +452,7 @@ static void claims_are_never_older_than_what_has_returned(void **state)
 static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
 {
     (void)state;
-    const struct kv_request readdir = {.op = KV_OP_READDIR, .node = kv_ref_id(ROOT_ID)};
+    const struct kv_request readdir = {.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID)};
     const struct kv_reply listing = {.kind = KV_REPLY_ENTRIES};
     struct meta_cache known;
     meta_cache_init(&known, 5);

@@ -10,8 +10,8 @@ static void lookup_asks_by_directory_and_name_and_answers_with_the_nodes_id(void
     (void)state;
     look_up(42, "name");
     assert_int_equal(store.asked[0].op, KV_OP_STAT);
-    assert_int_equal(store.asked[0].node.kind, KV_REF_NAME);
-    assert_int_equal(store.asked[0].node.id, 1);
+    assert_int_equal(store.asked[0].inode.kind, KV_REF_NAME);
+    assert_int_equal(store.asked[0].inode.id, 1);
     assert_string_equal(store.names[0], "name");
     const struct fuse_entry_out *entry = answered();
     assert_int_equal(id_of_ino(entry->nodeid), 42);
@@ -53,7 +53,7 @@ static void new_node_belongs_to_who_asks(void **state)
     store.replies[0] = attr_of(43, S_IFDIR | 0750);
     send_message(FUSE_MKDIR, 7, &(struct fuse_mkdir_in){.mode = 0750}, sizeof(struct fuse_mkdir_in), "dir");
     assert_int_equal(store.asked[0].op, KV_OP_MKDIR);
-    assert_int_equal(store.asked[0].node.id, 7);
+    assert_int_equal(store.asked[0].inode.id, 7);
     assert_int_equal(store.asked[0].options, KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID);
     assert_int_equal(store.asked[0].uid, 1000);
     assert_int_equal(store.asked[0].gid, 1001);
@@ -117,7 +117,7 @@ static void rename_passes_its_flags_on_and_refuses_others(void **state)
     send_message(FUSE_RENAME2, 8, body, sizeof body, "new");
     assert_int_equal(answered_error(), 0);
     assert_int_equal(store.asked[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE);
-    assert_int_equal(store.asked[0].node.id, 8);
+    assert_int_equal(store.asked[0].inode.id, 8);
     assert_int_equal(store.asked[0].target.id, 9);
     rename.flags = RENAME_WHITEOUT;
     memcpy(body, &rename, sizeof rename);
@@ -162,8 +162,8 @@ static void file_made_without_a_name_is_released_when_the_kernel_has_forgotten_i
     make_unnamed(42);
     assert_int_equal(answered_error(), 0);
     assert_int_equal(store.asked[0].op, KV_OP_TMPFILE);
-    assert_int_equal(store.asked[0].node.kind, KV_REF_ID);
-    assert_int_equal(store.asked[0].node.id, 5);
+    assert_int_equal(store.asked[0].inode.kind, KV_REF_ID);
+    assert_int_equal(store.asked[0].inode.id, 5);
     assert_int_equal(lookup_counts_get(&fs.inodes, 42), 1);
     forget(42, 1);
     assert_int_equal(store.released_count, 1);
@@ -345,7 +345,7 @@ static void write_goes_to_its_offset_and_append_to_the_end(void **state)
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
     assert_int_equal(((const struct fuse_write_out *)answered())->size, 3);
     assert_int_equal(store.asked[1].op, KV_OP_APPEND);
-    assert_int_equal(store.asked[1].node.id, 42);
+    assert_int_equal(store.asked[1].inode.id, 42);
     out.write_flags = FUSE_WRITE_CACHE;
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
     assert_int_equal(store.asked[2].op, KV_OP_WRITE);
@@ -425,7 +425,7 @@ static void copy_of_a_range_is_left_to_the_store(void **state)
     send_message(FUSE_COPY_FILE_RANGE, 42, &in, sizeof in, NULL);
     assert_int_equal(((const struct fuse_write_out *)answered())->size, 60);
     assert_int_equal(store.asked[0].op, KV_OP_COPY);
-    assert_int_equal(store.asked[0].node.id, 42);
+    assert_int_equal(store.asked[0].inode.id, 42);
     assert_int_equal(store.asked[0].offset, 1);
     assert_int_equal(store.asked[0].target.id, 43);
     assert_int_equal(store.asked[0].target_offset, 2);

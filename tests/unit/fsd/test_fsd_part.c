@@ -26,15 +26,15 @@ static void ids_are_swapped_on_the_way_to_the_server_and_back(void **state)
 {
     (void)state;
     struct kv_request rename = {
-        .op = KV_OP_RENAME, .node = kv_ref_name(1, bytes_of("a")), .target = kv_ref_name(5, bytes_of("b"))};
+        .op = KV_OP_RENAME, .inode = kv_ref_name(1, bytes_of("a")), .target = kv_ref_name(5, bytes_of("b"))};
     struct kv_request sent = subtree_root_request(PART, &rename);
-    assert_int_equal(sent.node.id, PART);
+    assert_int_equal(sent.inode.id, PART);
     assert_int_equal(sent.target.id, 5);
     struct kv_request statfs = {.op = KV_OP_STATFS};
-    assert_int_equal(subtree_root_request(PART, &statfs).node.id, 0);
+    assert_int_equal(subtree_root_request(PART, &statfs).inode.id, 0);
 
     struct kv_attr touched[] = {{.id = PART}, {.id = 5}};
-    struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr.id = PART, .touched = touched, .touched_count = 2};
+    struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr.id = PART, .post_op_attrs = touched, .post_op_count = 2};
     subtree_root_reply(PART, &reply);
     assert_int_equal(reply.attr.id, 1);
     assert_int_equal(touched[0].id, 1);
@@ -43,8 +43,8 @@ static void ids_are_swapped_on_the_way_to_the_server_and_back(void **state)
     subtree_root_reply(PART, &count);
     assert_int_equal(count.uint, PART);
 
-    struct kv_change changes[] = {{.id = PART}, {.id = 5}};
-    subtree_root_recall(PART, &(struct kv_recall){.changes = changes, .count = 2});
+    struct kv_invalidation changes[] = {{.id = PART}, {.id = 5}};
+    subtree_root_recall(PART, &(struct kv_recall){.invalidations = changes, .count = 2});
     assert_int_equal(changes[0].id, 1);
     assert_int_equal(changes[1].id, 5);
 }

@@ -80,10 +80,10 @@ static int end_recalls(void **state)
     return end(state);
 }
 
-static void recall(uint64_t ticket, enum kv_change_kind kind, uint64_t id, const char *name)
+static void recall(uint64_t ticket, enum kv_invalidation_kind kind, uint64_t id, const char *name)
 {
-    struct kv_change change = {.kind = kind, .id = id, .name = bytes_of(name)};
-    recalls_on_recall(&recalls, &(struct kv_recall){.ticket = ticket, .changes = &change, .count = 1});
+    struct kv_invalidation change = {.kind = kind, .id = id, .name = bytes_of(name)};
+    recalls_on_recall(&recalls, &(struct kv_recall){.ticket = ticket, .invalidations = &change, .count = 1});
 }
 
 /* A new epoch is written to the device itself. */
@@ -99,7 +99,7 @@ static int count_epochs(int device)
 static void recall_of_what_the_kernel_does_not_know_needs_no_notice(void **state)
 {
     (void)state;
-    recall(5, KV_CHANGE_DATA, 77, "");
+    recall(5, KV_INVAL_DATA, 77, "");
     assert_int_equal(acknowledged, 5);
 }
 
@@ -107,7 +107,7 @@ static void recall_is_acknowledged_when_the_kernel_has_been_told(void **state)
 {
     (void)state;
     look_up(7, "file");
-    recall(5, KV_CHANGE_DATA, 7, "");
+    recall(5, KV_INVAL_DATA, 7, "");
     assert_int_equal(acknowledged, 0);
     uv_timer_stop(&recalls.timer); /* the kernel may take its time here */
     uv_sem_post(&gate);
@@ -123,7 +123,7 @@ static void notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_
     assert_int_equal(pipe2(device, O_NONBLOCK), 0);
     assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
     look_up(7, "file");
-    recall(5, KV_CHANGE_DATA, 7, "");
+    recall(5, KV_INVAL_DATA, 7, "");
     answers = 0;
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
@@ -142,7 +142,7 @@ static void program_that_is_just_making_the_inode_is_waited_for(void **state)
     (void)state;
     look_up(7, "file");
     unknown_inodes = 2;
-    recall(5, KV_CHANGE_DATA, 7, "");
+    recall(5, KV_INVAL_DATA, 7, "");
     loop_until(&loop, acknowledged);
     assert_int_equal(unknown_inodes, 0);
     assert_int_equal(recalls.stuck, 1);
@@ -153,11 +153,11 @@ static void who_may_do_what_with_a_file_changes_no_name(void **state)
     (void)state;
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755);
     fs.lease_end_ms = INT64_MAX;
-    dir.attr.leased = dir.tells_touched = true;
-    dir.touched = &dir.attr;
+    dir.attr.leased = dir.has_post_op = true;
+    dir.post_op_attrs = &dir.attr;
     store.replies[0] = dir;
     send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
-    recall(5, KV_CHANGE_RIGHTS, 7, "file");
+    recall(5, KV_INVAL_PERMS, 7, "file");
     send_message(FUSE_LOOKUP, 7, NULL, 0, "none");
     assert_int_equal(answered_error(), ENOENT);
     assert_int_equal(store.count, 1);
@@ -174,7 +174,7 @@ static void with_submounts_no_names_are_kept_and_no_epoch_begins(void **state)
     assert_false(fs.caches_entries);
     assert_true(notifier.no_epochs);
     look_up(7, "dir");
-    recall(5, KV_CHANGE_ALL, 7, "");
+    recall(5, KV_INVAL_ALL, 7, "");
     assert_int_equal(count_epochs(device[0]), 0);
     close(device[0]);
     close(device[1]);
@@ -184,7 +184,7 @@ static void whole_directory_is_void_at_once(void **state)
 {
     (void)state;
     look_up(7, "dir");
-    recall(5, KV_CHANGE_ALL, 7, "");
+    recall(5, KV_INVAL_ALL, 7, "");
     assert_int_equal(acknowledged, 5);
 }
 
@@ -194,7 +194,7 @@ static void nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases(v
     struct fs_call call = {.fs = &fs, .recall_count = fs.recall_count};
     assert_true(fs_may_cache(&call, true));
     assert_false(fs_may_cache(&call, false));
-    recall(5, KV_CHANGE_ATTR, 77, "");
+    recall(5, KV_INVAL_ATTR, 77, "");
     assert_false(fs_may_cache(&call, true));
     look_up(7, "file");
     answers = 0;

@@ -25,8 +25,8 @@ static const struct kv_reply *submit(struct backend *backend, const struct kv_re
     struct stand_in *store = (struct stand_in *)backend;
     assert_int_equal(request->op, KV_OP_RELEASE);
     store->waiting = call;
-    store->count = request->node_count;
-    store->last = request->nodes[request->node_count - 1].id;
+    store->count = request->inode_count;
+    store->last = request->inodes[request->inode_count - 1].id;
     store->requests++;
     store->reply.error = store->refusal;
     return store->refusal ? &store->reply : NULL;

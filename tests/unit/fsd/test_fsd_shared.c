@@ -69,10 +69,10 @@ static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(vo
     store.backend.shared = fs.leased = fs.caches_entries = true;
     fs.lease_end_ms = INT64_MAX;
     meta_cache_set_enabled(&fs.meta_cache, true);
-    file.attr.leased = file.tells_touched = true;
+    file.attr.leased = file.has_post_op = true;
     file.attr.mtime_ns = 5000000000;
     file.attr.uid = 1000; /* who asks */
-    file.touched = &file.attr;
+    file.post_op_attrs = &file.attr;
     store.replies[0] = store.replies[1] = file;
     send_message(FUSE_MKNOD, 1, &(struct fuse_mknod_in){.mode = S_IFREG}, sizeof(struct fuse_mknod_in), "file");
     const struct fuse_entry_out *entry = answered();
@@ -98,9 +98,9 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
     store.backend.shared = fs.leased = true;
     fs.lease_end_ms = INT64_MAX;
     meta_cache_set_enabled(&fs.meta_cache, true);
-    dir.attr.leased = file.attr.leased = file.attr.plain = dir.tells_touched = file.tells_touched = true;
-    dir.touched = file.touched = &dir.attr;
-    file.touched_count = 1;
+    dir.attr.leased = file.attr.leased = file.attr.no_xattrs = dir.has_post_op = file.has_post_op = true;
+    dir.post_op_attrs = file.post_op_attrs = &dir.attr;
+    file.post_op_count = 1;
     store.replies[0] = dir;
     store.replies[1] = store.replies[3] = file;
     store.replies[4] = dir;

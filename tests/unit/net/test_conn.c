@@ -173,13 +173,13 @@ static uint32_t last_id;
 
 static void add_set(struct buf *out, struct bytes value)
 {
-    struct kv_request request = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("some/key")), .value = value};
+    struct kv_request request = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("some/key")), .value = value};
     assert_int_equal(encode_request(out, ++last_id, &request), 0);
 }
 
 static void add_get(struct buf *out)
 {
-    struct kv_request request = {.op = KV_OP_GET, .node = kv_ref_key(bytes_of("some/key"))};
+    struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_key(bytes_of("some/key"))};
     assert_int_equal(encode_request(out, ++last_id, &request), 0);
 }
 
@@ -357,7 +357,7 @@ static void a_message_of_many_small_things_costs_few_reads(void **state)
     assert_non_null(keys);
     for (size_t i = 0; i < KEYS; i++)
         keys[i] = kv_ref_key(bytes_of("a key"));
-    const struct kv_request request = {.op = KV_OP_EXISTS, .nodes = keys, .node_count = KEYS};
+    const struct kv_request request = {.op = KV_OP_EXISTS, .inodes = keys, .inode_count = KEYS};
     assert_int_equal(encode_request(&out, 1, &request), 0);
     end_open(&end);
     unsigned long before = reads_so_far();

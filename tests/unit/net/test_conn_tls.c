@@ -105,7 +105,7 @@ static int teardown(void **state)
 static void ask(size_t len)
 {
     f.sent++;
-    struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("k")), .value = value_of(f.sent, len)};
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("k")), .value = value_of(f.sent, len)};
     assert_int_equal(encode_request(&f.client.conn.out, f.sent, &set), 0);
     conn_flush_soon(&f.client.conn);
 }

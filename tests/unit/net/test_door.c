@@ -192,7 +192,7 @@ static void send_set(struct caller *caller, size_t len)
 {
     static char value[100000];
     send_request(caller,
-                 (struct kv_request){.op = KV_OP_SET, .node = kv_ref_key(bytes_of("k")), .value = {value, len}});
+                 (struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("k")), .value = {value, len}});
 }
 
 static int last_answer(struct caller *caller)

@@ -105,10 +105,10 @@ static unsigned touch(struct bytes bytes)
 
 static unsigned touch_request(const struct kv_request *request)
 {
-    unsigned sum = touch(request->node.name) + touch(request->target.name) + touch(request->value) +
+    unsigned sum = touch(request->inode.name) + touch(request->target.name) + touch(request->value) +
                    touch(request->name) + touch(request->after);
-    for (size_t i = 0; i < request->node_count; i++)
-        sum += touch(request->nodes[i].name) + (request->values ? touch(request->values[i]) : 0);
+    for (size_t i = 0; i < request->inode_count; i++)
+        sum += touch(request->inodes[i].name) + (request->values ? touch(request->values[i]) : 0);
     return sum;
 }
 
@@ -243,11 +243,11 @@ static const struct {
 } mistakes[] = {
     CASE("\xa3"
          "foo\x90",
-         -ENOSYS, "unknown method 'foo'; docs/reference/protocol.md lists them"),
-    CASE("\xa0\x90", -ENOSYS, "unknown method ''; docs/reference/protocol.md lists them"),
+         -ENOSYS, "unknown method 'foo'; see docs/reference/operations.md"),
+    CASE("\xa0\x90", -ENOSYS, "unknown method ''; see docs/reference/operations.md"),
     CASE("\xa4"
          "a\x00\xff'\x90",
-         -ENOSYS, "unknown method 'a?\?''; docs/reference/protocol.md lists them"),
+         -ENOSYS, "unknown method 'a?\?''; see docs/reference/operations.md"),
     CASE("\xa3"
          "set\xc0",
          -EINVAL, "set: the parameters must be an array, not nil"),
@@ -290,13 +290,13 @@ static const struct {
          "mget: argument 2 (node) must be a key (str or bin), an id (uint) or [directory id, name], not a boolean"),
     CASE("\xa4"
          "read\x93\x01\xff\x01",
-         -EINVAL, "read: argument 2 (offset) must be an integer from 0 on, not a negative integer"),
+         -EINVAL, "read: argument 2 (offset) must be a non-negative integer, not a negative integer"),
     CASE("\xa6"
          "expire\x92\xa1k\xcf\xff\xff\xff\xff\xff\xff\xff\xff",
-         -EINVAL, "expire: argument 2 (milliseconds) must be an integer of 64 bits, not an integer past 2^63-1"),
+         -EINVAL, "expire: argument 2 (milliseconds) must be a 64-bit integer, not an integer above 2^63-1"),
     CASE("\xa6"
          "expire\x92\xa1k\xcb\x3f\xf8\x00\x00\x00\x00\x00\x00", /* 1.5 */
-         -EINVAL, "expire: argument 2 (milliseconds) must be an integer of 64 bits, not a float"),
+         -EINVAL, "expire: argument 2 (milliseconds) must be a 64-bit integer, not a float"),
     CASE("\xa3"
          "get\x91\xcb\x43\x40\x00\x00\x00\x00\x00\x00", /* 2^53 */
          -EINVAL,
@@ -318,7 +318,7 @@ static const struct {
          -EINVAL, "set: option 'nx' must be true or false, not an integer"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\x81\xa3ttl\xa1x",
-         -EINVAL, "set: option 'ttl' must be an integer of 64 bits, not a str"),
+         -EINVAL, "set: option 'ttl' must be a 64-bit integer, not a str"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\x81\xa4mode\xcf\x00\x00\x00\x01\x00\x00\x00\x00",
          -EINVAL, "set: option 'mode' must be an integer from 0 to 4294967295, not an integer"),
@@ -386,8 +386,8 @@ static void what_may_be_left_out_may_be_left_out(void **state)
     assert_int_equal(message.request.delta, 1);
     assert_int_equal(DECODE("\x94\x00\x01\xa2ls\x90", &message), 0);
     assert_int_equal(message.error, 0);
-    assert_int_equal(message.request.node.kind, KV_REF_KEY);
-    assert_int_equal(message.request.node.name.len, 0);
+    assert_int_equal(message.request.inode.kind, KV_REF_KEY);
+    assert_int_equal(message.request.inode.name.len, 0);
     assert_int_equal(DECODE("\x94\x00\x01\xa2ls\x91\x81\xa5limit\x05", &message), 0);
     assert_int_equal(message.error, 0);
     assert_int_equal(message.request.options, KV_OPT_LIMIT);
@@ -414,7 +414,7 @@ static void a_value_may_be_str_or_bin(void **state)
     struct message message;
     assert_int_equal(DECODE("\x94\x00\x01\xa3set\x92\xc4\x01k\xa1v", &message), 0);
     assert_int_equal(message.error, 0);
-    assert_true(bytes_equal(message.request.node.name, bytes_of("k")));
+    assert_true(bytes_equal(message.request.inode.name, bytes_of("k")));
     assert_true(bytes_equal(message.request.value, bytes_of("v")));
 }
 
@@ -428,7 +428,7 @@ static void too_many_nodes_are_refused(void **state)
         assert_int_equal(buf_append(&out, "\x01", 1), 0);
     assert_int_equal(decode_literal(out.data, out.len, &message), 0);
     assert_int_equal(message.error, -E2BIG);
-    assert_string_equal(message.text, "mget: 65537 nodes, at most 65536 in one request");
+    assert_string_equal(message.text, "mget: 65537 keys, at most 65536 in one request");
     buf_close(&out);
 }
 
@@ -584,7 +584,7 @@ static void a_huge_message_leaves_no_memory_behind(void **state)
     size_t before = mallinfo2().uordblks + mallinfo2().hblkhd;
     assert_int_equal(message_decode(decoder, buf_bytes(&out), &message), 0);
     assert_int_equal(message.error, 0);
-    assert_int_equal(message.request.node_count, REFS_MAX);
+    assert_int_equal(message.request.inode_count, REFS_MAX);
     decoder_trim(decoder);
     assert_true(mallinfo2().uordblks + mallinfo2().hblkhd <= before + 4096);
     buf_close(&out);
@@ -608,12 +608,12 @@ static int tear_down(void **state)
 static void a_recall_comes_back_as_it_was_and_what_is_none_is_refused(void **state)
 {
     (void)state;
-    const struct kv_change changes[] = {{.id = 1, .kind = KV_CHANGE_ATTR},
-                                        {.id = UINT64_MAX, .kind = KV_CHANGE_DATA},
-                                        {.id = 7, .kind = KV_CHANGE_ENTRY, .name = bytes_of("name")},
-                                        {.id = 7, .kind = KV_CHANGE_ENTRY, .name = bytes_of("\xff")},
-                                        {.id = 7, .kind = KV_CHANGE_RIGHTS, .name = bytes_of("name")},
-                                        {.id = 9, .kind = KV_CHANGE_ALL}};
+    const struct kv_invalidation changes[] = {{.id = 1, .kind = KV_INVAL_ATTR},
+                                              {.id = UINT64_MAX, .kind = KV_INVAL_DATA},
+                                              {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("name")},
+                                              {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("\xff")},
+                                              {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("name")},
+                                              {.id = 9, .kind = KV_INVAL_ALL}};
     size_t count = sizeof changes / sizeof changes[0];
     struct buf gathered = {0}, out = {0};
     struct message message;
@@ -623,14 +623,14 @@ static void a_recall_comes_back_as_it_was_and_what_is_none_is_refused(void **sta
     assert_int_equal(recall_encode(&out, 42, &gathered, count), 0);
     memset(&message, 0xff, sizeof message);
     assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
-    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall && !message_asks(&message));
-    assert_null(message.request.node.name.data); /* nothing of an earlier request is left to follow */
+    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall && !message_has_request(&message));
+    assert_null(message.request.inode.name.data); /* nothing of an earlier request is left to follow */
     assert_int_equal(message.recall.ticket, 42);
     assert_int_equal(message.recall.count, count);
     for (size_t i = 0; i < count; i++) {
-        assert_int_equal(message.recall.changes[i].id, changes[i].id);
-        assert_int_equal(message.recall.changes[i].kind, changes[i].kind);
-        assert_true(bytes_equal(message.recall.changes[i].name, changes[i].name));
+        assert_int_equal(message.recall.invalidations[i].id, changes[i].id);
+        assert_int_equal(message.recall.invalidations[i].kind, changes[i].kind);
+        assert_true(bytes_equal(message.recall.invalidations[i].name, changes[i].name));
     }
     static const char no_ticket[] = "\x93\x02\xa6recall\x90", no_change[] = "\x93\x02\xa6recall\x92\x01\x05";
     assert_int_equal(message_decode(fresh, bytes_make(no_ticket, sizeof no_ticket - 1), &message), -EPROTO);
@@ -648,12 +648,12 @@ static void a_question_about_nodes_comes_back_as_it_was_and_what_is_none_is_refu
     struct message message;
     struct decoder *fresh = decoder_new();
     assert_int_equal(buf_append(&gathered, ids, sizeof ids), 0);
-    assert_int_equal(gone_encode(&out, 42, &gathered), 0);
+    assert_int_equal(inuse_query_encode(&out, 42, &gathered), 0);
     assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
-    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_gone && !message.is_recall);
-    assert_int_equal(message.gone.number, 42);
-    assert_int_equal(message.gone.count, 3);
-    assert_memory_equal(message.gone.ids, ids, sizeof ids);
+    assert_true(message.type == MESSAGE_NOTIFICATION && message.is_inuse_query && !message.is_recall);
+    assert_int_equal(message.inuse_query.number, 42);
+    assert_int_equal(message.inuse_query.count, 3);
+    assert_memory_equal(message.inuse_query.ids, ids, sizeof ids);
     static const char no_number[] = "\x93\x02\xa4gone\x90", no_id[] = "\x93\x02\xa4gone\x92\x01\xc0";
     assert_int_equal(message_decode(fresh, bytes_make(no_number, sizeof no_number - 1), &message), -EPROTO);
     assert_int_equal(message_decode(fresh, bytes_make(no_id, sizeof no_id - 1), &message), -EPROTO);

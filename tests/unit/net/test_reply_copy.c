@@ -66,11 +66,12 @@ static void rows_are_kept_apart(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
-    const struct kv_field fields[] = {{.name = "a", .number = 1, .begins = true}, {.name = "a", .begins = true}};
+    const struct kv_field fields[] = {{.name = "a", .number = 1, .starts_row = true},
+                                      {.name = "a", .starts_row = true}};
     struct kv_reply reply = {.kind = KV_REPLY_ROWS, .fields = fields, .count = 2};
     assert_int_equal(reply_copy_set(&copy, &reply), 0);
     assert_true(copy.reply.kind == KV_REPLY_ROWS && copy.reply.count == 2);
-    assert_true(copy.reply.fields[0].begins && copy.reply.fields[1].begins);
+    assert_true(copy.reply.fields[0].starts_row && copy.reply.fields[1].starts_row);
     assert_int_equal(copy.reply.fields[0].number, 1);
     reply_copy_close(&copy);
 }

@@ -151,12 +151,12 @@ static void ask_for_keys(struct session *session)
     char keys[2][32], value[400];
     struct kv_request request = {.op = ops[chance_below(&f.chance, sizeof ops / sizeof ops[0])], .delta = 1};
     memset(value, 'v', sizeof value);
-    request.node = key_of(keys[0], sizeof keys[0]);
+    request.inode = key_of(keys[0], sizeof keys[0]);
     request.target = key_of(keys[1], sizeof keys[1]);
     request.value = bytes_make(value, chance_below(&f.chance, sizeof value));
     if (request.op == KV_OP_DEL) {
-        request.nodes = &request.node;
-        request.node_count = 1;
+        request.inodes = &request.inode;
+        request.inode_count = 1;
     }
     if (request.op == KV_OP_EXPIRE)
         request.ttl_ms = 1 + chance_below(&f.chance, 50);

@@ -139,7 +139,7 @@ static void woken_watchers_get_their_replies_in_slices(void **state)
     flush(f.client);
     run_until(count_deferred, REQUESTS);
     f.tick_ms = 1;
-    add((struct kv_request){.op = KV_OP_SET, .node = file()});
+    add((struct kv_request){.op = KV_OP_SET, .inode = file()});
     flush(f.other);
     assert_in_range(run_until(count_deferred, 0), 1, TIME_SLICE_MS);
 }
@@ -148,15 +148,15 @@ static struct kv_request lock_many_ranges(void)
 {
     struct kv_request lock = {.op = KV_OP_LOCK,
                               .options = KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
-                              .node = file(),
+                              .inode = file(),
                               .name = bytes_of("posix"),
                               .length = 1};
-    add((struct kv_request){.op = KV_OP_SET, .node = file()});
+    add((struct kv_request){.op = KV_OP_SET, .inode = file()});
     for (lock.offset = 0; lock.offset < 2 * LOCKS; lock.offset += 2)
         add(lock);
     flush(f.client);
     run_until(count_locks, LOCKS);
-    return (struct kv_request){.op = KV_OP_UNLOCK, .options = KV_OPT_KIND, .node = file(), .name = lock.name};
+    return (struct kv_request){.op = KV_OP_UNLOCK, .options = KV_OPT_KIND, .inode = file(), .name = lock.name};
 }
 
 static void a_request_that_yields_completes_before_the_next_one_of_its_client(void **state)

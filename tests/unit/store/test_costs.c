@@ -71,7 +71,7 @@ static struct store_outcome run_as(struct session *session, struct kv_request re
 static struct store_outcome mset(size_t count)
 {
     return run_as(&cache.session,
-                  (struct kv_request){.op = KV_OP_MSET, .nodes = f.refs, .values = f.values, .node_count = count});
+                  (struct kv_request){.op = KV_OP_MSET, .inodes = f.refs, .values = f.values, .inode_count = count});
 }
 
 static uint64_t id_of(struct kv_ref ref)
@@ -90,9 +90,10 @@ static struct kv_ref deep_key(size_t depth)
 
 static struct deferred *watch(struct session *session, const struct kv_ref *keys, size_t count, uint64_t since)
 {
-    return run_as(session,
-                  (struct kv_request){
-                      .op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = since, .nodes = keys, .node_count = count})
+    return run_as(
+               session,
+               (struct kv_request){
+                   .op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = since, .inodes = keys, .inode_count = count})
         .deferred;
 }
 
@@ -148,7 +149,7 @@ TEST(the_cached_path_equals_a_walk_to_the_root)
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 4000; step++) {
         struct kv_request request = {.op = ops[chance_below(&chance, 9)],
-                                     .node = random_key(&chance),
+                                     .inode = random_key(&chance),
                                      .target = random_key(&chance),
                                      .name = bytes_of(XATTR_EVICT),
                                      .value = bytes_of("unit")};
@@ -184,7 +185,7 @@ TEST(mset_is_rejected_exactly_if_one_key_is_below_another)
             for (size_t j = 0; j < i; j++)
                 is_nested |= is_above(refs[i].name, refs[j].name) || is_above(refs[j].name, refs[i].name);
         }
-        assert_int_equal(RUN(MSET, {0}, .nodes = refs, .values = f.values, .node_count = 6), is_nested ? -EISDIR : 0);
+        assert_int_equal(RUN(MSET, {0}, .inodes = refs, .values = f.values, .inode_count = 6), is_nested ? -EISDIR : 0);
         assert_int_equal(cache.store.state.tree->inode_count == 1, is_nested);
         for (size_t i = 0; i < 3; i++)
             RUN(EXPIRE, key("%s", (const char *[]){"a", "b", "a-"}[i]), .ttl_ms = 0);
@@ -198,11 +199,11 @@ TEST(keys_with_one_parent_still_follow_and_lose_symlinks)
     DO(SYMLINK, key("dir/sub/alias"), .value = bytes_of("file"));
     DO(SYMLINK, key("dir/here"), .value = bytes_of("."));
     const struct kv_ref read[] = {key("dir/sub/none"), key("dir/sub/file"), key("dir/sub/alias")};
-    DO(MGET, {0}, .nodes = read, .node_count = 3);
+    DO(MGET, {0}, .inodes = read, .inode_count = 3);
     assert_true(!cache.reply.entries[0].present && bytes_equal(cache.reply.entries[2].name, bytes_of("v")));
     DO(SET, key("dir/kept"));
     const struct kv_ref removed[] = {key("dir/here/none"), key("dir/here/here"), key("dir/here/kept")};
-    DO(DEL, {0}, .nodes = removed, .node_count = 3);
+    DO(DEL, {0}, .inodes = removed, .inode_count = 3);
     assert_true(cache.reply.uint == 1 && exists(key("dir/kept")));
 }
 
@@ -228,7 +229,7 @@ TEST(keys_with_different_deep_parents_walk_each_directory_once_and_report_livene
         f.refs[i] = i % 2 ? first : kv_ref_key(bytes_of(other));
     mset(2);
     uint64_t misses = cache.store.walk_cache.misses;
-    assert_true(count_reports((struct kv_request){.op = KV_OP_EXISTS, .nodes = f.refs, .node_count = 1000}) >= 7);
+    assert_true(count_reports((struct kv_request){.op = KV_OP_EXISTS, .inodes = f.refs, .inode_count = 1000}) >= 7);
     assert_int_equal(cache.reply.uint, 1000);
     assert_in_range(cache.store.walk_cache.misses - misses, 1, 1000);
 }
@@ -245,7 +246,7 @@ TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)
     }
     for (size_t i = 0; i < 1000; i++)
         f.refs[i] = kv_ref_key(bytes_of("link0"));
-    DO(MGET, {0}, .nodes = f.refs, .node_count = 1000);
+    DO(MGET, {0}, .inodes = f.refs, .inode_count = 1000);
     assert_true(cache.reply.entries[999].present);
     assert_int_equal(cache.store.walk_cache.misses, 3);
 }
@@ -319,7 +320,7 @@ TEST(removing_a_link_reads_no_other_link_than_its_neighbors)
     struct inode_ext *ext = inode_ext(tree_find(cache.store.state.tree, id_of(key("file"))));
     struct inode_link *rest = ext->links->next;
     ext->links->next = NULL; /* a search from the head of the list would fail */
-    DO(DEL, {0}, .nodes = f.refs, .node_count = KEYS - 3);
+    DO(DEL, {0}, .inodes = f.refs, .inode_count = KEYS - 3);
     ext->links->next = rest;
     assert_int_equal(ext->nlink, 4);
 }
@@ -404,7 +405,7 @@ TEST(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait)
     struct bytes name = bytes_of(last.name.data + strlen("dir/"));
     for (size_t i = 0; i < MOUNTS; i++) {
         assert_int_equal(coherence_join(&f.coherence, &f.sessions[i].lease_client), 0);
-        const struct kv_request stat = {.op = KV_OP_STAT, .node = i ? kv_ref_id(dir) : kv_ref_name(dir, name)};
+        const struct kv_request stat = {.op = KV_OP_STAT, .inode = i ? kv_ref_id(dir) : kv_ref_name(dir, name)};
         store_execute(&cache.store, &f.sessions[i], &stat, &cache.reply);
     }
     assert_non_null(mset(KEYS).recalls);
@@ -412,7 +413,7 @@ TEST(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait)
     assert_false(leases_has_entry(&f.coherence.leases, &f.sessions[0].lease_client.holder, dir, name));
     for (size_t i = 0; i < MOUNTS - 1; i++)
         assert_int_equal(acknowledge(&f.sessions[i]), 0);
-    assert_non_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .node = last}).recalls);
+    assert_non_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .inode = last}).recalls);
     assert_int_equal(acknowledge(&f.sessions[MOUNTS - 1]), 2);
     assert_int_equal(f.coherence.leases.pending_entries, 0);
 }
@@ -423,7 +424,7 @@ static void lock_all(struct session *session)
 {
     mset(KEYS);
     for (size_t i = 0; i < KEYS; i++)
-        run_as(session, (struct kv_request){.op = KV_OP_LOCK, .node = f.refs[i]});
+        run_as(session, (struct kv_request){.op = KV_OP_LOCK, .inode = f.refs[i]});
 }
 
 TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
@@ -432,15 +433,15 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
     lock_all(session);
     assert_int_equal(coherence_join(&f.coherence, &session->lease_client), 0);
     for (size_t i = 0; i < KEYS; i++) {
-        run_as(session, (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(id_of(f.refs[i]))});
-        run_as(session, (struct kv_request){.op = KV_OP_TMPFILE, .node = key("dir")});
+        run_as(session, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id_of(f.refs[i]))});
+        run_as(session, (struct kv_request){.op = KV_OP_TMPFILE, .inode = key("dir")});
     }
     store_session_end(&cache.store, session);
     store_session_begin(&cache.store, session);
     assert_true(f.cleanup_calls > 0);
     DO(GETLOCK, f.refs[KEYS - 1]);
     assert_true(cache.reply.count > 0);
-    assert_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .node = f.refs[0]}).recalls);
+    assert_null(run_as(&cache.session, (struct kv_request){.op = KV_OP_SET, .inode = f.refs[0]}).recalls);
     for (size_t left = KEYS; left > 0; left -= CLEANUP_SLICE) {
         assert_int_equal(cache.store.locks.held, left - CLEANUP_SLICE);
         assert_int_equal(f.coherence.leases.count, left - CLEANUP_SLICE);
@@ -464,7 +465,7 @@ TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
     run_as(&f.sessions[1], hello);
     assert_false(cleanup_step(&cache.store));
     for (size_t i = 0; i < KEYS; i++)
-        run_as(&lasting->session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .node = f.refs[i]});
+        run_as(&lasting->session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = f.refs[i]});
     assert_int_equal(cache.store.locks.held, KEYS);
 }
 
@@ -472,7 +473,7 @@ static struct kv_request range_lock(uint64_t offset, uint64_t length)
 {
     return (struct kv_request){.op = KV_OP_LOCK,
                                .options = KV_OPT_KIND | KV_OPT_OFFSET | KV_OPT_LENGTH,
-                               .node = kv_ref_key(bytes_of("file")),
+                               .inode = kv_ref_key(bytes_of("file")),
                                .name = bytes_of("posix"),
                                .offset = offset,
                                .length = length};
@@ -544,7 +545,7 @@ TEST(a_large_write_evicts_in_slices_and_keeps_its_room_from_other_writers)
     mset(KEYS);
     uint64_t limit = cache.store.options.memory_bytes_max = store_used(&cache.store);
     const struct kv_request large = {
-        .op = KV_OP_SET, .node = kv_ref_key(bytes_of("large")), .value = ZEROS(limit / 4 * 3)};
+        .op = KV_OP_SET, .inode = kv_ref_key(bytes_of("large")), .value = ZEROS(limit / 4 * 3)};
     assert_true(large.value.len < sizeof cache.zeros);
     f.sessions[0].may_yield = true;
     unsigned slices = 1;
@@ -556,7 +557,7 @@ TEST(a_large_write_evicts_in_slices_and_keeps_its_room_from_other_writers)
         evicted = cache.store.evicted;
         assert_true(slices < 1000);
     }
-    assert_true(slices > 1 && exists(large.node) && cache.store.eviction.reserved_bytes == 0);
+    assert_true(slices > 1 && exists(large.inode) && cache.store.eviction.reserved_bytes == 0);
     assert_true(store_used(&cache.store) <= limit + limit / 64);
 }
 
@@ -565,7 +566,7 @@ TEST(a_large_write_that_finds_no_victim_stops_yielding)
     evict_init(&cache.store.evict, EVICT_LRU);
     lock_all(&f.sessions[1]);
     cache.store.options.memory_bytes_max = store_used(&cache.store);
-    const struct kv_request large = {.op = KV_OP_SET, .node = key("large"), .value = ZEROS(VALUE)};
+    const struct kv_request large = {.op = KV_OP_SET, .inode = key("large"), .value = ZEROS(VALUE)};
     cache.session.may_yield = true;
     for (int slices = 0; store_execute(&cache.store, &cache.session, &large, &cache.reply).yields; slices++)
         assert_true(slices < 1000);

@@ -85,7 +85,7 @@ static int run(struct rig *rig, const struct kv_request *request)
 
 static int op(struct rig *rig, enum kv_op code, const char *path, int64_t ttl_ms)
 {
-    struct kv_request request = {.op = code, .node = kv_ref_key(bytes_of(path)), .ttl_ms = ttl_ms};
+    struct kv_request request = {.op = code, .inode = kv_ref_key(bytes_of(path)), .ttl_ms = ttl_ms};
     request.value = bytes_of("value");
     return run(rig, &request);
 }
@@ -214,15 +214,15 @@ static void what_stands_in_a_directory_that_has_gone_finds_nothing_there(void **
     advance(rig, 10);
     for (int i = 0; i < 2; i++) {
         uint64_t dir = i ? top : below;
-        struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_name(dir, bytes_of(i ? "1" : "2"))};
-        struct kv_request create = {.op = KV_OP_CREATE, .node = kv_ref_name(dir, bytes_of("new"))};
-        struct kv_request list = {.op = KV_OP_READDIR, .node = kv_ref_id(dir)};
+        struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(dir, bytes_of(i ? "1" : "2"))};
+        struct kv_request create = {.op = KV_OP_CREATE, .inode = kv_ref_name(dir, bytes_of("new"))};
+        struct kv_request list = {.op = KV_OP_READDIR, .inode = kv_ref_id(dir)};
         assert_int_equal(run(rig, &stat), -ENOENT);
         assert_int_equal(run(rig, &create), -ENOENT);
         assert_int_equal(run(rig, &list), 0);
         assert_int_equal(rig->reply.count, 0);
     }
-    struct kv_request read = {.op = KV_OP_READ, .node = kv_ref_id(file), .length = 100};
+    struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(file), .length = 100};
     assert_int_equal(run(rig, &read), 0); /* whoever has it open can go on for now */
     while (store_expire(&rig->store, 1) + store_reap(&rig->store, 1))
         continue;
@@ -235,10 +235,10 @@ static void a_full_store_takes_the_room_of_what_has_gone(void **state)
     struct rig *rig = *state;
     static char big[1000000];
     memset(big, 'x', sizeof big - 1);
-    struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("0/1/2")), .value = bytes_of(big)};
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("0/1/2")), .value = bytes_of(big)};
     assert_int_equal(run(rig, &set), 0);
     rig->store.options.memory_bytes_max = rig->store.state.tree->mem.used + 100000;
-    set.node = kv_ref_key(bytes_of("other"));
+    set.inode = kv_ref_key(bytes_of("other"));
     assert_int_equal(run(rig, &set), -ENOSPC);
     assert_int_equal(op(rig, KV_OP_EXPIRE, "0", 10), 0);
     advance(rig, 10);

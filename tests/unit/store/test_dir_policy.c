@@ -37,7 +37,7 @@ static void a_setting_is_validated_listed_and_removed(void **state)
     assert_int_equal(cache.reply.count, 1);
     DO(REMOVEXATTR, key("dir/implicit"), .name = bytes_of(XATTR_EVICT));
     DO(STAT, key("dir/implicit"));
-    assert_true(cache.reply.attr.plain);
+    assert_true(cache.reply.attr.no_xattrs);
 }
 
 /* --- never --- */
@@ -217,7 +217,7 @@ static void created_and_replaced_files_get_the_nearest_default_ttl(void **state)
     pass_ms(1000);
     const struct kv_ref ref = key("dir/before");
     assert_int_equal(
-        cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = &ref, .values = &ref.name, .node_count = 1}), 0);
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = &ref, .values = &ref.name, .inode_count = 1}), 0);
     DO(SET, key("dir/set"));
     DO(SETATTR, key("dir/truncate"), .options = KV_OPT_SIZE);
     DO(WRITE, key("dir/rewrite"), .value = bytes_of("new"));

@@ -37,7 +37,7 @@ static int mset(unsigned count, unsigned dirs)
         refs[i] = kv_ref_key(bytes_of(names[i]));
         values[i] = bytes_of("value");
     }
-    int rc = cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = count});
+    int rc = cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = count});
     free(refs);
     free(values);
     free(names);
@@ -261,7 +261,7 @@ static void an_mset_never_evicts_its_own_keys(void **state)
     while (store_used(&cache.store) < LIMIT - 4 * VALUE)
         fill(1);
     assert_int_equal(
-        cache_run(&(struct kv_request){.op = KV_OP_MSET, .nodes = refs, .values = values, .node_count = KEYS}), 0);
+        cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = KEYS}), 0);
     assert_int_equal(cache.store.evicted, cache.filled - count_filled());
     cache_close(state);
 }

@@ -115,9 +115,9 @@ static void random_request(void)
         break;
     case 12:
         cache_run(&(struct kv_request){.op = KV_OP_MSET,
-                                       .nodes = (struct kv_ref[]){file, other, random_file()},
+                                       .inodes = (struct kv_ref[]){file, other, random_file()},
                                        .values = (struct bytes[]){value, ZEROS(10), ZEROS(300)},
-                                       .node_count = 3});
+                                       .inode_count = 3});
         break;
     case 13:
         RUN(GET, file);

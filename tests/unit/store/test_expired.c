@@ -67,7 +67,7 @@ static int run(struct rig *rig, const struct kv_request *request)
 
 static struct kv_request on_key(enum kv_op op, const char *key)
 {
-    return (struct kv_request){.op = op, .node = kv_ref_key(bytes_of(key)), .value = bytes_of("value"), .length = 100};
+    return (struct kv_request){.op = op, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of("value"), .length = 100};
 }
 
 static int op(struct rig *rig, enum kv_op code, const char *key)
@@ -121,7 +121,7 @@ static void readers_see_nothing_of_it_and_change_nothing(void **state)
     assert_int_equal(rig->reply.count, 2); /* kept, link */
     assert_int_equal(op(rig, KV_OP_STAT, ""), 0);
     assert_int_equal(rig->reply.attr.nlink, 2); /* no subdirectory is there */
-    struct kv_request inside = {.op = KV_OP_STAT, .node = kv_ref_name(dir, bytes_of("below"))};
+    struct kv_request inside = {.op = KV_OP_STAT, .inode = kv_ref_name(dir, bytes_of("below"))};
     assert_int_equal(run(rig, &inside), -ENOENT);
     assert_int_equal(rig->effects, 0);
     assert_int_equal(rig->store.state.index, index);
@@ -260,7 +260,7 @@ static void a_held_directory_with_expired_contents_lives_until_its_release(void 
     struct rig *rig = *state;
     for (int replaces = 0; replaces < 2; replaces++) {
         assert_int_equal(op(rig, KV_OP_SET, "d/a"), 0);
-        struct kv_request link = on_key(KV_OP_LINK, "d/a"), release = {.op = KV_OP_RELEASE, .node_count = 1};
+        struct kv_request link = on_key(KV_OP_LINK, "d/a"), release = {.op = KV_OP_RELEASE, .inode_count = 1};
         link.target = kv_ref_key(bytes_of("second"));
         assert_int_equal(run(rig, &link), 0);
         assert_int_equal(expire(rig, "d/a", 10), 0);
@@ -275,7 +275,7 @@ static void a_held_directory_with_expired_contents_lives_until_its_release(void 
         remove.options = KV_OPT_HOLD;
         assert_int_equal(run(rig, &remove), 0);
         assert_int_equal(rig->reply.integer, dir.id);
-        struct kv_request stat = {.op = KV_OP_STAT, .node = dir}, list = {.op = KV_OP_READDIR, .node = dir};
+        struct kv_request stat = {.op = KV_OP_STAT, .inode = dir}, list = {.op = KV_OP_READDIR, .inode = dir};
         for (int reaped = 0; reaped < 2; reaped++) {
             assert_int_equal(run(rig, &stat), 0);
             assert_int_equal(rig->reply.attr.nlink, 0);
@@ -285,7 +285,7 @@ static void a_held_directory_with_expired_contents_lives_until_its_release(void 
                 continue;
         }
         assert_int_equal(op(rig, KV_OP_GET, "second"), -ENOENT);
-        release.nodes = &dir;
+        release.inodes = &dir;
         assert_int_equal(run(rig, &release), 0);
         assert_int_equal(run(rig, &stat), -ESTALE);
         assert_int_equal(op(rig, KV_OP_RMDIR, replaces ? "d" : "other"), 0);
@@ -300,7 +300,7 @@ static void who_has_it_open_goes_on_as_with_a_removed_file(void **state)
     struct kv_request link = on_key(KV_OP_LINK, "file");
     link.target = kv_ref_key(bytes_of("second"));
     assert_int_equal(run(rig, &link), 0);
-    struct kv_request request = {.node = kv_ref_id(id_of(rig, "file")), .length = 100, .value = bytes_of("new")};
+    struct kv_request request = {.inode = kv_ref_id(id_of(rig, "file")), .length = 100, .value = bytes_of("new")};
     assert_int_equal(expire(rig, "file", 10), 0);
     rig->mono_ms += 10;
     assert_int_equal(op(rig, KV_OP_GET, "second"), -ENOENT);
@@ -342,7 +342,7 @@ static void a_full_store_takes_the_room_of_what_has_expired(void **state)
     set.value = bytes_of(big);
     assert_int_equal(run(rig, &set), 0);
     rig->store.options.memory_bytes_max = rig->store.state.tree->mem.used + 100000;
-    set.node = kv_ref_key(bytes_of("other"));
+    set.inode = kv_ref_key(bytes_of("other"));
     assert_int_equal(run(rig, &set), -ENOSPC);
     assert_int_equal(expire(rig, "big", 10), 0);
     rig->mono_ms += 10;

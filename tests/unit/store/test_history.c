@@ -89,12 +89,12 @@ static int run(struct fixture *fixture, const struct kv_request *request)
 static int op(struct fixture *fixture, enum kv_op code, const char *key, const char *to, uint64_t options)
 {
     struct kv_ref node = kv_ref_key(bytes_of(key));
-    struct kv_request request = {.op = code, .options = options, .node = node, .value = bytes_of("value")};
+    struct kv_request request = {.op = code, .options = options, .inode = node, .value = bytes_of("value")};
     if (to)
         request.target = kv_ref_key(bytes_of(to));
     if (code == KV_OP_DEL) {
-        request.nodes = &node;
-        request.node_count = 1;
+        request.inodes = &node;
+        request.inode_count = 1;
     }
     if (options & KV_OPT_MODE)
         request.mode = 0700;
@@ -203,7 +203,7 @@ static int compare_texts(const void *a, const void *b) { return strcmp(*(char *c
 
 static void list(struct fixture *fixture, const char *dir, char **keys, size_t *count)
 {
-    struct kv_request request = {.op = KV_OP_LS, .node = kv_ref_key(bytes_of(dir)), .options = KV_OPT_LONG};
+    struct kv_request request = {.op = KV_OP_LS, .inode = kv_ref_key(bytes_of(dir)), .options = KV_OPT_LONG};
     char *found[200];
     bool dirs[200];
     assert_int_equal(run(fixture, &request), 0);
@@ -264,7 +264,7 @@ static void random_operation(struct fixture *fixture, struct chance *chance)
         options = KV_OPT_MODE;
     fixture->now_ns += 1000000;
     if (code == KV_OP_EXPIRE) {
-        struct kv_request request = {.op = code, .node = kv_ref_key(bytes_of(key)), .ttl_ms = 20};
+        struct kv_request request = {.op = code, .inode = kv_ref_key(bytes_of(key)), .ttl_ms = 20};
         run(fixture, &request);
     } else {
         op(fixture, code, key, to, options);
@@ -336,7 +336,7 @@ static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
 static void one_request_tells_each_thing_once(void **state)
 {
     struct fixture *fixture = *state;
-    struct kv_request request = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("a/b")), .value = bytes_of("v")};
+    struct kv_request request = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/b")), .value = bytes_of("v")};
     request.options = KV_OPT_TTL;
     request.ttl_ms = 5000;
     assert_int_equal(run(fixture, &request), 0);
@@ -377,7 +377,7 @@ static void expiry_is_told_as_such(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a");
-    struct kv_request request = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 1000};
+    struct kv_request request = {.op = KV_OP_EXPIRE, .inode = kv_ref_key(bytes_of("a")), .ttl_ms = 1000};
     assert_int_equal(run(fixture, &request), 0);
     fixture->now_ns += 2000000000;
     assert_int_equal(store_expire(&fixture->store, 10), 1);

@@ -74,7 +74,7 @@ static void random_change(struct pair *pair, struct chance *chance)
     request.size = request.length = 1 + chance_below(chance, 200000);
     request.options = kv_op_info(request.op)->options & chance_next(chance) &
                       (KV_OPT_SIZE | KV_OPT_ATIME_NOW | KV_OPT_HOLE | KV_OPT_HOLD | KV_OPT_EXCHANGE | KV_OPT_PARENTS);
-    if (request.op == KV_OP_LINK && key_slot(request.node.name) != key_slot(request.target.name))
+    if (request.op == KV_OP_LINK && key_slot(request.inode.name) != key_slot(request.target.name))
         return;
     ask(pair, request);
 }
@@ -151,9 +151,9 @@ static void the_source_keeps_nothing_and_names_the_owner(void **state)
     assert_int_equal(pair->sides[0].store.state.tree->inode_count, 2);
     assert_int_equal(run_at(&pair->sides[0], on_key(KV_OP_GET, "m/deep/down")), KV_MOVED);
     assert_true(bytes_equal(pair->reply.primary, bytes_of("b:2")));
-    assert_int_equal(pair->reply.stamp, pair->map->version);
-    assert_int_equal(run_at(&pair->sides[0], (struct kv_request){.op = KV_OP_STAT, .node = kv_ref_id(id)}), -ESTALE);
-    assert_int_not_equal(pair->reply.stamp, 0);
+    assert_int_equal(pair->reply.routing_version, pair->map->version);
+    assert_int_equal(run_at(&pair->sides[0], (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id)}), -ESTALE);
+    assert_int_not_equal(pair->reply.routing_version, 0);
     expect_contents(pair, "m/deep/down", "1");
 }
 
@@ -240,7 +240,7 @@ static void nobody_sees_slots_that_are_arriving(void **state)
     for (begin_move(pair, "m"); !tree_find(target->store.state.tree, id);)
         pair_step(pair);
     assert_int_equal(target->store.state.ownership.stage, STAGE_IMPORTING);
-    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .node = kv_ref_id(id)}), -ESTALE);
+    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .inode = kv_ref_id(id)}), -ESTALE);
     assert_int_equal(
         run_at(target, (struct kv_request){.op = KV_OP_LS, .options = KV_OPT_MAP, .map_version = pair->map->version}),
         0);
@@ -270,7 +270,7 @@ static void a_symlink_to_another_shard_names_the_key(void **state)
     assert_int_equal(ask(pair, link), 0);
     assert_int_equal(ask(pair, on_key(KV_OP_SET, "current/x")), KV_DETOUR);
     assert_true(bytes_equal(pair->reply.primary, bytes_of("m/x")));
-    assert_int_equal(run_at(pair->sides, (struct kv_request){.op = KV_OP_DEL, .nodes = keys, .node_count = 2}),
+    assert_int_equal(run_at(pair->sides, (struct kv_request){.op = KV_OP_DEL, .inodes = keys, .inode_count = 2}),
                      KV_DETOUR);
     expect_contents(pair, "stays", "x");
 }

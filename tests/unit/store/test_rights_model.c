@@ -50,11 +50,11 @@ static void make_step(struct step *step, const char *key, const char *second)
     *step = (struct step){
         .keys = {key, second}, .refs = {key_ref(key), key_ref(second)}, .values = {bytes_of("1"), bytes_of("2")}};
     step->request = (struct kv_request){.op = ANY(ops),
-                                        .node = step->refs[0],
+                                        .inode = step->refs[0],
                                         .target = step->refs[1],
-                                        .nodes = step->refs,
+                                        .inodes = step->refs,
                                         .values = step->values,
-                                        .node_count = 2,
+                                        .inode_count = 2,
                                         .value = bytes_of(ANY(targets)),
                                         .name = bytes_of("user.x"),
                                         .length = 3};
@@ -212,7 +212,7 @@ static void describe_attr(struct buf *out, const struct kv_attr *attr)
 {
     buf_printf(out, "[%o %u %u %llu %lld %lld %lld %d %d]", attr->mode, attr->uid, attr->nlink,
                (unsigned long long)attr->size, (long long)attr->atime_ns, (long long)attr->mtime_ns,
-               (long long)attr->ctime_ns, attr->leased, attr->plain);
+               (long long)attr->ctime_ns, attr->leased, attr->no_xattrs);
 }
 
 /* All that a reply tells, but ids and versions. */
@@ -236,8 +236,8 @@ static void describe(struct buf *out, enum kv_op op, const struct kv_reply *repl
         buf_printf(out, "@%llu", (unsigned long long)reply->entries[i].cookie);
         describe_attr(out, &reply->entries[i].attr);
     }
-    for (size_t i = 0; reply->touched && i < reply->touched_count; i++)
-        describe_attr(out, &reply->touched[i]);
+    for (size_t i = 0; reply->post_op_attrs && i < reply->post_op_count; i++)
+        describe_attr(out, &reply->post_op_attrs[i]);
 }
 
 struct side {
@@ -285,7 +285,7 @@ static void act(struct side *side, struct step *step, const unsigned forms[2])
 {
     for (int i = 0; i < 2; i++)
         step->refs[i] = forms[i] < 2 ? by_id(side->site, step->keys[i], forms[i]) : key_ref(step->keys[i]);
-    step->request.node = step->refs[0];
+    step->request.inode = step->refs[0];
     step->request.target = step->refs[1];
     site_run(side->site, side->user, step->request);
     describe(&side->seen, step->request.op, &side->site->reply);
@@ -310,8 +310,8 @@ static void hidden_names_change_nothing_that_a_user_sees(void **state)
             site_open(side->site);
             site_use(side->site, USERS);
             side->user = site_mount(side->site, "u", 0);
-            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .node = key_ref("p/r/a")});
-            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .node = key_ref("r/a")});
+            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("p/r/a")});
+            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("r/a")});
             hear(side);
         }
         for (int i = 0; i < STEPS; i++) {

@@ -64,7 +64,7 @@ static int run(struct fixture *fixture, const struct kv_request *request)
 
 static struct kv_request on_key(enum kv_op op, const char *key)
 {
-    return (struct kv_request){.op = op, .node = kv_ref_key(bytes_of(key))};
+    return (struct kv_request){.op = op, .inode = kv_ref_key(bytes_of(key))};
 }
 
 static int set(struct fixture *fixture, const char *key, const char *value, uint64_t options)
@@ -119,7 +119,7 @@ static void bad_keys_are_refused_with_the_reason(void **state)
         assert_non_null(strstr(fixture->reply.text, invalid[i]));
     }
     struct kv_request request = on_key(KV_OP_SET, "");
-    request.node.name = bytes_make("a\0b", 3);
+    request.inode.name = bytes_make("a\0b", 3);
     assert_int_equal(run(fixture, &request), -EINVAL);
     assert_int_equal(set(fixture, "", "v", 0), -EISDIR);
     assert_int_equal(set(fixture, long_name, "v", 0), -ENAMETOOLONG);
@@ -300,7 +300,7 @@ static int mset(struct fixture *fixture, const char *key_a, const char *key_b)
 {
     struct kv_ref nodes[] = {kv_ref_key(bytes_of(key_a)), kv_ref_key(bytes_of(key_b))};
     struct bytes values[] = {bytes_of("1"), bytes_of("2")};
-    struct kv_request request = {.op = KV_OP_MSET, .nodes = nodes, .values = values, .node_count = 2};
+    struct kv_request request = {.op = KV_OP_MSET, .inodes = nodes, .values = values, .inode_count = 2};
     return run(fixture, &request);
 }
 
@@ -365,11 +365,11 @@ static void a_held_node_outlives_its_name_until_the_session_lets_go(void **state
     unlink.options = KV_OPT_HOLD;
     assert_int_equal(run(fixture, &unlink), 0);
     assert_int_equal(fixture->reply.uint, id);
-    struct kv_request read = {.op = KV_OP_READ, .node = kv_ref_id(id), .length = 100};
+    struct kv_request read = {.op = KV_OP_READ, .inode = kv_ref_id(id), .length = 100};
     assert_int_equal(run(fixture, &read), 0);
     assert_int_equal(fixture->reply.bytes, 5);
     struct kv_ref ids[] = {kv_ref_id(id)};
-    struct kv_request release = {.op = KV_OP_RELEASE, .nodes = ids, .node_count = 1};
+    struct kv_request release = {.op = KV_OP_RELEASE, .inodes = ids, .inode_count = 1};
     assert_int_equal(run(fixture, &release), 0);
     assert_int_equal(run(fixture, &read), -ESTALE);
     assert_int_equal(run(fixture, &release), 0); /* sent again, it does no harm */
@@ -432,7 +432,7 @@ static void keys_follow_symlinks_and_names_do_not(void **state)
     assert_int_equal(op(fixture, KV_OP_STAT, "link"), 0);
     assert_true(S_ISLNK(fixture->reply.attr.mode));
     struct kv_ref keys[] = {kv_ref_key(bytes_of("link"))};
-    struct kv_request del = {.op = KV_OP_DEL, .nodes = keys, .node_count = 1};
+    struct kv_request del = {.op = KV_OP_DEL, .inodes = keys, .inode_count = 1};
     assert_int_equal(run(fixture, &del), 0);
     assert_int_equal(fixture->reply.uint, 1);
     expect_contents(fixture, "real", "v");
@@ -486,7 +486,7 @@ static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace
         const char *args = kv_op_info((enum kv_op)code)->args;
         if (skip || strchr(args, 'N') || strchr(args, 'P'))
             continue;
-        struct kv_request request = {.op = (enum kv_op)code, .node = kv_ref_id(1ull << 40)};
+        struct kv_request request = {.op = (enum kv_op)code, .inode = kv_ref_id(1ull << 40)};
         request.target = kv_ref_key(bytes_of("t"));
         request.name = bytes_of("user.x");
         request.value = bytes_of("v");

@@ -13,9 +13,9 @@ static struct session *al;
 
 #define RUN(session, name, ...) site_run(&site, session, (struct kv_request){.op = KV_OP_##name, __VA_ARGS__})
 #define EXPECT(error, ...)      assert_int_equal(RUN(__VA_ARGS__), error)
-#define KEY(text)               .node = key_ref(text)
+#define KEY(text)               .inode = key_ref(text)
 #define TO(text)                .target = key_ref(text)
-#define ID(number)              .node = kv_ref_id(number)
+#define ID(number)              .inode = kv_ref_id(number)
 
 static uint64_t put(const char *key)
 {
@@ -84,7 +84,7 @@ static void a_user_without_rights_may_only_what_clients_need(void **state)
     (void)state;
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
         const struct kv_request request = {
-            .op = op, .node = ref, .target = ref, .nodes = &ref, .values = &ref.name, .node_count = 1};
+            .op = op, .inode = ref, .target = ref, .inodes = &ref, .values = &ref.name, .inode_count = 1};
         if (site_run(&site, nobody, request) != -EACCES && !(kv_op_info(op)->flags & KV_OP_S))
             strcat(strcat(allowed, kv_op_info(op)->name), " ");
     }
@@ -183,33 +183,33 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
     const struct kv_ref ids[] = {kv_ref_id(site_id(&site, "rw/f")), kv_ref_id(site_id(&site, "ro/f")),
                                  kv_ref_id(site_id(&site, "hid/f"))};
     (void)state;
-    EXPECT(0, site.root, DEL, .nodes = (struct kv_ref[]){key_ref("rw/f"), key_ref("ro/f"), key_ref("hid/f")},
-           .node_count = 3);
-    EXPECT(0, mount, WRITE, .node = ids[0]);
-    EXPECT(-ESTALE, al, READ, .node = ids[0]);
+    EXPECT(0, site.root, DEL, .inodes = (struct kv_ref[]){key_ref("rw/f"), key_ref("ro/f"), key_ref("hid/f")},
+           .inode_count = 3);
+    EXPECT(0, mount, WRITE, .inode = ids[0]);
+    EXPECT(-ESTALE, al, READ, .inode = ids[0]);
     assert_true(bytes_for(mount));
-    EXPECT(0, mount, KEEP, .ticket = 1, .nodes = ids, .node_count = 3);
+    EXPECT(0, mount, KEEP, .ticket = 1, .inodes = ids, .inode_count = 3);
     EXPECT(0, idle, KEEP, .ticket = 1);
     store_release_unused(&site.store);
     assert_int_equal(mount->held.count, 2);
-    EXPECT(0, mount, WRITE, .node = ids[0]);
-    EXPECT(0, mount, LISTXATTR, .node = ids[1]);
+    EXPECT(0, mount, WRITE, .inode = ids[0]);
+    EXPECT(0, mount, LISTXATTR, .inode = ids[1]);
     assert_string_equal(told(), "");
-    EXPECT(-EACCES, mount, WRITE, .node = ids[1]);
-    EXPECT(0, idle, KEEP, .ticket = 1, .nodes = ids, .node_count = 1);
-    EXPECT(-ESTALE, idle, READ, .node = ids[0]);
+    EXPECT(-EACCES, mount, WRITE, .inode = ids[1]);
+    EXPECT(0, idle, KEEP, .ticket = 1, .inodes = ids, .inode_count = 1);
+    EXPECT(-ESTALE, idle, READ, .inode = ids[0]);
 
     store_become_replica(&site.store, "");
     store_become_primary(&site.store);
     mount = site_mount(&site, "al", ((struct resumable_session *)mount)->key);
     idle = site_mount(&site, "bo", ((struct resumable_session *)idle)->key);
-    EXPECT(0, idle, CLAIM, .nodes = ids + 1, .node_count = 1);
-    EXPECT(0, mount, CLAIM, .nodes = ids, .node_count = 2);
+    EXPECT(0, idle, CLAIM, .inodes = ids + 1, .inode_count = 1);
+    EXPECT(0, mount, CLAIM, .inodes = ids, .inode_count = 2);
     EXPECT(0, mount, CLAIM);
     assert_int_equal(idle->held.count, 0);
-    EXPECT(0, mount, WRITE, .node = ids[0]);
-    EXPECT(0, mount, READ, .node = ids[1]);
-    EXPECT(-EACCES, mount, WRITE, .node = ids[1]);
+    EXPECT(0, mount, WRITE, .inode = ids[0]);
+    EXPECT(0, mount, READ, .inode = ids[1]);
+    EXPECT(-EACCES, mount, WRITE, .inode = ids[1]);
 }
 
 static void a_tmpfile_is_its_makers_until_it_has_a_name(void **state)
@@ -223,7 +223,7 @@ static void a_tmpfile_is_its_makers_until_it_has_a_name(void **state)
     EXPECT(-ESTALE, site_mount(&site, "bo", 0), READ, ID(id));
     EXPECT(-EACCES, mount, LINK, ID(id), TO("hid/g"));
     EXPECT(0, mount, LINK, ID(id), TO("s:1"), .options = KV_OPT_LEASE);
-    assert_true(site.reply.attr.plain);
+    assert_true(site.reply.attr.no_xattrs);
     EXPECT(0, al, WATCH, .options = KV_OPT_SINCE, .offset = since);
     assert_string_equal(told(), "create s:1 ");
 }
@@ -297,7 +297,8 @@ static void a_new_table_counts_at_once(void **state)
     EXPECT(0, other, STAT, ID(ROOT_ID));
     EXPECT(0, mount, LOCK, KEY("rw/f"));
     EXPECT(0, mount, LOCK, KEY("rw"), .options = KV_OPT_SHARED);
-    EXPECT(0, al, WATCH, .nodes = &watched, .node_count = 1, .options = KV_OPT_SINCE, .offset = site.store.state.index);
+    EXPECT(0, al, WATCH, .inodes = &watched, .inode_count = 1, .options = KV_OPT_SINCE,
+           .offset = site.store.state.index);
     EXPECT(0, al, LOCK, KEY("rw/f"), .options = KV_OPT_WAIT);
     site_use(&site, "al read=rw\nbo write=rw");
     assert_false(other->lease_client.has_output);
@@ -317,7 +318,7 @@ static void a_watcher_sees_one_end_of_a_rename(void **state)
     const struct kv_ref hidden = key_ref("hid");
     uint64_t since = site.store.state.index;
     (void)state;
-    EXPECT(-EACCES, al, WATCH, .nodes = &hidden, .node_count = 1);
+    EXPECT(-EACCES, al, WATCH, .inodes = &hidden, .inode_count = 1);
     EXPECT(0, al, WATCH, .options = KV_OPT_SINCE, .offset = since);
     put("hid/g");
     EXPECT(0, site.root, RENAME, KEY("hid"), TO("hid2"));
@@ -410,8 +411,8 @@ static void a_request_that_must_fail_evicts_nothing(void **state)
     evict_init(&site.store.evict, EVICT_LRU);
     site.store.options.memory_bytes_max = store_used(&site.store);
     EXPECT(-EINVAL, nobody, SET, KEY("no//key"), .value = value);
-    EXPECT(-EINVAL, nobody, SET, .node = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
-    EXPECT(-ENOTDIR, al, SET, .node = kv_ref_name(site_id(&site, "ro/f"), bytes_of("x")), .value = value);
+    EXPECT(-EINVAL, nobody, SET, .inode = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
+    EXPECT(-ENOTDIR, al, SET, .inode = kv_ref_name(site_id(&site, "ro/f"), bytes_of("x")), .value = value);
     assert_int_equal(site.store.evicted, 0);
 }
 
@@ -450,7 +451,7 @@ static void a_request_is_refused_before_its_record_is_too_long(void **state)
         keys[i] = key_ref(i + 1 < COUNT ? "rw/f" : "rw/new");
         values[i] = bytes_make(value, sizeof value);
     }
-    EXPECT(-E2BIG, al, MSET, .nodes = keys, .values = values, .node_count = COUNT);
+    EXPECT(-E2BIG, al, MSET, .inodes = keys, .values = values, .inode_count = COUNT);
 }
 
 static void the_search_among_the_names_of_a_file_ends(void **state)

@@ -204,7 +204,7 @@ static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void
     struct side *target = &pair->sides[1];
     size_t released = 0, at = 0;
     uint64_t id = begin_long_rename(pair);
-    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .node = kv_ref_id(id)}), -ESTALE);
+    assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .inode = kv_ref_id(id)}), -ESTALE);
     expect_contents(pair, "far", "old");
     store_release_orphans(&target->store, SIZE_MAX, &released);
     assert_int_equal(released, 0);
@@ -278,7 +278,7 @@ static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **stat
     struct pair *pair = *state;
     struct side *source = pair->sides;
     struct lease_client *mount = &source->peer.lease_client;
-    struct kv_request stat = {.op = KV_OP_STAT, .node = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_id(begin_long_rename(pair)), .options = KV_OPT_LEASE};
     struct coherence coherence;
     assert_int_equal(coherence_init(&coherence, 10000, 1, &source->clock), 0);
     source->store.coherence = &coherence;
@@ -329,7 +329,7 @@ static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **st
     struct kv_request by_name = {.op = KV_OP_STAT};
     move_key(pair, "far");
     put(pair, "m/f", "new");
-    by_name.node = kv_ref_name(attr_of(pair, "m").id, bytes_of("f"));
+    by_name.inode = kv_ref_name(attr_of(pair, "m").id, bytes_of("f"));
     expire_in(pair, "m", 10);
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/f", "far"));
     pair->now_ms += 10;
@@ -390,7 +390,7 @@ static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(v
                              {.right = RIGHT_WRITE, .prefix = bytes_of("{far}w")}};
     const struct user user = {.name = "al", .rights = {grants, 2}};
     const struct kv_request write = {
-        .op = KV_OP_WRITE, .node = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
+        .op = KV_OP_WRITE, .inode = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
     put(pair, "{far}r", "v");
     assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "{far}r", "{far}w")), 0);
     move_key(pair, "{far}r");
@@ -417,7 +417,7 @@ static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void *
     rename.shard = 3;
     rename.target = kv_ref_name(attr_of(pair, "far").id, bytes_of("x"));
     assert_int_equal(run_at(side, rename), KV_MOVED);
-    assert_int_equal(pair->reply.stamp, pair->map->version - 1);
+    assert_int_equal(pair->reply.routing_version, pair->map->version - 1);
     for (int ms = 0; ms < MIGRATOR_READ_MS / 10; ms++)
         pair_step(pair);
     run_at(side, rename);

@@ -66,8 +66,8 @@ static bool ask(struct fixture *fixture, uint32_t number, uint64_t options)
     struct kv_ref key = kv_ref_key(bytes_of(fixture->prefixes[number]));
     struct kv_request request = {.op = KV_OP_WATCH,
                                  .options = options,
-                                 .nodes = &key,
-                                 .node_count = 1,
+                                 .inodes = &key,
+                                 .inode_count = 1,
                                  .offset = fixture->since[number],
                                  .if_version = 5};
     struct deferred *deferred = store_execute(&fixture->store, &fixture->session, &request, &fixture->reply).deferred;
@@ -93,7 +93,7 @@ static void random_operation(struct fixture *fixture, struct chance *chance)
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_UNLINK, KV_OP_RENAME, KV_OP_RENAME, KV_OP_RMDIR};
     char from[64], to[64];
     struct kv_request request = {.op = ops[chance_below(chance, 6)],
-                                 .node = kv_ref_key(bytes_of(random_key(chance, from, sizeof from))),
+                                 .inode = kv_ref_key(bytes_of(random_key(chance, from, sizeof from))),
                                  .target = kv_ref_key(bytes_of(random_key(chance, to, sizeof to))),
                                  .value = bytes_of("v")};
     if (request.op == KV_OP_RENAME && chance_below(chance, 3) == 0)
@@ -153,7 +153,7 @@ static void each_change_wakes_exactly_those_whom_it_concerns(void **state)
 static void who_waits_in_vain_learns_how_far_the_store_is(void **state)
 {
     struct fixture *fixture = *state;
-    struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("busy")), .value = bytes_of("v")};
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("busy")), .value = bytes_of("v")};
     snprintf(fixture->prefixes[1], sizeof fixture->prefixes[1], "quiet");
     assert_true(ask(fixture, 1, KV_OPT_SINCE));
     store_execute(&fixture->store, &fixture->session, &set, &fixture->reply);
@@ -171,8 +171,8 @@ static void who_waits_in_vain_learns_how_far_the_store_is(void **state)
 static void who_watches_a_key_is_told_when_a_directory_above_expires(void **state)
 {
     struct fixture *fixture = *state;
-    struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("a/b/c")), .value = bytes_of("v")};
-    struct kv_request expire = {.op = KV_OP_EXPIRE, .node = kv_ref_key(bytes_of("a")), .ttl_ms = 10};
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/b/c")), .value = bytes_of("v")};
+    struct kv_request expire = {.op = KV_OP_EXPIRE, .inode = kv_ref_key(bytes_of("a")), .ttl_ms = 10};
     store_execute(&fixture->store, &fixture->session, &set, &fixture->reply);
     store_execute(&fixture->store, &fixture->session, &expire, &fixture->reply);
     assert_int_equal(fixture->reply.error, 0);
@@ -208,7 +208,7 @@ static void what_all_who_wait_have_asked_for_is_bounded(void **state)
     char key[KEY_BYTES_MAX];
     struct kv_ref keys[WATCH_PREFIXES_MAX];
     struct kv_request watch = {
-        .op = KV_OP_WATCH, .options = KV_OPT_SINCE, .nodes = keys, .node_count = WATCH_PREFIXES_MAX};
+        .op = KV_OP_WATCH, .options = KV_OPT_SINCE, .inodes = keys, .inode_count = WATCH_PREFIXES_MAX};
     for (size_t i = 0; i < sizeof key; i++)
         key[i] = i % 2 ? '/' : 'd';
     for (size_t i = 0; i < WATCH_PREFIXES_MAX; i++)
@@ -232,8 +232,8 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
     struct session mount;
     struct coherence coherence;
     struct buf messages;
-    struct kv_request set = {.op = KV_OP_SET, .node = kv_ref_key(bytes_of("key")), .value = bytes_of("v")};
-    struct kv_request look = {.op = KV_OP_STAT, .node = kv_ref_name(ROOT_ID, bytes_of("key"))};
+    struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("key")), .value = bytes_of("v")};
+    struct kv_request look = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, bytes_of("key"))};
     assert_int_equal(coherence_init(&coherence, 10000, 3, &fixture->clock), 0);
     store->coherence = &coherence;
     store_session_begin(store, &mount);
