@@ -60,31 +60,32 @@ static const char usage[] =
     "Mounts a key-value store as a file system: a directory is a key prefix, a file is a value.\n"
     "\n"
     "STORE is kv://HOST[:PORT][,HOST[:PORT]...][/DIRECTORY], kv+sentinel://HOST,HOST,HOST/NAME[/DIRECTORY],\n"
-    "kv+unix://PATH, or a directory, whose store then runs in kvfs itself\n"
+    "kv+unix://PATH, or the data directory of an embedded store, which runs inside kvfs\n"
     "(default: $KV_STORE, or else $XDG_DATA_HOME/kvfs or ~/.local/share/kvfs).\n"
     "\n"
-    "  -f                 stay in the foreground, log to stderr\n"
-    "  -d                 the same, and show every message of the kernel\n"
-    "  -h, --help         this text\n"
-    "  -V, --version      the version\n"
-    "  -o hard            wait for a server that is away; a signal ends the wait (default)\n"
+    "  -f                 stay in the foreground and log to stderr\n"
+    "  -d                 like -f, and log every FUSE request\n"
+    "  -h, --help         print this help\n"
+    "  -V, --version      print the version\n"
+    "  -o hard            wait for an unreachable server; a signal interrupts the wait (default)\n"
     "  -o soft            fail with \"Connection timed out\" after timeo seconds instead\n"
-    "  -o timeo=SECONDS   for soft (default 15)\n"
-    "  -o replica         read from a replica, which may be a moment behind; the mount is read-only\n"
+    "  -o timeo=SECONDS   the timeout for soft (default 15)\n"
+    "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
     "  -o password-file=FILE\n"
-    "                     the server's password is in FILE's first line\n"
-    "  -o user=NAME       that password is this user's, and the mount has this user's rights\n"
+    "                     read the password from the first line of FILE\n"
+    "  -o user=NAME       log in as this user; the mount gets the user's permissions\n"
     "  -o tls             connect with TLS, like kvs:// instead of kv://; implied by each tls-* option\n"
-    "  -o uid=N, gid=N    show every file as this user's, this group's\n"
-    "  -o umask=OCTAL     show every file with these permissions taken away from 0777\n"
-    "  -o allow_other     let other users in, as root does anyway (a user needs user_allow_other in /etc/fuse.conf)\n"
-    "  -o noallow_other   let in nobody but who mounts it\n"
-    "  -o nonempty        mount over a directory that is not empty\n"
-    "  -o submounts       let others be mounted on directories in it; names of a server are then asked for each time.\n"
-    "                     Not with soft\n"
-    "  -o auto_unmount    unmount should kvfs be killed\n"
+    "  -o uid=N, gid=N    show all files with this owner or group\n"
+    "  -o umask=OCTAL     show all files with mode 0777 minus these bits\n"
+    "  -o allow_other     allow access by other users (default for root; others need user_allow_other\n"
+    "                     in /etc/fuse.conf)\n"
+    "  -o noallow_other   allow access only by the user who mounts\n"
+    "  -o nonempty        allow a mount point that is not empty\n"
+    "  -o submounts       allow mounting other file systems inside this mount; a server's directory entries\n"
+    "                     are then not cached; conflicts with soft\n"
+    "  -o auto_unmount    unmount automatically if kvfs is killed\n"
     "  -o ro, dev, suid, noexec, sync, dirsync and their opposites, as in mount(8)\n"
-    "  -o remount,...     give what is mounted these instead of its own\n";
+    "  -o remount,...     replace these flags of an existing mount\n";
 
 static int print_help(void)
 {
@@ -92,7 +93,7 @@ static int print_help(void)
     fputs(usage, stdout);
     puts("\nTLS, as in kv(1):");
     settings_print_help(stdout, &tls_client_table, "  -o ", HELP_COLUMN);
-    puts("\nFor a STORE that is a directory, as in kvcored(8):");
+    puts("\nFor an embedded store, as in kvcored.conf(5):");
     settings_print_help(stdout, &store_config_table, "  -o ", HELP_COLUMN);
     return puts("\nTo unmount, run umount MOUNTPOINT or fusermount3 -u MOUNTPOINT. See kvfs(8).") < 0;
 }

@@ -11,7 +11,8 @@
 #include <sys/mount.h>
 #include <unistd.h>
 
-/* For `soft`. The default is longer than a lease: a change may wait that long for another mount that stands still. */
+/* The timeout for `soft`. The default exceeds the lease duration, because a write may wait that long for an
+ * unresponsive mount. */
 enum { TIMEO_DEFAULT_S = 15, TIMEO_MAX_S = 86400 };
 
 struct parse {
@@ -21,11 +22,11 @@ struct parse {
     bool sloppy;
     bool soft;
     uint32_t timeo_s;
-    char password_file[PATH_MAX];   /* "": none */
-    char user[USER_NAME_BYTES];     /* likewise */
+    char password_file[PATH_MAX];   /* empty if not given */
+    char user[USER_NAME_BYTES];     /* empty if not given */
     struct connect_options connect; /* points to the two fields above */
-    const char *names[2];
-    int name_count;
+    const char *operands[2];
+    int operand_count;
     struct errmsg *errmsg;
 };
 
@@ -35,7 +36,7 @@ enum action {
     CLEAR_MOUNT,
     SET_FLAG,
     SET_SOFT,
-    SET_OTHERS,
+    SET_ALLOW_OTHER,
     SET_SLOPPY,
     SET_F,
     SET_TIMEO,
@@ -47,14 +48,14 @@ enum action {
     SET_TLS,
 };
 
-struct rule {
+struct option_rule {
     const char *name;
     enum action action;
     size_t flag; /* SET_FLAG: offset in struct options; SET_MOUNT, CLEAR_MOUNT: MS_* of mount(2) */
 };
 
-/* Options of their own on the command line. */
-static const struct rule switches[] = {
+/* Command-line flags. */
+static const struct option_rule flag_rules[] = {
     {"-f", SET_F, 0},
     {"-d", SET_FLAG, offsetof(struct options, debug)},
     {"-h", SET_FLAG, offsetof(struct options, help)},
@@ -68,8 +69,8 @@ static const struct rule switches[] = {
     {NULL},
 };
 
-/* Options behind -o. A name that ends in '=' takes a value; one that ends in '-' is the beginning of many names. */
-static const struct rule words[] = {
+/* Options after -o. A name that ends in '=' takes a value, and a name that ends in '-' is a prefix. */
+static const struct option_rule mount_rules[] = {
     {"debug", SET_FLAG, offsetof(struct options, debug)},
     {"nonempty", SET_FLAG, offsetof(struct options, nonempty)},
     {"submounts", SET_FLAG, offsetof(struct options, submounts)},
@@ -84,8 +85,8 @@ static const struct rule words[] = {
     {"remount", SET_FLAG, offsetof(struct options, remount)},
     {"soft", SET_SOFT, 1},
     {"hard", SET_SOFT, 0},
-    {"allow_other", SET_OTHERS, true},
-    {"noallow_other", SET_OTHERS, false},
+    {"allow_other", SET_ALLOW_OTHER, true},
+    {"noallow_other", SET_ALLOW_OTHER, false},
     {"auto_unmount", SET_MOUNT, 0},
     {"ro", SET_MOUNT, MS_RDONLY},
     {"rw", CLEAR_MOUNT, MS_RDONLY},
@@ -98,10 +99,10 @@ static const struct rule words[] = {
     {"sync", SET_MOUNT, MS_SYNCHRONOUS},
     {"async", CLEAR_MOUNT, MS_SYNCHRONOUS},
     {"dirsync", SET_MOUNT, MS_DIRSYNC},
-    /* For mount(8) and systemd.mount(5), or true in any case: */
+    /* Options for mount(8) and systemd.mount(5), or without effect on kvfs: */
     {"defaults", IGNORE, 0},
     {"default_permissions", IGNORE, 0},
-    {"user_id=", IGNORE, 0}, /* these three are what mount(8) finds in /proc/mounts */
+    {"user_id=", IGNORE, 0}, /* mount(8) copies these three from /proc/mounts */
     {"group_id=", IGNORE, 0},
     {"max_read=", IGNORE, 0},
     {"atime", IGNORE, 0},
@@ -128,7 +129,7 @@ static const struct rule words[] = {
     {NULL},
 };
 
-static const struct rule *rule_of(const struct rule *rule, const char *option)
+static const struct option_rule *find_rule(const struct option_rule *rule, const char *option)
 {
     for (; rule->name; rule++) {
         size_t len = strlen(rule->name);
@@ -140,8 +141,8 @@ static const struct rule *rule_of(const struct rule *rule, const char *option)
     return NULL;
 }
 
-/* Reads the number behind '=' in `option`, which must be all of that text. */
-static int number_of(struct parse *parse, const char *option, int base, uint32_t max, uint32_t *ret_number)
+/* Parses the value after '=' in `option` as a number. Trailing characters are an error. */
+static int parse_number(struct parse *parse, const char *option, int base, uint32_t max, uint32_t *ret_number)
 {
     const char *text = strchr(option, '=') + 1;
     char *end;
@@ -155,18 +156,16 @@ static int number_of(struct parse *parse, const char *option, int base, uint32_t
     return 0;
 }
 
-static int refuse_unknown(struct parse *parse, const char *option)
+static int reject_unknown(struct parse *parse, const char *option)
 {
     if (!parse->sloppy && strncmp(option, "password=", 9) == 0)
         return errmsg_set(parse->errmsg, -EINVAL,
-                          "unknown option: password=; others could see it there: write password-file=FILE");
-    return parse->sloppy
-               ? 0
-               : errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; kvfs -h lists what there is", option);
+                          "unknown option: password=; other users could see the password, so use password-file=FILE");
+    return parse->sloppy ? 0 : errmsg_set(parse->errmsg, -EINVAL, "unknown option: %s; see kvfs -h", option);
 }
 
-/* Where fstab lets users mount, mount(8) itself adds user=NAME, with the name of who calls it. */
-static int take_user(struct parse *parse, const char *name)
+/* For a user mount from fstab, mount(8) itself adds user=NAME with the caller's name, which is ignored. */
+static int parse_user(struct parse *parse, const char *name)
 {
     const struct passwd *caller = parse->from_mount && getuid() != 0 ? getpwuid(getuid()) : NULL;
     if (caller && strcmp(caller->pw_name, name) == 0)
@@ -177,8 +176,8 @@ static int take_user(struct parse *parse, const char *name)
     return 0;
 }
 
-/* Takes a TLS setting, or a setting of the embedded store. The latter is only recorded; main parses its value. */
-static int take_setting(struct parse *parse, const char *option)
+/* Parses a TLS setting, or records a setting of the embedded store, whose value main.c parses. */
+static int parse_setting(struct parse *parse, const char *option)
 {
     char name[64];
     const char *equals = strchrnul(option, '=');
@@ -187,15 +186,15 @@ static int take_setting(struct parse *parse, const char *option)
         return settings_set(&tls_client_table, &parse->connect.tls, name, equals + (*equals == '='), parse->errmsg);
     if (*equals && settings_find(parse->store_table, name))
         return buf_append(&parse->options->store_options, option, strlen(option) + 1);
-    return refuse_unknown(parse, option);
+    return reject_unknown(parse, option);
 }
 
-static int take_option(struct parse *parse, const struct rule *rules, const char *option)
+static int parse_option(struct parse *parse, const struct option_rule *rules, const char *option)
 {
     struct options *options = parse->options;
-    const struct rule *rule = rule_of(rules, option);
+    const struct option_rule *rule = find_rule(rules, option);
     if (!rule)
-        return take_setting(parse, option);
+        return parse_setting(parse, option);
     switch (rule->action) {
     case IGNORE:
         return 0;
@@ -211,7 +210,7 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     case SET_SOFT:
         parse->soft = rule->flag;
         return 0;
-    case SET_OTHERS:
+    case SET_ALLOW_OTHER:
         options->allow_other = rule->flag;
         return 0;
     case SET_SLOPPY:
@@ -221,21 +220,22 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
         *(parse->from_mount ? &options->fake : &options->foreground) = true;
         return 0;
     case SET_TIMEO: {
-        int rc = number_of(parse, option, 10, TIMEO_MAX_S, &parse->timeo_s);
-        return rc == 0 && !parse->timeo_s ? errmsg_set(parse->errmsg, -EINVAL, "option %s: at least 1 second", option)
-                                          : rc;
+        int rc = parse_number(parse, option, 10, TIMEO_MAX_S, &parse->timeo_s);
+        return rc == 0 && !parse->timeo_s
+                   ? errmsg_set(parse->errmsg, -EINVAL, "option %s: must be at least 1 second", option)
+                   : rc;
     }
     case SET_UID:
         options->view.has_uid = true;
-        return number_of(parse, option, 10, UINT32_MAX - 1, &options->view.uid);
+        return parse_number(parse, option, 10, UINT32_MAX - 1, &options->view.uid);
     case SET_GID:
         options->view.has_gid = true;
-        return number_of(parse, option, 10, UINT32_MAX - 1, &options->view.gid);
+        return parse_number(parse, option, 10, UINT32_MAX - 1, &options->view.gid);
     case SET_UMASK:
         options->view.has_umask = true;
-        return number_of(parse, option, 8, 0777, &options->view.umask);
+        return parse_number(parse, option, 8, 0777, &options->view.umask);
     case SET_USER:
-        return take_user(parse, strchr(option, '=') + 1);
+        return parse_user(parse, strchr(option, '=') + 1);
     case SET_TLS:
         parse->connect.wants_tls = true;
         return 0;
@@ -249,15 +249,15 @@ static int take_option(struct parse *parse, const struct rule *rules, const char
     return 0;
 }
 
-/* The text behind -o: options joined by commas. */
-static int take_options(struct parse *parse, const char *text)
+/* Parses the comma-separated argument of -o. */
+static int parse_options(struct parse *parse, const char *text)
 {
     while (*text) {
         size_t len = strcspn(text, ",");
         char *option = strndup(text, len);
         if (!option)
             return -ENOMEM;
-        int rc = len ? take_option(parse, words, option) : 0;
+        int rc = len ? parse_option(parse, mount_rules, option) : 0;
         free(option);
         if (rc < 0)
             return rc;
@@ -266,50 +266,51 @@ static int take_options(struct parse *parse, const char *text)
     return 0;
 }
 
-static int take_name(struct parse *parse, const char *name)
+static int parse_operand(struct parse *parse, const char *name)
 {
-    if (parse->name_count == 2)
+    if (parse->operand_count == 2)
         return errmsg_set(parse->errmsg, -EINVAL,
-                          "%s: one name too many; usage: kvfs [STORE] MOUNTPOINT [-o option,...]", name);
-    parse->names[parse->name_count++] = name;
+                          "%s: too many arguments; usage: kvfs [STORE] MOUNTPOINT [-o option,...]", name);
+    parse->operands[parse->operand_count++] = name;
     return 0;
 }
 
-static int take_arguments(struct parse *parse, int argc, char **argv)
+static int parse_arguments(struct parse *parse, int argc, char **argv)
 {
-    bool only_names = false;
+    bool only_operands = false;
     for (int i = 1; i < argc; i++) {
         const char *argument = argv[i];
         bool has_value = parse->from_mount && (strcmp(argument, "-N") == 0 || strcmp(argument, "-t") == 0);
         int rc = 0;
-        if (only_names || argument[0] != '-' || !argument[1])
-            rc = take_name(parse, argument);
+        if (only_operands || argument[0] != '-' || !argument[1])
+            rc = parse_operand(parse, argument);
         else if (strcmp(argument, "--") == 0)
-            only_names = true;
+            only_operands = true;
         else if (has_value)
             i++;
         else if (argument[1] != 'o')
-            rc = take_option(parse, switches, argument);
+            rc = parse_option(parse, flag_rules, argument);
         else if (argument[2])
-            rc = take_options(parse, argument + 2);
+            rc = parse_options(parse, argument + 2);
         else if (i + 1 < argc)
-            rc = take_options(parse, argv[++i]);
+            rc = parse_options(parse, argv[++i]);
         else
-            rc = errmsg_set(parse->errmsg, -EINVAL, "-o: options are missing behind it");
+            rc = errmsg_set(parse->errmsg, -EINVAL, "option -o requires an argument");
         if (rc < 0)
             return rc;
     }
     return 0;
 }
 
-/* The default store: the one that `kv` uses ($KV_STORE), or else the place for data of programs that were given none
- * (XDG Base Directory Specification). */
+/* Finds the default store: $KV_STORE, as for `kv`, or else the user's data directory according to the XDG Base
+ * Directory Specification. */
 static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
 {
     const char *store = getenv("KV_STORE"), *data = getenv("XDG_DATA_HOME"), *home = getenv("HOME");
     int len;
     if (store && !store[0])
-        return errmsg_set(parse->errmsg, -EINVAL, "$KV_STORE is empty; name a directory or an address, or unset it");
+        return errmsg_set(parse->errmsg, -EINVAL,
+                          "$KV_STORE is empty; set it to a directory or an address, or unset it");
     if (store)
         len = snprintf(ret_path, path_bytes, "%s", store);
     else if (data && data[0] == '/')
@@ -317,31 +318,33 @@ static int default_store(struct parse *parse, char *ret_path, size_t path_bytes)
     else if (home && home[0] == '/')
         len = snprintf(ret_path, path_bytes, "%s/.local/share/kvfs", home);
     else
-        return errmsg_set(parse->errmsg, -EINVAL,
-                          "no store given and neither XDG_DATA_HOME nor HOME is set; name a directory or an address");
+        return errmsg_set(
+            parse->errmsg, -EINVAL,
+            "no store given and neither XDG_DATA_HOME nor HOME is set; specify a directory or an address");
     return (size_t)len < path_bytes ? 0
                                     : errmsg_set(parse->errmsg, -EINVAL, "the path of the default store is too long");
 }
 
 /* Makes `path` absolute, since a daemon's working directory is the root. */
-static int absolute(struct parse *parse, const char *path, char *ret_path, size_t path_bytes)
+static int make_absolute(struct parse *parse, const char *path, char *ret_path, size_t path_bytes)
 {
-    char here[PATH_MAX] = "";
-    if (path[0] != '/' && !getcwd(here, sizeof here))
-        return errmsg_set(parse->errmsg, -EINVAL, "%s: the working directory has no name: %s", path, strerror(errno));
-    int len = snprintf(ret_path, path_bytes, "%s%s%s", here, path[0] == '/' ? "" : "/", path);
+    char cwd[PATH_MAX] = "";
+    if (path[0] != '/' && !getcwd(cwd, sizeof cwd))
+        return errmsg_set(parse->errmsg, -EINVAL, "%s: cannot determine the working directory: %s", path,
+                          strerror(errno));
+    int len = snprintf(ret_path, path_bytes, "%s%s%s", cwd, path[0] == '/' ? "" : "/", path);
     return (size_t)len < path_bytes ? 0 : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", path);
 }
 
 /* Without a password and without TLS, user= is taken to be mount(8)'s own option, and is ignored. */
-static int take_credentials(struct parse *parse, struct address *store)
+static int resolve_credentials(struct parse *parse, struct address *store)
 {
     struct connect_options *connect = &parse->connect;
     connect->user = parse->user[0] ? parse->user : NULL;
     connect->password_file = parse->password_file[0] ? parse->password_file : NULL;
     connect->user_needs_password = true;
     if (connect->password_file && store->kind == ADDRESS_DIRECTORY)
-        return errmsg_set(parse->errmsg, -EINVAL, "option password-file: a store in a directory has no password");
+        return errmsg_set(parse->errmsg, -EINVAL, "option password-file: an embedded store has no password");
     int rc = connect_options_resolve_tls(connect, store, parse->errmsg);
     if (rc == 0)
         rc = connect_options_resolve_user(connect, store, parse->errmsg);
@@ -353,31 +356,31 @@ static int take_credentials(struct parse *parse, struct address *store)
     return rc;
 }
 
-static int take_store(struct parse *parse)
+static int resolve_store(struct parse *parse)
 {
     struct address *store = &parse->options->store;
     char text[sizeof store->path];
-    int rc = parse->name_count == 2 ? 0 : default_store(parse, text, sizeof text);
+    int rc = parse->operand_count == 2 ? 0 : default_store(parse, text, sizeof text);
     if (rc < 0)
         return rc;
-    rc = address_parse(parse->name_count == 2 ? parse->names[0] : text, store, parse->errmsg);
+    rc = address_parse(parse->operand_count == 2 ? parse->operands[0] : text, store, parse->errmsg);
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->options->store_options.len)
         return errmsg_set(parse->errmsg, -EINVAL, "option %s: applies only to an embedded store; set it on kvcored",
                           parse->options->store_options.data);
     if (rc == 0 && store->kind == ADDRESS_DIRECTORY && parse->options->from_replica)
         return errmsg_set(parse->errmsg, -EINVAL,
-                          "option replica: a store in a directory has no replicas; name a server's address");
+                          "option replica: an embedded store has no replicas; specify a server's address");
     /* The kernel unmounts whatever is mounted on a name when a lookup of that name fails. */
     if (rc == 0 && store->kind != ADDRESS_DIRECTORY && parse->soft && parse->options->submounts)
         return errmsg_set(parse->errmsg, -EINVAL,
-                          "option submounts: not with soft, since the kernel unmounts what is mounted inside when a "
-                          "request fails; leave out one of them");
+                          "options submounts and soft conflict: the kernel unmounts a submount when a request times "
+                          "out; omit one of them");
     if (rc == 0)
-        rc = take_credentials(parse, store);
+        rc = resolve_credentials(parse, store);
     if (rc < 0 || store->kind == ADDRESS_TCP)
         return rc;
     snprintf(text, sizeof text, "%s", store->path);
-    rc = absolute(parse, text, store->path, sizeof store->path);
+    rc = make_absolute(parse, text, store->path, sizeof store->path);
     if (rc < 0)
         return rc;
     const char *scheme = store->kind == ADDRESS_DIRECTORY ? "" : "kv+unix://";
@@ -387,27 +390,27 @@ static int take_store(struct parse *parse)
                : errmsg_set(parse->errmsg, -EINVAL, "%s: the path is too long", store->path);
 }
 
-/* [STORE] MOUNTPOINT. The address of a store cannot be the mount point. The error does not repeat it, since it may hold
- * a password. */
-static int take_names(struct parse *parse)
+/* Validates [STORE] MOUNTPOINT. A store address in place of the mount point is an error, whose message omits the
+ * address because it may contain a password. */
+static int resolve_operands(struct parse *parse)
 {
     static const char usage[] = "usage: kvfs [STORE] MOUNTPOINT [-o option,...]";
-    const char *mountpoint = parse->name_count ? parse->names[parse->name_count - 1] : NULL;
+    const char *mountpoint = parse->operand_count ? parse->operands[parse->operand_count - 1] : NULL;
     if (!mountpoint)
-        return errmsg_set(parse->errmsg, -EINVAL, "where to mount is missing; %s", usage);
-    if (parse->name_count == 2 && !parse->names[0][0])
+        return errmsg_set(parse->errmsg, -EINVAL, "missing mount point; %s", usage);
+    if (parse->operand_count == 2 && !parse->operands[0][0])
         return errmsg_set(parse->errmsg, -EINVAL, "the store's name is empty; %s", usage);
     if (!mountpoint[0])
         return errmsg_set(parse->errmsg, -EINVAL, "the mount point's name is empty; %s", usage);
-    if (strstr(mountpoint, "://") && parse->name_count == 1)
-        return errmsg_set(parse->errmsg, -EINVAL, "where to mount is missing: only a store is given; %s", usage);
+    if (strstr(mountpoint, "://") && parse->operand_count == 1)
+        return errmsg_set(parse->errmsg, -EINVAL, "missing mount point: only a store is given; %s", usage);
     if (strstr(mountpoint, "://"))
         return errmsg_set(parse->errmsg, -EINVAL,
                           "the mount point is the address of a store: the store comes first; %s", usage);
-    int rc = parse->options->remount ? 0 : take_store(parse);
+    int rc = parse->options->remount ? 0 : resolve_store(parse);
     if (rc < 0)
         return rc;
-    return absolute(parse, mountpoint, parse->options->mountpoint, sizeof parse->options->mountpoint);
+    return make_absolute(parse, mountpoint, parse->options->mountpoint, sizeof parse->options->mountpoint);
 }
 
 int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
@@ -424,17 +427,17 @@ int options_parse(int argc, char **argv, bool is_root, const struct setting_tabl
         .errmsg = errmsg,
     };
     errmsg_set(errmsg, -ENOMEM, "out of memory");
-    int rc = take_arguments(&parse, argc, argv);
+    int rc = parse_arguments(&parse, argc, argv);
     if (rc < 0)
         goto err_options;
     if (!options.help && !options.version) {
-        rc = take_names(&parse);
+        rc = resolve_operands(&parse);
         if (rc < 0)
             goto err_options;
     }
     if (options.allow_other && (rc = buf_printf(&options.mount_options, ",allow_other")) < 0)
         goto err_options;
-    /* Last, since mount(8) says rw where the user says nothing. */
+    /* Added last, because mount(8) passes rw by default. */
     if (options.from_replica && (rc = buf_printf(&options.mount_options, ",ro")) < 0)
         goto err_options;
     options.mount_flags |= options.from_replica ? MS_RDONLY : 0;

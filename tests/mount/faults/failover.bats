@@ -50,7 +50,7 @@ PYTHON
     is v cat "$M/key"
     is "$STORE" findmnt -no SOURCE --mountpoint "$M"
     mount_kvfs "kv://127.0.0.2:$PORT" "$T/second"
-    grep -q "is mounted at $M already" "$T/kvfs.log"
+    grep -q "is already mounted at $M" "$T/kvfs.log"
 }
 
 @test "a mount of a replica is read-only, and shows what others change a moment later" {

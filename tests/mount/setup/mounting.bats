@@ -186,7 +186,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     kill -KILL "$pid"
     wait_until process_ended "$pid"
     wait_until fails cat "$M/cached" # the kernel would show it for ever
-    says 1 'whose daemon is gone.*umount' kvfs "$T/data" "$M"
+    says 1 'whose daemon has exited.*umount' kvfs "$T/data" "$M"
     fusermount3 -u "$M"
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
@@ -232,7 +232,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     keeper=$!
     wait_until grep -qx sleep "/proc/$keeper/comm"
     umount "$M"
-    says 1 "process $keeper \(sleep\) has a copy .* say: nsenter -t $keeper -m umount $M\$" kvfs "$T/data" "$M"
+    says 1 "process $keeper \(sleep\) has a copy .* run: nsenter -t $keeper -m umount $M\$" kvfs "$T/data" "$M"
     bash -c "$(grep -o 'nsenter.*' "$T/said")"
     wait_until kvfs "$T/data" "$M"
     kill "$keeper"
@@ -309,10 +309,10 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 }
 
 @test "a command line that makes no sense is refused with status 2 and the reason" {
-    says 2 'where to mount is missing' kvfs
+    says 2 'missing mount point' kvfs
     says 2 'unknown option.*bogus' kvfs "$T/data" "$M" -o ro,bogus
     says 2 'unknown option.*--bogus' kvfs --bogus "$T/data" "$M"
-    says 2 'one name too many' kvfs "$T/data" "$M" "$M"
+    says 2 'too many arguments' kvfs "$T/data" "$M" "$M"
     says 2 'umask=9' kvfs "$T/data" "$M" -o umask=9
     says 2 'uid=root' kvfs "$T/data" "$M" -o uid=root
     says 2 'timeo=0' kvfs "$T/data" "$M" -o soft,timeo=0
@@ -400,7 +400,7 @@ SCRIPT
     mount_kvfs "$KV_STORE" "$M"
     [ ! -s "$T/kvfs.log" ]
     mount_kvfs "$KV_STORE" "$T/second"
-    grep -q "mounted at $M already.*mount --bind $M $T/second" "$T/kvfs.log"
+    grep -q "already mounted at $M:.*mount --bind $M $T/second" "$T/kvfs.log"
 }
 
 @test "a second mount of a part of a store, or beside one of a part, is warned of with what can be said instead" {
@@ -410,7 +410,7 @@ SCRIPT
     kv mkdir part
     mount_kvfs "$address/part" "$M"
     mount_kvfs "$address" "$T/second"
-    grep -q "a directory of $address is mounted at $M already" "$T/kvfs.log"
+    grep -q "a directory of $address is already mounted at $M:" "$T/kvfs.log"
     umount "$M"
     mount_kvfs "$address/part" "$T/third"
     grep -q "mount --bind $T/second/part $T/third" "$T/kvfs.log"
@@ -511,7 +511,7 @@ SCRIPT
     export T M
     unshare -m --propagation private bash "$T/in-namespace" </dev/null 3>&-
     [ -z "$(mounts_below "$M")" ]
-    says 1 'no kvfs to remount' kvfs "$T/data" "$M" -o remount
+    says 1 'cannot remount: no kvfs is mounted there' kvfs "$T/data" "$M" -o remount
 }
 
 @test "a password in the address lets the mount in, a wrong or missing one is an error at once" {
@@ -531,7 +531,7 @@ SCRIPT
     says 1 'the password is wrong' kvfs -f "kv://:wrong@${address#kv://}" "$M"
     # From a file neither ps(1) nor fstab show it.
     says 2 'nowhere: No such file' kvfs "$address" "$M" -o "password-file=$T/nowhere"
-    says 2 'a store in a directory has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
+    says 2 'an embedded store has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
     KV_PASSWORD=wrong kvfs "$address" "$M" -o "password-file=$T/password"
     echo v >"$M/file"
     umount "$M"
@@ -553,7 +553,7 @@ out_of_reach() {
     out_of_reach 'cannot reach kv://127.0.0.1:1: connection refused; requests wait for it' kv://127.0.0.1:1
     out_of_reach 'cannot reach kv\+unix://.*nowhere.sock: no such file' "kv+unix://$T/nowhere.sock"
     out_of_reach 'cannot reach kv://host.invalid: .*cannot be resolved|cannot reach.*within 1 s' kv://host.invalid
-    out_of_reach 'cannot reach .*; requests fail until it is there' kv://127.0.0.1:1 -o soft
+    out_of_reach 'cannot reach .*; requests fail until it is reachable' kv://127.0.0.1:1 -o soft
 }
 
 @test "a store that belongs to another user is an error, and nothing is mounted" {

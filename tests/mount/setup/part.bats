@@ -101,7 +101,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 
 @test "a directory that is not there is refused with how to make it, and so is a file" {
     mkdir "$M"
-    says 1 "no directory 'no such'; to make it, say: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
+    says 1 "no directory 'no such'; to create it, run: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
     bash -c "$(grep -o 'kv -s .*' "$T/said")"
     mount_kvfs "$ADDRESS/no%20such/" "$M"
     umount_kvfs "$M"
@@ -139,7 +139,7 @@ PYTHON
     mkdir "$M"
     kvfs "$ADDRESS/jobs" "$M" >"$T/said" 2>&1 </dev/null 3>&- &
     mounting=$!
-    wait_until grep -q "connection refused; waiting for it" "$T/said"
+    wait_until grep -q "connection refused; waiting for the server" "$T/said"
     [ -z "$(mounts_below "$M")" ]
     start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
     wait "$mounting"

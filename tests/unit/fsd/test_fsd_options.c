@@ -123,7 +123,7 @@ static void mount_of_a_replica_is_read_only(void **state)
     assert_int_equal(parse("kvfs kv://a,b /mnt"), 0);
     assert_false(options.from_replica || options.mount_flags & MS_RDONLY);
     assert_int_equal(parse("kvfs /data /mnt -o replica"), -EINVAL);
-    assert_non_null(strstr(errmsg.text, "a store in a directory has no replicas"));
+    assert_non_null(strstr(errmsg.text, "an embedded store has no replicas"));
 }
 
 static void soft_fails_after_timeo_and_hard_never(void **state)
@@ -143,7 +143,7 @@ static void submounts_of_a_server_are_refused_with_soft(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft"), -EINVAL);
-    assert_non_null(strstr(errmsg.text, "submounts: not with soft"));
+    assert_non_null(strstr(errmsg.text, "submounts and soft conflict"));
     assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft,hard"), 0);
     assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
 }
