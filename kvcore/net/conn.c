@@ -1,5 +1,5 @@
 /* The life and the output of a connection; conn_read.c has the input. */
-#include "kvcore/net/conn_parts.h"
+#include "kvcore/net/conn_internal.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -7,7 +7,7 @@
  * read to. Nothing stays in the link but the beginning of a record: what a paused connection cannot handle goes to
  * `in`.
  */
-#include "kvcore/net/conn_parts.h"
+#include "kvcore/net/conn_internal.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -5,7 +5,7 @@
  *
  * The handshake's own messages begin in link->wire, and wait for nothing.
  */
-#include "kvcore/net/conn_parts.h"
+#include "kvcore/net/conn_internal.h"
 
 #include "kvcore/base/error.h"
 

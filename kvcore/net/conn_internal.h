@@ -1,6 +1,6 @@
 /* What conn.c (output), conn_read.c (input) and conn_tls.c share. */
-#ifndef KV_NET_CONN_PARTS_H
-#define KV_NET_CONN_PARTS_H
+#ifndef KV_NET_CONN_INTERNAL_H
+#define KV_NET_CONN_INTERNAL_H
 
 #include "kvcore/net/conn.h"
 
