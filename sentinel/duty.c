@@ -314,7 +314,7 @@ static void answer(struct duty *duty, struct conn *conn, const struct message *m
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
         kv_reply_fail(&reply, rc, "duty: %s", errmsg.text[0] ? errmsg.text : error_text(rc));
-    conn->apart = true; /* the answer tells nothing of the store */
+    conn->internal = true; /* the answer tells nothing of the store */
     rc = encode_reply(&conn->out, message->id, &reply);
     if (rc < 0)
         conn_close(conn, rc);

@@ -45,7 +45,7 @@ static void finish_if_closed(struct sentinel *sentinel)
         return;
     door_free(sentinel->door);
     tls_free(sentinel->login.tls);
-    conn_hub_close(&sentinel->hub);
+    conn_group_close(&sentinel->hub);
     buf_close(&sentinel->addresses);
     buf_close(&sentinel->rows);
     buf_close(&sentinel->text);
@@ -162,7 +162,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
 {
     errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
     struct sentinel *sentinel = calloc(1, sizeof *sentinel);
-    int rc = sentinel ? conn_hub_init(&sentinel->hub, loop) : -ENOMEM;
+    int rc = sentinel ? conn_group_init(&sentinel->hub, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
     rc = auth_config_login(&settings->auth, &sentinel->login, errmsg);
@@ -186,7 +186,7 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
 
 err_hub:
     tls_free(sentinel->login.tls);
-    conn_hub_close(&sentinel->hub);
+    conn_group_close(&sentinel->hub);
 err_memory:
     free(sentinel);
     return rc;

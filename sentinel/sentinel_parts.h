@@ -57,7 +57,7 @@ struct sentinel {
     struct door *door;
     struct listeners listeners;
     struct buf addresses;
-    struct conn_hub hub;
+    struct conn_group hub;
     LIST_HEAD(, caller) callers;
     uint32_t caller_count;
     struct fellowship fellowship;

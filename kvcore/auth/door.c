@@ -168,7 +168,7 @@ void door_enter(struct door *door, struct visitor *visitor, struct conn *conn)
         return;
     }
     conn->message_bytes_max = UNAUTH_BYTES_MAX;
-    conn->trusts_handshake = !door->password[0];
+    conn->tls_lifts_limit = !door->password[0];
     visitor->until_ms = uv_now(door->loop) + UNAUTH_TIMEOUT_MS;
     visitor->is_listed = true;
     TAILQ_INSERT_TAIL(&door->strangers, visitor, list);
@@ -212,7 +212,7 @@ void door_leave(struct visitor *visitor, int error)
         return;
     if (error == KV_TLS) {
         visitor->door->tls_failures++;
-        door_complain(visitor, conn_why(visitor->conn, error));
+        door_complain(visitor, conn_error_text(visitor->conn, error));
     } else if (!visitor->is_admitted && (error == -EPROTO || error == -E2BIG)) {
         visitor->door->dismissed++;
         door_complain(visitor, error == -E2BIG ? "it has sent a long message before its login"

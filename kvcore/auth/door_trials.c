@@ -259,8 +259,8 @@ static void conclude(struct trial *trial)
         return;
     }
     if (conn && !conn->closing) {
-        int rc = message_decode(conn->hub->decoder, buf_bytes(&trial->hello), &hello);
-        conn_hold(conn, false);
+        int rc = message_decode(conn->group->decoder, buf_bytes(&trial->hello), &hello);
+        conn_pause(conn, false);
         if (rc < 0)
             conn_close(conn, rc);
         else if (announce(trial, &hello))
@@ -361,7 +361,7 @@ bool trial_begin(struct visitor *visitor, const struct message *hello)
     if (rc < 0)
         conn_close(visitor->conn, rc);
     visitor->trial = trial;
-    conn_hold(visitor->conn, true);
+    conn_pause(visitor->conn, true);
     if (trial->state == TRIAL_WAITS)
         TAILQ_INSERT_HEAD(&visitor->door->waiting, trial, list);
     else

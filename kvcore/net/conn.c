@@ -1,4 +1,4 @@
-/* The life and the output of a connection; conn_read.c has the input. */
+/* Connection lifecycle and output. Input is in conn_read.c. */
 #include "kvcore/net/conn_internal.h"
 
 #include "kvcore/base/check.h"
@@ -13,90 +13,90 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-enum { SPARE_BYTES_MAX = 2 << 20 }; /* an answer of 1 MiB, the most that a mount asks for, fits into a reused buffer */
+enum { SPARE_BYTES_MAX = 2 << 20 }; /* fits a reply of 1 MiB, the largest read of a mount */
 
 static void on_flusher(uv_idle_t *flusher);
 static void on_flusher_closed(uv_handle_t *handle) { free(handle); }
 
 /* Accepts NULL. */
-static void ahead_free(struct conn_ahead *ahead)
+static void lookahead_free(struct conn_lookahead *ahead)
 {
-    for (int i = 0; ahead && i < CONN_AHEAD; i++)
+    for (int i = 0; ahead && i < CONN_LOOKAHEAD; i++)
         decoder_free(ahead[i].decoder);
     free(ahead);
 }
 
-static struct conn_ahead *ahead_new(void)
+static struct conn_lookahead *lookahead_new(void)
 {
-    struct conn_ahead *ahead = calloc(CONN_AHEAD, sizeof *ahead);
-    for (int i = 0; ahead && i < CONN_AHEAD; i++) {
+    struct conn_lookahead *ahead = calloc(CONN_LOOKAHEAD, sizeof *ahead);
+    for (int i = 0; ahead && i < CONN_LOOKAHEAD; i++) {
         ahead[i].decoder = decoder_new();
         if (!ahead[i].decoder) {
-            ahead_free(ahead);
+            lookahead_free(ahead);
             return NULL;
         }
     }
     return ahead;
 }
 
-int conn_hub_init(struct conn_hub *hub, uv_loop_t *loop)
+int conn_group_init(struct conn_group *group, uv_loop_t *loop)
 {
-    *hub = (struct conn_hub){
+    *group = (struct conn_group){
         .loop = loop, .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT, .output_bytes_max = OUTPUT_TOTAL_BYTES_DEFAULT};
-    hub->decoder = decoder_new();
-    hub->ahead = ahead_new();
-    hub->read_buffer = malloc(2 * CONN_READ_BYTES);
-    hub->flusher = malloc(sizeof *hub->flusher);
+    group->decoder = decoder_new();
+    group->lookahead = lookahead_new();
+    group->read_buffer = malloc(2 * CONN_READ_BYTES);
+    group->flusher = malloc(sizeof *group->flusher);
     int rc = -ENOMEM;
-    if (!hub->decoder || !hub->ahead || !hub->read_buffer || !hub->flusher)
+    if (!group->decoder || !group->lookahead || !group->read_buffer || !group->flusher)
         goto err;
-    rc = uv_idle_init(loop, hub->flusher);
+    rc = uv_idle_init(loop, group->flusher);
     if (rc < 0)
         goto err;
-    hub->flusher->data = hub;
-    hub->wire_buffer = hub->read_buffer + CONN_READ_BYTES;
+    group->flusher->data = group;
+    group->wire_buffer = group->read_buffer + CONN_READ_BYTES;
     signal(SIGPIPE, SIG_IGN);
     return 0;
 
 err:
-    free(hub->flusher);
-    free(hub->read_buffer);
-    ahead_free(hub->ahead);
-    decoder_free(hub->decoder);
-    *hub = (struct conn_hub){0};
+    free(group->flusher);
+    free(group->read_buffer);
+    lookahead_free(group->lookahead);
+    decoder_free(group->decoder);
+    *group = (struct conn_group){0};
     return rc;
 }
 
-void conn_hub_add_info(const struct conn_hub *hub, struct kv_fields *fields)
+void conn_group_add_info(const struct conn_group *group, struct kv_fields *fields)
 {
-    fields_number(fields, "net.bytes_in", hub->bytes_in);
-    fields_number(fields, "net.bytes_out", hub->bytes_out);
-    fields_number(fields, "net.reads", hub->reads);
-    fields_number(fields, "net.writes", hub->writes);
-    fields_number(fields, "net.input_bytes", hub->input_bytes);
-    fields_number(fields, "net.output_bytes", hub->output_bytes);
+    fields_number(fields, "net.bytes_in", group->bytes_in);
+    fields_number(fields, "net.bytes_out", group->bytes_out);
+    fields_number(fields, "net.reads", group->reads);
+    fields_number(fields, "net.writes", group->writes);
+    fields_number(fields, "net.input_bytes", group->input_bytes);
+    fields_number(fields, "net.output_bytes", group->output_bytes);
 }
 
-void conn_hub_close(struct conn_hub *hub)
+void conn_group_close(struct conn_group *group)
 {
-    CHECK(!hub->dirty && !hub->dirty_apart);
-    if (hub->flusher)
-        uv_close((uv_handle_t *)hub->flusher, on_flusher_closed);
-    free(hub->read_buffer);
-    ahead_free(hub->ahead);
-    decoder_free(hub->decoder);
-    buf_close(&hub->spare);
-    buf_close(&hub->spare_wire);
-    *hub = (struct conn_hub){0};
+    CHECK(!group->dirty && !group->dirty_internal);
+    if (group->flusher)
+        uv_close((uv_handle_t *)group->flusher, on_flusher_closed);
+    free(group->read_buffer);
+    lookahead_free(group->lookahead);
+    decoder_free(group->decoder);
+    buf_close(&group->spare);
+    buf_close(&group->spare_wire);
+    *group = (struct conn_group){0};
 }
 
-int conn_init(struct conn *conn, struct conn_hub *hub, bool unix_socket, const struct conn_handler *handler,
+int conn_init(struct conn *conn, struct conn_group *group, bool unix_socket, const struct conn_handler *handler,
               void *owner)
 {
-    int rc = unix_socket ? uv_pipe_init(hub->loop, &conn->pipe, 0) : uv_tcp_init(hub->loop, &conn->tcp);
+    int rc = unix_socket ? uv_pipe_init(group->loop, &conn->pipe, 0) : uv_tcp_init(group->loop, &conn->tcp);
     if (rc < 0)
         return rc;
-    conn->hub = hub;
+    conn->group = group;
     conn->handler = handler;
     conn->owner = owner;
     conn->handle.data = conn;
@@ -121,7 +121,7 @@ int conn_start(struct conn *conn)
     return 0;
 }
 
-/* Probes begin after half of `timeout_ms`, and take the other half. */
+/* Keepalive probes start after half of `timeout_ms` and span the other half. */
 static void set_timeouts(struct conn *conn, int timeout_ms, int unacknowledged_ms)
 {
     const int on = 1, probes = 5, idle_s = timeout_ms / 2000, interval_s = idle_s / probes;
@@ -156,7 +156,8 @@ bool conn_is_transferring(const struct conn *conn)
         return false;
     if (conn->in.len && info.tcpi_last_data_recv < RECENT_MS)
         return true;
-    /* Both times count: a stopped peer acknowledges window probes, and a dead one is sent retransmissions. */
+    /* Check both times: a stopped peer still acknowledges window probes, and a dead one is still sent
+     * retransmissions. */
     return unacknowledged >= LARGE_BYTES && info.tcpi_last_data_sent < RECENT_MS && info.tcpi_last_ack_recv < RECENT_MS;
 }
 
@@ -175,10 +176,10 @@ static void dirty_remove(struct conn *conn)
 
 static void dirty_add(struct conn *conn)
 {
-    struct conn_hub *hub = conn->hub;
-    struct conn **list = conn->apart ? &hub->dirty_apart : &hub->dirty;
+    struct conn_group *group = conn->group;
+    struct conn **list = conn->internal ? &group->dirty_internal : &group->dirty;
     if (!*list)
-        uv_idle_start(hub->flusher, on_flusher);
+        uv_idle_start(group->flusher, on_flusher);
     conn->dirty_next = *list;
     conn->dirty_link = list;
     if (*list)
@@ -186,76 +187,80 @@ static void dirty_add(struct conn *conn)
     *list = conn;
 }
 
-/* The flusher is an idle handle, not a prepare handle: if a connection becomes dirty after the flusher has run, the
- * loop does not wait, since an idle handle is active. */
+/* The flusher is an idle handle rather than a prepare handle, so that the loop does not block if a connection becomes
+ * dirty after the flusher has run. */
 void conn_flush_soon(struct conn *conn)
 {
     if (!conn->dirty_link && !conn->in_batch && !conn->closing)
         dirty_add(conn);
 }
 
-static bool is_corked(const struct conn *conn) { return conn->hub->corked && !conn->apart; }
+static bool is_corked(const struct conn *conn) { return conn->group->corked && !conn->internal; }
 
-static bool is_resting(const struct conn *conn)
+static bool must_pause(const struct conn *conn)
 {
-    return conn->held || (conn->hub->resting && !conn->apart && !conn->reads_always);
+    return conn->paused_by_owner || (conn->group->paused && !conn->internal && !conn->never_pauses);
 }
 
-static bool may_resume(const struct conn *conn)
+static bool can_resume(const struct conn *conn)
 {
-    return conn->paused && !conn->closing && !is_corked(conn) && !is_resting(conn) &&
-           (conn->reads_always || conn_output_bytes(conn) <= CONN_OUTPUT_PAUSE_BYTES);
+    return conn->paused && !conn->closing && !is_corked(conn) && !must_pause(conn) &&
+           (conn->never_pauses || conn_output_bytes(conn) <= CONN_OUTPUT_PAUSE_BYTES);
 }
 
-/* Moves a list of dirty connections to hub->due. Those that become dirty later start a new list. */
-static void dirty_take(struct conn_hub *hub, struct conn **dirty)
+/* Moves a list of dirty connections to group->flushing. Connections that become dirty later start a new list. */
+static void dirty_take(struct conn_group *group, struct conn **dirty)
 {
-    hub->due = *dirty;
+    group->flushing = *dirty;
     *dirty = NULL;
-    if (hub->due)
-        hub->due->dirty_link = &hub->due;
+    if (group->flushing)
+        group->flushing->dirty_link = &group->flushing;
 }
 
-/* Does what the owner requires before answers may leave. */
-static void settle(struct conn_hub *hub)
+/* Runs the owner's before_flush if replies are being batched. */
+static void end_batching(struct conn_group *group)
 {
-    if (hub->gathers)
-        hub->before_flush(hub);
-    CHECK(!hub->gathers);
+    if (group->batching)
+        group->before_flush(group);
+    CHECK(!group->batching);
 }
 
-/* The only place where paused connections resume. If conn_flush resumed them, it could handle messages of one
- * connection inside the handling of another's. First every dirty connection is flushed, then each paused one gets one
- * turn, even if an earlier turn has corked the hub again. So no connection keeps the others waiting. */
-static void flush_all(struct conn_hub *hub, struct conn **dirty)
+/* Flushes every dirty connection, then resumes each paused one once, even if an earlier one has corked the group again,
+ * so that no connection starves the others.
+ *
+ * Paused connections resume only here. If conn_flush resumed them, messages of one connection could be handled inside
+ * the handler of another.
+ */
+static void flush_all(struct conn_group *group, struct conn **dirty)
 {
-    for (dirty_take(hub, dirty); hub->due;)
-        conn_flush(hub->due); /* removes the connection from the list, and marks it dirty again if it may resume */
-    for (dirty_take(hub, dirty); hub->due;) {
-        struct conn *conn = hub->due;
+    for (dirty_take(group, dirty); group->flushing;)
+        /* removes the connection from the list, and marks it dirty again if it may resume */
+        conn_flush(group->flushing);
+    for (dirty_take(group, dirty); group->flushing;) {
+        struct conn *conn = group->flushing;
         dirty_remove(conn);
-        if (!is_resting(conn))
+        if (!must_pause(conn))
             conn_resume(conn);
     }
 }
 
 static void on_flusher(uv_idle_t *flusher)
 {
-    struct conn_hub *hub = flusher->data;
-    flush_all(hub, &hub->dirty_apart);
-    if (!hub->corked) {
-        settle(hub);
-        flush_all(hub, &hub->dirty);
+    struct conn_group *group = flusher->data;
+    flush_all(group, &group->dirty_internal);
+    if (!group->corked) {
+        end_batching(group);
+        flush_all(group, &group->dirty);
     }
-    if (!hub->dirty_apart && (!hub->dirty || hub->corked))
+    if (!group->dirty_internal && (!group->dirty || group->corked))
         uv_idle_stop(flusher);
 }
 
-void conn_hub_cork(struct conn_hub *hub, bool corked)
+void conn_group_cork(struct conn_group *group, bool corked)
 {
-    hub->corked = corked;
-    if (!corked && hub->dirty)
-        uv_idle_start(hub->flusher, on_flusher);
+    group->corked = corked;
+    if (!corked && group->dirty)
+        uv_idle_start(group->flusher, on_flusher);
 }
 
 void conn_recycle(struct buf *spare, struct buf *buf)
@@ -284,7 +289,7 @@ static void on_written(uv_write_t *write, int status)
         buf_close(&conn->sending);
         return;
     }
-    conn_recycle(conn->link ? &conn->hub->spare_wire : &conn->hub->spare, &conn->sending);
+    conn_recycle(conn->link ? &conn->group->spare_wire : &conn->group->spare, &conn->sending);
     if (status < 0) {
         conn_close(conn, status);
         return;
@@ -305,8 +310,8 @@ int conn_send(struct conn *conn, struct buf *bytes)
     int sent = uv_try_write(&conn->stream, &rest, 1);
     if (sent < 0 && sent != UV_EAGAIN)
         return sent;
-    conn->hub->writes++;
-    conn->hub->bytes_out += bytes->len;
+    conn->group->writes++;
+    conn->group->bytes_out += bytes->len;
     if (sent >= 0 && (size_t)sent == bytes->len)
         return 0;
     if (sent > 0)
@@ -322,30 +327,30 @@ int conn_send(struct conn *conn, struct buf *bytes)
 
 static int send_out(struct conn *conn)
 {
-    CHECK(!conn->hub->gathers || conn->apart);
+    CHECK(!conn->group->batching || conn->internal);
     if (conn->out.len > CONN_OUTPUT_BYTES_MAX)
         return KV_BUSY;
     if (conn->link) {
-        conn->sealing = conn->out;
+        conn->plaintext = conn->out;
         conn->out = (struct buf){0};
         return conn_tls_send(conn);
     }
     int rc = conn_send(conn, &conn->out);
     if (rc == 0 && !conn->writing)
-        conn_recycle(&conn->hub->spare, &conn->out);
+        conn_recycle(&conn->group->spare, &conn->out);
     return rc;
 }
 
 void conn_notify_if_idle(struct conn *conn, const struct kv_request *request)
 {
     struct buf message = {0};
-    if (!conn->started || conn->closing || conn->writing || conn->out.len || conn->sealing.len ||
+    if (!conn->started || conn->closing || conn->writing || conn->out.len || conn->plaintext.len ||
         (conn->link && !conn->link->established) || encode_notification(&message, request) < 0)
         return;
     int rc;
     if (conn->link) {
-        buf_close(&conn->sealing);
-        conn->sealing = message;
+        buf_close(&conn->plaintext);
+        conn->plaintext = message;
         rc = conn_tls_send(conn);
     } else {
         rc = conn_send(conn, &message);
@@ -355,8 +360,8 @@ void conn_notify_if_idle(struct conn *conn, const struct kv_request *request)
         conn_close(conn, rc);
 }
 
-/* Sends what may leave now. */
-static int send_due(struct conn *conn, bool is_held_back)
+/* Sends the output that is not held back. */
+static int send_ready(struct conn *conn, bool is_held_back)
 {
     int rc = conn->link && !conn->writing ? conn_tls_send(conn) : 0;
     if (rc < 0)
@@ -368,16 +373,16 @@ static int send_due(struct conn *conn, bool is_held_back)
     if (conn->out.len > 0)
         dirty_add(conn);
     else if (conn->out.data)
-        conn_recycle(&conn->hub->spare, &conn->out);
+        conn_recycle(&conn->group->spare, &conn->out);
     return 0;
 }
 
-/* Brings hub->output_bytes, the sum over all connections, up to date. */
-static void count_output(struct conn *conn)
+/* Updates this connection's share of group->output_bytes. */
+static void account_output(struct conn *conn)
 {
-    uint64_t owed = conn->closing ? 0 : conn_output_bytes(conn);
-    conn->hub->output_bytes += owed - conn->owed_bytes;
-    conn->owed_bytes = owed;
+    uint64_t pending = conn->closing ? 0 : conn_output_bytes(conn);
+    conn->group->output_bytes += pending - conn->accounted_bytes;
+    conn->accounted_bytes = pending;
 }
 
 void conn_flush(struct conn *conn)
@@ -385,34 +390,34 @@ void conn_flush(struct conn *conn)
     dirty_remove(conn);
     if (conn->closing || !conn->started)
         return;
-    bool gathers = conn->hub->gathers && !conn->apart;
-    if (gathers && conn->out.len > CONN_OUTPUT_PAUSE_BYTES) {
-        settle(conn->hub); /* one connection has a full buffer: end the gathering now */
-        gathers = false;
+    bool batching = conn->group->batching && !conn->internal;
+    if (batching && conn->out.len > CONN_OUTPUT_PAUSE_BYTES) {
+        end_batching(conn->group); /* this connection's buffer is full, so end the batch early */
+        batching = false;
         if (conn->closing)
             return;
     }
-    int rc = send_due(conn, is_corked(conn) || gathers);
-    count_output(conn);
-    if (rc == 0 && conn->hub->output_bytes > conn->hub->output_bytes_max)
+    int rc = send_ready(conn, is_corked(conn) || batching);
+    account_output(conn);
+    if (rc == 0 && conn->group->output_bytes > conn->group->output_bytes_max)
         rc = KV_BUSY;
     if (rc < 0) {
         conn_close(conn, rc);
         return;
     }
-    if (!conn->reads_always &&
-        (is_corked(conn) || is_resting(conn) || conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)) {
+    if (!conn->never_pauses &&
+        (is_corked(conn) || must_pause(conn) || conn_output_bytes(conn) > CONN_OUTPUT_PAUSE_BYTES)) {
         conn->paused = true;
         conn_read_stop(conn);
     }
-    if ((may_resume(conn) || (conn->paused && is_corked(conn))) && !conn->dirty_link)
+    if ((can_resume(conn) || (conn->paused && is_corked(conn))) && !conn->dirty_link)
         dirty_add(conn);
 }
 
-void conn_hold(struct conn *conn, bool held)
+void conn_pause(struct conn *conn, bool paused)
 {
-    conn->held = held;
-    if (held) {
+    conn->paused_by_owner = paused;
+    if (paused) {
         conn->paused = true;
         conn_read_stop(conn);
     } else {
@@ -420,9 +425,9 @@ void conn_hold(struct conn *conn, bool held)
     }
 }
 
-/* --- end --- */
+/* --- closing --- */
 
-static int open_copy(const struct conn *conn, struct conn *heir)
+static int dup_socket(const struct conn *conn, struct conn *successor)
 {
     uv_os_fd_t fd;
     int rc = uv_fileno(&conn->handle, &fd);
@@ -431,23 +436,23 @@ static int open_copy(const struct conn *conn, struct conn *heir)
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (copy < 0)
         return -errno;
-    rc = heir->handle.type == UV_TCP ? uv_tcp_open(&heir->tcp, copy) : uv_pipe_open(&heir->pipe, copy);
+    rc = successor->handle.type == UV_TCP ? uv_tcp_open(&successor->tcp, copy) : uv_pipe_open(&successor->pipe, copy);
     if (rc < 0)
         close(copy);
     return rc;
 }
 
-int conn_hand_over(struct conn *conn, struct conn *heir, struct buf *unread)
+int conn_transfer(struct conn *conn, struct conn *successor, struct buf *unread)
 {
-    CHECK(conn->held && !conn->in_batch && heir->handle.type == conn->handle.type);
+    CHECK(conn->paused_by_owner && !conn->in_batch && successor->handle.type == conn->handle.type);
     conn_flush(conn);
     int rc = conn->closing ? -ECONNRESET : conn_has_output(conn) ? KV_BUSY : 0;
     if (rc == 0)
         rc = buf_append(unread, conn->in.data, conn->in.len);
     if (rc == 0)
-        rc = open_copy(conn, heir);
+        rc = dup_socket(conn, successor);
     if (rc == 0) {
-        heir->link = conn->link;
+        successor->link = conn->link;
         conn->link = NULL;
     }
     conn_close(conn, rc);
@@ -461,7 +466,7 @@ static void on_closed(uv_handle_t *handle)
     CHECK(!conn->writing && !conn->dirty_link);
     conn_input_release(conn);
     buf_close(&conn->out);
-    buf_close(&conn->sealing);
+    buf_close(&conn->plaintext);
     conn->handler->on_close(conn, conn->error); /* the owner may free it */
     if (link)
         link->ops->free(link);
@@ -470,16 +475,16 @@ static void on_closed(uv_handle_t *handle)
 void conn_close(struct conn *conn, int error)
 {
     if (!conn->closing && error == 0) {
-        settle(conn->hub);
+        end_batching(conn->group);
         conn_flush(conn); /* may close the connection with an error */
     }
     if (conn->closing)
         return;
     dirty_remove(conn);
     if (conn->link)
-        conn_tls_end(conn, error);
+        conn_tls_shutdown(conn, error);
     conn->closing = true;
     conn->error = error;
-    count_output(conn);
+    account_output(conn);
     uv_close(&conn->handle, on_closed);
 }

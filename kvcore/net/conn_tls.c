@@ -1,9 +1,9 @@
-/* What a connection with TLS sends: `out` is encrypted piece by piece, as the socket takes it. So a long answer is
- * never in memory twice, and the peer decrypts one piece while the next is made.
+/* TLS output of a connection. `out` is encrypted in pieces as the socket accepts them, so a long reply is never in
+ * memory twice, and the peer decrypts one piece while the next is encrypted.
  *
- *   out ──may leave──> sealing ──a piece at a time──> link->wire ──> the socket, or `sending` if that is full
+ *    out ──flush──> plaintext ──one piece──> link->wire ──> the socket, or `sending` if the socket is full
  *
- * The handshake's own messages begin in link->wire, and wait for nothing.
+ * Handshake messages originate in link->wire and are never held back.
  */
 #include "kvcore/net/conn_internal.h"
 
@@ -11,10 +11,10 @@
 
 enum {
     PIECE_BYTES = 65536,
-    RECORD_OVERHEAD_BYTES = 256, /* of the records of one piece */
+    RECORD_OVERHEAD_BYTES = 256, /* for all TLS records of one piece */
 };
 
-/* Returns whether the socket has taken all, or an error. */
+/* Returns 1 if the socket accepted everything, 0 if it is full, or a negative error. */
 static int send_wire(struct conn *conn)
 {
     struct buf *wire = &conn->link->wire;
@@ -25,21 +25,21 @@ static int send_wire(struct conn *conn)
     return 1;
 }
 
-static int seal_piece(struct conn *conn)
+static int encrypt_piece(struct conn *conn)
 {
     struct tls_link *link = conn->link;
-    size_t left = conn->sealing.len - conn->sealed_bytes, len = left < PIECE_BYTES ? left : PIECE_BYTES;
+    size_t left = conn->plaintext.len - conn->encrypted_bytes, len = left < PIECE_BYTES ? left : PIECE_BYTES;
     if (!link->wire.data) {
-        link->wire = conn->hub->spare_wire;
-        conn->hub->spare_wire = (struct buf){0};
+        link->wire = conn->group->spare_wire;
+        conn->group->spare_wire = (struct buf){0};
     }
     int rc = buf_reserve(&link->wire, len + RECORD_OVERHEAD_BYTES);
     if (rc == 0)
-        rc = link->ops->write(link, bytes_make(conn->sealing.data + conn->sealed_bytes, len));
-    conn->sealed_bytes += len;
-    if (conn->sealed_bytes == conn->sealing.len) {
-        conn_recycle(&conn->hub->spare, &conn->sealing);
-        conn->sealed_bytes = 0;
+        rc = link->ops->write(link, bytes_make(conn->plaintext.data + conn->encrypted_bytes, len));
+    conn->encrypted_bytes += len;
+    if (conn->encrypted_bytes == conn->plaintext.len) {
+        conn_recycle(&conn->group->spare, &conn->plaintext);
+        conn->encrypted_bytes = 0;
     }
     return rc;
 }
@@ -48,23 +48,23 @@ int conn_tls_send(struct conn *conn)
 {
     struct buf *wire = &conn->link->wire;
     int rc = 1;
-    while (rc > 0 && (conn->sealing.len || wire->len)) {
-        rc = conn->sealing.len ? seal_piece(conn) : 0;
+    while (rc > 0 && (conn->plaintext.len || wire->len)) {
+        rc = conn->plaintext.len ? encrypt_piece(conn) : 0;
         if (rc == 0)
             rc = send_wire(conn);
     }
     if (wire->data && !wire->len)
-        conn_recycle(&conn->hub->spare_wire, wire);
+        conn_recycle(&conn->group->spare_wire, wire);
     return rc < 0 ? rc : 0;
 }
 
-/* The handshake goes on without conn_flush, which would pause the connection of a server that rests. */
-void conn_tls_answer(struct conn *conn, bool has_shaken_hands)
+/* The handshake avoids conn_flush, which would pause the connection if the group is paused. */
+void conn_tls_after_read(struct conn *conn, bool handshake_completed)
 {
     int rc = conn->writing ? 0 : conn_tls_send(conn);
     if (rc < 0)
         conn_close(conn, rc);
-    else if (has_shaken_hands && conn->out.len)
+    else if (handshake_completed && conn->out.len)
         conn_flush_waiting(conn);
 }
 
@@ -76,7 +76,7 @@ int conn_use_tls(struct conn *conn, struct tls *tls, const char *host)
     return rc < 0 ? rc : conn->link->ops->read(conn->link, (char[1]){0}, 1);
 }
 
-void conn_tls_end(struct conn *conn, int error)
+void conn_tls_shutdown(struct conn *conn, int error)
 {
     struct tls_link *link = conn->link;
     if (conn->writing || !conn->started || (error && error != KV_TLS))
@@ -88,10 +88,10 @@ void conn_tls_end(struct conn *conn, int error)
         uv_try_write(&conn->stream, &last, 1);
 }
 
-const char *conn_why(const struct conn *conn, int error)
+const char *conn_error_text(const struct conn *conn, int error)
 {
     if (error == KV_TLS)
-        return conn->link ? conn->link->why : "the client speaks TLS, and this server has no tls-cert-file";
+        return conn->link ? conn->link->why : "the client uses TLS, but this server has no tls-cert-file";
     if (conn->link && !conn->link->established && conn->started && (!error || error == -ECONNRESET))
         return "the connection was closed during the TLS handshake";
     return error ? error_text(error) : NULL;

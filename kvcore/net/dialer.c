@@ -23,16 +23,16 @@ struct dial {
     struct conn *conn;
     struct tls *tls;
     dialer_on_done *on_done;
-    struct resolver_request *lookup; /* NULL: not resolving */
+    struct resolver_request *lookup; /* NULL unless resolving */
     LIST_HEAD(, dial_socket) sockets;
     char host[];
 };
 
-/* --- the end of a dial -------------------------------------------------------------------------------------------- */
+/* --- completion --- */
 
 static void on_poll_closed(uv_handle_t *handle) { free(handle->data); }
 
-/* Returns the descriptor, which stays open. */
+/* Stops polling the socket and returns its descriptor, which stays open. */
 static int detach_socket(struct dial_socket *socket)
 {
     LIST_REMOVE(socket, list);
@@ -64,7 +64,7 @@ static void finish(struct dial *dial, int status, const char *errmsg)
 
 /* --- connecting --------------------------------------------------------------------------------------------------- */
 
-/* Takes `fd`. */
+/* Takes ownership of `fd`. */
 static int start_conn(const struct dial *dial, int fd)
 {
     struct conn *conn = dial->conn;
@@ -103,7 +103,7 @@ static int connect_socket(struct dial *dial, const struct sockaddr *address, soc
     struct dial_socket *socket = NULL;
     int rc = connect(fd, address, address_bytes) == 0 || errno == EINPROGRESS ? 0 : -errno;
     if (rc == 0)
-        rc = (socket = malloc(sizeof *socket)) ? uv_poll_init(dial->conn->hub->loop, &socket->poll, fd) : -ENOMEM;
+        rc = (socket = malloc(sizeof *socket)) ? uv_poll_init(dial->conn->group->loop, &socket->poll, fd) : -ENOMEM;
     if (rc < 0) {
         free(socket);
         close(fd);
@@ -165,7 +165,7 @@ static int start_dial(struct dial *dial, const struct dial_target *target)
         return connect_tcp(dial, target->address, 1);
     if (resolver_parse_numeric(target->host, target->port, &numeric))
         return connect_tcp(dial, numeric.addresses, numeric.count);
-    return resolver_start(dial->conn->hub->loop, target->host, target->port, on_resolved, dial, &dial->lookup);
+    return resolver_start(dial->conn->group->loop, target->host, target->port, on_resolved, dial, &dial->lookup);
 }
 
 int dialer_start(struct dialer *dialer, struct conn *conn, const struct dial_target *target, dialer_on_done *on_done)

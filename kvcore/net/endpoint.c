@@ -12,28 +12,28 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Does the folder of this path exist? */
+/* Returns whether the parent directory of `path` exists. */
 static bool directory_exists(const char *path)
 {
-    char folder[PATH_MAX];
+    char directory[PATH_MAX];
     struct stat stat_buf;
-    snprintf(folder, sizeof folder, "%s", path);
-    return stat(dirname(folder), &stat_buf) == 0;
+    snprintf(directory, sizeof directory, "%s", path);
+    return stat(dirname(directory), &stat_buf) == 0;
 }
 
-int endpoint_clear(const char *path, struct errmsg *errmsg)
+int endpoint_prepare_path(const char *path, struct errmsg *errmsg)
 {
     struct stat found;
-    if (!directory_exists(path)) { /* libuv would say "permission denied" */
+    if (!directory_exists(path)) { /* libuv would report "permission denied" */
         return errmsg_set(errmsg, -ENOENT, "cannot listen on '%s': its directory does not exist", path);
     }
     if (lstat(path, &found) < 0)
         return 0;
     if (!S_ISSOCK(found.st_mode))
-        return errmsg_set(errmsg, -EEXIST, "cannot listen on '%s': something that is not a socket is there", path);
-    /* -EAGAIN also means that somebody listens, but is too busy to answer */
+        return errmsg_set(errmsg, -EEXIST, "cannot listen on '%s': the file exists and is not a socket", path);
+    /* -EAGAIN also means that a process is listening, with a full backlog. */
     if (socket_path_probe(path) != -ECONNREFUSED)
-        return errmsg_set(errmsg, -EADDRINUSE, "cannot listen on '%s': another process listens there", path);
+        return errmsg_set(errmsg, -EADDRINUSE, "cannot listen on '%s': another process is listening there", path);
     unlink(path);
     return 0;
 }
@@ -57,13 +57,13 @@ void endpoint_of_peer(int fd, char *text, size_t text_bytes)
 
 int endpoint_absolute(const char *path, char *ret_path, size_t path_bytes)
 {
-    char folder[PATH_MAX], real[PATH_MAX] = "";
+    char directory[PATH_MAX], real[PATH_MAX] = "";
     const char *slash = strrchr(path, '/'), *name = slash ? slash + 1 : path;
     int len;
-    snprintf(folder, sizeof folder, "%s", path);
+    snprintf(directory, sizeof directory, "%s", path);
     if (path[0] == '/')
         len = snprintf(ret_path, path_bytes, "%s", path);
-    else if (realpath(dirname(folder), real))
+    else if (realpath(dirname(directory), real))
         len = snprintf(ret_path, path_bytes, "%s/%s", strcmp(real, "/") == 0 ? "" : real, name);
     else
         return -errno;

@@ -1,4 +1,4 @@
-/* Paths of the Unix sockets that a server listens on, and addresses of its clients as text. */
+/* Helpers for a server's socket endpoints: Unix socket paths, and peer addresses as text. */
 #ifndef KV_NET_ENDPOINT_H
 #define KV_NET_ENDPOINT_H
 
@@ -6,14 +6,15 @@
 
 #include <stddef.h>
 
-/* Prepares `path` for a new Unix socket: removes a socket that nobody listens on, and nothing else. Negative with a
- * sentence in `errmsg`: -EADDRINUSE: somebody listens there; -EEXIST: not a socket; -ENOENT: no such folder. */
-int endpoint_clear(const char *path, struct errmsg *errmsg);
+/* Prepares `path` for a new Unix socket by removing a stale socket file; nothing else is ever removed. Returns
+ * -EADDRINUSE if a process is listening there, -EEXIST if the file is not a socket, or -ENOENT if the directory does
+ * not exist. */
+int endpoint_prepare_path(const char *path, struct errmsg *errmsg);
 
-/* The address of a connection's peer, for people: "10.0.0.7:40312", "[fe80::1]:40312"; for a Unix socket "pid:4711". */
+/* Formats the peer's address: "10.0.0.7:40312", "[fe80::1]:40312", or "pid:4711" for a Unix socket. */
 void endpoint_of_peer(int fd, char *text, size_t text_bytes);
 
-/* Makes a path absolute, since other processes have other working directories. The path's folder must exist. */
+/* Makes a path absolute, for use by processes with another working directory. The path's directory must exist. */
 int endpoint_absolute(const char *path, char *ret_path, size_t path_bytes);
 
 #endif

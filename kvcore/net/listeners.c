@@ -21,13 +21,13 @@ union stream {
 
 struct listener {
     union stream socket;
-    union stream spare; /* takes a connection for which there is no memory */
+    union stream spare; /* accepts a connection for which there is no memory */
     struct listeners *listeners;
     struct listener *next;
-    struct socket_path path; /* of a Unix socket, which libuv removes when it closes */
+    struct socket_path path; /* path of a Unix socket, which libuv unlinks on close */
     bool unix_socket;
     bool spare_open;
-    bool has_next; /* another connection came while `spare` was still closing */
+    bool has_next; /* another connection arrived while `spare` was still closing */
     bool closed;   /* `socket` has closed; the listener is freed when `spare` has closed too */
 };
 
@@ -66,21 +66,21 @@ void listeners_close(struct listeners *listeners)
 
 /* --- connections --- */
 
-static void turn_away(struct listener *listener);
+static void drop_connection(struct listener *listener);
 
 static void on_spare_closed(uv_handle_t *handle)
 {
     struct listener *listener = handle->data;
-    bool goes_on = listener->has_next && !uv_is_closing(&listener->socket.handle);
+    bool has_next = listener->has_next && !uv_is_closing(&listener->socket.handle);
     listener->spare_open = listener->has_next = false;
-    if (goes_on)
-        turn_away(listener);
+    if (has_next)
+        drop_connection(listener);
     else
         free_if_closed(listener);
 }
 
-/* Accepts the waiting connection and closes it. */
-static void turn_away(struct listener *listener)
+/* Accepts the pending connection and closes it. */
+static void drop_connection(struct listener *listener)
 {
     listener->has_next = listener->spare_open;
     if (listener->spare_open || stream_init(listener->listeners->loop, &listener->spare, listener->unix_socket) < 0)
@@ -102,7 +102,7 @@ static void on_connection(uv_stream_t *stream, int status)
     if (listeners->on_connection(listeners, stream, listener->unix_socket) == 0)
         return;
     log_error("cannot accept a connection: out of memory");
-    turn_away(listener);
+    drop_connection(listener);
 }
 
 /* --- listening --- */
@@ -125,7 +125,7 @@ static struct listener *listener_new(struct listeners *listeners, bool unix_sock
     return listener;
 }
 
-/* `rc` says whether the socket is bound. */
+/* Starts listening. `rc` is the result of binding the socket. */
 static int listener_start(struct listener *listener, int rc)
 {
     struct listeners *listeners = listener->listeners;
@@ -145,7 +145,8 @@ static bool share_port(const union socket_address *a, const union socket_address
     return socket_address_port(a) && socket_address_port(a) == socket_address_port(b);
 }
 
-/* Does the socket of another address accept the connections to this one? bind(2) would then fail. */
+/* Returns whether the socket of another address already accepts connections to this one, in which case bind(2) would
+ * fail. */
 static bool is_covered(const union socket_address *all, unsigned count, unsigned index)
 {
     for (unsigned i = 0; i < count; i++)
@@ -200,7 +201,7 @@ int listeners_add_tcp(struct listeners *listeners, const struct address *address
 
 int listeners_add_unix(struct listeners *listeners, const char *path, struct errmsg *errmsg)
 {
-    int rc = endpoint_clear(path, errmsg);
+    int rc = endpoint_prepare_path(path, errmsg);
     if (rc < 0)
         return rc;
     struct listener *listener = listener_new(listeners, true);

@@ -1,7 +1,7 @@
-/* The sockets on which a server listens.
+/* The listening sockets of a server.
  *
- * libuv accepts no further connection before the last one was accepted. So if there is no memory for a connection, it
- * is accepted all the same, and closed.
+ * libuv stops accepting until the pending connection has been accepted. If there is no memory for a connection, it is
+ * therefore accepted anyway and closed immediately.
  */
 #ifndef KV_NET_LISTENERS_H
 #define KV_NET_LISTENERS_H
@@ -17,10 +17,10 @@ struct listener;
 
 struct listeners {
     uv_loop_t *loop;
-    /* A connection waits at this socket for uv_accept. Negative: there is no memory for it. */
+    /* Called when a connection is ready for uv_accept. Returns a negative code if out of memory. */
     int (*on_connection)(struct listeners *listeners, uv_stream_t *listener, bool unix_socket);
-    void (*on_closed)(struct listeners *listeners); /* one of them has closed; may be NULL */
-    size_t open;                                    /* how many have not */
+    void (*on_closed)(struct listeners *listeners); /* called after each socket has closed; may be NULL */
+    size_t open;                                    /* number of sockets not yet closed */
     struct listener *first;                         /* private */
     /* Set by listeners_add_tcp, for each of its addresses. Port 0 is replaced by the port that the system chose. */
     union socket_address bound[LISTEN_MAX];
@@ -33,7 +33,7 @@ struct listeners {
  * message in `errmsg`. */
 int listeners_add_tcp(struct listeners *listeners, const struct address *addresses, unsigned count,
                       struct errmsg *errmsg);
-/* Listens on a Unix socket that only this user may open. Replaces a stale socket file. */
+/* Listens on a Unix socket that only the current user may connect to. Replaces a stale socket file. */
 int listeners_add_unix(struct listeners *listeners, const char *path, struct errmsg *errmsg);
 
 /* Listens on a daemon's configured addresses: the TCP ones, and `unix_path` unless it is "". Appends each address to
@@ -41,7 +41,7 @@ int listeners_add_unix(struct listeners *listeners, const char *path, struct err
 int listeners_add_all(struct listeners *listeners, const struct address *addresses, unsigned count,
                       const char *unix_path, const char *scheme, struct buf *urls, struct errmsg *errmsg);
 
-/* Closes all. */
+/* Closes all listening sockets. */
 void listeners_close(struct listeners *listeners);
 
 #endif

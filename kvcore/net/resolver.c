@@ -136,7 +136,7 @@ static void *run_lookup(void *argument)
     return NULL;
 }
 
-/* The thread blocks all signals, so that it never takes one that the program waits for. */
+/* The thread blocks all signals, so that it never consumes one that the program is waiting for. */
 static int start_thread(struct lookup *lookup)
 {
     pthread_attr_t attributes;
@@ -153,7 +153,7 @@ static int start_thread(struct lookup *lookup)
     return -rc;
 }
 
-/* NULL: the limit is reached, or there is no memory or thread. */
+/* Returns NULL if the limit is reached, or if memory or a thread cannot be allocated. */
 static struct lookup *start_lookup(const char *host)
 {
     struct lookup *lookup =
@@ -171,7 +171,7 @@ static struct lookup *start_lookup(const char *host)
     return lookup;
 }
 
-/* Also frees the lookups that have expired. */
+/* Returns the lookup for `host`, or NULL. Also frees expired lookups. */
 static struct lookup *find_lookup(const char *host)
 {
     struct lookup *found = NULL;

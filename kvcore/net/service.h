@@ -1,12 +1,12 @@
-/* A part of a server that answers operations with the flag M by itself: what makes the node a member of a shard. The
- * server (kvcore/server) and replica/ know each other by this interface alone.
+/* The interface between the server (kvcore/server) and replication (replica/), which handles the operations with flag
+ * M. The two have no other dependency on each other.
  *
- * The server has checked the client's password before it passes a request on.
+ * The server authenticates the client before it forwards a request.
  *
- * The service sets a connection between nodes apart (conn->apart) when it handles the first message from there: then
- * the output waits for nothing, and the connection outlives server_close_clients. An operator's connection may be set
- * apart too, so that the answer which tells of a step-down arrives. If the store has something to tell on such a
- * connection, it is a client's again.
+ * The service marks a connection between nodes as internal (conn->internal) when it handles the first message from it.
+ * Its output is then never held back, and it survives server_close_clients. An operator's connection may be marked too,
+ * so that the reply that reports a step-down is delivered. If the store later sends on such a connection, it reverts to
+ * a client connection.
  */
 #ifndef KV_NET_SERVICE_H
 #define KV_NET_SERVICE_H
@@ -14,10 +14,10 @@
 #include "kvcore/net/conn.h"
 
 struct service {
-    /* A request or notification has come. The service appends its answer to conn->out, by encode_reply with the
-     * message's id: now, or later with conn_flush_soon. The message is borrowed for the call. */
+    /* Handles a request or notification, which is borrowed for the call. The service appends its reply to conn->out
+     * with encode_reply, either now or later followed by conn_flush_soon. */
     void (*on_message)(struct service *service, struct conn *conn, const struct message *message);
-    /* The connection is gone: the service must not use it any more. Called for every connection of the server. */
+    /* Called when any connection of the server closes. The service must drop its references to the connection. */
     void (*on_close)(struct service *service, struct conn *conn);
 };
 

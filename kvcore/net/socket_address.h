@@ -16,23 +16,24 @@ union socket_address {
     struct sockaddr_in6 v6;
 };
 
-/* -EAFNOSUPPORT: `from` is neither IPv4 nor IPv6. */
+/* Converts a sockaddr. Returns -EAFNOSUPPORT if it is neither IPv4 nor IPv6. */
 int socket_address_from(const struct sockaddr *from, union socket_address *ret_address);
 
-/* The remote and the local end of a socket. -EAFNOSUPPORT for a Unix socket, and the errors of getpeername(2). */
+/* Get the remote or the local address of a socket. Return -EAFNOSUPPORT for a Unix socket, or the error of
+ * getpeername(2) or getsockname(2). */
 int socket_address_of_peer(const uv_handle_t *socket, union socket_address *ret_address);
 int socket_address_of_local(const uv_handle_t *socket, union socket_address *ret_address);
 
 /* Compares the IP address and the port. */
 bool socket_address_equal(const union socket_address *a, const union socket_address *b);
 
-/* Is it 0.0.0.0 or ::? */
+/* Returns whether the address is 0.0.0.0 or ::. */
 bool socket_address_is_wildcard(const union socket_address *address);
 
-/* The IP address as text, without brackets or zone. */
+/* Formats the IP address, without brackets or zone. */
 void socket_address_host(const union socket_address *address, char ret_host[INET6_ADDRSTRLEN]);
 
-/* The length that bind(2) and connect(2) take. */
+/* Returns the address length for bind(2) and connect(2). */
 static inline socklen_t socket_address_bytes(const union socket_address *address)
 {
     return address->any.sa_family == AF_INET ? sizeof address->v4 : sizeof address->v6;

@@ -121,7 +121,7 @@ static bool defer_if_busy(struct downstream *downstream, const struct message *m
                                               : encode_notification(&downstream->deferred, &message->request);
     if (rc < 0)
         conn_close(&downstream->conn, rc);
-    conn_hold(&downstream->conn, true);
+    conn_pause(&downstream->conn, true);
     return true;
 }
 
@@ -205,7 +205,7 @@ static void on_message(struct conn *conn, const struct message *message)
     else
         dispatch(target_of(downstream, message), message);
     if (downstream->window_bytes >= PROXY_WINDOW_BYTES)
-        conn_hold(conn, true);
+        conn_pause(conn, true);
 }
 
 static void dispatch_deferred(struct downstream *downstream)
@@ -242,12 +242,12 @@ void downstream_resume(struct downstream *downstream)
             downstream_free(downstream);
         return;
     }
-    if (!downstream->conn.held || downstream->conn.closing)
+    if (!downstream->conn.paused_by_owner || downstream->conn.closing)
         return;
     if (is_idle && downstream->deferred.len && !downstream->awaits_tunnel)
         dispatch_deferred(downstream);
     if (!downstream->deferred.len && downstream->window_bytes <= PROXY_WINDOW_BYTES / 2)
-        conn_hold(&downstream->conn, false);
+        conn_pause(&downstream->conn, false);
 }
 
 static void on_close(struct conn *conn, int error)

@@ -53,7 +53,7 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_number(fields, "clients.accepted", proxy->accepted);
     fields_number(fields, "clients.refused", door_rejected(proxy->auth));
     door_add_info(proxy->auth, fields);
-    conn_hub_add_info(&proxy->group, fields);
+    conn_group_add_info(&proxy->group, fields);
 }
 
 /* Replies to `hello` or `info`. */

@@ -30,7 +30,7 @@ void pending_tunnel_begin(struct reply_target target, const struct kv_request *h
         conn_close(&downstream->conn, rc);
         return;
     }
-    conn_hold(&downstream->conn, true);
+    conn_pause(&downstream->conn, true);
     downstream->awaits_tunnel = true;
     downstream->shard = hello->shard;
     downstream->hello_id = target.id;

@@ -83,7 +83,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     proxy->settings = settings;
     struct client_options options = proxy_client_options(proxy);
     options.on_state = on_state;
-    int rc = conn_hub_init(&proxy->group, loop);
+    int rc = conn_group_init(&proxy->group, loop);
     if (rc == 0)
         rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);
     if (rc == 0)
@@ -95,7 +95,7 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc < 0) {
         door_free(proxy->auth);
         tunnels_shutdown(&proxy->tunnels);
-        conn_hub_close(&proxy->group);
+        conn_group_close(&proxy->group);
         return rc;
     }
     proxy->listeners = (struct listeners){.loop = loop, .on_connection = on_connection};
@@ -120,7 +120,7 @@ void proxy_finish_close(struct proxy *proxy)
         return;
     forwards_free_spare(proxy);
     door_free(proxy->auth);
-    conn_hub_close(&proxy->group);
+    conn_group_close(&proxy->group);
 }
 
 static void on_stop_timer(uv_timer_t *timer)
@@ -145,7 +145,7 @@ static void on_stop_timer(uv_timer_t *timer)
 void proxy_stop(struct proxy *proxy)
 {
     listeners_close(&proxy->listeners);
-    proxy->group.resting = true;
+    proxy->group.paused = true;
     proxy->stop_by_ms = uv_now(proxy->loop) + STOP_MS;
     uv_timer_start(&proxy->stop_timer, on_stop_timer, 0, STOP_POLL_MS);
 }

@@ -35,7 +35,7 @@ struct proxy {
     /* The fields below are private to this directory. */
     uv_loop_t *loop;
     const struct proxy_settings *settings;
-    struct conn_hub group;
+    struct conn_group group;
     struct door *auth;
     LIST_HEAD(, pool) pools; /* per-user pools */
     struct primary_trackers trackers;

@@ -47,23 +47,23 @@ static void on_bytes(struct conn *conn, struct bytes bytes)
     }
     conn_flush(other);
     if (conn_has_output(other))
-        conn_hold(conn, true);
+        conn_pause(conn, true);
 }
 
-static void on_drained(struct conn *conn) { conn_hold(other_side(conn), false); }
+static void on_drained(struct conn *conn) { conn_pause(other_side(conn), false); }
 
 static void on_close(struct conn *conn, int error)
 {
     struct tunnel *tunnel = conn->owner;
     struct tunnels *tunnels = tunnel->tunnels;
     if (error == KV_TLS)
-        log_warning("a tunnel to shard %u was closed: %s", tunnel->shard, conn_why(conn, error));
+        log_warning("a tunnel to shard %u was closed: %s", tunnel->shard, conn_error_text(conn, error));
     tunnel_close(tunnel);
     if (--tunnel->open_sides)
         return;
     free(tunnel);
     if (--tunnels->allocated == 0 && tunnels->ending)
-        conn_hub_close(&tunnels->group);
+        conn_group_close(&tunnels->group);
 }
 
 static const struct conn_handler handler = {.on_bytes = on_bytes, .on_drained = on_drained, .on_close = on_close};
@@ -87,7 +87,7 @@ static void side_init(struct tunnel *tunnel, struct conn *side, bool unix_socket
 {
     /* the socket is attached later */
     CHECK(conn_init(side, &tunnel->tunnels->group, unix_socket, &handler, tunnel) == 0);
-    side->reads_always = true;
+    side->never_pauses = true;
     tunnel->open_sides++;
 }
 
@@ -113,7 +113,7 @@ void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user
     tunnels->count++;
     tunnels->allocated++;
     tunnels->opened++;
-    if (conn_hand_over(client, &tunnel->client, &tunnel->node.out) < 0 || connect_to(tunnel, primary) < 0)
+    if (conn_transfer(client, &tunnel->client, &tunnel->node.out) < 0 || connect_to(tunnel, primary) < 0)
         tunnel_close(tunnel);
 }
 
@@ -141,7 +141,7 @@ void tunnels_check_users(struct tunnels *tunnels, const struct users *users)
 int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls)
 {
     *tunnels = (struct tunnels){.tls = tls};
-    return conn_hub_init(&tunnels->group, loop);
+    return conn_group_init(&tunnels->group, loop);
 }
 
 void tunnels_shutdown(struct tunnels *tunnels)
@@ -149,5 +149,5 @@ void tunnels_shutdown(struct tunnels *tunnels)
     tunnels_close(tunnels, 0);
     tunnels->ending = true;
     if (!tunnels->allocated)
-        conn_hub_close(&tunnels->group);
+        conn_group_close(&tunnels->group);
 }

@@ -25,7 +25,7 @@ struct tunnels {
     uint32_t count;
     uint64_t opened, bytes; /* totals since startup */
     /* The fields below are private. */
-    struct conn_hub group;
+    struct conn_group group;
     LIST_HEAD(, tunnel) list;
     uint32_t allocated; /* number of tunnels, including those that are closing */
     bool ending;
@@ -37,7 +37,7 @@ int tunnels_init(struct tunnels *tunnels, uv_loop_t *loop, struct tls *tls);
 /* Closes all tunnels. The struct must stay valid until the loop has ended. */
 void tunnels_shutdown(struct tunnels *tunnels);
 
-/* Takes over a client's paused connection (conn_hand_over), and joins it to the primary of `shard`, which receives the
+/* Takes over a client's paused connection (conn_transfer), and joins it to the primary of `shard`, which receives the
  * bytes of `first` before anything else. Takes ownership of `first` and closes `client`, even on failure. `user` is the
  * authenticated user, or NULL. */
 void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user *user, uint32_t shard,

@@ -8,7 +8,7 @@ static void count_input(struct lease_queue *queue)
     queue->counted_bytes = queue->requests.bytes;
 }
 
-void lease_queue_init(struct lease_queue *queue, struct conn_hub *hub)
+void lease_queue_init(struct lease_queue *queue, struct conn_group *hub)
 {
     *queue = (struct lease_queue){.hub = hub};
     parked_init(&queue->requests);
@@ -30,7 +30,7 @@ void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, con
     if (waiter->bytes < LEASE_WAITER_BYTES_MAX && queue->requests.bytes < LEASE_QUEUE_BYTES_MAX)
         return;
     waiter->is_paused = true;
-    conn_hold(waiter->conn, true);
+    conn_pause(waiter->conn, true);
 }
 
 bool lease_queue_cancel(struct lease_queue *queue, struct lease_waiter *waiter, uint32_t id)
@@ -73,6 +73,6 @@ void lease_waiter_dequeued(struct lease_waiter *waiter)
         return;
     waiter->bytes = 0;
     if (waiter->is_paused)
-        conn_hold(waiter->conn, false);
+        conn_pause(waiter->conn, false);
     waiter->is_paused = false;
 }

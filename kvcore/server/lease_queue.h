@@ -27,12 +27,12 @@ struct lease_waiter {
 
 struct lease_queue {
     struct parked requests; /* their owners are waiters */
-    struct conn_hub *hub;
+    struct conn_group *hub;
     uint64_t counted_bytes; /* the queue's part of hub->input_bytes */
 };
 
 /* The hub is borrowed. */
-void lease_queue_init(struct lease_queue *queue, struct conn_hub *hub);
+void lease_queue_init(struct lease_queue *queue, struct conn_group *hub);
 /* The queue must be empty. */
 void lease_queue_close(struct lease_queue *queue);
 

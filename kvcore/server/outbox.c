@@ -62,7 +62,7 @@ static int promise(struct outbox *outbox, uint32_t id, size_t start)
     int rc = buf_append(&outbox->promises, &note, sizeof note);
     if (rc < 0)
         return rc;
-    outbox->conn->hub->gathers = true;
+    outbox->conn->group->batching = true;
     if (outbox->link)
         return 0;
     struct outboxes *outboxes = outbox->outboxes;
@@ -217,7 +217,7 @@ static void on_open(struct commit_wait *wait, int error)
 
 /* --- all answers --- */
 
-bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub)
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub)
 {
     if (outboxes->holds && outboxes->asked_reads != hub->reads) {
         outboxes->has_lease = outboxes->holds(outboxes->user);
@@ -231,7 +231,7 @@ static enum outbox_reason reason_of(struct outbox *outbox, const struct durabili
     const struct aof_writer *journal = outbox->outboxes->journal;
     if (!journal)
         return OUTBOX_NOTHING;
-    if (wait->level >= DURABILITY_REPLICATED && !outbox_has_lease(outbox->outboxes, outbox->conn->hub))
+    if (wait->level >= DURABILITY_REPLICATED && !outbox_has_lease(outbox->outboxes, outbox->conn->group))
         return OUTBOX_LEASE;
     switch (aof_writer_check_reply(journal, wait)) {
     case REPLY_AFTER_FLUSH:

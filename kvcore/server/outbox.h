@@ -28,7 +28,7 @@ struct outboxes {
     bool (*holds)(void *user);  /* does the lease hold? NULL: the node needs none */
     void *user;                 /* for `holds` */
     bool has_lease;             /* its last answer ... */
-    uint64_t asked_reads;       /* ... and conn_hub.reads at that time */
+    uint64_t asked_reads;       /* ... and conn_group.reads at that time */
     struct outbox *promised;
 };
 
@@ -55,7 +55,7 @@ int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct durability_wait *wait);
 
 /* Does the lease hold? Checked once for all requests that have arrived since the last check. */
-bool outbox_has_lease(struct outboxes *outboxes, const struct conn_hub *hub);
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub);
 
 /* The lease is back: lets the answers out that have waited for it, as far as they wait for nothing else. */
 void outbox_resume(struct outbox *outbox);

@@ -33,7 +33,7 @@ void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply 
 static void answer_recalled(const struct wait *wait)
 {
     struct peer *peer = wait->owner;
-    peer->conn.apart = false;
+    peer->conn.internal = false;
     peer->conn.parked_bytes -= wait->output_bytes;
     int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->reply), &wait->safe);
     if (rc < 0)
@@ -49,7 +49,7 @@ static void answer_late(struct deferred *deferred, struct kv_reply *reply)
     struct coherence *coherence = peer->server->store->coherence;
     struct wait *wait = deferred->reports_writes && coherence ? coherence_deferred_wait(coherence) : NULL;
     struct durability_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
-    peer->conn.apart = false;
+    peer->conn.internal = false;
     if (wait)
         replies_send_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);
     else

@@ -28,13 +28,13 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.accepted", server->accepted);
     fields_number(fields, "clients.refused", door_rejected(server->door));
     door_add_info(server->door, fields);
-    conn_hub_add_info(&server->hub, fields);
+    conn_group_add_info(&server->hub, fields);
 }
 
-static void before_flush(struct conn_hub *hub)
+static void before_flush(struct conn_group *hub)
 {
     struct server *server = hub->owner;
-    hub->gathers = false;
+    hub->batching = false;
     outbox_settle(&server->outboxes);
 }
 
@@ -54,7 +54,7 @@ static void on_late_answers(uv_idle_t *idle)
     server->is_replay_paused = false;
     resume_requests(server);
     free_lingering_peers(server);
-    bool has_more = !server->hub.resting && cleanup_step(server->store);
+    bool has_more = !server->hub.paused && cleanup_step(server->store);
     has_more |= retry_yielded(server);
     has_more |= replies_send_deferred(server, false);
     has_more |= replies_send_deferred(server, true);
@@ -115,11 +115,11 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     struct server *server = calloc(1, sizeof *server);
     if (!server)
         return -ENOMEM;
-    int rc = conn_hub_init(&server->hub, loop);
+    int rc = conn_group_init(&server->hub, loop);
     if (rc == 0)
         rc = door_new(loop, &door_events, server, &server->door);
     if (rc < 0) {
-        conn_hub_close(&server->hub);
+        conn_group_close(&server->hub);
         free(server);
         return rc;
     }
@@ -172,7 +172,7 @@ static void finish_if_closed(struct server *server)
     store_set_users(server->store, NULL);
     server->store->may_log = NULL;
     door_free(server->door);
-    conn_hub_close(&server->hub);
+    conn_group_close(&server->hub);
     free(server);
     if (on_closed)
         on_closed(user);
@@ -243,14 +243,14 @@ void server_lease_back(struct server *server)
 
 void server_rest(struct server *server, bool rests)
 {
-    server->hub.resting = rests;
+    server->hub.paused = rests;
     if (!rests && !server->closing)
         uv_idle_start(&server->late_answers, on_late_answers);
     for (struct peer *peer = rests ? NULL : server->peers; peer; peer = peer->next)
         conn_flush_soon(&peer->conn);
 }
 
-void server_hold_answers(struct server *server, bool held) { conn_hub_cork(&server->hub, held); }
+void server_hold_answers(struct server *server, bool held) { conn_group_cork(&server->hub, held); }
 
 /* Lets all answers wait until the log is written. Even if a request's own answer waits for less, no client may learn of
  * a change before it is written. In a shard each answer waits for the changes that it tells of. */
@@ -258,7 +258,7 @@ static void gather_unwritten(struct server *server)
 {
     const struct aof_writer *journal = server->outboxes.journal;
     if (journal && !server->store->is_replicated && aof_writer_has_unwritten(journal))
-        server->hub.gathers = true;
+        server->hub.batching = true;
 }
 
 static void drop_queued(struct peer *peer)
@@ -307,7 +307,7 @@ static bool is_for_service(const struct peer *peer, const struct message *messag
 static void pass_on(struct peer *peer, const struct message *message)
 {
     struct server *server = peer->server;
-    if (!peer->conn.apart && peer->conn.out.len)
+    if (!peer->conn.internal && peer->conn.out.len)
         outbox_settle(&server->outboxes);
     server->service->on_message(server->service, &peer->conn, message);
 }
@@ -357,7 +357,7 @@ static void cancel_parked(struct peer *peer, uint32_t id)
 static void close_others(struct peer *peer)
 {
     for (struct peer *other = peer->server->peers; other; other = other->next)
-        if (other != peer && !other->conn.apart) {
+        if (other != peer && !other->conn.internal) {
             drop_queued(other);
             conn_close(&other->conn, 0);
         }
@@ -381,12 +381,12 @@ static bool execute(struct peer *peer, const struct message *message, bool may_y
         /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
         if ((message->request.op == KV_OP_LOCK || peer->session->locker.count) && !peer->session->lease_client.joined)
             conn_set_peer_timeout(&peer->conn);
-        if (peer->conn.apart && tells(message, &outcome))
-            peer->conn.apart = false;
+        if (peer->conn.internal && tells(message, &outcome))
+            peer->conn.internal = false;
         if (is_part && !placement->map)
             close_others(peer);
         if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
-            peer->conn.reports_arrival = strcmp(peer->session->client, "kvcored") == 0;
+            peer->conn.pings_while_receiving = strcmp(peer->session->client, "kvcored") == 0;
         if (message->request.op == KV_OP_CANCEL)
             cancel_parked(peer, (uint32_t)message->request.ticket);
     }
@@ -474,7 +474,7 @@ static void run_queued(void *owner, const struct message *message)
 
 static bool can_replay(const struct server *server)
 {
-    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->hub.resting;
+    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->hub.paused;
 }
 
 /* Runs the waiting requests that can continue, oldest first, for one time slice. */
@@ -518,7 +518,7 @@ static bool execute_again(struct conn *conn, const struct message *message)
 /* True: more requests can continue at once. */
 static bool retry_yielded(struct server *server)
 {
-    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->hub.resting &&
+    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->hub.paused &&
            has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
 }
 
@@ -540,7 +540,7 @@ static void on_message(struct conn *conn, const struct message *message)
     resume_requests(server);
     bool is_behind = peer->waiter.count || (peer->parked_count && has_parked_to_run(server));
     if (!conn->closing)
-        execute_or_queue(peer, message, is_behind, !is_behind && !conn->held);
+        execute_or_queue(peer, message, is_behind, !is_behind && !conn->paused_by_owner);
     if (time_slice_check(&server->slices, &peer->slice, now_ms))
         schedule_late_work(server);
 }
@@ -617,7 +617,7 @@ static void after_leaving(struct server *server)
 void server_close_clients(struct server *server)
 {
     for (struct peer *peer = server->peers; peer; peer = peer->next)
-        if (peer->session && !peer->conn.apart) {
+        if (peer->session && !peer->conn.internal) {
             conn_close(&peer->conn, -ECANCELED); /* an error: nothing more is flushed */
             peer_leave(peer);
         }
@@ -682,7 +682,7 @@ static void on_peer_closed(struct conn *conn, int error)
 }
 
 static const struct conn_handler peer_handler = {
-    .on_message = on_message, .on_ahead = on_ahead, .on_batch_end = on_batch_end, .on_close = on_peer_closed};
+    .on_message = on_message, .on_lookahead = on_ahead, .on_batch_end = on_batch_end, .on_close = on_peer_closed};
 
 static struct peer *peer_new(struct server *server, bool unix_socket)
 {

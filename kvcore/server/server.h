@@ -52,7 +52,7 @@ struct listeners *server_listeners(struct server *server);
 /* While the server rests, it reads no more requests of clients. Answers go on leaving. */
 void server_rest(struct server *server, bool rests);
 
-/* While held, requests are executed but their answers do not leave (conn_hub_cork). */
+/* While held, requests are executed but their answers do not leave (conn_group_cork). */
 void server_hold_answers(struct server *server, bool held);
 
 /* Stops listening, closes every connection (finished answers are sent as far as the sockets take them), and frees the

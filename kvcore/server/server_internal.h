@@ -30,7 +30,7 @@ struct server {
     uv_loop_t *loop;
     struct store *store;
     struct server_options options;
-    struct conn_hub hub;
+    struct conn_group hub;
     struct outboxes outboxes;
     struct service *service; /* NULL: none; borrowed */
     struct lease_queue lease_queue;

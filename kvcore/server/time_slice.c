@@ -25,17 +25,17 @@ static void pause_conn(struct time_slices *slices, struct time_slice *slice)
 {
     TAILQ_INSERT_TAIL(list_of(slices, slice), slice, list);
     slice->is_paused = true;
-    conn_hold(slice->conn, true);
+    conn_pause(slice->conn, true);
 }
 
 bool time_slice_check(struct time_slices *slices, struct time_slice *slice, int64_t started_ms)
 {
-    uint64_t loop_ms = uv_now(slice->conn->hub->loop);
+    uint64_t loop_ms = uv_now(slice->conn->group->loop);
     if (slice->loop_ms != loop_ms) {
         slice->loop_ms = loop_ms;
         slice->start_ms = started_ms;
     }
-    if (started_ms - slice->start_ms >= TIME_SLICE_MS && !slice->conn->held && !slice->conn->closing)
+    if (started_ms - slice->start_ms >= TIME_SLICE_MS && !slice->conn->paused_by_owner && !slice->conn->closing)
         pause_conn(slices, slice);
     return slice->is_paused;
 }
@@ -50,7 +50,7 @@ void time_slice_yield(struct time_slices *slices, struct time_slice *slice, cons
         conn_close(slice->conn, rc);
         return;
     }
-    slice->conn->hub->input_bytes += slice->request.len;
+    slice->conn->group->input_bytes += slice->request.len;
     pause_conn(slices, slice);
 }
 
@@ -59,7 +59,7 @@ void time_slice_drop(struct time_slices *slices, struct time_slice *slice)
     if (!slice->is_paused)
         return;
     TAILQ_REMOVE(list_of(slices, slice), slice, list);
-    slice->conn->hub->input_bytes -= slice->request.len;
+    slice->conn->group->input_bytes -= slice->request.len;
     buf_close(&slice->request);
     slice->is_paused = false;
     slice->loop_ms = 0;
@@ -68,7 +68,7 @@ void time_slice_drop(struct time_slices *slices, struct time_slice *slice)
 static void resume_conn(struct time_slices *slices, struct time_slice *slice)
 {
     time_slice_drop(slices, slice);
-    conn_hold(slice->conn, false);
+    conn_pause(slice->conn, false);
 }
 
 void time_slices_resume(struct time_slices *slices)

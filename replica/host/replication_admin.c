@@ -458,7 +458,7 @@ static void promote(struct replication *replication, struct conn *conn, const st
 
 void replication_run_command(struct replication *replication, struct conn *conn, const struct message *message)
 {
-    conn->apart = true; /* the reply must be sent even if the command closes all client connections */
+    conn->internal = true; /* the reply must be sent even if the command closes all client connections */
     if (message->request.op == KV_OP_REPLICAS)
         list_members(replication, conn, message->id);
     else if (message->request.op == KV_OP_REPLICAOF)

@@ -91,7 +91,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
     replication_complete_address(conn, replica.address);
     if (strcmp(own, membership_address(&replication->member.file.membership, replication->member.file.node)) != 0)
         peer_search_hint(&replication->search, own, clock_now_ms());
-    conn->apart = true;
+    conn->internal = true;
     const char *reason = rc == 0 ? member_check_replica(&replication->member, &replica, clock_now_ms()) : NULL;
     if (reason) {
         replication_reject(conn, message->id, -EEXIST, "%s", reason);
@@ -130,7 +130,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
     struct status_request status_request;
     struct buf bytes = {0};
     struct member_status status;
-    conn->apart = true; /* the reply must be sent even if this node steps down */
+    conn->internal = true; /* the reply must be sent even if this node steps down */
     if (status_request_decode(message->request.value, &status_request) < 0) {
         replication_reject(conn, message->id, -EPROTO,
                            "cannot decode the status request: the sender runs another version of kvfs");

@@ -201,7 +201,7 @@ void replication_admin_request(struct replication *replication, struct conn *con
     }
     if (command && !replication_has_member_at(replication, command->address) &&
         replication_identify(replication, command->address, on_command_identified, command) == 0) {
-        conn->apart = true;
+        conn->internal = true;
         LIST_INSERT_HEAD(&replication->named_commands, command, list);
         return;
     }

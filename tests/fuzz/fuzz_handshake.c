@@ -25,7 +25,7 @@ static struct tls *server, *client;
 static SSL_CTX *forger; /* has the client's key */
 static X509 *genuine;
 static uv_loop_t loop;
-static struct conn_hub hub;
+static struct conn_group hub;
 
 static void set_up(void)
 {
@@ -42,7 +42,7 @@ static void set_up(void)
     CHECK(SSL_CTX_use_certificate_chain_file(forger, settings.cert) == 1);
     CHECK(SSL_CTX_use_PrivateKey_file(forger, settings.cert, SSL_FILETYPE_PEM) == 1);
     CHECK((genuine = X509_dup(SSL_CTX_get0_certificate(forger))));
-    CHECK(uv_loop_init(&loop) == 0 && conn_hub_init(&hub, &loop) == 0);
+    CHECK(uv_loop_init(&loop) == 0 && conn_group_init(&hub, &loop) == 0);
 }
 
 static struct tls_link *link_of(struct tls *tls)

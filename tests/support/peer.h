@@ -32,7 +32,7 @@ struct peer_request {
 struct peer {
     uv_loop_t *loop;
     uv_tcp_t *listener;
-    struct conn_hub hub;
+    struct conn_group hub;
     const char *host; /* an IPv4 address; NULL: 127.0.0.1 */
     int port;
     struct conn *conns[16];
@@ -217,7 +217,7 @@ static inline void peer_start(struct peer *peer, uv_loop_t *loop)
 {
     *peer = (struct peer){.loop = loop};
     peer->requests = calloc(PEER_REQUESTS_MAX, sizeof *peer->requests);
-    assert_int_equal(conn_hub_init(&peer->hub, loop), 0);
+    assert_int_equal(conn_group_init(&peer->hub, loop), 0);
     peer_listen(peer);
 }
 
@@ -230,7 +230,7 @@ static inline void peer_stop(struct peer *peer)
 
 static inline void peer_end(struct peer *peer)
 {
-    conn_hub_close(&peer->hub);
+    conn_group_close(&peer->hub);
     free(peer->requests);
 }
 

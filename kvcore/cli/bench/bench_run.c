@@ -40,7 +40,7 @@ struct bench_client {
 struct bench {
     struct bench_options options;
     uv_loop_t loop;
-    struct conn_hub hub;
+    struct conn_group hub;
     uv_timer_t timer;             /* shows progress and detects timeouts */
     union socket_address address; /* the address that the first connection reached */
     struct bench_client *clients;
@@ -247,7 +247,7 @@ static void on_close(struct conn *conn, int error)
     }
     abort_run(bench, is_protocol_error ? -EPROTO : -ECONNRESET, "%s: %s", bench->options.address.text,
               is_protocol_error ? "the server is not a kvfs store"
-              : error == KV_TLS ? conn_why(conn, error)
+              : error == KV_TLS ? conn_error_text(conn, error)
               : error           ? uv_strerror(error)
                                 : "the server closed a connection");
 }
@@ -289,7 +289,7 @@ static int client_start(struct bench *bench, struct bench_client *client)
                                        .address = bench->ready ? &bench->address : NULL,
                                        .tls = address->login.tls};
     client->bench = bench;
-    client->conn.reads_always = true;
+    client->conn.never_pauses = true;
     int rc = conn_init(&client->conn, &bench->hub, target.path, &handler, client);
     if (rc < 0)
         return rc;
@@ -451,7 +451,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, st
     bench->clients = calloc(options->clients, sizeof *bench->clients);
     CHECK(bench->clients);
     CHECK(uv_loop_init(&bench->loop) == 0);
-    CHECK(conn_hub_init(&bench->hub, &bench->loop) == 0);
+    CHECK(conn_group_init(&bench->hub, &bench->loop) == 0);
     uv_timer_init(&bench->loop, &bench->timer);
     bench->timer.data = bench;
     bench->has_shards = options->address.by_hash;
@@ -519,7 +519,7 @@ void bench_close(struct bench *bench)
     /* Each closing connection stops the loop, so run it again until nothing is left in it. */
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
         ;
-    conn_hub_close(&bench->hub);
+    conn_group_close(&bench->hub);
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
         ;
     CHECK(uv_loop_close(&bench->loop) == 0);

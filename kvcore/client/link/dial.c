@@ -326,7 +326,7 @@ static int socket_new(struct primary_conn *link, struct client_node *node, struc
         free(sock);
         return rc;
     }
-    sock->conn.reads_always = true;
+    sock->conn.never_pauses = true;
     sock->link = link;
     sock->node = node;
     node->sockets++;

@@ -45,7 +45,7 @@ static void finish_if_closed(struct peers *peers)
 {
     if (peers->open || !peers->on_closed)
         return;
-    conn_hub_close(&peers->group);
+    conn_group_close(&peers->group);
     peers->on_closed(peers->user);
 }
 
@@ -159,7 +159,7 @@ static void on_message(struct conn *conn, const struct message *message)
         restart_timeouts(peer, message->type == MESSAGE_NOTIFICATION ? TAILQ_FIRST(&peer->calls) : call);
     if (!call)
         return; /* the call has timed out */
-    if (decode_result(conn->hub->decoder, call->op, call->options, &reply) < 0) {
+    if (decode_result(conn->group->decoder, call->op, call->options, &reply) < 0) {
         peer_close(peer, -EPROTO, "the peer sent an invalid reply");
         return;
     }
@@ -170,7 +170,7 @@ static void on_message(struct conn *conn, const struct message *message)
 static void on_close(struct conn *conn, int error)
 {
     struct peer_conn *peer = conn->owner;
-    const char *reason = conn_why(conn, error);
+    const char *reason = conn_error_text(conn, error);
     peer_close(peer, error == KV_TLS ? error : -ECONNRESET, reason ? reason : "the peer closed the connection");
     release(peer);
 }
@@ -181,7 +181,7 @@ static void on_dialed(struct conn *conn, int status, const char *errmsg)
 {
     if (status < 0)
         peer_close(conn->owner, status == KV_TLS ? status : -ECONNREFUSED,
-                   status == KV_TLS ? conn_why(conn, status) : errmsg);
+                   status == KV_TLS ? conn_error_text(conn, status) : errmsg);
 }
 
 /* Runs from the timer, so that no failure is reported inside peers_call. */
@@ -210,7 +210,7 @@ static int peer_new(struct peers *peers, const char *address, struct peer_conn *
         free(peer);
         return -ENOMEM;
     }
-    peer->conn.reads_always = true;
+    peer->conn.never_pauses = true;
     snprintf(peer->address, sizeof peer->address, "%s", address);
     snprintf(peer->at.host, sizeof peer->at.host, "%s", parsed.host);
     peer->at.port = parsed.port;
@@ -234,7 +234,7 @@ int peers_open(struct peers *peers, uv_loop_t *loop, const char *name, const str
     if (login)
         peers->login = *login;
     TAILQ_INIT(&peers->list);
-    return conn_hub_init(&peers->group, loop);
+    return conn_group_init(&peers->group, loop);
 }
 
 void peers_close(struct peers *peers, void (*on_closed)(void *user), void *user)

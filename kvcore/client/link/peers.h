@@ -24,7 +24,7 @@ struct peers {
      * by a reply to an earlier call, or by a notification that a long request is still arriving. */
     bool waits_for_slow_links;
     /* The fields below are private. */
-    struct conn_hub group;
+    struct conn_group group;
     TAILQ_HEAD(, peer_conn) list;
     unsigned open; /* number of connections that libuv has not yet closed */
     void (*on_closed)(void *user);

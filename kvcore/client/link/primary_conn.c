@@ -44,7 +44,7 @@ void primary_conn_unref(struct primary_conn *link)
     CHECK(link->refs > 0);
     if (--link->refs > 0)
         return;
-    conn_hub_close(&link->group);
+    conn_group_close(&link->group);
     free(link->name);
     link->events->on_closed(link);
 }
@@ -669,8 +669,8 @@ static void on_socket_close(struct conn *conn, int error)
     bool is_garbage = error == -EPROTO || error == -E2BIG;
     int code = is_garbage ? -EPROTO : -ECONNRESET;
     const char *reason = "the server closed the connection";
-    if (error == KV_TLS || (!error && conn_why(conn, 0)))
-        reason = conn_why(conn, error);
+    if (error == KV_TLS || (!error && conn_error_text(conn, 0)))
+        reason = conn_error_text(conn, error);
     else if (sock->node && error && !is_garbage)
         reason = uv_strerror(error);
     if (sock == link->up) {
@@ -703,7 +703,7 @@ int primary_conn_start(struct primary_conn *link, uv_loop_t *loop, const struct 
     link->name = name ? strdup(name) : NULL;
     int rc = name && !link->name ? -ENOMEM : nodes_init(&link->nodes, address);
     if (rc == 0)
-        rc = conn_hub_init(&link->group, loop);
+        rc = conn_group_init(&link->group, loop);
     if (rc < 0) {
         nodes_close(&link->nodes);
         free(link->name);

@@ -131,7 +131,7 @@ struct primary_conn {
     /* The fields below are private. */
     struct address address;
     char *name;
-    struct conn_hub group;
+    struct conn_group group;
     struct nodes nodes;
     TAILQ_HEAD(, node_socket) sockets; /* connecting or connected sockets */
     TAILQ_HEAD(, node_socket) idle;    /* TLS sockets kept for their node's next attempt */

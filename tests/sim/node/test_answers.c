@@ -32,7 +32,7 @@ static void on_message(struct service *service, struct conn *conn, const struct 
         .kind = KV_REPLY_BYTES, .pieces = &message->request.value, .count = 1, .bytes = message->request.value.len};
     members->messages++;
     members->conn = conn;
-    conn->apart |= message->request.op == KV_OP_MEMBER;
+    conn->internal |= message->request.op == KV_OP_MEMBER;
     if (message->type == MESSAGE_REQUEST)
         assert_int_equal(encode_reply(&conn->out, message->id, &reply), 0);
 }
@@ -148,10 +148,10 @@ static void who_asks_the_store_for_something_is_a_client_again(void **state)
     (void)state;
     assert_int_equal(ask_member(&f.member), 0);
     assert_int_equal(ask(&f.member, (struct kv_request){.op = KV_OP_PING}), 0);
-    assert_true(f.members.conn->apart);
+    assert_true(f.members.conn->internal);
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
     assert_int_equal(ask(&f.member, request_set("a", bytes_of("v"), NULL)), -EIO);
-    assert_false(f.members.conn->apart);
+    assert_false(f.members.conn->internal);
 }
 
 /* One packet with a change, and a message that sets the connection apart. */
@@ -202,7 +202,7 @@ static void a_step_down_closes_clients_at_once_and_answers_nothing(void **state)
 static void on_last_message(struct service *service, struct conn *conn, const struct message *message)
 {
     on_message(service, conn, message);
-    conn->apart = false;
+    conn->internal = false;
     server_close_clients(f.node.server);
 }
 

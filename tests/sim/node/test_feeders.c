@@ -49,7 +49,7 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     static const struct membership roster;
     struct disk *disk = disk_sim_new(1);
     struct senders feeders;
-    struct conn_hub hub;
+    struct conn_group hub;
     struct conn conn = {0};
     uv_loop_t loop;
     int pair[2];
@@ -57,7 +57,7 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     write_snapshot(disk);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     assert_int_equal(uv_loop_init(&loop), 0);
-    assert_int_equal(conn_hub_init(&hub, &loop), 0);
+    assert_int_equal(conn_group_init(&hub, &loop), 0);
     assert_int_equal(conn_init(&conn, &hub, true, &handler, NULL), 0);
     assert_int_equal(uv_pipe_open(&conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&conn), 0);
@@ -85,7 +85,7 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     close(pair[1]);
     conn_close(&conn, 0);
     uv_run(&loop, UV_RUN_DEFAULT);
-    conn_hub_close(&hub);
+    conn_group_close(&hub);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(uv_loop_close(&loop), 0);
     disk_free(disk);

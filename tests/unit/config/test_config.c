@@ -268,12 +268,12 @@ static void a_socket_whose_queue_is_full_is_alive(void **state)
             assert_int_equal(errno, EAGAIN);
     }
     alarm(3); /* it would hang */
-    assert_int_equal(endpoint_clear(address.sun_path, &errmsg), -EADDRINUSE);
+    assert_int_equal(endpoint_prepare_path(address.sun_path, &errmsg), -EADDRINUSE);
     alarm(0);
     close(waiting[0]);
     close(waiting[1]);
     close(listener);
-    assert_int_equal(endpoint_clear(address.sun_path, &errmsg), 0);
+    assert_int_equal(endpoint_prepare_path(address.sun_path, &errmsg), 0);
     assert_int_equal(access(address.sun_path, F_OK), -1);
 }
 

@@ -16,7 +16,7 @@
 /* The conn under test, and what it saw. */
 struct end {
     struct conn conn;
-    struct conn_hub hub;
+    struct conn_group hub;
     uv_loop_t loop;
     int peer; /* the other end */
     unsigned messages, batches, closes;
@@ -112,7 +112,7 @@ static void end_open(struct end *end)
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     end->peer = pair[1];
     assert_int_equal(uv_loop_init(&end->loop), 0);
-    assert_int_equal(conn_hub_init(&end->hub, &end->loop), 0);
+    assert_int_equal(conn_group_init(&end->hub, &end->loop), 0);
     assert_int_equal(conn_init(&end->conn, &end->hub, true, &handler, end), 0);
     assert_int_equal(uv_pipe_open(&end->conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&end->conn), 0);
@@ -124,7 +124,7 @@ static void end_shut(struct end *end)
     turn(end);
     assert_int_equal(end->closes, 1);
     assert_int_equal(end->hub.input_bytes, 0);
-    conn_hub_close(&end->hub);
+    conn_group_close(&end->hub);
     turn(end);
     assert_int_equal(uv_loop_close(&end->loop), 0);
     close(end->peer);
@@ -609,13 +609,13 @@ static void corked_answers_stay_and_nothing_more_is_read_until_uncorked(void **s
     struct buf out = {0}, in = {0};
     end_open(&end);
     add_set(&out, bytes_of("v"));
-    conn_hub_cork(&end.hub, true);
+    conn_group_cork(&end.hub, true);
     peer_send(&end, out.data, out.len);
     peer_send(&end, out.data, out.len);
     peer_receive(&end, &in);
     assert_int_equal(end.messages, 1);
     assert_int_equal(in.len, 0);
-    conn_hub_cork(&end.hub, false);
+    conn_group_cork(&end.hub, false);
     peer_receive(&end, &in);
     assert_int_equal(end.messages, 2);
     assert_int_equal(count_messages(&in), 2);
@@ -631,7 +631,7 @@ static void while_the_hub_rests_one_more_batch_is_answered(void **state)
     struct buf out = {0}, in = {0};
     end_open(&end);
     add_set(&out, bytes_of("v"));
-    end.hub.resting = true;
+    end.hub.paused = true;
     peer_send(&end, out.data, out.len);
     peer_receive(&end, &in);
     peer_send(&end, out.data, out.len);
@@ -644,7 +644,7 @@ static void while_the_hub_rests_one_more_batch_is_answered(void **state)
     assert_int_equal(in.data[in.len - 1], (char)0xc0);
     in.len--;
     assert_false(uv_is_active((uv_handle_t *)end.hub.flusher));
-    end.hub.resting = false;
+    end.hub.paused = false;
     conn_flush_soon(&end.conn);
     peer_receive(&end, &in);
     assert_int_equal(end.messages, 2);
@@ -664,14 +664,14 @@ static void a_connection_paused_by_the_cork_goes_on(void **state)
     end.answer_bytes = 150000;
     for (int i = 0; i < 100; i++)
         add_get(&out);
-    conn_hub_cork(&end.hub, true);
+    conn_group_cork(&end.hub, true);
     peer_send(&end, out.data, out.len);
     turn(&end);
     assert_in_range(end.messages, 7, 8);
     /* A socket with room for all, if we may: then no uv_write is left to report. */
     int room = 4 << 20;
     (void)setsockopt(end.conn.pipe.io_watcher.fd, SOL_SOCKET, SO_SNDBUFFORCE, &room, sizeof room);
-    conn_hub_cork(&end.hub, false);
+    conn_group_cork(&end.hub, false);
     peer_receive(&end, &in);
     assert_int_equal(end.messages, 100);
     assert_int_equal(count_messages(&in), 100);
@@ -691,13 +691,13 @@ static void output_past_the_hubs_limit_closes_the_connection(void **state)
     end.hub.output_bytes_max = 350000;
     for (int i = 0; i < 5; i++)
         add_get(&out);
-    conn_hub_cork(&end.hub, true);
+    conn_group_cork(&end.hub, true);
     peer_send(&end, out.data, out.len);
     turn(&end);
     assert_int_equal(end.closes, 1);
     assert_int_equal(end.error, KV_BUSY);
     assert_int_equal(end.hub.output_bytes, 0);
-    conn_hub_cork(&end.hub, false);
+    conn_group_cork(&end.hub, false);
     end_shut(&end);
     buf_close(&out);
 }
@@ -758,6 +758,6 @@ int main(void)
         cmocka_unit_test(what_is_appended_before_the_start_is_sent_at_the_start),
     };
     int failed = cmocka_run_group_tests_name("conn", tests, NULL, NULL);
-    handler.on_ahead = on_ahead;
+    handler.on_lookahead = on_ahead;
     return failed + cmocka_run_group_tests_name("conn that looks ahead", tests, NULL, NULL);
 }

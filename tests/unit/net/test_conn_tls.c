@@ -16,7 +16,7 @@ enum { VALUE_BYTES = 3 << 20 };
 
 struct end {
     struct conn conn;
-    struct conn_hub hub;
+    struct conn_group hub;
     uint32_t messages;
     bool is_closed;
     int error;
@@ -42,17 +42,17 @@ static void on_request(struct conn *conn, const struct message *message)
     struct bytes value = message->request.value;
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &value, .count = 1, .bytes = value.len};
     assert_int_equal(message->id, ++f.server.messages);
-    assert_false(conn->held);
+    assert_false(conn->paused_by_owner);
     assert_int_equal(encode_reply(&conn->out, message->id, &reply), 0);
     if (f.holds_one_in && chance_below(&f.chance, f.holds_one_in) == 0)
-        conn_hold(conn, true);
+        conn_pause(conn, true);
 }
 
 static void on_answer(struct conn *conn, const struct message *message)
 {
     struct kv_reply reply;
     assert_int_equal(message->id, ++f.client.messages);
-    assert_int_equal(decode_result(conn->hub->decoder, KV_OP_GET, 0, &reply), 0);
+    assert_int_equal(decode_result(conn->group->decoder, KV_OP_GET, 0, &reply), 0);
     assert_true(bytes_equal(kv_reply_bytes(&reply), value_of(message->id, reply.bytes)));
 }
 
@@ -61,13 +61,13 @@ static void on_close(struct conn *conn, int error)
     struct end *end = conn->owner;
     end->is_closed = true;
     end->error = error;
-    snprintf(end->why, sizeof end->why, "%s", conn_why(conn, error) ? conn_why(conn, error) : "");
+    snprintf(end->why, sizeof end->why, "%s", conn_error_text(conn, error) ? conn_error_text(conn, error) : "");
 }
 
 static void end_open(struct end *end, const struct conn_handler *handler, int fd)
 {
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){20000}, sizeof(int)), 0);
-    assert_int_equal(conn_hub_init(&end->hub, &f.loop), 0);
+    assert_int_equal(conn_group_init(&end->hub, &f.loop), 0);
     assert_int_equal(conn_init(&end->conn, &end->hub, true, handler, end), 0);
     assert_int_equal(uv_pipe_open(&end->conn.pipe, fd), 0);
 }
@@ -82,7 +82,7 @@ static void connect_with(struct tls *client, struct tls *server, const char *hos
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     end_open(&f.client, &asks, pair[0]);
     end_open(&f.server, &answers, pair[1]);
-    f.client.conn.reads_always = true;
+    f.client.conn.never_pauses = true;
     assert_int_equal(conn_use_tls(&f.client.conn, client, host), 0);
     conn_offer_tls(&f.server.conn, server);
     assert_int_equal(conn_start(&f.client.conn), 0);
@@ -96,8 +96,8 @@ static int teardown(void **state)
     conn_close(&f.server.conn, -ECANCELED);
     loop_until(&f.loop, f.client.is_closed && f.server.is_closed);
     assert_int_equal(f.server.hub.input_bytes + f.server.hub.output_bytes + f.client.hub.output_bytes, 0);
-    conn_hub_close(&f.client.hub);
-    conn_hub_close(&f.server.hub);
+    conn_group_close(&f.client.hub);
+    conn_group_close(&f.server.hub);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     return uv_loop_close(&f.loop);
 }
@@ -118,7 +118,7 @@ static void turn(int times)
 
 static bool go_on(void)
 {
-    conn_hold(&f.server.conn, false);
+    conn_pause(&f.server.conn, false);
     return true;
 }
 
@@ -134,13 +134,13 @@ static void messages_of_all_lengths_arrive_whatever_holds_them_up(void **state)
         if (what < 4)
             ask(chance_below(&f.chance, longest[chance_below(&f.chance, 1 + chance_below(&f.chance, 6))]));
         else if (what < 5)
-            conn_hub_cork(&f.server.hub, chance_below(&f.chance, 3) == 0);
+            conn_group_cork(&f.server.hub, chance_below(&f.chance, 3) == 0);
         else if (what < 7)
             go_on();
         else
             turn(1 + (int)chance_below(&f.chance, 6));
     }
-    conn_hub_cork(&f.server.hub, false);
+    conn_group_cork(&f.server.hub, false);
     loop_until(&f.loop, go_on() && f.client.messages == f.sent);
 }
 
@@ -148,13 +148,13 @@ static void a_corked_server_shakes_hands_and_keeps_its_answers(void **state)
 {
     (void)state;
     connect_with(client_tls, server_tls, "localhost");
-    conn_hub_cork(&f.server.hub, true);
-    f.server.hub.resting = true;
+    conn_group_cork(&f.server.hub, true);
+    f.server.hub.paused = true;
     ask(10);
     loop_until(&f.loop, f.server.messages == 1);
     turn(10);
     assert_int_equal(f.client.messages, 0);
-    conn_hub_cork(&f.server.hub, false);
+    conn_group_cork(&f.server.hub, false);
     loop_until(&f.loop, f.client.messages == 1);
 }
 
@@ -163,13 +163,13 @@ static void a_client_that_does_not_read_is_not_read_from(void **state)
     (void)state;
     connect_with(client_tls, server_tls, "localhost");
     loop_until(&f.loop, conn_is_secure(&f.server.conn));
-    conn_hold(&f.client.conn, true);
+    conn_pause(&f.client.conn, true);
     for (int i = 0; i < 100; i++)
         ask(100000);
     loop_until(&f.loop, f.server.conn.paused);
     turn(500);
     assert_in_range(f.server.hub.output_bytes, CONN_OUTPUT_PAUSE_BYTES, CONN_OUTPUT_PAUSE_BYTES + 200000);
-    conn_hold(&f.client.conn, false);
+    conn_pause(&f.client.conn, false);
     loop_until(&f.loop, f.client.messages == f.sent);
 }
 
@@ -182,15 +182,15 @@ static void what_came_before_the_end_is_handled_after_a_hold(void **state)
     for (int i = 0; i < 3; i++)
         ask(10);
     conn_flush(&f.client.conn);
-    conn_hub_cork(&f.server.hub, true); /* an answer would find the socket closed */
-    f.server.conn.reads_always = true;
+    conn_group_cork(&f.server.hub, true); /* an answer would find the socket closed */
+    f.server.conn.never_pauses = true;
     conn_close(&f.client.conn, 0);
     loop_until(&f.loop, f.server.messages == 1);
     assert_false(f.server.conn.closing);
-    assert_true(f.server.conn.has_ended);
+    assert_true(f.server.conn.has_tls_eof);
     f.holds_one_in = 0;
     f.server.conn.out.len = 0;
-    conn_hub_cork(&f.server.hub, false);
+    conn_group_cork(&f.server.hub, false);
     loop_until(&f.loop, go_on() && f.server.is_closed);
     assert_int_equal(f.server.messages, 3);
 }

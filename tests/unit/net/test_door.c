@@ -37,7 +37,7 @@ struct caller {
 
 static struct fixture {
     uv_loop_t loop;
-    struct conn_hub hub, callers_hub;
+    struct conn_group hub, callers_hub;
     struct listeners listeners;
     struct door *door;
     int port;
@@ -109,7 +109,7 @@ static int setup(void **state)
     settings = (struct auth_config){.password = "sesame"};
     strcpy(settings.users_path, certificates_path("users"));
     write_users("alice %s read=a\nbob %s admin=/\n", "apple", "birch");
-    return uv_loop_init(&f.loop) || conn_hub_init(&f.hub, &f.loop) || conn_hub_init(&f.callers_hub, &f.loop);
+    return uv_loop_init(&f.loop) || conn_group_init(&f.hub, &f.loop) || conn_group_init(&f.callers_hub, &f.loop);
 }
 
 static int teardown(void **state)
@@ -122,8 +122,8 @@ static int teardown(void **state)
     listeners_close(&f.listeners);
     loop_until(&f.loop, f.open == 0);
     door_free(f.door);
-    conn_hub_close(&f.hub);
-    conn_hub_close(&f.callers_hub);
+    conn_group_close(&f.hub);
+    conn_group_close(&f.callers_hub);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     tls_free(f.tls);
     return uv_loop_close(&f.loop);
@@ -136,7 +136,7 @@ static void on_answer(struct conn *conn, const struct message *message)
     struct caller *caller = conn->owner;
     struct kv_reply reply;
     assert_int_equal(message->id, ++caller->answered);
-    assert_int_equal(decode_result(conn->hub->decoder, KV_OP_BYE, 0, &reply), 0);
+    assert_int_equal(decode_result(conn->group->decoder, KV_OP_BYE, 0, &reply), 0);
     caller->error = reply.error;
     snprintf(caller->text, sizeof caller->text, "%s", reply.error ? reply.text : "");
 }
