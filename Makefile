@@ -7,7 +7,7 @@
 # Every target first installs the Debian packages that it lacks (scripts/install).
 
 PREFIX ?= /usr/local
-# mount(8) looks for helpers in /sbin only, whatever the prefix; a private prefix keeps to itself.
+# mount(8) looks for helpers only in /sbin. With a private prefix, nothing is installed outside the prefix.
 SYSTEM_PREFIX := $(filter /usr /usr/local,$(PREFIX))
 SBINDIR ?= $(if $(SYSTEM_PREFIX),/usr/sbin,$(PREFIX)/sbin)
 SYSCONFDIR ?= $(if $(SYSTEM_PREFIX),/etc,$(PREFIX)/etc)
@@ -19,13 +19,13 @@ Q := $(if $(V),,@)
 SAN :=
 BUILD := build$(if $(SAN),/san-$(SAN))
 BIN := $(BUILD)/bin
-# What kv runs for some of its commands: from bin, ../libexec/kvfs, installed or not.
+# Helper programs of kv, which finds them in ../libexec/kvfs relative to its own directory.
 LIBEXEC := $(BUILD)/libexec/kvfs
 
 ifeq ($(MAKELEVEL),0)
 MAKEFLAGS += -j$(shell nproc)
 endif
-# Several goals (`make clean check`) mean: one after the other.
+# Several targets (`make clean check`) run in sequence.
 ifneq ($(word 2,$(MAKECMDGOALS)),)
 .NOTPARALLEL:
 endif
@@ -34,21 +34,21 @@ endif
 
 # --- flags -------------------------------------------------------------------------------------------
 
-# pkg-config may not be there yet when this file is read: each answer is asked for at first use, once.
-ask = $(eval $1 := $(shell pkg-config $2))$($1)
-# msgpack-c's file is called msgpack-c since its version 6, and msgpack before.
+# pkg-config may not be installed yet when this file is read, so each query runs at its first use and is then cached.
+pkg_config = $(eval $1 := $(shell pkg-config $2))$($1)
+# The pkg-config name is msgpack-c since version 6, and msgpack before.
 CORE_PACKAGES := libuv $$(pkg-config --exists msgpack-c && echo msgpack-c || echo msgpack) \
 	jansson libxxhash libisal libarchive libssl libcrypto libcrypt
-CORE_CFLAGS = $(call ask,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
-CORE_LIBS = $(call ask,CORE_LIBS,--libs $(CORE_PACKAGES))
-FUSE_CFLAGS = $(call ask,FUSE_CFLAGS,--cflags fuse3)
-FUSE_LIBS = $(call ask,FUSE_LIBS,--libs fuse3)
-CURL_CFLAGS = $(call ask,CURL_CFLAGS,--cflags libcurl)
-CURL_LIBS = $(call ask,CURL_LIBS,--libs libcurl)
-TEST_CFLAGS = $(call ask,TEST_CFLAGS,--cflags cmocka)
-TEST_LIBS = $(call ask,TEST_LIBS,--libs cmocka)
-# The sanitizers bring an allocator of their own.
-MALLOC_LIBS = $(if $(SAN),,$(call ask,MALLOC_LIBS,--libs jemalloc))
+CORE_CFLAGS = $(call pkg_config,CORE_CFLAGS,--cflags $(CORE_PACKAGES))
+CORE_LIBS = $(call pkg_config,CORE_LIBS,--libs $(CORE_PACKAGES))
+FUSE_CFLAGS = $(call pkg_config,FUSE_CFLAGS,--cflags fuse3)
+FUSE_LIBS = $(call pkg_config,FUSE_LIBS,--libs fuse3)
+CURL_CFLAGS = $(call pkg_config,CURL_CFLAGS,--cflags libcurl)
+CURL_LIBS = $(call pkg_config,CURL_LIBS,--libs libcurl)
+TEST_CFLAGS = $(call pkg_config,TEST_CFLAGS,--cflags cmocka)
+TEST_LIBS = $(call pkg_config,TEST_LIBS,--libs cmocka)
+# The sanitizers replace the allocator.
+MALLOC_LIBS = $(if $(SAN),,$(call pkg_config,MALLOC_LIBS,--libs jemalloc))
 
 CFLAGS ?= -O2 -g
 # CI sets WERROR=yes. It is not the default, because a newer compiler with a new warning must not stop a user's build.
@@ -58,7 +58,7 @@ SAN_FLAGS := $(if $(SAN),-fsanitize=$(SAN) $(if $(filter-out thread,$(SAN)),-fno
 SAN_STATIC = $(if $(and $(findstring address,$(SAN)),$(findstring undefined,$(SAN))), \
 	$(if $(findstring clang,$(shell $(CC) --version)),,-static-libasan -static-libubsan))
 COMPILE = $(CC) -std=c11 -D_GNU_SOURCE -I. $(CPPFLAGS) $(CFLAGS) -fno-omit-frame-pointer $(WARNINGS) $(SAN_FLAGS)
-# Each program loads the libraries that it uses, and no others.
+# --as-needed: each program loads only the libraries that it uses.
 LINK = $(CC) -pthread $(CFLAGS) -Wl,--as-needed $(LDFLAGS) $(SAN_FLAGS)
 
 # --- sources and products ----------------------------------------------------------------------------
@@ -87,37 +87,38 @@ FUZZERS := $(call test_programs,fuzz_%)
 COHERENCE_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/coherence/*.c))
 BENCH_TOOLS := $(patsubst %.c,$(BUILD)/%,$(wildcard tests/bench/*.c))
 
-# --- goals -------------------------------------------------------------------------------------------
+# --- targets -----------------------------------------------------------------------------------------
 
 .PHONY: all run cluster stop check crash failover cluster-faults simulate coherence differ stress soak bench lint fmt fuzz fuzz-run install uninstall deb check-packages clean help packages
 
 all: $(PROGRAMS)
 
 help:
-	@echo 'make            build the programs into $(BIN)'
-	@echo 'make run        mount a store of your own at ./mnt, until make stop'
-	@echo 'make cluster    the same with three nodes and three sentinels, to see a failover; SHARDS=3: with a cluster of shards'
-	@echo 'make check      all tests; TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" for some of them'
-	@echo 'make check LONG=yes      with those that take seconds each, too'
-	@echo 'make SAN=address,undefined check      the same under sanitizers; also SAN=thread'
-	@echo 'make differ SECONDS=n SEED=n      random calls on the mount and on a tmpfs must give the same; twice n seconds'
-	@echo 'make coherence SECONDS=n SEED=n   what several mounts and key clients see at once must be explained;'
-	@echo '                FAULTS="stop cut link server mount" for some of these meanwhile; USERS=yes'
-	@echo 'make stress SECONDS=n      fio, dbench, bonnie++ and stress-ng on the mounts; ON="embedded fio" for a part'
-	@echo 'make soak SECONDS=n      ccache, npm, joblib and key clients on a full cache, with failovers and moves (1800)'
-	@echo 'make crash      kill stores under load; ROUNDS=n (100), SEED=n'
-	@echo 'make failover   nodes and sentinels on three hosts, with faults under load; as root; ROUNDS=n (100), SEED=n'
-	@echo 'make cluster-faults  the same with a cluster on six hosts, whose slots move'
-	@echo '                TLS=yes: either with certificates, a user and a proxy; a capture of the traffic must show nothing'
-	@echo 'make simulate SEEDS=n      shards with faults of every kind, under virtual time, on all cores'
-	@echo 'make simulate KIND=cluster      the same for clusters whose slots move'
-	@echo 'make fuzz       every fuzz target, $(FUZZ_SECONDS) seconds each (FUZZ_SECONDS=n)'
-	@echo 'make bench      measure, against peers too'
-	@echo 'make lint, make fmt      check the style; put the format right'
-	@echo 'make install, make uninstall      into $(PREFIX) (PREFIX=, DESTDIR=)'
-	@echo 'make deb        Debian packages, into build/deb'
-	@echo 'make check-packages      install, use, upgrade and remove them on fresh Debian systems; RELEASES=trixie for one'
-	@echo 'make clean      remove build/'
+	@echo 'make                 build the programs into $(BIN)'
+	@echo 'make run             mount a private store at ./mnt, until make stop'
+	@echo 'make cluster         the same with three nodes and three sentinels; SHARDS=3 for a cluster'
+	@echo 'make install         install into $(PREFIX) (PREFIX=, DESTDIR=); make uninstall'
+	@echo 'make deb             build Debian packages into build/deb'
+	@echo 'make clean           remove build/'
+	@echo
+	@echo 'make check           run the tests; LONG=yes adds the slow ones'
+	@echo '                     TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" selects some'
+	@echo '                     SAN=address,undefined or SAN=thread runs them under sanitizers'
+	@echo 'make lint            check the style and the layering; make fmt formats the sources'
+	@echo 'make bench           run the benchmarks, also against other servers'
+	@echo
+	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=)'
+	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=)'
+	@echo '                     FAULTS="stop cut link server mount" injects faults; USERS=yes adds users'
+	@echo 'make stress          run fio, dbench, bonnie++ and stress-ng on mounts (SECONDS=, ON="embedded fio")'
+	@echo 'make soak            run real programs on a full cache, with failovers and migrations (SECONDS=1800)'
+	@echo 'make crash           kill stores under load (ROUNDS=100, SEED=)'
+	@echo 'make failover        inject faults into a shard on three hosts; needs root (ROUNDS=100, SEED=)'
+	@echo 'make cluster-faults  the same for a cluster on six hosts, with slot migrations'
+	@echo '                     TLS=yes: either of the two with TLS, a user, a proxy and a traffic capture'
+	@echo 'make simulate        simulate shards under virtual time (SEEDS=); KIND=cluster for clusters'
+	@echo 'make fuzz            run every fuzz target (FUZZ_SECONDS=$(FUZZ_SECONDS))'
+	@echo 'make check-packages  install, upgrade and remove the packages on fresh Debian systems (RELEASES=)'
 
 run: all
 	@KV_BIN='$(BIN)' scripts/run
@@ -131,7 +132,7 @@ stop:
 check: all $(UNIT_TESTS) $(COHERENCE_TOOLS)
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' tests/run $(TESTS)
 
-# Never shorter than one round; the limit leaves room for the last, and for a busy machine.
+# Runs at least one round. The timeout allows for the last round and for a busy machine.
 differ: SECONDS ?= 60
 differ: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(SEED)' \
@@ -139,9 +140,9 @@ differ: all
 		tests/mount/workloads/random_calls_by_two_over_unix.bats && \
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 
-# FAULTS="stop cut link server mount", or REPLICAS=2 FAULTS="handover primary pause replica": what goes wrong meanwhile
-# (tests/coherence/faults.py). With SENTINELS=yes sentinels fail the primary over. LEASE=n: in seconds.
-# SHARDS=3 REPLICAS=1 FAULTS="move primary": on a cluster; with PROXY=yes through kvproxy. USERS=yes: by users with different rights.
+# Faults to inject (tests/coherence/faults.py): FAULTS="stop cut link server mount" on one node,
+# REPLICAS=2 FAULTS="handover primary pause replica" on a shard, SHARDS=3 REPLICAS=1 FAULTS="move primary" on a cluster.
+# SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
@@ -149,7 +150,7 @@ coherence: all
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
 		$(if $(USERS),--users) $(if $(FAULTS),--faults $(FAULTS))
 
-# ON="embedded fio" runs a part.
+# ON="embedded fio" selects mounts and tools.
 stress: all
 	@KV_BIN='$(CURDIR)/$(BIN)' STRESS_SECONDS='$(or $(SECONDS),5)' tests/stress/run $(ON)
 
@@ -159,13 +160,13 @@ soak: all
 	@KV_BIN='$(CURDIR)/$(BIN)' SAN='$(SAN)' /usr/bin/python3 -B tests/soak/run.py --seconds '$(SECONDS)' --logs '$(BUILD)/soak' \
 		$(if $(SEED),--seed '$(SEED)') $(if $(ON),--programs $(ON))
 
-# Long: so many kills of each kind.
+# ROUNDS is the number of kills of each kind.
 ROUNDS ?= 100
 crash: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(SEED)' KV_TEST_TIMEOUT_S=86400 \
 		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats
 
-# FAULTS="kill pause" takes some of those in tests/failover/strikes.py. rounds.log among the logs shows how far it is.
+# FAULTS="kill pause" selects faults from tests/failover/strikes.py. rounds.log shows the progress.
 failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
@@ -174,7 +175,7 @@ failover: all
 		$(if $(filter-out no,$(TLS)),tests/failover/going_secure.bats) && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
-# The same for a cluster on six hosts; the FAULTS are in tests/failover/sharded.py.
+# The same for a cluster on six hosts. The FAULTS are listed in tests/failover/sharded.py.
 cluster-faults: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
@@ -182,12 +183,12 @@ cluster-faults: all
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/sharded.bats && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
-# Whole shards under virtual time; SEED=n begins with that one.
+# Simulates shards under virtual time. SEED=n is the first seed.
 SEEDS ?= 10000
 simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
 	@$< '$(SEEDS)' $(SEED)
 
-# Not part of check: it makes whole systems of Debian. RELEASES="trixie" takes some of them.
+# Not part of check, because it bootstraps whole Debian systems. RELEASES="trixie" selects some.
 check-packages: | packages
 	@tests/packages/run $(RELEASES)
 
@@ -203,7 +204,7 @@ fmt: | packages
 fuzz:
 	@$(MAKE) --no-print-directory CC=clang SAN=fuzzer-no-link,address,undefined CFLAGS='-O2 -g -DSLOTS=16' fuzz-run
 
-# Inputs worth keeping live in tests/fuzz/corpus/NAME/; what a run finds stays below build/.
+# The seed corpus is in tests/fuzz/corpus/NAME/. New inputs that a run finds stay below build/.
 fuzz-run: $(FUZZERS)
 	@set -e; for fuzzer in $(FUZZERS); do \
 		name=$${fuzzer##*/fuzz_}; found=$(BUILD)/corpus/$$name; given=tests/fuzz/corpus/$$name; \
@@ -213,8 +214,8 @@ fuzz-run: $(FUZZERS)
 			-artifact_prefix=$(BUILD)/ $$found $$given; \
 	done
 
-# dpkg-buildpackage writes beside the folder that it builds in. Each build is newer than the one before, so that
-# apt-get takes it.
+# dpkg-buildpackage writes into the parent of its build directory. The version includes the build time, so that apt-get
+# treats each build as an upgrade.
 DEB := build/deb
 deb: | packages
 	@rm -rf $(DEB) && mkdir -p $(DEB)/kvfs
@@ -226,13 +227,13 @@ deb: | packages
 clean:
 	rm -rf build
 
-# One call, so that two never wait for each other's lock on the package database.
+# A single call, so that parallel jobs do not contend for the lock of the package database.
 packages:
 	@scripts/install build $(if $(filter check coherence differ failover cluster-faults,$(MAKECMDGOALS)),test) $(if $(filter lint fmt,$(MAKECMDGOALS)),lint) \
 		$(if $(filter fuzz%,$(MAKECMDGOALS)),fuzz) $(if $(filter bench,$(MAKECMDGOALS)),bench) $(if $(filter stress,$(MAKECMDGOALS)),test stress) \
 		$(if $(filter soak,$(MAKECMDGOALS)),test soak) $(if $(filter deb check-packages,$(MAKECMDGOALS)),packages)
 
-# --- how things are made -----------------------------------------------------------------------------
+# --- build rules -------------------------------------------------------------------------------------
 
 $(BUILD)/obj/fsd/%.o: CPPFLAGS += $(FUSE_CFLAGS)
 $(BUILD)/obj/sentinel/etcd/%.o: CPPFLAGS += $(CURL_CFLAGS)
@@ -245,7 +246,7 @@ $(BUILD)/obj/%.o: %.c Makefile | packages
 	$(if $(V),,@echo 'cc $<')
 	$(Q)$(COMPILE) $(CORE_CFLAGS) -MMD -MP -c -o $@ $<
 
-# Removed first: an archive would keep the objects of sources that are gone.
+# The archive is removed first, or it would keep the objects of deleted sources.
 $(LIBKVCORE): $(CORE)
 $(LIBKVFS): $(FSD)
 $(LIBTESTS): $(SHARED)
@@ -276,23 +277,23 @@ $(BUILD)/tests/%: $(BUILD)/obj/tests/%.o $(LIBTESTS) $(LIBKVFS) $(LIBKVCORE)
 	$(Q)$(LINK) -o $@ $(filter %.o %.a,$^) $(EXTRA_LIBS) $(CORE_LIBS) -lm
 
 $(UNIT_TESTS): EXTRA_LIBS = $(TEST_LIBS) $(FUSE_LIBS)
-# Counts bytes as the programs' allocator hands them out.
+# Measures memory with the allocator that the programs use.
 $(call test_programs,test_tree_memory): EXTRA_LIBS += $(MALLOC_LIBS)
-# Makes it fail.
+# Injects allocation failures.
 $(call test_programs,test_server): EXTRA_LIBS += -Wl,--wrap=calloc
 # Replaces the name service.
 $(call test_programs,test_resolver): EXTRA_LIBS += -Wl,--wrap=getaddrinfo
 # Only these talk to etcd. libcurl loads some thirty libraries, which would slow down every start of kv.
 $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
-# tests/sim/shard/shard_flaws.c breaks the rules of a shard's members in these.
+# tests/sim/shard/shard_flaws.c injects bugs into the replication code by wrapping these functions.
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
 
-# tests/sim/models/paxos_flaws.c breaks the rules of the built-in registers in these.
+# tests/sim/models/paxos_flaws.c injects bugs into Paxos by wrapping these functions.
 $(call test_programs,test_paxos_search test_paxos_storm): EXTRA_LIBS += \
 	$(foreach name,acceptor_handle proposer_handle_reply members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
-# As the programs have it.
+# Benchmarks use the same allocator as the programs.
 $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 
 -include $(patsubst %.o,%.d,$(MAINS) $(CORE) $(FSD) $(call objects,tests/%))
@@ -300,7 +301,7 @@ $(BENCH_TOOLS): EXTRA_LIBS = $(FUSE_LIBS) $(MALLOC_LIBS)
 # --- install -----------------------------------------------------------------------------------------
 
 BASH_COMPLETIONS := $(PREFIX)/share/bash-completion/completions
-# Only of a system prefix: systemd looks nowhere else, and gives the service /var/lib/kvfs, which kvcored.conf names.
+# Units are installed only with a system prefix: systemd looks nowhere else, and creates /var/lib/kvfs for kvcored.conf.
 UNITS := $(PREFIX)/lib/systemd/system
 CONFIG_DIR := $(DESTDIR)$(SYSCONFDIR)/kvfs
 CONFIGS := kvcored.conf kvsentinel.conf kvproxy.conf
@@ -324,7 +325,7 @@ install: all
 	[ -d $(CONFIG_DIR) ] || install -d $(CONFIG_DIR)
 	for name in $(CONFIGS); do [ -e $(CONFIG_DIR)/$$name ] || $(CONFIG_TEXT) >$(CONFIG_DIR)/$$name || exit; done
 
-# What is stored stays, and so does a configuration that somebody has changed.
+# Keeps the data, and any configuration file that was edited.
 uninstall:
 	rm -f $(addprefix $(DESTDIR)$(PREFIX)/bin/,kvcored kvsentinel kvproxy kv kvfs) $(DESTDIR)$(SBINDIR)/mount.kvfs
 	rm -rf $(DESTDIR)$(PREFIX)/libexec/kvfs
