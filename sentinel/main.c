@@ -21,7 +21,7 @@ struct daemon {
     uv_loop_t loop;
     struct settings settings;
     struct sentinel *sentinel;
-    struct end_signals signals;
+    struct shutdown_signals signals;
 };
 
 static error_t parse_option(int key, char *arg, struct argp_state *state)
@@ -61,7 +61,7 @@ static const char *read_command_line(int argc, char **argv)
 static void stop(void *user)
 {
     struct daemon *daemon = user;
-    end_signals_close(&daemon->signals);
+    shutdown_signals_close(&daemon->signals);
     sentinel_free(daemon->sentinel);
 }
 
@@ -72,7 +72,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
                           &daemon->sentinel, errmsg);
     if (rc < 0)
         return rc;
-    rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+    rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     if (rc < 0) {
         errmsg_set(errmsg, rc, "signals cannot be watched: %s", error_text(rc));
         stop(daemon);

@@ -49,14 +49,14 @@ __attribute__((format(printf, 2, 3))) static int refuse(struct parser *parser, c
 static char *next_word(struct parser *parser)
 {
     char *word = parser->rest;
-    for (size_t blank; (blank = text_blank_len(word));)
+    for (size_t blank; (blank = text_space_len(word));)
         word += blank;
     if (*word == '\0' || *word == '#')
         return NULL;
     char *end = word;
-    while (*end && !text_blank_len(end))
+    while (*end && !text_space_len(end))
         end++;
-    parser->rest = end + text_blank_len(end);
+    parser->rest = end + text_space_len(end);
     *end = '\0';
     return word;
 }

@@ -134,7 +134,7 @@ static void read_again(struct users_file *file, bool is_settled)
 static bool look(struct users_file *file)
 {
     bool has_changed = take_events(file);
-    has_changed |= file_stamp_renew(&file->stamp, file->path);
+    has_changed |= file_stamp_update(&file->stamp, file->path);
     if (has_changed)
         read_again(file, false);
     return has_changed;
@@ -156,7 +156,7 @@ static void on_events(uv_poll_t *watch, int status, int events)
     (void)status, (void)events;
     if (!take_events(file))
         return;
-    file_stamp_renew(&file->stamp, file->path);
+    file_stamp_update(&file->stamp, file->path);
     read_again(file, false);
 }
 
@@ -201,7 +201,7 @@ int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_c
     snprintf(file->path, sizeof file->path, "%s", path);
     file->on_change = on_change;
     file->owner = owner;
-    file_stamp_renew(&file->stamp, path);
+    file_stamp_update(&file->stamp, path);
     int rc = read_text(path, &file->text, errmsg);
     if (rc == 0)
         rc = parse(path, &file->text, &file->users, errmsg);

@@ -65,7 +65,7 @@ static bool is_comment(const char *text) { return *text == '#' || starts_with(te
 
 static const char *skip_spaces(const char *text)
 {
-    for (size_t len; (len = text_blank_len(text)) > 0;)
+    for (size_t len; (len = text_space_len(text)) > 0;)
         text += len;
     return text;
 }
@@ -127,7 +127,7 @@ bool config_lexer_value_is_omitted(const struct config_lexer *lexer, const char 
     bool is_later_line = false;
     for (const char *end; (end = skip_separator(text)) > text; text = end)
         is_later_line |= *text == '\n';
-    bool is_section = section && starts_with(text, section) && text_blank_len(text + strlen(section));
+    bool is_section = section && starts_with(text, section) && text_space_len(text + strlen(section));
     return !*text || (is_later_line && (is_assignment(text) || is_section));
 }
 
@@ -208,7 +208,7 @@ static int decode_quoted(struct config_lexer *lexer, struct errmsg *errmsg)
 static int decode_unquoted(struct config_lexer *lexer, const char *delimiters)
 {
     int rc = 0;
-    while (rc == 0 && *lexer->next && !strchr(delimiters, *lexer->next) && !text_blank_len(lexer->next))
+    while (rc == 0 && *lexer->next && !strchr(delimiters, *lexer->next) && !text_space_len(lexer->next))
         rc = starts_with(lexer->next, "${") ? decode_variable(lexer) : decode_literal(lexer, 1);
     return rc;
 }

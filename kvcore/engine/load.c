@@ -272,7 +272,7 @@ static void restore_expiry_clock(struct engine *engine)
     struct clock *clock = store->options.clock;
     const struct recovery *recovery = &engine->loading.recovery;
     struct expiry_checkpoint *checkpoint = &engine->checkpoint;
-    uint64_t boot_id = disk_run(engine->disk);
+    uint64_t boot_id = disk_boot_id(engine->disk);
     if (clock_checkpoint_load(engine->disk, checkpoint)) {
         int64_t ahead_ns = checkpoint->clock.wall_offset_ns, last_ns = recovery->time_ns;
         last_ns = recovery->index > checkpoint->index ? last_ns : INT64_MIN;
@@ -365,7 +365,7 @@ static void on_load_timer(uv_timer_t *timer)
 {
     struct engine *engine = timer->data;
     engine->store.loaded_percent = percent_of(&engine->loading);
-    progress_show_part(&engine->bar, atomic_load(&engine->loading.done), atomic_load(&engine->loading.total));
+    progress_show_bar(&engine->bar, atomic_load(&engine->loading.done), atomic_load(&engine->loading.total));
 }
 
 static void work_load(uv_work_t *work)
@@ -402,7 +402,7 @@ bool engine_load(struct engine *engine, void (*on_loaded)(void *user, int rc, co
 static void on_progress_now(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
     struct engine *engine = container_of(progress, struct engine, loading.progress);
-    progress_show_part(&engine->bar, done_bytes, total_bytes);
+    progress_show_bar(&engine->bar, done_bytes, total_bytes);
 }
 
 int engine_load_now(struct engine *engine, struct errmsg *errmsg)

@@ -67,7 +67,7 @@ int startup_plan_epoch(struct engine_loading *loading, struct disk *disk, bool r
     else if (is_member)
         inherit(loading);
     const struct recovered_state found = {loading->recovery.epoch, loading->recovery.index, tree_next_sequence(tree),
-                                          disk_run(disk), has_kept_all(loading)};
+                                          disk_boot_id(disk), has_kept_all(loading)};
     if (is_member)
         loading->is_complete = epoch_plan_member(&loading->conf, &found, random);
     else

@@ -32,7 +32,7 @@ struct daemon {
     struct replication membership;
     struct migrator_io *courier; /* NULL: there is none yet */
     int port;                    /* the first on which the server listens */
-    struct end_signals signals;
+    struct shutdown_signals signals;
     struct duty *duty;
     struct login login; /* at other nodes and sentinels */
     struct buf ready;   /* the addresses that the server listens on, until they are logged */
@@ -65,7 +65,7 @@ static void on_server_closed(void *user)
 /* Closes everything in order. The loop ends when that is done. */
 static void stop(struct daemon *daemon)
 {
-    end_signals_close(&daemon->signals);
+    shutdown_signals_close(&daemon->signals);
     duty_close(daemon->duty);
     server_free(daemon->server, on_server_closed, daemon);
 }
@@ -155,7 +155,7 @@ static int serve(struct daemon *daemon, const struct config *config, struct errm
     if (rc == 0)
         rc = open_duty(daemon, config, errmsg);
     if (rc == 0)
-        rc = end_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
+        rc = shutdown_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
         on_loaded(daemon, 0, "");
     return rc;

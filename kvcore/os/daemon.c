@@ -8,17 +8,18 @@
 
 static void on_signal(uv_signal_t *handle, int number)
 {
-    struct end_signals *signals = handle->data;
+    struct shutdown_signals *signals = handle->data;
     log_info("stopping: %s", strsignal(number));
-    signals->on_end(signals->user);
+    signals->on_shutdown(signals->user);
 }
 
-int end_signals_start(struct end_signals *signals, uv_loop_t *loop, void (*on_end)(void *user), void *user)
+int shutdown_signals_start(struct shutdown_signals *signals, uv_loop_t *loop, void (*on_shutdown)(void *user),
+                           void *user)
 {
-    static const int numbers[END_SIGNALS] = {SIGTERM, SIGINT, SIGHUP};
+    static const int numbers[SHUTDOWN_SIGNALS] = {SIGTERM, SIGINT, SIGHUP};
     int rc = 0;
-    *signals = (struct end_signals){.on_end = on_end, .user = user};
-    for (int i = 0; rc == 0 && i < END_SIGNALS; i++) {
+    *signals = (struct shutdown_signals){.on_shutdown = on_shutdown, .user = user};
+    for (int i = 0; rc == 0 && i < SHUTDOWN_SIGNALS; i++) {
         uv_signal_t *handle = &signals->handles[i];
         rc = uv_signal_init(loop, handle);
         if (rc < 0)
@@ -31,7 +32,7 @@ int end_signals_start(struct end_signals *signals, uv_loop_t *loop, void (*on_en
     return rc;
 }
 
-void end_signals_close(struct end_signals *signals)
+void shutdown_signals_close(struct shutdown_signals *signals)
 {
     for (int i = 0; i < signals->count; i++)
         uv_close((uv_handle_t *)&signals->handles[i], NULL);

@@ -1,26 +1,28 @@
-/* What a program that serves connections needs from its process: to hear when it is to stop, and enough files. */
+/* Process setup for daemons: shutdown signals and the limit on open files. */
 #ifndef KV_OS_DAEMON_H
 #define KV_OS_DAEMON_H
 
 #include <stdint.h>
 #include <uv.h>
 
-enum { END_SIGNALS = 3 };
+enum { SHUTDOWN_SIGNALS = 3 };
 
-/* Watches SIGTERM, SIGINT and SIGHUP, but for those that were ignored when the program started. */
-struct end_signals {
-    uv_signal_t handles[END_SIGNALS];
-    int count; /* that are in the loop */
-    void (*on_end)(void *user);
+/* Handlers for SIGTERM, SIGINT and SIGHUP. A signal that was ignored at program start stays ignored. */
+struct shutdown_signals {
+    uv_signal_t handles[SHUTDOWN_SIGNALS];
+    int count; /* number of initialized handles */
+    void (*on_shutdown)(void *user);
     void *user;
 };
 
-/* Each signal is logged, and calls on_end. After one of libuv's errors end_signals_close is still to be called. */
-int end_signals_start(struct end_signals *signals, uv_loop_t *loop, void (*on_end)(void *user), void *user);
-/* Accepts a zeroed struct. It must stay until the loop has ended. */
-void end_signals_close(struct end_signals *signals);
+/* Installs the handlers, which log the signal and call on_shutdown. Returns a libuv error on failure; the caller must
+ * still call shutdown_signals_close. */
+int shutdown_signals_start(struct shutdown_signals *signals, uv_loop_t *loop, void (*on_shutdown)(void *user),
+                           void *user);
+/* Closes the handlers. Accepts a zeroed struct. The struct must stay valid until the loop has ended. */
+void shutdown_signals_close(struct shutdown_signals *signals);
 
-/* Raises the limit of open files as far as it may be. */
+/* Raises the soft limit on open files to the hard limit. */
 void daemon_raise_file_limit(void);
 
 #endif

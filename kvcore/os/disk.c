@@ -1,8 +1,9 @@
-/* The machine's disk behind the seam. The only decision here is how to write a stream (DISK_STREAM): with O_DIRECT. A
- * stream's pages in the cache would count towards the limit at which the kernel makes every writer wait
- * (vm.dirty_ratio), also the log's, and would push out pages that are needed. If a file system or disk refuses
- * O_DIRECT, each write is started at once (sync_file_range(2)), so that few dirty pages pile up. The log's own
- * small writes gave no reason to choose: on ext4 none of them waited for a stream, however that was written.
+/* Implements the disk interface with system calls.
+ *
+ * Streams (DISK_STREAM) are written with O_DIRECT. In the page cache they would evict useful pages and count towards
+ * vm.dirty_ratio, at which the kernel throttles every writer, including the log. If the file system or device rejects
+ * O_DIRECT, writeback starts after each write (sync_file_range(2)), so that few dirty pages accumulate. The latency of
+ * the log's small writes did not affect this choice: on ext4 none of them waited for a stream with either method.
  */
 #include "kvcore/os/disk.h"
 
@@ -18,12 +19,12 @@
 #include <unistd.h>
 
 struct system_disk {
-    struct disk disk; /* first */
-    int fd;           /* of the directory */
+    struct disk disk; /* must be first */
+    int fd;           /* the directory */
 };
 
 struct system_file {
-    struct disk_file file; /* first */
+    struct disk_file file; /* must be first */
     int fd;
     bool stream; /* opened for writing with DISK_STREAM */
 };
@@ -33,23 +34,24 @@ static int file_fd(const struct disk_file *file) { return ((const struct system_
 static struct system_file *file_of(struct disk_file *file) { return (struct system_file *)file; }
 static int result(int rc) { return rc < 0 ? -errno : 0; }
 
-static int open_stream(int directory, const char *name, int how)
+static int open_stream(int directory, const char *name, int open_flags)
 {
-    int fd = openat(directory, name, how | O_DIRECT, 0600);
-    return fd < 0 && errno == EINVAL ? openat(directory, name, how, 0600) : fd;
+    int fd = openat(directory, name, open_flags | O_DIRECT, 0600);
+    return fd < 0 && errno == EINVAL ? openat(directory, name, open_flags, 0600) : fd;
 }
 
 static int system_open(struct disk *disk, const char *name, unsigned flags, struct disk_file **ret_file)
 {
-    int how = O_CLOEXEC | O_NOFOLLOW | (flags & DISK_WRITE ? O_RDWR : O_RDONLY);
-    how |= flags & DISK_CREATE ? O_CREAT : 0;
-    how |= flags & DISK_EXCLUSIVE ? O_EXCL : 0;
-    how |= flags & DISK_TRUNCATE ? O_TRUNC : 0;
+    int open_flags = O_CLOEXEC | O_NOFOLLOW | (flags & DISK_WRITE ? O_RDWR : O_RDONLY);
+    open_flags |= flags & DISK_CREATE ? O_CREAT : 0;
+    open_flags |= flags & DISK_EXCLUSIVE ? O_EXCL : 0;
+    open_flags |= flags & DISK_TRUNCATE ? O_TRUNC : 0;
     struct system_file *file = malloc(sizeof *file);
     if (!file)
         return -ENOMEM;
     *file = (struct system_file){.file = {disk}, .stream = flags & DISK_STREAM && flags & DISK_WRITE};
-    file->fd = file->stream ? open_stream(directory_fd(disk), name, how) : openat(directory_fd(disk), name, how, 0600);
+    file->fd = file->stream ? open_stream(directory_fd(disk), name, open_flags)
+                            : openat(directory_fd(disk), name, open_flags, 0600);
     if (file->fd >= 0 && flags & DISK_STREAM)
         posix_fadvise(file->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     if (file->fd < 0) {
@@ -83,8 +85,8 @@ static int64_t system_read(struct disk_file *file, uint64_t offset, void *bytes,
     return (int64_t)done;
 }
 
-/* Switches the file to the page cache. False: it is not opened with O_DIRECT. */
-static bool leave_direct(struct system_file *file)
+/* Switches the file to buffered I/O. Returns false if it was not using O_DIRECT. */
+static bool disable_direct_io(struct system_file *file)
 {
     int flags = file->stream ? fcntl(file->fd, F_GETFL) : 0;
     return flags & O_DIRECT && fcntl(file->fd, F_SETFL, flags & ~O_DIRECT) == 0;
@@ -97,7 +99,7 @@ static int system_write(struct disk_file *file, uint64_t offset, const void *byt
         bool is_sliced = !file_of(file)->stream && length - done > LIVENESS_STEP_BYTES;
         size_t step = is_sliced ? LIVENESS_STEP_BYTES : length - done;
         ssize_t put = pwrite(file_fd(file), (const char *)bytes + done, step, (off_t)(offset + done));
-        if (put < 0 && (errno == EINTR || (errno == EINVAL && leave_direct(file_of(file)))))
+        if (put < 0 && (errno == EINTR || (errno == EINVAL && disable_direct_io(file_of(file)))))
             continue;
         if (put < 0)
             return -errno;
@@ -134,7 +136,7 @@ static int system_size(struct disk_file *file, uint64_t *ret_size)
     return 0;
 }
 
-static int system_born(struct disk_file *file, int64_t *ret_time_ns)
+static int system_birth_time(struct disk_file *file, int64_t *ret_time_ns)
 {
     struct statx stat;
     int rc = result(statx(file_fd(file), "", AT_EMPTY_PATH, STATX_BTIME, &stat));
@@ -175,17 +177,16 @@ static int system_list(struct disk *disk, disk_on_name *on_name, void *user)
 
 static int system_sync_names(struct disk *disk) { return result(fsync(directory_fd(disk))); }
 
-static uint64_t system_room(struct disk *disk)
+static uint64_t system_free_bytes(struct disk *disk)
 {
     struct statvfs stat;
     return fstatvfs(directory_fd(disk), &stat) == 0 ? (uint64_t)stat.f_bavail * stat.f_frsize : UINT64_MAX;
 }
 
-/* The kernel's number of the mount that the directory is on, never used again (statx(2), Linux 6.8). 0: an older
- * kernel, or it says no such thing. */
-static uint64_t mount_of(const struct disk *disk)
+/* Returns the id of the directory's mount, which the kernel never reuses (statx(2), Linux 6.8), or 0 if unavailable. */
+static uint64_t unique_mount_id(const struct disk *disk)
 {
-    enum { MOUNT_ID_UNIQUE = 0x4000, AT_MOUNT_ID = 144 / 8 }; /* older headers name neither */
+    enum { MOUNT_ID_UNIQUE = 0x4000, AT_MOUNT_ID = 144 / 8 }; /* missing from older headers */
     union {
         struct statx stat;
         uint64_t words[sizeof(struct statx) / 8];
@@ -195,9 +196,9 @@ static uint64_t mount_of(const struct disk *disk)
     return found.stat.stx_mask & MOUNT_ID_UNIQUE ? found.words[AT_MOUNT_ID] : 0;
 }
 
-/* Digits of the kernel's boot id, a random UUID (random(4)), with the mount: a disk that was pulled out has lost what
- * was not synced, though the machine runs on. */
-static uint64_t system_run(struct disk *disk)
+/* Combines the kernel's boot id (random(4)) with the mount id, because an unplugged disk loses unsynced data without a
+ * reboot. */
+static uint64_t system_boot_id(struct disk *disk)
 {
     unsigned long long high = 0, low = 0;
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
@@ -205,7 +206,7 @@ static uint64_t system_run(struct disk *disk)
         return 0;
     int found = fscanf(file, "%8llx-%*x-%*x-%*x-%*4x%8llx", &high, &low);
     fclose(file);
-    return found == 2 ? (high << 32 | low) ^ mount_of(disk) * 0x9e3779b97f4a7c15ull : 0;
+    return found == 2 ? (high << 32 | low) ^ unique_mount_id(disk) * 0x9e3779b97f4a7c15ull : 0;
 }
 
 static void system_free(struct disk *disk)
@@ -222,14 +223,14 @@ static const struct disk_ops system_ops = {
     .allocate = system_allocate,
     .truncate = system_truncate,
     .size = system_size,
-    .born = system_born,
+    .birth_time = system_birth_time,
     .sync = system_sync,
     .rename = system_rename,
     .remove = system_remove,
     .list = system_list,
     .sync_names = system_sync_names,
-    .room = system_room,
-    .run = system_run,
+    .free_bytes = system_free_bytes,
+    .boot_id = system_boot_id,
     .free = system_free,
 };
 
@@ -282,7 +283,10 @@ int disk_allocate(struct disk_file *file, uint64_t offset, uint64_t length)
 
 int disk_truncate(struct disk_file *file, uint64_t size) { return file->disk->ops->truncate(file, size); }
 int disk_size(struct disk_file *file, uint64_t *ret_size) { return file->disk->ops->size(file, ret_size); }
-int disk_born(struct disk_file *file, int64_t *ret_time_ns) { return file->disk->ops->born(file, ret_time_ns); }
+int disk_birth_time(struct disk_file *file, int64_t *ret_time_ns)
+{
+    return file->disk->ops->birth_time(file, ret_time_ns);
+}
 int disk_sync(struct disk_file *file) { return file->disk->ops->sync(file); }
 
 int disk_rename(struct disk *disk, const char *from, const char *to) { return disk->ops->rename(disk, from, to); }
@@ -290,5 +294,5 @@ int disk_remove(struct disk *disk, const char *name) { return disk->ops->remove(
 
 int disk_list(struct disk *disk, disk_on_name *on_name, void *user) { return disk->ops->list(disk, on_name, user); }
 int disk_sync_names(struct disk *disk) { return disk->ops->sync_names(disk); }
-uint64_t disk_room(struct disk *disk) { return disk->ops->room(disk); }
-uint64_t disk_run(struct disk *disk) { return disk->ops->run(disk); }
+uint64_t disk_free_bytes(struct disk *disk) { return disk->ops->free_bytes(disk); }
+uint64_t disk_boot_id(struct disk *disk) { return disk->ops->boot_id(disk); }

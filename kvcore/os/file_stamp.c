@@ -3,7 +3,7 @@
 #include <string.h>
 #include <sys/stat.h>
 
-bool file_stamp_renew(struct file_stamp *stamp, const char *path)
+bool file_stamp_update(struct file_stamp *stamp, const char *path)
 {
     struct stat found;
     struct file_stamp before = *stamp;

@@ -1,17 +1,17 @@
-/* Tells whether a file has changed or was replaced, without reading it. */
+/* Detects that a file was modified or replaced, without reading it. */
 #ifndef KV_OS_FILE_STAMP_H
 #define KV_OS_FILE_STAMP_H
 
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Zeroed: there is no such file. */
+/* All fields are zero if the file does not exist. */
 struct file_stamp {
     uint64_t device, inode, bytes;
-    int64_t changed_ns; /* its ctime, which unlike mtime no program can set back */
+    int64_t changed_ns; /* ctime, which unlike mtime cannot be set back */
 };
 
-/* Makes the stamp that of the file as it is now. True: it was another. Symlinks are followed. */
-bool file_stamp_renew(struct file_stamp *stamp, const char *path);
+/* Updates the stamp from the file, following symlinks. Returns whether the stamp has changed. */
+bool file_stamp_update(struct file_stamp *stamp, const char *path);
 
 #endif

@@ -9,16 +9,17 @@
 
 struct socket_path {
     char text[sizeof(((struct sockaddr_un *)0)->sun_path)];
-    int directory; /* the open directory; -1: the path was short enough */
+    int directory; /* the open directory, or -1 if the path was short enough */
 };
 
-/* Close the path when bind(2) or connect(2) has returned; for a socket that was bound, when the socket has been
- * removed. -ENAMETOOLONG: the socket's name alone is too long; or the error of open(2) for the directory. */
+/* Prepares a path. Close it after connect(2) has returned or, for a bound socket, after the socket has been unlinked.
+ * Returns -ENAMETOOLONG if the last component alone is too long, or the error from opening the directory. */
 int socket_path_open(struct socket_path *path, const char *text);
 void socket_path_close(struct socket_path *path);
 
-/* Does a server answer at this socket? 0, or the error of connect(2): -ENOENT: no socket; -ECONNREFUSED: no server, or
- * not a socket; -EAGAIN: a server whose queue is full. Never waits. */
+/* Checks without blocking whether a server is listening on the socket. Returns 0 or the error of connect(2): -ENOENT if
+ * the file is missing, -ECONNREFUSED if there is no server or the file is not a socket, -EAGAIN if the server's backlog
+ * is full. */
 int socket_path_probe(const char *text);
 
 #endif

@@ -21,7 +21,7 @@ struct proxy_daemon {
     uv_loop_t loop;
     struct proxy_settings settings;
     struct proxy proxy;
-    struct end_signals signals;
+    struct shutdown_signals signals;
     bool stopping;
 };
 
@@ -62,7 +62,7 @@ static int start(struct proxy_daemon *daemon, struct errmsg *errmsg)
         rc = listeners_add_all(&daemon->proxy.listeners, settings->listen, settings->listen_count, settings->unix_path,
                                auth_config_scheme(&settings->auth), &ready, errmsg);
     if (rc == 0)
-        rc = end_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
+        rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     for (int i = 0; i < daemon->signals.count; i++)
         uv_unref((uv_handle_t *)&daemon->signals.handles[i]); /* a second signal must not interrupt the shutdown */
     if (rc == 0) {
@@ -89,7 +89,7 @@ int main(int argc, char **argv)
     if (started < 0)
         fprintf(stderr, "kvproxy: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
-    end_signals_close(&daemon.signals);
+    shutdown_signals_close(&daemon.signals);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     tls_free(daemon.settings.store.login.tls);
     int rc = uv_loop_close(&daemon.loop);

@@ -4,11 +4,11 @@
 
 #include "kvcore/base/bytes.h"
 
-/* The caller frees the text. */
+/* Returns the encoded string, which the caller must free. */
 char *base64_encode(struct bytes bytes);
 
-/* Decodes to `to`, which needs 3 bytes for each 4 of the text, and may be the text itself. Ignores line ends and
- * blanks; the '=' at the end may be missing. False: the text is not base64. */
+/* Decodes into `to`, which needs 3 bytes for every 4 of input and may be the input itself. Whitespace is ignored, and
+ * the '=' padding is optional. Returns false if the text is not valid base64. */
 bool base64_decode(struct bytes text, char *to, size_t *ret_len);
 
 #endif

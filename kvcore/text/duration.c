@@ -10,8 +10,7 @@ static const struct {
     int64_t ms;
 } units[] = {{"ms", 1}, {"s", 1000}, {"m", 60000}, {"h", 3600000}, {"d", 86400000}, {"w", 604800000}};
 
-/* Parses digits and at most one point, and multiplies by `scale`: "1.5" with scale 1000 is 1500. Cuts off fractions of
- * 1. */
+/* Parses a decimal number and multiplies it by `scale`, truncating the result: "1.5" with scale 1000 is 1500. */
 static int number_parse(const char **text, int64_t scale, int64_t *ret_value)
 {
     const char *at = *text;
@@ -35,7 +34,7 @@ static int number_parse(const char **text, int64_t scale, int64_t *ret_value)
     return 0;
 }
 
-/* Finds the unit at `text`: its length in ms and the length of its name. No unit means seconds. */
+/* Parses the unit at `text` into the length of its name and its value in milliseconds. The default unit is seconds. */
 static int unit_find(const char *text, size_t *ret_len, int64_t *ret_ms)
 {
     size_t len = strspn(text, "abcdefghijklmnopqrstuvwxyz");

@@ -1,8 +1,8 @@
-/* Hexadecimal digits, as people write them in escapes. */
+/* Parses hexadecimal digits in escape sequences. */
 #ifndef KV_TEXT_HEX_H
 #define KV_TEXT_HEX_H
 
-/* The value of a digit in upper or lower case; -1: this is no hexadecimal digit. */
+/* Returns the value of an upper- or lower-case hexadecimal digit, or -1 for any other character. */
 static inline int hex_digit(char letter)
 {
     if (letter >= '0' && letter <= '9')

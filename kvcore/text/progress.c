@@ -8,11 +8,11 @@
 
 enum { SHOW_NS = 200000000, BAR_CELLS = 24 };
 
-void progress_begin(struct progress *progress, const char *what, bool quiet)
+void progress_begin(struct progress *progress, const char *label, bool quiet)
 {
     uint64_t now_ns = (uint64_t)clock_now_ms() * 1000000;
     *progress = (struct progress){
-        .what = what, .wanted = !quiet && isatty(STDERR_FILENO), .started_ns = now_ns, .shown_ns = now_ns};
+        .label = label, .enabled = !quiet && isatty(STDERR_FILENO), .started_ns = now_ns, .shown_ns = now_ns};
 }
 
 struct size_text progress_size(uint64_t bytes)
@@ -39,13 +39,13 @@ static void show_bar(uint64_t bytes, uint64_t total_bytes, double seconds)
         fprintf(stderr, ", %.0f s left", seconds * (1 - part) / part);
 }
 
-/* Begins the line if it is time for an update. */
+/* Starts the line and returns true if an update is due. */
 static bool begin_line(struct progress *progress, double *ret_seconds)
 {
     uint64_t now_ns = (uint64_t)clock_now_ms() * 1000000;
-    if (!progress->wanted || now_ns - progress->shown_ns < SHOW_NS)
+    if (!progress->enabled || now_ns - progress->shown_ns < SHOW_NS)
         return false;
-    fprintf(stderr, "\r\033[K%s:", progress->what);
+    fprintf(stderr, "\r\033[K%s:", progress->label);
     progress->shown_ns = now_ns;
     progress->shown = true;
     *ret_seconds = (double)(now_ns - progress->started_ns) / 1e9;
@@ -64,7 +64,7 @@ void progress_show(struct progress *progress, uint64_t items, uint64_t bytes, ui
         fprintf(stderr, ", %s/s", progress_size((uint64_t)((double)bytes / seconds)).text);
 }
 
-void progress_show_part(struct progress *progress, uint64_t done, uint64_t total)
+void progress_show_bar(struct progress *progress, uint64_t done, uint64_t total)
 {
     double seconds;
     if (total && begin_line(progress, &seconds))

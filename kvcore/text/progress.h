@@ -1,5 +1,4 @@
-/* Shows the progress of long work on one line of stderr, which is rewritten again and again. Shows nothing if stderr is
- * not a terminal. */
+/* A one-line progress indicator on stderr. Prints nothing if stderr is not a terminal. */
 #ifndef KV_TEXT_PROGRESS_H
 #define KV_TEXT_PROGRESS_H
 
@@ -7,26 +6,26 @@
 #include <stdint.h>
 
 struct progress {
-    const char *what; /* name of the work: "import"; static */
-    bool wanted;      /* stderr is a terminal, and the user did not ask for quiet */
-    bool shown;       /* the line is on the terminal now */
+    const char *label; /* static name of the operation, such as "import" */
+    bool enabled;      /* stderr is a terminal and quiet mode is off */
+    bool shown;        /* the line is currently displayed */
     uint64_t started_ns;
     uint64_t shown_ns;
 };
 
-void progress_begin(struct progress *progress, const char *what, bool quiet);
+void progress_begin(struct progress *progress, const char *label, bool quiet);
 
-/* Updates the line. Cheap to call often: it writes a few times a second. With total_bytes it shows a bar and the time
- * left; with 0 (unknown) it shows rates. */
+/* Updates the line, at most a few times per second, so it is cheap to call often. Shows a bar and the remaining time,
+ * or the transfer rate if total_bytes is 0 (unknown). */
 void progress_show(struct progress *progress, uint64_t items, uint64_t bytes, uint64_t total_bytes);
 
-/* Shows only the bar: for work whose parts mean nothing to the user. */
-void progress_show_part(struct progress *progress, uint64_t done, uint64_t total);
+/* Shows only the bar, for work whose units are meaningless to the user. */
+void progress_show_bar(struct progress *progress, uint64_t done, uint64_t total);
 
-/* Removes the line: call it before printing a message, and at the end. */
+/* Erases the line. Call this before printing a message, and when the operation ends. */
 void progress_clear(struct progress *progress);
 
-/* "512 B", "1.4 MiB" */
+/* A formatted size, such as "512 B" or "1.4 MiB". */
 struct size_text {
     char text[16];
 };

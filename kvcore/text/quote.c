@@ -3,7 +3,7 @@
 #include "kvcore/text/hex.h"
 #include "kvcore/text/utf8.h"
 
-/* Is there a control character: C0, DEL, or C1 as UTF-8? */
+/* Returns whether the character at `at` is a control character: C0, DEL, or C1 in UTF-8. */
 static bool is_control(struct bytes bytes, size_t at)
 {
     unsigned char byte = (unsigned char)bytes.data[at];
@@ -38,7 +38,7 @@ static void quote_plain(FILE *out, struct bytes name)
 
 void quote_escaped(FILE *out, struct bytes name)
 {
-    static const char letters[] = "abtnvfr"; /* of the bytes 7 to 13 */
+    static const char letters[] = "abtnvfr"; /* escapes for the bytes 7 to 13 */
     fputs("$'", out);
     for (size_t at = 0, len; at < name.len; at += len) {
         unsigned char byte = (unsigned char)name.data[at];
@@ -58,8 +58,8 @@ void quote_escaped(FILE *out, struct bytes name)
     fputc('\'', out);
 }
 
-/* Decodes the escape at `text`, which points behind its backslash. Returns the length of the escape; 0: it is not
- * valid. */
+/* Decodes the escape sequence at `text`, which points after the backslash. Returns its length, or 0 if it is
+ * invalid. */
 static size_t read_escape(const char *text, size_t len, char *ret_byte)
 {
     static const char letters[] = "abtnvfre'\"\\", bytes[] = "\a\b\t\n\v\f\r\033'\"\\";
@@ -80,7 +80,7 @@ static size_t read_escape(const char *text, size_t len, char *ret_byte)
     return at > (base == 16) && byte <= 0xff ? at : 0;
 }
 
-bool quote_undo(char *text, size_t *len)
+bool quote_unescape(char *text, size_t *len)
 {
     size_t end = *len - 1, to = 0;
     if (!quote_is_escaped(bytes_make(text, *len)) || *len < 3 || text[end] != '\'')

@@ -1,5 +1,6 @@
-/* Quotes names so that a terminal and a shell read them right, in the way of ls(1): 'it'\''s', and $'a\nb' for a name
- * with control bytes or invalid UTF-8. */
+/* Quotes names safely for a terminal and a shell, as ls(1) does: 'it'\''s', or $'a\nb' for a name with control
+ * characters or invalid UTF-8.
+ */
 #ifndef KV_TEXT_QUOTE_H
 #define KV_TEXT_QUOTE_H
 
@@ -7,21 +8,21 @@
 
 #include <stdio.h>
 
-/* Would a shell or a terminal misread the name without quotes? */
+/* Returns whether a shell or a terminal would misinterpret the unquoted name. */
 bool quote_needed(struct bytes name);
 
-/* Writes the name in quotes, needed or not. */
+/* Writes the name in quotes, even if it does not need them. */
 void quote_name(FILE *out, struct bytes name);
 
-/* quote_escaped writes the name as $'...', needed or not. quote_undo decodes such a text in place; false: the text has
- * another form. */
+/* quote_escaped always writes the name as $'...'. quote_unescape decodes that form in place, and returns false if the
+ * text is malformed. */
 void quote_escaped(FILE *out, struct bytes name);
-bool quote_undo(char *text, size_t *len);
+bool quote_unescape(char *text, size_t *len);
 
-/* Does the text begin like the output of quote_escaped? */
+/* Returns whether the text starts like the output of quote_escaped. */
 bool quote_is_escaped(struct bytes text);
 
-/* Does the name contain control bytes or invalid UTF-8? */
+/* Returns whether the name contains control characters or invalid UTF-8. */
 bool quote_needs_escapes(struct bytes name);
 
 #endif

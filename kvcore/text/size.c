@@ -6,7 +6,7 @@
 #include <string.h>
 #include <strings.h>
 
-/* Reads the digits behind a decimal point, as a part of 1. */
+/* Reads the digits after a decimal point as a fraction. */
 static double read_fraction(const char **text)
 {
     double fraction = 0, weight = 1;

@@ -1,7 +1,7 @@
 #include "kvcore/text/utf8.h"
 
-/* The length of the valid UTF-8 sequence at the front; 0: there is none (Unicode 15, table 3-7). */
-static size_t sequence(const unsigned char *at, size_t len)
+/* Returns the length of the first UTF-8 sequence, or 0 if it is invalid (Unicode 15, table 3-7). */
+static size_t sequence_len(const unsigned char *at, size_t len)
 {
     unsigned char first = at[0], low = 0x80, high = 0xbf;
     size_t count;
@@ -11,12 +11,12 @@ static size_t sequence(const unsigned char *at, size_t len)
         count = 2;
     } else if (first >= 0xe0 && first <= 0xef) {
         count = 3;
-        low = first == 0xe0 ? 0xa0 : low;   /* refuses overlong sequences */
-        high = first == 0xed ? 0x9f : high; /* refuses surrogates */
+        low = first == 0xe0 ? 0xa0 : low;   /* rejects overlong sequences */
+        high = first == 0xed ? 0x9f : high; /* rejects surrogates */
     } else if (first >= 0xf0 && first <= 0xf4) {
         count = 4;
-        low = first == 0xf0 ? 0x90 : low;   /* refuses overlong sequences */
-        high = first == 0xf4 ? 0x8f : high; /* refuses code points above U+10FFFF */
+        low = first == 0xf0 ? 0x90 : low;   /* rejects overlong sequences */
+        high = first == 0xf4 ? 0x8f : high; /* rejects code points above U+10FFFF */
     } else {
         return 0;
     }
@@ -28,7 +28,10 @@ static size_t sequence(const unsigned char *at, size_t len)
     return count;
 }
 
-size_t utf8_len(struct bytes text, size_t at) { return sequence((const unsigned char *)text.data + at, text.len - at); }
+size_t utf8_len(struct bytes text, size_t at)
+{
+    return sequence_len((const unsigned char *)text.data + at, text.len - at);
+}
 
 bool utf8_valid(struct bytes text)
 {
@@ -44,7 +47,7 @@ bool utf8_valid(struct bytes text)
                 continue;
             }
         }
-        size_t len = sequence(at, (size_t)(end - at));
+        size_t len = sequence_len(at, (size_t)(end - at));
         if (len == 0)
             return false;
         at += len;

@@ -1,10 +1,10 @@
-/* Checks UTF-8 as RFC 3629 defines it: no surrogates, nothing overlong, code points up to U+10FFFF. */
+/* Validates UTF-8 according to RFC 3629: no surrogates, no overlong sequences, and no code points above U+10FFFF. */
 #ifndef KV_TEXT_UTF8_H
 #define KV_TEXT_UTF8_H
 
 #include "kvcore/base/bytes.h"
 
-/* The length of the valid sequence that begins at `at`; 0: there is none. */
+/* Returns the length of the sequence that starts at `at`, or 0 if it is invalid. */
 size_t utf8_len(struct bytes text, size_t at);
 
 bool utf8_valid(struct bytes text);

@@ -168,7 +168,7 @@ static bool files_have_changed(struct loaded *loaded)
 {
     bool changed = false;
     for (int i = 0; i < FILES; i++)
-        changed |= loaded->paths[i][0] && file_stamp_renew(&loaded->stamps[i], loaded->paths[i]);
+        changed |= loaded->paths[i][0] && file_stamp_update(&loaded->stamps[i], loaded->paths[i]);
     return changed;
 }
 

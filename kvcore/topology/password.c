@@ -13,7 +13,7 @@ int password_read_stream(FILE *file, const char *name, char *ret_password, size_
         return errmsg_set(errmsg, rc, "%s: %s", name, strerror(-rc));
     }
     line[strcspn(line, "\r\n")] = '\0';
-    const char *password = line + text_mark_len(bytes_of(line));
+    const char *password = line + text_bom_len(bytes_of(line));
     bool is_valid = password[0] && !text_is_utf16(bytes_of(password)) && strlen(password) < password_bytes;
     if (is_valid)
         memcpy(ret_password, password, strlen(password) + 1);

@@ -517,14 +517,14 @@ static const struct disk_ops sim_ops = {
     .allocate = sim_allocate,
     .truncate = sim_truncate,
     .size = sim_size,
-    .born = sim_born,
+    .birth_time = sim_born,
     .sync = sim_sync,
     .rename = sim_rename,
     .remove = sim_remove,
     .list = sim_list,
     .sync_names = sim_sync_names,
-    .room = sim_room,
-    .run = sim_run,
+    .free_bytes = sim_room,
+    .boot_id = sim_run,
     .free = sim_free,
 };
 

@@ -276,7 +276,7 @@ static int await_change(struct migration_run *run, unsigned done, unsigned total
     int rc = 0;
     while (rc == 0 && !is_newer && clock_now_ms() - started_ms < READ_MS) {
         int64_t pause_ms = POLL_FIRST_MS + (clock_now_ms() - started_ms) / 4;
-        progress_show_part(&admin->progress, done, total);
+        progress_show_bar(&admin->progress, done, total);
         cluster_pause(admin, (uint32_t)(pause_ms < POLL_LAST_MS ? pause_ms : POLL_LAST_MS), INT64_MAX);
         for (uint32_t from = 1; rc == 0 && from < run->source_end; from++)
             if (run->sources[from].migration)

@@ -219,7 +219,7 @@ static int await_replica(struct cluster_admin *admin, const struct map_shard *sh
             return rc;
         if (percent >= 0) {
             deadline_ms = cluster_deadline(admin);
-            progress_show_part(&admin->progress, (uint64_t)percent, 100);
+            progress_show_bar(&admin->progress, (uint64_t)percent, 100);
         }
     } while (cluster_pause(admin, CLUSTER_POLL_MS / 2, deadline_ms));
     cluster_fail(admin, 0, "see its log");

@@ -34,7 +34,7 @@ struct check_run {
 
 static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
-    progress_show_part(&((struct check_run *)progress)->line, done_bytes, total_bytes);
+    progress_show_bar(&((struct check_run *)progress)->line, done_bytes, total_bytes);
 }
 
 static void raise_exit_code(struct check_run *check, int exit_code)

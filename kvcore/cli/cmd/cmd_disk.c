@@ -51,8 +51,8 @@ static int await_snapshot(struct cli *cli, uint64_t *index)
             cli_error(cli, "the snapshot failed; see the server's log and `kv info persistence` for the cause");
             return EXIT_FAILED;
         }
-        progress_show_part(&bar, kv_reply_number(info, "persistence.snapshot_done"),
-                           kv_reply_number(info, "persistence.snapshot_total"));
+        progress_show_bar(&bar, kv_reply_number(info, "persistence.snapshot_done"),
+                          kv_reply_number(info, "persistence.snapshot_total"));
         idle_polls = kv_reply_number(info, "persistence.snapshot_running") ? 0 : idle_polls + 1;
         if (idle_polls && idle_polls % IDLE_POLLS_MAX == 0)
             exit_code = request_again(cli, index);

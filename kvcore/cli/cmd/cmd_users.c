@@ -111,7 +111,7 @@ struct user_edit {
 /* Returns the start of the user's line, or the end of the text if the user has none. */
 static const char *find_line(struct bytes text, const char *name)
 {
-    const char *end = text.data + text.len, *line = text.data + text_mark_len(text);
+    const char *end = text.data + text.len, *line = text.data + text_bom_len(text);
     while (line < end) {
         const char *word = skip(line, end, " \t", true), *rest = skip(word, end, " \t\r\n", false);
         if (bytes_equal(bytes_make(word, (size_t)(rest - word)), bytes_of(name)))

@@ -33,7 +33,7 @@ static int decode(struct text_reader *reader, size_t line, struct text_field *fi
 {
     if (!utf8_valid(bytes_make(field->data, field->len)))
         return text_format_fail(reader, line, "invalid UTF-8: save the text as UTF-8, or write such bytes as $'\\377'");
-    if (quote_is_escaped(bytes_make(field->data, field->len)) && !quote_undo(field->data, &field->len))
+    if (quote_is_escaped(bytes_make(field->data, field->len)) && !quote_unescape(field->data, &field->len))
         return text_format_fail(reader, line,
                                 "text that starts with $' must end with ' and contain only valid shell escapes");
     return 0;
@@ -58,7 +58,7 @@ int text_format_parse(struct text_table *table, enum text_format format, struct 
     if (rc < 0)
         return rc;
     reader.end = table->text.data + table->text.len - 1;
-    reader.at = table->text.data + text_mark_len(buf_bytes(&table->text));
+    reader.at = table->text.data + text_bom_len(buf_bytes(&table->text));
     return format == TEXT_FORMAT_LINES  ? text_format_read_lines(&reader)
            : format == TEXT_FORMAT_JSON ? text_format_read_json(&reader)
                                         : text_format_read_csv(&reader);

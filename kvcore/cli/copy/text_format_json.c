@@ -101,7 +101,7 @@ static int decode_key(struct json_reader *json, size_t line, const json_t *value
     if (!json_is_string(value))
         return text_format_fail(json->reader, line, "expected a quoted key");
     struct bytes key = store_decoded(json, bytes_make(json_string_value(value), json_string_length(value)));
-    if (quote_is_escaped(key) && !quote_undo((char *)key.data, &key.len))
+    if (quote_is_escaped(key) && !quote_unescape((char *)key.data, &key.len))
         return text_format_fail(json->reader, line,
                                 "a key that starts with $' must end with ' and contain only valid shell escapes");
     *ret_key = key;

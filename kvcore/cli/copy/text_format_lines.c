@@ -8,18 +8,18 @@ static struct text_field field_between(char *from, char *to) { return (struct te
 /* Parses a line without a tab as the shell's `read` does, ignoring white space around and between key and value. */
 static int split_at_space(struct text_reader *reader, char *at, char *end)
 {
-    while (text_blank_len(at))
-        at += text_blank_len(at);
+    while (text_space_len(at))
+        at += text_space_len(at);
     char *key = at, *last; /* `last`: end of the last non-space character */
-    while (at < end && !text_blank_len(at))
+    while (at < end && !text_space_len(at))
         at++;
     struct text_field key_field = field_between(key, at);
-    while (text_blank_len(at))
-        at += text_blank_len(at);
+    while (text_space_len(at))
+        at += text_space_len(at);
     if (at >= end)
         return text_format_fail(reader, reader->line, "there is no value: separate key and value with a tab");
     for (char *text = last = at; text < end;) {
-        size_t blank = text_blank_len(text);
+        size_t blank = text_space_len(text);
         text += blank ? blank : 1;
         last = blank ? last : text;
     }
@@ -28,8 +28,8 @@ static int split_at_space(struct text_reader *reader, char *at, char *end)
 
 static bool is_blank(const char *at, const char *end)
 {
-    while (at < end && text_blank_len(at))
-        at += text_blank_len(at);
+    while (at < end && text_space_len(at))
+        at += text_space_len(at);
     return at >= end;
 }
 
@@ -63,7 +63,7 @@ int text_format_read_lines(struct text_reader *reader)
  * it. */
 static bool has_outer_space(struct bytes text)
 {
-    return text.len && (text_blank_len(text.data) || text.data[text.len - 1] == ' ');
+    return text.len && (text_space_len(text.data) || text.data[text.len - 1] == ' ');
 }
 
 static void write_text(FILE *out, struct bytes text)

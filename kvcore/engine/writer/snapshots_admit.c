@@ -40,7 +40,7 @@ void snapshots_update_budget(struct snapshots *snapshots)
     struct disk_budget *budget = &snapshots->budget;
     struct aof_writer *writer = snapshots->writer;
     uint64_t taken = snapshots->current ? snapshot_allocated_bytes(snapshots->current) : 0;
-    budget->free = disk_room(snapshots->disk);
+    budget->free = disk_free_bytes(snapshots->disk);
     budget->data = budget->reserved = snapshots_bytes_max(snapshots);
     if (snapshots->current)
         budget->reserved = snapshots->planned_bytes > taken ? snapshots->planned_bytes - taken : 0;

@@ -73,7 +73,7 @@ void aof_set_min_free(struct aof *aof, uint64_t bytes) { atomic_store(&aof->min_
 bool aof_can_preallocate(const struct aof *aof, uint64_t bytes)
 {
     uint64_t kept = atomic_load(&aof->min_free);
-    return kept == 0 || disk_room(aof->disk) >= kept + bytes;
+    return kept == 0 || disk_free_bytes(aof->disk) >= kept + bytes;
 }
 
 int aof_set_error(struct aof *aof, int rc)

@@ -93,7 +93,7 @@ int nodeconf_load(struct disk *disk, struct nodeconf *ret_conf, struct errmsg *e
     int rc = disk_open(disk, NODECONF_NAME, 0, &file);
     if (rc == 0) {
         int64_t btime_ns = 0, len = disk_read(file, 0, bytes, sizeof bytes);
-        rc = len < 0 ? (int)len : disk_born(file, &btime_ns);
+        rc = len < 0 ? (int)len : disk_birth_time(file, &btime_ns);
         disk_close(file);
         rc = rc < 0 ? rc : decode(bytes, len, btime_ns, ret_conf);
     }
@@ -145,7 +145,7 @@ static int write_file(struct disk *disk, const char *name, unsigned flags, const
     int rc = disk_open(disk, name, flags, &file);
     if (rc < 0)
         return rc;
-    rc = disk_born(file, &btime_ns);
+    rc = disk_birth_time(file, &btime_ns);
     if (rc == 0) {
         encode(conf, conf->is_copy && btime_ns ? INVALID_BTIME_NS : btime_ns, bytes);
         rc = disk_write(file, 0, bytes, sizeof bytes);

@@ -33,7 +33,7 @@ struct nodeconf {
     bool lost_writes;    /* a start found that writes were lost, and no epoch has started since */
     bool installed;      /* the store came from a full sync, and has not been started here yet (full_sync.h) */
     uint64_t last_index; /* index of the last write when the file was saved */
-    uint64_t boot_id;    /* while disk_run returns this value, the log has every write that a client has seen */
+    uint64_t boot_id;    /* while disk_boot_id returns this value, the log has every write that a client has seen */
 
     bool is_copy; /* set by nodeconf_load: the file was copied, so the original store may have continued */
 };

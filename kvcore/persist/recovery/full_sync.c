@@ -147,7 +147,7 @@ int full_sync_begin(struct disk *disk, uint64_t index, uint64_t bytes, struct fu
     target->checker = snapshot_checker_new();
     int rc = target->buffer && target->checker ? remove_copies(disk, "") : -ENOMEM;
     if (rc == 0)
-        rc = disk_room(disk) < bytes ? -ENOSPC : 0;
+        rc = disk_free_bytes(disk) < bytes ? -ENOSPC : 0;
     if (rc == 0)
         rc = disk_open(disk, target->tmp_name, DISK_WRITE | DISK_CREATE | DISK_TRUNCATE | DISK_STREAM, &target->file);
     if (rc == 0)

@@ -14,7 +14,7 @@
 /* Also removes a byte order mark, and the NUL that some programs pass with a string. */
 static struct bytes trim(struct bytes text)
 {
-    size_t start = text_mark_len(text), end = text.len;
+    size_t start = text_bom_len(text), end = text.len;
     while (end > start && (isspace((unsigned char)text.data[end - 1]) || !text.data[end - 1]))
         end--;
     while (start < end && isspace((unsigned char)text.data[start]))

@@ -6,7 +6,7 @@
 int exec_parse_integer(struct bytes text, int64_t *ret_number)
 {
     static const char spaces[] = " \t\r\n";
-    size_t at = text_mark_len(text);
+    size_t at = text_bom_len(text);
     while (text.len && memchr(spaces, text.data[text.len - 1], sizeof spaces - 1))
         text.len--;
     while (at < text.len && memchr(spaces, text.data[at], sizeof spaces - 1))

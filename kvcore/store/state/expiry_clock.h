@@ -37,7 +37,7 @@ static inline int64_t expiry_clock_now_ns(const struct expiry_clock *clock, int6
 
 /* The state from which the clock resumes after a restart. */
 struct expiry_checkpoint {
-    uint64_t boot_id; /* the boot for which offset_ns is valid (disk_run); 0 if unknown */
+    uint64_t boot_id; /* the boot for which offset_ns is valid (disk_boot_id); 0 if unknown */
     struct expiry_clock clock;
     uint64_t index; /* writes up to this index were timestamped before the wall clock was last set */
 };

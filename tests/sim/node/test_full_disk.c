@@ -176,7 +176,7 @@ static void a_start_on_a_full_disk_gets_out_of_it(void **state)
         assert_int_equal(set(&life, i % 50, VALUE_BYTES_LIMIT), 0);
     node_sim_kill(&life.node, false);
     client_sim_close(&life.client);
-    disk_sim_set_budget(life.node.disk, life.disk_bytes - disk_room(life.node.disk));
+    disk_sim_set_budget(life.node.disk, life.disk_bytes - disk_free_bytes(life.node.disk));
     start(&life);
     expect_all(&life);
     assert_int_equal(set(&life, 0, 1000), -ENOSPC);

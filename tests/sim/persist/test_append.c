@@ -133,7 +133,7 @@ static void a_full_disk_takes_nothing_until_there_is_room(void **state)
     const uint64_t large = 1ull << 40;
     struct disk *disk = f.nodes[REPLICA].disk;
     disk_sim_set_budget(disk, large);
-    disk_sim_set_budget(disk, large - disk_room(disk));
+    disk_sim_set_budget(disk, large - disk_free_bytes(disk));
     replica()->writer.full = false;
     int rc = 0;
     while (rc == 0) {

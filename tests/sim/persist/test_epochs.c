@@ -249,7 +249,7 @@ static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
     create("{a}2");
     be_killed(true);
     disk_sim_set_budget(f.node.disk, large);
-    disk_sim_set_budget(f.node.disk, large - disk_room(f.node.disk));
+    disk_sim_set_budget(f.node.disk, large - disk_free_bytes(f.node.disk));
     start();
     assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
     assert_int_equal(f.client.reply.attr.id, id);

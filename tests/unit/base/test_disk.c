@@ -89,7 +89,7 @@ static int64_t born(struct disk *disk, const char *name)
     struct disk_file *file;
     int64_t time_ns = -1;
     assert_int_equal(disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file), 0);
-    assert_int_equal(disk_born(file, &time_ns), 0);
+    assert_int_equal(disk_birth_time(file, &time_ns), 0);
     disk_close(file);
     return time_ns;
 }
@@ -110,10 +110,10 @@ static void file_keeps_its_birth_under_another_name(void **state)
 static void run_of_the_machine_stays_the_same(void **state)
 {
     struct disk *again;
-    uint64_t run = disk_run(*state);
+    uint64_t run = disk_boot_id(*state);
     assert_int_not_equal(run, 0);
     assert_int_equal(disk_system(folder, &again), 0);
-    assert_int_equal(disk_run(again), run);
+    assert_int_equal(disk_boot_id(again), run);
     disk_free(again);
 }
 
