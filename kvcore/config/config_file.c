@@ -198,7 +198,7 @@ static int parse_scope(struct parser *parser, struct scope *scope)
 int config_file_read(const struct config_schema *schema, const char *path, void *config, struct errmsg *errmsg)
 {
     char credential[PATH_MAX];
-    struct errmsg ignored;
+    struct errmsg ignored = {0};
     struct parser parser = {.schema = schema, .path = path, .errmsg = errmsg ? errmsg : &ignored};
     int rc = config_lexer_open(&parser.lexer, credential_path(path, credential), errmsg);
     if (rc < 0)

@@ -1,7 +1,7 @@
 #include "kvcore/config/setting.h"
 
 #include "kvcore/base/check.h"
-#include "kvcore/config/home.h"
+#include "kvcore/config/tilde.h"
 #include "kvcore/text/duration.h"
 #include "kvcore/text/size.h"
 
@@ -157,7 +157,7 @@ static int parse_path(const struct setting_input *input, struct errmsg *errmsg)
 {
     if (!input->text[0])
         return errmsg_set(errmsg, -EINVAL, "%s takes a path, but is empty", input->setting->name);
-    int rc = home_check(input->text, errmsg);
+    int rc = tilde_check(input->text, errmsg);
     return rc < 0 ? rc : parse_string(input, errmsg);
 }
 

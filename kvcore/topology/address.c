@@ -1,6 +1,6 @@
 #include "kvcore/topology/address.h"
 
-#include "kvcore/config/home.h"
+#include "kvcore/config/tilde.h"
 #include "kvcore/text/hex.h"
 #include "kvcore/topology/register_value.h"
 
@@ -278,7 +278,7 @@ static int parse_path(enum address_kind kind, const char *path, const char *text
     address->kind = kind;
     if (!path[0])
         return errmsg_set(errmsg, -EINVAL, "the path is empty");
-    if (home_check(path, errmsg) < 0)
+    if (tilde_check(path, errmsg) < 0)
         return -EINVAL;
     if (!copy_string(address->path, sizeof address->path, path, strlen(path)) ||
         !copy_string(address->text, sizeof address->text, text, strlen(text)))

@@ -451,7 +451,7 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
     says 0 '^policy:allkeys-lru$' kv info memory
     says 1 ENOENT kv get gone
     says 1 'No such file' cat "$T/mnt/gone"
-    says 2 'noeviction, allkeys-lru, allkeys-lfu, volatile-ttl' kvcored --maxmemory-policy lru
+    says 2 'noeviction, allkeys-lru, allkeys-lfu or volatile-ttl' kvcored --maxmemory-policy lru
 }
 
 @test "hundreds of kv, one after the other and many at once, leave nothing behind in the server" {

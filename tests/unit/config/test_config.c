@@ -196,7 +196,7 @@ static void a_value_that_would_be_misread_is_refused_with_the_reason(void **stat
         const char *text, *why;
     } cases[] = {
         {"\ndir = \"/srv/data\";\n", ":2: a value does not end with ';'"},
-        {"\ndir = ~/data\n", ":2: '~/data': only a shell knows what ~ is: write /home/a/data, or ./~/data"},
+        {"\ndir = ~/data\n", ":2: '~/data': only a shell expands ~: write /home/a/data, or ./~/data"},
         {"\nlisten = a:1, b:2\n", ":2: a list needs braces"},
         {"\nsave = 3600 1 300 100\n", ":2: unexpected text after the value"},
         {"\ndir = /srv/data;\n", ":2: a value does not end with ';'"},

@@ -127,7 +127,7 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
     } cases[] = {
         {"", "the path is empty"},
         {"kv+unix://", "the path is empty"},
-        {"~/data", "'~/data': only a shell knows what ~ is: write /home/a/data, or ./~/data if that is its name"},
+        {"~/data", "'~/data': only a shell expands ~: write /home/a/data, or ./~/data for a literal ~"},
         {"host:7400", "a server is written kv://host:7400, and a directory of that name ./host:7400"},
         {"kv:host:7400", "a server is written kv://host:7400"},
         {"kv:host", "a server is written kv://host"},
