@@ -100,7 +100,7 @@ static bool is_ready(struct migrator *migrator, const struct rename_intent *inte
 {
     struct store *store = migrator->store;
     const struct exporter *exporter = migrator->migration.exporter;
-    locks_cancel_migrating(store, &(struct migrating_set){.id = intent->id});
+    store_cancel_migrating_locks(store, &(struct migrating_set){.id = intent->id});
     /* that session was waiting when the intent began */
     if (lock_handoff_blocker(store, &(struct migrating_set){.id = intent->id}))
         rename->abort_error = -EXDEV;

@@ -205,7 +205,7 @@ static void try_freeze(struct migrator *migrator, const struct migrating_set *mi
     const char *reason = freeze_blocker(migrator, migrating, is_walked);
     const struct session *locker = reason ? NULL : lock_handoff_blocker(migrator->store, migrating);
     if (!reason && !locker) {
-        locks_cancel_migrating(migrator->store, migrating);
+        store_cancel_migrating_locks(migrator->store, migrating);
         /* removing a waiter may grant the lock to another */
         locker = lock_handoff_blocker(migrator->store, migrating);
     }

@@ -134,7 +134,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     [ $status -eq 5 ]
     grep -q 'read the keys again.*ERANGE' "$T/complaint"
     says 5 'no index 99999999 yet' kv watch --since 99999999
-    says 5 'is gone' kv watch --since 0
+    says 5 'are gone' kv watch --since 0
 
     # Without a log indexes begin anew, and 7 is not the 7 that it was.
     kv watch >"$T/lines" 2>"$T/complaint" &
@@ -148,7 +148,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     status=0
     wait $watcher || status=$?
     [ $status -eq 5 ]
-    grep -q 'begun anew' "$T/complaint"
+    grep -q 'started a new history' "$T/complaint"
     stop_server
     start_server --watch-history 0
     says 4 'watch-history' kv watch

@@ -88,7 +88,7 @@ set_ten() {
     start_server
     kv --durability synced set a b
     kv sync
-    says 4 'keeps its data in memory alone' kv snapshot
+    says 4 'keeps its data only in memory' kv snapshot
 }
 
 # Of a mount: what MOUNT_PID does while fsync(2), O_SYNC and O_DSYNC are used.

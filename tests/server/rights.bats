@@ -18,7 +18,7 @@ teardown() { teardown_nodes; }
 
 alice() { kv --user alice "$@"; }
 
-denied() { says 4 'user alice lacks the right|needs the right admin=/' kv --user alice "$@"; }
+denied() { says 4 'user alice lacks the permission|needs the permission admin=/' kv --user alice "$@"; }
 
 @test "kv's commands work within the prefixes, and are refused outside, on a replica too" {
     start_node a "${ACCESS[@]}"

@@ -107,7 +107,7 @@ static int reap_one(struct exec *exec)
     return !up;
 }
 
-/* Returns whether too many in-use queries are outstanding. Each removed inode adds one (farewells.h). */
+/* Returns whether too many in-use queries are outstanding. Each removed inode adds one (inuse_queries.h). */
 static bool has_query_backlog(const struct store *store)
 {
     return store->coherence && store->coherence->inuse_queries.bytes >= INUSE_PENDING_BYTES_MAX / 2;

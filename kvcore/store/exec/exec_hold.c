@@ -2,8 +2,8 @@
  *
  * In the tree and the log, such an inode has holds (EFFECT_HOLD, EFFECT_RELEASE), which record only that it is in use.
  * The holders are known only in memory. `holder_counts` counts them for each id: the sessions that hold the inode, and
- * the store itself while it queries the mounts about the inode (farewells.h). When the last holder leaves, all holds in
- * the tree are released. Adding a holder therefore does not change the tree.
+ * the store itself while it queries the mounts about the inode (inuse_queries.h). When the last holder leaves, all
+ * holds in the tree are released. Adding a holder therefore does not change the tree.
  *
  * After a restart, a client cannot reclaim an inode that it holds through a reply that it never received. The store
  * cannot distinguish such a reply from one whose inode the client has since released. It therefore reserves the inodes

@@ -4,7 +4,7 @@
 #include "kvcore/store/state/effective_perm.h"
 
 /* Mounts do not report opens. A mount may have the inode open until it replies to the in-use query about it
- * (farewells.h), or after a restart until it has finished reclaiming. */
+ * (inuse_queries.h), or after a restart until it has finished reclaiming. */
 static bool may_have_open(const struct store *store, const struct session *session, uint64_t id)
 {
     const struct inuse_client *queries = &session->lease_client.inuse;

@@ -1,3 +1,4 @@
+/* Fills the replies of operation handlers. exec.h declares these functions. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/dir_filter.h"
 #include "kvcore/topology/address.h"

@@ -1,3 +1,6 @@
+/* Resolves a request's keys, names and ids to inodes, and creates inodes with their missing parents. Each lookup also
+ * records the version that it has read, for the reply's durability wait, and a use of the inode, for eviction. exec.h
+ * declares these functions. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/liveness.h"

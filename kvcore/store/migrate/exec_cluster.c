@@ -1,4 +1,4 @@
-/* Includes the handlers of the operations `join`, `map`, `slots` and `ties`. */
+/* Handlers of the operations `join`, `map`, `slots` and `ties`, and the steps that apply a new slot map. */
 #include "kvcore/store/migrate/exec_cluster.h"
 
 #include "kvcore/base/error.h"

@@ -119,7 +119,7 @@ void lock_handoff_drop_locks(struct store *store, uint64_t id)
     locks_clear_inode(&store->expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
-    locks_cancel_migrating(store, &(struct migrating_set){.id = id});
+    store_cancel_migrating_locks(store, &(struct migrating_set){.id = id});
     locks_clear_inode(&store->locks, id);
 }
 

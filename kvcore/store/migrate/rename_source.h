@@ -1,5 +1,5 @@
 /* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol gives a
- * file from `tmpfile` its first name. Does no I/O: replica/migrate/mover.h sends the messages, and rename_target.c
+ * file from `tmpfile` its first name. Does no I/O: replica/migrate/migrator.h sends the messages, and rename_target.c
  * receives them.
  *
  *   source                                               target

@@ -6,7 +6,7 @@
 
 enum { PASSES = 0, PARKS = 1 }; /* or a negative error */
 
-static const struct slot_ownership *placement_of(const struct exec *exec) { return &exec->store->state.ownership; }
+static const struct slot_ownership *ownership_of(const struct exec *exec) { return &exec->store->state.ownership; }
 
 static const char *op_name(const struct exec *exec) { return kv_op_info(exec->request->op)->name; }
 
@@ -50,13 +50,13 @@ uint64_t slot_check_stale_version(const struct store *store)
 
 static int set_routing_version(struct exec *exec)
 {
-    exec->reply->routing_version = placement_of(exec)->map->version;
+    exec->reply->routing_version = ownership_of(exec)->map->version;
     return exec->reply->error;
 }
 
 static int set_redirect_target(struct exec *exec, uint32_t number)
 {
-    const struct map_shard *owner = slot_map_shard(placement_of(exec)->map, number);
+    const struct map_shard *owner = slot_map_shard(ownership_of(exec)->map, number);
     exec->reply->primary = owner ? map_shard_primary(owner) : (struct bytes){0};
     return set_routing_version(exec);
 }
@@ -64,7 +64,7 @@ static int set_redirect_target(struct exec *exec, uint32_t number)
 /* `slot` is as set by slot_check_ref. */
 static int redirect(struct exec *exec, int slot)
 {
-    const struct slot_map *map = placement_of(exec)->map;
+    const struct slot_map *map = ownership_of(exec)->map;
     if (slot < 0) {
         kv_reply_fail(exec->reply, -ESTALE, "%s: this shard has no inode with that id", op_name(exec));
         exec->reply->routing_version = slot_check_stale_version(exec->store);
@@ -78,7 +78,7 @@ static int redirect(struct exec *exec, int slot)
 
 static int reject_partial_view(struct exec *exec)
 {
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     kv_reply_fail(
         exec->reply, KV_MOVED,
         "%s: this shard has only part of the cluster; query all shards with the option map, now %llu, or use kvproxy",
@@ -124,7 +124,7 @@ static bool may_be_expired_name(struct exec *exec, const struct kv_ref *ref, con
 /* Returns whether the request touches a file in a cross-shard rename. */
 static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
 {
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     enum kv_op op = exec->request->op;
     bool follows = kv_op_info(op)->flags & KV_OP_F || exec->request->options & KV_OPT_FOLLOW;
     bool sees_entries = op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_RMDIR || op == KV_OP_RENAME;
@@ -161,10 +161,10 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
     int slot;
     enum slot_access access = slot_check_ref(exec->store, ref, &slot);
     if (access == SLOT_REMOTE)
-        return slot < 0 && placement_of(exec)->is_only_shard && !slot_ownership_is_incoming(placement_of(exec), ref->id)
+        return slot < 0 && ownership_of(exec)->is_only_shard && !slot_ownership_is_incoming(ownership_of(exec), ref->id)
                    ? PASSES
                    : redirect(exec, slot);
-    if (access == SLOT_OPEN && !(placement_of(exec)->intent_count && touches_renamed_file(exec, ref)))
+    if (access == SLOT_OPEN && !(ownership_of(exec)->intent_count && touches_renamed_file(exec, ref)))
         return PASSES;
     return is_lock_reclaim(exec) ? PASSES : PARKS;
 }
@@ -172,7 +172,7 @@ static int check_one(struct exec *exec, const struct kv_ref *ref)
 static bool has_one_owner(const struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const uint16_t *owners = placement_of(exec)->map->owners;
+    const uint16_t *owners = ownership_of(exec)->map->owners;
     for (size_t i = 1; i < request->inode_count; i++)
         if (owners[key_slot(request->inodes[i].name)] != owners[key_slot(request->inodes[0].name)])
             return false;
@@ -206,7 +206,7 @@ static int check_many(struct exec *exec)
 /* Returns whether the client's slot map assigns this shard its current slots. */
 static bool has_current_map(const struct exec *exec)
 {
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     if (exec->request->options & KV_OPT_MAP)
         return exec->request->map_version >= ownership->since;
     return slot_set_count(&ownership->owned) == SLOTS;
@@ -234,12 +234,12 @@ static int check_listing(struct exec *exec)
     int rc = check_one(exec, &exec->request->inode);
     if (rc != PASSES || !lists_root(exec))
         return rc;
-    if (!is_root(&exec->request->inode) && !placement_of(exec)->is_only_shard) {
+    if (!is_root(&exec->request->inode) && !ownership_of(exec)->is_only_shard) {
         kv_reply_fail(exec->reply, KV_DETOUR, "%s: a symlink leads to the root, which is on all shards", op_name(exec));
         exec->reply->primary = bytes_of("");
         return set_routing_version(exec);
     }
-    if (is_changing_owner(placement_of(exec)))
+    if (is_changing_owner(ownership_of(exec)))
         return PARKS;
     return has_current_map(exec) ? PASSES : reject_partial_view(exec);
 }
@@ -255,7 +255,7 @@ static int check_watch(struct exec *exec)
         unsigned slot = key_slot(request->inodes[i].name);
         if (is_root(&request->inodes[i]))
             return reject_partial_view(exec);
-        if (!slot_set_has(&placement_of(exec)->owned, slot))
+        if (!slot_set_has(&ownership_of(exec)->owned, slot))
             return redirect(exec, (int)slot);
     }
     return PASSES;
@@ -267,7 +267,7 @@ static int check_root_as_slot_zero(struct exec *exec)
     const struct kv_ref *ref = &exec->request->inode;
     if (!is_root(ref))
         return check_one(exec, ref);
-    enum slot_access access = check_slot(placement_of(exec), 0);
+    enum slot_access access = check_slot(ownership_of(exec), 0);
     return access == SLOT_REMOTE                              ? redirect(exec, 0)
            : access == SLOT_WAITING && !is_lock_reclaim(exec) ? PARKS
                                                               : PASSES;
@@ -282,7 +282,7 @@ static int check_tmpfile(struct exec *exec)
         exec->reply->error = rc < 0 ? rc : 0;
         return rc;
     }
-    return slot_set_has(&placement_of(exec)->open, tree_slot_of(exec->tree, lookup.inode))
+    return slot_set_has(&ownership_of(exec)->open, tree_slot_of(exec->tree, lookup.inode))
                ? PASSES
                : kv_reply_fail(exec->reply, -ENOENT, "tmpfile: the directory has been removed");
 }
@@ -292,7 +292,7 @@ static int check_tmpfile(struct exec *exec)
 static bool crosses_migration(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     struct lookup_result from, to;
     if (!ownership->migration || ownership->migration->from != ownership->number || request->op == KV_OP_COPY)
         return false;
@@ -313,7 +313,7 @@ static bool crosses_migration(struct exec *exec)
 static uint32_t shard_of_target(const struct exec *exec, int slot)
 {
     const struct kv_request *request = exec->request;
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     uint32_t to = ownership->map->owners[slot < 0 ? id_slot(request->target.id) : (unsigned)slot];
     if (slot < 0 && request->options & KV_OPT_SHARD)
         to = request->shard;
@@ -325,7 +325,7 @@ static uint32_t shard_of_target(const struct exec *exec, int slot)
 static int reject_target(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
-    const struct slot_ownership *ownership = placement_of(exec);
+    const struct slot_ownership *ownership = ownership_of(exec);
     if (!(request->options & KV_OPT_SHARD) || request->shard < ownership->map->next_number)
         return redirect(exec, -1);
     exec->store->runtime.map_is_stale = true;
@@ -353,7 +353,7 @@ static int check_two(struct exec *exec)
     rc = check_one(exec, &request->inode);
     if (rc != PASSES)
         return rc;
-    if (!is_target_remote(exec, &slot) || placement_of(exec)->is_only_shard) {
+    if (!is_target_remote(exec, &slot) || ownership_of(exec)->is_only_shard) {
         rc = check_one(exec, &request->target);
         return rc == PASSES && crosses_migration(exec)
                    ? reject_cross_shard(exec, "one of the two names is migrating to another shard")
@@ -399,7 +399,7 @@ static int check_request(struct exec *exec)
     case KV_OP_GETLOCK:
         return check_root_as_slot_zero(exec);
     case KV_OP_STAT: /* a client that searches for an inode must know every shard to which it may have migrated */
-        if (request->options & KV_OPT_MAP && request->map_version < placement_of(exec)->map->version)
+        if (request->options & KV_OPT_MAP && request->map_version < ownership_of(exec)->map->version)
             return reject_partial_view(exec);
         return check_one(exec, &request->inode);
     default:

@@ -1,4 +1,4 @@
-/* The operation `carry`, and the target side of a slot migration (replica/migrate/mover.h).
+/* The operation `carry`, and the target side of a slot migration (replica/migrate/migrator.h).
  *
  * The target applies the source's stream to its own tree, where clients cannot see it (shard_runtime.h), and replies
  * once that is committed, as for any write. It accepts one stream for each migration, from the first attempt that

@@ -238,7 +238,7 @@ int exec_LOCK(struct exec *exec)
     return rc;
 }
 
-void locks_cancel_migrating(struct store *store, const struct migrating_set *migrating)
+void store_cancel_migrating_locks(struct store *store, const struct migrating_set *migrating)
 {
     struct session *session;
     struct deferred *deferred;
@@ -268,7 +268,7 @@ static bool is_authorized(const struct store *store, const struct session *sessi
     return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
 }
 
-void locks_cancel_unauthorized(struct store *store, struct session *session)
+void store_cancel_unauthorized_locks(struct store *store, struct session *session)
 {
     struct deferred *deferred;
     if (!session->non_admin)
@@ -304,7 +304,7 @@ static bool on_held(void *user, uint64_t id, const struct lock_spec *spec, bool 
 }
 
 /* If memory for the list runs out, the remaining locks stay until their holders release them. */
-void locks_revoke_unauthorized(struct store *store, uint64_t only)
+void store_revoke_unauthorized_locks(struct store *store, uint64_t only)
 {
     struct unauthorized_locks found = {.store = store};
     struct held_lock lock;

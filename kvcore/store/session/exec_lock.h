@@ -13,12 +13,12 @@ bool store_end_grace_if_due(struct store *store);
 exec_handler exec_LOCK, exec_UNLOCK, exec_GETLOCK, exec_LOCKS;
 
 /* Fails the session's waiting lock requests with EACCES where its user has lost the permission. */
-void locks_cancel_unauthorized(struct store *store, struct session *session);
+void store_cancel_unauthorized_locks(struct store *store, struct session *session);
 /* Revokes the locks whose holders have lost the permission for them. Checks only the inode `only`, or all inodes if
  * that is 0. */
-void locks_revoke_unauthorized(struct store *store, uint64_t only);
+void store_revoke_unauthorized_locks(struct store *store, uint64_t only);
 /* Fails the waiting lock requests for migrating inodes with KV_MOVED. Their clients resend them, and they are then
  * parked. */
-void locks_cancel_migrating(struct store *store, const struct migrating_set *migrating);
+void store_cancel_migrating_locks(struct store *store, const struct migrating_set *migrating);
 
 #endif

@@ -1,7 +1,7 @@
 /* Scopes keep a mount that failed together with the primary from blocking unrelated clients.
  *
- * State: a session has two scopes (kvcore/coherence/cover.h), `lease_scope` and `lock_scope`. They are in the log and
- * in snapshots, so they survive a replica's restart.
+ * State: a session has two scopes (kvcore/coherence/lease_scope.h), `lease_scope` and `lock_scope`. They are in the log
+ * and in snapshots, so they survive a replica's restart.
  *
  * Invariant: when a reply that grants a lease or lock is sent, the inode is in the session's scope, and the record that
  * added it is committed. Every member that can become primary without data loss therefore has that record.

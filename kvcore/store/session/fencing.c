@@ -89,7 +89,7 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec
     if (locks_is_held_by(&store->expired_locks, id, &session->expired_locker)) {
         locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
         if (session->non_admin)
-            locks_revoke_unauthorized(store, id);
+            store_revoke_unauthorized_locks(store, id);
     }
     return locks_has_own(&store->locks, id, spec) ? 0 : fail_as_lost(exec);
 }

@@ -38,7 +38,7 @@ int fencing_check(struct exec *exec);
  * lock. */
 void fencing_explain_denial(struct exec *exec);
 
-/* Wraps locks_take for the store's lock table. If it returns 1, wait->on_granted must call fencing_record_grant. */
+/* Wraps locks_acquire for the store's lock table. If it returns 1, wait->on_granted must call fencing_record_grant. */
 int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait);
 void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec);
 /* Makes the reply to a grant wait until every earlier loss of a lock is durable in the log. */

@@ -120,9 +120,9 @@ static void recheck_locks(struct store *store, const struct inode *inode)
     bool may_have_locks = inode_is_dir(inode) || locks_has(&store->locks, inode->id);
     if ((may_have_locks && store->locks.waiting) || !TAILQ_EMPTY(&store->grace_lock_requests))
         TAILQ_FOREACH(session, &store->all_sessions, all)
-            locks_cancel_unauthorized(store, session);
+            store_cancel_unauthorized_locks(store, session);
     if (may_have_locks)
-        locks_revoke_unauthorized(store, inode_is_dir(inode) ? 0 : inode->id);
+        store_revoke_unauthorized_locks(store, inode_is_dir(inode) ? 0 : inode->id);
 }
 
 /* Returns whether a session with locks or waiting requests has fewer permissions in this directory than under its old
@@ -194,7 +194,7 @@ static bool set_user(struct session *session, const struct user *user)
 static void revoke_session(struct store *store, struct session *session)
 {
     watches_wake_session(session);
-    locks_cancel_unauthorized(store, session);
+    store_cancel_unauthorized_locks(store, session);
     recall(store, session, NULL);
 }
 
@@ -207,7 +207,7 @@ void store_session_login(struct store *store, struct session *session, const str
         return;
     revoke_session(store, session);
     if (session->locker.count)
-        locks_revoke_unauthorized(store, 0);
+        store_revoke_unauthorized_locks(store, 0);
 }
 
 void store_set_users(struct store *store, const struct users *users)
@@ -220,7 +220,7 @@ void store_set_users(struct store *store, const struct users *users)
         if (set_user(session, session->user && !user ? &removed_user : user))
             revoke_session(store, session);
     }
-    locks_revoke_unauthorized(store, 0);
+    store_revoke_unauthorized_locks(store, 0);
     fencing_log_revocations(store);
 }
 

@@ -25,11 +25,11 @@
  * because the log does not record the reads in between. Clients that lack the option have wrap count 0.
  *
  * Restart: the log and snapshots contain the sessions and their cached replies (session_log.h), but not their leases,
- * locks or unlinked inodes. After a restart every session is disconnected and awaiting reclaim. During this grace
- * period, writes wait for the sessions that had leases, and lock requests wait until the sessions have reclaimed their
- * locks. With replicas, a request waits only for sessions whose scope contains the inode (exec_scope.c). The field
- * `restarted` in the reply to `hello` tells a client to reclaim its state and then finish with the operation `claim`.
- * It need not reclaim an inode that it holds through a reply that it may not have received (`reserved`).
+ * locks or holds on unlinked inodes. After a restart every session is disconnected and awaiting reclaim. During this
+ * grace period, writes wait for the sessions that had leases, and lock requests wait until the sessions have reclaimed
+ * their locks. With replicas, a request waits only for sessions whose scope contains the inode (exec_scope.c). The
+ * field `restarted` in the reply to `hello` tells a client to reclaim its state and then finish with the operation
+ * `claim`. It need not reclaim an inode that it holds through a reply that it may not have received (`reserved`).
  *
  * Limits: at most SESSIONS_MAX resumable sessions, with CACHED_REPLIES_MAX reply slots in total. Beyond that, the
  * sessions that have been disconnected longest are removed.

@@ -1,9 +1,9 @@
 /* The persistent cluster state of a shard: its slot map, the stage of its slot migration, and its cross-shard renames.
  * Does no I/O.
  *
- * The state changes only through ownership records, each stored as the value of an EFFECT_PLACE, so the primary, its
- * replicas and recovery agree on it. The slot_ownership_put functions encode a record, and slot_ownership_apply applies
- * one. docs/reference/formats.md has the encoding.
+ * The state changes only through ownership records, each stored as the value of an EFFECT_SLOT_OWNERSHIP, so the
+ * primary, its replicas and recovery agree on it. The slot_ownership_put functions encode a record, and
+ * slot_ownership_apply applies one. docs/reference/formats.md has the encoding.
  *
  * The map and the migration stage determine how requests for the migrating slots are handled:
  *

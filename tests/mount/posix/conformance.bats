@@ -154,7 +154,7 @@ CASES
     for i in "set .kvfs v" "set .kvfs/x v" "mkdir .kvfs" "mv dir .kvfs"; do
         run kv $i
         [ "$status" -ne 0 ]
-        [[ $output == *"where mounts show their own files"* ]]
+        [[ $output == *"reserved for the mounts' control files"* ]]
     done
     kv set dir/.kvfs v
     [ "$(cat "$M/dir/.kvfs")" = v ]

@@ -97,5 +97,5 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     is one cat "$T/part/d/1"
     mkdir "$T/none"
     run timeout 20 "$KV_BIN/kvfs" -o "user=alice,password-file=$T/password" "$(tcp_address)/hidden" "$T/none"
-    [ "$status" -ne 0 ] && [[ $output == *"alice lacks the right 'read' for 'hidden'"* ]]
+    [ "$status" -ne 0 ] && [[ $output == *"alice lacks the permission 'read' for 'hidden'"* ]]
 }
