@@ -37,16 +37,16 @@ static void on_fuse_log(enum fuse_log_level level, const char *format, va_list a
 }
 
 /* Negotiates the FUSE features:
- *    ATOMIC_O_TRUNC   off: opens send no request, so the kernel must send a setattr to truncate
- *    HANDLE_KILLPRIV  set by kernel_complete_init, because libfuse does not pass it on
- *    AUTO_INVAL_DATA  on for a server, so that a changed mtime or size drops the cached pages; an embedded store
- *                     uses EXPLICIT_INVAL_DATA, which keeps the pages of the mount's own writes
- *    POSIX_ACL        on: the kernel enforces ACLs and the store keeps them. Needs DONT_MASK, because the umask does
- *                     not apply under a default ACL, and only the store can check for one (KV_OPT_UMASK)
- *    READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
- *    EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
- *    splice           off: the data is in this process's memory anyway
- *    FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
+ *   ATOMIC_O_TRUNC   off: opens send no request, so the kernel must send a setattr to truncate
+ *   HANDLE_KILLPRIV  set by kernel_complete_init, because libfuse does not pass it on
+ *   AUTO_INVAL_DATA  on for a server, so that a changed mtime or size drops the cached pages; an embedded store
+ *                    uses EXPLICIT_INVAL_DATA, which keeps the pages of the mount's own writes
+ *   POSIX_ACL        on: the kernel enforces ACLs and the store keeps them. Needs DONT_MASK, because the umask does
+ *                    not apply under a default ACL, and only the store can check for one (KV_OPT_UMASK)
+ *   READDIRPLUS      on even before a server has replied, because the results are cacheable once there are leases
+ *   EXPORT_SUPPORT   off for a subdirectory mount, which a forged file handle could escape
+ *   splice           off: the data is in this process's memory anyway
+ *   FLOCK, POSIX     on if other hosts may compete for locks; otherwise the kernel manages them
  */
 static void on_init(void *user, struct fuse_conn_info *conn)
 {

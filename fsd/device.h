@@ -1,7 +1,7 @@
 /* Mounts the file system and serves the FUSE device from the libuv loop. When the device is readable, requests are read
  * and run in batches of at most DEVICE_BATCH_MAX, so that the connection to the server is not starved.
  *
- *    device_mount -> on_ready (FUSE_INIT is done) -> on_end (unmounted, or device error) -> device_close
+ *   device_mount -> on_ready (FUSE_INIT is done) -> on_end (unmounted, or device error) -> device_close
  *
  * The thread that serves the mount must not unmount it, because the kernel may first need it to write pages or forget
  * inodes. So a child process unmounts lazily while the loop keeps serving. Programs that keep the mount busy get

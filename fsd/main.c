@@ -1,7 +1,7 @@
 /* kvfs: mounts a store as a file system. It parses the options, daemonizes, opens the store or connects to it, mounts,
  * and runs the event loop until the file system is unmounted. SIGTERM, SIGINT and SIGHUP make kvfs unmount it.
  *
- *    options -> daemonize -> loop -> store -> mount ... device_close -> outstanding store calls end -> free
+ *   options -> daemonize -> loop -> store -> mount ... device_close -> outstanding store calls end -> free
  *
  * The exit status is 0 after an unmount, 1 if startup or the device failed, and 2 for a usage error. When kvfs
  * daemonizes, status 0 of the command means that the mount is usable.
@@ -112,11 +112,11 @@ static int __attribute__((format(printf, 2, 3))) fail(int code, const char *form
 
 /* --- an embedded store, which `kv` can also access --- */
 
-static void on_change(struct local_watcher *watcher, const struct kv_invalidation *changes, size_t count)
+static void on_change(struct local_watcher *watcher, const struct kv_invalidation *invalidations, size_t count)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     for (size_t i = 0; i < count; i++)
-        store_events_on_change(&kvfs->events, &changes[i]);
+        store_events_on_change(&kvfs->events, &invalidations[i]);
 }
 
 /* Returns whether the store must hold an inode that has lost its last link. A file that may be open outlives its name,

@@ -1,7 +1,7 @@
 /* Applies the store's unsolicited events to the kernel's caches and the mount's state.
  *
- *    embedded store   changes by `kv` or by expiry ──> kernel notifications ──> drained ──> the writer gets its reply
- *    server           leases, recalls (recalls.h), in-use queries, and the reclaiming of held inodes and locks
+ *   embedded store   changes by `kv` or by expiry ──> kernel notifications ──> drained ──> the writer gets its reply
+ *   server           leases, recalls (recalls.h), in-use queries, and the reclaiming of held inodes and locks
  *
  * The kernel caches without a timeout, so everything that it caches must be invalidated by this module, or by the
  * watchdog if this process cannot run (watchdog.h).

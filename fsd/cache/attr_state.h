@@ -4,10 +4,10 @@
  * it to the inode (attr_barrier.h). That matters if another client has changed the inode since the kernel's copy was
  * last verified, and the system call depends on what may have changed:
  *
- *    access checks       depend on mode, owner and group; safe if these were the same in all replies so far
- *    read(2), lseek(2)   depend on the size; their getattr refers to an open file
- *    readdir(3)          depends on the mtime; a cached listing is used while the mtime is unchanged
- *    stat(2)             depends only on the reply itself
+ *   access checks       depend on mode, owner and group; safe if these were the same in all replies so far
+ *   read(2), lseek(2)   depend on the size; their getattr refers to an open file
+ *   readdir(3)          depends on the mtime; a cached listing is used while the mtime is unchanged
+ *   stat(2)             depends only on the reply itself
  *
  * Pages that the kernel has read without a lease may become stale with no recall to drop them. A new mtime drops them
  * too, but only shortly after the inode has that mtime, and another program may read them in between.

@@ -1,13 +1,13 @@
-/* Replies to the server's in-use queries (kvcore/coherence/farewells.h). A query lists inodes that have lost their last
- * link. The reply, a `keep` request, lists those that this host's kernel still references and may therefore have open.
- * The server then holds these inodes for the mount.
+/* Replies to the server's in-use queries (kvcore/coherence/inuse_queries.h). A query lists inodes that have lost their
+ * last link. The reply, a `keep` request, lists those that this host's kernel still references and may therefore have
+ * open. The server then holds these inodes for the mount.
  *
  * The kernel may be about to receive an inode that it does not reference yet, because the reply that returns the inode
  * was delayed at the server while the query arrived. So the reply to a query waits for all earlier requests that may
  * return an inode. These requests are counted in two alternating generations:
  *
- *    query 7 ──> a new generation starts ──> ... the last request of the old one completes ──> keep [7, ...]
- *                   queries 8, 9 ──> wait for that, then start the next generation ──> ...
+ *   query 7 ──> a new generation starts ──> ... the last request of the old one completes ──> keep [7, ...]
+ *                  queries 8, 9 ──> wait for that, then start the next generation ──> ...
  *
  * The kernel also references an unused inode as long as a cached dentry pins it (dentries.h). So those dentries are
  * invalidated first, and the reply waits for the kernel's FORGET messages. Otherwise the server would count the memory

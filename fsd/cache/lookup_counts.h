@@ -3,12 +3,12 @@
  * A FUSE inode number is derived from the store's inode id, so serving a request needs no search in this table. The
  * table holds the mount's own state for each inode:
  *
- *    held     The inode lost its last link while the kernel referenced it. The store holds the inode for this
- *             mount, which must release it when the kernel forgets it.
- *    watched  The kernel reports closes of the file (lock_release.h), until it forgets the inode.
- *    paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
- *             to invalidate that data (direct_io.h).
- *    attr     How current the attributes in the kernel's inode are (attr_state.h).
+ *   held     The inode lost its last link while the kernel referenced it. The store holds the inode for this
+ *            mount, which must release it when the kernel forgets it.
+ *   watched  The kernel reports closes of the file (lock_release.h), until it forgets the inode.
+ *   paged    The minute in which the kernel last got data of the file for its page cache. A direct write may have
+ *            to invalidate that data (direct_io.h).
+ *   attr     How current the attributes in the kernel's inode are (attr_state.h).
  *
  * This is a hash table (hash_table.h) with 24 bytes per entry, at most 3/4 full. It shrinks when the kernel drops its
  * caches.

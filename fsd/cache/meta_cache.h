@@ -8,13 +8,13 @@
  *
  * The module does no I/O: the caller passes it every request, reply and recall. It caches two things:
  *
- *    attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
- *                 leased reply. The reply to a write also has the new attributes of the other inodes that the write
- *                 changed (docs/reference/protocol.md, "Leases").
- *    names        All names of directories that this mount created or listed completely, so that any other name is
- *                 known to be absent. Names are stored as hashes: an extra hash costs a request, but a missing one
- *                 would be an error. If programs repeatedly look up absent names in a directory, the mount
- *                 prefetches its listing, one page for each such lookup.
+ *   attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
+ *                leased reply. The reply to a write also has the new attributes of the other inodes that the write
+ *                changed (docs/reference/protocol.md, "Leases").
+ *   names        All names of directories that this mount created or listed completely, so that any other name is
+ *                known to be absent. Names are stored as hashes: an extra hash costs a request, but a missing one
+ *                would be an error. If programs repeatedly look up absent names in a directory, the mount
+ *                prefetches its listing, one page for each such lookup.
  *
  * Correctness: a write by another client is recalled before that client gets its reply, and a change to a directory's
  * names recalls the directory. The mount's own writes cause no recall, so all of them must pass through this module.

@@ -1,7 +1,7 @@
 /* The watchdog: a small helper process that invalidates the kernel's caches when kvfs cannot, because kvfs was killed
  * or has been stopped for longer than its leases last (SIGSTOP, a debugger, a host that is out of memory).
  *
- *    kvfs ── lease deadline ──> shared page <── checks at the deadline ── watchdog ── epoch, attributes ──> kernel
+ *   kvfs ── lease deadline ──> shared page <── checks at the deadline ── watchdog ── epoch, attributes ──> kernel
  *
  * The kernel caches dentries and attributes without a timeout (recalls.h), and only a write to the FUSE device
  * invalidates them. The watchdog is a process because a thread would be stopped together with kvfs. It is started with

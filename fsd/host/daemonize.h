@@ -1,8 +1,8 @@
 /* Runs kvfs as a traditional daemon (daemon(7)). The command exits once the mount is usable, or with an error if
  * mounting fails.
  *
- *    parent: daemonize_begin ... waits ................................ exits: 0, or with the child's status
- *    child:  daemonize_begin -> opens the store, mounts, serves INIT -> daemonize_ready
+ *   parent: daemonize_begin ... waits ................................ exits: 0, or with the child's status
+ *   child:  daemonize_begin -> opens the store, mounts, serves INIT -> daemonize_ready
  *
  * Call daemonize_begin before creating anything that a fork would break, such as an event loop or threads. Until
  * daemonize_ready the child keeps the terminal, so that the user sees its errors. It also stays in the caller's process

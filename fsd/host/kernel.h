@@ -33,10 +33,10 @@ unsigned kernel_request_timeout(const char *setting);
 unsigned kernel_background_max(unsigned wanted);
 
 /* Adds the flags that libfuse 3.14 omits to the reply to FUSE_INIT:
- *    HANDLE_KILLPRIV  kvfs clears set-id bits itself (setattr.h); version 2 if the kernel has it. Otherwise the
- *                     kernel sends a chmod, which may be forbidden to a user who may write to the file.
- *    REQUEST_TIMEOUT  replaces the kernel's default request timeout, if any, with the maximum, because a mount
- *                     waits for a disconnected server.
+ *   HANDLE_KILLPRIV  kvfs clears set-id bits itself (setattr.h); version 2 if the kernel has it. Otherwise the
+ *                    kernel sends a chmod, which may be forbidden to a user who may write to the file.
+ *   REQUEST_TIMEOUT  replaces the kernel's default request timeout, if any, with the maximum, because a mount
+ *                    waits for a disconnected server.
  */
 void kernel_complete_init(const struct kernel_features *kernel, struct fuse_init_out *reply,
                           unsigned default_timeout_s);

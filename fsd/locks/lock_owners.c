@@ -139,10 +139,10 @@ void lock_owners_on_close(struct lock_owners *owners, uint64_t id, uint32_t proc
         next = LIST_NEXT(owner, link);
         if (owner->id != id || !owner->process || (process && process != owner->process))
             continue;
-        bool gone = !lock_owners_has_open(owner);
-        if (gone || (process && !owner->is_mapped))
+        bool is_closed = !lock_owners_has_open(owner);
+        if (is_closed || (process && !owner->is_mapped))
             end_locks(owners, owner);
-        if (gone)
+        if (is_closed)
             drop(owners, owner);
     }
 }

@@ -3,8 +3,8 @@
  * FUSE reports the implicit release of a lock only through the messages for close(2), which this mount disables
  * (ops.c). So the daemon has to check for itself. There are two kinds of owner:
  *
- *    flock(2), fcntl(2) OFD   an open file description; the lock lasts as long as the description
- *    fcntl(2) POSIX           a process; the lock ends when the process closes any descriptor of the file
+ *   flock(2), fcntl(2) OFD   an open file description; the lock lasts as long as the description
+ *   fcntl(2) POSIX           a process; the lock ends when the process closes any descriptor of the file
  *
  * Open file descriptions are tracked with epoll(7), which acts as a list of weak references: it does not keep a
  * description open, and the kernel removes the entry when the last reference is dropped. A FUSE file is always ready,

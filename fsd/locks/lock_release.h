@@ -4,9 +4,9 @@
  * inspects the calling process before it replies, and from then on can detect that the owner is gone (lock_owners.h).
  * In addition, fanotify(7) reports each close of a file that has been locked.
  *
- *    lock ───> release the locks of closed owners ──> the store grants ──> tracked owner ──────────> reply
- *                                                                      └─> new owner ──> inspect ─┘
- *    close ──> release the locks of closed owners
+ *   lock ───> release the locks of closed owners ──> the store grants ──> tracked owner ──────────> reply
+ *                                                                     └─> new owner ──> inspect ─┘
+ *   close ──> release the locks of closed owners
  *
  * The kernel drops the owner before close(2) returns, so a program on this host that locks after the close finds the
  * lock free. Other hosts may see the release some milliseconds later, or after an eighth of a second if the kernel does

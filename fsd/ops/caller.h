@@ -21,7 +21,7 @@ struct caller_info {
 
 /* Identifies the sender of the request. Slow, because it reads /proc. */
 void caller_identify(fuse_req_t req, struct caller_info *ret_caller);
-/* Returns whether the caller has this capability (CAP_*) in the mount's user namespace. */
+/* Returns whether the caller has this capability (CAP_*) in the daemon's user namespace. */
 static inline bool caller_has_cap(const struct caller_info *caller, unsigned capability)
 {
     return !caller->in_other_userns && caller->capabilities >> capability & 1;

@@ -8,8 +8,8 @@
  * So if the program could see stale data (attr_state.h), its reply is deferred until a worker thread has verified that
  * the inode is current:
  *
- *    program: getattr ──> the server replies ──> the reply is deferred ··················> the program continues
- *                                                   └──> worker: getattr, until the inode matches the worker's reply
+ *   program: getattr ──> the server replies ──> the reply is deferred ··················> the program continues
+ *                                                  └──> worker: getattr, until the inode matches the worker's reply
  *
  * The worker's getattr is newer than the program's, so afterwards the kernel discards the program's reply and every
  * older reply that it has not applied yet. The client that made the change does not wait for any of this.

@@ -4,9 +4,9 @@
  * Each operation (ops_*.c) builds a struct kv_request and passes it to fs_submit with a finish function, which converts
  * the store's reply to a FUSE reply:
  *
- *    kernel -> op_X -> fs_submit -> backend -+-> finish_X -> fuse_reply_*      an embedded store replies inline
- *                                            |        \-> the next request     (a few operations take two)
- *                                            +-> ... later: on_reply -> finish_X
+ *   kernel -> op_X -> fs_submit -> backend -+-> finish_X -> fuse_reply_*      an embedded store replies inline
+ *                                           |        \-> the next request     (a few operations take two)
+ *                                           +-> ... later: on_reply -> finish_X
  *
  * Inline and deferred replies take the same path, but only a request that waits can be interrupted. Calls come from a
  * free list, so an operation allocates nothing.

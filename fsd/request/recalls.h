@@ -1,7 +1,7 @@
 /* Applies a server's lease recalls: invalidates the recalled data in the kernel's caches, then acknowledges the recall.
  *
- *    recall [7, ...] ──> the notifier thread sends notifications ──> drained ──> recalled [7]
- *                           └─> not within RECALLS_STUCK_MS: lock-free invalidation from the loop ──> recalled [7]
+ *   recall [7, ...] ──> the notifier thread sends notifications ──> drained ──> recalled [7]
+ *                          └─> not within RECALLS_STUCK_MS: lock-free invalidation from the loop ──> recalled [7]
  *
  * Stuck notifications: invalidating a dentry takes the directory's lock, and invalidating a page waits for its
  * write-back. One of this mount's requests may hold that lock or page while its reply waits at the server for another

@@ -1,8 +1,8 @@
 /* Mounts a subdirectory of a server's store: kv://HOST/DIRECTORY.
  *
- * The client uses the directory as its root (kvcore/client/route/root.h) and addresses it by id, so the mount survives
- * a rename of the directory. Only .kvfs/watch receives full keys from the store, and this module makes them relative to
- * the directory.
+ * The client uses the directory as its root (kvcore/client/route/subtree_root.h) and addresses it by id, so the mount
+ * survives a rename of the directory. Only .kvfs/watch receives full keys from the store, and this module makes them
+ * relative to the directory.
  */
 #ifndef KV_FSD_REQUEST_SUBDIR_H
 #define KV_FSD_REQUEST_SUBDIR_H
