@@ -7,7 +7,7 @@
 
 #include <stdlib.h>
 
-/* --- an embedded store ------------------------------------------------------------------------------------------ */
+/* --- an embedded store --- */
 
 void store_events_init_embedded(struct store_events *events, struct fs *fs,
                                 void (*pause_replies)(void *user, bool held), void *user)
@@ -42,7 +42,7 @@ void store_events_on_late_reply(struct store_events *events, enum kv_op op, cons
         recalls_expire_soon(&events->recalls);
 }
 
-/* --- a server --------------------------------------------------------------------------------------------------- */
+/* --- a server --- */
 
 static void acknowledge(void *user, uint64_t recall_seq)
 {

@@ -16,12 +16,12 @@
  *                would be an error. If programs repeatedly look up absent names in a directory, the mount
  *                prefetches its listing, one page for each such lookup.
  *
- * Correctness: a write by another client is recalled before that client gets its reply, and a change to a directory's
- * names recalls the directory. The mount's own writes cause no recall, so all of them must pass through this module.
- * Replies arrive in execution order, except for a reply that was delayed at the server. So a reply adds nothing to the
- * cache if a recall arrived after its request was sent, or if a later request has already had its reply. Such a reply
- * only evicts older entries. A program may see the old state while a write is in flight. The kernel locks a directory
- * while it changes an entry, so two writes to the same name are never in flight together.
+ * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
+ * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
+ * this module. Replies arrive in execution order, except for a reply that was delayed at the server. So a reply adds
+ * nothing to the cache if a recall arrived after its request was sent, or if a later request has already had its reply.
+ * Such a reply only evicts older entries. A program may see the old state while a write is in flight. The kernel locks
+ * a directory while it changes an entry, so two writes to the same name are never in flight together.
  */
 #ifndef KV_FSD_CACHE_META_CACHE_H
 #define KV_FSD_CACHE_META_CACHE_H
@@ -65,7 +65,7 @@ struct meta_cache {
     uint64_t dir_ids[META_CACHE_DIRS];
     struct meta_cache_dir dirs[META_CACHE_DIRS];
     size_t name_count;
-    /* hashes of names that were reported absent from this cache, a reply that the kernel does not cache */
+    /* hashes of names for which meta_cache_is_absent recently returned true */
     uint64_t negatives[META_CACHE_NEGATIVES];
     struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
     uint64_t prefetch_dir; /* the directory whose next page should be prefetched, or 0 */

@@ -12,7 +12,7 @@
 
 #include <uv.h>
 
-/* Sends a report. The request's `nodes` array stays valid until the next report or open_reporter_stop. */
+/* Sends a report. The request's `inodes` array stays valid until the next report or open_reporter_stop. */
 typedef void open_reporter_send(void *user, const struct kv_request *report);
 
 /* A zeroed struct is a stopped reporter. */

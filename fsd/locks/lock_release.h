@@ -8,10 +8,10 @@
  *                                                                     └─> new owner ──> inspect ─┘
  *   close ──> release the locks of closed owners
  *
- * The kernel drops the owner before close(2) returns, so a program on this host that locks after the close finds the
- * lock free. Other hosts may see the release some milliseconds later, or after an eighth of a second if the kernel does
- * not report closes (before Linux 6.8). A process may close the descriptor that it locked and keep a duplicate. That is
- * detected at the next conflicting lock request, or within a second.
+ * A closed owner is detectable as soon as close(2) returns, so a program on this host that locks after the close finds
+ * the lock free. Other hosts may see the release some milliseconds later, or after an eighth of a second if the kernel
+ * does not report closes (before Linux 6.8). A process may close the descriptor that it locked and keep a duplicate.
+ * That is detected at the next conflicting lock request, or within a second.
  *
  * Opening and closing files that have no locks involves no call into this module.
  */

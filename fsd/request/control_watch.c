@@ -24,7 +24,7 @@ struct control_watch {
     char name[NAME_BYTES_MAX + 1];
 };
 
-/* --- names ------------------------------------------------------------------------------------------------------ */
+/* --- names --- */
 
 static int digit(char c)
 {

@@ -105,7 +105,7 @@ struct fs_call {
     int64_t deadline_ms;
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
-    struct fs_dentry dentry, target; /* the `node` and `target` of the first request */
+    struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
 };
 
 /* The request that prefetches a directory listing for the metadata cache. */

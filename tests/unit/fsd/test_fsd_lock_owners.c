@@ -182,7 +182,7 @@ static void a_lock_of_a_process_ends_with_its_descriptor_where_nobody_tells_of_t
 static void of_many_that_open_lock_copy_and_close_exactly_those_are_heard_of_that_are_gone(void **state)
 {
     (void)state;
-    struct chance chance = chance_start("test_fsd_holders");
+    struct chance chance = chance_start("test_fsd_lock_owners");
     int fds[DESCRIPTIONS][2] = {{0}}; /* 0: not open */
     for (int step = 0; step < STEPS; step++) {
         size_t i = chance_below(&chance, DESCRIPTIONS), count = end_count;
