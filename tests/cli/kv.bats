@@ -417,7 +417,7 @@ example_of_manual() {
 
 @test "a command line that makes no sense ends with status 2, and with help" {
     says 2 'usage' kv
-    says 2 'no command frobnicate' kv frobnicate
+    says 2 'unknown command frobnicate' kv frobnicate
     says 2 'usage: kv get KEY' kv get
     says 2 'too many' kv get one two
     says 2 'unknown option' kv get --bogus key

@@ -170,13 +170,13 @@ bool cluster_addresses_match(const struct cluster_admin *admin, const char *addr
 
 static void parse_info(const struct kv_reply *info, struct node_view *view)
 {
-    char word[32];
-    bool is_alone = strcmp(reply_text(info, "replication.role", word, sizeof word), "alone") == 0;
+    char text[32];
+    bool is_alone = strcmp(reply_text(info, "replication.role", text, sizeof text), "alone") == 0;
     view->is_serving = (is_alone || view->status.is_serving) && !kv_reply_number(info, "persistence.loading");
-    reply_text(info, "persistence.mode", word, sizeof word);
-    view->has_log = strncmp(word, "log", 3) == 0;
+    reply_text(info, "persistence.mode", text, sizeof text);
+    view->has_log = strncmp(text, "log", 3) == 0;
     view->is_loading = kv_reply_number(info, "persistence.loading");
-    view->node_id = strtoull(reply_text(info, "persistence.node", word, sizeof word), NULL, 16);
+    view->node_id = strtoull(reply_text(info, "persistence.node", text, sizeof text), NULL, 16);
     view->inodes = kv_reply_number(info, "keyspace.nodes");
     view->used_bytes = kv_reply_number(info, "memory.used_bytes");
     view->max_bytes = kv_reply_number(info, "memory.max_bytes");

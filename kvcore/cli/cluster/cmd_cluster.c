@@ -338,7 +338,7 @@ static void parse_options(struct cluster_args *cmdline)
     }
 }
 
-static _Noreturn void reject_verb(const struct args *args, const char *word)
+static _Noreturn void reject_verb(const struct args *args, const char *verb)
 {
     static const struct {
         const char *redis, *here;
@@ -351,9 +351,9 @@ static _Noreturn void reject_verb(const struct args *args, const char *word)
                        {"add-node", "`kv cluster add`"},
                        {"del-node", "`kv cluster remove`"}};
     for (size_t i = 0; i < sizeof equivalents / sizeof equivalents[0]; i++)
-        if (strcmp(word, equivalents[i].redis) == 0)
-            args_fail(args, "unknown subcommand '%s'; use %s", word, equivalents[i].here);
-    args_fail(args, "unknown subcommand '%s'; see `kv help cluster`", word);
+        if (strcmp(verb, equivalents[i].redis) == 0)
+            args_fail(args, "unknown subcommand '%s'; use %s", verb, equivalents[i].here);
+    args_fail(args, "unknown subcommand '%s'; see `kv help cluster`", verb);
 }
 
 static const struct verb *parse_verb(struct cluster_args *cmdline)

@@ -160,12 +160,12 @@ int check_file(struct disk *disk, const char *name, struct log_progress *progres
 
 static int copy_bytes(struct disk_file *from, struct disk_file *to, uint64_t length)
 {
-    enum { PIECE_BYTES = 1 << 20 };
-    char *chunk = malloc(PIECE_BYTES);
+    enum { COPY_CHUNK_BYTES = 1 << 20 };
+    char *chunk = malloc(COPY_CHUNK_BYTES);
     int64_t got = chunk ? 1 : -ENOMEM;
     int rc = 0;
     for (uint64_t at = 0; rc == 0 && got > 0 && at < length; at += (uint64_t)got) {
-        got = disk_read(from, at, chunk, length - at < PIECE_BYTES ? length - at : PIECE_BYTES);
+        got = disk_read(from, at, chunk, length - at < COPY_CHUNK_BYTES ? length - at : COPY_CHUNK_BYTES);
         rc = got > 0 ? disk_write(to, at, chunk, (size_t)got) : 0;
     }
     free(chunk);

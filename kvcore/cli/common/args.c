@@ -43,7 +43,7 @@ void args_begin(struct args *args, struct cli *cli, int argc, char **argv, const
 }
 
 /* Stores operands in argv itself. This is safe because the read position is always ahead of the write position. */
-static void add_operand(struct args *args, char *word) { args->operands[args->count++] = word; }
+static void add_operand(struct args *args, char *operand) { args->operands[args->count++] = operand; }
 
 /* Returns whether `text` is a negative number rather than an option such as ls's -0. */
 static bool is_negative_number(const struct args *args, const char *text)

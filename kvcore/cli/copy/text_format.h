@@ -34,7 +34,6 @@ struct text_table {
 };
 
 /* Parses table->text into rows. Returns 0, -ENOMEM, or -EINVAL with a message that names the line. */
-
 int text_format_parse(struct text_table *table, enum text_format format, struct errmsg *errmsg);
 
 /* Prefixes the keys with `directory` ("" is the root) and sorts the rows by key. Checks that each key is valid and that
