@@ -111,9 +111,19 @@ static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
 
 /* --- attributes --- */
 
+/* Returns the entry that holds this inode, or else the entry that the inode would replace: an empty one of its set if
+ * possible, otherwise one that varies from request to request. */
 static struct kv_attr *attr_at(struct meta_cache *cache, uint64_t id)
 {
-    return &cache->attrs[mix(id) & (META_CACHE_ATTRS - 1)];
+    struct kv_attr *set = &cache->attrs[mix(id) * META_CACHE_WAYS & (META_CACHE_ATTRS - 1)];
+    struct kv_attr *victim = &set[mix(cache->last_sent) % META_CACHE_WAYS];
+    for (struct kv_attr *entry = set; entry < set + META_CACHE_WAYS; entry++) {
+        if (entry->id == id)
+            return entry;
+        if (entry->id == 0)
+            victim = entry;
+    }
+    return victim;
 }
 
 /* Applies the attributes from a reply; mode 0 means that the inode was deleted. `is_newest` is true if no recall or

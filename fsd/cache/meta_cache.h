@@ -31,6 +31,7 @@
 
 enum {
     META_CACHE_ATTRS = 8192,        /* a power of two */
+    META_CACHE_WAYS = 4,            /* entries per set, so that inodes with equal hashes do not evict each other */
     META_CACHE_DIRS = 64,           /* directories whose names are cached */
     META_CACHE_NAMES_MAX = 1 << 20, /* names in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
@@ -61,7 +62,7 @@ struct meta_cache {
     uint64_t last_sent, last_replied; /* request numbers */
     uint64_t invalidations;           /* counts recalls and other events that make earlier replies uncacheable */
     uint64_t clock;
-    struct kv_attr *attrs; /* direct-mapped by id; an empty entry has id 0 */
+    struct kv_attr *attrs; /* set-associative by id; an empty entry has id 0 */
     uint64_t dir_ids[META_CACHE_DIRS];
     struct meta_cache_dir dirs[META_CACHE_DIRS];
     size_t name_count;

@@ -472,11 +472,32 @@ static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
     meta_cache_close(&known);
 }
 
+/* Two inodes that evict each other would cost a request on every access, for as long as the mount exists. */
+static void a_small_working_set_is_cached_whole(void **state)
+{
+    (void)state;
+    enum { INODES = 300 };
+    struct meta_cache cache;
+    meta_cache_init(&cache, 1);
+    meta_cache_set_enabled(&cache, true);
+    for (unsigned i = 1; i <= INODES; i++) {
+        const struct kv_request stat = {.op = KV_OP_STAT};
+        const struct kv_reply reply = {.kind = KV_REPLY_ATTR,
+                                       .attr = {.id = id_make(i, i), .mode = 0644, .leased = true}};
+        struct meta_cache_request sent = meta_cache_on_request(&cache, &stat);
+        meta_cache_on_reply(&cache, &sent, &reply);
+    }
+    for (unsigned i = 1; i <= INODES; i++)
+        assert_non_null(meta_cache_attr(&cache, id_make(i, i)));
+    meta_cache_close(&cache);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(claims_are_never_older_than_what_has_returned, begin, end),
         cmocka_unit_test(root_stays_listed_if_a_recall_overtakes_its_readdir),
+        cmocka_unit_test(a_small_working_set_is_cached_whole),
     };
     return cmocka_run_group_tests_name("fsd_known", tests, NULL, NULL);
 }
