@@ -1,4 +1,4 @@
-"""A stranger talks to kvproxy. As stranger.py, whose checks can be named here, too.
+"""A stranger talks to kvproxy. As raw_client.py, whose checks can be named here, too.
 
     proxied.py ADDRESS CHECK [ARGUMENT...]
 

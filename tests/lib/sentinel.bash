@@ -74,7 +74,7 @@ are_at_work() {
 }
 
 # ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.
-ask() { /usr/bin/python3 "$KV_TOP/tests/lib/ask_sentinel.py" "$(address_of "$1")" "${@:2}"; }
+ask() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of "$1")" "${@:2}"; }
 
 # is_well MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
 is_well() {

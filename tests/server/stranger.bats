@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # The protocol is a standard: a MessagePack implementation that is not ours sends kvcored valid and invalid requests.
-# stranger.py has the checks.
+# raw_client.py has the checks.
 
 load ../lib/common
 load ../lib/expect
@@ -11,7 +11,7 @@ setup() {
 
 # stranger CHECK [ARGUMENT...]: with the server at its TCP address.
 stranger() {
-    timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/stranger.py" "$(grep -oE 'kv://[^ ]+' "$T/server.out")" "$@"
+    timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "$(grep -oE 'kv://[^ ]+' "$T/server.out")" "$@"
     # Whatever was said, the server is still there.
     process_ended "$SERVER_PID" && return 1
     return 0
@@ -26,7 +26,7 @@ start_tcp_server() { start_server --listen 127.0.0.1:0 "$@"; }
 
 @test "a stranger on a Unix socket" {
     start_server
-    timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/stranger.py" "$KV_STORE" simple
+    timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "$KV_STORE" simple
 }
 
 @test "the client that the manual shows runs as it stands, and ends when the node does" {

@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # The mount held against a local file system: each conform_*.py makes the same system calls on both and prints what came
-# of them, and the two must print the same. What is left out there on purpose is in kvfs(8), LIMITS. (kind.bash: over
+# of them, and the two must print the same. What is left out there on purpose is in kvfs(8), LIMITS. (shared_mount.bash: over
 # which mounts.)
 
 load ../../lib/common
-load ../../lib/kind
+load ../../lib/shared_mount
 
 setup_file() { share_both; }
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # File contents beyond plain bytes: holes, ranges that are allocated, zeroed and copied, and the far end of a file.
-# (kind.bash: over which mounts.)
+# (shared_mount.bash: over which mounts.)
 
 load ../../lib/common
 load ../../lib/expect
-load ../../lib/kind
+load ../../lib/shared_mount
 
 setup() {
     setup_shared

@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # The key is the path and the value is the file, in both directions: programs read from the mount what kv writes, and kv
-# reads what programs write. (kind.bash: over which mounts.)
+# reads what programs write. (shared_mount.bash: over which mounts.)
 
 load ../../lib/common
 load ../../lib/expect
-load ../../lib/kind
+load ../../lib/shared_mount
 
 # names: one a line, as bash's $'...' strings without their quotes; what a file system must bear.
 names() {

@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
-# What programs expect of any file system: links, attributes, names that change while files are open. (kind.bash: over
+# What programs expect of any file system: links, attributes, names that change while files are open. (shared_mount.bash: over
 # which mounts.)
 
 load ../../lib/common
 load ../../lib/expect
-load ../../lib/kind
+load ../../lib/shared_mount
 
 @test "a handle opens its directory or file, however deep, after the kernel has dropped all that it knew" {
     [ "$(id -u)" -eq 0 ] || skip "open_by_handle_at(2) needs root"

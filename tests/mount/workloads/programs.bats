@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
-# Real programs on the mount. (kind.bash: over which mounts.)
+# Real programs on the mount. (shared_mount.bash: over which mounts.)
 
 load ../../lib/common
 load ../../lib/expect
-load ../../lib/kind
+load ../../lib/shared_mount
 
 setup() {
     setup_shared

@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
 # Random calls of three users on the mount and on a tmpfs, and random reads, writes and mappings of one file: see
-# random_calls.py and random_file.py. `make differ SECONDS=n SEED=n` runs each for longer. (kind.bash: over which mounts.)
+# random_calls.py and random_file.py. `make differ SECONDS=n SEED=n` runs each for longer. (shared_mount.bash: over which mounts.)
 
 load ../../lib/common
-load ../../lib/kind
+load ../../lib/shared_mount
 
 setup_file() { share_both; }
 

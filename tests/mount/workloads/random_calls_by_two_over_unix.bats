@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
 # Random calls of three users on a tmpfs and on two mounts of a server, each call by one of the two: every change by one
-# mount must show on the other at once. See random_calls.py. (kind.bash: the first mount is of a server.)
+# mount must show on the other at once. See random_calls.py. (shared_mount.bash: the first mount is of a server.)
 
 load ../../lib/common
-load ../../lib/kind
+load ../../lib/shared_mount
 
 setup_file() { share_both; }
 

@@ -1,6 +1,6 @@
 """A stranger talks to kvcored: python3-msgpack and a plain socket, nothing of ours.
 
-    stranger.py ADDRESS CHECK [ARGUMENT...]     ADDRESS: kv://HOST:PORT or kv+unix://PATH
+    raw_client.py ADDRESS CHECK [ARGUMENT...]     ADDRESS: kv://HOST:PORT or kv+unix://PATH
 
 Each function check_NAME below is one check. It ends with status 0, or with the assertion that failed.
 """

@@ -1,6 +1,6 @@
 """Sends one request to a sentinel, as a stranger's client would, and prints the answer.
 
-    ask_sentinel.py HOST:PORT OPERATION [ARGUMENT [FIELD]]
+    sentinel_request.py HOST:PORT OPERATION [ARGUMENT [FIELD]]
 
 Of rows it prints that field of each, or all as JSON. An error is printed with its name, and the exit status is 1.
 """
