@@ -23,7 +23,7 @@ import rig as rigs
 from report import Report
 
 sys.path.insert(0, os.path.join(rigs.TOP, "tests/lib"))
-from stranger import Stranger  # pylint: disable=wrong-import-position
+from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 MAXMEMORY_BYTES = 16 << 20
 VALUE_BYTES = 4000  # with a header, still one allocation of 4 KiB in every store
@@ -107,13 +107,13 @@ class Kvfs(Cache):
         super().__init__()
         address, _ = rig.kvcored("--dir", rig.folder(name), "--maxmemory", str(MAXMEMORY_BYTES),
                                  "--maxmemory-policy", "allkeys-lru")
-        self.client, self.file_parities, self.random = Stranger(address), file_parities, random.Random(SEED)
+        self.client, self.file_parities, self.random = RawClient(address), file_parities, random.Random(SEED)
         self.mounts = [rig.mount(f"{name}-{number}", os.path.join(rigs.BIN, "kvfs"), "-f", address).path
                        for number in range(2 if file_parities else 0)]
         self.path = ""
 
     def call(self, method: str, *params: Any) -> Any:
-        error, result = self.client.ask(method, *params)
+        error, result = self.client.try_call(method, *params)
         if error and (method, error[0]) != ("get", "ENOENT"):
             raise OSError(f"{method} {params[0]}: {error[1]}")
         return result

@@ -7,7 +7,7 @@ import rig as rigs
 from rig import progress
 
 sys.path.insert(0, os.path.join(rigs.TOP, "tests/lib"))
-from stranger import Stranger  # pylint: disable=wrong-import-position
+from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 WARM = {"stat": "stat", "read": "open, read, close", "list": "list, per entry"}
 FILES, EXCHANGES, LEASES = 1000, 2000, 1_000_000
@@ -51,7 +51,7 @@ def run(rig, options, report):
 
 def bytes_a_lease(address, count):
     """Of as many as one client gets that lists a large directory: for each file its name's and its attributes'."""
-    server = Stranger(address)
+    server = RawClient(address)
     server.call("hello", {"lease": True})
     server.call("mkdir", "leases")
     files = count // 2

@@ -24,20 +24,20 @@ damage() {
 
 @test "a directory that was closed in order is sound" {
     stop_server
-    says 0 'log-.*: log, records 1 to 8, .*: sound' kv check "$T/data"
-    says 0 'node.conf: node [0-9a-f]{16}, promised epoch [0-9]+: sound' kv check "$T/data"
-    says 0 'data: a store can start from it: up to record 8, 9 inodes' kv check "$T/data"
-    says 0 'records 1 to 8' kv check "$(the_log)"
+    exits 0 'log-.*: log, records 1 to 8, .*: sound' kv check "$T/data"
+    exits 0 'node.conf: node [0-9a-f]{16}, promised epoch [0-9]+: sound' kv check "$T/data"
+    exits 0 'data: a store can start from it: up to record 8, 9 inodes' kv check "$T/data"
+    exits 0 'records 1 to 8' kv check "$(the_log)"
     kv --json check "$T/data" | python3 -c 'import json, sys; assert json.load(sys.stdin)["starts"] is True'
 }
 
 @test "a torn end is told, and no damage" {
     kill_server
     printf 'the beginning of something' >>"$(the_log)"
-    says 0 'log-.*: torn at byte [0-9]+' kv check "$T/data"
-    says 0 'a store can start from it: up to record 8, 9 inodes; the log was torn' kv check "$T/data"
+    exits 0 'log-.*: torn at byte [0-9]+' kv check "$T/data"
+    exits 0 'a store can start from it: up to record 8, 9 inodes; the log was torn' kv check "$T/data"
     start_server --dir "$T/data"
-    says 0 '^value8' kv get key8
+    exits 0 '^value8' kv get key8
 }
 
 @test "damage is named, the server refuses to start, and a copy of what is before it starts" {
@@ -45,16 +45,16 @@ damage() {
     cp -r "$T/data" "$T/sound"
     damage
     cp -r "$T/data" "$T/before"
-    says 1 'log-.*records 1 to 4.*: damaged at byte [0-9]+: .*; 3 valid records follow' kv check "$T/data"
-    says 1 'a store cannot start from it: log-.* is damaged at byte' kv check "$T/data"
+    exits 1 'log-.*records 1 to 4.*: damaged at byte [0-9]+: .*; 3 valid records follow' kv check "$T/data"
+    exits 1 'a store cannot start from it: log-.* is damaged at byte' kv check "$T/data"
     run start_server --dir "$T/data"
     [ "$status" -ne 0 ]
     [[ $output == *"kv check --repair"* ]]
-    says 0 'repaired: written; a store can start from it: up to record 4, 5 inodes' kv check "$T/data" --repair "$T/repaired"
+    exits 0 'repaired: written; a store can start from it: up to record 4, 5 inodes' kv check "$T/data" --repair "$T/repaired"
     diff -r --exclude LOCK "$T/data" "$T/before"
     start_server --dir "$T/repaired"
-    says 0 '^value4' kv get key4
-    says 1 '' kv get key5
+    exits 0 '^value4' kv get key4
+    exits 1 '' kv get key5
 }
 
 @test "where the only snapshot is damaged, it is named, and no repair is promised" {
@@ -62,17 +62,17 @@ damage() {
     stop_server
     rm -f "$T"/data/log-*1.aof
     truncate -s 100 "$T"/data/snapshot-*
-    says 1 'a store cannot start from it: snapshot-.* is damaged at byte .*from a backup' kv check "$T/data"
-    says 1 '^kvcored: snapshot-.* is damaged at byte' kvcored --unix "$T/s.sock" --dir "$T/data"
-    [ -z "$(grep -e --repair "$T/said")" ]
+    exits 1 'a store cannot start from it: snapshot-.* is damaged at byte .*from a backup' kv check "$T/data"
+    exits 1 '^kvcored: snapshot-.* is damaged at byte' kvcored --unix "$T/s.sock" --dir "$T/data"
+    [ -z "$(grep -e --repair "$T/last.out")" ]
 }
 
 @test "a single log is copied up to its damage" {
     stop_server
     damage
-    says 0 'written, up to record 4' kv check "$(the_log)" --repair "$T/cut.aof"
+    exits 0 'written, up to record 4' kv check "$(the_log)" --repair "$T/cut.aof"
     [ -s "$T/cut.aof" ]
-    says 4 'cannot write the copy' kv check "$(the_log)" --repair "$T/cut.aof"
+    exits 4 'cannot write the copy' kv check "$(the_log)" --repair "$T/cut.aof"
 }
 
 # Records that were cut off look as they did in the log.
@@ -88,16 +88,16 @@ damage() {
     kv set $'new\nline' 1 >/dev/null
     stop_server
     cp "$(the_log)" "$T/data/cut-00000000000000000001.aof"
-    says 0 '^cut-.*: truncated from the log, records 1 to 17, .*: sound' kv check "$T/data"
-    says 0 '^  made +key1$' kv check "$T/data"
-    says 0 '^  made +dir/x$' kv check "$T/data"
-    says 0 '^  written +dir/x$' kv check "$T/data"
-    says 0 '^  renamed +dir/x -> dir/y$' kv check "$T/data"
-    says 0 '^  written +dir/y$' kv check "$T/data"
-    says 0 '^  written +key9$' kv check "$T/data"
-    says 0 '^  removed +key1$' kv check "$T/data"
-    says 0 "new.nline'\$" kv check "$T/data"
-    says 0 '^  renamed +dir/x -> dir/y$' kv check "$T/data/cut-00000000000000000001.aof"
+    exits 0 '^cut-.*: truncated from the log, records 1 to 17, .*: sound' kv check "$T/data"
+    exits 0 '^  made +key1$' kv check "$T/data"
+    exits 0 '^  made +dir/x$' kv check "$T/data"
+    exits 0 '^  written +dir/x$' kv check "$T/data"
+    exits 0 '^  renamed +dir/x -> dir/y$' kv check "$T/data"
+    exits 0 '^  written +dir/y$' kv check "$T/data"
+    exits 0 '^  written +key9$' kv check "$T/data"
+    exits 0 '^  removed +key1$' kv check "$T/data"
+    exits 0 "new.nline'\$" kv check "$T/data"
+    exits 0 '^  renamed +dir/x -> dir/y$' kv check "$T/data/cut-00000000000000000001.aof"
     kv --json check "$T/data" | python3 -c '
 import json, sys
 files = {file["file"]: file for file in json.load(sys.stdin)["files"]}
@@ -105,7 +105,7 @@ changes = files["cut-00000000000000000001.aof"]["changes"]
 assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     start_server --dir "$T/data" # no store reads the file, or takes it away
     [ -e "$T/data/cut-00000000000000000001.aof" ]
-    says 0 '^value3' kv get key3
+    exits 0 '^value3' kv get key3
 }
 
 @test "a copy that has not taken the place of the store yet is what a start would have" {
@@ -113,30 +113,30 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     kv set later 1 >/dev/null
     stop_server
     mv "$T"/data/snapshot-*.rdb "$T/data/copy-00000000000000000008.rdb"
-    says 0 '^copy-.*: replaces the store at the next start, snapshot of record 8, .*: sound' kv check "$T/data"
-    says 0 'data: a store can start from it: up to record 8, 9 inodes; copy-.* replaces all' kv check "$T/data"
-    says 0 'repaired: written; a store can start from it: up to record 8' kv check "$T/data" --repair "$T/repaired"
+    exits 0 '^copy-.*: replaces the store at the next start, snapshot of record 8, .*: sound' kv check "$T/data"
+    exits 0 'data: a store can start from it: up to record 8, 9 inodes; copy-.* replaces all' kv check "$T/data"
+    exits 0 'repaired: written; a store can start from it: up to record 8' kv check "$T/data" --repair "$T/repaired"
     start_server --dir "$T/data"
-    says 0 '^value8' kv get key8
-    says 1 '' kv get later
+    exits 0 '^value8' kv get key8
+    exits 1 '' kv get later
 }
 
 @test "a damaged node.conf keeps a store from starting, and is made anew in a repaired copy" {
     stop_server
     printf '\377' | dd of="$T/data/node.conf" bs=1 seek=20 conv=notrunc status=none
-    says 1 'a store cannot start from it: .*node.conf' kv check "$T/data"
-    says 0 'written; a store can start from it' kv check "$T/data" --repair "$T/repaired"
+    exits 1 'a store cannot start from it: .*node.conf' kv check "$T/data"
+    exits 0 'written; a store can start from it' kv check "$T/data" --repair "$T/repaired"
     start_server --dir "$T/repaired"
 }
 
 @test "what cannot be checked is told" {
-    says 4 'in use by a running store' kv check "$T/data"
-    says 4 'No such file' kv check "$T/nothing"
+    exits 4 'in use by a running store' kv check "$T/data"
+    exits 4 'No such file' kv check "$T/nothing"
     touch "$T/other"
-    says 4 'not the name of a log' kv check "$T/other"
-    says 2 '' kv check
+    exits 4 'not the name of a log' kv check "$T/other"
+    exits 2 '' kv check
     stop_server
     mkdir "$T/empty"
-    says 4 'there is no store' kv check "$T/empty"
-    says 4 'nothing can be recovered' kv check "$T/empty" --repair "$T/saved"
+    exits 4 'there is no store' kv check "$T/empty"
+    exits 4 'nothing can be recovered' kv check "$T/empty" --repair "$T/saved"
 }

@@ -81,9 +81,9 @@ make_tree() {
     kv set z/y x
     mount_kvfs "$KV_STORE" "$T/mnt"
     mkdir "$T/mnt/m"
-    says 4 'm/copy: this is the destination' kv export "$T/mnt/m/copy"
+    exits 4 'm/copy: this is the destination' kv export "$T/mnt/m/copy"
     is x kv get m/copy/z/y
-    says 4 'm/again: this is the destination' kv import "$T/mnt" m/again
+    exits 4 'm/again: this is the destination' kv import "$T/mnt" m/again
     is x kv get m/again/m/copy/z/y
     kv export a "$T/mnt/beside"
     is c kv get beside/b
@@ -92,7 +92,7 @@ make_tree() {
 @test "a second run copies nothing but directories' attributes, and mends what was changed" {
     make_tree "$T/tree"
     kv --timeout 60s import "$T/tree" x
-    says 0 '^4 copied \(0 B\), 31[0-9] unchanged$' kv import "$T/tree" x
+    exits 0 '^4 copied \(0 B\), 31[0-9] unchanged$' kv import "$T/tree" x
     kv set x/dir/file changed
     kv del x/long
     kv del x/dir/inner/link
@@ -131,13 +131,13 @@ make_tree() {
     make_tree "$T/tree"
     kv set file v
     for key in file file/below; do
-        says 4 '^0 copied \(0 B\), 1 failed$' kv import "$T/tree" "$key"
-        is 2 grep -c '' "$T/said"
+        exits 4 '^0 copied \(0 B\), 1 failed$' kv import "$T/tree" "$key"
+        is 2 grep -c '' "$T/last.out"
     done
     is v kv get file
     kv set some/dir v
-    says 4 '^[67] copied .*, 1 failed$' kv import "$T/tree" some
-    grep -q '^kv: import dir: the target exists and is not a directory (EEXIST)$' "$T/said"
+    exits 4 '^[67] copied .*, 1 failed$' kv import "$T/tree" some
+    grep -q '^kv: import dir: the target exists and is not a directory (EEXIST)$' "$T/last.out"
 }
 
 @test "what could not be stored does not count as copied" {
@@ -145,7 +145,7 @@ make_tree() {
     start_server --maxmemory 1mb
     mkdir "$T/tree"
     for i in 1 2 3; do random_file "$T/tree/$i" 700000; done
-    says 4 '^2 copied ' kv import "$T/tree" x
+    exits 4 '^2 copied ' kv import "$T/tree" x
     is 1 sh -c "kv ls x | grep -c '^[123]$'"
 }
 
@@ -154,10 +154,10 @@ make_tree() {
     start_server --maxmemory 4mb
     mkdir "$T/tree"
     random_file "$T/tree/long" 6000000
-    says 4 'ENOSPC' kv import "$T/tree" x
-    grep -q '^1 copied ' "$T/said"
+    exits 4 'ENOSPC' kv import "$T/tree" x
+    grep -q '^1 copied ' "$T/last.out"
     is '' kv ls x
-    says 4 'ENOSPC' kv import "$T/tree" x
+    exits 4 'ENOSPC' kv import "$T/tree" x
 }
 
 @test "what cannot be copied is named, the rest goes on, and the status says so" {
@@ -165,19 +165,19 @@ make_tree() {
     echo a >"$T/tree/a"
     echo z >"$T/tree/z"
     mkdir "$T/tree/.kvfs"
-    says 4 '\.kvfs: .*EPERM' kv import "$T/tree"
+    exits 4 '\.kvfs: .*EPERM' kv import "$T/tree"
     is z kv get z
     kv set clash value
     mkdir "$T/tree/clash"
-    says 4 '^kv: import clash: ' kv import "$T/tree"
+    exits 4 '^kv: import clash: ' kv import "$T/tree"
     mkdir -p "$T/out/a"
-    says 4 '^kv: export a: ' kv export "$T/out"
+    exits 4 '^kv: export a: ' kv export "$T/out"
     is z cat "$T/out/z"
-    says 4 'ENOENT' kv import "$T/nowhere"
-    says 1 'ENOENT|no such' kv stat nowhere
-    says 4 '' kv export nowhere "$T/out2"
-    says 4 'not a directory' kv export z "$T/out2"
-    says 3 '' kv -s "kv+unix://$T/no.sock" export "$T/out2"
+    exits 4 'ENOENT' kv import "$T/nowhere"
+    exits 1 'ENOENT|no such' kv stat nowhere
+    exits 4 '' kv export nowhere "$T/out2"
+    exits 4 'not a directory' kv export z "$T/out2"
+    exits 3 '' kv -s "kv+unix://$T/no.sock" export "$T/out2"
 }
 
 @test "the summary is JSON when asked for, and a terminal is needed for the bar" {
@@ -186,6 +186,6 @@ make_tree() {
     kv --json import "$T/tree" x >"$T/json" 2>"$T/err"
     is_json 'v == {"copied": 2, "unchanged": 0, "failed": 0, "bytes": 2}' <"$T/json"
     [ ! -s "$T/err" ]
-    says 2 '' kv import
-    says 2 '' kv export
+    exits 2 '' kv import
+    exits 2 '' kv export
 }

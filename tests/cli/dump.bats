@@ -53,7 +53,7 @@ fill() {
     printf '#!/bin/sh\ntouch "%s"\n' "$T/ran" >"$T/libexec/kvfs/kv-copy"
     chmod +x "$T/libexec/kvfs/kv-copy"
     cd "$T/here"
-    says 4 'cannot locate kv-copy' unshare -rm sh -c "mount -t tmpfs none /proc && exec '$KV_BIN/kv' dump x"
+    exits 4 'cannot locate kv-copy' unshare -rm sh -c "mount -t tmpfs none /proc && exec '$KV_BIN/kv' dump x"
     [ ! -e "$T/ran" ]
 }
 
@@ -68,7 +68,7 @@ fill() {
     rsync --dry-run --itemize-changes --checksum -aHAX --delete --exclude /.kvfs "$T/mnt/" "$T/mnt2/" >"$T/differences"
     [ ! -s "$T/differences" ] || { cat "$T/differences"; false; }
     is 8 bash -c 'getfattr "$1" 2>/dev/null | grep -c ^user' - "$T/mnt2/a/b/c"
-    says 0 '^3[56][0-9][0-9]$' kv -s "$OTHER" ttl fleeting
+    exits 0 '^3[56][0-9][0-9]$' kv -s "$OTHER" ttl fleeting
     [ "$(stat -c %b "$T/mnt2/hole")" -eq 0 ]
 }
 
@@ -105,14 +105,14 @@ for at in range(0, len(whole) - 8, step):
     refused(whole[:at] + bytes([whole[at] ^ 0x10]) + whole[at + 1:], "byte %d" % at)
 PY
     is '' kv -s "$OTHER" ls
-    says 0 'sound: 4 entries' kv load --check "$T/dump"
+    exits 0 'sound: 4 entries' kv load --check "$T/dump"
     random_file "$T/long" 9000000
     kv set long <"$T/long"
     kv dump "$T/dump"
     printf x | dd of="$T/dump" bs=1 seek=6000000 conv=notrunc status=none
-    says 4 'damaged after byte [0-9]+' kv load --check "$T/dump"
+    exits 4 'damaged after byte [0-9]+' kv load --check "$T/dump"
     # Though what comes before the damage could be read.
-    says 4 'damaged after byte [0-9]+' kv -s "$OTHER" load "$T/dump"
+    exits 4 'damaged after byte [0-9]+' kv -s "$OTHER" load "$T/dump"
     is '' kv -s "$OTHER" ls
 }
 
@@ -122,7 +122,7 @@ PY
     kv dump "$T/dump"
     kv set both new
     kv set other other
-    says 4 'not empty.*--merge' kv load "$T/dump"
+    exits 4 'not empty.*--merge' kv load "$T/dump"
     is new kv get both
     kv load --merge "$T/dump"
     is old kv get both
@@ -131,15 +131,15 @@ PY
 
 @test "what is no dump, or one of a newer format, is refused with a reason" {
     echo hello >"$T/text"
-    says 4 'not a kvfs dump' kv load "$T/text"
+    exits 4 'not a kvfs dump' kv load "$T/text"
     tar -C "$T" -cf "$T/tar" text
-    says 4 'not a kvfs dump' kv load "$T/tar"
+    exits 4 'not a kvfs dump' kv load "$T/tar"
     mkdir "$T/.kvfs"
     echo 'kvfs dump 99' >"$T/.kvfs/dump"
     tar -C "$T" -cf "$T/new" .kvfs/dump
     says 4 "format 'kvfs dump 99' is newer" kv load "$T/new"
-    says 4 'ENOENT|No such file|open' kv load "$T/nowhere"
-    says 4 'No such file' kv dump "$T/no/such/folder/dump"
+    exits 4 'ENOENT|No such file|open' kv load "$T/nowhere"
+    exits 4 'No such file' kv dump "$T/no/such/folder/dump"
     mkfifo "$T/fifo"
     cat "$T/fifo" >"$T/through" &
     kv dump "$T/fifo"
@@ -151,5 +151,5 @@ PY
     [ -L "$T/link" ]
     kv load --check "$T/target"
     kv load --check "$T/through"
-    says 2 'terminal' script -qec "kv dump -" /dev/null
+    exits 2 'terminal' script -qec "kv dump -" /dev/null
 }

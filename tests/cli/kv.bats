@@ -48,21 +48,21 @@ json_is() {
 }
 
 @test "get of what is not there, and of a directory" {
-    says 1 'kv: get nope: .*ENOENT' kv get nope
+    exits 1 'kv: get nope: .*ENOENT' kv get nope
     kv mkdir dir
-    says 4 'EISDIR' kv get dir
-    says 1 'ENOTDIR' bash -c 'kv set file v && kv get file/below'
+    exits 4 'EISDIR' kv get dir
+    exits 1 'ENOTDIR' bash -c 'kv set file v && kv get file/below'
 }
 
 @test "set --nx sets only what is not there, --xx only what is" {
     kv set --nx key one
-    says 1 EEXIST kv set --nx key two
+    exits 1 EEXIST kv set --nx key two
     is one kv get key
     kv set --xx key two
     is two kv get key
-    says 1 ENOENT kv set --xx nope v
-    says 1 ENOENT kv get nope
-    says 2 nx kv set --nx --xx key v
+    exits 1 ENOENT kv set --xx nope v
+    exits 1 ENOENT kv get nope
+    exits 2 nx kv set --nx --xx key v
 }
 
 @test "set --if-version sets only what nobody has changed" {
@@ -70,7 +70,7 @@ json_is() {
     kv --json set key one >"$T/json"
     version=$(/usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["version"])' <"$T/json")
     kv set --if-version "$version" key two
-    says 1 VERSION kv set --if-version "$version" key three
+    exits 1 VERSION kv set --if-version "$version" key three
     is two kv get key
 }
 
@@ -83,8 +83,8 @@ json_is() {
     wait_until gone key
     kv set --ttl 1d2h key v
     [ "$(kv ttl key)" -gt 93000 ]
-    says 2 'duration' kv set --ttl soon key v
-    says 2 'expire the key immediately' kv set --ttl 0 key v
+    exits 2 'duration' kv set --ttl soon key v
+    exits 2 'expire the key immediately' kv set --ttl 0 key v
 }
 
 gone() { ! kv exists "$1" >/dev/null; }
@@ -94,10 +94,10 @@ gone() { ! kv exists "$1" >/dev/null; }
     kv set b 2
     is 2 kv exists a b nope
     is 2 kv del a b nope
-    says 1 '^0$' kv del a
-    says 1 '^0$' kv exists a b
+    exits 1 '^0$' kv del a
+    exits 1 '^0$' kv exists a b
     kv mkdir dir
-    says 4 EISDIR kv del dir
+    exits 4 EISDIR kv del dir
     is 1 kv exists dir
 }
 
@@ -112,12 +112,12 @@ gone() { ! kv exists "$1" >/dev/null; }
     local version
     kv set lock one
     version=$(kv stat --json lock | tr -d ' ' | grep -oE '"version":[0-9]+' | tr -cd 0-9)
-    says 2 'one key' kv del --if-version "$version" lock other
+    exits 2 'one key' kv del --if-version "$version" lock other
     kv set lock two
-    says 1 VERSION kv del --if-version "$version" lock
+    exits 1 VERSION kv del --if-version "$version" lock
     is two kv get lock
     is 1 kv del lock --if-version $((version + 1))
-    says 1 '^0$' kv del --if-version 1 lock
+    exits 1 '^0$' kv del --if-version 1 lock
 }
 
 @test "the lock of the manual is released only while it is one's own" {
@@ -128,14 +128,14 @@ gone() { ! kv exists "$1" >/dev/null; }
     chmod +x "$T/bin/run-backup"
     is 1 env HOSTNAME=here bash "$T/script"
     is here cat "$T/owner"
-    says 1 '^0$' kv exists lock/backup
+    exits 1 '^0$' kv exists lock/backup
     # It took too long, and another host has the lock by now.
     printf '#!/bin/bash\nkv del lock/backup\nkv set --nx lock/backup there\n' >"$T/bin/run-backup"
-    says 0 VERSION env HOSTNAME=here bash "$T/script"
+    exits 0 VERSION env HOSTNAME=here bash "$T/script"
     is there kv get lock/backup
     printf '#!/bin/bash\necho never\n' >"$T/bin/run-backup"
-    says 1 EEXIST env HOSTNAME=here bash "$T/script"
-    fails grep -q never "$T/said"
+    exits 1 EEXIST env HOSTNAME=here bash "$T/script"
+    fails grep -q never "$T/last.out"
 }
 
 # example_of_manual TEXT: prints the example in kv(1) that has a line starting with TEXT.
@@ -161,12 +161,12 @@ example_of_manual() {
     is 4 kv decr n 2
     is 4 kv get n
     kv set n 9223372036854775807
-    says 4 ERANGE kv incr n
+    exits 4 ERANGE kv incr n
     is 9223372036854775807 kv get n
     kv set n abc
-    says 4 EINVAL kv incr n
+    exits 4 EINVAL kv incr n
     is abc kv get n
-    says 2 'not an integer' kv incr n many
+    exits 2 'not an integer' kv incr n many
 }
 
 @test "getrange and setrange work on parts, from either end, with holes" {
@@ -179,16 +179,16 @@ example_of_manual() {
     is 012xyz6789 kv get key
     is 15 kv setrange new 10 hello
     kv get new | cmp - <(printf '\0\0\0\0\0\0\0\0\0\0hello')
-    says 2 'out of range' kv setrange new -1 v
+    exits 2 'out of range' kv setrange new -1 v
 }
 
 @test "mset and mget take several keys of one slot" {
     is OK kv mset d/a 1 d/b 2 d/c 3
     is $'1\n2\n3' kv mget d/a d/b d/c
-    says 1 '\(nil\)' kv mget d/a d/nope
+    exits 1 '\(nil\)' kv mget d/a d/nope
     kv mset '{tag}one' 1 '{tag}two' 2
     is $'1\n2' kv mget '{tag}one' '{tag}two'
-    says 2 'no value' kv mset d/a 1 d/b
+    exits 2 'no value' kv mset d/a 1 d/b
 }
 
 @test "mset and mget take keys of any slots on one node" {
@@ -198,8 +198,8 @@ example_of_manual() {
 
 @test "mset sets all or nothing" {
     kv mkdir -p d/dir
-    says 4 EISDIR kv mset d/a 1 d/dir 2
-    says 1 ENOENT kv get d/a
+    exits 4 EISDIR kv mset d/a 1 d/dir 2
+    exits 1 ENOENT kv get d/a
 }
 
 @test "ls lists in order, byte by byte" {
@@ -214,7 +214,7 @@ example_of_manual() {
     is $'B\na' kv ls --limit 2 d
     is $'b\né' kv ls --after a0 d
     is d/b kv ls d/b
-    says 1 ENOENT kv ls nope
+    exits 1 ENOENT kv ls nope
     kv ls -0 d | cmp - <(printf 'B\0a\0a0\0b\0é\0')
 }
 
@@ -222,9 +222,9 @@ example_of_manual() {
     kv set d/file 12345
     kv mkdir d/dir
     kv ln -s file d/link
-    says 0 '^-rw-r--r-- +1 .* 5 .* file$' kv ls -l d
-    says 0 '^drwxr-xr-x +2 .* dir$' kv ls -l d
-    says 0 '^lrwxrwxrwx +1 .* link -> file$' kv ls -l d
+    exits 0 '^-rw-r--r-- +1 .* 5 .* file$' kv ls -l d
+    exits 0 '^drwxr-xr-x +2 .* dir$' kv ls -l d
+    exits 0 '^lrwxrwxrwx +1 .* link -> file$' kv ls -l d
 }
 
 @test "ls goes on from page to page, through thousands" {
@@ -248,56 +248,56 @@ example_of_manual() {
 └── three
 
 2 directories, 3 files" kv tree
-    says 0 '1 directory, 1 file' kv tree --depth 1 a
-    says 1 ENOENT kv tree nope
+    exits 0 '1 directory, 1 file' kv tree --depth 1 a
+    exits 1 ENOENT kv tree nope
 }
 
 @test "stat shows a key, and not what a link leads to" {
     kv set key 12345
-    says 0 'Size: 5 ' kv stat key
-    says 0 'Type: regular file' kv stat key
-    says 0 'Expires: never' kv stat key
+    exits 0 'Size: 5 ' kv stat key
+    exits 0 'Type: regular file' kv stat key
+    exits 0 'Expires: never' kv stat key
     kv ln -s key link
-    says 0 'symbolic link' kv stat link
-    says 0 'regular file' kv stat -L link
-    says 0 'Type: directory' kv stat /
-    says 1 ENOENT kv stat nope
+    exits 0 'symbolic link' kv stat link
+    exits 0 'regular file' kv stat -L link
+    exits 0 'Type: directory' kv stat /
+    exits 1 ENOENT kv stat nope
 }
 
 @test "mkdir and rmdir make and remove directories" {
     kv mkdir one two
-    says 1 EEXIST kv mkdir one
+    exits 1 EEXIST kv mkdir one
     kv mkdir -p one a/b/c
-    says 1 ENOENT kv mkdir x/y
-    grep -q 'kv mkdir -p also creates' "$T/said"
+    exits 1 ENOENT kv mkdir x/y
+    grep -q 'kv mkdir -p also creates' "$T/last.out"
     kv mkdir -m 700 private
     json_is "v['mode'] == '0700'" stat private
-    says 4 ENOTEMPTY kv rmdir a
+    exits 4 ENOTEMPTY kv rmdir a
     kv rmdir one two
     is $'a\nprivate' kv ls
-    says 2 octal kv mkdir -m 9 bad
+    exits 2 octal kv mkdir -m 9 bad
 }
 
 @test "rm removes keys, and with -r whole trees" {
     kv set a/b/c 1
     kv set a/d 2
     kv set e 3
-    says 4 'EISDIR' kv rm a
+    exits 4 'EISDIR' kv rm a
     kv rm -r a
     kv rm e
     is '' kv ls
-    says 1 ENOENT kv rm e
+    exits 1 ENOENT kv rm e
     kv rm -f e
-    says 2 'root' kv rm -r /
+    exits 2 'root' kv rm -r /
 }
 
 @test "mv renames, replaces, or does neither" {
     kv set from 1
     kv mv from to
     is 1 kv get to
-    says 1 ENOENT kv mv from to
+    exits 1 ENOENT kv mv from to
     kv set other 2
-    says 1 EEXIST kv mv --no-replace other to
+    exits 1 EEXIST kv mv --no-replace other to
     kv mv --exchange other to
     is 2 kv get to
     kv mv other to
@@ -305,7 +305,7 @@ example_of_manual() {
     kv set dir/a 1
     kv mv dir moved
     is 1 kv get moved/a
-    says 4 EINVAL kv mv moved moved/below
+    exits 4 EINVAL kv mv moved moved/below
 }
 
 @test "ln and readlink make names and links" {
@@ -315,8 +315,8 @@ example_of_manual() {
     kv ln -s file link
     is file kv readlink link
     is v kv get link
-    says 4 EINVAL kv readlink file
-    says 1 EEXIST kv ln file second
+    exits 4 EINVAL kv readlink file
+    exits 1 EEXIST kv ln file second
 }
 
 @test "expire, ttl and persist" {
@@ -326,12 +326,12 @@ example_of_manual() {
     [ "$(kv ttl key)" -gt 55 ]
     [ "$(kv ttl --ms key)" -gt 55000 ]
     is 1 kv persist key
-    says 1 '^0$' kv persist key
+    exits 1 '^0$' kv persist key
     is -1 kv ttl key
     kv expire key 100ms
     wait_until gone key
-    says 1 ENOENT kv ttl key
-    says 1 ENOENT kv expire key 1m
+    exits 1 ENOENT kv ttl key
+    exits 1 ENOENT kv expire key 1m
     kv set dir/sub/key v
     kv expire dir 1m
     kv expire dir/sub 1h
@@ -342,27 +342,27 @@ example_of_manual() {
 }
 
 @test "info shows the server's figures, all or one section" {
-    says 0 "^pid:$SERVER_PID\$" kv info
-    says 0 '^# Memory' kv info
-    is 1 grep -c '^# Memory' "$T/said"
-    says 0 '^used_bytes:[0-9]+$' kv info memory
-    fails grep -q Server "$T/said"
+    exits 0 "^pid:$SERVER_PID\$" kv info
+    exits 0 '^# Memory' kv info
+    is 1 grep -c '^# Memory' "$T/last.out"
+    exits 0 '^used_bytes:[0-9]+$' kv info memory
+    fails grep -q Server "$T/last.out"
     json_is "v['server']['pid'] == $SERVER_PID" info
-    says 4 EINVAL kv info nosuch
+    exits 4 EINVAL kv info nosuch
 }
 
 @test "ping answers, once or often" {
     is PONG kv ping
-    says 0 '3 sent, 3 answered' kv ping -c 3 -i 1ms
+    exits 0 '3 sent, 3 answered' kv ping -c 3 -i 1ms
     json_is "v['sent'] == 3 and v['answered'] == 3 and v['min_us'] > 0" ping -c 3 -i 1ms
 }
 
 @test "bench measures what it is asked for" {
-    says 0 'set' kv bench -q -n 500 -c 5
+    exits 0 'set' kv bench -q -n 500 -c 5
     json_is "[t['test'].lower() for t in v] == ['set', 'get', 'incr', 'append', 'mset', 'ls', 'ping']
         and all(t['ops_per_s'] > 0 and 0 < t['p50_us'] <= t['p99_us'] for t in v)" \
         bench -n 200 -c 3 -P 4 -r 100 -t set,get,incr,append,mset,ls,ping
-    says 2 'bogus' kv bench -t bogus
+    exits 2 'bogus' kv bench -t bogus
 }
 
 @test "--json prints JSON for every command that prints anything" {
@@ -377,7 +377,7 @@ example_of_manual() {
     json_is "v == 'val'" getrange d/key 0 2
     json_is 'v == 6' setrange d/key 0 V
     json_is 'v is True' mset d/x 1 d/y 2
-    says 1 '^\["1", ?null\]$' kv --json mget d/x d/nope
+    exits 1 '^\["1", ?null\]$' kv --json mget d/x d/nope
     json_is 'v is True' expire d/key 1m
     json_is '0 < v <= 60' ttl d/key
     json_is 'v is True' persist d/key
@@ -411,20 +411,20 @@ example_of_manual() {
         kv help "$command" | grep -q "^usage: kv \[OPTIONS\] $command"
         kv "$command" --help | cmp - <(kv help "$command")
     done
-    says 0 '^kv .*[0-9]' kv --version
-    says 0 '^kv .*[0-9]' kv -V
+    exits 0 '^kv .*[0-9]' kv --version
+    exits 0 '^kv .*[0-9]' kv -V
 }
 
 @test "a command line that makes no sense ends with status 2, and with help" {
-    says 2 'usage' kv
+    exits 2 'usage' kv
     says 2 'unknown command frobnicate' kv frobnicate
-    says 2 'usage: kv get KEY' kv get
-    says 2 'too many' kv get one two
-    says 2 'unknown option' kv get --bogus key
-    says 2 'unknown option' kv --bogus get key
-    says 2 'redis' kv -s redis://localhost get key
-    says 2 'timeout' kv --timeout never get key
-    says 2 'bogus' kv help bogus
+    exits 2 'usage: kv get KEY' kv get
+    exits 2 'too many' kv get one two
+    exits 2 'unknown option' kv get --bogus key
+    exits 2 'unknown option' kv --bogus get key
+    exits 2 'redis' kv -s redis://localhost get key
+    exits 2 'timeout' kv --timeout never get key
+    exits 2 'bogus' kv help bogus
 }
 
 @test "what is printed to a full disk is an error" {
@@ -432,7 +432,7 @@ example_of_manual() {
     kv mkdir dir
     kv set dir/file v
     for command in 'get key' 'ls' 'ls -l' 'tree' 'stat key' 'info' 'ping' 'help' '--version' '--json ls' 'incr n'; do
-        says 4 'No space left' bash -c "kv $command >/dev/full"
+        exits 4 'No space left' bash -c "kv $command >/dev/full"
     done
 }
 
@@ -442,20 +442,20 @@ example_of_manual() {
     head -c 3000000 /dev/zero | kv set big
     for command in 'ls d' '--json ls -l d' 'get big'; do
         # 141: ended by signal 13. The reader waits until there is something to read, and leaves.
-        says 0 '^141 ' bash -c "kv $command 2>'$T/complaint' | head -c 1 >/dev/null; echo \${PIPESTATUS[*]}"
-        [ ! -s "$T/complaint" ]
+        exits 0 '^141 ' bash -c "kv $command 2>'$T/stderr' | head -c 1 >/dev/null; echo \${PIPESTATUS[*]}"
+        [ ! -s "$T/stderr" ]
     done
 }
 
 @test "a closed stdout is an error and not the server's" {
-    says 4 '' bash -c 'kv ping >&-'
+    exits 4 '' bash -c 'kv ping >&-'
     is PONG kv ping
 }
 
 @test "a store is found by -s, by KV_STORE, and in this order" {
     is PONG env KV_STORE=kv://127.0.0.1:1 kv -s "$KV_STORE" ping
-    says 3 '127.0.0.1:1' env KV_STORE=kv://127.0.0.1:1 kv ping
-    says 3 'nowhere.sock' kv -s "kv+unix://$T/nowhere.sock" ping
+    exits 3 '127.0.0.1:1' env KV_STORE=kv://127.0.0.1:1 kv ping
+    exits 3 'nowhere.sock' kv -s "kv+unix://$T/nowhere.sock" ping
 }
 
 # completed LINE: what bash offers for the last word of it.

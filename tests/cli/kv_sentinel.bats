@@ -22,28 +22,28 @@ answers() {
 }
 
 @test "clients find the primary, also past a sentinel that is stopped and one that is gone" {
-    start_watched
+    start_monitored_shard
     kill -STOP "${NODE_PID[s1]}"
     kill_node s2
-    kv --timeout 2s -s "$WATCHED" set key value
-    is value kv --timeout 2s -s "$WATCHED" get key
-    answers 0 role:primary -s "$WATCHED" info replication
-    answers 0 role:replica -s "$WATCHED" --replica info replication
-    answers 0 "$(address_of c)" -s "$WATCHED" replicas
-    answers 0 . -s "$WATCHED" bench -q -n 100 -c 2 -t set
+    kv --timeout 2s -s "$SENTINEL_STORE" set key value
+    is value kv --timeout 2s -s "$SENTINEL_STORE" get key
+    answers 0 role:primary -s "$SENTINEL_STORE" info replication
+    answers 0 role:replica -s "$SENTINEL_STORE" --replica info replication
+    answers 0 "$(address_of c)" -s "$SENTINEL_STORE" replicas
+    answers 0 . -s "$SENTINEL_STORE" bench -q -n 100 -c 2 -t set
 }
 
 @test "a new client outlasts a primary that is stopped" {
-    start_watched
-    kv -s "$WATCHED" set key 1
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" set key 1
     kill -STOP "${NODE_PID[a]}"
-    is 2 kv -s "$WATCHED" incr key
+    is 2 kv -s "$SENTINEL_STORE" incr key
 }
 
 @test "a client that is connected outlasts all sentinels" {
     is_long
-    start_watched
-    kv -s "$WATCHED" watch >"$T/seen" 3>&- &
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" watch >"$T/seen" 3>&- &
     FOLLOWER=$!
     is_seen() { on "$1" set "$2" 1 && grep -q "$2" "$T/seen"; }
     wait_until is_seen a first
@@ -54,62 +54,62 @@ answers() {
 }
 
 @test "a wrong address is explained" {
-    start_watched
+    start_monitored_shard
     answers 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
     answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
     answers 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
-    answers 2 "name a single node" -s "$WATCHED" promote
-    answers 1 "only cache" -s "$WATCHED" sentinel status other
-    answers 2 "unknown subcommand 'cache'" -s "$WATCHED" sentinel cache
+    answers 2 "name a single node" -s "$SENTINEL_STORE" promote
+    answers 1 "only cache" -s "$SENTINEL_STORE" sentinel status other
+    answers 2 "unknown subcommand 'cache'" -s "$SENTINEL_STORE" sentinel cache
     for name in s1 s2 s3; do kill_node $name; done
-    answers 3 "start the sentinels" -s "$WATCHED" get key
+    answers 3 "start the sentinels" -s "$SENTINEL_STORE" get key
 }
 
 @test "without a primary the sentinels' reason is shown, and no word of promote" {
-    start_watched
+    start_monitored_shard
     for name in c b a; do kill_node $name; done
-    wait_until answers 3 "no primary of cache serves" --timeout 300ms -s "$WATCHED" get key
-    answers 3 "kv sentinel status" --timeout 300ms -s "$WATCHED" get key
-    wait_until answers 0 "^cache: " -s "$WATCHED" sentinel
+    wait_until answers 3 "no primary of cache serves" --timeout 300ms -s "$SENTINEL_STORE" get key
+    answers 3 "kv sentinel status" --timeout 300ms -s "$SENTINEL_STORE" get key
+    wait_until answers 0 "^cache: " -s "$SENTINEL_STORE" sentinel
 }
 
 @test "status finds the sentinels by every kind of address" {
-    start_watched
-    for store in "$WATCHED" "kv+sentinel://$SENTINELS" "kv://$(address_of b)" "kv://$(address_of s2)" "$T/c"; do
+    start_monitored_shard
+    for store in "$SENTINEL_STORE" "kv+sentinel://$SENTINELS" "kv://$(address_of b)" "kv://$(address_of s2)" "$T/c"; do
         answers 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
     done
-    answers 0 "^cache +$(address_of b) +replica +following +yes" -s "$WATCHED" sentinel status cache
-    kv -s "$WATCHED" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
+    answers 0 "^cache +$(address_of b) +replica +following +yes" -s "$SENTINEL_STORE" sentinel status cache
+    kv -s "$SENTINEL_STORE" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
     start_node d
     answers 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
 }
 
 @test "the shell completes verbs, shards and replicas" {
-    start_watched
+    start_monitored_shard
     # shellcheck source=/dev/null
     . "$KV_TOP/scripts/completion/kv.bash"
-    offered() { COMP_LINE="kv -s $WATCHED sentinel $1" && COMP_POINT=${#COMP_LINE} && { _kv || true; } && echo "${COMPREPLY[*]}"; }
+    offered() { COMP_LINE="kv -s $SENTINEL_STORE sentinel $1" && COMP_POINT=${#COMP_LINE} && { _kv || true; } && echo "${COMPREPLY[*]}"; }
     [ "$(offered re)" = "remove release" ]
     [ "$(offered 'check ')" = cache ]
     [ "$(offered 'failover cache ' | wc -w)" = 2 ]
 }
 
 @test "check says no while all run on one machine" {
-    start_watched
-    answers 1 "^danger .*one machine" -s "$WATCHED" sentinel check
+    start_monitored_shard
+    answers 1 "^danger .*one machine" -s "$SENTINEL_STORE" sentinel check
 }
 
 @test "failover hands over to the node that is named" {
-    start_watched
+    start_monitored_shard
     is "$(address_of c)" kv -s "kv://$(address_of s1)" sentinel failover cache "$(address_of c)"
     wait_until primary_is c
     answers 2 "name the shard" -s "kv+sentinel://$SENTINELS" sentinel failover
 }
 
 @test "events are followed from one sentinel to the next, and none is shown twice" {
-    start_watched
+    start_monitored_shard
     kill -STOP "${NODE_PID[s2]}" "${NODE_PID[s3]}"
-    kv -s "$WATCHED" sentinel events --follow >"$T/events" 3>&- &
+    kv -s "$SENTINEL_STORE" sentinel events --follow >"$T/events" 3>&- &
     FOLLOWER=$!
     wait_until grep -qE '^[0-9-]{10} [0-9:.]{12}  cache' "$T/events"
     kill -CONT "${NODE_PID[s2]}" "${NODE_PID[s3]}"
@@ -119,16 +119,16 @@ answers() {
     cat "$T/events"
     cut -c-23 "$T/events" | sort -c
     [ -z "$(grep ' cache ' "$T/events" | cut -c24- | sort | uniq -d)" ]
-    kv -s "$WATCHED" --json sentinel events | jq -e '.[0].time_ns > 0'
+    kv -s "$SENTINEL_STORE" --json sentinel events | jq -e '.[0].time_ns > 0'
 }
 
 @test "a sentinel is added and removed" {
-    start_watched
+    start_monitored_shard
     SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4
     start_sentinel s4
-    kv -s "$WATCHED" sentinel add "$(address_of s4)"
-    wait_until answers 0 "^$(address_of s4) +up" -s "$WATCHED" sentinel
-    kv -s "$WATCHED" sentinel remove "$(address_of s1)"
+    kv -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
+    wait_until answers 0 "^$(address_of s4) +up" -s "$SENTINEL_STORE" sentinel
+    kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
     counts() { [ "$(kv -s "kv://$(address_of s2)" --json sentinel | jq '.sentinels | length')" = "$1" ]; }
     wait_until counts 3
 }
@@ -138,13 +138,13 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
 @test "a sentinel that has lost its disk replaces the member at its address, however that is spelt" {
     is_long
-    start_watched
-    kv -s "$WATCHED" sentinel add "$(alias_of s3)"
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" sentinel add "$(alias_of s3)"
     kill_node s3
     rm -r "$T/s3"
     start_sentinel s3
     kv -s "kv://$(address_of s1)" sentinel add "$(address_of s3)"
-    [ "$(ask s1 sentinels "" address | sort)" = "$(tr , '\n' <<<"$SENTINELS" | sort)" ]
+    [ "$(sentinel_request s1 sentinels "" address | sort)" = "$(tr , '\n' <<<"$SENTINELS" | sort)" ]
 }
 
 @test "a sentinel that answers at two addresses is told of, and counts once" {
@@ -160,25 +160,25 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
 @test "status shows a removal at once, and the removed sentinel says that it is no member" {
     is_long
-    start_watched
-    kv -s "$WATCHED" sentinel remove "$(address_of s1)"
-    [ "$(ask s2 sentinels "" address | wc -l)" = 2 ]
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
+    [ "$(sentinel_request s2 sentinels "" address | wc -l)" = 2 ]
     answers 0 "^this sentinel is no member" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "what is no fit sentinel, or is taken for a node, is told why" {
-    start_watched
-    answers 4 'refuses: this is a store node' -s "$WATCHED" sentinel add "$(address_of a)"
+    start_monitored_shard
+    answers 4 'refuses: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
     configure_sentinel s4
     echo 'password = other' >>"$T/s4.conf"
     start_sentinel s4
-    answers 4 'refuses: .*password' -s "$WATCHED" sentinel add "$(address_of s4)"
+    answers 4 'refuses: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
     answers 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
     start_node d --replica-of "$(address_of s1)"
     wait_until grep -q 'needs the port of a node' "$T/d.log"
     configure_sentinel s5
     sed -i "s|$T/s5|$T/a|" "$T/s5.conf"
-    says 1 'data directory of a node' timeout 5 kvsentinel -c "$T/s5.conf"
+    exits 1 'data directory of a node' timeout 5 kvsentinel -c "$T/s5.conf"
 }
 
 @test "a founding that fails on a password says so" {
@@ -190,17 +190,17 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 }
 
 @test "check tells of an empty store in a replica's place, and of too few sentinels" {
-    start_watched
+    start_monitored_shard
     kill_node c
     rm -r "$T/c"
     start_node c
-    wait_until answers 1 "empty store answers at $(address_of c).*replica-of" -s "$WATCHED" sentinel check
+    wait_until answers 1 "empty store answers at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
     for name in s2 s3; do kill_node $name; done
-    wait_until answers 1 "1 sentinel watches .*no failover is possible now" -s "$WATCHED" sentinel check
+    wait_until answers 1 "1 sentinel watches .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
 }
 
 @test "release frees a shard only when its sentinels are gone" {
-    start_watched
+    start_monitored_shard
     answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
     answers 4 'heard [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do kill_node $name; done

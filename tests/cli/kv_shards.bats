@@ -28,16 +28,16 @@ start_ring() {
 }
 
 several_keys() {
-    says 4 '--split.*CROSSSLOT' kv mset "$ONE" 1 "$TWO" 2
-    says 1 '' kv exists "$ONE" "$TWO"
+    exits 4 '--split.*CROSSSLOT' kv mset "$ONE" 1 "$TWO" 2
+    exits 1 '' kv exists "$ONE" "$TWO"
     kv mset --split "$ONE" 1 "$TWO" 2
     kv mset '{tag}a' 3 '{tag}b' 4
     is $'2\n3\n1' kv mget "$TWO" '{tag}a' "$ONE"
     is 4 kv del "$ONE" "$TWO" '{tag}a' '{tag}b'
 
     kv set "$ONE/sub/file" x
-    says 4 'kv export FROM DIR' kv mv "$ONE" "$TWO"
-    says 4 'kv ln -s' kv ln "$ONE/sub/file" "$TWO"
+    exits 4 'kv export FROM DIR' kv mv "$ONE" "$TWO"
+    exits 4 'kv ln -s' kv ln "$ONE/sub/file" "$TWO"
     kv ln -s "$ONE/sub" "$TWO"
     is "$(printf '%s\n' "$ONE" "$TWO" | LC_ALL=C sort)" kv ls
     kv tree | grep -q file
@@ -57,7 +57,7 @@ whole_trees() {
     ln "$T/tree/$ONE/file" "$T/tree/$ONE/link"
     ln "$T/tree/$ONE/file" "$T/tree/$TWO/file"
     ln "$T/tree/$ONE/file" "$T/tree/$TWO/link"
-    says 0 'copied instead of hard-linked' kv import "$T/tree"
+    exits 0 'copied instead of hard-linked' kv import "$T/tree"
     for n in {"$ONE","$TWO"}/{file,link}; do
         kv --json stat "$n" | is_json 'v["nlink"] == 2 and v["size"] == 200000'
     done
@@ -83,7 +83,7 @@ figures() {
     kv locks
     kv sync
     kill_node n2a
-    says 3 "$(address_of n2a)" kv --timeout 300ms info shards
+    exits 3 "$(address_of n2a)" kv --timeout 300ms info shards
 }
 
 @test "the commands of kv work on a cluster" {
@@ -132,8 +132,8 @@ begin_watching() {
     diff <(sort "$T/seen") <(grep -v ' place$' "$T/again" | sort)
     kv del "$TWO"
     kv watch --since "$(tail -n 1 "$T/again" | cut -d ' ' -f 1)" --count 1 | grep -q " remove $TWO\$"
-    says 5 'indexes are per shard' kv watch --since 1
-    says 5 'this is one node' on n1a watch --since "$since"
+    exits 5 'indexes are per shard' kv watch --since 1
+    exits 5 'this is one node' on n1a watch --since "$since"
 }
 
 @test "a watcher goes on while a node grows into a cluster, slots move to and fro, and it shrinks back" {
@@ -206,5 +206,5 @@ begin_watching() {
     has_events "$T/mnt/.kvfs/watch/%2F" / 'attr '
     exec {file}<&-
     umount_kvfs "$T/mnt"
-    says 1 '' kv watch --since "$since" --count 5 --timeout 200ms
+    exits 1 '' kv watch --since "$since" --count 5 --timeout 200ms
 }

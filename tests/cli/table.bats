@@ -41,12 +41,12 @@ fill() {
     kv mkdir dir
     kv set file x
     printf 'a 1\nb 2\nc\n' >"$T/table"
-    says 4 "$T/table: line 3: there is no value.*nothing was changed" kv import --lines "$T/table"
+    exits 4 "$T/table: line 3: there is no value.*nothing was changed" kv import --lines "$T/table"
     printf 'a 1\ndir 2\n' >"$T/table"
-    says 4 "line 2: 'dir' is a directory in the store; nothing was changed" kv import --lines "$T/table"
+    exits 4 "line 2: 'dir' is a directory in the store; nothing was changed" kv import --lines "$T/table"
     printf 'a 1\nfile/b 2\n' >"$T/table"
-    says 4 "line 2: 'file/b' cannot be created" kv import --lines "$T/table"
-    says 4 'No such file' kv import --csv "$T/nowhere"
+    exits 4 "line 2: 'file/b' cannot be created" kv import --lines "$T/table"
+    exits 4 'No such file' kv import --csv "$T/nowhere"
     is $'dir\nfile' kv ls
 }
 
@@ -54,13 +54,13 @@ fill() {
     stop_server
     start_server --maxmemory 2mb
     /usr/bin/python3 -c 'for i in range(200): print(f"jobs/{i}\t" + "x" * 20000)' >"$T/table"
-    says 4 ENOSPC kv import --lines "$T/table"
-    [ "$(wc -l <"$T/said")" -eq 1 ] # the server says what to do
+    exits 4 ENOSPC kv import --lines "$T/table"
+    [ "$(wc -l <"$T/last.out")" -eq 1 ] # the server says what to do
     [ -z "$(kv ls)" ]
     # Of several slots some have room.
     /usr/bin/python3 -c 'for i in range(200): print(f"{i}\t" + "x" * 20000)' >"$T/table"
-    says 4 '^kv: import: [0-9]+ of 200 keys were set' kv import --lines "$T/table"
-    is "$(kv ls | wc -l)" sed -nE 's/.*import: ([0-9]+) of.*/\1/p' "$T/said"
+    exits 4 '^kv: import: [0-9]+ of 200 keys were set' kv import --lines "$T/table"
+    is "$(kv ls | wc -l)" sed -nE 's/.*import: ([0-9]+) of.*/\1/p' "$T/last.out"
 }
 
 @test "who writes the table, or reads it, may take longer than an answer" {
@@ -82,9 +82,9 @@ fill() {
     kv import --json "$T/dir" | is_json 'v["copied"] == 2'
     kv export --json "$T/out" | is_json 'v["copied"] >= 1'
     cmp "$T/dir/greeting" "$T/out/greeting"
-    says 2 'standard output' kv export --csv "$T/file"
-    says 2 'mutually exclusive' kv import --csv --lines
-    says 2 'too few' kv import
+    exits 2 'standard output' kv export --csv "$T/file"
+    exits 2 'mutually exclusive' kv import --csv --lines
+    exits 2 'too few' kv import
 }
 
 @test "what has no value is left out of a table, and told" {
@@ -93,8 +93,8 @@ fill() {
     kv export --lines >"$T/table" 2>"$T/notes"
     is $'key\tv' cat "$T/table"
     grep '^kv: export: 1 symbolic links' "$T/notes"
-    says 4 'ENOENT' kv export --json nowhere -
-    fails grep -q '{' "$T/said"
+    exits 4 'ENOENT' kv export --json nowhere -
+    fails grep -q '{' "$T/last.out"
 }
 
 @test "a value that changes meanwhile is exported as it was at some moment" {

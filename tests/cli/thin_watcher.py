@@ -1,9 +1,9 @@
 """A thin client watches a cluster.   thin_watcher.py PROXY OTHER-PROXY QUIET-NODE KEY, where KEY is not the quiet node's"""
 import sys
 
-from stranger import Stranger
+from raw_client import RawClient
 
-first, second, quiet = map(Stranger, sys.argv[1:4])
+first, second, quiet = map(RawClient, sys.argv[1:4])
 key = sys.argv[4]
 
 
@@ -26,7 +26,7 @@ before = {"since": place["index"], "history": place["history"]}
 place = next_event(first, before)
 assert first.call("watch", before)[-1]["index"] == place["index"]
 
-second.refused("ERANGE", "read the keys again", "watch", {"since": place["index"], "history": place["history"]})
-second.refused("EINVAL", "invalid cursor", "watch", {"cursor": "nonsense"})
+second.expect_error("ERANGE", "read the keys again", "watch", {"since": place["index"], "history": place["history"]})
+second.expect_error("EINVAL", "invalid cursor", "watch", {"cursor": "nonsense"})
 for proxy in (second, first, second):
     place = next_event(proxy, {"cursor": place["cursor"]})

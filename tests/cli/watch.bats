@@ -67,7 +67,7 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     wait $watcher
     [[ $(cat "$T/line") == *' create jobs/2' ]]
     told "$now" other 'create other' 'expire other'
-    says 1 '' kv watch --timeout 100ms nothing
+    exits 1 '' kv watch --timeout 100ms nothing
 
     head -c 1000000 /dev/zero >"$T/large"
     for i in 1 2 3 4; do kv set large/$i <"$T/large"; done
@@ -123,7 +123,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
 
 @test "who is too slow is told that the history is gone, and costs the server nothing" {
     start_server --watch-history 64kb
-    kv watch >"$T/lines" 2>"$T/complaint" &
+    kv watch >"$T/lines" 2>"$T/stderr" &
     local watcher=$! status=0
     wait_until watchers_are 1
     kill -STOP $watcher
@@ -132,12 +132,12 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     kill -CONT $watcher
     wait $watcher || status=$?
     [ $status -eq 5 ]
-    grep -q 'read the keys again.*ERANGE' "$T/complaint"
-    says 5 'no index 99999999 yet' kv watch --since 99999999
-    says 5 'are gone' kv watch --since 0
+    grep -q 'read the keys again.*ERANGE' "$T/stderr"
+    exits 5 'no index 99999999 yet' kv watch --since 99999999
+    exits 5 'are gone' kv watch --since 0
 
     # Without a log indexes begin anew, and 7 is not the 7 that it was.
-    kv watch >"$T/lines" 2>"$T/complaint" &
+    kv watch >"$T/lines" 2>"$T/stderr" &
     watcher=$!
     wait_until watchers_are 1
     kill -STOP $watcher
@@ -148,8 +148,8 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     status=0
     wait $watcher || status=$?
     [ $status -eq 5 ]
-    grep -q 'started a new history' "$T/complaint"
+    grep -q 'started a new history' "$T/stderr"
     stop_server
     start_server --watch-history 0
-    says 4 'watch-history' kv watch
+    exits 4 'watch-history' kv watch
 }

@@ -46,44 +46,44 @@ interrupt() {
     KV_STORE=kv://$(address_of a)
     fill
     kv ln k1/v second-name
-    says 1 'is not in a cluster' kv cluster status
-    says 2 'is named for two shards' kv cluster create "$(address_of a)" "$(address_of a)"
-    says 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
-    says 2 "the key '/k1' begins with '/'" kv cluster move --to 2 --key /k1
-    says 2 "the key './k1' " kv cluster locate ./k1
-    says 4 'some may have been set' kv mset --split k1 1 k2 2
+    exits 1 'is not in a cluster' kv cluster status
+    exits 2 'is named for two shards' kv cluster create "$(address_of a)" "$(address_of a)"
+    exits 0 'moved 5461 slots from shard 1 to shard 3' kv cluster create "$(address_of a)" "$(address_of b)" "$(address_of c)"
+    exits 2 "the key '/k1' begins with '/'" kv cluster move --to 2 --key /k1
+    exits 2 "the key './k1' " kv cluster locate ./k1
+    exits 4 'some may have been set' kv mset --split k1 1 k2 2
     status_is '.shards[].slot_count, ([.shards[].nodes] | min > 100), .sentinels[].state' '5462 5461 5461 true up up up'
     is_filled
-    says 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
+    exits 0 "Hard links tie the slots .*: (k1/v|second-name)" kv cluster status
     status_is '.ties[].keys | length' 1
-    says 4 'can be exchanged' kv mv --exchange "$(key_of 1)" "$(key_of 2)"
+    exits 4 'can be exchanged' kv mv --exchange "$(key_of 1)" "$(key_of 2)"
     for _ in {1..5}; do is 7 kv -s "kv://$(address_of d),$(address_of b),$(address_of c)" get k7/v; done # d is empty
-    says 0 'No shard is monitored' kv sentinel status
-    says 0 'were moved too' kv cluster move --to "$(address_of c)" --key k1
+    exits 0 'No shard is monitored' kv sentinel status
+    exits 0 'were moved too' kv cluster move --to "$(address_of c)" --key k1
     [ "$(shard_of second-name)" = 3 ]
-    says 4 'holds the slots of shard 2' on b replicaof --force "$(address_of a)"
-    says 0 'warning +shard 2 has a single node' kv cluster check
-    says 0 'No shard is monitored' kv -s "$(cluster_by_sentinels)" sentinel status
+    exits 4 'holds the slots of shard 2' on b replicaof --force "$(address_of a)"
+    exits 0 'warning +shard 2 has a single node' kv cluster check
+    exits 0 'No shard is monitored' kv -s "$(cluster_by_sentinels)" sentinel status
     is 7 kv -s "$(cluster_by_sentinels)" get k7/v
 
     kv cluster add --json "$(address_of d)" | is_json 'v["moved_slots"] == 4096'
-    says 0 'nothing to do' kv cluster rebalance
-    says 4 'the cluster has 4 shards' kv cluster dissolve
-    says 0 "$(address_of d) runs a sentinel" kv cluster remove 1
+    exits 0 'nothing to do' kv cluster rebalance
+    exits 4 'the cluster has 4 shards' kv cluster dissolve
+    exits 0 "$(address_of d) runs a sentinel" kv cluster remove 1
     [ ! -e "$T/a/sentinel" ]
     is_filled # by way of the removed shard
     stop_node a
     KV_STORE=kv://$(address_of d)
     kv cluster remove shard-2
     kv cluster remove "$(address_of c)"
-    says 4 'is the last one' kv cluster remove 4
+    exits 4 'is the last one' kv cluster remove 4
     status_is '.sentinels[].address' "$(sentinel_of d)"
     all=kv://$(address_of b),$(address_of c),$(address_of d)
-    for _ in once again; do says 0 "set KV_STORE=$KV_STORE" kv -s "$all" cluster dissolve; done
+    for _ in once again; do exits 0 "set KV_STORE=$KV_STORE" kv -s "$all" cluster dissolve; done
     KV_STORE=$all is_filled
-    says 1 "the store is $KV_STORE" on b cluster status
-    says 0 "the data is in the store at $KV_STORE" on b cluster dissolve
-    says 1 'is not in a cluster' kv cluster status
+    exits 1 "the store is $KV_STORE" on b cluster status
+    exits 0 "the data is in the store at $KV_STORE" on b cluster dissolve
+    exits 1 'is not in a cluster' kv cluster status
     [ ! -e "$T/d/sentinel" ]
     stop_node d
     start_node d
@@ -111,10 +111,10 @@ interrupt() {
     key=$(key_of 2)
     kv set "$key" value
     is $'shard-1\nshard-2' bash -c "kv sentinel status --json | jq -r '.shards[].name'"
-    says 0 'shard-2 +ok' kv sentinel status 2
-    says 3 'use kv:// instead of' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
+    exits 0 'shard-2 +ok' kv sentinel status 2
+    exits 3 'use kv:// instead of' kv --timeout 200ms -s "kv+hash://$(address_of n1b),$(address_of n2b)" get "$key"
     start_node open
-    says 4 "$(address_of open) has none" kv cluster add "$(address_of open)"
+    exits 4 "$(address_of open) has none" kv cluster add "$(address_of open)"
     kill_node n2a
     is value kv get "$key"
     [ "$(primary_of 2)" = n2b ]
@@ -122,8 +122,8 @@ interrupt() {
     start_node n2a --password-file "$T/password"
     wait_until status_is '.shards[].state, .sentinels[].state' 'ok ok up up up'
     is value kv get "$key"
-    says 4 'would become a second owner of its shard.s slots' on n2a replicaof none
-    says 4 'password' env KV_PASSWORD=wrong kv cluster status
+    exits 4 'would become a second owner of its shard.s slots' on n2a replicaof none
+    exits 4 'password' env KV_PASSWORD=wrong kv cluster status
 }
 
 @test "what cannot become a cluster is refused before anything has changed" {
@@ -131,31 +131,31 @@ interrupt() {
     start_node c --persistence none
     a=$(address_of a) b=$(address_of b)
     on b set key value
-    says 4 "$b has data, and only the first" kv cluster create "$a" "$b"
-    says 4 "$b has data, which it would lose" kv cluster create "$a,$b"
-    says 4 'are the same node' kv cluster create "$a" "localhost:${a#*:}"
-    says 4 'writes no log' kv cluster create "$a" "$(address_of c)"
+    exits 4 "$b has data, and only the first" kv cluster create "$a" "$b"
+    exits 4 "$b has data, which it would lose" kv cluster create "$a,$b"
+    exits 4 'are the same node' kv cluster create "$a" "localhost:${a#*:}"
+    exits 4 'writes no log' kv cluster create "$a" "$(address_of c)"
     stop_node c
-    says 3 "$(address_of c): connection refused" kv cluster create "$a" "$(address_of c)"
-    says 2 'an address is missing' kv cluster create "$a,"
-    says 2 'create does not accept --force' kv cluster create --force "$a"
-    says 2 'use --key to name a key' on a cluster move --to 1 name
-    says 2 'use .kv cluster locate' kv cluster keyslot name
+    exits 3 "$(address_of c): connection refused" kv cluster create "$a" "$(address_of c)"
+    exits 2 'an address is missing' kv cluster create "$a,"
+    exits 2 'create does not accept --force' kv cluster create --force "$a"
+    exits 2 'use --key to name a key' on a cluster move --to 1 name
+    exits 2 'use .kv cluster locate' kv cluster keyslot name
     echo secret >"$T/password"
     start_node locked --password-file "$T/password"
-    KV_PASSWORD=secret says 4 "has a password and $a has none" kv cluster create "$a" "$(address_of locked)"
+    KV_PASSWORD=secret exits 4 "has a password and $a has none" kv cluster create "$a" "$(address_of locked)"
     [ ! -e "$T/a/sentinel" ]
     kv cluster create "$a"
-    says 4 'belongs to another cluster' kv cluster create "$b" "$a"
-    says 1 'there is no shard 2' on a cluster move --to 2 0
+    exits 4 'belongs to another cluster' kv cluster create "$b" "$a"
+    exits 1 'there is no shard 2' on a cluster move --to 2 0
 }
 
 @test "check finds a root that differs, and a move whose source is dead, which can be cancelled" {
     CLUSTER_OPTIONS=--empty start_cluster 3
     hold n1a --once '["setattr", "", {"mode": 488}]' '["setxattr", "", "user.a", "b"]'
     start_shard 4
-    says 0 'the root of shard 4 now has' kv cluster add --empty "$(members_of 4)"
-    says 1 'fault +the root.s mode.* on shard 2 differ' kv cluster check
+    exits 0 'the root of shard 4 now has' kv cluster add --empty "$(members_of 4)"
+    exits 1 'fault +the root.s mode.* on shard 2 differ' kv cluster check
     kv cluster rebalance
     kv cluster check
 
@@ -167,12 +167,12 @@ interrupt() {
     wait_until status_is '.moves[] | .from, .to, .stage' '4 1 sending'
     kill_node n4a
     kill_node mover
-    says 1 'fault +the migration from shard 4 to shard 1 is stuck' kv cluster check
-    says 0 '4 +down' kv cluster status
-    says 3 'a shard of the cluster is down' kv --timeout 300ms dump "$T/dump"
-    says 0 'is cancelled' kv cluster cancel
+    exits 1 'fault +the migration from shard 4 to shard 1 is stuck' kv cluster check
+    exits 0 '4 +down' kv cluster status
+    exits 3 'a shard of the cluster is down' kv --timeout 300ms dump "$T/dump"
+    exits 0 'is cancelled' kv cluster cancel
     move_key "$(key_of 2)" 1
-    says 3 'shard 4 has no primary' kv --timeout 100ms cluster move --to 1 --key "$key"
+    exits 3 'shard 4 has no primary' kv --timeout 100ms cluster move --to 1 --key "$key"
     start_node n4a
     is value kv get "$key"
     kv cluster check
@@ -225,7 +225,7 @@ interrupt() {
 @test "dissolve names the node whose sentinel it cannot do without" {
     start_cluster 1 1
     stop_node n1b
-    says 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
+    exits 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
 }
 
 @test "a replica that comes back after its shard was given up does not serve" {
@@ -237,9 +237,9 @@ interrupt() {
     rm -r "$T/n2a"
     start_node n2a
     start_node n2b --priority 0
-    says 3 'only after all members that have it are stopped' kv --timeout 100ms cluster add --force "$(address_of n2a)"
+    exits 3 'only after all members that have it are stopped' kv --timeout 100ms cluster add --force "$(address_of n2a)"
     kill_node n2b
-    says 0 "$(address_of n2b) is fenced from shard 2" kv cluster add --force "$(address_of n2a)"
+    exits 0 "$(address_of n2b) is fenced from shard 2" kv cluster add --force "$(address_of n2a)"
     kv set "$key" new
     kv mv "$key" "$other" # shard 1 has a receipt for the lost shard's rename
     is new kv get "$other"
@@ -252,7 +252,7 @@ interrupt() {
     kv cluster add "$(address_of n2a),$(address_of n2c)"
     kill_node n2a
     is new kv -s "kv://$(address_of n1a)" get "$key"
-    if leads n2b; then false; fi
+    if is_primary n2b; then false; fi
 }
 
 @test "a lost shard is replaced together with its replica" {
@@ -271,11 +271,11 @@ interrupt() {
 
 @test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
     is_long
-    start_watched
-    kv -s "$WATCHED" set key value
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" set key value
     start_shard 2 1
     kv cluster create "$(address_of b)" "$(members_of 2)"
-    export KV_STORE=$WATCHED
+    export KV_STORE=$SENTINEL_STORE
     status_is '.sentinels | length' 3
     [ ! -e "$T/n2a/sentinel" ]
     wait_until is $'cache\nshard-2' bash -c "kv -s kv+sentinel://$SENTINELS sentinel status --json | jq -r '.shards[].name'"
@@ -309,8 +309,8 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     echo secret >"$T/password"
     start_node n2a --password-file "$T/password"
     export KV_PASSWORD=secret
-    says 3 '' kv --timeout 500ms mv "$from" "$to"
-    says 1 'fault +shard 1 cannot complete a cross-shard rename' kv cluster check
+    exits 3 '' kv --timeout 500ms mv "$from" "$to"
+    exits 1 'fault +shard 1 cannot complete a cross-shard rename' kv cluster check
 }
 
 @test "a shard with a replica is removed, comes back as a new one, and is all that is left" {
@@ -354,7 +354,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     [ -z "$(find "$T" -name duty)" ]
     fill
     kv cluster dissolve
-    says 1 'sentinels have no cluster' kv -s "kv+sentinel://$SENTINELS" cluster status
+    exits 1 'sentinels have no cluster' kv -s "kv+sentinel://$SENTINELS" cluster status
     start_shard 2
     kv cluster create --sentinels "$SENTINELS" "$(members_of 1)" "$(members_of 2)"
     kill_node n1a
@@ -372,8 +372,8 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     kill_node n3a
     rm -r "$T/n3a"
     start_node n3a
-    says 1 'is not shard 3' kv cluster check
-    says 4 'abandon the data' kv cluster add "$(members_of 3)"
+    exits 1 'is not shard 3' kv cluster check
+    exits 4 'abandon the data' kv cluster add "$(members_of 3)"
     kv cluster add --force "$(members_of 3)"
     kv set "$key" value
     kv sentinel remove "$(sentinel_of n3a)"
@@ -392,10 +392,10 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     cp -a "$T/n1a" "$T/copy"
     cp -a "$T/n1a" "$T/image"
     rm "$T/image/node.conf"
-    for _ in 1 2; do says 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0; done
+    for _ in 1 2; do exits 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0; done
     run timeout 10 kvcored --dir "$T/copy" --listen 127.0.0.1:0
     [[ $output != *'sentinel listens'* ]]
-    says 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/image" --listen 127.0.0.1:0
+    exits 1 'is a copy from a node of a cluster' timeout 10 kvcored --dir "$T/image" --listen 127.0.0.1:0
     rm -r "${T:?}/n1a"
     mv "$T/copy" "$T/n1a"
     start_node n1a --restored=yes
@@ -430,7 +430,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         keys=("${keys[1]}" "${keys[0]}")
     done
     wait_until status_is '[.shards[].nodes] | add' "$nodes" # no piece is left
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
 }
 
 @test "slots keep moving while their sources, targets and sentinels are killed" {
@@ -445,7 +445,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
         kill_node "$victim"
         wait "${NODE_PID[mover]}"
-        wait_until cluster_is_sound # a victim that had no part in the moves may still be failing over
+        wait_until cluster_check_passes # a victim that had no part in the moves may still be failing over
         start_node "$victim"
         wait_until status_is '.shards[].state, ([.shards[].nodes] | add)' 'ok ok ok 20000'
     done
@@ -455,11 +455,11 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 @test "after a failover a move does not wait for a key client that has gone without a word" {
     start_cluster 2 1 --lease 60s
     kv set "$(key_of 1)" value
-    /usr/bin/python3 -c 'import sys, stranger
-peer = stranger.Stranger(sys.argv[1])
+    /usr/bin/python3 -c 'import sys, raw_client
+peer = raw_client.RawClient(sys.argv[1])
 peer.call("hello", {"session": 0})
 peer.call("incr", sys.argv[2], 1)' "kv://$(address_of n1a)" "$(key_of 1 counter)"
     on n1a failover
     on n1b info --node sessions | grep -qx expected:1
-    says 0 '' kv cluster move --to 2 --key "$(key_of 1)"
+    exits 0 '' kv cluster move --to 2 --key "$(key_of 1)"
 }

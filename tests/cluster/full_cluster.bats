@@ -54,5 +54,5 @@ count() { kv ls "$1" | wc -l; }
     kv exists old/300
     fill newer
     is value kv get config/app
-    says 1 "" kv exists old
+    exits 1 "" kv exists old
 }

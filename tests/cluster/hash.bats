@@ -38,8 +38,8 @@ first_on() { on "$1" ls | sed -n 1p; }
 
 @test "mset and mv need their keys on one node" {
     fill
-    says 4 'different shards.*--split' kv mset "$(first_on a)" 1 "$(first_on b)" 2
-    says 4 'different nodes' kv mv "$(first_on a)" "$(first_on b)"
+    exits 4 'different shards.*--split' kv mset "$(first_on a)" 1 "$(first_on b)" 2
+    exits 4 'different nodes' kv mv "$(first_on a)" "$(first_on b)"
     kv mset '{t}1' 1 '{t}2' 2
     kv mv '{t}1' '{t}3'
     is 1 kv get '{t}3'
@@ -60,8 +60,8 @@ first_on() { on "$1" ls | sed -n 1p; }
     lost=$(first_on b) kept=$(first_on c)
     kill_node b
     is "v$kept" kv get "$kept"
-    says 3 "$(address_of b)" kv get "$lost"
-    says 3 "$(address_of b)" kv ls
+    exits 3 "$(address_of b)" kv get "$lost"
+    exits 3 "$(address_of b)" kv ls
 }
 
 @test "kv bench spreads its keys" {

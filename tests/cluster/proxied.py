@@ -12,8 +12,8 @@ import time
 
 import msgpack
 
-import stranger
-from stranger import NOTIFICATION, Stranger, resident_bytes
+import raw_client
+from raw_client import NOTIFICATION, RawClient, resident_bytes
 
 
 def until(condition):
@@ -29,12 +29,12 @@ def figure(s, name):
 
 def answers(s, count):
     """(error, result) by message id."""
-    return {id: (error, result) for _, id, error, result in (s.answer() for _ in range(count))}
+    return {id: (error, result) for _, id, error, result in (s.receive() for _ in range(count))}
 
 
 def check_one_node(address):
     """Without hello, and with no sign of what is behind the proxy."""
-    s = Stranger(address)
+    s = RawClient(address)
     assert s.call("ping") == "pong"
     assert s.call("set", "dir/n", "1") > 0
     assert s.call("incr", "dir/n") == 2
@@ -44,24 +44,24 @@ def check_one_node(address):
     assert s.call("bye") is None
     assert s.call("info")["server"]["mode"] == "proxy"
     assert s.call("info", "keyspace")["keyspace"]["nodes"] >= 3
-    s.refused("EINVAL", "no section", "info", "nonsense")
+    s.expect_error("EINVAL", "no section", "info", "nonsense")
     assert s.call("hello")["server"] == "kvproxy"
     assert set(s.call("hello", {"session": 0, "lease": True})) == {"server", "version", "protocol"}
     assert s.call("map")
     for method, *params in ("failover",), ("replicas",), ("kill", 1), ("join", b""), ("carry", b""), ("promote",):
-        s.refused("ENOTSUP", "send that to a node of its store, kv", method, *params)
-    s.refused("ENOTSUP", "send that to a sentinel", "shards")
-    s.refused("EINVAL", "only in a resumable session with leases", "keep", 0, 12345)
+        s.expect_error("ENOTSUP", "send that to a node of its store, kv", method, *params)
+    s.expect_error("ENOTSUP", "send that to a sentinel", "shards")
+    s.expect_error("EINVAL", "only in a resumable session with leases", "keep", 0, 12345)
 
 
 def check_sessions(address):
     """Locks and nameless files belong to one connection, and end with it."""
-    one, two, other = Stranger(address), Stranger(address), Stranger(address)
+    one, two, other = RawClient(address), RawClient(address), RawClient(address)
     one.send(b"".join(one.request("set", f"job{i}", "") for i in range(500)) + one.request("lock", "job499"))
     assert not any(error for error, _ in answers(one, 501).values())
     assert other.call("getlock", "job499")["mode"] == "exclusive"
     other.call("unlock", "job499")
-    two.refused("EAGAIN", "", "lock", "job499")
+    two.expect_error("EAGAIN", "", "lock", "job499")
     two.send(two.request("lock", "job499", {"wait": True}))
     waiting = two.id
     assert two.call("ping") == "pong"
@@ -82,7 +82,7 @@ def check_sessions(address):
 
 def check_order(address, node_pid):
     """A first lock takes another connection to the store. It must wait for earlier requests, or it may overtake them."""
-    s, other = Stranger(address), Stranger(address)
+    s, other = RawClient(address), RawClient(address)
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("set", "first", "") + s.request("lock", "first"))
     until(lambda: figure(other, "under_way") > 0)
@@ -92,13 +92,13 @@ def check_order(address, node_pid):
 
 
 def check_watch(address):
-    s, other = Stranger(address), Stranger(address)
+    s, other = RawClient(address), RawClient(address)
     start = s.call("watch", "news")[-1]
     onward = {"cursor": start["cursor"]} if "cursor" in start else {"since": start["index"], "history": start["history"]}
     s.send(s.request("watch", "news", onward))
     until(lambda: figure(other, "waiting") == 1)
     other.call("set", "news", "x")
-    assert s.answer()[3][0]["key"] == "news"
+    assert s.receive()[3][0]["key"] == "news"
     s.send(s.request("watch", "quiet", onward) * 3)
     until(lambda: figure(other, "waiting") >= 1)
     s.socket.close()
@@ -108,16 +108,16 @@ def check_watch(address):
 def check_leaves_at_once(address):
     """What a client has sent before it closed its connection is carried out."""
     for first in ("ping", []), ("tmpfile", [""]):
-        s = Stranger(address)
+        s = RawClient(address)
         s.send(msgpack.packb([NOTIFICATION, *first]) + msgpack.packb([NOTIFICATION, "incr", ["left"]]) * 1000)
         s.socket.close()
-    s = Stranger(address)
-    until(lambda: s.ask("get", "left")[1] == b"2000")
+    s = RawClient(address)
+    until(lambda: s.try_call("get", "left")[1] == b"2000")
 
 
 def check_slow_reader(address):
     """Who asks for gigabytes and reads nothing is held, and costs a bounded amount of memory."""
-    other, greedy = Stranger(address), Stranger(address)
+    other, greedy = RawClient(address), RawClient(address)
     value = b"x" * (1 << 18)
     other.call("set", "large", value)
     pid = other.call("info")["server"]["pid"]
@@ -130,18 +130,18 @@ def check_slow_reader(address):
     assert figure(other, "passed") < 200
     assert resident_bytes(pid) - before < 128 << 20
     for _ in range(300):
-        assert greedy.answer()[3] == value
+        assert greedy.receive()[3] == value
 
 
 def check_spread(address, *nodes):
     """Requests with many keys are split and merged, and the root is the union."""
-    s = Stranger(address)
+    s = RawClient(address)
     keys = [f"key{i:02}" for i in range(60)]
     pairs = [word for key in keys for word in (key, key.upper())]
-    s.refused("CROSSSLOT", "", "mset", *pairs)
+    s.expect_error("CROSSSLOT", "", "mset", *pairs)
     assert s.call("ls") == []
     s.call("mset", *pairs, {"split": True})
-    parts = [Stranger(node).call("ls") for node in nodes]
+    parts = [RawClient(node).call("ls") for node in nodes]
     assert not nodes or all(parts) and sorted(sum(parts, [])) == keys, parts
     assert s.call("ls") == keys
     assert s.call("ls", "", {"after": keys[9], "limit": 5}) == keys[10:15]
@@ -157,7 +157,7 @@ def check_spread(address, *nodes):
 
 def check_counts(address, stop_file):
     """Counts up in a pipeline until the file exists. Each answer is the next number: none is lost, none comes twice."""
-    s = Stranger(address)
+    s = RawClient(address)
     count = 0
     while not os.path.exists(stop_file):
         s.send(b"".join(s.request("incr", "n") for _ in range(50)))
@@ -169,17 +169,17 @@ def check_counts(address, stop_file):
 
 def check_loses_lock(address, node_pid):
     """Who holds a lock hears that the store is gone; others wait, and are told after the timeout."""
-    holder, other = Stranger(address), Stranger(address)
+    holder, other = RawClient(address), RawClient(address)
     holder.call("lock", "")
     os.kill(int(node_pid), signal.SIGKILL)
-    assert holder.answer() is None
-    other.refused("ETIMEDOUT", "no reply within", "get", "key")
+    assert holder.receive() is None
+    other.expect_error("ETIMEDOUT", "no reply within", "get", "key")
     assert figure(other, "unanswered") == 1 and figure(other, "connected") == 0
 
 
 def check_stop(address, node_pid):
     """A request that is under way when the proxy is told to stop gets its answer."""
-    s, other = Stranger(address), Stranger(address)
+    s, other = RawClient(address), RawClient(address)
     pid = other.call("info")["server"]["pid"]
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("incr", "n"))
@@ -188,47 +188,47 @@ def check_stop(address, node_pid):
 
     def is_refused():
         try:
-            Stranger(address).socket.close()
+            RawClient(address).socket.close()
         except ConnectionError:
             return True
     until(is_refused)
     os.kill(int(node_pid), signal.SIGCONT)
-    assert s.answer()[3] == 1
-    assert s.answer() is None
+    assert s.receive()[3] == 1
+    assert s.receive() is None
 
 
 def check_tunnel(address):
     """The proxy's password is "secret", and the store has another."""
-    s, other = Stranger(address), Stranger(address)
+    s, other = RawClient(address), RawClient(address)
     other.call("hello", {"password": "secret"})
-    s.refused("NOAUTH", "", "hello", {"shard": 1})
-    s.refused("MOVED", "no shard 2", "hello", {"shard": 2, "password": "secret"})
+    s.expect_error("NOAUTH", "", "hello", {"shard": 1})
+    s.expect_error("MOVED", "no shard 2", "hello", {"shard": 2, "password": "secret"})
     # Requests before the hello are the proxy's, those behind it the node's.
     s.send(s.request("set", "key", "v") + s.request("hello", {"shard": 1, "session": 0, "lease": True}) +
            s.request("info", "server"))
-    _, hello, info = (s.answer()[3] for _ in range(3))
+    _, hello, info = (s.receive()[3] for _ in range(3))
     assert hello["server"] == "kvcored" and hello["lease_ms"] and info["server"]["mode"] == "server"
     value = bytes(range(256)) * (1 << 15)
     s.call("set", "large", value)
     assert s.call("get", "large") == value
     assert figure(other, "tunnels") == 1
-    s.is_hung_up_on(b"GET / HTTP/1.1\r\n\r\n")
-    s = Stranger(address)
+    s.expect_disconnect(b"GET / HTTP/1.1\r\n\r\n")
+    s = RawClient(address)
     s.call("hello", {"shard": 1, "password": "secret"})
     s.socket.close()
     until(lambda: figure(other, "tunnels") == 0)
     other.call("lock", "key")
-    other.refused("EINVAL", "open a new one", "hello", {"shard": 1})
+    other.expect_error("EINVAL", "open a new one", "hello", {"shard": 1})
 
 
 def check_eject(address, node, node_pid):
-    s = Stranger(address)
+    s = RawClient(address)
     for option in {"shard": 1}, {"lease": True}, {"session": 0}:
-        s.refused("ENOTSUP", "--eject", "hello", option)
+        s.expect_error("ENOTSUP", "--eject", "hello", option)
     keys = [f"key{i}" for i in range(60)]
     for key in keys:
         s.call("set", key, "old")
-    lost = Stranger(node).call("ls")
+    lost = RawClient(node).call("ls")
     assert 0 < len(lost) < len(keys)
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("append", lost[-1], "") + s.request("mget", *keys))
@@ -247,7 +247,7 @@ def check_eject(address, node, node_pid):
 
 
 def check_locks_beside_a_dead_node(address, key):
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("lock", key)
     for _ in range(20):
         s.call("stat", key)
@@ -256,7 +256,7 @@ def check_locks_beside_a_dead_node(address, key):
 def check_holds_lock(address, key, held_file):
     """Takes a lock, and keeps it until the file that it then makes is gone. Meanwhile it is silent, save for one
     request each time that the file is written to. It empties the file after that."""
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("set", key, "")
     s.call("lock", key)
     with open(held_file, "w") as held:
@@ -270,7 +270,7 @@ def check_holds_lock(address, key, held_file):
 
 def main():
     address, name, *arguments = sys.argv[1:]
-    (globals().get("check_" + name) or getattr(stranger, "check_" + name))(address, *arguments)
+    (globals().get("check_" + name) or getattr(raw_client, "check_" + name))(address, *arguments)
 
 
 if __name__ == "__main__":

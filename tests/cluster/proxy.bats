@@ -27,7 +27,7 @@ start_three() { start_node a && start_node b && start_node c; }
     for name in str_or_bin one_node pipelining bytewise notification message_ids; do check $name; done
     on p set greeting hello
     is hello on a get greeting
-    says 4 'this is a proxy; send that to a node' on p failover
+    exits 4 'this is a proxy; send that to a node' on p failover
 }
 
 @test "bad input gets the node's errors, or ends its own connection" {
@@ -55,7 +55,7 @@ start_three() { start_node a && start_node b && start_node c; }
 @test "the proxy and the store have a password each, and hello with shard makes a tunnel" {
     echo secret >"$T/password" && echo other >"$T/other"
     start_server --password-file "$T/other"
-    says 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
+    exits 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
     printf '%s\n' "store = \"$KV_STORE\"" "password-file = \"$T/password\"" "store-password-file = \"$T/other\"" >"$T/conf"
     start_proxy p -c "$T/conf"
     check no_password
@@ -64,16 +64,16 @@ start_three() { start_node a && start_node b && start_node c; }
 
 @test "mistakes on the command line and in the file are named" {
     local store=kv+unix://$T/none
-    says 2 'no store given' kvproxy
-    says 2 'takes one STORE' kvproxy "$store" "$store"
-    says 2 'not a server address' kvproxy "$T"
-    says 2 'a whole store' kvproxy kv://127.0.0.1:1/part
-    says 2 'is for independent nodes' kvproxy --eject "$store"
-    says 2 "timeout takes .* not '0'" kvproxy --timeout 0 "$store"
-    says 1 'refuses to listen on 0.0.0.0:0 without a password' kvproxy --listen 0.0.0.0:0 "$store"
+    exits 2 'no store given' kvproxy
+    exits 2 'takes one STORE' kvproxy "$store" "$store"
+    exits 2 'not a server address' kvproxy "$T"
+    exits 2 'a whole store' kvproxy kv://127.0.0.1:1/part
+    exits 2 'is for independent nodes' kvproxy --eject "$store"
+    exits 2 "timeout takes .* not '0'" kvproxy --timeout 0 "$store"
+    exits 1 'refuses to listen on 0.0.0.0:0 without a password' kvproxy --listen 0.0.0.0:0 "$store"
     echo 'eject = maybe' >"$T/conf"
-    says 1 'conf:1: eject takes yes or no' kvproxy -c "$T/conf" "$store"
-    says 2 'no store given' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
+    exits 1 'conf:1: eject takes yes or no' kvproxy -c "$T/conf" "$store"
+    exits 2 'no store given' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
 }
 
 @test "a proxy starts before its store, and listens on a Unix socket" {

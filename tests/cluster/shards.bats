@@ -45,7 +45,7 @@ transfers_are() { on "$1" info cluster | grep -qx "transfers:$2"; }
     start_node n2a
     wait_until transfers_are n1a 0
     is value on n2a get "$far"
-    says 1 ENOENT on n1a get "$near"
+    exits 1 ENOENT on n1a get "$near"
     start_node n2b --replica-of "$(address_of n2a)"
     wait_until in_sync n2a n2b
     on n2a failover

@@ -8,11 +8,11 @@ import subprocess
 import sys
 import time
 
-from stranger import Stranger
+from raw_client import RawClient
 
 
 def connect(address):
-    return Stranger("kv://" + address)
+    return RawClient("kv://" + address)
 
 
 def wait_until(condition):
@@ -29,19 +29,19 @@ def parked(node):
 def check_corrected(first, near, far):
     node = connect(first)
     version = node.call("hello")["map"]
-    (code, _, address, stamp), _ = node.ask("set", far, "x")
+    (code, _, address, stamp), _ = node.try_call("set", far, "x")
     assert (code, stamp) == ("MOVED", version), (code, stamp)
     assert address in [row["addresses"].split()[0] for row in node.call("slots") if row["shard"] == 2]
     other = connect(address)
     other.call("set", far, "x")
     node.call("set", near, "y")
-    assert node.ask("mget", near, far)[0][0] == "CROSSSLOT"
-    assert node.ask("ls")[0][0] == "MOVED"
+    assert node.try_call("mget", near, far)[0][0] == "CROSSSLOT"
+    assert node.try_call("ls")[0][0] == "MOVED"
     assert node.call("ls", "", {"map": version}) == [near]
     assert node.call("rename", near, far) == 0
     assert other.call("get", far) == b"y"
-    assert node.ask("carry", b"\x01\xff")[0][0] == "EPROTO"
-    assert node.ask("join", b"\x01\xff")[0][0] == "EINVAL"
+    assert node.try_call("carry", b"\x01\xff")[0][0] == "EPROTO"
+    assert node.try_call("join", b"\x01\xff")[0][0] == "EINVAL"
 
 
 def check_parked(first, near, far, target_pid):
@@ -56,7 +56,7 @@ def check_parked(first, near, far, target_pid):
     wait_until(lambda: parked(other) == 5)
     assert other.call("get", near + "/b") == b"2"
     quitter.send(quitter.request("cancel", 1))
-    assert quitter.answer()[2][0] == "EINTR"
+    assert quitter.receive()[2][0] == "EINTR"
     quitter.socket.close()
     wait_until(lambda: parked(other) == 3)
     # These take several time slices to replay, and the requests that arrive meanwhile must not overtake them.
@@ -67,8 +67,8 @@ def check_parked(first, near, far, target_pid):
     os.kill(int(target_pid), signal.SIGCONT)
     wait_until(lambda: parked(other) < 9000)
     reader.send(b"".join(appends[9000:]))
-    assert mover.answer()[2:] == [None, 0]
-    assert all(reader.answer()[2] is None for _ in range(2 + len(lines)))
+    assert mover.receive()[2:] == [None, 0]
+    assert all(reader.receive()[2] is None for _ in range(2 + len(lines)))
     assert other.call("get", near + "/a") == b"34" + "".join(lines).encode()
 
 
@@ -81,10 +81,10 @@ def check_waiting_lock(first, near, *move):
     waiter.send(waiter.request("lock", near, {"wait": True}))
     wait_until(lambda: holder.call("info", "locks")["locks"]["waiting"] == 1)
     subprocess.run(move, check=True)
-    assert waiter.answer()[2][0] == "MOVED"
-    address = waiter.ask("lock", near)[0][2]
+    assert waiter.receive()[2][0] == "MOVED"
+    address = waiter.try_call("lock", near)[0][2]
     holder, waiter = connect(address), connect(address)
-    assert waiter.ask("lock", near)[0][0] == "EAGAIN"
+    assert waiter.try_call("lock", near)[0][0] == "EAGAIN"
     assert holder.call("hello", {"session": key})["session"] == key
     holder.call("unlock", near)
     waiter.call("lock", near)

@@ -13,8 +13,8 @@ python() { PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/coherence/$
 act() {
     local missing
     missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
-    python run.py ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "$@" >"$T/said" 2>&1 || { cat "$T/said" && return 1; }
-    sed 's/^/# /' "$T/said" >&3
+    python run.py ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} "$@" >"$T/last.out" 2>&1 || { cat "$T/last.out" && return 1; }
+    sed 's/^/# /' "$T/last.out" >&3
 }
 
 @test "what three mounts and two key clients see of each other's changes can all be explained" {

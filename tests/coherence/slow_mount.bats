@@ -42,13 +42,13 @@ set_must_wait() {
     replies_waiting "$2"
     resume_mounts
     wait "$writer"
-    holds "$3/$1" newest
+    file_is "$3/$1" newest
 }
 
 @test "a write does not return before a slow mount knows that its key was renamed" {
     kv mset dir/file old dir/temporary renamed dir/unrelated old
     mount_leased "$KV_STORE" "$SLOW"
-    holds "$SLOW/dir/file" old
+    file_is "$SLOW/dir/file" old
     stop_mount "$SLOW"
     kv mv dir/temporary dir/file 3>&- &
     local renamer=$!
@@ -81,7 +81,7 @@ check_dead_mount() {
     local prefix=${1:+$1/} name
     kv set "${prefix}own/file" value
     mount_leased "$KV_STORE${1:+/$1}" "$SLOW"
-    holds "$SLOW/own/file" value
+    file_is "$SLOW/own/file" value
     mkdir "$SLOW/made1" "$SLOW/made2"
     stop_mount "$SLOW"
     for name in new{1..6} below/new; do kv --timeout 20 set "$prefix$name" value; done
@@ -112,7 +112,7 @@ check_dead_mount() {
     fails kv --timeout 1.5 set first value
     resume_mounts
     wait_until replies_waiting 0
-    holds "$SLOW/own/file" value
+    file_is "$SLOW/own/file" value
     stop_mount "$SLOW"
     kv --timeout 20 set second value
     resume_mounts
@@ -132,7 +132,7 @@ check_dead_mount() {
     kv set file old
     mount_leased "$KV_STORE" "$SLOW"
     mount_leased "$KV_STORE" "$FAST"
-    holds "$SLOW/file" old
+    file_is "$SLOW/file" old
     exec 5<"$FAST/file" # a lookup by name would refresh the inode
     stop_mount "$SLOW"
     chmod 600 "$FAST/file" 3>&- &

@@ -14,7 +14,7 @@ from exclusion import FILE, is_shared
 from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Node, is_in_root, key_in
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
-from stranger import Stranger  # pylint: disable=wrong-import-position
+from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 NO_ANSWER = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,
              errno.EINTR, errno.EPIPE}
@@ -198,9 +198,9 @@ class ByKey:
         """To whichever node is the primary, as long as it takes: while it is not connected it has asked for nothing."""
         while not self.server:
             try:
-                server = Stranger(self.addresses[0])
-                while (problem := server.ask("hello", self.login)[0]) or (
-                        problem := server.ask("stat", "")[0]):
+                server = RawClient(self.addresses[0])
+                while (problem := server.try_call("hello", self.login)[0]) or (
+                        problem := server.try_call("stat", "")[0]):
                     if problem[0] == "MOVED":
                         raise ConnectionResetError
                     assert problem[0] == "LOADING", problem
@@ -212,7 +212,7 @@ class ByKey:
 
     def ask(self, method, *params):
         try:
-            problem, result = self.server.ask(method, *params)
+            problem, result = self.server.try_call(method, *params)
         except (TypeError, OSError) as lost:  # no answer: the connection has ended
             self.server = None
             raise ConnectionResetError(errno.ECONNRESET, "lost") from lost
@@ -270,14 +270,14 @@ class ByShard(ByKey):
         """Error and result. A node that cannot be reached has been asked nothing, which is as good as MOVED."""
         if address not in self.peers:
             try:
-                peer = Stranger(address)
-                if problem := peer.ask("hello", self.login)[0] or peer.ask("stat", "")[0]:
+                peer = RawClient(address)
+                if problem := peer.try_call("hello", self.login)[0] or peer.try_call("stat", "")[0]:
                     return ["MOVED", "", problem[2], 1], None
             except (TypeError, OSError):
                 return ["MOVED", "", None, 1], None
             self.peers[address] = peer
         try:
-            problem, result = self.peers[address].ask(method, *params)
+            problem, result = self.peers[address].try_call(method, *params)
         except (TypeError, OSError):
             problem, result = ["ECONNRESET", "lost"], None
         if problem and len(problem) < 4 and problem[0] in ("ECONNRESET", "MOVED", "LOADING"):

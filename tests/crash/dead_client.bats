@@ -33,8 +33,8 @@ store() { at clients kv -s kv://clients:7400 "$@"; }
 
 # lock_from HOST PORT KEY: a client that waits for the lock, and then stays idle.
 lock_from() {
-    begin_at "$1" /usr/bin/python3 -Bc 'import os, signal, sys, stranger
-client = stranger.Stranger("kv://clients:" + sys.argv[1], None)
+    begin_at "$1" /usr/bin/python3 -Bc 'import os, signal, sys, raw_client
+client = raw_client.RawClient("kv://clients:" + sys.argv[1], None)
 client.call("hello", {"password": os.environ["KV_PASSWORD"]})
 client.call("lock", sys.argv[2], {"wait": True})
 signal.pause()' "$2" "$3"

@@ -60,7 +60,7 @@ set_ten() {
     start_level written
     log_calls set_ten kv --durability synced
     [ "$(syncs)" -ge 10 ]
-    says 4 'durability is memory, written, replicated or synced' kv --durability soon set k v
+    exits 4 'durability is memory, written, replicated or synced' kv --durability soon set k v
 }
 
 @test "many requests in one packet are one write" {
@@ -88,7 +88,7 @@ set_ten() {
     start_server
     kv --durability synced set a b
     kv sync
-    says 4 'keeps its data only in memory' kv snapshot
+    exits 4 'keeps its data only in memory' kv snapshot
 }
 
 # Of a mount: what MOUNT_PID does while fsync(2), O_SYNC and O_DSYNC are used.

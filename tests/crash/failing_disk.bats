@@ -36,14 +36,14 @@ expect_mended() {
 @test "a sync that fails is an error of the write that waits for it, and a snapshot mends the log" {
     start_server --dir "$T/data" --durability synced --save ""
     kv set before before
-    fail_next fdatasync says 4 'EIO' kv set lost value
+    fail_next fdatasync exits 4 'EIO' kv set lost value
     expect_mended
 }
 
 @test "a write to the log that fails is an error of what it was for, and a snapshot mends the log" {
     start_server --dir "$T/data" --save ""
     kv set before before
-    fail_next pwrite64 says 4 'EIO' kv set lost value
+    fail_next pwrite64 exits 4 'EIO' kv set lost value
     expect_mended
 }
 
@@ -51,7 +51,7 @@ expect_mended() {
     start_server --dir "$T/data" --save ""
     kv set before before
     mount_kvfs "$KV_STORE" "$T/mnt"
-    fail_next fdatasync says 1 'Input/output error' dd if=/dev/zero of="$T/mnt/file" bs=1k count=1 conv=fsync
+    fail_next fdatasync exits 1 'Input/output error' dd if=/dev/zero of="$T/mnt/file" bs=1k count=1 conv=fsync
     is before cat "$T/mnt/before"
     expect_mended
 }
@@ -64,7 +64,7 @@ interrupted() {
         2>"$T/strace.log" 3>&- &
     tracer=$!
     wait_until traced
-    says 124 '' timeout --signal=INT 0.5 "$@"
+    exits 124 '' timeout --signal=INT 0.5 "$@"
     kill -INT $tracer
     wait $tracer || true
     grep -q fdatasync "$T/calls"
@@ -95,7 +95,7 @@ nothing_held() { [ "$(kv info keyspace | sed -n 's/^held://p')" = 0 ]; }
     mount_kvfs "$T/data" "$T/mnt"
     export KV_STORE=$T/data
     echo v >"$T/mnt/file"
-    SERVER_PID=$(daemon_of "$T/mnt") fail_next pwrite64 says 1 'Input/output error' rm "$T/mnt/file"
+    SERVER_PID=$(daemon_of "$T/mnt") fail_next pwrite64 exits 1 'Input/output error' rm "$T/mnt/file"
     wait_until test ! -e "$T/mnt/file"
     wait_until nothing_held
 }

@@ -49,7 +49,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     kv del k0 k2 k3
     wait_until writes_go_on
     head -c 1000000 /dev/zero >"$T/large"
-    says 4 'ENOSPC' bash -c "kv set large <'$T/large'"
+    exits 4 'ENOSPC' bash -c "kv set large <'$T/large'"
     rm "$T/disk/ballast"
     kv set large <"$T/large"
     kv del large
@@ -58,7 +58,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     start_server --dir "$T/disk/data" --save ""
     is s kv get small
     is 65536 bash -c 'kv get another | wc -c'
-    says 1 '' kv get k0
+    exits 1 '' kv get k0
     is "$COUNT" bash -c 'kv ls | wc -l'
 }
 
@@ -79,7 +79,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     cat /dev/zero >"$T/disk/ballast" 2>/dev/null || true
     start_server --dir "$T/disk/data" --save ""
     is 65536 bash -c 'kv get k1 | wc -c'
-    says 4 'no disk space.*delete keys' bash -c "kv set another <'$T/value'"
+    exits 4 'no disk space.*delete keys' bash -c "kv set another <'$T/value'"
     kv del k0 k1
     rm "$T/disk/ballast"
     wait_until writes_go_on
@@ -115,7 +115,7 @@ value() { head -c 700000 /dev/zero | tr '\0' "$1"; }
     head -c 4000000 /dev/zero >"$T/disk/ballast"
     for ((i = 0; i < 100; i++)); do value z | kv set "fill$i" 2>/dev/null || break; done
     value b >"$T/tree/file"
-    says 4 'ENOSPC' kv import "$T/tree" x
+    exits 4 'ENOSPC' kv import "$T/tree" x
     rm "$T/disk/ballast"
     kv import "$T/tree" x
     kv get x/file | cmp - "$T/tree/file"
@@ -144,11 +144,11 @@ one_snapshot() { [ "$(compgen -G "$T/disk/data/snapshot-*" | wc -l)" -eq 1 ]; }
     wait_until one_snapshot
     # Somebody else takes what was kept back.
     head -c 20000000 /dev/zero >"$T/disk/ballast" || true
-    says 4 'snapshot failed' kv snapshot --wait
+    exits 4 'snapshot failed' kv snapshot --wait
     is 65536 bash -c 'kv get k1 | wc -c'
     kv del k1
     kill_server
     start_server --dir "$T/disk/data" --save ""
-    says 1 '' kv get k1
+    exits 1 '' kv get k1
     is 65536 bash -c 'kv get k2 | wc -c'
 }

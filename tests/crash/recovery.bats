@@ -18,7 +18,7 @@ crashed_store() {
 }
 
 # refuses PATTERN: kvcored does not start, and says so.
-refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"; }
+refuses() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"; }
 
 @test "what was there is there again, whole" {
     start_server --dir "$T/data"
@@ -40,7 +40,7 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
     start_server --dir "$T/data"
     grep -qi 'torn\|cut' "$T/server.log"
     is value5 kv get key5
-    says 1 'ENOENT' kv get last
+    exits 1 'ENOENT' kv get last
     [ "$(kv info persistence | sed -n 's/^torn_bytes://p')" -gt 0 ]
 }
 
@@ -48,8 +48,8 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
     crashed_store
     printf '\377' | dd of="$(log_file)" bs=1 seek=120 conv=notrunc status=none
     refuses "$(basename "$(log_file)")"
-    grep -q '[0-9]' "$T/said"
-    grep -q 'kv check' "$T/said"
+    grep -q '[0-9]' "$T/last.out"
+    grep -q 'kv check' "$T/last.out"
     # Nothing was changed by looking.
     refuses 'kv check'
 }
@@ -64,7 +64,7 @@ refuses() { says 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"
     crashed_store
     rm "$(log_file)"
     refuses 'the log is missing: node.conf requires log-0*1.aof'
-    says 1 'a store cannot start from it: the log is missing' kv check "$T/data"
+    exits 1 'a store cannot start from it: the log is missing' kv check "$T/data"
 }
 
 @test "a second owner is refused, and told the first" {

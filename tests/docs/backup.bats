@@ -93,14 +93,14 @@ start_unwatched() {
 }
 
 restore_shard_from_dump() {
-    start_watched
+    start_monitored_shard
     fill a
     follow_steps 'Take a dump'
     change a
     follow_steps 'Restore a shard from a dump'
-    wait_until is_well 3 s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
-    is_restored "$WATCHED"
+    is_restored "$SENTINEL_STORE"
 }
 
 @test "a shard is restored from a dump, and its sentinels adopt it" {
@@ -134,20 +134,20 @@ restore_shard_from_directory() {
 
 @test "a shard with sentinels is restored from one member's directory" {
     is_long
-    start_watched
+    start_monitored_shard
     restore_shard_from_directory
-    wait_until is_well 3 s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
     kill_node b
-    is_restored "$WATCHED"
+    is_restored "$SENTINEL_STORE"
 }
 
 @test "a member is replaced" {
     is_long
-    start_watched
+    start_monitored_shard
     fill a
     follow_steps 'Replace one member'
-    wait_until has a one 'old one'
-    wait_until is_well 3 s1 s2 s3
+    wait_until node_has a one 'old one'
+    wait_until shard_is_healthy 3 s1 s2 s3
 }
 
 @test "a cluster is restored from a dump" {

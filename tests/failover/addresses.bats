@@ -181,14 +181,14 @@ survives_failure_of_primary() {
     start_node c
     launch c sc kvsentinel -c "$T/sc.conf"
     wait_until sentinels_are_at a b c
-    says 0 'no member any more' on a sentinel remove c
+    exits 0 'no member any more' on a sentinel remove c
 }
 
 @test "a replica behind a firewall is not chosen for a switchover" {
     start_shard
     at h2 nft 'add table inet wall; add chain inet wall input { type filter hook input priority 0; };
         add rule inet wall input ip saddr 10.77.0.1 tcp dport 7400 drop'
-    says 4 'unreachable at that address' on a failover "$(ip_of b)"
+    exits 4 'unreachable at that address' on a failover "$(ip_of b)"
     is value on a get key
     is "$(ip_of c):7400" on a failover
 }

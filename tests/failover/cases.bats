@@ -9,7 +9,7 @@ setup() {
     declare -gA NODES=() SENTINELS=()
     export KV_PASSWORD=sesame
     echo "$KV_PASSWORD" >"$T/password"
-    WATCHED=kv+sentinel://a,b,c/cache
+    SENTINEL_STORE=kv+sentinel://a,b,c/cache
     start_network a b c
 }
 
@@ -43,7 +43,7 @@ start_all() {
     for name in a b c; do wait_until grep -q "watch this shard" "$T/$name.log"; done
 }
 
-store() { at clients kv -s "$WATCHED" "$@"; }
+store() { at clients kv -s "$SENTINEL_STORE" "$@"; }
 
 are_in_sync() { [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ]; }
 
@@ -68,7 +68,7 @@ END
 
 @test "a client follows a primary that comes back at another address before it is replaced" {
     start_all 10m
-    begin_watching "$WATCHED"
+    begin_watching "$SENTINEL_STORE"
     at a ip addr del 10.77.0.1/24 dev cable
     kill -KILL "${NODES[a]}"
     wait "${NODES[a]}" || true
@@ -83,7 +83,7 @@ END
 
 @test "a client gives up a connection that was cut long before TCP does" {
     start_all 10m
-    begin_watching "$WATCHED"
+    begin_watching "$SENTINEL_STORE"
     at a nft -f - <<END
 add table inet faults
 add chain inet faults input { type filter hook input priority 0; }

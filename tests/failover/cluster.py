@@ -7,7 +7,7 @@ import subprocess
 
 from links import Plaintext, Tls
 from rig import BIN, await_for
-from stranger import Stranger
+from raw_client import RawClient
 
 PASSWORD = "sesame"
 NODE_PORT, SENTINEL_PORT = 7400, 27400
@@ -25,7 +25,7 @@ def choose_links(tls, folder, logs, names):
 
 def connect(host, port=NODE_PORT, timeout_s=2, **hello):
     """A connection and the answer to its hello. OSError: there is none, or it was refused."""
-    peer = Stranger(f"kv://{host}:{port}", timeout_s)
+    peer = RawClient(f"kv://{host}:{port}", timeout_s)
     if connect.context:
         peer.socket = connect.context.wrap_socket(peer.socket)
     return peer, call(peer, "hello", {"password": PASSWORD, **hello})
@@ -40,7 +40,7 @@ class Refused(OSError):
 
 
 def result_of(peer):
-    answer = peer.answer()
+    answer = peer.receive()
     if answer is None:
         raise ConnectionResetError("the connection has ended")
     if answer[2]:

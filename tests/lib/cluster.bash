@@ -66,5 +66,5 @@ kill_shard() {
     for file in "$T/n$1"[a-p].address; do kill_node "$(basename "$file" .address)"; done
 }
 
-# cluster_is_sound: `kv cluster check` finds no fault. For wait_until.
-cluster_is_sound() { kv cluster check >"$T/check.out" 2>&1; }
+# cluster_check_passes: `kv cluster check` finds no fault. For wait_until.
+cluster_check_passes() { kv cluster check >"$T/check.out" 2>&1; }

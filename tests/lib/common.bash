@@ -88,7 +88,7 @@ server_is_ready() {
 tcp_address() { grep -oE 'kvs?://[^ ]+' "$T/server.out"; }
 
 # ignores PROCESS SIGNAL: it would not notice that signal.
-ignores() {
+ignores_signal() {
     local ignored
     ignored=$(sed -n 's/^SigIgn:[[:space:]]*//p' "/proc/$1/status")
     (((0x$ignored >> ($(kill -l "$2") - 1)) & 1))

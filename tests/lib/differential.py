@@ -20,7 +20,7 @@ RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT = 1, 2, 4
 ALICE, BOB, TEAM = 60001, 60002, 60100
 
 
-def name_of(code):
+def errno_name(code):
     return errno.errorcode.get(code, str(code))
 
 
@@ -29,7 +29,7 @@ def call(label, function, *arguments, **more):
     try:
         result = function(*arguments, **more)
     except OSError as error:
-        print(f"{label}: {name_of(error.errno)}")
+        print(f"{label}: {errno_name(error.errno)}")
         return None
     print(f"{label}: {'ok' if result is None else result}")
     return result
@@ -51,7 +51,7 @@ def renameat2(source, target, flags):
     checked(libc.renameat2(AT_FDCWD, os.fsencode(source), AT_FDCWD, os.fsencode(target), flags))
 
 
-def opened(path, flags, mode=0o666):
+def try_open(path, flags, mode=0o666):
     """Opens and closes."""
     os.close(os.open(path, flags, mode))
 
@@ -67,7 +67,7 @@ def read(path):
         return file.read()
 
 
-def shown(status):
+def format_stat(status):
     kind = stat.filemode(status.st_mode)[0]
     size = "" if stat.S_ISDIR(status.st_mode) else f" size {status.st_size}"
     device = f" rdev {os.major(status.st_rdev)},{os.minor(status.st_rdev)}" if kind in "bc" else ""
@@ -76,7 +76,7 @@ def shown(status):
 
 
 def show(path, label=None):
-    call(label or path, lambda: shown(os.lstat(path)))
+    call(label or path, lambda: format_stat(os.lstat(path)))
 
 
 def as_user(uid, gid, function, groups=()):
@@ -102,7 +102,7 @@ def times(path):
     return status.st_atime_ns, status.st_mtime_ns, status.st_ctime_ns
 
 
-def moves(label, paths, function, *arguments):
+def show_times(label, paths, function, *arguments):
     """Prints which times of which paths the call moved. A path may be "old=new" where the call renames."""
     pairs = [path.split("=") * 2 for path in paths]
     before = [times(pair[0]) for pair in pairs]
@@ -112,7 +112,7 @@ def moves(label, paths, function, *arguments):
         try:
             new = times(pair[1])
         except OSError as error:
-            print(f"  {pair[0]}: {name_of(error.errno)}")
+            print(f"  {pair[0]}: {errno_name(error.errno)}")
             continue
         changed = [name for name, was, now in zip(("atime", "mtime", "ctime"), old, new) if was != now]
         assert all(now >= was for was, now in zip(old, new)) or "utime" in label, f"{label}: time went back"

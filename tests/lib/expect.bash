@@ -12,17 +12,17 @@ fails() {
 
 # says STATUS PATTERN COMMAND...: it ends with this status, and what it prints, on stdout or stderr, has a line that the
 # extended regular expression PATTERN describes; with an empty PATTERN that does not matter.
-says() {
+exits() {
     local wanted=$1 pattern=$2 status=0
     shift 2
-    timeout 20 "$@" >"$T/said" 2>&1 </dev/null || status=$?
+    timeout 20 "$@" >"$T/last.out" 2>&1 </dev/null || status=$?
     if [ "$status" -eq "$wanted" ]; then
         [ -n "$pattern" ] || return 0
-        grep -qaE -- "$pattern" "$T/said" && return 0
+        grep -qaE -- "$pattern" "$T/last.out" && return 0
     fi
     echo "expected status $wanted and /$pattern/ of: ${*:1:12}"
     echo "got status $status and:"
-    head -c 2000 "$T/said"
+    head -c 2000 "$T/last.out"
     return 1
 }
 
@@ -30,18 +30,18 @@ says() {
 is() {
     local expected=$1 status=0 got
     shift
-    got=$(timeout 20 "$@" 2>"$T/complaint") || status=$?
+    got=$(timeout 20 "$@" 2>"$T/stderr") || status=$?
     if [ "$status" -eq 0 ] && [ "$got" = "$expected" ]; then
         return 0
     fi
     echo "expected '$expected' of: ${*:1:12}"
     echo "got status $status and '${got:0:2000}'"
-    head -c 2000 "$T/complaint"
+    head -c 2000 "$T/stderr"
     return 1
 }
 
 # holds FILE EXPECTED: as `is EXPECTED cat FILE`, without a process, for where that is done a hundred times.
-holds() {
+file_is() {
     local got
     mapfile -d '' got <"$1" || return
     [ "${got[0]%$'\n'}" = "$2" ] && [ ${#got[@]} -le 1 ] && return 0

@@ -31,10 +31,10 @@ hash_of() {
 }
 
 # figure NAME SECTION FIELD: of `info`.
-figure() { on "$1" --json info "$2" | jq -r ".$2.$3"; }
+info_field() { on "$1" --json info "$2" | jq -r ".$2.$3"; }
 
-# figure_is NAME SECTION FIELD VALUE
-figure_is() { [ "$(figure "$1" "$2" "$3")" = "$4" ]; }
+# info_field_is NAME SECTION FIELD VALUE
+info_field_is() { [ "$(info_field "$1" "$2" "$3")" = "$4" ]; }
 
 # start_balancer NAME FIRST SECOND: haproxy, which takes the second proxy only while the first is gone.
 start_balancer() {

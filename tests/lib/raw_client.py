@@ -15,7 +15,7 @@ import msgpack
 REQUEST, RESPONSE, NOTIFICATION = 0, 1, 2
 
 
-class Stranger:
+class RawClient:
     def __init__(self, address, timeout_s=20):
         kind, _, place = address.partition("://")
         if kind == "kv+unix":
@@ -35,7 +35,7 @@ class Stranger:
         self.id += 1
         return msgpack.packb([REQUEST, self.id, method, list(params)], use_bin_type=use_bin_type)
 
-    def answer(self):
+    def receive(self):
         """The next message, or None at the end of the connection."""
         while True:
             for message in self.unpacker:
@@ -48,37 +48,37 @@ class Stranger:
                 return None
             self.unpacker.feed(data)
 
-    def ask(self, method, *params):
+    def try_call(self, method, *params):
         """The whole answer: error and result."""
         self.send(self.request(method, *params))
-        kind, id, error, result = self.answer()
+        kind, id, error, result = self.receive()
         assert kind == RESPONSE and id == self.id, (kind, id)
         return error, result
 
     def call(self, method, *params):
-        error, result = self.ask(method, *params)
+        error, result = self.try_call(method, *params)
         assert error is None, f"{method}{params}: {error}"
         return result
 
-    def refused(self, code, text, method, *params):
-        error, result = self.ask(method, *params)
+    def expect_error(self, code, text, method, *params):
+        error, result = self.try_call(method, *params)
         assert error is not None, f"{method}{params}: no error, but {result!r}"
         assert isinstance(error, list) and len(error) == 3 and result is None, (error, result)
         assert error[0] == code and text in error[1], f"{method}: {error} is not {code} with {text!r}"
 
-    def is_hung_up_on(self, data):
+    def expect_disconnect(self, data):
         """Sends what no server should bear; nothing but the end of the connection may come."""
         try:
             self.send(data)
         except (BrokenPipeError, ConnectionResetError):
             return
-        message = self.answer()
+        message = self.receive()
         assert message is None, f"answered {message}"
 
 
 def check_simple(address):
     """On a fresh connection, without hello."""
-    s = Stranger(address)
+    s = RawClient(address)
     assert s.call("ping") == "pong"
     assert s.call("set", "greeting", "hello") > 0
     assert s.call("get", "greeting") == b"hello"
@@ -103,16 +103,16 @@ def check_simple(address):
 
 
 def check_hello(address):
-    s = Stranger(address)
+    s = RawClient(address)
     hello = s.call("hello", {"client": "stranger"})
     assert hello["server"] == "kvcored" and hello["protocol"] == 1 and hello["version"], hello
-    other = Stranger(address)
+    other = RawClient(address)
     assert other.call("hello")["session"] != hello["session"]
 
 
 def check_str_or_bin(address):
     """Keys and values may be either; what comes back is bin for values, and for names str where they are UTF-8."""
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("set", b"key", "Grüße")
     assert s.call("get", "key") == "Grüße".encode()
     s.call("set", "key", b"\x00\xff")
@@ -122,13 +122,13 @@ def check_str_or_bin(address):
     assert s.call("ls", b"dir") == ["ü", b"\xff\n"]
     # An implementation from before bin: raw in its place, which on the wire is str.
     s.send(s.request("set", b"old", b"\xc3\x28", use_bin_type=False))
-    assert s.answer()[2] is None
+    assert s.receive()[2] is None
     assert s.call("get", "old") == b"\xc3\x28"
 
 
 def check_refs(address):
     """A node is named by key, by id, or by [directory id, name]."""
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("set", "dir/file", "v")
     dir_id, file_id = s.call("stat", "dir")[0], s.call("stat", "dir/file")[0]
     assert s.call("get", file_id) == b"v"
@@ -141,18 +141,18 @@ def check_refs(address):
     assert s.call("get", file_id) == b"v"
     assert s.call("stat", "moved")[0] == file_id
     s.call("del", "moved")
-    s.refused("ESTALE", "", "get", file_id)
-    s.refused("EINVAL", "", "get", [dir_id, "a/b"])
-    s.refused("EINVAL", "", "get", [dir_id, ".."])
+    s.expect_error("ESTALE", "", "get", file_id)
+    s.expect_error("EINVAL", "", "get", [dir_id, "a/b"])
+    s.expect_error("EINVAL", "", "get", [dir_id, ".."])
 
 
 def check_mount_operations(address):
     """What a mount is made of: create, write, read, attributes, links, xattrs, listings with positions."""
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("mkdir", "dir", {"mode": 0o700})
     attr = s.call("create", "dir/file", {"mode": 0o640, "nx": True})
     assert attr[2] == 0o100640 and len(attr) == 14, attr
-    s.refused("EEXIST", "", "create", "dir/file", {"nx": True})
+    s.expect_error("EEXIST", "", "create", "dir/file", {"nx": True})
     assert s.call("write", attr[0], 3, b"abc") == 6
     assert s.call("read", attr[0], 0, 100) == b"\0\0\0abc"
     assert s.call("setattr", attr[0], {"size": 4, "mtime": 5})[9] == 5
@@ -167,41 +167,41 @@ def check_mount_operations(address):
     assert names == ["file", "link", "second"], names
     s.call("rename", "dir/second", "dir/file2")
     s.call("unlink", "dir/file2")
-    s.refused("ENOTEMPTY", "", "rmdir", "dir")
+    s.expect_error("ENOTEMPTY", "", "rmdir", "dir")
     assert s.call("statfs")["name_bytes_max"] == 255
     assert s.call("sync", "dir/file") is None
 
 
 def check_errors(address):
-    s = Stranger(address)
+    s = RawClient(address)
     s.call("mkdir", "dir")
-    s.refused("ENOENT", "", "get", "nope")
-    s.refused("EISDIR", "", "get", "dir")
-    s.refused("EEXIST", "", "mkdir", "dir")
-    s.refused("ENOSYS", "frobnicate", "frobnicate", "x")
-    s.refused("ENOSYS", "", "")
+    s.expect_error("ENOENT", "", "get", "nope")
+    s.expect_error("EISDIR", "", "get", "dir")
+    s.expect_error("EEXIST", "", "mkdir", "dir")
+    s.expect_error("ENOSYS", "frobnicate", "frobnicate", "x")
+    s.expect_error("ENOSYS", "", "")
     # Wrong arguments are named by the operation and the argument.
-    s.refused("EINVAL", "set: argument 2 (value)", "set", "key", 5)
-    s.refused("EINVAL", "set: argument 2 (value) is missing", "set", "key")
-    s.refused("EINVAL", "get: argument 1 (node)", "get", None)
-    s.refused("EINVAL", "get: argument 1 (node)", "get", -1)
-    s.refused("EINVAL", "get: argument 1 (node)", "get", [1, 2, 3])
-    s.refused("EINVAL", "", "get", "a", "b")
-    s.refused("EINVAL", "incr: argument 2 (delta)", "incr", "n", "5")
-    s.refused("EINVAL", "incr: argument 2 (delta)", "incr", "n", 2**63)
-    s.refused("EINVAL", "unknown option 'bogus'", "set", "key", "v", {"bogus": 1})
-    s.refused("EINVAL", "option 'nx' must be true or false", "set", "key", "v", {"nx": 1})
-    s.refused("EINVAL", "takes no option 'after'", "set", "key", "v", {"after": "x"})
-    s.refused("EINVAL", "", "read", 1, -1, 5)
+    s.expect_error("EINVAL", "set: argument 2 (value)", "set", "key", 5)
+    s.expect_error("EINVAL", "set: argument 2 (value) is missing", "set", "key")
+    s.expect_error("EINVAL", "get: argument 1 (node)", "get", None)
+    s.expect_error("EINVAL", "get: argument 1 (node)", "get", -1)
+    s.expect_error("EINVAL", "get: argument 1 (node)", "get", [1, 2, 3])
+    s.expect_error("EINVAL", "", "get", "a", "b")
+    s.expect_error("EINVAL", "incr: argument 2 (delta)", "incr", "n", "5")
+    s.expect_error("EINVAL", "incr: argument 2 (delta)", "incr", "n", 2**63)
+    s.expect_error("EINVAL", "unknown option 'bogus'", "set", "key", "v", {"bogus": 1})
+    s.expect_error("EINVAL", "option 'nx' must be true or false", "set", "key", "v", {"nx": 1})
+    s.expect_error("EINVAL", "takes no option 'after'", "set", "key", "v", {"after": "x"})
+    s.expect_error("EINVAL", "", "read", 1, -1, 5)
     s.send(msgpack.packb([REQUEST, 77, "get", "no array"]))
-    _, id, error, _ = s.answer()
+    _, id, error, _ = s.receive()
     assert id == 77 and error[0] == "EINVAL" and "must be an array" in error[1], error
     assert s.call("ping") == "pong"
-    s.refused("ENOENT", "", "get", "key")
+    s.expect_error("ENOENT", "", "get", "key")
 
 
 def check_bad_keys(address):
-    s = Stranger(address)
+    s = RawClient(address)
     part = "p" * 255
     bad = {
         "": "EINVAL", "a//b": "EINVAL", "/a": "EINVAL", "a/": "EINVAL", ".": "EINVAL", "..": "EINVAL", "../x": "EINVAL",
@@ -213,7 +213,7 @@ def check_bad_keys(address):
             # The empty key is the root: a directory that can be looked at.
             if key == "" and method in ("stat",):
                 continue
-            error, result = s.ask(method, key, *rest)
+            error, result = s.try_call(method, key, *rest)
             assert error, f"{method} {key[:20]!r} was not refused: {result}"
             if key != "":
                 assert error[0] == code, f"{method} {key[:20]!r}: {error} is not {code}"
@@ -225,7 +225,7 @@ def check_bad_keys(address):
 
 def check_pipelining(address):
     """Many requests in one write; every one has its own answer, and they may come in any order."""
-    s = Stranger(address)
+    s = RawClient(address)
     wanted = {}
     batch = b""
     for i in range(2000):
@@ -237,7 +237,7 @@ def check_pipelining(address):
         wanted[s.id] = "ENOENT"
     s.send(batch)
     for _ in range(len(wanted)):
-        kind, id, error, result = s.answer()
+        kind, id, error, result = s.receive()
         expected = wanted.pop(id)
         assert kind == RESPONSE
         assert error[0] == expected if error else expected is None or result == expected, (id, error, result)
@@ -246,22 +246,22 @@ def check_pipelining(address):
 
 def check_bytewise(address):
     """A request that comes one byte at a time, and one in two halves with another behind."""
-    s = Stranger(address)
+    s = RawClient(address)
     if s.socket.family == socket.AF_INET:
         s.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     for byte in s.request("set", "key", b"v" * 300):
         s.send(bytes([byte]))
-    assert s.answer()[2] is None
+    assert s.receive()[2] is None
     two = s.request("get", "key") + s.request("ping")
     s.send(two[:7])
     s.send(two[7:])
-    assert s.answer()[3] == b"v" * 300
-    assert s.answer()[3] == "pong"
+    assert s.receive()[3] == b"v" * 300
+    assert s.receive()[3] == "pong"
 
 
 def check_notification(address):
     """A notification is carried out and not answered."""
-    s = Stranger(address)
+    s = RawClient(address)
     s.send(msgpack.packb([NOTIFICATION, "set", ["key", "v"]]))
     s.send(msgpack.packb([NOTIFICATION, "nosuch", []]))
     assert s.call("get", "key") == b"v"
@@ -269,30 +269,30 @@ def check_notification(address):
 
 def check_message_ids(address):
     """Any 32 bits will do as an id."""
-    s = Stranger(address)
+    s = RawClient(address)
     for id in 0, 1, 127, 128, 65536, 2**32 - 1:
         s.send(msgpack.packb([REQUEST, id, "ping", []]))
-        assert s.answer() == [RESPONSE, id, None, "pong"]
+        assert s.receive() == [RESPONSE, id, None, "pong"]
 
 
 def check_large(address):
     """64 MiB in one message, both ways; more than a message may be is refused."""
-    s = Stranger(address)
+    s = RawClient(address)
     value = bytes(range(256)) * (64 << 12)
     s.call("set", "large", value)
     assert s.call("get", "large") == value
     s.call("append", "large", value)
-    s.refused("EFBIG", "", "get", "large")
+    s.expect_error("EFBIG", "", "get", "large")
     assert s.call("getrange", "large", 0, 9) == value[:10]
-    s.refused("EFBIG", "", "write", s.call("stat", "large")[0], 1 << 44, b"v")
-    s.refused("EFBIG", "", "setrange", "large", 1 << 60, b"v")
-    s.refused("EFBIG", "", "setattr", "large", {"size": (1 << 44) + 1})
+    s.expect_error("EFBIG", "", "write", s.call("stat", "large")[0], 1 << 44, b"v")
+    s.expect_error("EFBIG", "", "setrange", "large", 1 << 60, b"v")
+    s.expect_error("EFBIG", "", "setattr", "large", {"size": (1 << 44) + 1})
     assert s.call("stat", "large")[6] == 2 * len(value)
 
 
 def check_hostile(address):
     """What is no MessagePack-RPC, or promises what nobody could hold, ends that connection at once and no other."""
-    bystander = Stranger(address)
+    bystander = RawClient(address)
     bystander.call("set", "key", "v")
     deep = b"\x91" * 100
     hostile = {
@@ -314,7 +314,7 @@ def check_hostile(address):
     }
     for what, data in hostile.items():
         try:
-            Stranger(address).is_hung_up_on(data)
+            RawClient(address).expect_disconnect(data)
         except (AssertionError, OSError) as error:
             raise AssertionError(f"{what}: {error!r}")
         assert bystander.call("get", "key") == b"v", what
@@ -322,36 +322,36 @@ def check_hostile(address):
 
 def check_half_messages(address):
     """Who leaves in the middle of a message leaves nothing behind."""
-    whole = Stranger(address).request("set", "key", b"x" * 100000)
+    whole = RawClient(address).request("set", "key", b"x" * 100000)
     for length in 1, 2, 10, 50000, len(whole) - 1:
-        s = Stranger(address)
+        s = RawClient(address)
         s.send(whole[:length])
         s.socket.close()
-    s = Stranger(address)
-    s.refused("ENOENT", "", "get", "key")
+    s = RawClient(address)
+    s.expect_error("ENOENT", "", "get", "key")
 
 
 def check_no_password(address):
-    s = Stranger(address)
+    s = RawClient(address)
     for method, *params in ("get", "key"), ("set", "key", "v"), ("info",), ("ls",), ("ping",), ("stat", 1):
-        s.refused("NOAUTH", "password", method, *params)
-    s.refused("NOAUTH", "", "hello", {"password": "wrong"})
-    s.refused("NOAUTH", "", "hello", {"password": ""})
-    s.refused("NOAUTH", "", "hello")
-    s.refused("NOAUTH", "", "get", "key")
+        s.expect_error("NOAUTH", "password", method, *params)
+    s.expect_error("NOAUTH", "", "hello", {"password": "wrong"})
+    s.expect_error("NOAUTH", "", "hello", {"password": ""})
+    s.expect_error("NOAUTH", "", "hello")
+    s.expect_error("NOAUTH", "", "get", "key")
     s.call("hello", {"password": "secret"})
     assert s.call("ls") == []
-    Stranger(address).refused("NOAUTH", "", "ls")
+    RawClient(address).expect_error("NOAUTH", "", "ls")
 
 
 def check_stops_reading(address):
     """A client that asks for far more than it reads is not read from any more; the others are served, and the server's
     memory does not grow with it."""
-    bystander = Stranger(address)
+    bystander = RawClient(address)
     bystander.call("set", "large", b"x" * (1 << 20))
     pid = bystander.call("info")["server"]["pid"]
     before = resident_bytes(pid)
-    greedy = Stranger(address)
+    greedy = RawClient(address)
     greedy.socket.setblocking(False)
     asked = 0
     request = greedy.request("get", "large") * 100
@@ -369,7 +369,7 @@ def check_stops_reading(address):
     assert bystander.call("info")["clients"]["connections"] == 2
     greedy.socket.settimeout(20)
     for _ in range(50):
-        assert greedy.answer()[3] == b"x" * (1 << 20)
+        assert greedy.receive()[3] == b"x" * (1 << 20)
 
 
 def resident_bytes(pid):
@@ -382,10 +382,10 @@ def check_connections(address, count):
     count = int(count)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    strangers = [Stranger(address) for _ in range(count)]
+    strangers = [RawClient(address) for _ in range(count)]
     for s in strangers:
         s.send(s.request("incr", "n"))
-    assert sorted(s.answer()[3] for s in strangers) == list(range(1, count + 1))
+    assert sorted(s.receive()[3] for s in strangers) == list(range(1, count + 1))
     assert strangers[0].call("info")["clients"]["connections"] >= count
     for s in strangers[1:]:
         s.socket.close()
@@ -397,14 +397,14 @@ def check_too_many_connections(address, count):
     """Past the limit a connection is closed, or told BUSY; those that are there are served, and one that leaves makes
     room."""
     count = int(count)
-    strangers = [Stranger(address) for _ in range(count)]
+    strangers = [RawClient(address) for _ in range(count)]
     for s in strangers:
         assert s.call("ping") == "pong"
     for _ in range(3):
-        extra = Stranger(address)
+        extra = RawClient(address)
         try:
             extra.send(extra.request("ping"))
-            answer = extra.answer()
+            answer = extra.receive()
         except (BrokenPipeError, ConnectionResetError):
             answer = None
         assert answer is None or answer[2][0] == "BUSY", answer
@@ -413,15 +413,15 @@ def check_too_many_connections(address, count):
     strangers.pop().socket.close()
     while strangers[0].call("info")["clients"]["connections"] >= count:
         pass
-    assert Stranger(address).call("ping") == "pong"
+    assert RawClient(address).call("ping") == "pong"
 
 
 def check_full(address):
     """Past maxmemory: ENOSPC with a reason, nothing lost, and deletes still work."""
-    s = Stranger(address)
+    s = RawClient(address)
     stored = 0
     while True:
-        error, _ = s.ask("set", f"k{stored}", b"x" * 100000)
+        error, _ = s.try_call("set", f"k{stored}", b"x" * 100000)
         if error:
             break
         stored += 1
@@ -430,7 +430,7 @@ def check_full(address):
     assert stored > 50
     for i in range(stored):
         assert s.call("get", f"k{i}") == b"x" * 100000
-    s.refused("ENOSPC", "", "append", "k0", b"x" * 200000)
+    s.expect_error("ENOSPC", "", "append", "k0", b"x" * 200000)
     assert s.call("del", *(f"k{i}" for i in range(0, stored, 2))) == (stored + 1) // 2
     s.call("set", "again", b"x" * 100000)
 

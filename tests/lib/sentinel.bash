@@ -1,9 +1,9 @@
 # A shard with sentinels: `load ../sentinel` in the .bats file, behind `load ../shard`. The file's setup calls
 # setup_sentinels, and its teardown teardown_sentinels.
 #
-#     start_watched 'quorum = 2'        # the nodes a, b, c and the sentinels s1, s2, s3; a is the primary
+#     start_monitored_shard 'quorum = 2'        # the nodes a, b, c and the sentinels s1, s2, s3; a is the primary
 #     kill_node a
-#     is value kv -s "$WATCHED" get key
+#     is value kv -s "$SENTINEL_STORE" get key
 #     ask s1 shards cache state         # one field of each row that a sentinel answers
 #
 # Sentinels are named by a word, as nodes are, and stop_node, kill_node and address_of work for them. Each has the settings
@@ -23,7 +23,7 @@ for listener in [socket.create_server((sys.argv[1], 0)) for _ in range(5)]:
         : >"$T/s$i.log"
     done
     SENTINELS=$(address_of s1),$(address_of s2),$(address_of s3)
-    WATCHED=kv+sentinel://$SENTINELS/cache
+    SENTINEL_STORE=kv+sentinel://$SENTINELS/cache
 }
 
 teardown_sentinels() { teardown_nodes; }
@@ -57,36 +57,36 @@ start_sentinels() {
     start_sentinel s1 s2 s3
 }
 
-# start_watched [LINE...]: three nodes in sync, and three sentinels that know it.
-start_watched() {
+# start_monitored_shard [LINE...]: three nodes in sync, and three sentinels that know it.
+start_monitored_shard() {
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
     start_sentinels "$@"
-    wait_until is_well 3 s1 s2 s3
-    wait_until are_at_work s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
+    wait_until sentinels_are_healthy s1 s2 s3
 }
 
-# are_at_work SENTINEL...: each has heard of all that they are well.
-are_at_work() {
+# sentinels_are_healthy SENTINEL...: each has heard of all that they are well.
+sentinels_are_healthy() {
     local name
-    for name; do [ -z "$(ask "$name" sentinels "" note)" ] || return 1; done
+    for name; do [ -z "$(sentinel_request "$name" sentinels "" note)" ] || return 1; done
 }
 
 # ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.
 ask() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of "$1")" "${@:2}"; }
 
-# is_well MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
-is_well() {
+# shard_is_healthy MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
+shard_is_healthy() {
     local name
     for name in "${@:2}"; do
-        ask "$name" shards cache | jq -e ".[0] | .in_sync == $1 and (.state == \"ok\" or .state == \"degraded\")" >/dev/null ||
+        sentinel_request "$name" shards cache | jq -e ".[0] | .in_sync == $1 and (.state == \"ok\" or .state == \"degraded\")" >/dev/null ||
             return 1
     done
 }
 
 # primary_is NODE [SENTINEL]
-primary_is() { leads "$1" && [ "$(ask "${2:-s1}" shards cache primary)" = "$(address_of "$1")" ]; }
+primary_is() { is_primary "$1" && [ "$(sentinel_request "${2:-s1}" shards cache primary)" = "$(address_of "$1")" ]; }
 
 # tells SENTINEL OPERATION PATTERN: its answer about the shard has that in it.
-tells() { ask "$1" "$2" cache | grep -qE -- "$3"; }
+sentinel_reports() { sentinel_request "$1" "$2" cache | grep -qE -- "$3"; }

@@ -89,7 +89,7 @@ end_node() {
 }
 
 # member ASKED NAME COLUMN: what `kv replicas`, asked of one node, shows of another.
-member() {
+member_field() {
     on "$1" replicas 2>/dev/null | awk -v address="$(address_of "$2")" -v column="$3" '
         NR == 1 { for (i = 1; i <= NF; i++) if ($i == column) at = i }
         NR > 1 && $2 == address { print $at }'
@@ -99,13 +99,13 @@ member() {
 in_sync() {
     local primary=$1 name
     for name in "${@:2}"; do
-        [ "$(member "$primary" "$name" STATE)" = following ] && [ "$(member "$primary" "$name" IN_SYNC)" = yes ] || return 1
-        [ "$(member "$name" "$name" IN_SYNC)" = yes ] || return 1
+        [ "$(member_field "$primary" "$name" STATE)" = following ] && [ "$(member_field "$primary" "$name" IN_SYNC)" = yes ] || return 1
+        [ "$(member_field "$name" "$name" IN_SYNC)" = yes ] || return 1
     done
 }
 
 # leads NAME: it is the primary, and answers.
-leads() { [ "$(member "$1" "$1" STATE)" = serving ]; }
+is_primary() { [ "$(member_field "$1" "$1" STATE)" = serving ]; }
 
 # has NAME KEY VALUE: the node itself, whichever is the primary. For wait_until: a replica hears of a change a moment later.
-has() { [ "$(on "$1" --replica get "$2" 2>/dev/null)" = "$3" ]; }
+node_has() { [ "$(on "$1" --replica get "$2" 2>/dev/null)" = "$3" ]; }

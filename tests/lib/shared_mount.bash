@@ -1,40 +1,40 @@
 # One test file for both kinds of mount: `load kind`, and each test finds an empty mount at $M, whose store kv finds by
 # KV_STORE. A mount costs more than most tests: the tests of a file share theirs, and each leaves it empty. What needs
-# one of its own calls `mount_a_store` itself.
+# one of its own calls `mount_empty_store` itself.
 #
 # x.bats tests an embedded mount, where the store is in kvfs itself. x_over_unix.bats and x_over_tcp.bats are symbolic
 # links to it: the same tests with a kvcored on the other side of a Unix socket or of TCP.
 
-setup_file() { share_a_mount; }
+setup_file() { start_shared_mount; }
 
-teardown_file() { end_sharing; }
+teardown_file() { stop_shared_mount; }
 
 setup() { setup_shared; }
 
 teardown() { teardown_shared; }
 
-# share_a_mount [ARGUMENT...]: as mount_a_store.
-share_a_mount() {
+# start_shared_mount [ARGUMENT...]: as mount_empty_store.
+start_shared_mount() {
     local T=$BATS_FILE_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
     # Then each test has to say by itself that it is skipped.
     export NOT_SHARED=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)}
     [ -z "$NOT_SHARED" ] || return 0
-    mount_a_store "$@"
+    mount_empty_store "$@"
     export SHARED_M=$M SHARED_STORE=$KV_STORE SHARED_SERVER=${SERVER_PID:-}
 }
 
-# share_both: a mount where several users and all kinds of nodes are allowed, and at $LOCAL a tmpfs to compare it with.
-share_both() {
+# start_shared_mount_and_tmpfs: a mount where several users and all kinds of nodes are allowed, and at $LOCAL a tmpfs to compare it with.
+start_shared_mount_and_tmpfs() {
     export NOT_SHARED="needs root, to be several users and to mount a tmpfs" LOCAL=$BATS_FILE_TMPDIR/local
     [ "$(id -u)" -eq 0 ] || return 0
     mkdir "$LOCAL"
     mount -t tmpfs -o noatime none "$LOCAL" || return 0
-    share_a_mount -o allow_other,suid,dev
-    open_the_way "$LOCAL"
+    start_shared_mount -o allow_other,suid,dev
+    make_traversable "$LOCAL"
 }
 
-end_sharing() {
+stop_shared_mount() {
     T=$BATS_FILE_TMPDIR SERVER_PID=${SHARED_SERVER:-}
     [ -z "${LOCAL:-}" ] || umount "$LOCAL" || true
     teardown_kvfs
@@ -55,8 +55,8 @@ teardown_shared() {
     return $status
 }
 
-# mount_a_store [ARGUMENT...]: mounts an empty store at $T/mnt, with these arguments to kvfs; sets M and KV_STORE.
-mount_a_store() {
+# mount_empty_store [ARGUMENT...]: mounts an empty store at $T/mnt, with these arguments to kvfs; sets M and KV_STORE.
+mount_empty_store() {
     M=$T/mnt
     case $BATS_TEST_FILENAME in
     *_over_unix.bats)
@@ -74,8 +74,8 @@ mount_a_store() {
     mount_kvfs "$KV_STORE" "$M" "$@"
 }
 
-# open_the_way FOLDER: bats makes its folders for one user; the others have to get through.
-open_the_way() {
+# make_traversable FOLDER: bats makes its folders for one user; the others have to get through.
+make_traversable() {
     local folder=$1 folders=()
     while [ -n "$folder" ]; do
         folders+=("$folder")

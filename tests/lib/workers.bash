@@ -42,8 +42,8 @@ compile() {
     [ "$(./program)" = "$1" ]
 }
 
-# begin_work STEP: again and again in a directory of that name, until $T/end is there. $T/STEP gets a line for each.
-begin_work() {
+# start_worker STEP: again and again in a directory of that name, until $T/end is there. $T/STEP gets a line for each.
+start_worker() {
     mkdir "$M/$1"
     : >"$T/$1"
     (
@@ -63,8 +63,8 @@ steps_of() { wc -l <"$T/$1"; }
 
 has_passed() { [ "$(steps_of "$1")" -gt "$2" ] || process_ended "${WORKERS[$1]}"; }
 
-# all_get_on: each makes a whole step from now on, without a word.
-all_get_on() {
+# workers_make_progress: each makes a whole step from now on, without a word.
+workers_make_progress() {
     local name
     local -A before=()
     for name in "${!WORKERS[@]}"; do before[$name]=$(steps_of "$name"); done
@@ -75,8 +75,8 @@ all_get_on() {
     done
 }
 
-# end_work: each ends its step, without a word.
-end_work() {
+# stop_workers: each ends its step, without a word.
+stop_workers() {
     local name
     touch "$T/end"
     for name in "${!WORKERS[@]}"; do
@@ -85,8 +85,8 @@ end_work() {
     done
 }
 
-# results_are_right: of commit, insert and compile.
-results_are_right() {
+# check_worker_results: of commit, insert and compile.
+check_worker_results() {
     git -C "$M/commit" fsck --strict --full
     is '' git -C "$M/commit" status --porcelain
     git -C "$M/commit" log --reverse --format=%s | cmp - "$T/commit"

@@ -67,7 +67,7 @@ upgrade_sentinel() {
     stop_node "$1"
     KV_BIN=$NEW_BIN start_sentinel "$1"
     runs_new_program "$1" kvsentinel
-    wait_until are_at_work s1 s2 s3
+    wait_until sentinels_are_healthy s1 s2 s3
     load_continues
 }
 
@@ -75,7 +75,7 @@ upgrade_sentinel() {
 all_in_sync() {
     local primary name replicas
     for primary; do
-        leads "$primary" || continue
+        is_primary "$primary" || continue
         replicas=()
         for name; do [ "$name" = "$primary" ] || replicas+=("$name"); done
         in_sync "$primary" "${replicas[@]}" && return
@@ -86,14 +86,14 @@ all_in_sync() {
 # switch_over PRIMARY TARGET OTHER_MEMBER...
 switch_over() {
     on "$1" failover "$(address_of "$2")"
-    wait_until leads "$2"
+    wait_until is_primary "$2"
     wait_until all_in_sync "$@"
     load_continues
 }
 
 @test "a cluster of the last release is upgraded node by node under load" {
     start_cluster 3 1
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
     names=("$(key_of 1)" "$(key_of 2)" "$(key_of 3)")
     start_load "$KV_STORE" "${names[@]}"
 
@@ -105,12 +105,12 @@ switch_over() {
     load_continues
     move_key "${names[0]}" 1
     for node in n1a n2b n2a n3b n3a; do
-        wait_until cluster_is_sound
+        wait_until cluster_check_passes
         upgrade_node $node "$(tr ab ba <<<$node)"
     done
 
     PATH=$NEW_BIN:$PATH
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
     move_key "${names[2]}" 1
     kill_node "$(primary_of 2)"
     load_continues
@@ -118,8 +118,8 @@ switch_over() {
 }
 
 @test "a shard and its sentinels of the last release are upgraded one by one under load" {
-    start_watched
-    start_load "$WATCHED" data
+    start_monitored_shard
+    start_load "$SENTINEL_STORE" data
 
     upgrade_sentinel s1
     upgrade_node b a c
@@ -135,7 +135,7 @@ switch_over() {
     upgrade_sentinel s3
 
     PATH=$NEW_BIN:$PATH
-    for node in a b c; do ! leads $node || primary=$node; done
+    for node in a b c; do ! is_primary $node || primary=$node; done
     kill_node "$primary"
     load_continues
     stop_load
@@ -147,7 +147,7 @@ switch_over() {
     on a set key value
     wait_until in_sync a b
     stop_node b
-    says 1 'written by a newer kvfs' kvcored --dir "$T/b" --listen 127.0.0.1:0
+    exits 1 'written by a newer kvfs' kvcored --dir "$T/b" --listen 127.0.0.1:0
     mv "$T/b" "$T/b.aside"
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

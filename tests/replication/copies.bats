@@ -28,7 +28,7 @@ start_pair() {
     wait_until in_sync a b
 }
 
-is_out_of_sync() { [ "$(member a b IN_SYNC)" = no ]; }
+is_out_of_sync() { [ "$(member_field a b IN_SYNC)" = no ]; }
 
 # Leaves both nodes stopped. `a` is alone in the in-sync set, and has an image without the key `today`.
 shut_down_with_old_image() {
@@ -41,7 +41,7 @@ shut_down_with_old_image() {
     start_node b
     wait_until in_sync a b
     on a set today value
-    wait_until has b today value
+    wait_until node_has b today value
     stop_node b
     wait_until is_out_of_sync
     stop_node a
@@ -49,7 +49,7 @@ shut_down_with_old_image() {
 }
 
 is_refused_as_clone() {
-    says 1 "copy of the member that is running at $(address_of "$1")" timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
+    exits 1 "copy of the member that is running at $(address_of "$1")" timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
 }
 
 @test "a clone of a primary or a replica exits, and the shard does not change" {
@@ -73,23 +73,23 @@ is_refused_as_clone() {
     start_cluster 3 1
     for original in n1a n2b; do
         image $original clone
-        says 1 'copy' timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
+        exits 1 'copy' timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
         rm -r "$T/clone"
     done
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
 }
 
 @test "a file copy at another address serves no client, unless it is declared restored" {
     start_pair
     on a set key value
-    wait_until has b key value
+    wait_until node_has b key value
     stop_node b
     cp -a "$T/b" "$T/copy"
     start_node copy
     wait_until grep -q 'replaces it only at that address' "$T/copy.log"
     fails on copy --timeout 200ms --replica get key
-    says 4 'is a copy' on copy replicaof none
-    says 4 'is a copy' on copy promote --force
+    exits 4 'is a copy' on copy replicaof none
+    exits 4 'is a copy' on copy promote --force
     stop_node copy
     start_node copy --restored=yes
     on copy set key other
@@ -113,21 +113,21 @@ is_refused_as_clone() {
     is_long
     start_pair
     start_sentinels
-    wait_until is_well 2 s1 s2 s3
+    wait_until shard_is_healthy 2 s1 s2 s3
     shut_down_with_old_image
     start_node a
     wait_until grep -q 'outdated copy' "$T/a.log"
-    says 3 'outdated' on a --timeout 2 get key
+    exits 3 'outdated' on a --timeout 2 get key
     start_node b
     wait_until in_sync b a
-    is value kv -s "$WATCHED" get today
+    is value kv -s "$SENTINEL_STORE" get today
 }
 
 @test "an old image of a replica in sync is not elected" {
     is_long
     start_pair
     start_sentinels
-    wait_until is_well 2 s1 s2 s3
+    wait_until shard_is_healthy 2 s1 s2 s3
     stop_node b
     wait_until is_out_of_sync
     image b old
@@ -140,9 +140,9 @@ is_refused_as_clone() {
     restore old b
     start_node b
     wait_until grep -q 'outdated copy' "$T/b.log"
-    fails kv -s "$WATCHED" --timeout 2 ping
+    fails kv -s "$SENTINEL_STORE" --timeout 2 ping
     start_node a
-    is value kv -s "$WATCHED" get today
+    is value kv -s "$SENTINEL_STORE" get today
 }
 
 @test "an old image without sentinels steps down for the newer member" {
@@ -150,10 +150,10 @@ is_refused_as_clone() {
     start_pair
     shut_down_with_old_image
     start_node a
-    wait_until leads a
+    wait_until is_primary a
     stop_node a
     start_node a
-    wait_until leads a
+    wait_until is_primary a
     start_node b
     wait_until in_sync b a
     is value on a get today
@@ -170,7 +170,7 @@ diverge() {
     start_node b
     wait_until grep -q 'has committed records that the primary lacks' "$T/a.log" "$T/b.log"
     PRIMARY=a PRIMARY_KEY=fork REPLICA=b REPLICA_KEY=today
-    leads a || PRIMARY=b PRIMARY_KEY=today REPLICA=a REPLICA_KEY=fork
+    is_primary a || PRIMARY=b PRIMARY_KEY=today REPLICA=a REPLICA_KEY=fork
     is value on $PRIMARY get $PRIMARY_KEY
 }
 
@@ -243,7 +243,7 @@ replace_log_by_snapshots() {
     start_node c --replica-of "$(address_of b)"
     wait_until in_sync b c
     kill -CONT "${NODE_PID[a]}"
-    wait_until says 4 'started without data' on b get key
+    wait_until exits 4 'started without data' on b get key
 }
 
 @test "a replica discards committed records when it is forced to" {
@@ -251,7 +251,7 @@ replace_log_by_snapshots() {
     diverge
     on $REPLICA replicaof --force "$(address_of $PRIMARY)"
     wait_until in_sync $PRIMARY $REPLICA
-    wait_until has $REPLICA $PRIMARY_KEY value
+    wait_until node_has $REPLICA $PRIMARY_KEY value
     kv check "$T/$REPLICA"/cut-*.aof | grep $REPLICA_KEY
 }
 
@@ -276,10 +276,10 @@ replace_log_by_snapshots() {
         kill_node b
         rm -r "$T/b"
         start_node b
-        wait_until says 4 'started without data' on b get key
+        wait_until exits 4 'started without data' on b get key
         stop_node b
         start_node b
-        says 4 'started without data' on b set --nx key other
+        exits 4 'started without data' on b set --nx key other
         on b replicaof "$command"
         [ "$command" != none ] || on b set key other
     done

@@ -42,8 +42,8 @@ run_sentinel() {
 }
 
 @test "the timeout of kv and of kv bench includes the lookup" {
-    says 3 'lost1.test' timeout 10 kv --timeout 0.2 -s kv://lost1.test get key
-    says 3 'lost2.test: no reply from the name service' timeout 10 kv --timeout 0.2 -s kv://lost2.test bench
+    exits 3 'lost1.test' timeout 10 kv --timeout 0.2 -s kv://lost1.test get key
+    exits 3 'lost2.test: no reply from the name service' timeout 10 kv --timeout 0.2 -s kv://lost2.test bench
 }
 
 @test "a mount and a proxy work and stop while lookups are in flight" {
@@ -97,7 +97,7 @@ run_sentinel() {
     done
     kill_node a
     kv --timeout 10 -s kv+sentinel://s4.test,s5.test,s1.test/cache set key value
-    leads b
+    is_primary b
     for i in 1 2 3; do stop_node s$i; done
 }
 
@@ -142,7 +142,7 @@ run_sentinel() {
     on p set key value
     dns_drop a.test
     kill -STOP "${NODE_PID[a]}"
-    says 3 '' on p --timeout 4 get key # longer than an attempt to connect, which includes the lookup
+    exits 3 '' on p --timeout 4 get key # longer than an attempt to connect, which includes the lookup
     kill -CONT "${NODE_PID[a]}"
     is value on p --timeout 10 get key
 }

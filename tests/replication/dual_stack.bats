@@ -57,7 +57,7 @@ serves_both_families() { kv -s "kv://127.0.0.1:$1" ping && kv -s "kv://[::1]:$1"
 @test "[::] alone serves both families, and shows an IPv4 client by its IPv4 address" {
     start_dual a
     serves_both_families "${NODE_PORT[a]}"
-    says 0 ' 127\.0\.0\.1:[0-9]+ ' on a clients
+    exits 0 ' 127\.0\.0\.1:[0-9]+ ' on a clients
 }
 
 # Nodes on [::] with a certificate for 127.0.0.1. The arguments for a node are in TLS.
@@ -75,12 +75,12 @@ use_tls() {
     wait_until in_sync a b
     on a set key value
     on a failover "$(address_of b)"
-    leads b
+    is_primary b
     is value on a get key
     is value kv -s "kvs://[::ffff:127.0.0.1]:${NODE_PORT[b]}" get key
     wait_until in_sync b a
     on b failover "[::ffff:127.0.0.1]:${NODE_PORT[a]}"
-    leads a
+    is_primary a
 }
 
 @test "a cluster on [::] fails a shard over with TLS, also for the clients of a proxy on [::]" {

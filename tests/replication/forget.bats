@@ -16,8 +16,8 @@ lists() { on "$1" replicas | grep -qF "$(address_of "$2")"; }
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
-    says 4 'still connected or in sync' on b forget "$(address_of c)"
-    says 1 'no such member' on b forget 192.0.2.1:7400
+    exits 4 'still connected or in sync' on b forget "$(address_of c)"
+    exits 1 'no such member' on b forget 192.0.2.1:7400
     kill_node c
     wait_until on b forget "$(address_of c)"
     until_not() { ! "$@"; }

@@ -45,11 +45,11 @@ has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
     kv -s "$REPLICA" set later 1
     start_node primary "${PRIMARY##*:}"
     wait_until has_replica_in_sync "$REPLICA"
-    says 0 '^1$' kv -s "$PRIMARY" --replica get later
-    says 1 '' kv -s "$PRIMARY" --replica get alone
+    exits 0 '^1$' kv -s "$PRIMARY" --replica get later
+    exits 1 '' kv -s "$PRIMARY" --replica get alone
     end_server TERM
-    says 0 '^cut-[0-9]*.aof: truncated from the log, records' kv check "$T/primary"
-    says 0 '^  made +alone$' kv check "$T/primary"
-    says 0 '^  written +both$' kv check "$T/primary"
+    exits 0 '^cut-[0-9]*.aof: truncated from the log, records' kv check "$T/primary"
+    exits 0 '^  made +alone$' kv check "$T/primary"
+    exits 0 '^  written +both$' kv check "$T/primary"
     grep 'were truncated from the log, because the shard never committed them' "$T/server.log"
 }

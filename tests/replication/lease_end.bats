@@ -31,9 +31,9 @@ start_pair() {
 
 @test "a primary that was replaced while it was paused follows without reloading its store" {
     is_long
-    start_watched
-    check deposed "${NODE_PID[a]}" kv --timeout 0.3 -s "$WATCHED" set other x
-    wait_until has a other x
+    start_monitored_shard
+    check deposed "${NODE_PID[a]}" kv --timeout 0.3 -s "$SENTINEL_STORE" set other x
+    wait_until node_has a other x
     fails grep 'loaded up to index' "$T/a.log"
-    says 1 ENOENT kv -s "$WATCHED" get late
+    exits 1 ENOENT kv -s "$SENTINEL_STORE" get late
 }

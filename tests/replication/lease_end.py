@@ -9,7 +9,7 @@ import sys
 import time
 
 import msgpack
-from stranger import Stranger
+from raw_client import RawClient
 
 
 def wait_until(condition):
@@ -30,7 +30,7 @@ def pause_replica(operator, pid):
 
 
 def check_postponed(address, replica_pid):
-    operator, writer, leaver, holder, newcomer, quitter = (Stranger(address) for _ in range(6))
+    operator, writer, leaver, holder, newcomer, quitter = (RawClient(address) for _ in range(6))
     leaver.call("hello", {"session": 0})
     holder.call("tmpfile", "")
     writer.call("set", "brief", "x", {"ttl": 700})
@@ -53,9 +53,9 @@ def check_postponed(address, replica_pid):
     assert info(operator, "keyspace", "nodes") == inodes
 
     os.kill(int(replica_pid), signal.SIGCONT)
-    replies = sorted(writer.answer()[1:] for _ in range(3))
+    replies = sorted(writer.receive()[1:] for _ in range(3))
     assert [error for _, error, _ in replies] == [None] * 3 and replies[2][2] == b"12", replies
-    assert newcomer.answer()[3]["resumed"] == 0
+    assert newcomer.receive()[3]["resumed"] == 0
     assert operator.call("exists", "abandoned") == 0
     assert operator.call("exists", "notified") == 1
     wait_until(lambda: info(operator, "keyspace", "held") == 0 and info(operator, "keyspace", "expired") == 1)
@@ -64,7 +64,7 @@ def check_postponed(address, replica_pid):
 
 def check_flood(address, replica_pid):
     """The queue is bounded, loses nothing, and keeps the order; writes after the grace period are rejected."""
-    operator, writer, late = (Stranger(address) for _ in range(3))
+    operator, writer, late = (RawClient(address) for _ in range(3))
     pause_replica(operator, int(replica_pid))
     writer.socket.settimeout(0.3)
     request, sent = writer.request("append", "key", "x" * 1000), 0
@@ -76,22 +76,22 @@ def check_flood(address, replica_pid):
         pass
     assert info(operator, "net", "input_bytes") < 4 << 20
     wait_until(lambda: is_rejected(address))
-    assert "min-in-sync" in late.ask("set", "late", "x")[0][1]
+    assert "min-in-sync" in late.try_call("set", "late", "x")[0][1]
     os.kill(int(replica_pid), signal.SIGCONT)
     writer.socket.settimeout(20)
-    assert [writer.answer()[3] for _ in range(sent)] == [1000 * (i + 1) for i in range(sent)]
+    assert [writer.receive()[3] for _ in range(sent)] == [1000 * (i + 1) for i in range(sent)]
 
 
 def is_rejected(address):
     try:
-        return Stranger(address, 0.2).ask("del", "missing")[0] is not None
+        return RawClient(address, 0.2).try_call("del", "missing")[0] is not None
     except TimeoutError:
         return False
 
 
 def check_deposed(address, primary_pid, *until_replaced):
     """The primary wakes up with a write and a new session in its sockets, and with an expired key."""
-    writer, newcomer = Stranger(address), Stranger(address)
+    writer, newcomer = RawClient(address), RawClient(address)
     newcomer.call("ping")
     writer.call("set", "brief", "x", {"ttl": 300})
     os.kill(int(primary_pid), signal.SIGSTOP)
@@ -99,7 +99,7 @@ def check_deposed(address, primary_pid, *until_replaced):
     newcomer.send(newcomer.request("hello", {"session": 0}))
     wait_until(lambda: subprocess.run(until_replaced).returncode == 0)
     os.kill(int(primary_pid), signal.SIGCONT)
-    reply = writer.answer()
+    reply = writer.receive()
     assert reply is None or reply[2][0] == "MOVED", reply
 
 

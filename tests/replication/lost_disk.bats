@@ -23,7 +23,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     WAIT_S=4 wait_until in_sync a b c
     wait_until counts_members b 3
     kill_node a
-    says 0 'has every acknowledged write' on b promote
+    exits 0 'has every acknowledged write' on b promote
 }
 
 @test "a node that is not let in tells clients why, and nobody is told to promote" {
@@ -32,7 +32,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     on b set own value
     kill_node b
     start_node b --replica-of "$(address_of a)"
-    WAIT_S=3 wait_until says 4 'data of its own' on b replicas
+    WAIT_S=3 wait_until exits 4 'data of its own' on b replicas
     run on b --timeout 500ms get own
     [[ $output == *'has not been accepted'*'data of its own'* && $output != *promote* ]]
 }

@@ -88,5 +88,5 @@ sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] 
     local i
     start_container 1 --listen 127.0.1.1:27400 --announce-sentinel-port 9001
     for i in 2 3; do start_container $i --announce-sentinel-port 900$i; done
-    says 4 'port 27400.*sentinel-port' kv cluster create 127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003
+    exits 4 'port 27400.*sentinel-port' kv cluster create 127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003
 }

@@ -23,12 +23,12 @@ reserve_ports() {
 
 @test "failover, replicaof and forget take a name for a member that is listed by IP address" {
     start_node a
-    says 4 'is this node itself' on a replicaof "$(name_of a)"
+    exits 4 'is this node itself' on a replicaof "$(name_of a)"
     start_node b --replica-of "$(name_of a)"
     wait_until in_sync a b
-    says 0 'belongs to that shard already' on b replicaof "$(name_of a)"
-    says 1 'is the primary already' on a failover "$(name_of a)"
-    says 1 'is not a member' on a failover localhost:1
+    exits 0 'belongs to that shard already' on b replicaof "$(name_of a)"
+    exits 1 'is the primary already' on a failover "$(name_of a)"
+    exits 1 'is not a member' on a failover localhost:1
     is "$(address_of b)" on a failover "$(name_of b)"
     wait_until in_sync b a
     kill_node a
@@ -44,7 +44,7 @@ reserve_ports() {
     stop_node b
     start_node b --replica-of "$(name_of other),$(name_of a)"
     wait_until in_sync a b
-    says 0 'belongs to that shard already' on b replicaof "$(name_of a)"
+    exits 0 'belongs to that shard already' on b replicaof "$(name_of a)"
     stop_node b
     start_node b --replica-of "$(name_of other)"
     wait_until grep -q "shard without $(name_of other):" "$T/b.log"
@@ -70,8 +70,8 @@ reserve_ports() {
     start_node c --replica-of "$(address_of a)" --announce 127.0.0.1:1
     has_notes() { [ "$(on a replicas | grep -cE ' yes |another node replies at|unreachable at that address')" = 5 ]; }
     wait_until has_notes
-    says 1 'cannot take over' on a failover
-    leads a
+    exits 1 'cannot take over' on a failover
+    is_primary a
 }
 
 @test "with one replica-of for all, the first node bootstraps the shard, and rejoins it after losing its disk" {

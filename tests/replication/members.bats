@@ -87,13 +87,13 @@ pair() {
 
 @test "promote says at once that the primary lives" {
     pair
-    says 4 "${AT[first]} is the primary, and is serving" timeout 2 kv -s "kv://${AT[second]}" promote
+    exits 4 "${AT[first]} is the primary, and is serving" timeout 2 kv -s "kv://${AT[second]}" promote
 }
 
 @test "a hand-over is refused soon where the replica does not answer" {
     pair
     kill -STOP "${PID[second]}"
-    says 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" failover
+    exits 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" failover
     WAIT_S=2 wait_until at first set key v
 }
 
@@ -131,10 +131,10 @@ forgets() { ! lists "$@"; }
 @test "a node serves on until a primary has let it in" {
     node first
     at first set key v
-    says 4 'is this node itself' kv -s "kv://${AT[first]}" replicaof --force "${AT[first]}"
+    exits 4 'is this node itself' kv -s "kv://${AT[first]}" replicaof --force "${AT[first]}"
     at first replicaof --force 127.0.0.1:1
     is v kv -s "kv://${AT[first]}" get key
-    wait_until says 4 'not been accepted yet: .*refused' kv -s "kv://${AT[first]}" replicas
+    wait_until exits 4 'not been accepted yet: .*refused' kv -s "kv://${AT[first]}" replicas
     at first replicaof none
     at first set key w
 }
@@ -157,7 +157,7 @@ forgets() { ! lists "$@"; }
     at first set key old
     crash first
     kill -CONT "${PID[second]}"
-    says 0 'may be missing' kv -s "kv://${AT[second]}" promote --force
+    exits 0 'may be missing' kv -s "kv://${AT[second]}" promote --force
     wait_until at second set key new
     crash second
     node second # asks the others, of which the third does not answer
@@ -170,7 +170,7 @@ forgets() { ! lists "$@"; }
     node third --replica-of "${AT[first]}"
     wait_until in_sync first 3
     kill -STOP "${PID[first]}"
-    says 0 'is the primary now' kv -s "kv://${AT[second]}" promote --force
+    exits 0 'is the primary now' kv -s "kv://${AT[second]}" promote --force
     at second set key new
     WAIT_S=5 wait_until is new kv --replica -s "kv://${AT[third]}" --timeout 500ms get key
     kill -CONT "${PID[first]}"
@@ -183,9 +183,9 @@ forgets() { ! lists "$@"; }
     crash second
     crash first
     node first
-    says 3 '' timeout 1 kv -s "kv://${AT[first]}" --timeout 500ms get key
-    says 4 'waiting for members that may have newer data' kv -s "kv://${AT[first]}" replicaof none
-    says 0 'is the primary now' kv -s "kv://${AT[first]}" promote --force
+    exits 3 '' timeout 1 kv -s "kv://${AT[first]}" --timeout 500ms get key
+    exits 4 'waiting for members that may have newer data' kv -s "kv://${AT[first]}" replicaof none
+    exits 0 'is the primary now' kv -s "kv://${AT[first]}" promote --force
     is v kv -s "kv://${AT[first]}" get key
 }
 
@@ -227,7 +227,7 @@ forgets() { ! lists "$@"; }
     crash second
     wait_until in_sync first 1
     at first replicas --json | is_json '"index" not in v[1] and "behind_records" not in v[1] and v[0]["behind_ms"] == 0'
-    says 0 'away +no +- +- +-' kv -s "kv://${AT[first]}" replicas
+    exits 0 'away +no +- +- +-' kv -s "kv://${AT[first]}" replicas
 }
 
 @test "a member whose name has several addresses is asked at each" {

@@ -14,22 +14,22 @@ setup() {
 }
 
 @test "the node that serves is found wherever it stands in the list" {
-    says 0 OK kv -s "kv://$DEAD,$NODE" set key v
+    exits 0 OK kv -s "kv://$DEAD,$NODE" set key v
     is v kv -s "kv://$NODE,$DEAD" get key
     is v env KV_STORE="kv://$DEAD,$GONE,$NODE" kv get key
-    says 0 '"test": "set"' kv --json -s "kv://$DEAD,$NODE" bench -n 10 -t set
+    exits 0 '"test": "set"' kv --json -s "kv://$DEAD,$NODE" bench -n 10 -t set
 }
 
 @test "where no node answers, all are named with the reason" {
-    says 3 "^kv: kv://$DEAD,$GONE: $DEAD, $GONE: connection refused$" kv -s "kv://$DEAD,$GONE" get key
-    says 2 'a comma must separate two nodes' kv -s "kv://$NODE," get key
+    exits 3 "^kv: kv://$DEAD,$GONE: $DEAD, $GONE: connection refused$" kv -s "kv://$DEAD,$GONE" get key
+    exits 2 'a comma must separate two nodes' kv -s "kv://$NODE," get key
 }
 
 @test "--replica reads, and refuses changes at once" {
     kv set key v
     is v kv --replica -s "kv://$NODE" get key
     is key kv --replica -s "kv://$DEAD,$NODE" ls
-    says 4 'omit --replica' kv --replica -s "kv://$NODE" set key w
-    says 4 READONLY kv --replica -s "kv://$DEAD,$GONE" rm key
+    exits 4 'omit --replica' kv --replica -s "kv://$NODE" set key w
+    exits 4 READONLY kv --replica -s "kv://$DEAD,$GONE" rm key
     is v kv get key
 }

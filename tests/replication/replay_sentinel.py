@@ -8,9 +8,9 @@ import sys
 import msgpack
 
 sys.dont_write_bytecode = True
-from stranger import RESPONSE, Stranger
+from raw_client import RESPONSE, RawClient
 
-REPLIES = {with_ids: Stranger(f"kv://{sys.argv[1]}").ask("hello", {"monitor": sys.argv[2], "replica": with_ids})
+REPLIES = {with_ids: RawClient(f"kv://{sys.argv[1]}").try_call("hello", {"monitor": sys.argv[2], "replica": with_ids})
            for with_ids in (False, True)}
 
 

@@ -29,8 +29,8 @@ start_shard() {
     is $'1\n2\n3' on b --replica mget '{x}a' '{x}b' '{x}/c/d'
     on a set later 4
     on a del '{x}a'
-    wait_until has b later 4
-    says 1 ENOENT on b --replica get '{x}a'
+    wait_until node_has b later 4
+    exits 1 ENOENT on b --replica get '{x}a'
 }
 
 @test "a long value goes to the replica at once, not with the next sync" {
@@ -45,36 +45,36 @@ start_shard() {
     start_node a
     start_node b
     on a set key value
-    says 0 'this node is not a replica and has no replicas' on a replicas
+    exits 0 'this node is not a replica and has no replicas' on a replicas
     is '[]' on a --json replicas
-    says 0 '' on b replicaof "$(address_of a)"
+    exits 0 '' on b replicaof "$(address_of a)"
     wait_until in_sync a b
-    [ "$(member a a ROLE)" = primary ]
-    [ "$(member a b ROLE)" = replica ]
-    [ "$(member a a STATE)" = serving ]
-    [ "$(member a b BEHIND)" = 0 ]
-    [ "$(member b a ROLE)" = primary ]
-    [ "$(member b b STATE)" = following ]
+    [ "$(member_field a a ROLE)" = primary ]
+    [ "$(member_field a b ROLE)" = replica ]
+    [ "$(member_field a a STATE)" = serving ]
+    [ "$(member_field a b BEHIND)" = 0 ]
+    [ "$(member_field b a ROLE)" = primary ]
+    [ "$(member_field b b STATE)" = following ]
     on a --json replicas | is_json 'len(v) == 2 and {m["role"] for m in v} == {"primary", "replica"}
         and all(m["in_sync"] == 1 and m["behind_records"] == 0 and len(m["node"]) == 16 for m in v)'
 }
 
 @test "whoever asks a replica is sent to the primary, unless it says that it only reads" {
     start_shard a b
-    says 0 OK on b set key new
+    exits 0 OK on b set key new
     is new on b get key
-    wait_until has b key new
-    says 4 "the primary is $(address_of a)" on b --replica locks
+    wait_until node_has b key new
+    exits 4 "the primary is $(address_of a)" on b --replica locks
 }
 
 @test "a second replica may name the first one" {
     start_shard a b
     start_node c --replica-of "$(address_of b)"
     wait_until in_sync a b c
-    wait_until has c key value
+    wait_until node_has c key value
     on a set later 1
-    wait_until has b later 1
-    wait_until has c later 1
+    wait_until node_has b later 1
+    wait_until node_has c later 1
 }
 
 @test "a replica that was away catches up, and is given no second copy" {
@@ -82,12 +82,12 @@ start_shard() {
     kill_node b
     # The primary goes on as soon as the silent one is out of the set.
     on a set while away
-    [ "$(member a b IN_SYNC)" = no ]
-    [ "$(member a b STATE)" = away ]
+    [ "$(member_field a b IN_SYNC)" = no ]
+    [ "$(member_field a b STATE)" = away ]
     : >"$T/b.log"
     start_node b
     wait_until in_sync a b c
-    wait_until has b while away
+    wait_until node_has b while away
     fails grep -i copy "$T/b.log"
 }
 
@@ -95,13 +95,13 @@ start_shard() {
     start_shard a b
     kill -STOP "${NODE_PID[b]}"
     is 2 on a --timeout 5s incr counter 2
-    [ "$(member a b IN_SYNC)" = no ]
+    [ "$(member_field a b IN_SYNC)" = no ]
     kill -CONT "${NODE_PID[b]}"
     wait_until in_sync a b
-    wait_until has b counter 2
+    wait_until node_has b counter 2
 }
 
-is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
+is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 @test "a replica that falls silent is taken out, also when nothing was changed since the first snapshot" {
     start_node a
@@ -128,24 +128,24 @@ is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
 @test "where the primary is silent or dead, kv says what to do next" {
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
-    says 3 'restart it, or .* promote' on b --timeout 1s get key
+    exits 3 'restart it, or .* promote' on b --timeout 1s get key
     kill_node a
-    says 3 'restart it, or .* promote' on b --timeout 1s get key
-    says 3 'restart it, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
+    exits 3 'restart it, or .* promote' on b --timeout 1s get key
+    exits 3 'restart it, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
 }
 
 @test "a dead primary: one of two members may lack changes, so only --force promotes it" {
     start_shard a b
     kill_node a
-    says 4 'kv promote --force' on b promote
-    says 0 'primary' on b promote --force
-    wait_until leads b
+    exits 4 'kv promote --force' on b promote
+    exits 0 'primary' on b promote --force
+    wait_until is_primary b
     is value on b get key
     on b set after 1
     start_node a
     wait_until in_sync b a
-    wait_until has a after 1
-    [ "$(member b a ROLE)" = replica ]
+    wait_until node_has a after 1
+    [ "$(member_field b a ROLE)" = replica ]
 }
 
 @test "snapshot --wait returns when the primary changes meanwhile" {
@@ -169,12 +169,12 @@ is_out() { [ "$(member "$1" "$2" IN_SYNC)" = no ]; }
     wait_until in_sync a b c
     on a set key value
     kill_node a
-    says 0 'primary' on b promote
-    wait_until leads b
+    exits 0 'primary' on b promote
+    wait_until is_primary b
     is value on b get key
     wait_until in_sync b c
     on b set after 1
-    wait_until has c after 1
+    wait_until node_has c after 1
 }
 
 @test "with min-in-sync 2 a primary without its replica changes nothing, and reads when that is back" {
@@ -199,15 +199,15 @@ refuses_changes() { ! on "$1" --timeout 2s set key x 2>"$T/refusal"; }
     on a set alone 1
     kill_node a
     start_node b
-    says 0 'may be missing' on b promote --force
-    wait_until leads b
+    exits 0 'may be missing' on b promote --force
+    wait_until is_primary b
     on b set other 1
     start_node a
     wait_until in_sync b a
-    wait_until has a other 1
-    says 1 ENOENT on a --replica get alone
+    wait_until node_has a other 1
+    exits 1 ENOENT on a --replica get alone
     given_up=$(grep -oE 'cut-[0-9]+\.aof' "$T/a.log")
-    says 0 'made +alone$' kv check "$T/a/$given_up"
+    exits 0 'made +alone$' kv check "$T/a/$given_up"
 }
 
 # counted N: each of the three has counted so far.
@@ -222,10 +222,10 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     done
     wait_until counted 20
     is "$(address_of b)" on a failover
-    wait_until leads b
+    wait_until is_primary b
     wait_until in_sync b a
     is "$(address_of a)" on b failover "$(address_of a)"
-    wait_until leads a
+    wait_until is_primary a
     touch "$T/enough"
     wait "${counts[@]}"
     for i in 1 2 3; do
@@ -239,11 +239,11 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     start_shard a b
     on a set last 1
     stop_node a
-    wait_until leads b
+    wait_until is_primary b
     is 1 on b get last
     start_node a
     wait_until in_sync b a
-    [ "$(member b a ROLE)" = replica ]
+    [ "$(member_field b a ROLE)" = replica ]
 }
 
 @test "the whole shard stops and starts again, in any order" {
@@ -256,22 +256,22 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     launch_node a
     launch_node b
     wait_until node_is_ready a
-    wait_until leads a
+    wait_until is_primary a
     wait_until in_sync a b c
     is 1 on a get last
 }
 
-forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
+forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
 
 @test "kv replicaof none: the replica goes on by itself, and the primary forgets it" {
     start_shard a b
-    says 4 'run .kv failover. first' on a replicaof none
-    says 0 '' on b replicaof none
+    exits 4 'run .kv failover. first' on a replicaof none
+    exits 0 '' on b replicaof none
     on b set own 1
     is value on b get key
     is 1 on b get own
-    says 1 ENOENT on a get own
-    says 0 'is not a replica' on b replicas
+    exits 1 ENOENT on a get own
+    exits 0 'is not a replica' on b replicas
     wait_until forgot a b
 }
 
@@ -282,8 +282,8 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
     kill_node a
     rm -r "$T/a"
     start_node a
-    says 3 'no shard .start it with replica-of' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key lost
-    says 3 'no shard .start it with replica-of' on b --timeout 1s get key
+    exits 3 'no shard .start it with replica-of' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key lost
+    exits 3 'no shard .start it with replica-of' on b --timeout 1s get key
     on b promote --force
     is value kv -s "kv://$(address_of a),$(address_of b)" get key
     fails on a get key
@@ -306,45 +306,45 @@ forgot() { [ -z "$(member "$1" "$2" ROLE)" ]; }
     start_shard a b
     start_node c
     on c set own data
-    says 1 'kv replicaof --force' on c replicaof "$(address_of a)"
+    exits 1 'kv replicaof --force' on c replicaof "$(address_of a)"
     is data on c get own
-    says 0 '' on c replicaof --force "$(address_of a)"
+    exits 0 '' on c replicaof --force "$(address_of a)"
     wait_until in_sync a b c
-    wait_until has c key value
-    says 1 ENOENT on c --replica get own
+    wait_until node_has c key value
+    exits 1 ENOENT on c --replica get own
 }
 
 @test "a node of another shard has to leave that first" {
     start_shard a b
     start_shard c d
-    says 1 'kv replicaof none' on d replicaof "$(address_of a)"
-    says 1 'kv replicaof none' on c replicaof --force "$(address_of a)"
+    exits 1 'kv replicaof none' on d replicaof "$(address_of a)"
+    exits 1 'kv replicaof none' on c replicaof --force "$(address_of a)"
     is value on c get key
 }
 
 @test "a promotion is refused while the primary answers, and at a node that is no replica" {
     start_shard a b
-    says 4 'kv failover' on b promote
-    says 4 'kv failover' on b promote --force
-    says 0 'primary already' on a promote
+    exits 4 'kv failover' on b promote
+    exits 4 'kv failover' on b promote --force
+    exits 0 'primary already' on a promote
     start_node c
-    says 1 'no replica' on c promote
-    says 1 'no replicas' on c failover
+    exits 1 'no replica' on c promote
+    exits 1 'no replicas' on c failover
 }
 
 @test "a failover says why the node that is named cannot take over" {
     start_shard a b
-    says 1 'is the primary already' on a failover "$(address_of a)"
-    says 1 "nowhere:1 is not a member; the members are .*$(address_of b)" on a failover nowhere:1
+    exits 1 'is the primary already' on a failover "$(address_of a)"
+    exits 1 "nowhere:1 is not a member; the members are .*$(address_of b)" on a failover nowhere:1
     kill_node b
     on a set key other
-    says 1 "$(address_of b) is not in sync" on a failover "$(address_of b)"
+    exits 1 "$(address_of b) is not in sync" on a failover "$(address_of b)"
 }
 
 @test "a node is no replica of itself" {
     start_node a
     on a set key value
-    says 4 'is this node itself' on a replicaof --force "$(address_of a)"
+    exits 4 'is this node itself' on a replicaof --force "$(address_of a)"
     on a set key again
 }
 
@@ -384,9 +384,9 @@ cannot_join() {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
-    [ "$(member b a STATE)" = serving ]
+    [ "$(member_field b a STATE)" = serving ]
     kill_node a
-    is_lost() { [ "$(member b a STATE)" = unknown ]; }
+    is_lost() { [ "$(member_field b a STATE)" = unknown ]; }
     wait_until is_lost
-    says 0 'missing since 20' on b promote --force
+    exits 0 'missing since 20' on b promote --force
 }

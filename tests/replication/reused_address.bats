@@ -41,7 +41,7 @@ avoids_other_store() {
     start_pair
     reuse_address a
     avoids_other_store "kv://$(address_of b)"
-    says 3 'another store' on b --timeout 1s get owner
+    exits 3 'another store' on b --timeout 1s get owner
 }
 
 @test "a client that is given the reused address too uses the shard that lists it as a member" {
@@ -59,7 +59,7 @@ avoids_other_store() {
     is_long
     start_pair
     start_sentinels 'down-after = 10m'
-    wait_until is_well 2 s1 s2 s3
+    wait_until shard_is_healthy 2 s1 s2 s3
     # The sentinel's reply is older than the reuse, as on a slow link.
     /usr/bin/python3 "$KV_TOP/tests/replication/replay_sentinel.py" "$(address_of s1)" cache >"$T/old.address" 3>&- &
     NODE_PID[old]=$!
@@ -80,7 +80,7 @@ avoids_other_store() {
     on p set owner still-ours
     on p watch --since "$since" --count 1 --timeout 10s | grep -q ' change owner$'
     mount_kvfs "kv://$(address_of p)" "$T/mnt"
-    holds "$T/mnt/owner" still-ours
+    file_is "$T/mnt/owner" still-ours
     is theirs on x get owner
 }
 
@@ -98,8 +98,8 @@ avoids_other_store() {
     /usr/bin/python3 -B - "$KV_TOP/tests/lib" "kv://$(address_of p)" <<'PYTHON'
 import sys
 sys.path.append(sys.argv[1])
-from stranger import Stranger
-error, result = Stranger(sys.argv[2]).ask("hello", {"shard": 2})
+from raw_client import RawClient
+error, result = RawClient(sys.argv[2]).try_call("hello", {"shard": 2})
 assert error and error[0] == "MOVED", result
 PYTHON
     is owner on x ls

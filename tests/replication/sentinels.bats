@@ -23,19 +23,19 @@ pause() { kill -STOP "${NODE_PID[$1]}"; }
 resume() { kill -CONT "${NODE_PID[$1]}"; }
 
 @test "a killed primary is replaced with all that was acknowledged, and comes back as a replica" {
-    start_watched
+    start_monitored_shard
     for _ in {1..20}; do store incr count; done
     kill_node a
     [ "$(store incr count)" = 21 ]
     start_node a
-    wait_until is_well 3 s1 s2 s3
-    [ "$(member a a ROLE)" = replica ]
-    wait_until has a count 21
-    for name in s1 s2 s3; do tells $name events '"failover".*nothing is lost'; done
+    wait_until shard_is_healthy 3 s1 s2 s3
+    [ "$(member_field a a ROLE)" = replica ]
+    wait_until node_has a count 21
+    for name in s1 s2 s3; do sentinel_reports $name events '"failover".*nothing is lost'; done
 }
 
 @test "a stopped primary is replaced, and answers nothing old when it goes on" {
-    start_watched
+    start_monitored_shard
     store set key old
     pause a
     store set key new
@@ -44,17 +44,17 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     local reader=$!
     resume a
     wait $reader
-    holds "$T/got" new
-    wait_until is_well 3 s1
+    file_is "$T/got" new
+    wait_until shard_is_healthy 3 s1
 }
 
 @test "the last of three nodes serves alone, and has everything" {
     is_long
-    start_watched
+    start_monitored_shard
     store incr count
     kill_node a
     store incr count
-    if leads b; then kill_node b; else kill_node c; fi
+    if is_primary b; then kill_node b; else kill_node c; fi
     [ "$(store incr count)" = 3 ]
 }
 
@@ -64,17 +64,17 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node c --replica-of "$(address_of a)" --priority 200
     start_node d --replica-of "$(address_of a)" --priority 5
     start_sentinels
-    wait_until is_well 4 s1 s2 s3
+    wait_until shard_is_healthy 4 s1 s2 s3
     kill_node a
     wait_until primary_is d
-    wait_until is_well 3 s1
+    wait_until shard_is_healthy 3 s1
     is "$(address_of c)" on d failover
     kill_node d
-    wait_until is_well 2 s1
+    wait_until shard_is_healthy 2 s1
     kill_node c
-    wait_until tells s1 shards 'priority above 0'
-    [ "$(member b b ROLE)" = replica ]
-    says 0 'has every acknowledged write' on b promote
+    wait_until sentinel_reports s1 shards 'priority above 0'
+    [ "$(member_field b b ROLE)" = replica ]
+    exits 0 'has every acknowledged write' on b promote
     wait_until primary_is b
 }
 
@@ -82,59 +82,59 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_sentinels
-    wait_until is_well 2 s1
+    wait_until shard_is_healthy 2 s1
     on a set key old
     kill_node b
     on a set key new
     kill_node a
     start_node b
-    wait_until tells s1 shards "start $(address_of a), or .*promote"
-    says 4 'some may be lost' on b promote
-    says 0 'may be missing' on b promote --force
+    wait_until sentinel_reports s1 shards "start $(address_of a), or .*promote"
+    exits 4 'some may be lost' on b promote
+    exits 0 'may be missing' on b promote --force
     is old on b get key
-    wait_until tells s2 events '"loss"'
+    wait_until sentinel_reports s2 events '"loss"'
     start_node a
-    wait_until is_well 2 s1
+    wait_until shard_is_healthy 2 s1
     ls "$T"/a/cut-*.aof
 }
 
 @test "without a majority of sentinels the shard works until a member fails, and then says whom to start" {
-    start_watched
+    start_monitored_shard
     kill_node s2
     kill_node s3
     store set key 1
     # Nobody would serve afterwards.
-    says 4 'waits for its sentinels' on a failover
+    exits 4 'waits for its sentinels' on a failover
     store set key 2
     kill_node c
-    wait_until says 3 "waits for its sentinels.*$(address_of s2)" on a --timeout 300ms get key
+    wait_until exits 3 "waits for its sentinels.*$(address_of s2)" on a --timeout 300ms get key
     kill_node a
-    wait_until says 3 "waits for its sentinels.*$(address_of s3)" on b --timeout 300ms get key
+    wait_until exits 3 "waits for its sentinels.*$(address_of s3)" on b --timeout 300ms get key
     start_sentinel s2
     is 2 on b --timeout 10s get key
 }
 
 @test "a replica that comes back ends the wait of a primary without sentinels" {
     is_long
-    start_watched
+    start_monitored_shard
     for name in s1 s2 s3 c; do kill_node $name; done
-    wait_until says 3 "none of them replies: start .*$(address_of s1)" on a --timeout 300ms set key 1
+    wait_until exits 3 "none of them replies: start .*$(address_of s1)" on a --timeout 300ms set key 1
     start_node c
     on a --timeout 10s set key 2
 }
 
 @test "a primary that was started again waits for the register" {
-    start_watched
+    start_monitored_shard
     store set key v
     for name in s1 s2 s3 a; do kill_node $name; done
     start_node a
-    wait_until says 3 'waits for its sentinels' on a --timeout 300ms get key
+    wait_until exits 3 'waits for its sentinels' on a --timeout 300ms get key
     start_sentinel s1 s3
     is v on a --timeout 10s get key
 }
 
 @test "everything is killed at once, and comes back by itself" {
-    start_watched
+    start_monitored_shard
     store set key v
     for name in s1 s2 s3 a b c; do pause $name; done
     for name in s1 s2 s3 a b c; do kill_node $name; done
@@ -143,33 +143,33 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v on c --timeout 10s get key
     start_node a
     start_node b
-    wait_until is_well 3 s2 s3
+    wait_until shard_is_healthy 3 s2 s3
 }
 
 @test "fewer sentinels than the quorum fail nothing over" {
     is_long
-    start_watched 'quorum = 3'
+    start_monitored_shard 'quorum = 3'
     kill_node s3
     kill_node a
-    wait_until tells s1 shards '2 of 3 sentinels miss the primary, and the quorum is 3'
-    [ "$(member b b ROLE) $(member c c ROLE)" = 'replica replica' ]
+    wait_until sentinel_reports s1 shards '2 of 3 sentinels miss the primary, and the quorum is 3'
+    [ "$(member_field b b ROLE) $(member_field c c ROLE)" = 'replica replica' ]
     start_sentinel s3
     store set key v
 }
 
 @test "a hand-over goes through the register, by command and at SIGTERM" {
-    start_watched 'down-after = 60s'
+    start_monitored_shard 'down-after = 60s'
     store incr count
     is "$(address_of b)" on a failover "$(address_of b)"
     [ "$(store incr count)" = 2 ]
-    wait_until is_well 3 s1
+    wait_until shard_is_healthy 3 s1
     stop_node b
     [ "$(store incr count)" = 3 ]
-    wait_until tells s3 events "hand-over.*$(address_of b) has handed over"
+    wait_until sentinel_reports s3 events "hand-over.*$(address_of b) has handed over"
 }
 
 @test "a primary that comes back with an empty disk wipes nobody" {
-    start_watched
+    start_monitored_shard
     store set key v
     kill_node a
     rm -r "$T/a"
@@ -178,32 +178,32 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     stop_node a
     rm -r "$T/a"
     start_node a --replica-of "$(address_of b)"
-    wait_until has a key v
-    wait_until is_well 3 s1
+    wait_until node_has a key v
+    wait_until shard_is_healthy 3 s1
 }
 
 @test "sentinels say what they wait for before there is a shard" {
     start_node a
     for name in s1 s2 s3; do configure_sentinel $name; done
     start_sentinel s1 s2
-    wait_until tells s1 shards "$(address_of s3)"
+    wait_until sentinel_reports s1 shards "$(address_of s3)"
     start_sentinel s3
-    wait_until tells s1 shards "$(address_of a): it has no replica"
+    wait_until sentinel_reports s1 shards "$(address_of a): it has no replica"
     on a set key v
     start_node b --replica-of "$(address_of a)"
-    wait_until is_well 2 s1 s2 s3
-    says 0 'monitor:cache' on b info replication
+    wait_until shard_is_healthy 2 s1 s2 s3
+    exits 0 'monitor:cache' on b info replication
 }
 
 @test "sentinels are replaced one by one, and the nodes follow" {
     is_long
-    start_watched
+    start_monitored_shard
     SENTINELS=$SENTINELS,$(address_of s4),$(address_of s5)
     configure_sentinel s4
     configure_sentinel s5
     start_sentinel s4 s5
-    for name in s4 s5; do wait_until ask s1 enroll "$(address_of $name)"; done
-    for name in s1 s2; do ask s3 dismiss "$(address_of $name)"; done
+    for name in s4 s5; do wait_until sentinel_request s1 enroll "$(address_of $name)"; done
+    for name in s1 s2; do sentinel_request s3 dismiss "$(address_of $name)"; done
     knows() { on "$1" info replication | grep sentinels: | grep -F "$(address_of s5)" | grep -vqF "$(address_of s2)"; }
     for name in a b c; do wait_until knows $name; done
     for name in s1 s2 s3 a; do kill_node $name; done
@@ -211,24 +211,24 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 }
 
 @test "a shard whose sentinels are lost for good is released, and new ones take it" {
-    start_watched
+    start_monitored_shard
     store set key v
-    says 4 'still watch this shard' kv -s "kv://$(address_of a)" sentinel release
+    exits 4 'still watch this shard' kv -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do
         kill_node $name
         rm -r "${T:?}/$name"
     done
     start_sentinel s1 s2 s3
-    wait_until tells s1 shards 'other sentinels watch it'
-    wait_until says 0 'no sentinels watch' kv -s "kv://$(address_of a)" sentinel release
-    wait_until is_well 3 s1 s2 s3
+    wait_until sentinel_reports s1 shards 'other sentinels watch it'
+    wait_until exits 0 'no sentinels watch' kv -s "kv://$(address_of a)" sentinel release
+    wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
     is v store get key
 }
 
 @test "a store that is set up anew at the same addresses is watched under the same name" {
     is_long
-    start_watched
+    start_monitored_shard
     for name in a b c; do pause $name; done
     for name in a b c; do
         kill_node $name
@@ -238,50 +238,50 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
-    wait_until is_well 3 s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
     store set key v
     kill_node a
     is v store get key
 }
 
 @test "replicas that come back at other addresses take over from a dead primary" {
-    start_watched
+    start_monitored_shard
     store set key v
     for name in a b c; do pause $name; done
     for name in a b c; do kill_node $name; done
     unset 'NODE_PORT[b]' 'NODE_PORT[c]'
     start_node b
     start_node c
-    is v kv -s "$WATCHED" --timeout 20s get key
-    wait_until is_well 2 s1
-    wait_until tells s2 events "moved.*is at $(address_of b) now"
+    is v kv -s "$SENTINEL_STORE" --timeout 20s get key
+    wait_until shard_is_healthy 2 s1
+    wait_until sentinel_reports s2 events "moved.*is at $(address_of b) now"
 }
 
 @test "a node that is no member is not promoted, whatever it has" {
-    start_watched
+    start_monitored_shard
     start_node d --replica-of "$(address_of a)" --sub-replica yes
     kill_node b
-    wait_until is_well 2 s1
+    wait_until shard_is_healthy 2 s1
     store set key v
-    wait_until has d key v
+    wait_until node_has d key v
     kill_node c
     wait_until on a forget "$(address_of c)"
-    wait_until tells s1 shards '"members": 2'
+    wait_until sentinel_reports s1 shards '"members": 2'
     kill_node a
     start_node b
     start_node c
-    says 4 'has been removed' on c promote --force
-    says 4 'a sub-replica never takes over' on d promote --force
+    exits 4 'has been removed' on c promote --force
+    exits 4 'a sub-replica never takes over' on d promote --force
     start_node a
     is v store get key
 }
 
 @test "a release needs every member in sync, or --force" {
     is_long
-    start_watched
+    start_monitored_shard
     store set key v
     for name in s1 s2 s3 a; do kill_node $name; done
-    wait_until says 4 "not replying: $(address_of a).*second primary" on b sentinel release
+    wait_until exits 4 "not replying: $(address_of a).*second primary" on b sentinel release
     released() { on b sentinel release --force || on c sentinel release --force; }
     wait_until released
     is v store get key
@@ -290,18 +290,18 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 @test "a primary whose disk is full hands over" {
     mkdir "$T/a"
     mount -t tmpfs -o size=16m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
-    start_watched
+    start_monitored_shard
     cat /dev/zero >"$T/a/ballast" 2>/dev/null || true
     head -c 8000000 /dev/zero >"$T/value"
     sets() { store set key <"$T/value"; }
     wait_until sets
-    wait_until tells s1 events "hand-over.*$(address_of a) has handed over"
+    wait_until sentinel_reports s1 events "hand-over.*$(address_of a) has handed over"
     cmp "$T/value" <(store get key)
 }
 
 @test "a primary whose log is broken hands over" {
     is_long
-    start_watched
+    start_monitored_shard
     store set key old
     strace -f -q -e trace=pwrite64,pwritev,fdatasync -e inject=pwrite64,pwritev,fdatasync:error=EIO -o "$T/calls" \
         -p "${NODE_PID[a]}" 3>&- &
@@ -310,12 +310,12 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until store set key new
     stop_node tracer
     is new store get key
-    [ "$(member a a ROLE)" = replica ]
-    wait_until has a key new
+    [ "$(member_field a a ROLE)" = replica ]
+    wait_until node_has a key new
 }
 
 @test "an heir that cannot save its configuration is replaced" {
-    start_watched
+    start_monitored_shard
     store set key v
     mv "$T/b/shard.conf" "$T/shard.conf" && mkdir "$T/b/shard.conf"
     on a failover "$(address_of b)"
@@ -330,7 +330,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node c --replica-of "$(address_of a)"
     start_sentinels
     on a bench -t set -P 100 -c 2 -n 500000 -r 500000 -d 8 -q
-    wait_until is_well 3 s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
     wait_until in_sync a b c
     for name in s1 s2 s3 b; do kill_node $name; done
     # Only c gets this change, and has to give it up when b leads.
@@ -338,16 +338,16 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     kill_node a
     start_node b --priority 1
     start_sentinel s1 s2 s3
-    is_loading() { [ "$(member c c STATE)" = copying ]; }
+    is_loading() { [ "$(member_field c c STATE)" = copying ]; }
     # On a busy machine the moment may be missed, or b may have gone on without c.
     WAIT_S=5 wait_until is_loading || true
     kill_node b
-    is_decided() { leads c || tells s1 shards 'no member can take over' || process_ended "${NODE_PID[c]}"; }
+    is_decided() { is_primary c || sentinel_reports s1 shards 'no member can take over' || process_ended "${NODE_PID[c]}"; }
     wait_until is_decided
     fails grep 'was elected primary, but cannot' "$T/c.log"
     start_node b --priority 1
     store set key v
-    wait_until is_well 2 s1
+    wait_until shard_is_healthy 2 s1
 }
 
 @test "sentinels inside the nodes survive the loss of one of them" {
@@ -359,12 +359,12 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
         sed -i '/^dir/d' "$T/s$i.conf"
         start_node $name --sentinel "$T/s$i.conf" --replica-of "$([ $name = a ] && echo none || address_of a)"
     done
-    wait_until is_well 3 s1 s2 s3
+    wait_until shard_is_healthy 3 s1 s2 s3
     store set key v
     kill_node a
     is v store get key
     start_node a --sentinel "$T/s1.conf"
-    wait_until is_well 3 s1
+    wait_until shard_is_healthy 3 s1
     [ -d "$T/a/sentinel" ]
 }
 
@@ -372,13 +372,13 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node a
     configure_sentinel s1
     start_sentinel s1
-    says 4 'this is a sentinel.*kv\+sentinel://' on s1 get key
+    exits 4 'this is a sentinel.*kv\+sentinel://' on s1 get key
     says 1 "watches no shard 'other', only cache" /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" shards other
-    says 1 'in use|another' kvsentinel -c "$T/s1.conf"
+    exits 1 'in use|another' kvsentinel -c "$T/s1.conf"
     stop_node s1
     grep -q 'info: stopped$' "$T/s1.log"
     echo 'password = secret' >>"$T/s1.conf"
     start_sentinel s1
     says 1 NOAUTH /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" dismiss "$(address_of s2)"
-    says 2 'name the configuration file' kvsentinel
+    exits 2 'name the configuration file' kvsentinel
 }

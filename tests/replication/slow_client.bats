@@ -23,8 +23,8 @@ transfers_once() {
     head -c 2000000 /dev/urandom >"$T/value"
     kv -s "kv://$1,$2" --timeout 15s set large <"$T/value"
     kv -s "kv://$1,$2" --timeout 15s get large | cmp - "$T/value"
-    figure_is a calls set 1
-    figure_is a calls get 1
+    info_field_is a calls set 1
+    info_field_is a calls get 1
 }
 
 @test "a large value on a slow link to one of two proxies is not sent again" {
@@ -47,7 +47,7 @@ transfers_once() {
 
 @test "a write through one of two proxies waits for a failover, and happens once" {
     is_long
-    start_watched
+    start_monitored_shard
     for name in p q; do
         start_proxy $name "kv://$(address_of a)"
         on $name set before 1

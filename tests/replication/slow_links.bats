@@ -33,8 +33,8 @@ is_reported_slow() { on a replicas 2>&1 | grep -q "too slow for the in-sync set.
 never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 0 ]; }
 
 @test "replica-timeout and primary-lease cannot be lower than what older versions rely on" {
-    says 2 'replica-timeout takes a duration from 300ms to 1m' kvcored --replica-timeout 299ms
-    says 2 'primary-lease takes a duration from 300ms to 1m' kvcored --primary-lease 61s
+    exits 2 'replica-timeout takes a duration from 300ms to 1m' kvcored --replica-timeout 299ms
+    exits 2 'primary-lease takes a duration from 300ms to 1m' kvcored --primary-lease 61s
 }
 
 @test "a far replica follows outside the in-sync set, and the primary names the setting to raise" {
@@ -44,8 +44,8 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     start_node b --replica-of "$LINK"
     wait_until is_reported_slow
     is OK on a --timeout 3 set key value
-    wait_until has b key value
-    [ "$(member a b IN_SYNC)" = no ]
+    wait_until node_has b key value
+    [ "$(member_field a b IN_SYNC)" = no ]
     [ "$(logged a 'too slow for the in-sync set')" = 1 ]
     [ "$(logged a ' in sync')" = 0 ]
 }
@@ -74,7 +74,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     is OK on a --timeout 3 set key value
     shape 0 1e9
     wait_until in_sync a b
-    wait_until has b key value
+    wait_until node_has b key value
 }
 
 @test "a value that takes seconds on a link with TLS keeps the replica in sync and the primary serving" {
@@ -166,12 +166,12 @@ PYTHON
 
 @test "the largest requests cause no failover under sentinels, and a paused primary still does" {
     is_long
-    start_watched
-    KV_STORE=$WATCHED largest_requests key "$(address_of a)"
+    start_monitored_shard
+    KV_STORE=$SENTINEL_STORE largest_requests key "$(address_of a)"
     never_failed_over
     wait_until in_sync a b c
     kill -STOP "${NODE_PID[a]}"
-    is OK kv -s "$WATCHED" set key/after value
+    is OK kv -s "$SENTINEL_STORE" set key/after value
 }
 
 @test "the largest requests cause no failover in a cluster" {
@@ -214,13 +214,13 @@ PYTHON
     on a --timeout 60 set large <"$T/value"
     start_node b --replica-of "$(address_of a)"
     start_sentinels
-    wait_until is_well 2 s1 s2 s3
-    wait_until are_at_work s1 s2 s3
+    wait_until shard_is_healthy 2 s1 s2 s3
+    wait_until sentinels_are_healthy s1 s2 s3
     : >"$T/reads"
     read_forever "$(address_of b)" large 100000000 >"$T/reads" 3>&- &
     NODE_PID[reader]=$!
     wait_until has_lines "$T/reads" 6
     wait_until in_sync a b
     kill_node a
-    is OK kv -s "$WATCHED" --timeout 5 set key value
+    is OK kv -s "$SENTINEL_STORE" --timeout 5 set key value
 }

@@ -15,12 +15,12 @@ teardown() { teardown_nodes; }
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     start_node c --replica-of "$(address_of b)" --sub-replica yes
-    wait_until has c key 1
-    [ "$(member b c ROLE)" = sub-replica ]
+    wait_until node_has c key 1
+    [ "$(member_field b c ROLE)" = sub-replica ]
     kill -STOP "${NODE_PID[c]}"
     on a set key 2
     kill -CONT "${NODE_PID[c]}"
-    wait_until has c key 2
+    wait_until node_has c key 2
 }
 
 @test "a sub-replica that began with a copy sends clients to the primary" {
@@ -29,7 +29,7 @@ teardown() { teardown_nodes; }
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     start_node c --replica-of "$(address_of b)" --sub-replica yes
-    wait_until has c key 1
+    wait_until node_has c key 1
     on c --timeout 5s set key 2
     is 2 on a get key
 }
@@ -41,14 +41,14 @@ teardown() { teardown_nodes; }
     start_node c
     on c replicaof --sub "$(address_of b)"
     on a set key 1
-    wait_until has c key 1
+    wait_until node_has c key 1
     on a failover
     on a set key 2
-    wait_until has c key 2
+    wait_until node_has c key 2
     kill_node c
     start_node c
     on a set key 3
-    wait_until has c key 3
+    wait_until node_has c key 3
     kill_node a
     kill_node b
     fails on c promote --force

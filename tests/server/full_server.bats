@@ -34,7 +34,7 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     limit_files a
     fill a idle 200
     grep -q 'limit of open files (128' "$T/a.rejected"
-    says 4 'too many connections' on a get key
+    exits 4 'too many connections' on a get key
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
     on a snapshot --wait
@@ -51,27 +51,27 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     limit_files a
     fill a info 50
     grep -q 'max-connections (10)' "$T/a.rejected"
-    says 4 'max-connections' on a set key value
+    exits 4 'max-connections' on a set key value
     start_node b
     wait_until in_sync a b
     session=$(kv -s "$T/a" --json clients | jq 'map(select(.client == "" and .state == "connected"))[0].session')
     on a clients --kill "$session"
     wait_until on a set key value
     on a failover
-    wait_until leads b
+    wait_until is_primary b
 }
 
 @test "an idle connection leaves the reserve after a few seconds" {
     is_long
     start_node a --max-connections 2
     fill a idle 5
-    figure_is a clients reserved 6
-    wait_until figure_is a clients reserved 1
+    info_field_is a clients reserved 6
+    wait_until info_field_is a clients reserved 1
 }
 
 @test "full sentinels fail over to a full replica" {
     is_long
-    start_watched
+    start_monitored_shard
     for name in s1 s2 s3 b c; do
         limit_files $name
         fill $name idle 50
@@ -83,7 +83,7 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     kill_node s2
     kill_node a
     wait_until eval 'in_sync b c || in_sync c b'
-    wait_until eval 'leads b || leads c'
+    wait_until eval 'is_primary b || is_primary c'
 }
 
 @test "a proxy without spare file descriptors reconnects to its node" {
@@ -96,5 +96,5 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     kill_node a
     start_node a
     wait_until eval 'on a clients | grep -q kvproxy'
-    [ "$(figure p clients refused)" -gt 0 ]
+    [ "$(info_field p clients refused)" -gt 0 ]
 }

@@ -9,20 +9,20 @@ import pathlib
 import signal
 import sys
 
-from stranger import Stranger
+from raw_client import RawClient
 
 address, ready_file, kind, count = "kv://" + sys.argv[1], *sys.argv[2:]
 clients = []
 while True:
-    clients.append(Stranger(address))
-    error, _ = clients[-1].ask("ping")
+    clients.append(RawClient(address))
+    error, _ = clients[-1].try_call("ping")
     if error:
         break
     assert len(clients) < 500, "no client was rejected"
-assert error[0] == "BUSY" and clients[-1].answer() is None, error
+assert error[0] == "BUSY" and clients[-1].receive() is None, error
 print(error[1], flush=True)
 for _ in range(int(count)):
-    clients.append(Stranger(address))
+    clients.append(RawClient(address))
     if kind == "info":
         clients[-1].call("info")
 pathlib.Path(ready_file).touch()

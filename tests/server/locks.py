@@ -6,9 +6,9 @@ import json
 import subprocess
 import sys
 
-from stranger import RESPONSE, NOTIFICATION, Stranger, msgpack
+from raw_client import RESPONSE, NOTIFICATION, RawClient, msgpack
 
-a, b = Stranger(sys.argv[1]), Stranger(sys.argv[1])
+a, b = RawClient(sys.argv[1]), RawClient(sys.argv[1])
 
 
 def listed():
@@ -20,7 +20,7 @@ a.call("set", "dir/file", "")
 
 # What A has B waits for, and meanwhile B has its other answers.
 a.call("lock", "dir/file", {"pid": 42})
-assert b.ask("lock", "dir/file")[0][0] == "EAGAIN"
+assert b.try_call("lock", "dir/file")[0][0] == "EAGAIN"
 b.send(b.request("lock", "dir/file", {"wait": True}))
 waits = b.id
 b.call("ping")
@@ -32,34 +32,34 @@ assert (waiting["state"], waiting["mode"], waiting["length"]) == ("waits", "excl
 
 # B takes it back, as a notification; then asks again and has it when A gives it up.
 b.send(msgpack.packb([NOTIFICATION, "cancel", [waits]]))
-kind, id, error, _ = b.answer()
+kind, id, error, _ = b.receive()
 assert (kind, id, error[0]) == (RESPONSE, waits, "EINTR"), error
 b.send(b.request("lock", "dir/file", {"wait": True}))
 b.call("ping")
 a.call("unlock", "dir/file")
-assert b.answer() == [RESPONSE, b.id - 1, None, None]
+assert b.receive() == [RESPONSE, b.id - 1, None, None]
 
 # The lock follows the node to another name, and ends with the connection.
 a.call("rename", "dir/file", "dir/moved")
-assert a.ask("lock", "dir/moved")[0][0] == "EAGAIN"
+assert a.try_call("lock", "dir/moved")[0][0] == "EAGAIN"
 a.send(a.request("lock", "dir/moved", {"wait": True}))
 b.socket.close()
-assert a.answer() == [RESPONSE, a.id, None, None]
+assert a.receive() == [RESPONSE, a.id, None, None]
 assert len(listed()) == 1
 
 # One that waits when its own connection ends is forgotten.
-c, d = Stranger(sys.argv[1]), Stranger(sys.argv[1])
+c, d = RawClient(sys.argv[1]), RawClient(sys.argv[1])
 c.send(c.request("lock", "dir/moved", {"wait": True}))
 c.call("ping")
 c.socket.close()
 d.send(d.request("lock", "dir/moved", {"wait": True}))
 d.call("ping")
 a.call("unlock", "dir/moved")
-assert d.answer() == [RESPONSE, d.id - 1, None, None]
+assert d.receive() == [RESPONSE, d.id - 1, None, None]
 
 # More than one page: the first, and a word about it.
 for offset in range(10000):
     d.send(d.request("lock", "dir/moved", {"kind": "posix", "offset": 2 * offset, "length": 1}))
-    d.answer()
+    d.receive()
 shown = subprocess.run(["kv", "--json", "locks"], capture_output=True, check=True)
 assert len(json.loads(shown.stdout)) == 10000 and b"there may be more" in shown.stderr, shown.stderr

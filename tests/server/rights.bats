@@ -18,7 +18,7 @@ teardown() { teardown_nodes; }
 
 alice() { kv --user alice "$@"; }
 
-denied() { says 4 'user alice lacks the permission|needs the permission admin=/' kv --user alice "$@"; }
+denied() { exits 4 'user alice lacks the permission|needs the permission admin=/' kv --user alice "$@"; }
 
 @test "kv's commands work within the prefixes, and are refused outside, on a replica too" {
     start_node a "${ACCESS[@]}"
@@ -30,7 +30,7 @@ denied() { says 4 'user alice lacks the permission|needs the permission admin=/'
     denied get hidden/key
     denied get hidden/missing
     denied mset jobs/2 v config/a 2
-    says 1 '' kv get jobs/2
+    exits 1 '' kv get jobs/2
     denied clients
     alice info | grep -q version
     alice export -q "" "$T/out"
@@ -38,7 +38,7 @@ denied() { says 4 'user alice lacks the permission|needs the permission admin=/'
     alice import -q "$T/out/jobs" jobs/copy
     alice dump -q "$T/dump"
     alice rm -r jobs/copy
-    wait_until has b jobs/d/1 one
+    wait_until node_has b jobs/d/1 one
     KV_STORE=kv://$(address_of b)
     is one kv --user alice --replica get jobs/d/1
     denied --replica get hidden/key
@@ -53,7 +53,7 @@ denied() { says 4 'user alice lacks the permission|needs the permission admin=/'
     alice mkdir "$to"
     alice ln -s ../hidden "$to/link"
     denied mv "$from" "$to/link/key2"
-    says 1 '' kv get hidden/key2
+    exits 1 '' kv get hidden/key2
     alice mv "$from" "$to/file"
     is v kv --user alice get "$to/file"
     [ "$(alice ls | tr -d /)" = "$to" ]

@@ -12,16 +12,16 @@ run_crashing_test() {
     # A build directory of its own, since tests/run empties the directory of the logs.
     mkdir "$T/build"
     ln -s "$KV_BIN" "$T/build/bin"
-    KV_BUILD=$(realpath --relative-to "$KV_TOP" "$T/build") says 1 'ERROR: AddressSanitizer: ABRT' \
+    KV_BUILD=$(realpath --relative-to "$KV_TOP" "$T/build") exits 1 'ERROR: AddressSanitizer: ABRT' \
         "$KV_TOP/tests/run" "$T/crash.bats" 3>&-
 }
 
 @test "a report fails the test during which it was written" {
     run_crashing_test teardown_kvfs
-    grep -q '^not ok 1 crash' "$T/said"
+    grep -q '^not ok 1 crash' "$T/last.out"
 }
 
 @test "a report fails the file if the test's own teardown overlooks it" {
     run_crashing_test 'teardown_kvfs; true'
-    grep -q '^not ok 2 - this file .* sanitizer report' "$T/said"
+    grep -q '^not ok 2 - this file .* sanitizer report' "$T/last.out"
 }

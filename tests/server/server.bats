@@ -45,10 +45,10 @@ setup() {
             >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
         SERVER_PID=$!
         wait_until grep -q ready "$T/server.out"
-        ignores "$SERVER_PID" "$signal"
+        ignores_signal "$SERVER_PID" "$signal"
         kill -"$signal" "$SERVER_PID"
         is PONG kv -s "kv+unix://$T/s.sock" ping
-        [ $signal = HUP ] || ! ignores "$SERVER_PID" HUP
+        [ $signal = HUP ] || ! ignores_signal "$SERVER_PID" HUP
         kill_server
     done
 }
@@ -83,20 +83,20 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
 
 @test "a socket on which another server listens is refused, and left to it" {
     start_server
-    says 1 "s.sock.*another process listens" kvcored --unix "$T/s.sock"
+    exits 1 "s.sock.*another process listens" kvcored --unix "$T/s.sock"
     is PONG kv ping
 }
 
 @test "a file that is no socket is never removed" {
     echo precious >"$T/s.sock"
-    says 1 'not a socket' kvcored --unix "$T/s.sock"
+    exits 1 'not a socket' kvcored --unix "$T/s.sock"
     is precious cat "$T/s.sock"
 }
 
 @test "a port in use is refused, and the message names it" {
     start_server --listen 127.0.0.1:0
     address=$(tcp_address)
-    says 1 "cannot listen on 127.0.0.1:${address##*:}: address already in use" kvcored --listen "127.0.0.1:${address##*:}"
+    exits 1 "cannot listen on 127.0.0.1:${address##*:}: address already in use" kvcored --listen "127.0.0.1:${address##*:}"
     is PONG kv -s "$address" ping
 }
 
@@ -105,7 +105,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     kv set key v
     stop_server
     rm "$T"/data/log-*
-    says 1 'log is missing' kvcored --unix "$T/s.sock" --dir "$T/data"
+    exits 1 'log is missing' kvcored --unix "$T/s.sock" --dir "$T/data"
     [ ! -e "$T/s.sock" ]
     [ ! -e "$T/data/kvfs.sock" ]
 }
@@ -126,7 +126,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     start_server --dir "$T/data"
     is PONG kv ping
     grep -q "warning: .kv -s $T/data. does not work.*kvfs.sock" "$T/server.log"
-    says 3 "a process has locked $T/data but has no socket there" kv -s "$T/data" ping
+    exits 3 "a process has locked $T/data but has no socket there" kv -s "$T/data" ping
 }
 
 @test "a data directory may lie as deep as it likes, and so may a socket" {
@@ -136,10 +136,10 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     start_server --dir "$deep/data"
     is PONG kv -s "$deep/data" ping
     is PONG kv -s "kv+unix://$deep/data/kvfs.sock" ping
-    says 0 '^set: ' kv -s "$deep/data" bench -q -t set -n 10
+    exits 0 '^set: ' kv -s "$deep/data" bench -q -t set -n 10
     stop_server
     [ ! -e "$deep/data/kvfs.sock" ]
-    says 3 'no kvfs or kvcored serves' kv -s "$deep/data" ping
+    exits 3 'no kvfs or kvcored serves' kv -s "$deep/data" ping
     mount_kvfs "$deep/data" "$T/mnt"
     echo hello >"$T/mnt/greeting"
     is hello kv -s "$deep/data" get greeting
@@ -147,18 +147,18 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     timeout 20 kvcored --unix "$deep/s.sock" >"$T/deep.out" 2>&1 3>&- &
     SERVER_PID=$!
     wait_until grep -q "kv+unix://$deep/s.sock" "$T/deep.out"
-    says 1 'another process listens' kvcored --unix "$deep/s.sock"
+    exits 1 'another process listens' kvcored --unix "$deep/s.sock"
     mount_kvfs "kv+unix://$deep/s.sock" "$T/mnt"
     echo hello >"$T/mnt/greeting"
     is hello kv -s "kv+unix://$deep/s.sock" get greeting
 }
 
 @test "beyond loopback it refuses to listen without a password, and says so" {
-    says 1 'refuses to listen on 0.0.0.0:0 without a password' kvcored --listen 0.0.0.0:0
-    says 1 'without a password' kvcored --listen '[::]:0'
-    says 1 'without a password' kvcored --listen 127.0.0.1:0 --listen 192.0.2.1:7400
+    exits 1 'refuses to listen on 0.0.0.0:0 without a password' kvcored --listen 0.0.0.0:0
+    exits 1 'without a password' kvcored --listen '[::]:0'
+    exits 1 'without a password' kvcored --listen 127.0.0.1:0 --listen 192.0.2.1:7400
     echo 'listen = {"0.0.0.0:0"}' >"$T/conf"
-    says 1 'without a password' kvcored --config "$T/conf"
+    exits 1 'without a password' kvcored --config "$T/conf"
 }
 
 @test "with a password it listens anywhere, and lets in who knows it" {
@@ -167,18 +167,18 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     start_server --listen 0.0.0.0:0 --password-file "$T/password"
     address=$(tcp_address)
     address=kv://127.0.0.1:${address##*:}
-    says 4 NOAUTH kv -s "$address" get key
-    says 4 'NOAUTH' kv -s "$address" --password-file "$T/wrong" get key
-    says 0 OK kv -s "$address" --password-file "$T/password" set key v
+    exits 4 NOAUTH kv -s "$address" get key
+    exits 4 'NOAUTH' kv -s "$address" --password-file "$T/wrong" get key
+    exits 0 OK kv -s "$address" --password-file "$T/password" set key v
     is v env KV_PASSWORD=secret kv -s "$address" get key
     is v kv -s "kv://:secret@${address#kv://}" get key
     is v kv -s "kv://:s%65cret@${address#kv://}/" get key
     is v kv -s "KV://:secret@LocalHost:${address##*:}/" get key
-    says 2 "leave 'dir' out" kv -s "kv://:secret@${address#kv://}/dir" get key
+    exits 2 "leave 'dir' out" kv -s "kv://:secret@${address#kv://}/dir" get key
     # No message repeats a password.
     fails grep -r secret "$T/server.log" "$T/server.out"
-    says 4 NOAUTH kv -s "kv://:wrongsecret@${address#kv://}" get key
-    fails grep wrongsecret "$T/said"
+    exits 4 NOAUTH kv -s "kv://:wrongsecret@${address#kv://}" get key
+    fails grep wrongsecret "$T/last.out"
 }
 
 @test "what root alone may read, a node under systemd reads from the unit's credentials" {
@@ -189,7 +189,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     chmod 600 "$T"/kvfs/*
     chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"
     local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env CREDENTIALS_DIRECTORY="$T/credentials")
-    says 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf"
+    exits 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf"
 
     # What LoadCredential=kvfs:DIR/kvfs does.
     for file in password kvcored.conf; do
@@ -199,7 +199,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf" --listen 127.0.0.1:0 >"$T/server.out" 3>&- &
     SERVER_PID=$!
     wait_until server_is_ready
-    says 4 NOAUTH kv -s "$(tcp_address)" get key
+    exits 4 NOAUTH kv -s "$(tcp_address)" get key
     is PONG env KV_PASSWORD=sesame kv -s "$(tcp_address)" ping
     stop_server
 }
@@ -214,16 +214,16 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     start_server --password-file <(echo sesame)
     is PONG env KV_PASSWORD=sesame kv ping
     printf '\xff\xfes\0\n\0' >"$T/password"
-    says 4 'UTF-16' kv --password-file "$T/password" ping
+    exits 4 'UTF-16' kv --password-file "$T/password" ping
     printf '%300s\n' x >"$T/password"
-    says 4 'longer than 255 bytes' kv --password-file "$T/password" ping
-    says 1 'longer than 255 bytes' kvcored --password-file "$T/password"
+    exits 4 'longer than 255 bytes' kv --password-file "$T/password" ping
+    exits 1 'longer than 255 bytes' kvcored --password-file "$T/password"
 }
 
 @test "a password file that is missing or empty stops the start" {
-    says 1 "nowhere" kvcored --listen 0.0.0.0:0 --password-file "$T/nowhere"
+    exits 1 "nowhere" kvcored --listen 0.0.0.0:0 --password-file "$T/nowhere"
     : >"$T/empty"
-    says 1 'empty|no password' kvcored --listen 0.0.0.0:0 --password-file "$T/empty"
+    exits 1 'empty|no password' kvcored --listen 0.0.0.0:0 --password-file "$T/empty"
 }
 
 # installed PREFIX: what make puts there, below $T/root.
@@ -244,8 +244,8 @@ installed() {
     installed /usr
     grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
     grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
-    says 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
-    says 2 'no store given' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
+    exits 1 'write sentinels =' "$T/root/usr/bin/kvsentinel" -c "$T/root/etc/kvfs/kvsentinel.conf"
+    exits 2 'no store given' "$T/root/usr/bin/kvproxy" -c "$T/root/etc/kvfs/kvproxy.conf"
     make -s -C "$KV_TOP" uninstall PREFIX=/usr DESTDIR="$T/root" SAN="${SAN:-}" 3>&-
     is '' find "$T/root" ! -type d
 }
@@ -278,27 +278,27 @@ log-level = "warning"
 CONF
     start_server --config "$T/conf"
     export KV_PASSWORD=secret
-    says 0 '^connections_max:7$' kv info clients
-    says 0 '^max_bytes:67108864$' kv info memory
+    exits 0 '^connections_max:7$' kv info clients
+    exits 0 '^max_bytes:67108864$' kv info memory
     is PONG kv -s "$(tcp_address)" ping
     # --unix won.
     [ ! -e "$T/from-file.sock" ]
     stop_server
     start_server --config "$T/conf" --max-connections 9 --maxmemory 1gb
-    says 0 '^connections_max:9$' kv info clients
-    says 0 '^max_bytes:1073741824$' kv info memory
+    exits 0 '^connections_max:9$' kv info clients
+    exits 0 '^max_bytes:1073741824$' kv info memory
 }
 
 @test "a configuration comes from a file of Windows, from a pipe and from standard input" {
     printf '\xef\xbb\xbfmax-connections = 7\r\n' >"$T/conf"
     start_server --config "$T/conf"
-    says 0 '^connections_max:7$' kv info clients
+    exits 0 '^connections_max:7$' kv info clients
     stop_server
     start_server --config <(echo 'max-connections = 8')
-    says 0 '^connections_max:8$' kv info clients
-    says 1 '/dev/stdin:1: max-connections' bash -c 'echo max-connections = many | kvcored --config /dev/stdin'
-    says 1 'it is a directory' kvcored --config "$T"
-    says 1 'File too large' kvcored --config /dev/zero
+    exits 0 '^connections_max:8$' kv info clients
+    exits 1 '/dev/stdin:1: max-connections' bash -c 'echo max-connections = many | kvcored --config /dev/stdin'
+    exits 1 'it is a directory' kvcored --config "$T"
+    exits 1 'File too large' kvcored --config /dev/zero
 }
 
 @test "what the configuration shows behind a # counts without it, as it stands" {
@@ -307,37 +307,37 @@ CONF
     grep -q '^persistence = log+snapshots$' "$T/conf"
     start_server --config "$T/conf"
     export KV_PASSWORD='a secret'
-    says 0 '^max_bytes:4294967296$' kv info memory
+    exits 0 '^max_bytes:4294967296$' kv info memory
 }
 
 @test "a configuration file with an unknown word is refused by file, line and word" {
     printf 'unix = "%s"\nfrobnicate = "yes"\n' "$T/s.sock" >"$T/conf"
-    says 1 "$T/conf:2: .*frobnicate" kvcored --config "$T/conf"
+    exits 1 "$T/conf:2: .*frobnicate" kvcored --config "$T/conf"
     printf '# one\n/* two\n three */\nfrobnicate = "yes"\n' >"$T/conf"
-    says 1 "$T/conf:4: .*frobnicate" kvcored --config "$T/conf"
+    exits 1 "$T/conf:4: .*frobnicate" kvcored --config "$T/conf"
     printf '# one\nmaxmemory = "much"\n' >"$T/conf"
-    says 1 "$T/conf:2: maxmemory.*much" kvcored --config "$T/conf"
+    exits 1 "$T/conf:2: maxmemory.*much" kvcored --config "$T/conf"
     printf 'listen = {"127.0.0.1:99999"}\n' >"$T/conf"
-    says 1 '99999' kvcored --config "$T/conf"
+    exits 1 '99999' kvcored --config "$T/conf"
     printf 'unix = "no end\n' >"$T/conf"
-    says 1 "$T/conf" kvcored --config "$T/conf"
-    says 1 "nowhere.*No such file" kvcored --config "$T/nowhere"
+    exits 1 "$T/conf" kvcored --config "$T/conf"
+    exits 1 "nowhere.*No such file" kvcored --config "$T/nowhere"
 }
 
 @test "a command line that makes no sense is refused with status 2" {
-    says 2 'bogus' kvcored --bogus
-    says 2 'unexpected argument' kvcored something
-    says 2 'maxmemory' kvcored --maxmemory lots
-    says 2 'max-connections' kvcored --max-connections 0
-    says 2 'log-level|level' kvcored --log-level loud
-    says 2 'port' kvcored --listen 127.0.0.1:http
-    says 2 'unix.*empty' kvcored --unix ''
-    says 2 'dir.*empty' kvcored --dir ''
-    says 2 'listen.*empty' kvcored --listen ''
+    exits 2 'bogus' kvcored --bogus
+    exits 2 'unexpected argument' kvcored something
+    exits 2 'maxmemory' kvcored --maxmemory lots
+    exits 2 'max-connections' kvcored --max-connections 0
+    exits 2 'log-level|level' kvcored --log-level loud
+    exits 2 'port' kvcored --listen 127.0.0.1:http
+    exits 2 'unix.*empty' kvcored --unix ''
+    exits 2 'dir.*empty' kvcored --dir ''
+    exits 2 'listen.*empty' kvcored --listen ''
     local long
     long=$(printf '%05000d' 0)
-    says 2 'unix is longer than' kvcored --unix "$long"
-    says 2 'dir is longer than' kvcored --dir "$long"
+    exits 2 'unix is longer than' kvcored --unix "$long"
+    exits 2 'dir is longer than' kvcored --dir "$long"
 }
 
 @test "a relative socket is told from the root" {
@@ -361,7 +361,7 @@ for w in waiting:
 print("full", flush=True)
 time.sleep(60)' "$T/s.sock" >"$T/out" 3>&- &
     wait_until grep -q full "$T/out"
-    says 1 'another process listens' kvcored --unix "$T/s.sock"
+    exits 1 'another process listens' kvcored --unix "$T/s.sock"
     kill %1
 }
 
@@ -380,13 +380,13 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
 @test "a data directory is used by one server at a time" {
     start_server --dir "$T/data"
     [ "$(stat -c %a "$T/data")" = 700 ]
-    says 1 "in use by process $SERVER_PID" kvcored --unix "$T/other.sock" --dir "$T/data"
+    exits 1 "in use by process $SERVER_PID" kvcored --unix "$T/other.sock" --dir "$T/data"
     is PONG kv -s "$T/data" ping
 }
 
 @test "a data directory that cannot be made is an error" {
     : >"$T/file"
-    says 1 "$T/file/data" kvcored --unix "$T/s.sock" --dir "$T/file/data"
+    exits 1 "$T/file/data" kvcored --unix "$T/s.sock" --dir "$T/file/data"
 }
 
 @test "the Unix socket is for its owner alone" {
@@ -394,13 +394,13 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
     is 600 stat -c %a "$T/s.sock"
     if [ "$(id -u)" -eq 0 ] && command -v setpriv >/dev/null; then
         chmod a+rx "$T"
-        says 3 'ermission denied|refused' setpriv --reuid 65534 --regid 65534 --clear-groups "$KV_BIN/kv" ping
+        exits 3 'ermission denied|refused' setpriv --reuid 65534 --regid 65534 --clear-groups "$KV_BIN/kv" ping
     fi
 }
 
 @test "--help and --version answer on stdout" {
-    says 0 'listen' kvcored --help
-    says 0 '^kvcored [0-9]' kvcored --version
+    exits 0 'listen' kvcored --help
+    exits 0 '^kvcored [0-9]' kvcored --version
     kvcored --help >"$T/help"
     kvcored -h | cmp - "$T/help"
 }
@@ -408,11 +408,11 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
 @test "a value may be as long as memory allows, and no longer" {
     start_server --maxmemory 32mb
     head -c 20000000 /dev/zero | kv set large
-    says 4 ENOSPC bash -c 'head -c 20000000 /dev/zero | kv set second'
-    says 1 ENOENT kv get second
+    exits 4 ENOSPC bash -c 'head -c 20000000 /dev/zero | kv set second'
+    exits 1 ENOENT kv get second
     [ "$(kv get large | wc -c)" -eq 20000000 ]
     mount_kvfs "$KV_STORE" "$T/mnt"
-    says 1 'No space left' dd if=/dev/zero of="$T/mnt/third" bs=1M count=20
+    exits 1 'No space left' dd if=/dev/zero of="$T/mnt/third" bs=1M count=20
     rm "$T/mnt/large" "$T/mnt/third"
     head -c 20000000 /dev/zero | kv set second
 }
@@ -431,9 +431,9 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
 
 @test "the log tells that a full store refuses changes, and how many" {
     start_server --maxmemory 1mb
-    says 4 ENOSPC bash -c 'head -c 2000000 /dev/zero | kv set large'
+    exits 4 ENOSPC bash -c 'head -c 2000000 /dev/zero | kv set large'
     wait_until grep -q 'warning: the store is full and rejects writes (1): ' "$T/server.log"
-    says 0 '^refused:1$' kv info keyspace
+    exits 0 '^refused:1$' kv info keyspace
 }
 
 @test "a full cache gives up what was not used, and the mount sees it gone" {
@@ -447,19 +447,19 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
         is "in use" kv get kept
     done
     head -c 12000000 /dev/zero | kv set large
-    says 0 '^evicted:[1-9]' kv info keyspace
-    says 0 '^policy:allkeys-lru$' kv info memory
-    says 1 ENOENT kv get gone
-    says 1 'No such file' cat "$T/mnt/gone"
-    says 2 'noeviction, allkeys-lru, allkeys-lfu or volatile-ttl' kvcored --maxmemory-policy lru
+    exits 0 '^evicted:[1-9]' kv info keyspace
+    exits 0 '^policy:allkeys-lru$' kv info memory
+    exits 1 ENOENT kv get gone
+    exits 1 'No such file' cat "$T/mnt/gone"
+    exits 2 'noeviction, allkeys-lru, allkeys-lfu or volatile-ttl' kvcored --maxmemory-policy lru
 }
 
 @test "hundreds of kv, one after the other and many at once, leave nothing behind in the server" {
     start_server
     seq 300 | xargs -P 8 -I{} kv set "dir/{}" v >/dev/null
     is 300 bash -c 'kv ls dir | wc -l'
-    says 0 '^connections:1$' kv info clients
-    says 0 '^nodes:302$' kv info keyspace
+    exits 0 '^connections:1$' kv info clients
+    exits 0 '^nodes:302$' kv info keyspace
 }
 
 @test "kv clients shows them all, however many pages that takes" {
@@ -488,7 +488,7 @@ serve_endless() {
     is 10002 bash -c 'timeout 20 kv clients | wc -l'
     kill_server
     serve_endless EIO
-    says 4 'no second page' kv --json clients
+    exits 4 'no second page' kv --json clients
     is '' bash -c 'kv clients 2>/dev/null || true'
     is '' bash -c 'kv --json clients 2>/dev/null || true'
     kill_server

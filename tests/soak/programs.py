@@ -259,7 +259,7 @@ class Keys(Program):
         return [found is not None]
 
     def request(self, method, key, *params):
-        error, result = self.proxy.ask(method, key, *params)
+        error, result = self.proxy.try_call(method, key, *params)
         if error and (method, error[0]) != ("get", "ENOENT"):
             raise OSError(f"{method} {key}: {error[0]}: {error[1]}")
         return result

@@ -17,7 +17,7 @@ sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("coher
 from faults import Faults
 from rig import BIN, PASSWORD, await_for
 from shards import ClusterRig
-from stranger import Stranger
+from raw_client import RawClient
 
 __all__ = ["BIN", "PASSWORD", "CacheCluster", "Events", "connect"]
 
@@ -28,7 +28,7 @@ INFO_TIMEOUT_S = 0.5
 
 
 def connect(address, timeout_s):
-    client = Stranger(f"kv://{address}", timeout_s)
+    client = RawClient(f"kv://{address}", timeout_s)
     client.call("hello", {"password": PASSWORD})
     return client
 

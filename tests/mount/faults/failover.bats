@@ -60,8 +60,8 @@ PYTHON
     mount_kvfs "$STORE" "$M" -o replica,rw
     is v cat "$M/dir/key"
     [[ $(findmnt -no OPTIONS --mountpoint "$M") == ro,* ]]
-    says 1 'Read-only file system' touch "$M/new"
-    says 1 'Read-only file system' bash -c "echo w >'$M/dir/key'"
+    exits 1 'Read-only file system' touch "$M/new"
+    exits 1 'Read-only file system' bash -c "echo w >'$M/dir/key'"
     fails rm "$M/dir/key"
     kv set dir/key changed
     shows() { [ "$(cat "$M/dir/key")" = changed ]; }

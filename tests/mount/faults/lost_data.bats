@@ -19,8 +19,8 @@ loses() {
     start_server "$@" 8>&- 9<&-
     kv set dir/a "a new one" >/dev/null
     kv set dir/b "and another" >/dev/null
-    says 1 'Stale file handle' bash -c 'echo "line 2" >&8'
-    says 1 'Stale file handle' bash -c 'cat <&9'
+    exits 1 'Stale file handle' bash -c 'echo "line 2" >&8'
+    exits 1 'Stale file handle' bash -c 'cat <&9'
     exec 8>&- 9<&-
     is "a new one" kv get dir/a
     is "and another" cat "$mount/dir/b"
@@ -46,7 +46,7 @@ loses() {
     cp -a "$T/backup" "$T/data"
     start_server --dir "$T/data" 8>&-
     kv set dir/a "a new one" >/dev/null
-    says 1 'Stale file handle' bash -c 'echo "line 2" >&8'
+    exits 1 'Stale file handle' bash -c 'echo "line 2" >&8'
     exec 8>&-
     is "a new one" kv get dir/a
 }

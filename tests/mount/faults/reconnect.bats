@@ -70,11 +70,11 @@ PYTHON
     [ "$(client state)" = connected ]
     has_leases() { [ "$(client leases)" -gt 0 ]; }
     has_leases
-    says 0 'kvfs' kv clients
+    exits 0 'kvfs' kv clients
     local first
     first=$(client session)
     kv clients --kill "$first"
-    says 1 'no session 999' kv clients --kill 999
+    exits 1 'no session 999' kv clients --kill 999
     # The mount has a new one, and goes on.
     is v cat "$M/file"
     another() { [ -n "$(client session)" ] && [ "$(client session)" != "$first" ]; }

@@ -21,7 +21,7 @@ teardown() {
 # find_primary: sets PRIMARY, if all are in sync.
 find_primary() {
     local address
-    address=$(ask s1 shards cache | jq -r '.[0] | select(.state == "ok" and .in_sync == 3) | .primary')
+    address=$(sentinel_request s1 shards cache | jq -r '.[0] | select(.state == "ok" and .in_sync == 3) | .primary')
     for PRIMARY in a b c; do
         [ "$address" != "$(address_of $PRIMARY)" ] || return 0
     done
@@ -30,20 +30,20 @@ find_primary() {
 
 @test "git, sqlite3 and a compiler work through five failovers in a row, and their results are right" {
     local name signal
-    start_watched
-    mount_kvfs "$WATCHED" "$M"
-    for name in commit insert compile; do begin_work $name; done
-    all_get_on
+    start_monitored_shard
+    mount_kvfs "$SENTINEL_STORE" "$M"
+    for name in commit insert compile; do start_worker $name; done
+    workers_make_progress
     for signal in KILL STOP KILL STOP KILL; do
         wait_until find_primary
         if [ $signal = KILL ]; then kill_node "$PRIMARY"; else kill -STOP "${NODE_PID[$PRIMARY]}"; fi
-        all_get_on
+        workers_make_progress
         if [ $signal = KILL ]; then start_node "$PRIMARY"; else kill -CONT "${NODE_PID[$PRIMARY]}"; fi
     done
-    end_work
+    stop_workers
 
     # A new mount has nothing cached.
     umount_kvfs "$M"
-    mount_kvfs "$WATCHED" "$M"
-    results_are_right
+    mount_kvfs "$SENTINEL_STORE" "$M"
+    check_worker_results
 }

@@ -170,7 +170,7 @@ except KeyboardInterrupt:
     [ "$(id -u)" -eq 0 ] || skip "only root may call umount"
     mount_and_stop_server
     timeout 5 stat "$M"
-    says 1 'timed out' stat -f "$M"
+    exits 1 'timed out' stat -f "$M"
     timeout 5 umount "$M"
     wait_until no_kvfs_runs
 }
@@ -251,9 +251,9 @@ kvfs_pid() {
 @test "soft,timeo= fails in its time when the server is stopped, and says no lies" {
     local before=$SECONDS
     mount_and_stop_server -o soft,timeo=1
-    says 1 'timed out' cat "$M/dir/unseen"
-    says 2 'timed out' ls -A "$M/dir"
-    says 1 'timed out' mkdir "$M/sub"
+    exits 1 'timed out' cat "$M/dir/unseen"
+    exits 2 'timed out' ls -A "$M/dir"
+    exits 1 'timed out' mkdir "$M/sub"
     [ $((SECONDS - before)) -lt 10 ]
     kill -CONT "$SERVER_PID"
     wait_until cat "$M/dir/file"
@@ -264,8 +264,8 @@ kvfs_pid() {
 @test "soft,timeo= fails in its time when the server is not there, and works when it is" {
     M=$T/mnt
     mount_kvfs "kv+unix://$T/s.sock" "$M" -o soft,timeo=1
-    says 2 'timed out|refused' ls -A "$M"
-    says 1 'timed out|refused' touch "$M/file"
+    exits 2 'timed out|refused' ls -A "$M"
+    exits 1 'timed out|refused' touch "$M/file"
     start_server
     wait_until touch "$M/file"
     is file kv ls
@@ -288,11 +288,11 @@ kvfs_pid() {
 }
 
 @test "kv says that the server is not there, and that it does not answer, and exits with 3" {
-    says 3 "$T/s.sock" kv -s "kv+unix://$T/s.sock" get key
-    says 3 '127.0.0.1:1' kv -s kv://127.0.0.1:1 ping
+    exits 3 "$T/s.sock" kv -s "kv+unix://$T/s.sock" get key
+    exits 3 '127.0.0.1:1' kv -s kv://127.0.0.1:1 ping
     start_server
     kill -STOP "$SERVER_PID"
-    says 3 'no reply' kv --timeout 300ms get key
+    exits 3 'no reply' kv --timeout 300ms get key
     env --default-signal=INT kv --timeout 0 get key >"$T/out" 2>"$T/err" 3>&- &
     WAITER=$!
     wait_until grep -q epoll "/proc/$WAITER/wchan"

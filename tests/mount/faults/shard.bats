@@ -96,7 +96,7 @@ PYTHON
     kill -STOP "$FIRST_PID"
     sleep 1.1 # the kernel's cache ends
     is v cat "$M/dir/key"
-    says 1 'Read-only file system' touch "$M/new"
-    says 4 READONLY kv -s "$STORE" --replica del dir/key
+    exits 1 'Read-only file system' touch "$M/new"
+    exits 4 READONLY kv -s "$STORE" --replica del dir/key
     is v kv -s "$STORE" --replica get dir/key
 }

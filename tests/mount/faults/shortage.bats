@@ -23,7 +23,7 @@ refuses_changes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b
     start_sentinels
-    wait_until is_well 2 s1 s2 s3
+    wait_until shard_is_healthy 2 s1 s2 s3
     on a set d/f old
     mkdir "$T/m"
     "$KV_BIN/kvfs" -f "kv://$(address_of a)" "$T/m" 2>>"$T/kvfs.log" </dev/null 3>&- &

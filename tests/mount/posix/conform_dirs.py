@@ -4,7 +4,7 @@ import fcntl
 import os
 import struct
 
-from differ import as_user, call, libc, main, opened, quiet, read, touch
+from differential import as_user, call, libc, main, try_open, quiet, read, touch
 
 
 class Dirent(ctypes.Structure):
@@ -143,7 +143,7 @@ def deep():
     path = "/".join([name] * depth)
     call("read by the whole path", read, path + "/bottom")
     call("at PATH_MAX", lambda: os.path.exists("./" * ((4095 - len(path) - 7) // 2) + path + "/bottom"))
-    call("past it", opened, "./" * 2100 + path, os.O_RDONLY)
+    call("past it", try_open, "./" * 2100 + path, os.O_RDONLY)
     call("dots lead back", lambda: os.path.samefile(path + "/.." * depth, "."))
     for left in range(depth, 0, -1):
         path = "/".join([name] * left)
@@ -161,8 +161,8 @@ def longest():
     folder = "/".join(["f" * 127] * 31)
     path = folder + "/" + "n" * (4095 - len(folder) - 1)
     os.makedirs(folder)
-    call("create", opened, path, os.O_CREAT | os.O_WRONLY)
-    call("create past it", opened, path + "n", os.O_CREAT | os.O_WRONLY)
+    call("create", try_open, path, os.O_CREAT | os.O_WRONLY)
+    call("create past it", try_open, path + "n", os.O_CREAT | os.O_WRONLY)
     call("rename", os.rename, path, folder + "/short")
     call("read", read, folder + "/short")
 

@@ -14,8 +14,8 @@ import struct
 import termios
 import time
 
-from differ import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, moves, opened, quiet, read, show, shown,
-                    TEAM, touch)
+from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open, quiet, read, show, format_stat,
+                          TEAM, touch)
 
 CHUNK = 65536
 
@@ -44,7 +44,7 @@ def flags():
                 def one():
                     descriptor = os.open(path, flag, 0o640)
                     try:
-                        return shown(os.fstat(descriptor)), oct(fcntl.fcntl(descriptor, fcntl.F_GETFL) & 0o77777777)
+                        return format_stat(os.fstat(descriptor)), oct(fcntl.fcntl(descriptor, fcntl.F_GETFL) & 0o77777777)
                     finally:
                         os.close(descriptor)
                 call(f"{who} {way} {path}", one)
@@ -80,10 +80,10 @@ def programs():
     child = os.spawnl(os.P_NOWAIT, "./sleep", "sleep", "60")
     while not os.readlink(f"/proc/{child}/exe").endswith("/sleep"):
         time.sleep(0.01)
-    call("write what runs", opened, "sleep", os.O_WRONLY)
+    call("write what runs", try_open, "sleep", os.O_WRONLY)
     call("truncate what runs", os.truncate, "sleep", 0)
-    call("truncate what runs at open", opened, "sleep", os.O_RDWR | os.O_TRUNC)
-    call("read what runs", opened, "sleep", os.O_RDONLY)
+    call("truncate what runs at open", try_open, "sleep", os.O_RDWR | os.O_TRUNC)
+    call("read what runs", try_open, "sleep", os.O_RDONLY)
     os.rename("sleep", "renamed")
     call("its name", lambda: os.path.basename(os.readlink(f"/proc/{child}/exe")))
     os.unlink("renamed")
@@ -305,8 +305,8 @@ def mappings():
         call(f"map {label}", lambda: mmap.mmap(one, 10, flags=flags, prot=prot).close())
     os.fsync(descriptor)
     quiet_map = mmap.mmap(descriptor, page)
-    moves("write by mapping", ["file"], lambda: (quiet_map.__setitem__(0, 65), quiet_map.flush()))
-    moves("read by mapping", ["file"], lambda: quiet_map[1])
+    show_times("write by mapping", ["file"], lambda: (quiet_map.__setitem__(0, 65), quiet_map.flush()))
+    show_times("read by mapping", ["file"], lambda: quiet_map[1])
     os.unlink("file")
     shared[0:3] = b"end"
     call("without a name", os.pread, descriptor, 3, 0)
@@ -420,7 +420,7 @@ def places():
     os.rmdir("../c")
     call("removed", relative)
     for label, function in {"list": lambda: os.listdir("."), "create": lambda: touch("x"), "mkdir": lambda: os.mkdir("x"),
-                            "symlink": lambda: os.symlink("a", "x"), "stat": lambda: shown(os.stat(".")),
+                            "symlink": lambda: os.symlink("a", "x"), "stat": lambda: format_stat(os.stat(".")),
                             "up": lambda: os.path.samefile("..", f"{here}/other/b2"), "rename": lambda: os.rename("x", "y"),
                             "link": lambda: os.link(f"{here}/file", "x"), "chdir": lambda: os.chdir("."),
                             "chmod": lambda: os.chmod(".", 0o700)}.items():
@@ -499,7 +499,7 @@ def protected():
         def attempts():
             for flag in (os.O_RDWR, os.O_RDWR | os.O_CREAT):
                 for name in ("file", "link", "fifo"):
-                    call(f"{folder}/{name} {flag:o}", opened, f"{folder}/{name}", flag | os.O_NONBLOCK)
+                    call(f"{folder}/{name} {flag:o}", try_open, f"{folder}/{name}", flag | os.O_NONBLOCK)
             for name in ("file", "link", "fifo", "closed"):
                 call(f"link {folder}/{name}", os.link, f"{folder}/{name}", f"open/{folder}-{name}", follow_symlinks=False)
             for name in ("roots", "hers"):

@@ -4,7 +4,7 @@ import stat
 import struct
 import sys
 
-from differ import ALICE, as_user, BOB, call, checked, libc, main, opened, quiet, read, show, shown, TEAM, touch
+from differential import ALICE, as_user, BOB, call, checked, libc, main, try_open, quiet, read, show, format_stat, TEAM, touch
 
 KINDS = {"file": lambda path: touch(path), "dir": os.mkdir, "fifo": os.mkfifo,
          "socket": lambda path: os.mknod(path, stat.S_IFSOCK | 0o666),
@@ -17,7 +17,7 @@ def masks():
         os.umask(mask)
         for mode in (0, 0o644, 0o777, 0o1777, 0o4755, 0o2755, 0o6777, 0o7777):
             name = f"{mask:o}-{mode:o}"
-            call(f"file {name}", opened, f"f-{name}", os.O_CREAT | os.O_RDWR | os.O_EXCL, mode)
+            call(f"file {name}", try_open, f"f-{name}", os.O_CREAT | os.O_RDWR | os.O_EXCL, mode)
             show(f"f-{name}")
             os.mkdir(f"d-{name}", mode)
             show(f"d-{name}")
@@ -46,7 +46,7 @@ def setgid_directories():
                 call(path, maker, path)
                 show(path)
             path = f"{folder}/{who}-sgid"
-            call(path, opened, path, os.O_CREAT | os.O_WRONLY, 0o2775)
+            call(path, try_open, path, os.O_CREAT | os.O_WRONLY, 0o2775)
             show(path)
             call(f"{path} chmod", os.chmod, path, 0o6775)
             show(path)
@@ -80,7 +80,7 @@ def setid():
     actions = {"write": write, "write nothing": write_nothing, "ftruncate": ftruncate,
                "truncate": lambda path: os.truncate(path, 2),
                "truncate to the same": lambda path: os.truncate(path, os.stat(path).st_size),
-               "open and truncate": lambda path: opened(path, os.O_WRONLY | os.O_TRUNC),
+               "open and truncate": lambda path: try_open(path, os.O_WRONLY | os.O_TRUNC),
                "chown to oneself": lambda path: os.chown(path, os.getuid(), -1),
                "chgrp": lambda path: os.chown(path, -1, TEAM), "chown nothing": lambda path: os.chown(path, -1, -1),
                "chmod": lambda path: os.chmod(path, 0o6755), "utime": lambda path: os.utime(path),
@@ -302,10 +302,10 @@ def access():
             def attempts():
                 say = lambda what, *rest: call(f"{label} {what}", *rest)
                 say("list", lambda: sorted(os.listdir("d")))
-                say("stat", lambda: shown(os.stat("d/file")))
+                say("stat", lambda: format_stat(os.stat("d/file")))
                 say("readlink", os.readlink, "d/link")
                 say("missing", os.stat, "d/missing")
-                say("create", opened, "d/new", os.O_CREAT | os.O_WRONLY)
+                say("create", try_open, "d/new", os.O_CREAT | os.O_WRONLY)
                 say("mkdir", os.mkdir, "d/newdir")
                 say("symlink", os.symlink, "x", "d/newlink")
                 say("mkfifo", os.mkfifo, "d/newfifo")
@@ -313,9 +313,9 @@ def access():
                 say("link", os.link, "d/file", "d/hard")
                 say("rename", os.rename, "d/file", "d/renamed")
                 say("rename back", os.rename, "d/renamed", "d/file")
-                say("read", opened, "d/file", os.O_RDONLY)
-                say("write", opened, "d/file", os.O_WRONLY)
-                say("both", opened, "d/file", os.O_RDWR)
+                say("read", try_open, "d/file", os.O_RDONLY)
+                say("write", try_open, "d/file", os.O_WRONLY)
+                say("both", try_open, "d/file", os.O_RDWR)
                 say("truncate", os.truncate, "d/file", 3)
                 say("utime", os.utime, "d/file", (1, 1))
                 say("utime now", os.utime, "d/file")

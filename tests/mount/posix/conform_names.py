@@ -3,8 +3,8 @@ import os
 import socket
 import stat
 
-from differ import (ALICE, as_user, BOB, call, main, opened, quiet, read, RENAME_EXCHANGE, RENAME_NOREPLACE,
-                    renameat2, show, shown, TEAM, times, touch)
+from differential import (ALICE, as_user, BOB, call, main, try_open, quiet, read, RENAME_EXCHANGE, RENAME_NOREPLACE,
+                          renameat2, show, format_stat, TEAM, times, touch)
 
 LONG = "n" * 255
 TOO_LONG = "n" * 256
@@ -29,13 +29,13 @@ def every_call(label, path):
     touch("spare")
     os.mkdir("spare-dir")
     say = lambda what, *rest, **more: call(f"{label} {what}", *rest, **more)
-    say("stat", lambda: shown(os.stat(path)))
-    say("lstat", lambda: shown(os.lstat(path)))
-    say("open", opened, path, os.O_RDONLY | os.O_NONBLOCK)
-    say("open for writing", opened, path, os.O_WRONLY | os.O_NONBLOCK)
-    say("open nofollow", opened, path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    say("open directory", opened, path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK)
-    say("create exclusively", opened, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+    say("stat", lambda: format_stat(os.stat(path)))
+    say("lstat", lambda: format_stat(os.lstat(path)))
+    say("open", try_open, path, os.O_RDONLY | os.O_NONBLOCK)
+    say("open for writing", try_open, path, os.O_WRONLY | os.O_NONBLOCK)
+    say("open nofollow", try_open, path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    say("open directory", try_open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK)
+    say("create exclusively", try_open, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY)
     say("chmod", os.chmod, path, 0o700)
     say("chown", os.chown, path, 0, 0)
     say("lchown", os.lchown, path, 0, 0)
@@ -98,12 +98,12 @@ def wrong_kinds():
     kinds = ["file", "dir", "link", "dangling", "fifo", "socket", "char", "block"]
     for index, kind in enumerate(kinds):
         fresh(index, lambda: (make_kinds(), every_call(kind, kind)))
-    call("open a socket", opened, "case-1/socket", os.O_RDWR)
-    call("create at a directory", opened, "case-0/dir", os.O_CREAT | os.O_WRONLY)
-    call("create and directory", opened, "case-0/new", os.O_CREAT | os.O_DIRECTORY | os.O_RDWR)
-    call("truncate a directory at open", opened, "case-0/dir", os.O_RDONLY | os.O_TRUNC)
-    call("create through a dangling link", opened, "case-0/dangling", os.O_CREAT | os.O_WRONLY)
-    call("... exclusively", opened, "case-1/dangling", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+    call("open a socket", try_open, "case-1/socket", os.O_RDWR)
+    call("create at a directory", try_open, "case-0/dir", os.O_CREAT | os.O_WRONLY)
+    call("create and directory", try_open, "case-0/new", os.O_CREAT | os.O_DIRECTORY | os.O_RDWR)
+    call("truncate a directory at open", try_open, "case-0/dir", os.O_RDONLY | os.O_TRUNC)
+    call("create through a dangling link", try_open, "case-0/dangling", os.O_CREAT | os.O_WRONLY)
+    call("... exclusively", try_open, "case-1/dangling", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
     show("case-0/nowhere")
 
 
@@ -114,14 +114,14 @@ def chains():
     for i in range(1, 42):
         os.symlink(f"link-{i - 1}", f"link-{i}")
     for i in (0, 38, 39, 40, 41):
-        call(f"chain of {i + 1}", lambda: shown(os.stat(f"link-{i}")))
+        call(f"chain of {i + 1}", lambda: format_stat(os.stat(f"link-{i}")))
     for length in (0, 1, 254, 255, 256, 257, 1023, 4094, 4095, 4096):
         call(f"target of {length}", os.symlink, "t" * length, f"target-{length}")
         call("  reads back", lambda: os.readlink(f"target-{length}") == "t" * length)
         show(f"target-{length}")
     os.symlink("./" * 2047 + "d", "long-way")
     os.mkdir("d")
-    call("4095 bytes are followed", lambda: shown(os.stat("long-way")))
+    call("4095 bytes are followed", lambda: format_stat(os.stat("long-way")))
     call("odd targets", os.symlink, "a//b/../ \n\xe4\udcff", "odd")
     call("read back", lambda: os.readlink("odd").encode("utf-8", "surrogateescape"))
 
@@ -148,7 +148,7 @@ def links():
     descriptor = os.open("block-2", os.O_PATH)
     os.unlink("block")
     os.unlink("block-2")
-    call("no name left", lambda: shown(os.fstat(descriptor)))
+    call("no name left", lambda: format_stat(os.fstat(descriptor)))
     call("link what has none", os.link, f"/proc/self/fd/{descriptor}", "again", follow_symlinks=True)
     for i in range(5):
         os.mkdir(f"dir/{i}")
@@ -169,7 +169,7 @@ def links():
     show("dir")
     held = os.open("dir/4", os.O_RDONLY)
     os.rmdir("dir/4")
-    call("removed directory", lambda: shown(os.fstat(held)))
+    call("removed directory", lambda: format_stat(os.fstat(held)))
     call("create in it", lambda: quiet(os.open, "x", os.O_CREAT | os.O_WRONLY, dir_fd=held))
     call("mkdir in it", lambda: os.mkdir("x", dir_fd=held))
     call("list it", lambda: os.listdir(held))
@@ -239,7 +239,7 @@ def renames_odd():
     os.unlink("top/same")
     call("over an open file", os.rename, "over", "top/file")
     call("which can be read", os.read, held, 10)
-    call("and has no name", lambda: shown(os.fstat(held)))
+    call("and has no name", lambda: format_stat(os.fstat(held)))
     os.chdir("top/renamed")
     call("the working directory", os.rename, "../../top", "../../top2")
     call("is", lambda: os.path.basename(os.path.dirname(os.getcwd())))
@@ -278,29 +278,29 @@ def nodes():
     call("connect", client.connect, "bound")
     call("connect to a dead one", socket.socket(socket.AF_UNIX).connect, "SOCK-0")
     call("bind again", socket.socket(socket.AF_UNIX).bind, "bound")
-    call("the null device", opened, "dev-1-256", os.O_RDONLY)
+    call("the null device", try_open, "dev-1-256", os.O_RDONLY)
 
 
 def unnamed():
     """O_TMPFILE, and the names that such a file may get."""
     os.mkdir("dir")
     made = call_moves_nothing("dir", lambda: os.open("dir", os.O_TMPFILE | os.O_RDWR, 0o640))
-    call("made", lambda: shown(os.fstat(made)))
+    call("made", lambda: format_stat(os.fstat(made)))
     call("listed", os.listdir, "dir")
     call("written", os.write, made, b"content")
     os.fchmod(made, 0o604)
     os.setxattr(made, "user.some", b"value")
     call("named", link_open, made, "dir/named")
     show("dir/named")
-    call("open", lambda: shown(os.fstat(made)))
+    call("open", lambda: format_stat(os.fstat(made)))
     call("read", read, "dir/named")
     call("its attribute", os.getxattr, "dir/named", "user.some")
     call("over a name", link_open, made, "dir/named")
     call("a second name", link_open, made, "second")
-    call("open", lambda: shown(os.fstat(made)))
+    call("open", lambda: format_stat(os.fstat(made)))
     os.unlink("dir/named")
     os.unlink("second")
-    call("nameless again", lambda: shown(os.fstat(made)))
+    call("nameless again", lambda: format_stat(os.fstat(made)))
     call("named again", link_open, made, "third")
     call("still read", os.pread, made, 20, 0)
     os.close(made)
@@ -308,18 +308,18 @@ def unnamed():
     call("exclusive", link_open, alone, "exclusive")
     os.close(alone)
     for flags in ("O_RDONLY", "O_WRONLY", "O_RDWR"):
-        call(f"{flags}", opened, "dir", os.O_TMPFILE | getattr(os, flags))
+        call(f"{flags}", try_open, "dir", os.O_TMPFILE | getattr(os, flags))
     touch("file")
-    call("at a file", opened, "file", os.O_TMPFILE | os.O_RDWR)
-    call("at nothing", opened, "nothing", os.O_TMPFILE | os.O_RDWR)
+    call("at a file", try_open, "file", os.O_TMPFILE | os.O_RDWR)
+    call("at nothing", try_open, "nothing", os.O_TMPFILE | os.O_RDWR)
     os.mkdir("team")
     os.chown("team", ALICE, TEAM)
     os.chmod("team", 0o2755)
     of_team = os.open("team", os.O_TMPFILE | os.O_RDWR, 0o2777)
-    call("of a group", lambda: shown(os.fstat(of_team)))
+    call("of a group", lambda: format_stat(os.fstat(of_team)))
     call("named", link_open, of_team, "team/file")
     show("team/file")
-    as_user(BOB, BOB, lambda: call("elsewhere", opened, "team", os.O_TMPFILE | os.O_RDWR))
+    as_user(BOB, BOB, lambda: call("elsewhere", try_open, "team", os.O_TMPFILE | os.O_RDWR))
     as_user(ALICE, ALICE, of_alice)
     many = [os.open("dir", os.O_TMPFILE | os.O_RDWR) for _ in range(50)]
     for number, one in enumerate(many):
@@ -330,7 +330,7 @@ def unnamed():
 
 def of_alice():
     mine = os.open("team", os.O_TMPFILE | os.O_RDWR, 0o600)
-    call("of a user", lambda: shown(os.fstat(mine)))
+    call("of a user", lambda: format_stat(os.fstat(mine)))
     call("named by her", link_open, mine, "team/hers")
     show("team/hers")
 

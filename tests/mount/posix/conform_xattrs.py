@@ -4,7 +4,7 @@ import os
 import stat
 import subprocess
 
-from differ import ALICE, as_user, BOB, call, checked, libc, main, moves, name_of, opened, read, show, TEAM, touch
+from differential import ALICE, as_user, BOB, call, checked, libc, main, show_times, errno_name, try_open, read, show, TEAM, touch
 
 KINDS = {"file": touch, "dir": os.mkdir, "fifo": os.mkfifo, "link": lambda path: os.symlink("nowhere", path)}
 
@@ -91,7 +91,7 @@ def sorted_acl(path):
         try:
             result.append(f"{kind} " + text(os.getxattr(path, f"system.posix_acl_{kind}", follow_symlinks=False)))
         except OSError as error:
-            result.append(f"{kind} {name_of(error.errno)}")
+            result.append(f"{kind} {errno_name(error.errno)}")
     return "; ".join(result)
 
 
@@ -125,8 +125,8 @@ def acls():
             show_acl(kind)
         call("remove one", setfacl, "-x", "u:60001", kind)
         show_acl(kind)
-        moves(f"{kind} chmod", [kind], os.chmod, kind, 0o640)
-        moves(f"{kind} set", [kind], lambda: setfacl("-m", "u:60002:rw,m::rwx", kind))
+        show_times(f"{kind} chmod", [kind], os.chmod, kind, 0o640)
+        show_times(f"{kind} set", [kind], lambda: setfacl("-m", "u:60002:rw,m::rwx", kind))
         show_acl(kind)
         call("remove all", setfacl, "-b", kind)
         show_acl(kind)
@@ -196,7 +196,7 @@ def enforced():
             touch(path, b"content")
             os.chmod(path, 0o600)
             setfacl("-m", path.replace(" mask ", ",m::"), path)
-        as_user(uid, gid, lambda: [(call(f"{path} read", read, path), call(f"{path} write", opened, path, os.O_WRONLY),
+        as_user(uid, gid, lambda: [(call(f"{path} read", read, path), call(f"{path} write", try_open, path, os.O_WRONLY),
                                     call(f"{path} execute", os.access, path, os.X_OK)) for path in paths], groups)
     os.mkdir("dir")
     os.chmod("dir", 0o700)

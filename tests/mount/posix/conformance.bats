@@ -6,16 +6,16 @@
 load ../../lib/common
 load ../../lib/shared_mount
 
-setup_file() { share_both; }
+setup_file() { start_shared_mount_and_tmpfs; }
 
 # same PROGRAM CASE...: on both at once.
 same() {
-    run_case "$LOCAL" "$@" >"$T/said.local" 2>&1 &
-    run_case "$M" "$@" >"$T/said.mnt" 2>&1 || true
+    run_case "$LOCAL" "$@" >"$T/last.out.local" 2>&1 &
+    run_case "$M" "$@" >"$T/last.out.mnt" 2>&1 || true
     wait $! || true
     # The local one is what is right, so long as it ran to its end.
-    ! grep -A 20 '^Traceback' "$T/said.local"
-    diff "$T/said.local" "$T/said.mnt"
+    ! grep -A 20 '^Traceback' "$T/last.out.local"
+    diff "$T/last.out.local" "$T/last.out.mnt"
 }
 
 run_case() {

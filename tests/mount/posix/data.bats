@@ -90,8 +90,8 @@ fails(errno.EINVAL, os.posix_fallocate, file, 0, 0)
 assert os.fstat(file).st_size == 30
 PYTHON
     # Modes that the man page leaves to the file system to have.
-    says 1 'not supported' fallocate -c -o 0 -l 65536 "$M/file"
-    says 1 'not supported' fallocate -i -o 0 -l 65536 "$M/file"
+    exits 1 'not supported' fallocate -c -o 0 -l 65536 "$M/file"
+    exits 1 'not supported' fallocate -i -o 0 -l 65536 "$M/file"
 }
 
 @test "fallocate asks for no more than there is" {
@@ -100,7 +100,7 @@ PYTHON
     start_server --maxmemory 64M
     mount_kvfs "$KV_STORE" "$M"
     : >"$M/file"
-    says 1 'No space left' fallocate -l 100M "$M/file"
+    exits 1 'No space left' fallocate -l 100M "$M/file"
     is 0 stat -c %s "$M/file"
     fallocate -l 20M "$M/file"
 }

@@ -76,7 +76,7 @@ for_each_name() {
     kv del a/b/c
     [ -d "$M/a/b" ]
     rmdir "$M/a/b"
-    says 1 ENOENT kv stat a/b
+    exits 1 ENOENT kv stat a/b
     kv rmdir a
     [ ! -e "$M/a" ]
 }
@@ -87,9 +87,9 @@ for_each_name() {
     cat "$M/one" "$M/two"
     kv del one
     [ ! -e "$M/one" ]
-    says 1 'No such file' cat "$M/one"
+    exits 1 'No such file' cat "$M/one"
     rm "$M/two"
-    says 1 ENOENT kv get two
+    exits 1 ENOENT kv get two
     is '' ls -A "$M"
     is '' kv ls
 }
@@ -98,15 +98,15 @@ for_each_name() {
     local i
     for i in {1..25}; do
         kv set dir/file "$i"
-        holds "$M/dir/file" "$i"
+        file_is "$M/dir/file" "$i"
         kv set dir/file "longer $i"
-        holds "$M/dir/file" "longer $i"
+        file_is "$M/dir/file" "longer $i"
         [ "$(stat -c %s "$M/dir/file")" -eq $((7 + ${#i})) ]
         kv mv dir/file dir/moved
         [ "$(echo "$M/dir/"*)" = "$M/dir/moved" ]
         [ ! -e "$M/dir/file" ]
         kv append dir/moved !
-        holds "$M/dir/moved" "longer $i!"
+        file_is "$M/dir/moved" "longer $i!"
         kv del dir/moved
         [ ! -e "$M/dir/moved" ]
         [ "$(echo "$M/dir/"*)" = "$M/dir/*" ]
@@ -121,7 +121,7 @@ for_each_name() {
     is v cat "$M/a/to"
     mv "$M/a" "$M/b"
     is v kv get b/to
-    says 1 ENOENT kv get a/to
+    exits 1 ENOENT kv get a/to
 }
 
 @test "a binary value comes through unchanged, both ways" {
@@ -202,8 +202,8 @@ make_local() { : >"$T/local/$1"; }
     is v cat "$M/dir/$longest"
     echo w >"$M/$longest"
     is w kv get "$longest"
-    says 1 'File name too long' touch "$M/${longest}n"
-    says 4 ENAMETOOLONG kv set "${longest}n" v
+    exits 1 'File name too long' touch "$M/${longest}n"
+    exits 4 ENAMETOOLONG kv set "${longest}n" v
 }
 
 @test "a key of 8191 bytes is a path that can be reached from directory to directory" {
@@ -220,16 +220,16 @@ make_local() { : >"$T/local/$1"; }
     cd "${key:2048:2047}"
     is deep cat "${key:4096}"
     cd /
-    says 4 ENAMETOOLONG kv get "${key}p"
+    exits 4 ENAMETOOLONG kv get "${key}p"
 }
 
 @test "a value below a file, or a file in place of a directory, is refused on both sides" {
     kv set file v
     kv mkdir dir
-    says 4 ENOTDIR kv set file/below v
-    says 4 EISDIR kv set dir v
-    says 1 'Not a directory' cp /etc/hostname "$M/file/below"
-    says 1 'Is a directory' bash -c "echo v >'$M/dir'"
+    exits 4 ENOTDIR kv set file/below v
+    exits 4 EISDIR kv set dir v
+    exits 1 'Not a directory' cp /etc/hostname "$M/file/below"
+    exits 1 'Is a directory' bash -c "echo v >'$M/dir'"
     is v kv get file
 }
 
@@ -238,7 +238,7 @@ make_local() { : >"$T/local/$1"; }
     is v cat "$M/short"
     kv expire short 200ms
     wait_until [ ! -e "$M/short" ]
-    says 1 'No such file' cat "$M/short"
+    exits 1 'No such file' cat "$M/short"
     is '' ls -A "$M"
 }
 

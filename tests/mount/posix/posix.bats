@@ -24,9 +24,9 @@ load ../../lib/shared_mount
     is v cat "$M/to-dir/file"
     is v kv get to-dir/file
     is 'symbolic link' stat -c %F "$M/dangling"
-    says 1 'No such file' cat "$M/dangling"
+    exits 1 'No such file' cat "$M/dangling"
     ln -s loop "$M/loop"
-    says 1 'Too many levels' cat "$M/loop"
+    exits 1 'Too many levels' cat "$M/loop"
     kv ln -s dir/file by-kv
     is v cat "$M/by-kv"
     rm "$M/link"
@@ -44,7 +44,7 @@ load ../../lib/shared_mount
     rm "$M/first"
     is 1 stat -c %h "$M/dir/second"
     is $'one\ntwo' cat "$M/dir/second"
-    says 1 'hard link not allowed' ln "$M/dir" "$M/dir2"
+    exits 1 'hard link not allowed' ln "$M/dir" "$M/dir2"
 }
 
 @test "a directory has a link from itself, one from its name, and one from each directory in it" {
@@ -103,7 +103,7 @@ load ../../lib/shared_mount
     setfattr -n user.one -v second "$M/file"
     is second getfattr --only-values -n user.one "$M/file"
     setfattr -x user.one "$M/file"
-    says 1 'No such attribute' getfattr -n user.one "$M/file"
+    exits 1 'No such attribute' getfattr -n user.one "$M/file"
     /usr/bin/python3 - "$M/file" <<'PYTHON'
 import os, sys
 path = sys.argv[1]
@@ -132,7 +132,7 @@ PYTHON
     slot=$(getfattr --only-values -n user.kv.slot "$M/one/file")
     [ "$slot" -ge 0 ] && [ "$slot" -lt 16384 ]
     is "$slot" getfattr --only-values -n user.kv.slot "$M/one/other"
-    says 1 'No such attribute' getfattr -n user.kv.ttl "$M/one/file"
+    exits 1 'No such attribute' getfattr -n user.kv.ttl "$M/one/file"
     setfattr -n user.kv.ttl -v 100 "$M/one/file"
     ttl=$(kv ttl one/file)
     [ "$ttl" -gt 90 ] && [ "$ttl" -le 100 ]
@@ -140,8 +140,8 @@ PYTHON
     is -1 kv ttl one/file
     kv expire one/file 1h
     [ "$(getfattr --only-values -n user.kv.ttl "$M/one/file")" -gt 3500 ]
-    says 1 'not permitted|Operation not' setfattr -n user.kv.version -v 1 "$M/one/file"
-    says 1 'Invalid argument' setfattr -n user.kv.ttl -v soon "$M/one/file"
+    exits 1 'not permitted|Operation not' setfattr -n user.kv.version -v 1 "$M/one/file"
+    exits 1 'Invalid argument' setfattr -n user.kv.ttl -v soon "$M/one/file"
     # They are not listed, so that cp -a leaves them alone.
     is '' getfattr "$M/one/file"
 }
@@ -179,10 +179,10 @@ PYTHON
     : >"$M/file"
     mv -T "$M/dir" "$M/empty"
     [ -d "$M/empty/sub" ]
-    says 1 'Directory not empty|File exists' mv -T "$M/empty" "$M/full"
-    says 1 'to a subdirectory of itself' mv "$M/full" "$M/full/below"
-    says 1 'cannot overwrite|Is a directory' mv -T "$M/file" "$M/full"
-    says 1 'cannot overwrite|Not a directory' mv -T "$M/full" "$M/file"
+    exits 1 'Directory not empty|File exists' mv -T "$M/empty" "$M/full"
+    exits 1 'to a subdirectory of itself' mv "$M/full" "$M/full/below"
+    exits 1 'cannot overwrite|Is a directory' mv -T "$M/file" "$M/full"
+    exits 1 'cannot overwrite|Not a directory' mv -T "$M/full" "$M/file"
     echo 1 >"$M/one"
     echo 2 >"$M/two"
     /usr/bin/python3 - "$M/one" "$M/two" <<'PYTHON'
@@ -217,7 +217,7 @@ PYTHON
     echo content >"$M/file"
     exec 5<>"$M/file"
     rm "$M/file"
-    says 1 ENOENT kv get file
+    exits 1 ENOENT kv get file
     is content cat /proc/self/fd/5 </dev/null 5<&5
     echo more >>/proc/self/fd/5
     is 0 stat -L -c %h /proc/self/fd/5 5<&5
@@ -275,10 +275,10 @@ PYTHON
 
 @test "a directory that is not empty cannot be removed, a file not as a directory" {
     kv set dir/file v
-    says 1 'Directory not empty' rmdir "$M/dir"
-    says 4 ENOTEMPTY kv rmdir dir
-    says 1 'Not a directory' rmdir "$M/dir/file"
-    says 1 'Is a directory' rm "$M/dir"
+    exits 1 'Directory not empty' rmdir "$M/dir"
+    exits 4 ENOTEMPTY kv rmdir dir
+    exits 1 'Not a directory' rmdir "$M/dir/file"
+    exits 1 'Is a directory' rm "$M/dir"
     is v kv get dir/file
 }
 
@@ -291,7 +291,7 @@ PYTHON
     wait "$reader"
     is through cat "$T/out"
     is fifo stat -c %F "$M/fifo"
-    says 4 EINVAL kv get fifo
+    exits 4 EINVAL kv get fifo
     if [ "$(id -u)" -eq 0 ]; then
         mknod "$M/null" c 1 3
         is 'character special file 1,3' stat -c '%F %t,%T' "$M/null"
@@ -322,15 +322,15 @@ PYTHON
 @test "the permissions of a file are enforced" {
     [ "$(id -u)" -eq 0 ] || skip "only root can become somebody else"
     command -v setpriv >/dev/null || skip "there is no setpriv"
-    mount_a_store -o allow_other
+    mount_empty_store -o allow_other
     echo secret >"$M/secret"
     chmod 600 "$M/secret"
     echo open >"$M/open"
     mkdir -m 755 "$M/dir"
     # From the inside, where nobody has to pass the folders above.
     cd "$M"
-    says 1 'Permission denied' setpriv --reuid 65534 --regid 65534 --clear-groups cat secret
+    exits 1 'Permission denied' setpriv --reuid 65534 --regid 65534 --clear-groups cat secret
     is open setpriv --reuid 65534 --regid 65534 --clear-groups cat open
-    says 1 'Permission denied' setpriv --reuid 65534 --regid 65534 --clear-groups touch dir/file
+    exits 1 'Permission denied' setpriv --reuid 65534 --regid 65534 --clear-groups touch dir/file
     cd /
 }

@@ -8,16 +8,16 @@ load ../../lib/expect
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     cp -r "$KV_TOP/scripts" "$T"
     cd "$T"
-    says 0 'kill -9' scripts/cluster 3>&-
+    exits 0 'kill -9' scripts/cluster 3>&-
     for i in {1..30}; do
         echo "$i" >>mnt/count
         [ "$i" != 10 ] || kill -9 "$(scripts/cluster primary)"
     done
     is "$(seq 30)" kv -s "$(cat cluster/store)" get count
-    says 0 'Three nodes' scripts/cluster 3>&-
-    says 0 'Stopped 6' scripts/stop
+    exits 0 'Three nodes' scripts/cluster 3>&-
+    exits 0 'Stopped 6' scripts/stop
     [ ! -e mnt ]
-    says 0 'Three nodes' scripts/cluster 3>&-
+    exits 0 'Three nodes' scripts/cluster 3>&-
     is "$(seq 30)" cat mnt/count
     scripts/stop
     wait_until is '' bash -c ". '$KV_TOP/tests/lib/cleanup.bash'; processes_of '$T' | xargs -r ps -o comm= -p | grep ^kv || true"
@@ -27,7 +27,7 @@ load ../../lib/expect
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     cp -r "$KV_TOP/scripts" "$T"
     cd "$T"
-    says 0 'A cluster is running' env SHARDS=2 scripts/cluster 3>&-
+    exits 0 'A cluster is running' env SHARDS=2 scripts/cluster 3>&-
     KV_STORE=$(cat cluster/shards/store)
     export KV_STORE
     for i in {1..30}; do
@@ -35,10 +35,10 @@ load ../../lib/expect
         [ "$i" != 10 ] || kv cluster move --to 2 --key count
         [ "$i" != 20 ] || kill -9 "$(scripts/cluster primary 2)"
     done
-    says 0 'Stopped 3' scripts/stop
-    says 0 'A cluster is running' env SHARDS=3 scripts/cluster 3>&-
+    exits 0 'Stopped 3' scripts/stop
+    exits 0 'A cluster is running' env SHARDS=3 scripts/cluster 3>&-
     is "$(seq 30)" cat mnt/count
     is "$(seq 30)" cat mnt/file{1..30}
     kv cluster status --json | is_json '[shard["nodes"] > 0 for shard in v["shards"]] == [True] * 3'
-    says 0 'Stopped 6' scripts/stop
+    exits 0 'Stopped 6' scripts/stop
 }

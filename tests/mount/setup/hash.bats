@@ -33,13 +33,13 @@ teardown() {
     is 42 stat -c %h "$M"
     is $((3 * $(on a --json info memory | jq .memory.max_bytes))) sh -c "df -B1 --output=size '$M' | tail -n 1 | tr -d ' '"
     for name in "$A" "$B" "$C"; do
-        holds "$M/$name/f" "$name"
+        file_is "$M/$name/f" "$name"
         kv set "$name/f" new
-        holds "$M/$name/f" new
+        file_is "$M/$name/f" new
         [ ! -e "$M/{$name}" ]
         kv set "{$name}" there
         [[ $(ls "$M") == *"{$name}"* ]]
-        holds "$M/{$name}" there
+        file_is "$M/{$name}" there
     done
     chmod 700 "$M"
     is 700 stat -c %a "$M"
@@ -49,9 +49,9 @@ teardown() {
 @test "mv copies between nodes, and a file that is open outlives its name on each" {
     local fd name
     echo one >"$M/$A/f"
-    says 1 'Invalid cross-device link' python3 -c "import os; os.rename('$M/$A/f', '$M/$B/f')"
+    exits 1 'Invalid cross-device link' python3 -c "import os; os.rename('$M/$A/f', '$M/$B/f')"
     mv "$M/$A" "$M/$B/"
-    holds "$M/$B/$A/f" one
+    file_is "$M/$B/$A/f" one
     mkdir "$M/$A"
     for name in "$A" "$B" "$C"; do
         echo "$name" >"$M/$name/open"
@@ -68,9 +68,9 @@ teardown() {
     mount_kvfs "kv://$(address_of p)" "$T/proxied"
     echo one >"$T/part/f"
     is f ls "$T/part"
-    holds "$T/proxied/$B/f" one
+    file_is "$T/proxied/$B/f" one
     echo two >"$T/part/f"
-    holds "$T/proxied/$B/f" two
+    file_is "$T/proxied/$B/f" two
     is "$(printf '%s\n' "${NAMES[@]}")" ls "$T/proxied"
 }
 
@@ -87,7 +87,7 @@ teardown() {
     done
     kill_node a
     echo two >"$M/$B/f"
-    holds "$M/$B/f" two
+    file_is "$M/$B/f" two
     ls "$M" >"$T/listed" 3>&- &
     lister=$!
     wait_until waits_for_mount "$lister"

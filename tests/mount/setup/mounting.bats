@@ -134,18 +134,18 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     env --default-signal --ignore-signal=HUP "$KV_BIN/kvfs" "$KV_STORE" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&-
     echo v >"$M/file"
     pid=$(daemon_of "$M")
-    ignores "$pid" HUP
-    ignores "$(pgrep -P "$pid")" HUP
+    ignores_signal "$pid" HUP
+    ignores_signal "$(pgrep -P "$pid")" HUP
     kill -HUP "$pid"
     is v cat "$M/file"
-    ! ignores "$pid" TERM
+    ! ignores_signal "$pid" TERM
 }
 
 @test "a mount in use is not unmounted by accident" {
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
     exec 5<"$M/file"
-    says 1 'busy' fusermount3 -u "$M"
+    exits 1 'busy' fusermount3 -u "$M"
     is v cat "$M/file"
     exec 5<&-
     fusermount3 -u "$M"
@@ -186,18 +186,18 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     kill -KILL "$pid"
     wait_until process_ended "$pid"
     wait_until fails cat "$M/cached" # the kernel would show it for ever
-    says 1 'whose daemon has exited.*umount' kvfs "$T/data" "$M"
+    exits 1 'whose daemon has exited.*umount' kvfs "$T/data" "$M"
     fusermount3 -u "$M"
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
 }
 
 @test "a mount point that does not exist, is a file, or is not empty is refused with the reason" {
-    says 1 'mnt2.*does not exist' kvfs "$T/data" "$T/mnt2"
+    exits 1 'mnt2.*does not exist' kvfs "$T/data" "$T/mnt2"
     : >"$T/file"
-    says 1 'file.*not a directory' kvfs "$T/data" "$T/file"
+    exits 1 'file.*not a directory' kvfs "$T/data" "$T/file"
     : >"$M/inside"
-    says 1 'not empty.*nonempty' kvfs "$T/data" "$M"
+    exits 1 'not empty.*nonempty' kvfs "$T/data" "$M"
     [ -z "$(mounts_below "$T")" ]
     mount_kvfs "$T/data" "$M" -o nonempty
     is '' ls -A "$M"
@@ -207,7 +207,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 
 @test "a second mount at the same place is refused" {
     mount_kvfs "$T/data" "$M"
-    says 1 'already mounted' kvfs "$T/other" "$M"
+    exits 1 'already mounted' kvfs "$T/other" "$M"
     echo v >"$M/file"
 }
 
@@ -216,7 +216,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     mount_kvfs "$T/data" "$M"
     pid=$(processes_of "$T")
     mkdir "$T/second"
-    says 1 "in use by process $pid" kvfs "$T/data" "$T/second"
+    exits 1 "in use by process $pid" kvfs "$T/data" "$T/second"
     [ -z "$(mounts_below "$T/second")" ]
     echo v >"$M/file"
     is v kv get file
@@ -227,13 +227,13 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     need_root
     mount_kvfs "$T/data" "$M"
     mkdir "$T/second"
-    says 1 "in use by process .*; it is mounted at $M" kvfs "$T/data" "$T/second"
+    exits 1 "in use by process .*; it is mounted at $M" kvfs "$T/data" "$T/second"
     unshare -m --propagation private sleep 60 3>&- &
     keeper=$!
     wait_until grep -qx sleep "/proc/$keeper/comm"
     umount "$M"
-    says 1 "process $keeper \(sleep\) has a copy .* run: nsenter -t $keeper -m umount $M\$" kvfs "$T/data" "$M"
-    bash -c "$(grep -o 'nsenter.*' "$T/said")"
+    exits 1 "process $keeper \(sleep\) has a copy .* run: nsenter -t $keeper -m umount $M\$" kvfs "$T/data" "$M"
+    bash -c "$(grep -o 'nsenter.*' "$T/last.out")"
     wait_until kvfs "$T/data" "$M"
     kill "$keeper"
 }
@@ -241,7 +241,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 @test "a folder with files of one's own is not taken for a store's, nor changed" {
     mkdir "$T/docs"
     echo mine >"$T/docs/letter.txt"
-    says 1 "letter.txt.*name an empty or a new one" kvfs "$T/docs" "$M"
+    exits 1 "letter.txt.*name an empty or a new one" kvfs "$T/docs" "$M"
     is letter.txt ls -A "$T/docs"
     mkdir -p "$T/disk/lost+found"
     mount_kvfs "$T/disk" "$M"
@@ -259,20 +259,20 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 
 @test "a data directory that a server uses is refused to an embedded mount, and the other way round" {
     start_server --dir "$T/data"
-    says 1 "in use by process $SERVER_PID" kvfs "$T/data" "$M"
+    exits 1 "in use by process $SERVER_PID" kvfs "$T/data" "$M"
     stop_server
     mount_kvfs "$T/data" "$M"
-    says 1 'in use by process' kvcored --unix "$T/s.sock" --dir "$T/data"
+    exits 1 'in use by process' kvcored --unix "$T/s.sock" --dir "$T/data"
 }
 
 @test "kv finds an embedded store by its directory, and says so when nobody serves it" {
-    says 3 "$T/data" kv get key
+    exits 3 "$T/data" kv get key
     mount_kvfs "$T/data" "$M"
     echo v >"$M/key"
     is v kv -s "$T/data" get key
     fusermount3 -u "$M"
     wait_until no_kvfs_runs
-    says 3 'kvfs .*data|mount it' kv get key
+    exits 3 'kvfs .*data|mount it' kv get key
 }
 
 @test "without a store it is the one that kv uses, or the user's own, below XDG_DATA_HOME or HOME" {
@@ -309,26 +309,26 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 }
 
 @test "a command line that makes no sense is refused with status 2 and the reason" {
-    says 2 'missing mount point' kvfs
-    says 2 'unknown option.*bogus' kvfs "$T/data" "$M" -o ro,bogus
-    says 2 'unknown option.*--bogus' kvfs --bogus "$T/data" "$M"
-    says 2 'too many arguments' kvfs "$T/data" "$M" "$M"
-    says 2 'umask=9' kvfs "$T/data" "$M" -o umask=9
-    says 2 'uid=root' kvfs "$T/data" "$M" -o uid=root
-    says 2 'timeo=0' kvfs "$T/data" "$M" -o soft,timeo=0
-    says 2 'only a store is given' kvfs kv://localhost
-    says 2 'the store comes first' kvfs "$M" kv://localhost
-    says 2 "mount point's name is empty" kvfs "$T/data" ''
-    says 2 'unknown option: -f' kvfs "$T/data" "$M" -o -f
-    says 2 'redis://' kvfs redis://localhost "$M"
-    says 2 'port' kvfs kv://localhost:99999 "$M"
+    exits 2 'missing mount point' kvfs
+    exits 2 'unknown option.*bogus' kvfs "$T/data" "$M" -o ro,bogus
+    exits 2 'unknown option.*--bogus' kvfs --bogus "$T/data" "$M"
+    exits 2 'too many arguments' kvfs "$T/data" "$M" "$M"
+    exits 2 'umask=9' kvfs "$T/data" "$M" -o umask=9
+    exits 2 'uid=root' kvfs "$T/data" "$M" -o uid=root
+    exits 2 'timeo=0' kvfs "$T/data" "$M" -o soft,timeo=0
+    exits 2 'only a store is given' kvfs kv://localhost
+    exits 2 'the store comes first' kvfs "$M" kv://localhost
+    exits 2 "mount point's name is empty" kvfs "$T/data" ''
+    exits 2 'unknown option: -f' kvfs "$T/data" "$M" -o -f
+    exits 2 'redis://' kvfs redis://localhost "$M"
+    exits 2 'port' kvfs kv://localhost:99999 "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 
 @test "--help and --version answer on stdout" {
-    says 0 'Usage: kvfs' kvfs --help
-    says 0 'Usage: kvfs' kvfs -h
-    says 0 '^kvfs [0-9]' kvfs --version
+    exits 0 'Usage: kvfs' kvfs --help
+    exits 0 'Usage: kvfs' kvfs -h
+    exits 0 '^kvfs [0-9]' kvfs --version
 }
 
 @test "-o ro refuses every change" {
@@ -336,9 +336,9 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     kv set file v
     mount_kvfs "$KV_STORE" "$M" -o ro
     is v cat "$M/file"
-    says 1 'Read-only' touch "$M/new"
-    says 1 'Read-only' rm "$M/file"
-    says 1 'Read-only' chmod 600 "$M/file"
+    exits 1 'Read-only' touch "$M/new"
+    exits 1 'Read-only' rm "$M/file"
+    exits 1 'Read-only' chmod 600 "$M/file"
     findmnt -no OPTIONS --mountpoint "$M" | grep -qw ro
 }
 
@@ -348,7 +348,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     echo v >"$M/file"
     umount_kvfs "$M"
     mount_kvfs "$T/data" "$M" -o rw,ro
-    says 1 'Read-only' touch "$M/file"
+    exits 1 'Read-only' touch "$M/file"
 }
 
 @test "-o uid=, gid= and umask= show every file so" {
@@ -421,11 +421,11 @@ SCRIPT
     let_others_in
     mount_kvfs "$T/data" "$M" -o noallow_other
     echo v >"$M/file"
-    says 1 'Permission denied' "${as_nobody[@]}" cat "$M/file"
+    exits 1 'Permission denied' "${as_nobody[@]}" cat "$M/file"
     umount_kvfs "$M"
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
-    says 0 v "${as_nobody[@]}" cat "$M/file"
+    exits 0 v "${as_nobody[@]}" cat "$M/file"
 }
 
 @test "noexec, nosuid and nodev reach the kernel, and every mount is noatime" {
@@ -435,7 +435,7 @@ SCRIPT
     done
     printf '#!/bin/sh\n' >"$M/script"
     chmod +x "$M/script"
-    says 126 'Permission denied' "$M/script"
+    exits 126 'Permission denied' "$M/script"
 }
 
 @test "mount.kvfs takes what mount(8) gives it" {
@@ -511,7 +511,7 @@ SCRIPT
     export T M
     unshare -m --propagation private bash "$T/in-namespace" </dev/null 3>&-
     [ -z "$(mounts_below "$M")" ]
-    says 1 'cannot remount: no kvfs is mounted there' kvfs "$T/data" "$M" -o remount
+    exits 1 'cannot remount: no kvfs is mounted there' kvfs "$T/data" "$M" -o remount
 }
 
 @test "a password in the address lets the mount in, a wrong or missing one is an error at once" {
@@ -523,15 +523,15 @@ SCRIPT
     # What others can see does not have it.
     fails grep -rs secret /proc/mounts
     umount_kvfs "$M"
-    says 1 'the password is wrong' kvfs "kv://:wrong@${address#kv://}" "$M"
-    says 1 'a password is required.*kv://:PASSWORD@HOST' kvfs "$address" "$M"
-    KV_PASSWORD=wrong says 1 'the password is wrong' kvfs "$address" "$M"
+    exits 1 'the password is wrong' kvfs "kv://:wrong@${address#kv://}" "$M"
+    exits 1 'a password is required.*kv://:PASSWORD@HOST' kvfs "$address" "$M"
+    KV_PASSWORD=wrong exits 1 'the password is wrong' kvfs "$address" "$M"
     KV_PASSWORD=secret kvfs "$address" "$M"
     umount "$M"
-    says 1 'the password is wrong' kvfs -f "kv://:wrong@${address#kv://}" "$M"
+    exits 1 'the password is wrong' kvfs -f "kv://:wrong@${address#kv://}" "$M"
     # From a file neither ps(1) nor fstab show it.
-    says 2 'nowhere: No such file' kvfs "$address" "$M" -o "password-file=$T/nowhere"
-    says 2 'an embedded store has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
+    exits 2 'nowhere: No such file' kvfs "$address" "$M" -o "password-file=$T/nowhere"
+    exits 2 'an embedded store has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
     KV_PASSWORD=wrong kvfs "$address" "$M" -o "password-file=$T/password"
     echo v >"$M/file"
     umount "$M"
@@ -563,9 +563,9 @@ out_of_reach() {
     chown 65534 "$M"
     # The build may lie where the other user may not go.
     cp "$KV_BIN/kvfs" "$T/kvfs"
-    says 1 'you may not use this store' "${as_nobody[@]}" "$T/kvfs" "$KV_STORE" "$M"
+    exits 1 'you may not use this store' "${as_nobody[@]}" "$T/kvfs" "$KV_STORE" "$M"
     mkdir -m 700 "$T/closed"
-    says 1 'you may not use this store' "${as_nobody[@]}" "$T/kvfs" "kv+unix://$T/closed/s.sock" "$M"
+    exits 1 'you may not use this store' "${as_nobody[@]}" "$T/kvfs" "kv+unix://$T/closed/s.sock" "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 
@@ -580,9 +580,9 @@ out_of_reach() {
 
 @test "a mount over the data directory of its own store is refused" {
     mkdir "$T/both"
-    says 1 "is the data directory" kvfs "$T/both" "$T/both"
+    exits 1 "is the data directory" kvfs "$T/both" "$T/both"
     ln -s both "$T/link"
-    says 1 "is the data directory" kvfs "$T/link" "$T/both"
+    exits 1 "is the data directory" kvfs "$T/link" "$T/both"
 }
 
 @test "what is no store is refused" {
@@ -594,7 +594,7 @@ c.sendall(b"220 mail.example ESMTP\r\n")
 c.recv(1000)
 c.recv(1)' >"$T/port" 3>&- &
     wait_until test -s "$T/port"
-    says 1 'is not a kvfs store' kvfs "kv://127.0.0.1:$(cat "$T/port")" "$M"
+    exits 1 'is not a kvfs store' kvfs "kv://127.0.0.1:$(cat "$T/port")" "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 

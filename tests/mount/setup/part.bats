@@ -50,7 +50,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     mount_both
     for i in {1..30}; do
         echo "$i" >"$W/jobs/file"
-        holds "$M/file" "$i"
+        file_is "$M/file" "$i"
         mv "$M/file" "$M/$i"
         [ -e "$W/jobs/$i" ]
         kv del "jobs/$i"
@@ -68,7 +68,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     flock "$M/file" "$KV_BIN/kv" locks | grep -q jobs/file || skip "this system does not let us see who has a file open"
     exec 9<"$M/file"
     flock 9
-    says 1 '' flock -n "$W/jobs/file" true
+    exits 1 '' flock -n "$W/jobs/file" true
     exec 9<&-
     timeout 20 flock "$W/jobs/file" true
 }
@@ -101,11 +101,11 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 
 @test "a directory that is not there is refused with how to make it, and so is a file" {
     mkdir "$M"
-    says 1 "no directory 'no such'; to create it, run: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
-    bash -c "$(grep -o 'kv -s .*' "$T/said")"
+    exits 1 "no directory 'no such'; to create it, run: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
+    bash -c "$(grep -o 'kv -s .*' "$T/last.out")"
     mount_kvfs "$ADDRESS/no%20such/" "$M"
     umount_kvfs "$M"
-    says 1 "'other/secret' is not a directory" kvfs "$ADDRESS/other/secret" "$M"
+    exits 1 "'other/secret' is not a directory" kvfs "$ADDRESS/other/secret" "$M"
     [ -z "$(mounts_below "$T")" ]
 }
 
@@ -137,9 +137,9 @@ PYTHON
     local mounting
     stop_server
     mkdir "$M"
-    kvfs "$ADDRESS/jobs" "$M" >"$T/said" 2>&1 </dev/null 3>&- &
+    kvfs "$ADDRESS/jobs" "$M" >"$T/last.out" 2>&1 </dev/null 3>&- &
     mounting=$!
-    wait_until grep -q "connection refused; waiting for the server" "$T/said"
+    wait_until grep -q "connection refused; waiting for the server" "$T/last.out"
     [ -z "$(mounts_below "$M")" ]
     start_server --listen "${ADDRESS#kv://}" --dir "$T/data"
     wait "$mounting"

@@ -48,13 +48,13 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     mkdir -p "$M/$K1/sub"
     echo one >"$M/$K1/sub/f"
     mv "$M/$K1" "$M/$K2"
-    holds "$OTHER/$K2/sub/f" one
+    file_is "$OTHER/$K2/sub/f" one
     ln -s "$K2/sub" "$M/$K3"
     is one kv get "$K3/f"
     mount_kvfs "$KV_STORE/$K2" "$T/part"
     mount_kvfs "$KV_STORE" "$T/replica" -o replica
-    holds "$T/part/sub/f" one
-    holds "$T/replica/$K3/f" one
+    file_is "$T/part/sub/f" one
+    file_is "$T/replica/$K3/f" one
     kv bench -t incr -c 3 -P 4 -n 600 -r 30
     is 600 sh -c "awk '{ sum += \$1 } END { print sum }' '$M'/counter:*"
 }
@@ -64,7 +64,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     python3 "$BATS_TEST_DIRNAME/partitions.py" saves "$M" "$OTHER" "$K1" "$K3"
     mkdir "$M/$K2"
     mv "$M/$K3" "$M/$K2/f"
-    holds "$OTHER/$K2/f" 'text 4!'
+    file_is "$OTHER/$K2/f" 'text 4!'
     python3 "$BATS_TEST_DIRNAME/partitions.py" moves "$M" "$OTHER" "$K1"
     rm -r "${M:?}/$K1"
     wait_until holds_none
@@ -79,8 +79,8 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     kill_node n1a
     stat -L "/proc/$BASHPID/fd/$far" >"$T/far" 3>&- &
     reader=$!
-    says 2 'Connection timed out' ls "$M"
-    says 1 'Connection timed out' cat "$M/$K1/f"
+    exits 2 'Connection timed out' ls "$M"
+    exits 1 'Connection timed out' cat "$M/$K1/f"
     # A request waits for shard 1, and shard 2 still learns which of its files are open.
     waits_for_mount "$reader"
     kv del "$K2"
@@ -88,9 +88,9 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     is two cat "/proc/$BASHPID/fd/$near"
     mkdir "$M/$K3"
     echo three >"$M/$K3/f"
-    holds "$OTHER/$K3/f" three
+    file_is "$OTHER/$K3/f" three
     echo four >"$OTHER/$K3/f"
-    holds "$M/$K3/f" four
+    file_is "$M/$K3/f" four
     start_node n1a
     wait "$reader"
     is "$(printf '%s\n' "$K1" "$K3" | sort)" ls "$M"
@@ -132,8 +132,8 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     stop_node n1a
     mkdir "$T/alone"
     cp -a "$T/n1a" "$T/copy"
-    says 1 'holds one shard of a cluster' kvfs "$T/n1a" "$T/alone"
-    says 1 'is a copy from a node of a cluster' kvfs "$T/copy" "$T/alone"
+    exits 1 'holds one shard of a cluster' kvfs "$T/n1a" "$T/alone"
+    exits 1 'is a copy from a node of a cluster' kvfs "$T/copy" "$T/alone"
     start_node n1a
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
 }

@@ -47,7 +47,7 @@ has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
 goes_on() {
     wait_until has_lines "$1/log" 1
     wait_until has_lines "$1/log" $(($(wc -l <"$1/log") + 20))
-    says 1 '' flock -n "$1/locked" true
+    exits 1 '' flock -n "$1/locked" true
 }
 
 # ends_well DIR
@@ -62,8 +62,8 @@ ends_well() {
 are_coherent() {
     local i
     for i in 1 2 3; do
-        echo "one $i" >"$1/shared" && holds "$2/shared" "one $i" || return
-        echo "two $i" >"$2/shared" && holds "$1/shared" "two $i" || return
+        echo "one $i" >"$1/shared" && file_is "$2/shared" "one $i" || return
+        echo "two $i" >"$2/shared" && file_is "$1/shared" "two $i" || return
     done
 }
 
@@ -78,13 +78,13 @@ are_coherent() {
     keep_busy "$M"
     goes_on "$T/direct"
     are_coherent "$M" "$T/direct"
-    figure_is p1 proxy tunnels 2
-    figure_is p2 proxy tunnels 0
+    info_field_is p1 proxy tunnels 2
+    info_field_is p2 proxy tunnels 0
     kill_node p1
     echo meanwhile >"$T/direct/shared"
-    holds "$M/shared" meanwhile
+    file_is "$M/shared" meanwhile
     goes_on "$T/direct"
-    wait_until figure_is p2 proxy tunnels 2
+    wait_until info_field_is p2 proxy tunnels 2
     are_coherent "$M" "$T/direct"
     is 'two 3' on front get shared
     ends_well "$T/direct"
@@ -124,7 +124,7 @@ are_coherent() {
     kv cluster create --quiet --empty "$(members_of 1)" "$(members_of 2)"
     KV_STORE=kv://$(address_of n1a) move_key work 2
     goes_on "$T/second/work"
-    wait_until figure_is p proxy tunnels 4
+    wait_until info_field_is p proxy tunnels 4
     kill_node p
     start_proxy p "kv://$(address_of n2a)"
     goes_on "$T/second/work"
@@ -137,5 +137,5 @@ are_coherent() {
     start_proxy p --eject "$(hash_of a)"
     "$KV_TOP/scripts/fuse-check" || skip "this machine cannot mount"
     mkdir "$M"
-    says 1 'come back with old values' kvfs "kv://$(address_of p)" "$M"
+    exits 1 'come back with old values' kvfs "kv://$(address_of p)" "$M"
 }

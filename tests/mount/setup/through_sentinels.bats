@@ -14,20 +14,20 @@ teardown() {
 }
 
 @test "a directory is mounted through sentinels, and outlasts the primary" {
-    start_watched
-    kv -s "$WATCHED" mkdir jobs
-    mount_kvfs "$WATCHED/jobs" "$T/mnt"
-    grep -qxF "store: $WATCHED/jobs" "$T/mnt/.kvfs/config"
+    start_monitored_shard
+    kv -s "$SENTINEL_STORE" mkdir jobs
+    mount_kvfs "$SENTINEL_STORE/jobs" "$T/mnt"
+    grep -qxF "store: $SENTINEL_STORE/jobs" "$T/mnt/.kvfs/config"
     echo one >"$T/mnt/log"
     kill -STOP "${NODE_PID[a]}"
     echo two >>"$T/mnt/log"
-    is $'one\ntwo' kv -s "$WATCHED" get jobs/log
+    is $'one\ntwo' kv -s "$SENTINEL_STORE" get jobs/log
 }
 
 @test "a wrong name or directory is refused at once" {
-    start_watched
-    mount_kvfs "$WATCHED" "$T/mnt"
+    start_monitored_shard
+    mount_kvfs "$SENTINEL_STORE" "$T/mnt"
     mkdir "$T/other"
-    says 1 "no shard is monitored under the name 'other'" kvfs "kv+sentinel://$SENTINELS/other" "$T/other"
-    says 1 "/cache mkdir -p 'none'" kvfs "$WATCHED/none" "$T/other"
+    exits 1 "no shard is monitored under the name 'other'" kvfs "kv+sentinel://$SENTINELS/other" "$T/other"
+    exits 1 "/cache mkdir -p 'none'" kvfs "$SENTINEL_STORE/none" "$T/other"
 }

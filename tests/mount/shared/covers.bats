@@ -41,7 +41,7 @@ start_mount() {
     wait_until is_mounted "$T/$1"
 }
 
-promote() { on b promote && wait_until leads b; }
+promote() { on b promote && wait_until is_primary b; }
 
 # takes_ms COMMAND...: sets TOOK_MS.
 takes_ms() {

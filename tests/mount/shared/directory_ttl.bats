@@ -31,7 +31,7 @@ only_the_root_is_left() { [ "$(nodes)" -eq 1 ]; }
     fails stat "$B/dir/sub/deeper/file"
     fails stat 7
     is "" ls
-    says 1 "No such file or directory" touch new
+    exits 1 "No such file or directory" touch new
     fails kv get dir/sub/7
     is kept cat <&5
     mkdir "$B/dir"

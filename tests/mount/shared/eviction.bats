@@ -21,7 +21,7 @@ two_mounts() {
     mkdir "$A/dir" "$A/dir/empty"
     for i in {1..100}; do cp "$T/big" "$A/dir/$i" 2>/dev/null || break; done
     [ "$i" -lt 100 ]
-    says 1 "No space left on device" cp "$T/big" "$B/new"
+    exits 1 "No space left on device" cp "$T/big" "$B/new"
     rmdir "$B/dir/empty"
     for i in {1..10}; do
         rm "$B/dir/$i" "$A/dir/$((i + 20))"
@@ -71,13 +71,13 @@ write_file() { cat >"$A/$1"; }
     two_mounts --maxmemory-policy allkeys-lru
     for i in {1..100}; do cp "$T/big" "$A/$i"; done
     before=$(kv ls | wc -l)
-    says 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
+    exits 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
     [ $((2 * ($(kv ls | wc -l) - 1))) -gt "$before" ]
     rm "$B/huge"
     fallocate -l 1M "$A/allocated"
     wait_until grep -q "would displace too much" "$T/server.log"
     kv policy --evict never /
-    says 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
+    exits 1 "No space left on device" dd if=/dev/zero of="$B/huge" bs=64k count=200
     wait_until grep -q "below user.kv.evict=never" "$T/server.log"
 }
 
@@ -87,8 +87,8 @@ write_file() { cat >"$A/$1"; }
     setfattr -n user.kv.evict -v never "$A/config"
     kv policy --evict unit repos
     kv policy --default-ttl 1h sessions
-    says 1 "Invalid argument" setfattr -n user.kv.evict -v sometimes "$A/config"
-    says 2 "takes never, unit, or inherit" kv policy --evict sometimes config
+    exits 1 "Invalid argument" setfattr -n user.kv.evict -v sometimes "$A/config"
+    exits 2 "takes never, unit, or inherit" kv policy --evict sometimes config
     is unit getfattr --absolute-names --only-values -n user.kv.evict "$B/repos"
     echo old >"$A/sessions/web/id"
     kv persist sessions/web/id
@@ -121,12 +121,12 @@ write_file() { cat >"$A/$1"; }
     is 8 df -BM --output=size "$M" | tail -n 1 | tr -dc 0-9
     for i in {1..100}; do cp "$T/big" "$M/$i" 2>/dev/null || break; done
     [ "$i" -lt 100 ]
-    says 1 "No space left on device" cp "$T/big" "$M/new"
+    exits 1 "No space left on device" cp "$T/big" "$M/new"
     rm "$M"/{1..5}
     cp "$T/big" "$M/new"
     umount_kvfs "$M"
-    says 1 "maxmemory takes a size of at least 1mb" kvfs "$T/data" "$M" -o maxmemory=much
-    says 1 "maxmemory-policy takes noeviction, " kvfs "$T/data" "$M" -o maxmemory-policy=some
+    exits 1 "maxmemory takes a size of at least 1mb" kvfs "$T/data" "$M" -o maxmemory=much
+    exits 1 "maxmemory-policy takes noeviction, " kvfs "$T/data" "$M" -o maxmemory-policy=some
 }
 
 @test "with a policy a store in kvfs itself gives files up, and the mount shows none of them" {
@@ -137,10 +137,10 @@ write_file() { cat >"$A/$1"; }
     export KV_STORE=$T/data
     for i in {1..200}; do
         cp "$T/big" "$M/$i"
-        stat "$M/$i" >"$T/said" # the kernel knows it
+        stat "$M/$i" >"$T/last.out" # the kernel knows it
     done
     is "$(kv ls | sort)" ls "$M"
     for i in {1..200}; do
-        if kv stat "$i" >"$T/said" 2>&1; then is 100000 stat -c %s "$M/$i"; else fails stat "$M/$i"; fi
+        if kv stat "$i" >"$T/last.out" 2>&1; then is 100000 stat -c %s "$M/$i"; else fails stat "$M/$i"; fi
     done
 }

@@ -36,8 +36,8 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
     wait_until held 1
     is "" ls
     is 0 stat -c %h .
-    says 1 "No such file or directory" touch file
-    says 1 "No such file or directory" mkdir dir
+    exits 1 "No such file or directory" touch file
+    exits 1 "No such file or directory" mkdir dir
 }
 
 @test "what a killed mount had open goes when its term is over" {

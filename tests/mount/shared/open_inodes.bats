@@ -149,7 +149,7 @@ uses_three() {
     fill "$KV_STORE"
     wait_until reports "$KV_STORE" 1
     on a failover
-    wait_until leads b
+    wait_until is_primary b
     start_program "cd $M/e"
     wait_until reports "$KV_STORE" 2
 }

@@ -29,12 +29,12 @@ setup() {
     local i
     for i in {1..30}; do
         echo "value $i" >"$A/file"
-        holds "$B/file" "value $i"
+        file_is "$B/file" "value $i"
         echo "longer value $i" >"$B/file"
-        holds "$A/file" "longer value $i"
+        file_is "$A/file" "longer value $i"
         kv set file "$i"
-        holds "$A/file" "$i"
-        holds "$B/file" "$i"
+        file_is "$A/file" "$i"
+        file_is "$B/file" "$i"
         [ "$(stat -c %s "$A/file")" -eq ${#i} ]
     done
 }
@@ -50,12 +50,12 @@ setup() {
 }
 
 @test "a file that was looked for in vain is found when another has made it" {
-    says 1 'No such file' cat "$B/dir/file"
+    exits 1 'No such file' cat "$B/dir/file"
     mkdir "$A/dir"
-    says 1 'No such file' cat "$B/dir/file"
+    exits 1 'No such file' cat "$B/dir/file"
     echo v >"$A/dir/file"
     is v cat "$B/dir/file"
-    says 1 'No such file' cat "$A/by-kv"
+    exits 1 'No such file' cat "$A/by-kv"
     kv set by-kv v
     is v cat "$A/by-kv"
 }
@@ -69,7 +69,7 @@ setup() {
     echo v >"$A/dir/sub/file"
     cat "$B/dir/sub/file"
     mv "$A/dir" "$A/moved"
-    says 1 'No such file' cat "$B/dir/sub/file"
+    exits 1 'No such file' cat "$B/dir/sub/file"
     is v cat "$B/moved/sub/file"
     kv mv moved back
     is v cat "$A/back/sub/file"
@@ -209,7 +209,7 @@ CODE
     chmod 777 file
     stat file
     chmod 4777 "$B/dir/file"
-    says 1 'not permitted' setpriv --reuid=60001 --clear-groups ln -L file link
+    exits 1 'not permitted' setpriv --reuid=60001 --clear-groups ln -L file link
 }
 
 @test "a file that is open on one is read there as the other has written it" {

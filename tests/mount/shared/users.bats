@@ -22,7 +22,7 @@ setup() {
     mount_kvfs "$KV_STORE" "$M" -o "user=alice,password-file=$T/password"
 }
 
-denied() { says 1 'Permission denied' "$@"; }
+denied() { exits 1 'Permission denied' "$@"; }
 
 # begins FD TEXT: an open file has this text.
 begins() { is "$2" /usr/bin/python3 -Sc 'import os, sys; print(os.pread(int(sys.argv[1]), 99, 0).decode())' "$1"; }

@@ -86,5 +86,5 @@ watch' ls "$T/shared/.kvfs"
     # Without the server there is nothing to follow, and nobody hangs.
     stop_server
     wait_until grep -q '^connected: no$' "$T/shared/.kvfs/stats"
-    says 1 'timed out' cat "$T/shared/.kvfs/watch/dir"
+    exits 1 'timed out' cat "$T/shared/.kvfs/watch/dir"
 }

@@ -12,7 +12,7 @@ import struct
 import time
 import zlib
 
-from differ import (ALICE, AT_FDCWD, BOB, RENAME_EXCHANGE, RENAME_NOREPLACE, TEAM, checked, libc)
+from differential import (ALICE, AT_FDCWD, BOB, RENAME_EXCHANGE, RENAME_NOREPLACE, TEAM, checked, libc)
 
 SLOTS = 5
 CLOSED = 999  # a descriptor that is not open

@@ -46,8 +46,8 @@ move_all() {
     command -v rsync >/dev/null || skip "there is no rsync: run scripts/install"
     start_cluster 3 1
     mount_kvfs "$KV_STORE" "$M"
-    for name in commit insert compile mirror tally; do begin_work $name; done
-    all_get_on
+    for name in commit insert compile mirror tally; do start_worker $name; done
+    workers_make_progress
     for ((round = 1; round <= ${KV_MOVING_ROUNDS:-2}; round++)); do
         wait_until is_healthy
         primary=$(primary_of $((RANDOM % 3 + 1)))
@@ -58,20 +58,20 @@ move_all() {
         2 | 3) kill_node "$primary" ;;
         esac
         wait $mover
-        all_get_on
+        workers_make_progress
         case $((round % 4)) in
         0) kill -CONT "${NODE_PID[$primary]}" ;;
         2 | 3) start_node "$primary" ;;
         esac
     done
-    end_work
+    stop_workers
 
     # A new mount has nothing cached.
     umount_kvfs "$M"
     mount_kvfs "$KV_STORE" "$M"
-    results_are_right
+    check_worker_results
     is '' rsync -rcni "$T/source/" "$M/"
     is '' find "$M" -name '.copy-*'
     sqlite3 "$M/tally.db" 'SELECT step FROM t' | cmp - "$T/tally"
-    wait_until cluster_is_sound
+    wait_until cluster_check_passes
 }

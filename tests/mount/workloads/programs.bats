@@ -141,7 +141,7 @@ sqlite_works() {
     # Nothing has changed: the times are such that make sees it.
     env -u MAKEFLAGS -u MAKELEVEL make -q
     printf '#include "subdir.h"\nint part(void) { return 43; }\n' >subdir.c
-    says 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
+    exits 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
     env -u MAKEFLAGS -u MAKELEVEL make -s
     fails ./prog
     cd /

@@ -86,7 +86,7 @@ def exclusive(here, there):
 
 def noreplace(here, there):
     """Of two that move a file to one name without replacing, one wins, and the loser's file is still there."""
-    from differ import RENAME_NOREPLACE, renameat2
+    from differential import RENAME_NOREPLACE, renameat2
 
     def act_from(own):
         def act(directory, number):
@@ -142,7 +142,7 @@ def replacing(here, there):
 def moving(here, there):
     """A file that is moved to and fro between two directories, or changes places with another, is never seen in both
     nor, looked for in the order in which it moves, in none; a directory moved with what is in it brings it along."""
-    from differ import RENAME_EXCHANGE, renameat2
+    from differential import RENAME_EXCHANGE, renameat2
 
     def act(directory, number):
         for _ in range(30):

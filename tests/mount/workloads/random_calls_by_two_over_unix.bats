@@ -5,15 +5,15 @@
 load ../../lib/common
 load ../../lib/shared_mount
 
-setup_file() { share_both; }
+setup_file() { start_shared_mount_and_tmpfs; }
 
 @test "random calls by two mounts in turn give the same as on a local file system" {
     mount_kvfs "$KV_STORE" "$T/other" -o allow_other,suid,dev
-    open_the_way "$T/other"
+    make_traversable "$T/other"
     PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_calls.py" "$M" "$LOCAL" --by "$T/other" \
-        --seconds "${KV_DIFFER_SECONDS:-5}" --steps 1000 >"$T/said" 2>&1 || {
-        cat "$T/said"
+        --seconds "${KV_DIFFER_SECONDS:-5}" --steps 1000 >"$T/last.out" 2>&1 || {
+        cat "$T/last.out"
         false
     }
-    sed 's/^/# /' "$T/said" >&3
+    sed 's/^/# /' "$T/last.out" >&3
 }

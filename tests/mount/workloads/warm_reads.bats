@@ -23,7 +23,7 @@ teardown() {
 read_all() {
     local i
     for i in {1..8}; do
-        holds "$M/d$i/sub/file" value || return 1
+        file_is "$M/d$i/sub/file" value || return 1
     done
     stat "$M" "$M/d1/sub/file" >/dev/null && ls -l "$M" "$M/d1/sub" >/dev/null
 }
@@ -82,8 +82,8 @@ check_store() {
 
 @test "warm reads cost no request: through sentinels" {
     is_long
-    start_watched
-    check_store "$WATCHED"
+    start_monitored_shard
+    check_store "$SENTINEL_STORE"
 }
 
 @test "warm reads cost no request: a cluster, also after a slot migration" {
