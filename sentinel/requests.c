@@ -5,7 +5,7 @@
 #include "kvcore/net/socket_address.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/member_address.h"
-#include "sentinel/sentinel_parts.h"
+#include "sentinel/sentinel_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -4,7 +4,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/os/random.h"
-#include "sentinel/sentinel_parts.h"
+#include "sentinel/sentinel_internal.h"
 
 #include <stdlib.h>
 

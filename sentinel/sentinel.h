@@ -1,11 +1,11 @@
 /* A sentinel at work: it listens, shares registers with the others, and has a monitor for each shard.
  *
  *   clients, nodes, other sentinels ──> requests.c ──> registers.h <──┐
- *                                           │ sight.c, advice.h       │ get, swap
+ *                                           │ status.c, health_check.h       │ get, swap
  *                                           v                         │
- *   other sentinels <── fellows.c ──────> monitor.h decides <──> watching.c ──> nodes
+ *   other sentinels <── sentinel_peers.c ──────> monitor.h decides <──> monitor_io.c ──> nodes
  *
- * The shards are those of the settings, and those of the slot map in the registers (charting.c).
+ * The shards are those of the settings, and those of the slot map in the registers (discovery.c).
  */
 #ifndef KV_SENTINEL_SENTINEL_H
 #define KV_SENTINEL_SENTINEL_H

@@ -14,7 +14,7 @@
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
 #include "replica/migrate/migrator_io.h"
-#include "sentinel/duty.h"
+#include "sentinel/hosted_sentinel.h"
 
 #include <argp.h>
 #include <limits.h>

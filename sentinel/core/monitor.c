@@ -1,7 +1,7 @@
 /* The phases of a monitor, and what is due in each. */
 #include "sentinel/core/monitor.h"
 
-#include "sentinel/core/monitor_parts.h"
+#include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
 

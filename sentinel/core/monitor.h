@@ -25,7 +25,7 @@
  * A vacant roster (kvcore/topology/membership.h) counts as empty, but no earlier roster is taken any more.
  *
  * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
- * has moved itself, a sentinel does (monitor_moves.c).
+ * has moved itself, a sentinel does (monitor_locate.c).
  */
 #ifndef KV_SENTINEL_CORE_MONITOR_H
 #define KV_SENTINEL_CORE_MONITOR_H
@@ -68,7 +68,7 @@ struct monitor_node {
     int64_t clock_ahead_ms;     /* of its wall clock against this sentinel's; the owner's to set */
     struct promise promise;
     int64_t same_since_ms; /* since when the node of `last` has been the one that replies here */
-    int64_t reported_ms;   /* of a candidate address (monitor_moves.c): when it was last reported; else 0 */
+    int64_t reported_ms;   /* of a candidate address (monitor_locate.c): when it was last reported; else 0 */
     bool is_seed;          /* a candidate that is only in the settings, where it may be a name for any member */
 };
 

@@ -1,5 +1,5 @@
 /* Whom a monitor names, of the members that have promised. monitor.h says why that is safe. */
-#include "sentinel/core/monitor_parts.h"
+#include "sentinel/core/monitor_internal.h"
 
 /* Has it promised, and does it have every acknowledged change? */
 static bool is_whole(const struct monitor *monitor, uint32_t i)

@@ -1,4 +1,4 @@
-/* The sentinels: each runs a monitor as sentinel/watching.c does, and the core of the built-in registers as
+/* The sentinels: each runs a monitor as sentinel/monitor_io.c does, and the core of the built-in registers as
  * sentinel/paxos/paxos_uv.c does, on a simulated disk. */
 #include "kvcore/base/check.h"
 #include "sentinel/paxos/paxos_internal.h"

@@ -1,7 +1,7 @@
 /* One monitor, told by hand what nodes, sentinels and the register say; and the advice that follows from it. Whole
  * shards with sentinels are in tests/sim. */
-#include "sentinel/core/advice.h"
-#include "sentinel/core/chronicle.h"
+#include "sentinel/core/event_log.h"
+#include "sentinel/core/health_check.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

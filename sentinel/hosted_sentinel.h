@@ -7,8 +7,8 @@
  *
  * If either port is configured, the system never chooses one: a port forwarder or a firewall would not know it.
  */
-#ifndef KV_SENTINEL_DUTY_H
-#define KV_SENTINEL_DUTY_H
+#ifndef KV_SENTINEL_HOSTED_SENTINEL_H
+#define KV_SENTINEL_HOSTED_SENTINEL_H
 
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/base/errmsg.h"

@@ -1,10 +1,10 @@
-#include "sentinel/duty.h"
+#include "sentinel/hosted_sentinel.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/net/resolver.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/topology/peer_codec.h"
-#include "sentinel/embedded.h"
+#include "sentinel/embedded_sentinel.h"
 #include "sentinel/paxos/paxos_file.h"
 #include "sentinel/paxos/paxos_uv.h"
 

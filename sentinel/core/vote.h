@@ -1,6 +1,6 @@
 /* What sentinels ask each other, and answer: the operation `opinion`, as bytes (kvcore/topology/peer_codec.h). Pure. */
-#ifndef KV_SENTINEL_CORE_OPINION_H
-#define KV_SENTINEL_CORE_OPINION_H
+#ifndef KV_SENTINEL_CORE_VOTE_H
+#define KV_SENTINEL_CORE_VOTE_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/topology/membership.h"

@@ -4,7 +4,7 @@
  * reported. A member that replies at a candidate is sent the roster there. It has moved if it replies at a candidate or
  * at another member's address, but not at its own. While no primary serves, the monitor then corrects the roster.
  */
-#include "sentinel/core/monitor_parts.h"
+#include "sentinel/core/monitor_internal.h"
 
 enum {
     SEARCH_DELAY_MS = 1000, /* a normal failover is over by then */

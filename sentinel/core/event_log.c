@@ -1,4 +1,4 @@
-#include "sentinel/core/chronicle.h"
+#include "sentinel/core/event_log.h"
 
 #include <stdio.h>
 

@@ -1,6 +1,6 @@
 /* What the files sentinel/monitor*.c share. */
-#ifndef KV_SENTINEL_CORE_MONITOR_PARTS_H
-#define KV_SENTINEL_CORE_MONITOR_PARTS_H
+#ifndef KV_SENTINEL_CORE_MONITOR_INTERNAL_H
+#define KV_SENTINEL_CORE_MONITOR_INTERNAL_H
 
 #include "sentinel/core/monitor.h"
 
@@ -28,14 +28,14 @@ bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms);
 /* Is it a member of the roster's shard that these sentinels watch? */
 bool monitor_is_ours(const struct monitor *monitor, const struct sighting *sighting);
 
-/* --- monitor_moves.c --- */
+/* --- monitor_locate.c --- */
 
 /* Takes a member's own address as a candidate, and those in its copy of the roster, which it may have corrected. */
 void monitor_take_addresses(struct monitor *monitor, const struct member_status *standing, int64_t now_ms);
 /* Updates the candidates, and wants a swap if members have moved. */
 void monitor_follow_moves(struct monitor *monitor, int64_t now_ms);
 
-/* --- monitor_roster.c: which roster holds, and which nodes there are --- */
+/* --- monitor_membership.c: which roster holds, and which nodes there are --- */
 
 /* Takes over a roster that the register has held, if it is a later one. */
 void monitor_learn(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
@@ -57,7 +57,7 @@ bool monitor_has_all(const struct monitor *monitor, uint32_t candidate);
 /* The roster that names that member. */
 void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_roster);
 
-/* --- monitor_words.c: for people --- */
+/* --- monitor_messages.c: for people --- */
 
 void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
     __attribute__((format(printf, 3, 4)));

@@ -1,7 +1,7 @@
 /* Carries out what a shard's monitor says: with its nodes, the other sentinels and the register. */
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
-#include "sentinel/sentinel_parts.h"
+#include "sentinel/sentinel_internal.h"
 
 #include <stdlib.h>
 

@@ -1,4 +1,4 @@
-#include "sentinel/embedded.h"
+#include "sentinel/embedded_sentinel.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/os/host_id.h"

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"
-#include "sentinel/sentinel_parts.h"
+#include "sentinel/sentinel_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>

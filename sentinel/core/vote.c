@@ -1,4 +1,4 @@
-#include "sentinel/core/opinion.h"
+#include "sentinel/core/vote.h"
 
 #include "kvcore/topology/peer_codec.h"
 

@@ -1,6 +1,6 @@
 /* What a monitor tells people: events, and a note on what the shard waits for. A note is kept to about 100 bytes: in a
  * client's error it stands behind the addresses of all sentinels. */
-#include "sentinel/core/monitor_parts.h"
+#include "sentinel/core/monitor_internal.h"
 
 #include "kvcore/base/errmsg.h"
 

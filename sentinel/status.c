@@ -1,5 +1,5 @@
 /* What a sentinel knows, as rows. docs/reference/protocol.md names their fields. */
-#include "sentinel/sentinel_parts.h"
+#include "sentinel/sentinel_internal.h"
 
 #include "kvcore/os/clock.h"
 

@@ -1,5 +1,5 @@
 /* Which roster a monitor goes by, and how a shard gets into the register. */
-#include "sentinel/core/monitor_parts.h"
+#include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
 

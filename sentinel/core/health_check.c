@@ -1,4 +1,4 @@
-#include "sentinel/core/advice.h"
+#include "sentinel/core/health_check.h"
 
 #include <stdarg.h>
 #include <stdio.h>

@@ -1,7 +1,7 @@
 /* A sentinel inside another program, with the built-in registers. It has a thread and a loop of its own, so that
  * neither waits for the other's disk or long requests. */
-#ifndef KV_SENTINEL_EMBEDDED_H
-#define KV_SENTINEL_EMBEDDED_H
+#ifndef KV_SENTINEL_EMBEDDED_SENTINEL_H
+#define KV_SENTINEL_EMBEDDED_SENTINEL_H
 
 #include "kvcore/base/errmsg.h"
 #include "sentinel/core/settings.h"

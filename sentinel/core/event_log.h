@@ -1,7 +1,7 @@
 /* The last events that a sentinel has seen, for `kv sentinel events`. They are in memory only; the log has them, too.
  * Pure. */
-#ifndef KV_SENTINEL_CORE_CHRONICLE_H
-#define KV_SENTINEL_CORE_CHRONICLE_H
+#ifndef KV_SENTINEL_CORE_EVENT_LOG_H
+#define KV_SENTINEL_CORE_EVENT_LOG_H
 
 #include "kvcore/rpc/fields.h"
 

@@ -1,14 +1,14 @@
 /* What the files that make up a sentinel share (sentinel.h). */
-#ifndef KV_SENTINEL_SENTINEL_PARTS_H
-#define KV_SENTINEL_SENTINEL_PARTS_H
+#ifndef KV_SENTINEL_SENTINEL_INTERNAL_H
+#define KV_SENTINEL_SENTINEL_INTERNAL_H
 
 #include "kvcore/auth/door.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/topology/slot_map.h"
-#include "sentinel/core/advice.h"
-#include "sentinel/core/chronicle.h"
+#include "sentinel/core/event_log.h"
+#include "sentinel/core/health_check.h"
 #include "sentinel/sentinel.h"
 
 /* One shard's monitor, and what wakes it. */
@@ -18,7 +18,7 @@ struct watching {
     struct monitor monitor;
     uv_timer_t timer;
     bool is_retired; /* its shard has left the slot map: it does nothing, and is not shown */
-    bool is_in_map;  /* charting.c's mark */
+    bool is_in_map;  /* discovery.c's mark */
 };
 
 /* What the sentinel knows of its cluster. */
@@ -81,7 +81,7 @@ void sentinel_note(struct sentinel *sentinel, const char *name, const char *even
 /* NULL: no shard of this name is watched. */
 struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name);
 
-/* --- watching.c --- */
+/* --- monitor_io.c --- */
 
 /* Begins to watch a shard; the settings are copied. -ENOMEM. */
 int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings);
@@ -91,7 +91,7 @@ void watching_retire(struct watching *watching);
 /* The monitor has got a report. */
 void watching_wake(struct watching *watching);
 
-/* --- charting.c --- */
+/* --- discovery.c --- */
 
 /* -ENOMEM. */
 int charting_start(struct sentinel *sentinel);
@@ -100,7 +100,7 @@ void charting_wake(struct sentinel *sentinel);
 /* The address of a node that serves clients of the cluster; "": none is known. Only with a map. */
 const char *charting_entrance(const struct sentinel *sentinel);
 
-/* --- fellows.c --- */
+/* --- sentinel_peers.c --- */
 
 void fellows_start(struct sentinel *sentinel);
 /* Calls the roll at once if the registers list other sentinels than at the last call. */
@@ -113,7 +113,7 @@ void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, st
 
 void requests_on_message(struct conn *conn, const struct message *message);
 
-/* --- sight.c --- */
+/* --- status.c --- */
 
 /* Adds the rows that answer `shards`, `nodes`, `sentinels`, `events` or `advice`. `only`: the shard that the request
  * names; NULL: it names none. */

@@ -1,11 +1,11 @@
 /* Would the failure of any one process or machine be survived? Says so in words, and what to do if not: the rows of the
  * operation `advice` (docs/reference/protocol.md). Pure. */
-#ifndef KV_SENTINEL_CORE_ADVICE_H
-#define KV_SENTINEL_CORE_ADVICE_H
+#ifndef KV_SENTINEL_CORE_HEALTH_CHECK_H
+#define KV_SENTINEL_CORE_HEALTH_CHECK_H
 
 #include "kvcore/rpc/fields.h"
 #include "sentinel/core/monitor.h"
-#include "sentinel/core/opinion.h"
+#include "sentinel/core/vote.h"
 
 /* All sentinels that share the registers. */
 struct fellowship {
