@@ -1,8 +1,9 @@
-/* A sentinel and its cluster: it reads the slot map from its registers, watches each shard in it, and keeps the map's
- * `home` equal to the list of sentinels.
+/* Discovers the shards of a cluster. Reads the slot map from the registers, runs a monitor for each shard in it, and
+ * keeps the map's sentinel list up to date.
  *
- * A shard gets a monitor under slot_map_shard_name, unless one of the settings has that name or one of its members. A
- * monitor whose shard has left the map is retired, not freed: answers and hints of the registers may still come.
+ * A shard gets a monitor named by slot_map_shard_name, unless a configured monitor has that name or one of its members.
+ * The monitor of a shard that has left the map is retired, not freed, because replies and register hints may still
+ * arrive for it.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
@@ -13,9 +14,9 @@
 #include <stdlib.h>
 
 enum {
-    READ_MS = 5000,      /* beside hints */
-    READ_AGAIN_MS = 200, /* after a failure */
-    RELIST_MS = 2000,    /* other sentinels may not have heard of a new list yet, and write the old one again */
+    READ_MS = 5000,        /* interval of register reads, in addition to change hints */
+    READ_RETRY_MS = 200,   /* delay after a failed call */
+    LIST_UPDATE_MS = 2000, /* rate limit: a sentinel that has not seen the new list yet may write the old one back */
 };
 
 static void on_timer(uv_timer_t *timer);
@@ -24,7 +25,7 @@ static void on_timer(uv_timer_t *timer);
 
 static void settings_of(const struct map_shard *shard, struct monitor_settings *ret_settings)
 {
-    *ret_settings = (struct monitor_settings){.down_after_ms = DOWN_AFTER_MS_DEFAULT, .is_of_map = true};
+    *ret_settings = (struct monitor_settings){.down_after_ms = DOWN_AFTER_MS_DEFAULT, .is_discovered = true};
     slot_map_shard_name(shard->number, ret_settings->name);
     for (const char *at = shard->addresses; *at && ret_settings->node_count < SHARD_MEMBERS_MAX;
          at += strspn(at, " ")) {
@@ -34,113 +35,114 @@ static void settings_of(const struct map_shard *shard, struct monitor_settings *
     }
 }
 
-/* Does this monitor of the settings watch that shard? */
-static bool covers(const struct watching *watching, const struct monitor_settings *shard)
+/* Returns whether this configured monitor already covers the shard. */
+static bool covers(const struct monitor_io *io, const struct monitor_settings *shard)
 {
-    for (uint32_t i = 0; i < watching->monitor.node_count; i++)
+    for (uint32_t i = 0; i < io->monitor.node_count; i++)
         for (uint32_t j = 0; j < shard->node_count; j++)
-            if (!watching->monitor.nodes[i].reported_ms &&
-                member_address_equal(watching->monitor.nodes[i].address, shard->nodes[j]))
+            if (!io->monitor.nodes[i].reported_ms &&
+                member_address_equal(io->monitor.nodes[i].address, shard->nodes[j]))
                 return true;
-    return strcmp(watching->settings.name, shard->name) == 0;
+    return strcmp(io->settings.name, shard->name) == 0;
 }
 
-/* The monitor that is meant for the shard, also a retired one. NULL: there is none. */
-static struct watching *find_watching(const struct sentinel *sentinel, const struct monitor_settings *shard)
+/* Returns the shard's monitor, even if it is retired, or NULL if there is none. */
+static struct monitor_io *find_monitor(const struct sentinel *sentinel, const struct monitor_settings *shard)
 {
-    for (uint32_t i = 0; i < sentinel->watching_count; i++) {
-        struct watching *watching = sentinel->watchings[i];
-        if (watching->settings.is_of_map ? strcmp(watching->settings.name, shard->name) == 0 : covers(watching, shard))
-            return watching;
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
+        struct monitor_io *io = sentinel->monitors[i];
+        if (io->settings.is_discovered ? strcmp(io->settings.name, shard->name) == 0 : covers(io, shard))
+            return io;
     }
     return NULL;
 }
 
-static void watch_shard(struct sentinel *sentinel, const struct map_shard *shard)
+static void monitor_shard(struct sentinel *sentinel, const struct map_shard *shard)
 {
     struct monitor_settings settings;
     settings_of(shard, &settings);
-    struct watching *watching = find_watching(sentinel, &settings);
-    if (!watching && watching_add(sentinel, &settings) < 0)
-        log_warning("%s cannot be watched: %s", settings.name, error_text(-ENOMEM));
-    watching = watching ? watching : find_watching(sentinel, &settings);
-    if (!watching || !watching->settings.is_of_map)
+    struct monitor_io *io = find_monitor(sentinel, &settings);
+    if (!io && monitor_io_add(sentinel, &settings) < 0)
+        log_warning("cannot monitor %s: %s", settings.name, error_text(-ENOMEM));
+    io = io ? io : find_monitor(sentinel, &settings);
+    if (!io || !io->settings.is_discovered)
         return;
-    watching_renew(watching, &settings);
-    watching->is_in_map = true;
+    monitor_io_reconfigure(io, &settings);
+    io->is_in_map = true;
 }
 
-static void watch_shards(struct sentinel *sentinel)
+static void sync_monitors(struct sentinel *sentinel)
 {
-    const struct slot_map *map = sentinel->charting.map;
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        sentinel->watchings[i]->is_in_map = false;
+    const struct slot_map *map = sentinel->discovery.map;
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
+        sentinel->monitors[i]->is_in_map = false;
     for (uint32_t i = 0; map && i < map->shard_count; i++)
-        watch_shard(sentinel, &map->shards[i]);
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        if (sentinel->watchings[i]->settings.is_of_map && !sentinel->watchings[i]->is_in_map)
-            watching_retire(sentinel->watchings[i]);
+        monitor_shard(sentinel, &map->shards[i]);
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
+        if (sentinel->monitors[i]->settings.is_discovered && !sentinel->monitors[i]->is_in_map)
+            monitor_io_retire(sentinel->monitors[i]);
 }
 
-const char *charting_entrance(const struct sentinel *sentinel)
+const char *discovery_client_address(const struct sentinel *sentinel)
 {
-    const struct slot_map *map = sentinel->charting.map;
+    const struct slot_map *map = sentinel->discovery.map;
     struct monitor_settings settings;
-    for (unsigned slot = 0; slot < SLOTS; slot++) { /* a shard without slots may not know of the cluster yet */
+    for (unsigned slot = 0; slot < SLOTS; slot++) { /* a shard without slots may not have joined the cluster yet */
         if (slot && map->owners[slot] == map->owners[slot - 1])
             continue;
         settings_of(slot_map_shard(map, map->owners[slot]), &settings);
-        const struct watching *watching = find_watching(sentinel, &settings);
-        if (watching && monitor_entrance(&watching->monitor)[0])
-            return monitor_entrance(&watching->monitor);
+        const struct monitor_io *io = find_monitor(sentinel, &settings);
+        if (io && monitor_client_address(&io->monitor)[0])
+            return monitor_client_address(&io->monitor);
     }
     return "";
 }
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
-/* A value that is no map is that of a dissolved cluster, or the roster of a shard that has the register's name. */
-static void take_value(struct sentinel *sentinel, const struct register_value *value)
+/* A value that is not a slot map belongs to a disbanded cluster, or is the membership of a shard with the register's
+ * name. */
+static void apply_value(struct sentinel *sentinel, const struct register_value *value)
 {
-    struct charting *charting = &sentinel->charting;
+    struct discovery *discovery = &sentinel->discovery;
     struct slot_map *map = NULL;
-    if (value->version > charting->version && slot_map_decode(value->bytes, &map) != -ENOMEM) {
-        slot_map_free(charting->map);
-        charting->map = map;
-        charting->version = value->version;
+    if (value->version > discovery->version && slot_map_decode(value->bytes, &map) != -ENOMEM) {
+        slot_map_free(discovery->map);
+        discovery->map = map;
+        discovery->version = value->version;
     }
-    watch_shards(sentinel);
+    sync_monitors(sentinel);
 }
 
-static bool is_home_behind(const struct sentinel *sentinel)
+static bool is_sentinel_list_stale(const struct sentinel *sentinel)
 {
-    const struct slot_map *map = sentinel->charting.map;
+    const struct slot_map *map = sentinel->discovery.map;
     return map && !sentinel_list_equal(&map->group.sentinels, &sentinel->registers->sentinels);
 }
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
 {
     struct sentinel *sentinel = user;
-    struct charting *charting = &sentinel->charting;
-    (void)why; /* the monitors and the roll call tell what the registers lack */
+    struct discovery *discovery = &sentinel->discovery;
+    (void)reason; /* the monitors and the peer pings report register errors */
     if (sentinel->closing)
         return;
-    charting->calls = false;
-    charting->has_read = rc == 0;
+    discovery->call_pending = false;
+    discovery->has_read = rc == 0;
     if (rc == 0)
-        take_value(sentinel, value);
-    bool is_soon = rc < 0 || is_home_behind(sentinel);
-    uv_timer_start(&charting->timer, on_timer,
-                   charting->is_stale && rc == 0 ? 0
-                   : is_soon                     ? READ_AGAIN_MS
-                                                 : READ_MS,
+        apply_value(sentinel, value);
+    bool is_soon = rc < 0 || is_sentinel_list_stale(sentinel);
+    uv_timer_start(&discovery->timer, on_timer,
+                   discovery->is_stale && rc == 0 ? 0
+                   : is_soon                      ? READ_RETRY_MS
+                                                  : READ_MS,
                    0);
 }
 
-static int relist(struct sentinel *sentinel)
+static int update_sentinel_list(struct sentinel *sentinel)
 {
     struct registers *registers = sentinel->registers;
-    struct slot_map *next = slot_map_next(sentinel->charting.map);
+    struct slot_map *next = slot_map_next(sentinel->discovery.map);
     struct buf bytes = {0};
     if (!next)
         return -ENOMEM;
@@ -148,7 +150,7 @@ static int relist(struct sentinel *sentinel)
     int rc = slot_map_encode(&bytes, next);
     const struct register_value value = {next->version, sentinel->id, buf_bytes(&bytes)};
     if (rc == 0)
-        rc = registers->ops->swap(registers, CLUSTER_REGISTER, sentinel->charting.version, &value, on_value, sentinel);
+        rc = registers->ops->swap(registers, CLUSTER_REGISTER, sentinel->discovery.version, &value, on_value, sentinel);
     buf_close(&bytes);
     slot_map_free(next);
     return rc;
@@ -157,30 +159,32 @@ static int relist(struct sentinel *sentinel)
 static void on_timer(uv_timer_t *timer)
 {
     struct sentinel *sentinel = timer->data;
-    struct charting *charting = &sentinel->charting;
+    struct discovery *discovery = &sentinel->discovery;
     struct registers *registers = sentinel->registers;
     int64_t now_ms = clock_now_ms();
-    bool relists = charting->has_read && is_home_behind(sentinel) && now_ms - charting->relisted_ms >= RELIST_MS;
-    charting->relisted_ms = relists ? now_ms : charting->relisted_ms;
-    charting->is_stale = false;
-    charting->calls =
-        (relists ? relist(sentinel) : registers->ops->get(registers, CLUSTER_REGISTER, on_value, sentinel)) == 0;
-    if (!charting->calls)
-        uv_timer_start(timer, on_timer, READ_AGAIN_MS, 0);
+    bool updates_list = discovery->has_read && is_sentinel_list_stale(sentinel) &&
+                        now_ms - discovery->list_updated_ms >= LIST_UPDATE_MS;
+    discovery->list_updated_ms = updates_list ? now_ms : discovery->list_updated_ms;
+    discovery->is_stale = false;
+    discovery->call_pending =
+        (updates_list ? update_sentinel_list(sentinel)
+                      : registers->ops->get(registers, CLUSTER_REGISTER, on_value, sentinel)) == 0;
+    if (!discovery->call_pending)
+        uv_timer_start(timer, on_timer, READ_RETRY_MS, 0);
 }
 
-void charting_wake(struct sentinel *sentinel)
+void discovery_wake(struct sentinel *sentinel)
 {
-    sentinel->charting.is_stale = true;
-    if (!sentinel->closing && !sentinel->charting.calls)
-        uv_timer_start(&sentinel->charting.timer, on_timer, 0, 0);
+    sentinel->discovery.is_stale = true;
+    if (!sentinel->closing && !sentinel->discovery.call_pending)
+        uv_timer_start(&sentinel->discovery.timer, on_timer, 0, 0);
 }
 
-static void on_change(void *user) { charting_wake(user); }
+static void on_change(void *user) { discovery_wake(user); }
 
-int charting_start(struct sentinel *sentinel)
+int discovery_start(struct sentinel *sentinel)
 {
-    sentinel->charting.timer.data = sentinel;
-    charting_wake(sentinel);
+    sentinel->discovery.timer.data = sentinel;
+    discovery_wake(sentinel);
     return sentinel->registers->ops->watch(sentinel->registers, CLUSTER_REGISTER, on_change, sentinel);
 }

@@ -52,7 +52,7 @@ static void run(void *user)
     uv_loop_close(&embedded->loop);
 }
 
-/* After a failure the loop is closed. */
+/* Closes the loop on failure. */
 static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
 {
     int rc = uv_async_init(&embedded->loop, &embedded->stop, on_stop);
@@ -61,7 +61,7 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
         return rc;
     }
     embedded->stop.data = embedded;
-    (void)host_boot_id(); /* its first call is not for two threads at once */
+    (void)host_boot_id(); /* the first call is not thread-safe */
     rc = sentinel_new(&embedded->loop, &embedded->settings, paxos_uv_registers_new, &embedded->sentinel, errmsg);
     if (rc == 0) {
         struct bytes addresses = sentinel_addresses(embedded->sentinel);
@@ -76,8 +76,8 @@ static int start(struct embedded_sentinel *embedded, struct errmsg *errmsg)
     return rc;
 }
 
-int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded,
-                           struct errmsg *errmsg)
+int embedded_sentinel_start(const struct settings *settings, struct embedded_sentinel **ret_embedded,
+                            struct errmsg *errmsg)
 {
     struct embedded_sentinel *embedded = calloc(1, sizeof *embedded);
     errmsg->text[0] = '\0';
@@ -104,7 +104,7 @@ int embedded_sentinel_new(const char *path, const char *dir, const struct auth_c
     errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
     int rc = settings ? read_settings(settings, path, dir, auth, errmsg) : -ENOMEM;
     if (rc == 0)
-        rc = embedded_sentinel_with(settings, ret_embedded, errmsg);
+        rc = embedded_sentinel_start(settings, ret_embedded, errmsg);
     free(settings);
     return rc;
 }

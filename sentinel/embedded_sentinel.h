@@ -1,5 +1,6 @@
-/* A sentinel inside another program, with the built-in registers. It has a thread and a loop of its own, so that
- * neither waits for the other's disk or long requests. */
+/* Runs a sentinel with the built-in registers inside another program. The sentinel has its own thread and event loop,
+ * so that neither side waits for the other's disk I/O or slow requests.
+ */
 #ifndef KV_SENTINEL_EMBEDDED_SENTINEL_H
 #define KV_SENTINEL_EMBEDDED_SENTINEL_H
 
@@ -8,17 +9,17 @@
 
 struct embedded_sentinel;
 
-/* Reads the settings at `path`, and starts. Where they name none, the sentinel has the password, the users and the TLS
- * of the program's `door`, and the folder `sentinel` in its `dir`, which may be "".
- * Negative with a sentence in `errmsg`. */
+/* Reads the settings from `path` and starts the sentinel. The password, users and TLS settings default to those in
+ * `auth`. The directory defaults to `sentinel` under `dir`, unless `dir` is "". Returns a negative error and sets
+ * `errmsg` on failure. */
 int embedded_sentinel_new(const char *path, const char *dir, const struct auth_config *auth,
                           struct embedded_sentinel **ret_embedded, struct errmsg *errmsg);
 
-/* The same with settings that the program has made, which are copied. */
-int embedded_sentinel_with(const struct settings *settings, struct embedded_sentinel **ret_embedded,
-                           struct errmsg *errmsg);
+/* Like embedded_sentinel_new, but with settings built by the caller, which are copied. */
+int embedded_sentinel_start(const struct settings *settings, struct embedded_sentinel **ret_embedded,
+                            struct errmsg *errmsg);
 
-/* Stops it, and waits for its thread. Accepts NULL. */
+/* Stops the sentinel and joins its thread. Accepts NULL. */
 void embedded_sentinel_free(struct embedded_sentinel *embedded);
 
 #endif

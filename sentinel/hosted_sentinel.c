@@ -13,113 +13,117 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#define DUTY_FILE "duty"
+#define STATE_FILE "duty"
 
 enum { RETRY_MS = 1000, PORT_TRIES = 8 };
 
-/* What the file says. */
-struct post {
-    char address[MEMBER_ADDRESS_BYTES]; /* of this sentinel; "": there is none */
-    struct sentinel_list sentinels;     /* for its first start: itself if it founds the registers, else the others */
-    int listen_port;                    /* differs from the port in `address` if that one is forwarded */
+/* The contents of STATE_FILE. */
+struct hosted_state {
+    char address[MEMBER_ADDRESS_BYTES]; /* this sentinel's address; "" if there is none */
+    /* list for the first start: itself if it bootstraps the registers, else the others */
+    struct sentinel_list sentinels;
+    int listen_port; /* differs from the port in `address` with port forwarding */
 };
 
-struct duty {
-    struct service service; /* first, so that it points to the whole */
-    struct duty_options options;
-    char dir[4096], gone[4096 + 8]; /* of the sentinel, and its name while it is being removed */
-    struct post post;
-    struct embedded_sentinel *sentinel; /* NULL: none runs */
-    struct errmsg failure;              /* why the one of the post does not */
+struct hosted_sentinel {
+    struct service service; /* must be first: cast to struct hosted_sentinel */
+    struct hosted_sentinel_options options;
+    char dir[4096], trash_dir[4096 + 8]; /* the sentinel's directory, and its name during removal */
+    struct hosted_state state;
+    struct embedded_sentinel *sentinel; /* NULL if not running */
+    struct errmsg last_error;           /* why the saved sentinel is not running */
     uv_timer_t retry;
 };
 
-/* --- the file ----------------------------------------------------------------------------------------------------- */
+/* --- state file --- */
 
-static int announced_port_of(const struct post *post) { return atoi(strrchr(post->address, ':') + 1); }
+static int announced_port_of(const struct hosted_state *state) { return atoi(strrchr(state->address, ':') + 1); }
 
-static int save_post(const char *dir, const struct post *post)
+static int save_state(const char *dir, const struct hosted_state *state)
 {
     struct buf bytes = {0};
     struct disk *disk = NULL;
-    int rc = PEER_CODEC_PUT(&bytes, PEER_CODEC_VERSION, post->sentinels.count);
-    for (uint32_t i = 0; rc == 0 && i < post->sentinels.count; i++)
-        rc = peer_codec_put_bytes(&bytes, bytes_of(post->sentinels.addresses[i]));
+    int rc = PEER_CODEC_PUT(&bytes, PEER_CODEC_VERSION, state->sentinels.count);
+    for (uint32_t i = 0; rc == 0 && i < state->sentinels.count; i++)
+        rc = peer_codec_put_bytes(&bytes, bytes_of(state->sentinels.addresses[i]));
     if (rc == 0)
-        rc = peer_codec_put_bytes(&bytes, bytes_of(post->address));
+        rc = peer_codec_put_bytes(&bytes, bytes_of(state->address));
     if (rc == 0)
-        rc = PEER_CODEC_PUT(&bytes, (uint64_t)post->listen_port);
+        rc = PEER_CODEC_PUT(&bytes, (uint64_t)state->listen_port);
     if (rc == 0)
         rc = paxos_uv_make_directory(dir);
     if (rc == 0)
         rc = disk_system(dir, &disk);
     if (rc == 0)
-        rc = paxos_file_save(disk, DUTY_FILE, buf_bytes(&bytes));
+        rc = paxos_file_save(disk, STATE_FILE, buf_bytes(&bytes));
     disk_free(disk);
     buf_close(&bytes);
     return rc;
 }
 
-static int decode_post(struct bytes bytes, struct post *ret_post)
+static int decode_state(struct bytes bytes, struct hosted_state *ret_state)
 {
     struct decode decode = peer_codec_begin(bytes);
-    struct post post = {.sentinels.count = (uint32_t)decode_varint_to(&decode, SENTINELS_MAX)};
-    for (uint32_t i = 0; i < post.sentinels.count; i++)
-        peer_codec_get_text(&decode, post.sentinels.addresses[i], MEMBER_ADDRESS_BYTES);
-    peer_codec_get_text(&decode, post.address, sizeof post.address);
+    struct hosted_state state = {.sentinels.count = (uint32_t)decode_varint_to(&decode, SENTINELS_MAX)};
+    for (uint32_t i = 0; i < state.sentinels.count; i++)
+        peer_codec_get_text(&decode, state.sentinels.addresses[i], MEMBER_ADDRESS_BYTES);
+    peer_codec_get_text(&decode, state.address, sizeof state.address);
     if (peer_codec_has_more(&decode))
-        post.listen_port = (int)decode_varint_to(&decode, UINT16_MAX);
-    if (peer_codec_end(&decode) < 0 || !strchr(post.address, ':'))
+        state.listen_port = (int)decode_varint_to(&decode, UINT16_MAX);
+    if (peer_codec_end(&decode) < 0 || !strchr(state.address, ':'))
         return -EBADMSG;
-    if (!post.listen_port)
-        post.listen_port = announced_port_of(&post);
-    *ret_post = post;
+    if (!state.listen_port)
+        state.listen_port = announced_port_of(&state);
+    *ret_state = state;
     return 0;
 }
 
-static int load_post(const char *dir, struct post *ret_post)
+static int load_state(const char *dir, struct hosted_state *ret_state)
 {
     struct buf bytes = {0};
     struct disk *disk = NULL;
     int rc = disk_system(dir, &disk);
     if (rc == 0)
-        rc = paxos_file_load(disk, DUTY_FILE, &bytes);
+        rc = paxos_file_load(disk, STATE_FILE, &bytes);
     if (rc == 0)
-        rc = decode_post(buf_bytes(&bytes), ret_post);
+        rc = decode_state(buf_bytes(&bytes), ret_state);
     disk_free(disk);
     buf_close(&bytes);
     return rc;
 }
 
-static int remove_one(const char *path, const struct stat *status, int kind, struct FTW *place)
+static int remove_one(const char *path, const struct stat *status, int kind, struct FTW *position)
 {
-    (void)status, (void)kind, (void)place;
+    (void)status, (void)kind, (void)position;
     return remove(path);
 }
 
-static void remove_gone(const struct duty *duty) { nftw(duty->gone, remove_one, 4, FTW_DEPTH | FTW_PHYS); }
-
-/* All files go in one step: an acceptor that has kept its id and lost a vote would break a promise. */
-static int remove_directory(const struct duty *duty)
+static void remove_trash(const struct hosted_sentinel *hosted)
 {
-    remove_gone(duty);
-    if (rename(duty->dir, duty->gone) < 0)
+    nftw(hosted->trash_dir, remove_one, 4, FTW_DEPTH | FTW_PHYS);
+}
+
+/* Removes all files atomically, by a rename. An acceptor that kept its id but lost a vote would break a promise. */
+static int remove_directory(const struct hosted_sentinel *hosted)
+{
+    remove_trash(hosted);
+    if (rename(hosted->dir, hosted->trash_dir) < 0)
         return errno == ENOENT ? 0 : -errno;
     struct disk *disk = NULL;
-    int rc = disk_system(duty->options.dir, &disk);
+    int rc = disk_system(hosted->options.dir, &disk);
     if (rc == 0)
         rc = disk_sync_names(disk);
     disk_free(disk);
     if (rc == 0)
-        remove_gone(duty);
+        remove_trash(hosted);
     return rc;
 }
 
 /* --- the sentinel ------------------------------------------------------------------------------------------------- */
 
-/* The sentinel starts on the node's loop, which a lookup would block. So a host name is replaced by the address that
- * the node has bound. */
-static void listen_as_node(const struct duty_options *options, int port, struct settings *settings)
+/* The sentinel starts on the node's loop, which a DNS lookup would block. Host names are therefore replaced by the
+ * addresses that the node has bound. */
+static void listen_as_node(const struct hosted_sentinel_options *options, int port, struct settings *settings)
 {
     struct resolver_result numeric;
     for (unsigned i = 0; i < options->listen_count; i++) {
@@ -135,36 +139,37 @@ static void listen_as_node(const struct duty_options *options, int port, struct 
     }
 }
 
-static int run_sentinel(struct duty *duty, const struct post *post, struct errmsg *errmsg)
+static int run_sentinel(struct hosted_sentinel *hosted, const struct hosted_state *state, struct errmsg *errmsg)
 {
     struct settings *settings = malloc(sizeof *settings);
     if (!settings)
         return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
     settings_init(settings);
-    listen_as_node(&duty->options, post->listen_port, settings);
-    snprintf(settings->dir, sizeof settings->dir, "%s", duty->dir);
-    settings->auth = *duty->options.auth;
-    settings->sentinels = post->sentinels;
-    int rc = embedded_sentinel_with(settings, &duty->sentinel, errmsg);
+    listen_as_node(&hosted->options, state->listen_port, settings);
+    snprintf(settings->dir, sizeof settings->dir, "%s", hosted->dir);
+    settings->auth = *hosted->options.auth;
+    settings->sentinels = state->sentinels;
+    int rc = embedded_sentinel_start(settings, &hosted->sentinel, errmsg);
     free(settings);
     return rc;
 }
 
 static void on_retry(uv_timer_t *timer)
 {
-    struct duty *duty = timer->data;
+    struct hosted_sentinel *hosted = timer->data;
     struct errmsg errmsg;
-    if (run_sentinel(duty, &duty->post, &errmsg) == 0) {
-        duty->failure.text[0] = '\0';
+    if (run_sentinel(hosted, &hosted->state, &errmsg) == 0) {
+        hosted->last_error.text[0] = '\0';
         return;
     }
-    if (strcmp(errmsg.text, duty->failure.text) != 0)
-        log_warning("the sentinel of this node cannot start, and is tried again each second: %s", errmsg.text);
-    duty->failure = errmsg;
+    if (strcmp(errmsg.text, hosted->last_error.text) != 0)
+        log_warning("the sentinel of this node cannot start; retrying every second: %s", errmsg.text);
+    hosted->last_error = errmsg;
     uv_timer_start(timer, on_retry, RETRY_MS, 0);
 }
 
-/* The port at which the host can be bound now; `port` 0: the system chooses. Negative: it cannot. */
+/* Tests whether the address can be bound at `port`, or at an ephemeral port if `port` is 0. Returns the port, or a
+ * negative error. */
 static int try_port(union socket_address address, int port)
 {
     socklen_t len = socket_address_bytes(&address);
@@ -174,28 +179,33 @@ static int try_port(union socket_address address, int port)
     int fd = socket(address.any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return -errno;
-    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)); /* as the listener will */
+    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)); /* same option as the listener */
     int rc = bind(fd, &address.any, len) < 0 || getsockname(fd, &address.any, &len) < 0 ? -errno
                                                                                         : socket_address_port(&address);
     close(fd);
     return rc;
 }
 
-static bool has_fixed_port(const struct duty_options *options) { return options->port || options->announced_port; }
-
-/* May exceed 65535. */
-static int preferred_port(const struct duty_options *options)
+static bool has_fixed_port(const struct hosted_sentinel_options *options)
 {
-    return options->port ? options->port : socket_address_port(&options->bound[0]) + DUTY_PORT_OFFSET;
+    return options->port || options->announced_port;
 }
 
-/* The file comes first: votes without it would keep the node from founding registers at another port. */
-static int take_post(struct duty *duty, struct post post, const char *host, struct errmsg *errmsg)
+/* The result may exceed 65535. */
+static int preferred_port(const struct hosted_sentinel_options *options)
 {
-    bool founds = !post.sentinels.count;
+    return options->port ? options->port : socket_address_port(&options->bound[0]) + HOSTED_SENTINEL_PORT_OFFSET;
+}
+
+/* Writes the state file before the sentinel starts. Votes without that file would prevent the node from bootstrapping
+ * registers at another port. */
+static int create_sentinel(struct hosted_sentinel *hosted, struct hosted_state state, const char *host,
+                           struct errmsg *errmsg)
+{
+    bool bootstraps = !state.sentinels.count;
     int rc = -EADDRINUSE;
     errmsg_set(errmsg, rc, "no port is free for the sentinel");
-    const struct duty_options *options = &duty->options;
+    const struct hosted_sentinel_options *options = &hosted->options;
     for (int tries = 0; rc == -EADDRINUSE && tries < (has_fixed_port(options) ? 1 : PORT_TRIES); tries++) {
         int port = try_port(options->bound[0], tries ? 0 : preferred_port(options));
         if (port < 0 && has_fixed_port(options))
@@ -203,39 +213,39 @@ static int take_post(struct duty *duty, struct post post, const char *host, stru
                        preferred_port(options), uv_strerror(port));
         if (port < 0)
             continue;
-        post.listen_port = port;
-        snprintf(post.address, sizeof post.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,
+        state.listen_port = port;
+        snprintf(state.address, sizeof state.address, strchr(host, ':') ? "[%.250s]:%d" : "%.250s:%d", host,
                  (uint16_t)(options->announced_port ? options->announced_port : port));
-        if (founds) {
-            post.sentinels.count = 1;
-            memcpy(post.sentinels.addresses[0], post.address, sizeof post.address);
+        if (bootstraps) {
+            state.sentinels.count = 1;
+            memcpy(state.sentinels.addresses[0], state.address, sizeof state.address);
         }
-        if ((rc = save_post(duty->dir, &post)) < 0)
-            errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", duty->dir, error_text(rc));
+        if ((rc = save_state(hosted->dir, &state)) < 0)
+            errmsg_set(errmsg, rc, "cannot write to '%.200s': %s", hosted->dir, error_text(rc));
         else
-            rc = run_sentinel(duty, &post, errmsg);
+            rc = run_sentinel(hosted, &state, errmsg);
     }
     if (rc == 0) {
-        duty->post = post;
+        hosted->state = state;
         return 0;
     }
-    char path[sizeof duty->dir + sizeof DUTY_FILE];
-    snprintf(path, sizeof path, "%s/" DUTY_FILE, duty->dir);
+    char path[sizeof hosted->dir + sizeof STATE_FILE];
+    snprintf(path, sizeof path, "%s/" STATE_FILE, hosted->dir);
     unlink(path);
     return rc;
 }
 
-/* --- the operation ------------------------------------------------------------------------------------------------ */
+/* --- the operation `duty` --- */
 
 static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct errmsg *errmsg)
 {
     char word[MEMBER_ADDRESS_BYTES];
-    for (size_t at = 0, end; at < text.len; at = end + 1) {
-        for (end = at; end < text.len && text.data[end] != ' ';)
-            end++;
-        if (list->count == SENTINELS_MAX || end - at >= sizeof word)
-            return errmsg_set(errmsg, -EINVAL, "name at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
-        snprintf(word, sizeof word, "%.*s", (int)(end - at), text.data + at);
+    for (size_t at = 0, disable; at < text.len; at = disable + 1) {
+        for (disable = at; disable < text.len && text.data[disable] != ' ';)
+            disable++;
+        if (list->count == SENTINELS_MAX || disable - at >= sizeof word)
+            return errmsg_set(errmsg, -EINVAL, "list at most %d sentinels, each as HOST:PORT", SENTINELS_MAX);
+        snprintf(word, sizeof word, "%.*s", (int)(disable - at), text.data + at);
         int rc = member_address_with_port(word, KV_SENTINEL_PORT_DEFAULT, list->addresses[list->count++], errmsg);
         if (rc < 0)
             return rc;
@@ -243,14 +253,14 @@ static int parse_sentinels(struct bytes text, struct sentinel_list *list, struct
     return 0;
 }
 
-static int begin(struct duty *duty, const struct kv_request *request, struct errmsg *errmsg)
+static int enable(struct hosted_sentinel *hosted, const struct kv_request *request, struct errmsg *errmsg)
 {
     char given[MEMBER_ADDRESS_BYTES], node[MEMBER_ADDRESS_BYTES];
-    struct post post = {0};
+    struct hosted_state state = {0};
     struct address parsed;
-    if (duty->post.address[0])
+    if (hosted->state.address[0])
         return 0;
-    if (!duty->options.dir[0] || !duty->options.listen_count)
+    if (!hosted->options.dir[0] || !hosted->options.listen_count)
         return errmsg_set(errmsg, -ENOTSUP,
                           "a sentinel needs a disk and a port: start the node with `dir` and `listen`");
     snprintf(given, sizeof given, "%.*s", (int)request->name.len, request->name.data);
@@ -260,61 +270,61 @@ static int begin(struct duty *duty, const struct kv_request *request, struct err
     member_address_normalize(node);
     rc = address_parse_host_port(node, &parsed, errmsg);
     if (rc == 0)
-        rc = parse_sentinels(request->value, &post.sentinels, errmsg);
-    return rc < 0 ? rc : take_post(duty, post, parsed.host, errmsg);
+        rc = parse_sentinels(request->value, &state.sentinels, errmsg);
+    return rc < 0 ? rc : create_sentinel(hosted, state, parsed.host, errmsg);
 }
 
-static int end(struct duty *duty, struct errmsg *errmsg)
+static int disable(struct hosted_sentinel *hosted, struct errmsg *errmsg)
 {
-    if (!duty->post.address[0])
+    if (!hosted->state.address[0])
         return 0;
-    uv_timer_stop(&duty->retry);
-    embedded_sentinel_free(duty->sentinel);
-    duty->sentinel = NULL;
-    int rc = remove_directory(duty);
+    uv_timer_stop(&hosted->retry);
+    embedded_sentinel_free(hosted->sentinel);
+    hosted->sentinel = NULL;
+    int rc = remove_directory(hosted);
     if (rc < 0) {
-        errmsg_set(errmsg, rc, "cannot remove '%.200s': %s", duty->dir, error_text(rc));
-        duty->failure = *errmsg;
+        errmsg_set(errmsg, rc, "cannot remove '%.200s': %s", hosted->dir, error_text(rc));
+        hosted->last_error = *errmsg;
         return rc;
     }
-    log_info("this node runs no sentinel any more");
-    duty->post = (struct post){0};
-    duty->failure.text[0] = '\0';
+    log_info("this node no longer runs a sentinel");
+    hosted->state = (struct hosted_state){0};
+    hosted->last_error.text[0] = '\0';
     return 0;
 }
 
-static int obey(struct duty *duty, const struct kv_request *request, struct errmsg *errmsg)
+static int execute(struct hosted_sentinel *hosted, const struct kv_request *request, struct errmsg *errmsg)
 {
     if (!request->name.len)
         return 0;
-    if (duty->options.settings[0])
+    if (hosted->options.settings[0])
         return errmsg_set(errmsg, -EEXIST, "this node runs the sentinel of its configuration, %.200s",
-                          duty->options.settings);
-    return bytes_equal(request->name, bytes_of("none")) ? end(duty, errmsg) : begin(duty, request, errmsg);
+                          hosted->options.settings);
+    return bytes_equal(request->name, bytes_of("none")) ? disable(hosted, errmsg) : enable(hosted, request, errmsg);
 }
 
-static const char *state_of(const struct duty *duty)
+static const char *state_of(const struct hosted_sentinel *hosted)
 {
-    if (duty->options.settings[0])
+    if (hosted->options.settings[0])
         return "configured";
-    return !duty->post.address[0] ? "none" : duty->sentinel ? "running" : "failed";
+    return !hosted->state.address[0] ? "none" : hosted->sentinel ? "running" : "failed";
 }
 
-static void answer(struct duty *duty, struct conn *conn, const struct message *message)
+static void handle_request(struct hosted_sentinel *hosted, struct conn *conn, const struct message *message)
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     struct errmsg errmsg = {0};
-    int rc = obey(duty, &message->request, &errmsg);
-    fields_text(&fields, "state", "%s", state_of(duty));
-    fields_bytes(&fields, "address", bytes_of(duty->post.address));
-    fields_bytes(&fields, "note", bytes_of(duty->failure.text));
+    int rc = execute(hosted, &message->request, &errmsg);
+    fields_text(&fields, "state", "%s", state_of(hosted));
+    fields_bytes(&fields, "address", bytes_of(hosted->state.address));
+    fields_bytes(&fields, "note", bytes_of(hosted->last_error.text));
     if (rc == 0)
         rc = fields_finish(&fields, &reply);
     if (rc < 0)
         kv_reply_fail(&reply, rc, "duty: %s", errmsg.text[0] ? errmsg.text : error_text(rc));
-    conn->internal = true; /* the answer tells nothing of the store */
+    conn->internal = true; /* the reply contains no store data */
     rc = encode_reply(&conn->out, message->id, &reply);
     if (rc < 0)
         conn_close(conn, rc);
@@ -326,84 +336,86 @@ static void answer(struct duty *duty, struct conn *conn, const struct message *m
 
 static void on_message(struct service *service, struct conn *conn, const struct message *message)
 {
-    struct duty *duty = (struct duty *)service;
+    struct hosted_sentinel *hosted = (struct hosted_sentinel *)service;
     if (message->request.op != KV_OP_DUTY)
-        duty->options.other->on_message(duty->options.other, conn, message);
+        hosted->options.other->on_message(hosted->options.other, conn, message);
     else if (message->type == MESSAGE_REQUEST)
-        answer(duty, conn, message);
+        handle_request(hosted, conn, message);
 }
 
 static void on_close(struct service *service, struct conn *conn)
 {
-    struct service *other = ((struct duty *)service)->options.other;
+    struct service *other = ((struct hosted_sentinel *)service)->options.other;
     other->on_close(other, conn);
 }
 
-/* --- start and end ------------------------------------------------------------------------------------------------ */
+/* --- startup and shutdown --- */
 
-/* The other sentinels know this one by its address, so the settings can change only the port that it listens on. */
-static void apply_port_settings(struct duty *duty)
+/* The other sentinels have this sentinel's announced address in their list, so the settings can change only its listen
+ * port. */
+static void apply_port_settings(struct hosted_sentinel *hosted)
 {
-    const struct duty_options *options = &duty->options;
+    const struct hosted_sentinel_options *options = &hosted->options;
     if (!has_fixed_port(options))
         return;
     int port = preferred_port(options), announced_port = options->announced_port ? options->announced_port : port;
-    if (announced_port != announced_port_of(&duty->post))
+    if (announced_port != announced_port_of(&hosted->state))
         log_warning("the sentinel of this node stays at %s, although the settings announce port %d. To move it, stop "
                     "the node, remove '%s', start the node, and run `kv sentinel remove %s` and `kv cluster rebalance`",
-                    duty->post.address, announced_port, duty->dir, duty->post.address);
+                    hosted->state.address, announced_port, hosted->dir, hosted->state.address);
     else if (port <= UINT16_MAX)
-        duty->post.listen_port = port;
+        hosted->state.listen_port = port;
 }
 
-static void recall_post(struct duty *duty)
+static void restore_sentinel(struct hosted_sentinel *hosted)
 {
-    int rc = duty->options.dir[0] ? load_post(duty->dir, &duty->post) : -ENOENT;
+    int rc = hosted->options.dir[0] ? load_state(hosted->dir, &hosted->state) : -ENOENT;
     if (rc == 0)
-        apply_port_settings(duty);
+        apply_port_settings(hosted);
     if (rc == 0)
-        on_retry(&duty->retry);
+        on_retry(&hosted->retry);
     else if (rc != -ENOENT && rc != -ENOTDIR)
-        log_warning("this node runs no sentinel, since '%s/" DUTY_FILE "' cannot be read: %s; remove that folder, and "
-                    "see `kv cluster check`",
-                    duty->dir, error_text(rc));
+        log_warning("this node runs no sentinel, since '%s/" STATE_FILE
+                    "' cannot be read: %s; remove that directory, and see `kv cluster check`",
+                    hosted->dir, error_text(rc));
 }
 
-int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, struct errmsg *errmsg)
+int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *options,
+                        struct hosted_sentinel **ret_hosted, struct errmsg *errmsg)
 {
-    struct duty *duty = calloc(1, sizeof *duty);
-    if (!duty)
+    struct hosted_sentinel *hosted = calloc(1, sizeof *hosted);
+    if (!hosted)
         return errmsg_set(errmsg, -ENOMEM, "%s", error_text(-ENOMEM));
-    duty->service = (struct service){on_message, on_close};
-    duty->options = *options;
-    snprintf(duty->dir, sizeof duty->dir, "%.4000s/sentinel", options->dir);
-    snprintf(duty->gone, sizeof duty->gone, "%s.gone", duty->dir);
+    hosted->service = (struct service){on_message, on_close};
+    hosted->options = *options;
+    snprintf(hosted->dir, sizeof hosted->dir, "%.4000s/sentinel", options->dir);
+    snprintf(hosted->trash_dir, sizeof hosted->trash_dir, "%s.gone", hosted->dir);
     int rc = options->settings[0]
-                 ? embedded_sentinel_new(options->settings, options->dir, options->auth, &duty->sentinel, errmsg)
+                 ? embedded_sentinel_new(options->settings, options->dir, options->auth, &hosted->sentinel, errmsg)
                  : 0;
     if (rc < 0) {
-        free(duty);
+        free(hosted);
         return rc;
     }
-    uv_timer_init(loop, &duty->retry);
-    duty->retry.data = duty;
-    if (!duty->sentinel && !options->votes_are_stale)
-        recall_post(duty);
-    *ret_duty = duty;
+    uv_timer_init(loop, &hosted->retry);
+    hosted->retry.data = hosted;
+    if (!hosted->sentinel && !options->votes_are_stale)
+        restore_sentinel(hosted);
+    *ret_hosted = hosted;
     return 0;
 }
 
-struct service *duty_service(struct duty *duty) { return &duty->service; }
+struct service *hosted_sentinel_service(struct hosted_sentinel *hosted) { return &hosted->service; }
 
-void duty_close(struct duty *duty)
+void hosted_sentinel_close(struct hosted_sentinel *hosted)
 {
-    if (duty)
-        uv_close((uv_handle_t *)&duty->retry, NULL);
+    if (hosted)
+        uv_close((uv_handle_t *)&hosted->retry, NULL);
 }
 
-void duty_free(struct duty *duty)
+void hosted_sentinel_free(struct hosted_sentinel *hosted)
 {
-    if (duty)
-        embedded_sentinel_free(duty->sentinel);
-    free(duty);
+    if (hosted)
+        embedded_sentinel_free(hosted->sentinel);
+    free(hosted);
 }

@@ -1,11 +1,14 @@
-/* A node's duty as a sentinel: the sentinel inside kvcored, which its configuration names or `kv cluster` asks for.
+/* Manages the sentinel that runs inside kvcored, either from the node's configuration or at the request of `kv
+ * cluster`.
  *
- * The operation `duty` starts one without any settings. It listens on the node's hosts, at the node's port plus
- * DUTY_PORT_OFFSET or else at one that the system chooses, and has the node's password, users and TLS. The file
- * `sentinel/duty` in the data directory has its address and the sentinels that it was to join, so that it starts again
- * with the node. That file lies beside the votes: a node that has lost those does not found registers anew by itself.
+ * The operation `duty` starts a sentinel without a configuration file. That sentinel listens on the node's hosts, at
+ * the node's port plus HOSTED_SENTINEL_PORT_OFFSET or, if that is taken, at an ephemeral port. It uses the node's
+ * password, users and TLS settings. The file `sentinel/duty` in the data directory records its address and the
+ * sentinels to join, so that it restarts with the node. The file is stored with the Paxos votes, so a node that has
+ * lost its votes does not bootstrap new registers by itself.
  *
- * If either port is configured, the system never chooses one: a port forwarder or a firewall would not know it.
+ * If `port` or `announced_port` is set, an ephemeral port is never used, because port forwarding and firewall rules
+ * would not cover it.
  */
 #ifndef KV_SENTINEL_HOSTED_SENTINEL_H
 #define KV_SENTINEL_HOSTED_SENTINEL_H
@@ -16,32 +19,34 @@
 #include "kvcore/net/socket_address.h"
 #include "kvcore/topology/address.h"
 
-enum { DUTY_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
+enum { HOSTED_SENTINEL_PORT_OFFSET = KV_SENTINEL_PORT_DEFAULT - KV_PORT_DEFAULT };
 
-struct duty;
+struct hosted_sentinel;
 
-/* All is borrowed until the duty is freed. */
-struct duty_options {
-    const char *settings; /* the file of a configured sentinel; "": none */
+/* All pointers are borrowed until hosted_sentinel_free. */
+struct hosted_sentinel_options {
+    const char *settings; /* path of the sentinel's configuration file, or "" */
     const char *dir;
     const struct auth_config *auth;
-    const struct address *listen; /* of the node */
+    const struct address *listen; /* the node's listen addresses */
     unsigned listen_count;
-    const union socket_address *bound; /* for each of `listen` */
-    int port;                          /* on which the sentinel listens; 0: the default */
-    int announced_port;                /* at which other hosts reach it; 0: the port that it listens on */
-    bool votes_are_stale;              /* the directory is a copy: the remembered sentinel does not start */
-    struct service *other;             /* gets all other operations */
+    const union socket_address *bound; /* the bound address for each entry of `listen` */
+    int port;                          /* port to listen on; 0 for the default */
+    int announced_port;                /* port at which other hosts reach the sentinel; 0 if the same */
+    bool votes_are_stale;              /* the data directory is a copy, so the saved sentinel must not start */
+    struct service *other;             /* handles all operations except `duty` */
 };
 
-/* Starts the sentinel that is configured or remembered. Negative with a sentence in `errmsg`. A remembered one that
- * cannot start is no error: it is tried again each second, while the node serves. */
-int duty_new(uv_loop_t *loop, const struct duty_options *options, struct duty **ret_duty, struct errmsg *errmsg);
-struct service *duty_service(struct duty *duty);
+/* Starts the configured or saved sentinel, if any. Returns a negative error and sets `errmsg` on failure. A saved
+ * sentinel that cannot start is not an error: it is retried every second while the node serves. */
+int hosted_sentinel_new(uv_loop_t *loop, const struct hosted_sentinel_options *options,
+                        struct hosted_sentinel **ret_hosted, struct errmsg *errmsg);
+struct service *hosted_sentinel_service(struct hosted_sentinel *hosted);
 
-/* Lets the loop end; the sentinel goes on in its own thread. Accepts NULL. */
-void duty_close(struct duty *duty);
-/* Stops the sentinel, after the loop has ended. Accepts NULL. */
-void duty_free(struct duty *duty);
+/* Closes the handles on the node's loop, so that the loop can end. The sentinel keeps running in its own thread.
+ * Accepts NULL. */
+void hosted_sentinel_close(struct hosted_sentinel *hosted);
+/* Stops the sentinel. Call this after the loop has ended. Accepts NULL. */
+void hosted_sentinel_free(struct hosted_sentinel *hosted);
 
 #endif

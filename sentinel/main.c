@@ -1,6 +1,6 @@
-/* kvsentinel: reads its settings, starts a sentinel, says that it is ready, and runs until SIGTERM, SIGINT or SIGHUP.
+/* kvsentinel: reads its settings, starts a sentinel, prints a ready line, and runs until SIGTERM, SIGINT or SIGHUP.
  *
- * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ * Exit status: 0 after a requested shutdown, 1 if startup fails, 2 for a usage error.
  */
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"
@@ -28,7 +28,7 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
 {
     const char **path = state->input;
     if (key == 'h')
-        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* and exits */
+        argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* does not return */
     if (key == ARGP_KEY_END && !*path)
         argp_error(state, "name the configuration file: kvsentinel -c /etc/kvfs/kvsentinel.conf");
     if (key != 'c' && key != ARGP_KEY_ARG)
@@ -74,7 +74,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
         return rc;
     rc = shutdown_signals_start(&daemon->signals, &daemon->loop, stop, daemon);
     if (rc < 0) {
-        errmsg_set(errmsg, rc, "signals cannot be watched: %s", error_text(rc));
+        errmsg_set(errmsg, rc, "cannot install signal handlers: %s", error_text(rc));
         stop(daemon);
         return rc;
     }

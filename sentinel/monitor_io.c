@@ -1,183 +1,185 @@
-/* Carries out what a shard's monitor says: with its nodes, the other sentinels and the register. */
+/* Performs the actions of a shard's monitor: probes its nodes, requests votes from the other sentinels, and calls the
+ * register.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 #include "sentinel/sentinel_internal.h"
 
 #include <stdlib.h>
 
-/* A question to a node that has no answer yet. */
-struct probe {
-    struct watching *watching;
+/* A status request in flight to a node. */
+struct node_probe {
+    struct monitor_io *io;
     uint64_t epoch;
     char address[MEMBER_ADDRESS_BYTES];
 };
 
 static void on_timer(uv_timer_t *timer);
 
-/* By the timer, so that reports which come together make one step. */
-void watching_wake(struct watching *watching)
+/* Uses the timer, so that inputs that arrive together cause a single step. */
+void monitor_io_wake(struct monitor_io *io)
 {
-    if (!watching->sentinel->closing && !watching->is_retired)
-        uv_timer_start(&watching->timer, on_timer, 0, 0);
+    if (!io->sentinel->closing && !io->is_retired)
+        uv_timer_start(&io->timer, on_timer, 0, 0);
 }
 
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
-/* After addresses were swapped, a member of one shard replies to the monitor of another. */
-static void report_to_own_monitor(const struct probe *probe, const struct member_status *standing)
+/* If nodes have swapped addresses, a member of one shard replies to the monitor of another. */
+static void report_to_own_monitor(const struct node_probe *probe, const struct member_status *status)
 {
-    const struct sentinel_group *home = &standing->membership.group;
-    if (!home->registers_id || strcmp(home->name, probe->watching->settings.name) == 0)
+    const struct sentinel_group *group = &status->membership.group;
+    if (!group->registers_id || strcmp(group->name, probe->io->settings.name) == 0)
         return;
-    struct watching *own = sentinel_find(probe->watching->sentinel, bytes_of(home->name));
+    struct monitor_io *own = sentinel_find(probe->io->sentinel, bytes_of(group->name));
     if (own)
-        monitor_located(&own->monitor, standing->node, probe->address, clock_now_ms());
+        monitor_on_address(&own->monitor, status->node, probe->address, clock_now_ms());
 }
 
-static void on_standing(void *user, const struct kv_reply *reply)
+static void on_status(void *user, const struct kv_reply *reply)
 {
-    struct probe *probe = user;
-    struct monitor *monitor = &probe->watching->monitor;
+    struct node_probe *probe = user;
+    struct monitor *monitor = &probe->io->monitor;
     struct monitor_node *node;
-    struct member_status standing;
+    struct member_status status;
     if (reply->error)
-        monitor_missed(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
-    else if (member_status_decode(kv_reply_bytes(reply), &standing) < 0)
-        monitor_missed(monitor, probe->address, "its answer is of another version of kvfs");
-    else if ((node = monitor_heard(monitor, probe->address, probe->epoch, &standing, clock_now_ms()))) {
-        node->clock_ahead_ms = standing.time_ms ? standing.time_ms - sentinel_wall_ms() : 0;
-        report_to_own_monitor(probe, &standing);
+        monitor_on_node_error(monitor, probe->address, reply->text[0] ? reply->text : error_text(reply->error));
+    else if (member_status_decode(kv_reply_bytes(reply), &status) < 0)
+        monitor_on_node_error(monitor, probe->address, "its reply is from another version of kvfs");
+    else if ((node = monitor_on_status(monitor, probe->address, probe->epoch, &status, clock_now_ms()))) {
+        node->clock_ahead_ms = status.time_ms ? status.time_ms - sentinel_wall_ms() : 0;
+        report_to_own_monitor(probe, &status);
     }
-    watching_wake(probe->watching);
+    monitor_io_wake(probe->io);
     free(probe);
 }
 
-static void ask_node(struct watching *watching, uint32_t at)
+static void probe_node(struct monitor_io *io, uint32_t at)
 {
-    const char *address = watching->monitor.nodes[at].address;
-    struct probe *probe = malloc(sizeof *probe);
-    struct status_request question;
+    const char *address = io->monitor.nodes[at].address;
+    struct node_probe *probe = malloc(sizeof *probe);
+    struct status_request query;
     struct buf bytes = {0};
-    monitor_question(&watching->monitor, at, &question);
-    int rc = probe ? status_request_encode(&bytes, &question) : -ENOMEM;
+    monitor_build_request(&io->monitor, at, &query);
+    int rc = probe ? status_request_encode(&bytes, &query) : -ENOMEM;
     if (rc == 0) {
         const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
-        *probe = (struct probe){.watching = watching, .epoch = question.epoch};
+        *probe = (struct node_probe){.io = io, .epoch = query.epoch};
         memcpy(probe->address, address, sizeof probe->address);
-        rc = peers_call(&watching->sentinel->peers, address, &request, MONITOR_PATIENCE_MS, on_standing, probe);
+        rc = peers_call(&io->sentinel->peers, address, &request, MONITOR_TIMEOUT_MS, on_status, probe);
     }
     buf_close(&bytes);
     if (rc == 0)
         return;
     free(probe);
-    monitor_missed(&watching->monitor, address, error_text(rc));
+    monitor_on_node_error(&io->monitor, address, error_text(rc));
 }
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
 {
-    struct watching *watching = user;
-    struct membership roster;
-    if (watching->sentinel->closing)
+    struct monitor_io *io = user;
+    struct membership membership;
+    if (io->sentinel->closing)
         return;
     if (rc < 0)
-        monitor_refused(&watching->monitor, why, clock_now_ms());
-    else if (membership_from_value(value, &roster) < 0)
-        monitor_refused(&watching->monitor, "the register of this name holds no roster that this kvfs can read",
-                        clock_now_ms());
+        monitor_on_register_error(&io->monitor, reason, clock_now_ms());
+    else if (membership_from_value(value, &membership) < 0)
+        monitor_on_register_error(&io->monitor, "the register of this name holds no membership that this kvfs can read",
+                                  clock_now_ms());
     else
-        monitor_answered(&watching->monitor, &roster, clock_now_ms());
-    watching_wake(watching);
+        monitor_on_register_value(&io->monitor, &membership, clock_now_ms());
+    monitor_io_wake(io);
 }
 
-static void call_register(struct watching *watching, const struct monitor_todo *todo)
+static void call_register(struct monitor_io *io, const struct monitor_actions *actions)
 {
-    struct registers *registers = watching->sentinel->registers;
-    const char *name = watching->monitor.settings->name;
+    struct registers *registers = io->sentinel->registers;
+    const char *name = io->monitor.settings->name;
     struct register_value value;
     struct buf bytes = {0};
-    int rc = todo->swap ? membership_to_value(todo->swap, watching->sentinel->id, &bytes, &value)
-                        : registers->ops->get(registers, name, on_value, watching);
-    if (rc == 0 && todo->swap)
-        rc = registers->ops->swap(registers, name, todo->expected, &value, on_value, watching);
+    int rc = actions->swap ? membership_to_value(actions->swap, io->sentinel->id, &bytes, &value)
+                           : registers->ops->get(registers, name, on_value, io);
+    if (rc == 0 && actions->swap)
+        rc = registers->ops->swap(registers, name, actions->expected, &value, on_value, io);
     buf_close(&bytes);
     if (rc < 0)
-        monitor_refused(&watching->monitor, error_text(rc), clock_now_ms());
+        monitor_on_register_error(&io->monitor, error_text(rc), clock_now_ms());
 }
 
 static void on_change(void *user)
 {
-    struct watching *watching = user;
-    monitor_may_have_changed(&watching->monitor);
-    watching_wake(watching);
+    struct monitor_io *io = user;
+    monitor_on_register_hint(&io->monitor);
+    monitor_io_wake(io);
 }
 
 /* --- steps -------------------------------------------------------------------------------------------------------- */
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct watching *watching = timer->data;
-    const struct registers *registers = watching->sentinel->registers;
-    struct monitor_todo todo;
+    struct monitor_io *io = timer->data;
+    const struct registers *registers = io->sentinel->registers;
+    struct monitor_actions actions;
     int64_t now_ms = clock_now_ms();
-    monitor_step(&watching->monitor, registers->id, &registers->sentinels, now_ms, &todo);
+    monitor_step(&io->monitor, registers->id, &registers->sentinels, now_ms, &actions);
     uv_update_time(timer->loop);
-    uv_timer_start(timer, on_timer, (uint64_t)(todo.wake_ms - now_ms), 0);
-    for (uint32_t i = 0; i < watching->monitor.node_count; i++)
-        if (todo.asks & 1u << i)
-            ask_node(watching, i);
-    if (todo.polls)
-        fellows_poll(watching);
-    if (todo.gets || todo.swap)
-        call_register(watching, &todo);
+    uv_timer_start(timer, on_timer, (uint64_t)(actions.wake_ms - now_ms), 0);
+    for (uint32_t i = 0; i < io->monitor.node_count; i++)
+        if (actions.probes & 1u << i)
+            probe_node(io, i);
+    if (actions.request_votes)
+        sentinel_peers_request_votes(io);
+    if (actions.get || actions.swap)
+        call_register(io, &actions);
 }
 
 static void on_event(void *user, const char *event, const char *text)
 {
-    struct watching *watching = user;
-    if (!watching->is_retired)
-        sentinel_note(watching->sentinel, watching->monitor.settings->name, event, text);
+    struct monitor_io *io = user;
+    if (!io->is_retired)
+        sentinel_log_event(io->sentinel, io->monitor.settings->name, event, text);
 }
 
-int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings)
+int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *settings)
 {
-    struct watching **all = realloc(sentinel->watchings, (sentinel->watching_count + 1) * sizeof *all);
+    struct monitor_io **all = realloc(sentinel->monitors, (sentinel->monitor_count + 1) * sizeof *all);
     if (!all)
         return -ENOMEM;
-    sentinel->watchings = all;
-    struct watching *watching = calloc(1, sizeof *watching);
-    if (!watching || sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, watching) < 0) {
-        free(watching);
+    sentinel->monitors = all;
+    struct monitor_io *io = calloc(1, sizeof *io);
+    if (!io || sentinel->registers->ops->watch(sentinel->registers, settings->name, on_change, io) < 0) {
+        free(io);
         return -ENOMEM;
     }
-    all[sentinel->watching_count++] = watching;
-    watching->sentinel = sentinel;
-    watching->is_retired = true;
-    uv_timer_init(sentinel->loop, &watching->timer);
-    watching->timer.data = watching;
-    watching_renew(watching, settings);
+    all[sentinel->monitor_count++] = io;
+    io->sentinel = sentinel;
+    io->is_retired = true;
+    uv_timer_init(sentinel->loop, &io->timer);
+    io->timer.data = io;
+    monitor_io_reconfigure(io, settings);
     return 0;
 }
 
-void watching_renew(struct watching *watching, const struct monitor_settings *settings)
+void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings *settings)
 {
-    bool has_same_nodes = memcmp(watching->settings.nodes, settings->nodes, sizeof settings->nodes) == 0;
-    if (!watching->is_retired && has_same_nodes)
+    bool has_same_nodes = memcmp(io->settings.nodes, settings->nodes, sizeof settings->nodes) == 0;
+    if (!io->is_retired && has_same_nodes)
         return;
-    watching->settings = *settings;
-    if (watching->is_retired)
-        monitor_init(&watching->monitor, &watching->settings, on_event, watching, clock_now_ms());
-    else if (!watching->monitor.roster.config.version)
-        monitor_list_nodes(&watching->monitor);
-    watching->is_retired = false;
-    watching_wake(watching);
+    io->settings = *settings;
+    if (io->is_retired)
+        monitor_init(&io->monitor, &io->settings, on_event, io, clock_now_ms());
+    else if (!io->monitor.membership.config.version)
+        monitor_list_nodes(&io->monitor);
+    io->is_retired = false;
+    monitor_io_wake(io);
 }
 
-void watching_retire(struct watching *watching)
+void monitor_io_retire(struct monitor_io *io)
 {
-    if (!monitor_is_dormant(&watching->monitor))
-        on_event(watching, "left", "the shard is not in the slot map any more");
-    watching->is_retired = true;
-    uv_timer_stop(&watching->timer);
+    if (!monitor_is_inactive(&io->monitor))
+        on_event(io, "left", "the shard is no longer in the slot map");
+    io->is_retired = true;
+    uv_timer_stop(&io->timer);
 }

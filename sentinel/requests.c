@@ -1,4 +1,6 @@
-/* What clients, nodes and other sentinels ask of a sentinel. docs/reference/protocol.md describes each operation. */
+/* Handles the requests that clients, nodes and other sentinels send to a sentinel. docs/reference/operations.md
+ * describes each operation.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/base/version.h"
 #include "kvcore/net/endpoint.h"
@@ -11,39 +13,39 @@
 #include <stdlib.h>
 
 static const char no_store[] = "this is a sentinel, which has no keys; name the store as kv+sentinel://HOST:PORT/NAME";
-static const char no_feed[] = "this is a sentinel; `replica-of` needs the port of a node, 7400 by default";
+static const char no_replication[] = "this is a sentinel; `replica-of` needs the port of a node, 7400 by default";
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies --- */
 
-static void send_reply(struct caller *caller, uint32_t id, const struct kv_reply *reply)
+static void send_reply(struct sentinel_conn *client, uint32_t id, const struct kv_reply *reply)
 {
-    int rc = encode_reply(&caller->conn.out, id, reply);
+    int rc = encode_reply(&client->conn.out, id, reply);
     if (rc < 0)
-        conn_close(&caller->conn, rc);
+        conn_close(&client->conn, rc);
     else
-        conn_flush_soon(&caller->conn);
+        conn_flush_soon(&client->conn);
 }
 
-/* `kind`: KV_REPLY_BYTES or KV_REPLY_TEXT. */
-static void send_piece(struct caller *caller, uint32_t id, enum kv_reply_kind kind, struct bytes piece)
+/* `kind` is KV_REPLY_BYTES or KV_REPLY_TEXT. */
+static void send_piece(struct sentinel_conn *client, uint32_t id, enum kv_reply_kind kind, struct bytes piece)
 {
-    send_reply(caller, id, &(struct kv_reply){.kind = kind, .pieces = &piece, .count = 1, .bytes = piece.len});
+    send_reply(client, id, &(struct kv_reply){.kind = kind, .pieces = &piece, .count = 1, .bytes = piece.len});
 }
 
-static void send_error(struct caller *caller, uint32_t id, int error, const char *text)
+static void send_error(struct sentinel_conn *client, uint32_t id, int error, const char *text)
 {
     struct kv_reply reply = {0};
     kv_reply_fail(&reply, error, "%s", text ? text : error_text(error));
-    send_reply(caller, id, &reply);
+    send_reply(client, id, &reply);
 }
 
-/* Sends what was encoded into `bytes` with the result `rc`, and frees that. */
-static void send_bytes(struct caller *caller, uint32_t id, int rc, struct buf *bytes)
+/* Sends `bytes`, or the error `rc` if encoding them failed. Frees `bytes`. */
+static void send_bytes(struct sentinel_conn *client, uint32_t id, int rc, struct buf *bytes)
 {
     if (rc < 0)
-        send_error(caller, id, rc, NULL);
+        send_error(client, id, rc, NULL);
     else
-        send_piece(caller, id, KV_REPLY_BYTES, buf_bytes(bytes));
+        send_piece(client, id, KV_REPLY_BYTES, buf_bytes(bytes));
     buf_close(bytes);
 }
 
@@ -53,61 +55,62 @@ static struct kv_fields begin_fields(struct sentinel *sentinel)
     return (struct kv_fields){.rows = &sentinel->rows, .text = &sentinel->text};
 }
 
-static void send_fields(struct caller *caller, const struct message *message, struct kv_fields *fields)
+static void send_fields(struct sentinel_conn *client, const struct message *message, struct kv_fields *fields)
 {
     struct kv_reply reply = {0};
     bool has_rows = kv_op_info(message->request.op)->reply == KV_REPLY_ROWS;
     int rc = has_rows ? fields_finish_rows(fields, &reply) : fields_finish(fields, &reply);
     if (rc < 0)
-        send_error(caller, message->id, rc, NULL);
+        send_error(client, message->id, rc, NULL);
     else
-        send_reply(caller, message->id, &reply);
+        send_reply(client, message->id, &reply);
 }
 
-/* NULL: there is no such shard, and the request has its answer. */
-static const struct watching *find_or_refuse(struct caller *caller, uint32_t id, struct bytes name)
+/* Returns the shard's monitor. If there is none, replies with an error and returns NULL. */
+static const struct monitor_io *find_or_reject(struct sentinel_conn *client, uint32_t id, struct bytes name)
 {
-    const struct settings *settings = caller->sentinel->settings;
-    const char *cluster = caller->sentinel->charting.map ? CLUSTER_REGISTER " and its shards" : "";
-    const struct watching *watching = sentinel_find(caller->sentinel, name);
+    const struct settings *settings = client->sentinel->settings;
+    const char *cluster = client->sentinel->discovery.map ? CLUSTER_REGISTER " and its shards" : "";
+    const struct monitor_io *io = sentinel_find(client->sentinel, name);
     char text[ERROR_TEXT_BYTES];
-    if (watching)
-        return watching;
-    size_t len = (size_t)snprintf(text, sizeof text, "this sentinel watches no shard '%.*s'%s%s",
+    if (io)
+        return io;
+    size_t len = (size_t)snprintf(text, sizeof text, "this sentinel monitors no shard '%.*s'%s%s",
                                   register_name_is_valid(name) ? (int)name.len : 0, name.len ? name.data : "",
                                   settings->monitor_count || cluster[0] ? ", only " : ", and no other", cluster);
     for (unsigned i = 0; i < settings->monitor_count && len < sizeof text; i++)
         len += (size_t)snprintf(text + len, sizeof text - len, "%s%s", i || cluster[0] ? ", " : "",
                                 settings->monitors[i].name);
-    send_error(caller, id, -ENOENT, text);
+    send_error(client, id, -ENOENT, text);
     return NULL;
 }
 
 /* --- hello -------------------------------------------------------------------------------------------------------- */
 
-/* Redirects a client that has given `replica`, with the ids that it must find at the address; an id may be 0. An error
- * cannot carry them: released clients reject one with further elements. */
-static void send_redirect(struct caller *caller, const struct message *message, const char *primary, uint64_t shard,
-                          uint64_t cluster)
+/* Redirects a client that sent the option `replica`, and includes the shard and cluster ids to expect at the address;
+ * either may be 0. An error reply cannot carry the ids, because released clients reject errors with extra elements. */
+static void send_redirect(struct sentinel_conn *client, const struct message *message, const char *primary,
+                          uint64_t shard, uint64_t cluster)
 {
-    struct kv_fields fields = begin_fields(caller->sentinel);
+    struct kv_fields fields = begin_fields(client->sentinel);
     fields_text(&fields, "server", "kvsentinel");
     fields_text(&fields, "primary", "%s", primary);
     if (shard)
         fields_number(&fields, "shard", shard);
     if (cluster)
         fields_number(&fields, "cluster", cluster);
-    send_fields(caller, message, &fields);
+    send_fields(client, message, &fields);
 }
 
-static void name_primary(struct caller *caller, const struct message *message, const struct monitor *monitor)
+static void redirect_to_primary(struct sentinel_conn *client, const struct message *message,
+                                const struct monitor *monitor)
 {
-    const struct slot_map *map = caller->sentinel->charting.map;
-    const char *primary = monitor_entrance(monitor), *name = monitor->settings->name;
+    const struct slot_map *map = client->sentinel->discovery.map;
+    const char *primary = monitor_client_address(monitor), *name = monitor->settings->name;
     struct kv_reply reply = {.primary = bytes_of(primary)};
     if (primary[0] && message->request.options & KV_OPT_REPLICA) {
-        bool is_single_node = monitor_is_dormant(monitor);
-        send_redirect(caller, message, primary, is_single_node ? 0 : monitor->roster.shard,
+        bool is_single_node = monitor_is_inactive(monitor);
+        send_redirect(client, message, primary, is_single_node ? 0 : monitor->membership.shard,
                       is_single_node && map ? map->cluster : 0);
         return;
     }
@@ -115,115 +118,117 @@ static void name_primary(struct caller *caller, const struct message *message, c
         kv_reply_fail(&reply, KV_MOVED, "hello: the primary of %s is %s", name, primary);
     else
         kv_reply_fail(&reply, KV_MOVED, "hello: no primary of %s serves: %s", name,
-                      monitor->note[0] ? monitor->note : "the sentinels are looking for one");
-    send_reply(caller, message->id, &reply);
+                      monitor->blocked_reason[0] ? monitor->blocked_reason : "the sentinels are looking for one");
+    send_reply(client, message->id, &reply);
 }
 
-/* Does the name mean the whole cluster? A sentinel that cannot read the register does not know that there is none. */
-static bool names_cluster(struct sentinel *sentinel, struct bytes name)
+/* Returns whether the name refers to the whole cluster. A sentinel that cannot read the register assumes that a cluster
+ * may exist. */
+static bool is_cluster_name(struct sentinel *sentinel, struct bytes name)
 {
     return bytes_equal(name, bytes_of(CLUSTER_REGISTER)) && !sentinel_find(sentinel, name) &&
-           (sentinel->charting.map || !sentinel->charting.has_read);
+           (sentinel->discovery.map || !sentinel->discovery.has_read);
 }
 
-static void name_entrance(struct caller *caller, const struct message *message)
+static void redirect_to_cluster(struct sentinel_conn *client, const struct message *message)
 {
-    const char *node = caller->sentinel->charting.map ? charting_entrance(caller->sentinel) : "";
+    const char *node = client->sentinel->discovery.map ? discovery_client_address(client->sentinel) : "";
     struct kv_reply reply = {.primary = bytes_of(node)};
     if (node[0] && message->request.options & KV_OPT_REPLICA) {
-        send_redirect(caller, message, node, 0, caller->sentinel->charting.map->cluster);
+        send_redirect(client, message, node, 0, client->sentinel->discovery.map->cluster);
         return;
     }
     if (node[0])
         kv_reply_fail(&reply, KV_MOVED, "hello: %s serves the cluster", node);
     else
         kv_reply_fail(&reply, KV_MOVED, "hello: no node of the cluster is known to serve");
-    send_reply(caller, message->id, &reply);
+    send_reply(client, message->id, &reply);
 }
 
-static void on_hello(struct caller *caller, const struct message *message)
+static void on_hello(struct sentinel_conn *client, const struct message *message)
 {
     const struct kv_request *request = &message->request;
-    const struct watching *watching;
-    if (request->options & KV_OPT_MONITOR && names_cluster(caller->sentinel, request->after)) {
-        name_entrance(caller, message);
+    const struct monitor_io *io;
+    if (request->options & KV_OPT_MONITOR && is_cluster_name(client->sentinel, request->after)) {
+        redirect_to_cluster(client, message);
     } else if (request->options & KV_OPT_MONITOR) {
-        if ((watching = find_or_refuse(caller, message->id, request->after)))
-            name_primary(caller, message, &watching->monitor);
+        if ((io = find_or_reject(client, message->id, request->after)))
+            redirect_to_primary(client, message, &io->monitor);
     } else if (request->options & (KV_OPT_LEASE | KV_OPT_SESSION)) {
-        send_error(caller, message->id, -ENOTSUP, no_store);
+        send_error(client, message->id, -ENOTSUP, no_store);
     } else {
-        struct kv_fields fields = begin_fields(caller->sentinel);
+        struct kv_fields fields = begin_fields(client->sentinel);
         fields_text(&fields, "server", "kvsentinel");
         fields_text(&fields, "version", "%s", KVFS_VERSION);
         fields_number(&fields, "protocol", 1);
-        fields_number(&fields, "registers", caller->sentinel->registers->id);
-        send_fields(caller, message, &fields);
+        fields_number(&fields, "registers", client->sentinel->registers->id);
+        send_fields(client, message, &fields);
     }
 }
 
 /* --- the registers ------------------------------------------------------------------------------------------------ */
 
-static struct pending *pending_new(struct caller *caller, uint32_t id)
+static struct pending *pending_new(struct sentinel_conn *client, uint32_t id)
 {
     struct pending *pending = malloc(sizeof *pending);
     if (!pending) {
-        send_error(caller, id, -ENOMEM, NULL);
+        send_error(client, id, -ENOMEM, NULL);
         return NULL;
     }
-    *pending = (struct pending){.caller = caller, .id = id};
-    LIST_INSERT_HEAD(&caller->pendings, pending, list);
+    *pending = (struct pending){.client = client, .id = id};
+    LIST_INSERT_HEAD(&client->pending_requests, pending, list);
     return pending;
 }
 
 static void pending_free(struct pending *pending)
 {
-    if (pending->caller)
+    if (pending->client)
         LIST_REMOVE(pending, list);
     free(pending);
 }
 
-/* KV_BUSY stands for every failure of the registers: their -ETIMEDOUT would look like this sentinel's silence. */
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+/* Every register failure is reported as KV_BUSY, because -ETIMEDOUT would suggest that this sentinel is
+ * unresponsive. */
+static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
 {
     struct pending *pending = user;
     struct buf bytes = {0};
-    if (pending->caller && rc < 0)
-        send_error(pending->caller, pending->id, KV_BUSY, why);
-    else if (pending->caller)
-        send_bytes(pending->caller, pending->id, register_value_encode(&bytes, value), &bytes);
+    if (pending->client && rc < 0)
+        send_error(pending->client, pending->id, KV_BUSY, reason);
+    else if (pending->client)
+        send_bytes(pending->client, pending->id, register_value_encode(&bytes, value), &bytes);
     pending_free(pending);
 }
 
-/* Tells the shard's monitor where the member is that asks. */
-static void locate(const struct caller *caller, const struct register_request *request)
+/* Reports the requesting member's address to its shard's monitor. */
+static void report_member_address(const struct sentinel_conn *client, const struct register_request *request)
 {
-    struct watching *watching = sentinel_find(caller->sentinel, bytes_of(request->name));
+    struct monitor_io *io = sentinel_find(client->sentinel, bytes_of(request->name));
     char address[MEMBER_ADDRESS_BYTES] = "", *port;
     uv_os_fd_t fd;
-    if (!watching || !request->node || uv_fileno(&caller->conn.handle, &fd) < 0)
+    if (!io || !request->node || uv_fileno(&client->conn.handle, &fd) < 0)
         return;
     if (request->address[0] == ':')
         endpoint_of_peer(fd, address, sizeof address);
     port = strrchr(address, ':') ? strrchr(address, ':') : address;
     snprintf(port, (size_t)(address + sizeof address - port), "%s", request->address);
-    monitor_located(&watching->monitor, request->node, address, clock_now_ms());
+    monitor_on_address(&io->monitor, request->node, address, clock_now_ms());
 }
 
-static void on_register(struct caller *caller, const struct message *message)
+static void on_register(struct sentinel_conn *client, const struct message *message)
 {
-    struct registers *registers = caller->sentinel->registers;
+    struct registers *registers = client->sentinel->registers;
     struct register_request request;
     struct pending *pending;
     if (register_request_decode(message->request.value, &request) < 0) {
-        send_error(caller, message->id, -EPROTO, "register: the request is not valid, or of another version of kvfs");
+        send_error(client, message->id, -EPROTO, "register: the request is not valid, or of another version of kvfs");
     } else if (request.registers_id && request.registers_id != registers->id) {
-        send_error(caller, message->id, KV_BUSY,
-                   registers->id ? "these are not the sentinels that have watched the shard; if those are gone for "
-                                   "good, `kv sentinel release`, asked of the primary, frees it"
-                                 : registers->trouble);
-    } else if ((pending = pending_new(caller, message->id))) {
-        locate(caller, &request);
+        send_error(client, message->id, KV_BUSY,
+                   registers->id ? "these are not the sentinels that monitored the shard; if those are permanently "
+                                   "gone, run `kv sentinel release` at the primary"
+                                 : registers->last_error);
+    } else if ((pending = pending_new(client, message->id))) {
+        report_member_address(client, &request);
         int rc = request.value.version ? registers->ops->swap(registers, request.name, request.expected, &request.value,
                                                               on_value, pending)
                                        : registers->ops->get(registers, request.name, on_value, pending);
@@ -235,22 +240,22 @@ static void on_register(struct caller *caller, const struct message *message)
 static void on_changed(void *user, int rc, const char *text)
 {
     struct pending *pending = user;
-    if (pending->caller && rc == 0)
-        fellows_follow_list(pending->caller->sentinel);
-    if (pending->caller && rc < 0)
-        send_error(pending->caller, pending->id, rc == -EINVAL || rc == -ENOENT ? rc : -EBUSY, text);
-    else if (pending->caller)
-        send_piece(pending->caller, pending->id, KV_REPLY_TEXT, bytes_of(text));
+    if (pending->client && rc == 0)
+        sentinel_peers_sync_list(pending->client->sentinel);
+    if (pending->client && rc < 0)
+        send_error(pending->client, pending->id, rc == -EINVAL || rc == -ENOENT ? rc : -EBUSY, text);
+    else if (pending->client)
+        send_piece(pending->client, pending->id, KV_REPLY_TEXT, bytes_of(text));
     pending_free(pending);
 }
 
-static void on_change_members(struct caller *caller, const struct message *message)
+static void on_change_members(struct sentinel_conn *client, const struct message *message)
 {
-    struct registers *registers = caller->sentinel->registers;
+    struct registers *registers = client->sentinel->registers;
     struct bytes name = message->request.name;
     char given[MEMBER_ADDRESS_BYTES + 1], address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
-    struct pending *pending = pending_new(caller, message->id);
+    struct pending *pending = pending_new(client, message->id);
     if (!pending)
         return;
     snprintf(given, sizeof given, "%.*s", (int)name.len, name.len ? name.data : "");
@@ -261,101 +266,102 @@ static void on_change_members(struct caller *caller, const struct message *messa
     int rc = message->request.op == KV_OP_ENROLL ? registers->ops->add(registers, address, on_changed, pending)
                                                  : registers->ops->remove(registers, address, on_changed, pending);
     if (rc < 0)
-        on_changed(pending, rc, rc == KV_BUSY ? "another change of the sentinels is under way; try again" : NULL);
+        on_changed(pending, rc, rc == KV_BUSY ? "another change of the sentinels is in progress; try again" : NULL);
 }
 
-static void try_peer_host(const struct caller *caller)
+static void try_peer_host(const struct sentinel_conn *client)
 {
-    struct registers *registers = caller->sentinel->registers;
+    struct registers *registers = client->sentinel->registers;
     union socket_address peer;
     char host[INET6_ADDRSTRLEN], address[MEMBER_ADDRESS_BYTES];
-    if (!registers->seeks_members || socket_address_of_peer(&caller->conn.handle, &peer) < 0)
+    if (!registers->has_missing_members || socket_address_of_peer(&client->conn.handle, &peer) < 0)
         return;
     socket_address_host(&peer, host);
     member_address_format(host, 0, address);
     registers->ops->try_host(registers, bytes_make(address, (size_t)(strrchr(address, ':') - address)));
 }
 
-static void on_acceptor(struct caller *caller, const struct message *message)
+static void on_acceptor(struct sentinel_conn *client, const struct message *message)
 {
-    struct registers *registers = caller->sentinel->registers;
+    struct registers *registers = client->sentinel->registers;
     struct buf bytes = {0};
-    try_peer_host(caller);
+    try_peer_host(client);
     if (registers->ops->serve)
-        send_bytes(caller, message->id, registers->ops->serve(registers, message->request.value, &bytes), &bytes);
+        send_bytes(client, message->id, registers->ops->serve(registers, message->request.value, &bytes), &bytes);
     else
-        send_error(caller, message->id, -ENOTSUP, "this sentinel keeps its registers in etcd");
-    fellows_follow_list(caller->sentinel);
+        send_error(client, message->id, -ENOTSUP, "this sentinel keeps its registers in etcd");
+    sentinel_peers_sync_list(client->sentinel);
 }
 
-/* --- what it knows ------------------------------------------------------------------------------------------------ */
+/* --- votes and status --- */
 
-static void on_opinion(struct caller *caller, const struct message *message)
+static void on_vote_request(struct sentinel_conn *client, const struct message *message)
 {
-    struct inquiry inquiry;
-    struct opinion opinion;
+    struct vote_request query;
+    struct vote_reply vote;
     struct buf bytes = {0};
-    int rc = inquiry_decode(message->request.value, &inquiry);
+    int rc = vote_request_decode(message->request.value, &query);
     if (rc == 0) {
-        fellows_answer(caller->sentinel, &inquiry, &opinion);
-        rc = opinion_encode(&bytes, &opinion);
+        sentinel_peers_build_reply(client->sentinel, &query, &vote);
+        rc = vote_reply_encode(&bytes, &vote);
     }
-    send_bytes(caller, message->id, rc, &bytes);
+    send_bytes(client, message->id, rc, &bytes);
 }
 
-static void on_sight(struct caller *caller, const struct message *message)
+static void on_status_request(struct sentinel_conn *client, const struct message *message)
 {
-    struct bytes name = names_cluster(caller->sentinel, message->request.name) ? bytes_of("") : message->request.name;
-    const struct watching *only = name.len ? find_or_refuse(caller, message->id, name) : NULL;
-    struct kv_fields fields = begin_fields(caller->sentinel);
+    struct bytes name = is_cluster_name(client->sentinel, message->request.name) ? bytes_of("") : message->request.name;
+    const struct monitor_io *only = name.len ? find_or_reject(client, message->id, name) : NULL;
+    struct kv_fields fields = begin_fields(client->sentinel);
     if (name.len && !only)
         return;
-    fellows_follow_list(caller->sentinel);
-    sight_add_rows(caller->sentinel, &message->request, only, &fields);
-    send_fields(caller, message, &fields);
+    sentinel_peers_sync_list(client->sentinel);
+    status_add_rows(client->sentinel, &message->request, only, &fields);
+    send_fields(client, message, &fields);
 }
 
-static void dispatch(struct caller *caller, const struct message *message)
+static void dispatch(struct sentinel_conn *client, const struct message *message)
 {
     switch (message->request.op) {
     case KV_OP_HELLO:
-        on_hello(caller, message);
+        on_hello(client, message);
         break;
     case KV_OP_PING:
-        send_piece(caller, message->id, KV_REPLY_TEXT, bytes_of("pong"));
+        send_piece(client, message->id, KV_REPLY_TEXT, bytes_of("pong"));
         break;
     case KV_OP_REGISTER:
-        on_register(caller, message);
+        on_register(client, message);
         break;
     case KV_OP_ACCEPTOR:
-        on_acceptor(caller, message);
+        on_acceptor(client, message);
         break;
     case KV_OP_OPINION:
-        on_opinion(caller, message);
+        on_vote_request(client, message);
         break;
     case KV_OP_ENROLL:
     case KV_OP_DISMISS:
-        on_change_members(caller, message);
+        on_change_members(client, message);
         break;
     default:
         if (kv_op_info(message->request.op)->flags & KV_OP_S)
-            on_sight(caller, message);
+            on_status_request(client, message);
         else
-            send_error(caller, message->id, -ENOTSUP, message->request.op == KV_OP_FOLLOW ? no_feed : no_store);
+            send_error(client, message->id, -ENOTSUP, message->request.op == KV_OP_FOLLOW ? no_replication : no_store);
     }
 }
 
 void requests_on_message(struct conn *conn, const struct message *message)
 {
-    struct caller *caller = conn->owner;
+    struct sentinel_conn *client = conn->owner;
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
-    else if (!door_passes(&caller->visitor, message) || message->type == MESSAGE_NOTIFICATION)
+    else if (!door_passes(&client->visitor, message) || message->type == MESSAGE_NOTIFICATION)
         return;
     else if (message->error)
-        send_error(caller, message->id, message->error, message->text);
-    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !door_trusts(&caller->visitor))
-        send_error(caller, message->id, -EACCES, "a sentinel tells users where the primary is; all else needs admin=/");
+        send_error(client, message->id, message->error, message->text);
+    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !door_trusts(&client->visitor))
+        send_error(client, message->id, -EACCES,
+                   "a sentinel only redirects users to the primary; all other requests need admin=/");
     else
-        dispatch(caller, message);
+        dispatch(client, message);
 }

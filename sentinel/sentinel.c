@@ -1,4 +1,4 @@
-/* A sentinel's life, and its connections. */
+/* A sentinel's startup, shutdown and incoming connections. */
 #include "sentinel/sentinel.h"
 
 #include "kvcore/base/container_of.h"
@@ -10,7 +10,7 @@
 
 enum { INPUT_BYTES_MAX = 64 << 20, KEEPALIVE_S = 60 };
 
-static bool is_bad_news(const char *event)
+static bool is_warning(const char *event)
 {
     static const char *const bad[] = {"down",        "quorum", "failover", "loss",
                                       "out-of-sync", "waits",  "silent",   "trouble"};
@@ -20,24 +20,24 @@ static bool is_bad_news(const char *event)
     return false;
 }
 
-void sentinel_note(struct sentinel *sentinel, const char *name, const char *event, const char *text)
+void sentinel_log_event(struct sentinel *sentinel, const char *name, const char *event, const char *text)
 {
-    chronicle_add(&sentinel->chronicle, clock_real_ns(clock_system()), name, event, text);
-    log_line(is_bad_news(event) ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s: %s: %s", name[0] ? name : "sentinels", event,
+    event_log_add(&sentinel->events, clock_real_ns(clock_system()), name, event, text);
+    log_line(is_warning(event) ? LOG_LEVEL_WARNING : LOG_LEVEL_INFO, "%s: %s: %s", name[0] ? name : "sentinels", event,
              text);
 }
 
-struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name)
+struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name)
 {
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        if (!sentinel->watchings[i]->is_retired && bytes_equal(name, bytes_of(sentinel->watchings[i]->settings.name)))
-            return sentinel->watchings[i];
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
+        if (!sentinel->monitors[i]->is_retired && bytes_equal(name, bytes_of(sentinel->monitors[i]->settings.name)))
+            return sentinel->monitors[i];
     return NULL;
 }
 
 struct bytes sentinel_addresses(const struct sentinel *sentinel) { return buf_bytes(&sentinel->addresses); }
 
-/* --- the end ------------------------------------------------------------------------------------------------------ */
+/* --- shutdown --- */
 
 static void finish_if_closed(struct sentinel *sentinel)
 {
@@ -49,10 +49,10 @@ static void finish_if_closed(struct sentinel *sentinel)
     buf_close(&sentinel->addresses);
     buf_close(&sentinel->rows);
     buf_close(&sentinel->text);
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        free(sentinel->watchings[i]);
-    free(sentinel->watchings);
-    slot_map_free(sentinel->charting.map);
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
+        free(sentinel->monitors[i]);
+    free(sentinel->monitors);
+    slot_map_free(sentinel->discovery.map);
     free(sentinel);
 }
 
@@ -81,15 +81,15 @@ static void on_listener_closed(struct listeners *listeners) { finish_if_closed(s
 
 void sentinel_free(struct sentinel *sentinel)
 {
-    struct caller *caller;
+    struct sentinel_conn *client;
     sentinel->closing = true;
-    close_timer(sentinel, &sentinel->roll_call); /* first, so that nothing is freed before the loop turns */
-    for (uint32_t i = 0; i < sentinel->watching_count; i++)
-        close_timer(sentinel, &sentinel->watchings[i]->timer);
-    close_timer(sentinel, &sentinel->charting.timer);
+    close_timer(sentinel, &sentinel->ping_timer); /* first, so that nothing is freed before the next loop iteration */
+    for (uint32_t i = 0; i < sentinel->monitor_count; i++)
+        close_timer(sentinel, &sentinel->monitors[i]->timer);
+    close_timer(sentinel, &sentinel->discovery.timer);
     listeners_close(&sentinel->listeners);
-    LIST_FOREACH(caller, &sentinel->callers, list)
-        conn_close(&caller->conn, 0);
+    LIST_FOREACH(client, &sentinel->clients, list)
+        conn_close(&client->conn, 0);
     sentinel->open += 1 + (sentinel->registers != NULL);
     peers_close(&sentinel->peers, on_part_closed, sentinel);
     if (sentinel->registers)
@@ -98,42 +98,42 @@ void sentinel_free(struct sentinel *sentinel)
 
 /* --- connections -------------------------------------------------------------------------------------------------- */
 
-static void on_caller_closed(struct conn *conn, int error)
+static void on_client_closed(struct conn *conn, int error)
 {
-    struct caller *caller = conn->owner;
-    struct sentinel *sentinel = caller->sentinel;
+    struct sentinel_conn *client = conn->owner;
+    struct sentinel *sentinel = client->sentinel;
     struct pending *pending;
-    door_leave(&caller->visitor, error);
-    LIST_FOREACH(pending, &caller->pendings, list)
-        pending->caller = NULL;
-    LIST_REMOVE(caller, list);
-    sentinel->caller_count--;
-    free(caller);
+    door_leave(&client->visitor, error);
+    LIST_FOREACH(pending, &client->pending_requests, list)
+        pending->client = NULL;
+    LIST_REMOVE(client, list);
+    sentinel->client_count--;
+    free(client);
     on_part_closed(sentinel);
 }
 
-static const struct conn_handler caller_handler = {.on_message = requests_on_message, .on_close = on_caller_closed};
+static const struct conn_handler client_handler = {.on_message = requests_on_message, .on_close = on_client_closed};
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
     struct sentinel *sentinel = sentinel_of(listeners);
-    struct caller *caller = calloc(1, sizeof *caller);
-    if (!caller || conn_init(&caller->conn, &sentinel->hub, unix_socket, &caller_handler, caller) < 0) {
-        free(caller);
+    struct sentinel_conn *client = calloc(1, sizeof *client);
+    if (!client || conn_init(&client->conn, &sentinel->hub, unix_socket, &client_handler, client) < 0) {
+        free(client);
         return -ENOMEM;
     }
-    caller->sentinel = sentinel;
-    LIST_INSERT_HEAD(&sentinel->callers, caller, list);
+    client->sentinel = sentinel;
+    LIST_INSERT_HEAD(&sentinel->clients, client, list);
     sentinel->open++;
-    sentinel->caller_count++;
+    sentinel->client_count++;
     /* A shorter keepalive than a node's: a client that was partitioned reconnects, and never closes this connection. */
-    if (door_accept(sentinel->door, &caller->visitor, &caller->conn, listener, sentinel->caller_count,
+    if (door_accept(sentinel->door, &client->visitor, &client->conn, listener, sentinel->client_count,
                     CONNECTIONS_DEFAULT))
-        uv_tcp_keepalive(&caller->conn.tcp, 1, KEEPALIVE_S);
+        uv_tcp_keepalive(&client->conn.tcp, 1, KEEPALIVE_S);
     return 0;
 }
 
-/* --- the start ---------------------------------------------------------------------------------------------------- */
+/* --- startup --- */
 
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)
 {
@@ -149,11 +149,11 @@ static int start(struct sentinel *sentinel, sentinel_registers_new *registers_ne
     if (rc == 0)
         rc = registers_new(sentinel->loop, settings, &sentinel->registers, errmsg);
     for (uint32_t i = 0; rc == 0 && i < settings->monitor_count; i++)
-        rc = watching_add(sentinel, &settings->monitors[i]);
+        rc = monitor_io_add(sentinel, &settings->monitors[i]);
     if (rc == 0)
-        rc = charting_start(sentinel);
+        rc = discovery_start(sentinel);
     if (rc == 0)
-        fellows_start(sentinel);
+        sentinel_peers_start(sentinel);
     return rc;
 }
 
@@ -175,8 +175,8 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
     sentinel->hub.input_bytes_max = INPUT_BYTES_MAX;
     sentinel->listeners =
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
-    uv_timer_init(loop, &sentinel->roll_call);
-    uv_timer_init(loop, &sentinel->charting.timer);
+    uv_timer_init(loop, &sentinel->ping_timer);
+    uv_timer_init(loop, &sentinel->discovery.timer);
     rc = start(sentinel, registers_new, errmsg);
     if (rc < 0)
         sentinel_free(sentinel);

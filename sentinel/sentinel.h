@@ -1,11 +1,12 @@
-/* A sentinel at work: it listens, shares registers with the others, and has a monitor for each shard.
+/* A running sentinel. It accepts connections, shares the registers with the other sentinels, and runs a monitor for
+ * each shard, which fails the shard over if its primary goes down.
  *
- *   clients, nodes, other sentinels ──> requests.c ──> registers.h <──┐
- *                                           │ status.c, health_check.h       │ get, swap
- *                                           v                         │
- *   other sentinels <── sentinel_peers.c ──────> monitor.h decides <──> monitor_io.c ──> nodes
+ *    clients, nodes, other sentinels ──> requests.c ──> registers.h <──────────┐
+ *                                            │ status.c, health_check.h        │ get, swap
+ *                                            v                                 │
+ *    other sentinels <── sentinel_peers.c ──> monitor.h decides <──> monitor_io.c ──> nodes
  *
- * The shards are those of the settings, and those of the slot map in the registers (discovery.c).
+ * The monitored shards are those in the settings and those in the cluster's slot map (discovery.c).
  */
 #ifndef KV_SENTINEL_SENTINEL_H
 #define KV_SENTINEL_SENTINEL_H
@@ -18,19 +19,19 @@
 
 struct sentinel;
 
-/* Makes registers of one implementation. Negative with a sentence in `errmsg`. */
+/* The constructor of a registers implementation. Returns a negative error and sets `errmsg` on failure. */
 typedef int sentinel_registers_new(uv_loop_t *loop, const struct settings *settings, struct registers **ret_registers,
                                    struct errmsg *errmsg);
 
-/* Starts a sentinel; `settings` are borrowed until it is freed. Negative with a sentence in `errmsg`: then the loop has
- * to run until it ends, which frees what was begun. */
+/* Starts a sentinel. `settings` is borrowed until the sentinel is freed. On failure, returns a negative error and sets
+ * `errmsg`; the caller must then run the loop to completion to free the partial state. */
 int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_registers_new *registers_new,
                  struct sentinel **ret_sentinel, struct errmsg *errmsg);
 
-/* Where it listens: " kv://HOST:PORT" for each address. Borrowed. */
+/* Returns the listen addresses, each as " kv://HOST:PORT". The result is borrowed. */
 struct bytes sentinel_addresses(const struct sentinel *sentinel);
 
-/* Stops it. The memory goes while the loop runs on. */
+/* Stops the sentinel. The memory is freed later, from the loop. */
 void sentinel_free(struct sentinel *sentinel);
 
 #endif

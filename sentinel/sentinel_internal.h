@@ -1,4 +1,4 @@
-/* What the files that make up a sentinel share (sentinel.h). */
+/* State and functions shared by the files that implement sentinel.h. */
 #ifndef KV_SENTINEL_SENTINEL_INTERNAL_H
 #define KV_SENTINEL_SENTINEL_INTERNAL_H
 
@@ -11,103 +11,105 @@
 #include "sentinel/core/health_check.h"
 #include "sentinel/sentinel.h"
 
-/* One shard's monitor, and what wakes it. */
-struct watching {
+/* One shard's monitor and the timer that drives it. */
+struct monitor_io {
     struct sentinel *sentinel;
     struct monitor_settings settings;
     struct monitor monitor;
     uv_timer_t timer;
-    bool is_retired; /* its shard has left the slot map: it does nothing, and is not shown */
-    bool is_in_map;  /* discovery.c's mark */
+    bool is_retired; /* the shard has left the slot map, so the monitor is stopped and hidden */
+    bool is_in_map;  /* scratch flag for discovery.c */
 };
 
-/* What the sentinel knows of its cluster. */
-struct charting {
-    struct slot_map *map; /* NULL: there is no cluster */
-    uint64_t version;     /* of the register */
+/* The sentinel's view of its cluster's slot map. */
+struct discovery {
+    struct slot_map *map; /* NULL if there is no cluster */
+    uint64_t version;     /* version of the slot map's register */
     uv_timer_t timer;
-    bool calls, has_read; /* a call has no answer yet; the last one has succeeded */
-    bool is_stale;        /* the register may have changed since the last call began */
-    int64_t relisted_ms;
+    bool call_pending, has_read; /* a call is in flight; the last call succeeded */
+    bool is_stale;               /* the register may have changed since the last call started */
+    int64_t list_updated_ms;
 };
 
-/* A request that waits for the registers. */
+/* A client request that is waiting for a register call. */
 struct pending {
-    struct caller *caller; /* NULL: its connection is gone */
+    struct sentinel_conn *client; /* NULL if the connection has closed */
     uint32_t id;
     LIST_ENTRY(pending) list;
 };
 
-/* A connection that somebody has made to this sentinel. */
-struct caller {
+/* An accepted connection. */
+struct sentinel_conn {
     struct conn conn;
     struct sentinel *sentinel;
     struct visitor visitor;
-    LIST_HEAD(, pending) pendings;
-    LIST_ENTRY(caller) list;
+    LIST_HEAD(, pending) pending_requests;
+    LIST_ENTRY(sentinel_conn) list;
 };
 
 struct sentinel {
     uv_loop_t *loop;
     const struct settings *settings;
-    uint64_t id; /* of this run */
+    uint64_t id; /* random id of this process */
     struct registers *registers;
-    struct login login; /* at nodes and other sentinels */
+    struct login login; /* credentials for nodes and other sentinels */
     struct peers peers;
     struct door *door;
     struct listeners listeners;
     struct buf addresses;
     struct conn_group hub;
-    LIST_HEAD(, caller) callers;
-    uint32_t caller_count;
-    struct fellowship fellowship;
-    uv_timer_t roll_call;
-    char trouble[ERROR_TEXT_BYTES]; /* of the registers, as was last told */
-    struct chronicle chronicle;
-    struct buf rows, text; /* for answers */
+    LIST_HEAD(, sentinel_conn) clients;
+    uint32_t client_count;
+    struct sentinel_peers group;
+    uv_timer_t ping_timer;
+    char logged_error[ERROR_TEXT_BYTES]; /* the registers' error that was last logged */
+    struct event_log events;
+    struct buf rows, text; /* scratch buffers for replies */
     bool closing;
-    unsigned open; /* parts that the loop still uses, beside the listeners */
-    uint32_t watching_count;
-    struct watching **watchings; /* those of the settings come first */
-    struct charting charting;
+    unsigned open; /* number of parts that the loop still uses, excluding the listeners */
+    uint32_t monitor_count;
+    struct monitor_io **monitors; /* configured monitors come first */
+    struct discovery discovery;
 };
 
 static inline int64_t sentinel_wall_ms(void) { return clock_real_ns(clock_system()) / 1000000; }
 
 /* --- sentinel.c --- */
 
-/* Notes an event in the chronicle and in the log. `name`: of the shard; "": it is about the sentinels. */
-void sentinel_note(struct sentinel *sentinel, const char *name, const char *event, const char *text);
-/* NULL: no shard of this name is watched. */
-struct watching *sentinel_find(struct sentinel *sentinel, struct bytes name);
+/* Adds an event to the event log and to the daemon's log. `name` is the shard, or "" for an event about the
+ * sentinels. */
+void sentinel_log_event(struct sentinel *sentinel, const char *name, const char *event, const char *text);
+/* Returns the monitor of the shard with this name, or NULL if there is none. */
+struct monitor_io *sentinel_find(struct sentinel *sentinel, struct bytes name);
 
 /* --- monitor_io.c --- */
 
-/* Begins to watch a shard; the settings are copied. -ENOMEM. */
-int watching_add(struct sentinel *sentinel, const struct monitor_settings *settings);
-/* Goes on with these settings, of the same name; a retired monitor begins anew. */
-void watching_renew(struct watching *watching, const struct monitor_settings *settings);
-void watching_retire(struct watching *watching);
-/* The monitor has got a report. */
-void watching_wake(struct watching *watching);
+/* Starts monitoring a shard. Copies the settings. Returns -ENOMEM on failure. */
+int monitor_io_add(struct sentinel *sentinel, const struct monitor_settings *settings);
+/* Applies new settings with the same name. Restarts a retired monitor. */
+void monitor_io_reconfigure(struct monitor_io *io, const struct monitor_settings *settings);
+void monitor_io_retire(struct monitor_io *io);
+/* Schedules monitor_step. Call this after passing an input to the monitor. */
+void monitor_io_wake(struct monitor_io *io);
 
 /* --- discovery.c --- */
 
-/* -ENOMEM. */
-int charting_start(struct sentinel *sentinel);
-/* The slot map or the list of sentinels may have changed. */
-void charting_wake(struct sentinel *sentinel);
-/* The address of a node that serves clients of the cluster; "": none is known. Only with a map. */
-const char *charting_entrance(const struct sentinel *sentinel);
+/* Returns -ENOMEM on failure. */
+int discovery_start(struct sentinel *sentinel);
+/* Schedules a read of the slot map. Call this when the map or the sentinel list may have changed. */
+void discovery_wake(struct sentinel *sentinel);
+/* Returns the address of a node that serves the cluster's clients, or "" if none is known. Requires a slot map. */
+const char *discovery_client_address(const struct sentinel *sentinel);
 
 /* --- sentinel_peers.c --- */
 
-void fellows_start(struct sentinel *sentinel);
-/* Calls the roll at once if the registers list other sentinels than at the last call. */
-void fellows_follow_list(struct sentinel *sentinel);
-/* Asks the others whether they miss this shard's primary. */
-void fellows_poll(struct watching *watching);
-void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, struct opinion *ret_opinion);
+void sentinel_peers_start(struct sentinel *sentinel);
+/* Pings all sentinels immediately if the registers' sentinel list has changed since the last ping. */
+void sentinel_peers_sync_list(struct sentinel *sentinel);
+/* Asks the other sentinels whether they consider this shard's primary down. */
+void sentinel_peers_request_votes(struct monitor_io *io);
+void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_request *query,
+                                struct vote_reply *ret_vote);
 
 /* --- requests.c --- */
 
@@ -115,9 +117,9 @@ void requests_on_message(struct conn *conn, const struct message *message);
 
 /* --- status.c --- */
 
-/* Adds the rows that answer `shards`, `nodes`, `sentinels`, `events` or `advice`. `only`: the shard that the request
- * names; NULL: it names none. */
-void sight_add_rows(struct sentinel *sentinel, const struct kv_request *request, const struct watching *only,
-                    struct kv_fields *fields);
+/* Adds the reply rows for `shards`, `nodes`, `sentinels`, `events` or `advice`. `only` restricts them to one shard, and
+ * may be NULL. */
+void status_add_rows(struct sentinel *sentinel, const struct kv_request *request, const struct monitor_io *only,
+                     struct kv_fields *fields);
 
 #endif

@@ -1,4 +1,6 @@
-/* The other sentinels: their votes when a primary is missed, and a roll call for `kv sentinel status` and `check`. */
+/* Talks to the other sentinels: requests their votes when a primary seems down, and pings them periodically for `kv
+ * sentinel status` and `kv sentinel check`.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/os/host_id.h"
@@ -7,57 +9,58 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { ROLL_CALL_MS = 1000, ROLL_CALL_SOON_MS = 250 /* while one is missing or unwell */ };
+enum { PING_MS = 1000, FAST_PING_MS = 250 /* while a sentinel is unreachable or unhealthy */ };
 
-static const char not_asked[] = "not asked yet";
+static const char not_pinged[] = "not contacted yet";
 
-struct roll_call {
+struct ping_rpc {
     struct sentinel *sentinel;
     char address[MEMBER_ADDRESS_BYTES];
 };
 
-/* A vote that is asked for. */
-struct poll {
-    struct watching *watching;
+/* A vote request in flight. */
+struct vote_rpc {
+    struct monitor_io *io;
     uint64_t epoch;
 };
 
-void fellows_answer(struct sentinel *sentinel, const struct inquiry *inquiry, struct opinion *ret_opinion)
+void sentinel_peers_build_reply(struct sentinel *sentinel, const struct vote_request *query,
+                                struct vote_reply *ret_vote)
 {
-    const struct watching *watching = sentinel_find(sentinel, bytes_of(inquiry->name));
-    *ret_opinion = (struct opinion){.sentinel = sentinel->id,
+    const struct monitor_io *io = sentinel_find(sentinel, bytes_of(query->name));
+    *ret_vote = (struct vote_reply){.sentinel = sentinel->id,
                                     .registers_id = sentinel->registers->id,
-                                    .misses = watching && monitor_misses(&watching->monitor, inquiry->epoch)};
-    if (inquiry->name[0])
+                                    .is_down = io && monitor_considers_down(&io->monitor, query->epoch)};
+    if (query->name[0])
         return;
-    ret_opinion->host = host_id();
-    ret_opinion->time_ms = sentinel_wall_ms();
-    memcpy(ret_opinion->trouble, sentinel->registers->trouble, sizeof ret_opinion->trouble);
+    ret_vote->host = host_id();
+    ret_vote->time_ms = sentinel_wall_ms();
+    memcpy(ret_vote->last_error, sentinel->registers->last_error, sizeof ret_vote->last_error);
     for (uint32_t i = 0; i < sentinel->settings->monitor_count; i++)
-        opinion_add_name(ret_opinion, sentinel->settings->monitors[i].name);
+        vote_reply_add_name(ret_vote, sentinel->settings->monitors[i].name);
 }
 
-/* Takes `user`, which on_reply has to free. */
-static void inquire(struct sentinel *sentinel, const char *address, const struct inquiry *inquiry,
-                    peers_on_reply *on_reply, void *user)
+/* Takes ownership of `user`, which on_reply must free. */
+static void send_vote_request(struct sentinel *sentinel, const char *address, const struct vote_request *query,
+                              peers_on_reply *on_reply, void *user)
 {
     struct buf bytes = {0};
-    int rc = inquiry_encode(&bytes, inquiry);
+    int rc = vote_request_encode(&bytes, query);
     const struct kv_request request = {.op = KV_OP_OPINION, .value = buf_bytes(&bytes)};
-    if (rc < 0 || peers_call(&sentinel->peers, address, &request, MONITOR_PATIENCE_MS, on_reply, user) < 0)
+    if (rc < 0 || peers_call(&sentinel->peers, address, &request, MONITOR_TIMEOUT_MS, on_reply, user) < 0)
         free(user);
     buf_close(&bytes);
 }
 
-/* Reads an answer. Returns why it does not count; NULL: it does. */
-static const char *read_opinion(const struct sentinel *sentinel, const struct kv_reply *reply,
-                                struct opinion *ret_opinion)
+/* Decodes a reply. Returns NULL if it is valid, or else the reason to ignore it. */
+static const char *decode_vote(const struct sentinel *sentinel, const struct kv_reply *reply,
+                               struct vote_reply *ret_vote)
 {
     if (reply->error)
         return reply->text[0] ? reply->text : error_text(reply->error);
-    if (opinion_decode(kv_reply_bytes(reply), ret_opinion) < 0)
-        return "its answer is of another version of kvfs";
-    uint64_t ours = sentinel->registers->id, theirs = ret_opinion->registers_id;
+    if (vote_reply_decode(kv_reply_bytes(reply), ret_vote) < 0)
+        return "its reply is from another version of kvfs";
+    uint64_t ours = sentinel->registers->id, theirs = ret_vote->registers_id;
     return ours && theirs && ours != theirs ? "it belongs to another group of sentinels" : NULL;
 }
 
@@ -65,143 +68,142 @@ static const char *read_opinion(const struct sentinel *sentinel, const struct kv
 
 static void on_vote(void *user, const struct kv_reply *reply)
 {
-    struct poll *poll = user;
-    const struct sentinel *sentinel = poll->watching->sentinel;
-    struct opinion opinion;
-    if (!sentinel->closing && !read_opinion(sentinel, reply, &opinion) && opinion.misses &&
-        opinion.sentinel != sentinel->id) {
-        monitor_voted(&poll->watching->monitor, opinion.sentinel, poll->epoch, clock_now_ms());
-        watching_wake(poll->watching);
+    struct vote_rpc *rpc = user;
+    const struct sentinel *sentinel = rpc->io->sentinel;
+    struct vote_reply vote;
+    if (!sentinel->closing && !decode_vote(sentinel, reply, &vote) && vote.is_down && vote.sentinel != sentinel->id) {
+        monitor_on_vote(&rpc->io->monitor, vote.sentinel, rpc->epoch, clock_now_ms());
+        monitor_io_wake(rpc->io);
     }
-    free(poll);
+    free(rpc);
 }
 
-static struct fellow *find_fellow(struct fellowship *all, const char *address)
+static struct sentinel_peer *find_peer(struct sentinel_peers *all, const char *address)
 {
     for (uint32_t i = 0; i < all->count; i++)
-        if (strcmp(all->fellows[i].address, address) == 0)
-            return &all->fellows[i];
+        if (strcmp(all->entries[i].address, address) == 0)
+            return &all->entries[i];
     return NULL;
 }
 
-void fellows_poll(struct watching *watching)
+void sentinel_peers_request_votes(struct monitor_io *io)
 {
-    struct sentinel *sentinel = watching->sentinel;
+    struct sentinel *sentinel = io->sentinel;
     const struct sentinel_list *list = &sentinel->registers->sentinels;
-    struct inquiry inquiry = {.epoch = watching->monitor.roster.config.epoch};
-    memcpy(inquiry.name, watching->monitor.settings->name, sizeof inquiry.name);
+    struct vote_request query = {.epoch = io->monitor.membership.config.epoch};
+    memcpy(query.name, io->monitor.settings->name, sizeof query.name);
     for (uint32_t i = 0; i < list->count; i++) {
-        const struct fellow *fellow = find_fellow(&sentinel->fellowship, list->addresses[i]);
-        struct poll *poll = fellow && fellow->is_self ? NULL : malloc(sizeof *poll);
-        if (!poll)
+        const struct sentinel_peer *peer = find_peer(&sentinel->group, list->addresses[i]);
+        struct vote_rpc *rpc = peer && peer->is_self ? NULL : malloc(sizeof *rpc);
+        if (!rpc)
             continue;
-        *poll = (struct poll){watching, inquiry.epoch};
-        inquire(sentinel, list->addresses[i], &inquiry, on_vote, poll);
+        *rpc = (struct vote_rpc){io, query.epoch};
+        send_vote_request(sentinel, list->addresses[i], &query, on_vote, rpc);
     }
 }
 
-/* --- the roll call ------------------------------------------------------------------------------------------------ */
+/* --- pings --- */
 
-static void note_fellow(struct sentinel *sentinel, const char *event, const char *address, const char *how)
+static void log_peer_event(struct sentinel *sentinel, const char *event, const char *address, const char *detail)
 {
     char text[2 * ERROR_TEXT_BYTES];
-    snprintf(text, sizeof text, "%s: %s", address, how);
-    sentinel_note(sentinel, "", event, text);
+    snprintf(text, sizeof text, "%s: %s", address, detail);
+    sentinel_log_event(sentinel, "", event, text);
 }
 
-static void on_roll(void *user, const struct kv_reply *reply)
+static void on_ping_reply(void *user, const struct kv_reply *reply)
 {
-    struct roll_call *call = user;
+    struct ping_rpc *call = user;
     struct sentinel *sentinel = call->sentinel;
-    struct fellow *fellow = sentinel->closing ? NULL : find_fellow(&sentinel->fellowship, call->address);
+    struct sentinel_peer *peer = sentinel->closing ? NULL : find_peer(&sentinel->group, call->address);
     free(call);
-    if (!fellow)
+    if (!peer)
         return;
-    const char *failure = read_opinion(sentinel, reply, &fellow->opinion);
-    bool is_first = strcmp(fellow->failure, not_asked) == 0;
-    if (failure && (is_first || !fellow->failure[0]))
-        note_fellow(sentinel, "silent", fellow->address, failure);
-    else if (!failure && !is_first && fellow->failure[0])
-        note_fellow(sentinel, "back", fellow->address, "it answers");
-    snprintf(fellow->failure, sizeof fellow->failure, "%.191s", failure ? failure : "");
-    fellow->is_self = !failure && fellow->opinion.sentinel == sentinel->id;
-    fellow->clock_ahead_ms = fellow->opinion.time_ms - sentinel_wall_ms();
+    const char *failure = decode_vote(sentinel, reply, &peer->reply);
+    bool is_first = strcmp(peer->last_error, not_pinged) == 0;
+    if (failure && (is_first || !peer->last_error[0]))
+        log_peer_event(sentinel, "silent", peer->address, failure);
+    else if (!failure && !is_first && peer->last_error[0])
+        log_peer_event(sentinel, "back", peer->address, "it replies again");
+    snprintf(peer->last_error, sizeof peer->last_error, "%.191s", failure ? failure : "");
+    peer->is_self = !failure && peer->reply.sentinel == sentinel->id;
+    peer->clock_ahead_ms = peer->reply.time_ms - sentinel_wall_ms();
 }
 
-/* Makes the fellows those that the registers list. Who stays keeps what is known of it. */
-static void list_fellows(struct sentinel *sentinel)
+/* Rebuilds the peers from the registers' sentinel list. Peers that remain keep their state. */
+static void rebuild_peers(struct sentinel *sentinel)
 {
     const struct sentinel_list *list = &sentinel->registers->sentinels;
-    struct fellowship *all = &sentinel->fellowship, before = *all;
+    struct sentinel_peers *all = &sentinel->group, before = *all;
     all->count = list->count;
     for (uint32_t i = 0; i < list->count; i++) {
-        struct fellow *fellow = &all->fellows[i], *known = find_fellow(&before, list->addresses[i]);
-        *fellow = known ? *known : (struct fellow){0};
+        struct sentinel_peer *peer = &all->entries[i], *known = find_peer(&before, list->addresses[i]);
+        *peer = known ? *known : (struct sentinel_peer){0};
         if (known)
             continue;
-        memcpy(fellow->address, list->addresses[i], sizeof fellow->address);
-        memcpy(fellow->failure, not_asked, sizeof not_asked);
+        memcpy(peer->address, list->addresses[i], sizeof peer->address);
+        memcpy(peer->last_error, not_pinged, sizeof not_pinged);
         if (before.count)
-            note_fellow(sentinel, "added", fellow->address, "it is one of the sentinels now");
+            log_peer_event(sentinel, "added", peer->address, "it is now one of the sentinels");
     }
     for (uint32_t i = 0; i < before.count; i++)
-        if (!find_fellow(all, before.fellows[i].address))
-            note_fellow(sentinel, "removed", before.fellows[i].address, "it is none of the sentinels any more");
+        if (!find_peer(all, before.entries[i].address))
+            log_peer_event(sentinel, "removed", before.entries[i].address, "it is no longer one of the sentinels");
 }
 
-static void note_trouble(struct sentinel *sentinel)
+static void log_register_state(struct sentinel *sentinel)
 {
-    const char *trouble = sentinel->registers->trouble;
-    if (strcmp(trouble, sentinel->trouble) == 0)
+    const char *error = sentinel->registers->last_error;
+    if (strcmp(error, sentinel->logged_error) == 0)
         return;
-    memcpy(sentinel->trouble, trouble, sizeof sentinel->trouble);
-    sentinel_note(sentinel, "", trouble[0] ? "trouble" : "well", trouble[0] ? trouble : "this sentinel is at work");
+    memcpy(sentinel->logged_error, error, sizeof sentinel->logged_error);
+    sentinel_log_event(sentinel, "", error[0] ? "trouble" : "well", error[0] ? error : "this sentinel is available");
 }
 
-static bool are_well(const struct fellowship *all)
+static bool are_healthy(const struct sentinel_peers *all)
 {
     for (uint32_t i = 0; i < all->count; i++)
-        if (all->fellows[i].failure[0] || all->fellows[i].opinion.trouble[0])
+        if (all->entries[i].last_error[0] || all->entries[i].reply.last_error[0])
             return false;
     return true;
 }
 
-static void on_roll_call(uv_timer_t *timer)
+static void on_ping_timer(uv_timer_t *timer)
 {
     struct sentinel *sentinel = timer->data;
-    const struct inquiry inquiry = {0};
-    if (sentinel->fellowship.count) /* at the start the registers have not had time yet */
-        note_trouble(sentinel);
-    list_fellows(sentinel);
-    uv_timer_start(timer, on_roll_call, are_well(&sentinel->fellowship) ? ROLL_CALL_MS : ROLL_CALL_SOON_MS, 0);
-    for (uint32_t i = 0; i < sentinel->fellowship.count; i++) {
-        struct fellow *fellow = &sentinel->fellowship.fellows[i];
-        struct roll_call *call = fellow->is_self ? NULL : malloc(sizeof *call);
-        if (fellow->is_self)
-            fellows_answer(sentinel, &inquiry, &fellow->opinion);
+    const struct vote_request query = {0};
+    if (sentinel->group.count) /* skipped at startup, when the registers cannot be ready yet */
+        log_register_state(sentinel);
+    rebuild_peers(sentinel);
+    uv_timer_start(timer, on_ping_timer, are_healthy(&sentinel->group) ? PING_MS : FAST_PING_MS, 0);
+    for (uint32_t i = 0; i < sentinel->group.count; i++) {
+        struct sentinel_peer *peer = &sentinel->group.entries[i];
+        struct ping_rpc *call = peer->is_self ? NULL : malloc(sizeof *call);
+        if (peer->is_self)
+            sentinel_peers_build_reply(sentinel, &query, &peer->reply);
         if (!call)
             continue;
         call->sentinel = sentinel;
-        memcpy(call->address, fellow->address, sizeof call->address);
-        inquire(sentinel, fellow->address, &inquiry, on_roll, call);
+        memcpy(call->address, peer->address, sizeof call->address);
+        send_vote_request(sentinel, peer->address, &query, on_ping_reply, call);
     }
 }
 
-void fellows_follow_list(struct sentinel *sentinel)
+void sentinel_peers_sync_list(struct sentinel *sentinel)
 {
     const struct sentinel_list *list = &sentinel->registers->sentinels;
-    bool is_same = list->count == sentinel->fellowship.count;
+    bool is_same = list->count == sentinel->group.count;
     for (uint32_t i = 0; is_same && i < list->count; i++)
-        is_same = find_fellow(&sentinel->fellowship, list->addresses[i]);
+        is_same = find_peer(&sentinel->group, list->addresses[i]);
     if (is_same || sentinel->closing)
         return;
-    on_roll_call(&sentinel->roll_call);
-    charting_wake(sentinel);
+    on_ping_timer(&sentinel->ping_timer);
+    discovery_wake(sentinel);
 }
 
-void fellows_start(struct sentinel *sentinel)
+void sentinel_peers_start(struct sentinel *sentinel)
 {
-    sentinel->fellowship.keeps_registers = sentinel->registers->ops->serve;
-    sentinel->roll_call.data = sentinel;
-    uv_timer_start(&sentinel->roll_call, on_roll_call, 0, 0);
+    sentinel->group.are_acceptors = sentinel->registers->ops->serve;
+    sentinel->ping_timer.data = sentinel;
+    uv_timer_start(&sentinel->ping_timer, on_ping_timer, 0, 0);
 }

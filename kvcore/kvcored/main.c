@@ -33,7 +33,7 @@ struct daemon {
     struct migrator_io *courier; /* NULL: there is none yet */
     int port;                    /* the first on which the server listens */
     struct shutdown_signals signals;
-    struct duty *duty;
+    struct hosted_sentinel *duty;
     struct login login; /* at other nodes and sentinels */
     struct buf ready;   /* the addresses that the server listens on, until they are logged */
     /* A copy of the listeners' addresses, because the membership outlives the server. */
@@ -66,7 +66,7 @@ static void on_server_closed(void *user)
 static void stop(struct daemon *daemon)
 {
     shutdown_signals_close(&daemon->signals);
-    duty_close(daemon->duty);
+    hosted_sentinel_close(daemon->duty);
     server_free(daemon->server, on_server_closed, daemon);
 }
 
@@ -129,19 +129,20 @@ static void on_loaded(void *user, int rc, const char *why)
 /* Lets the node run a sentinel. */
 static int open_duty(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
-    const struct duty_options options = {.settings = config->sentinel,
-                                         .dir = config->dir,
-                                         .auth = &config->auth,
-                                         .listen = config->listen,
-                                         .listen_count = config->listen_count,
-                                         .bound = server_listeners(daemon->server)->bound,
-                                         .port = config->sentinel_port,
-                                         .announced_port = config->announce_sentinel_port,
-                                         .votes_are_stale = !config->restored && engine_is_copied(&daemon->engine),
-                                         .other = &daemon->membership.service};
-    int rc = duty_new(&daemon->loop, &options, &daemon->duty, errmsg);
+    const struct hosted_sentinel_options options = {.settings = config->sentinel,
+                                                    .dir = config->dir,
+                                                    .auth = &config->auth,
+                                                    .listen = config->listen,
+                                                    .listen_count = config->listen_count,
+                                                    .bound = server_listeners(daemon->server)->bound,
+                                                    .port = config->sentinel_port,
+                                                    .announced_port = config->announce_sentinel_port,
+                                                    .votes_are_stale =
+                                                        !config->restored && engine_is_copied(&daemon->engine),
+                                                    .other = &daemon->membership.service};
+    int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->duty, errmsg);
     if (rc == 0)
-        server_use_service(daemon->server, duty_service(daemon->duty));
+        server_use_service(daemon->server, hosted_sentinel_service(daemon->duty));
     return rc;
 }
 
@@ -268,7 +269,7 @@ int main(int argc, char **argv)
     if (started < 0)
         fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
-    duty_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
+    hosted_sentinel_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
     tls_free(daemon.login.tls);
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)

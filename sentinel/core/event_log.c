@@ -2,21 +2,21 @@
 
 #include <stdio.h>
 
-void chronicle_add(struct chronicle *chronicle, int64_t time_ns, const char *name, const char *event, const char *text)
+void event_log_add(struct event_log *log, int64_t time_ns, const char *name, const char *event, const char *text)
 {
-    uint64_t last = chronicle->count ? chronicle->ring[(chronicle->count - 1) % CHRONICLE_EVENTS].number : 0;
+    uint64_t last = log->count ? log->ring[(log->count - 1) % EVENT_LOG_ENTRIES].number : 0;
     uint64_t time_us = (uint64_t)time_ns / 1000;
-    struct chronicle_event *added = &chronicle->ring[chronicle->count++ % CHRONICLE_EVENTS];
-    *added = (struct chronicle_event){
+    struct event_log_entry *added = &log->ring[log->count++ % EVENT_LOG_ENTRIES];
+    *added = (struct event_log_entry){
         .number = time_us > last ? time_us : last + 1, .time_ns = time_ns, .name = name, .event = event};
     snprintf(added->text, sizeof added->text, "%s", text);
 }
 
-void chronicle_tell(const struct chronicle *chronicle, struct bytes name, uint64_t since, struct kv_fields *fields)
+void event_log_add_rows(const struct event_log *log, struct bytes name, uint64_t since, struct kv_fields *fields)
 {
-    uint64_t first = chronicle->count > CHRONICLE_EVENTS ? chronicle->count - CHRONICLE_EVENTS : 0;
-    for (uint64_t i = first; i < chronicle->count; i++) {
-        const struct chronicle_event *event = &chronicle->ring[i % CHRONICLE_EVENTS];
+    uint64_t first = log->count > EVENT_LOG_ENTRIES ? log->count - EVENT_LOG_ENTRIES : 0;
+    for (uint64_t i = first; i < log->count; i++) {
+        const struct event_log_entry *event = &log->ring[i % EVENT_LOG_ENTRIES];
         if (event->number <= since || (name.len && event->name[0] && !bytes_equal(name, bytes_of(event->name))))
             continue;
         fields_row(fields);

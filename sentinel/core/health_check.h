@@ -1,5 +1,6 @@
-/* Would the failure of any one process or machine be survived? Says so in words, and what to do if not: the rows of the
- * operation `advice` (docs/reference/protocol.md). Pure. */
+/* Health checks: would the deployment survive the failure of any one process or machine? Each finding becomes a row of
+ * the operation `advice` (docs/reference/operations.md), with a level and, for a problem, the remedy. Does no I/O.
+ */
 #ifndef KV_SENTINEL_CORE_HEALTH_CHECK_H
 #define KV_SENTINEL_CORE_HEALTH_CHECK_H
 
@@ -7,19 +8,20 @@
 #include "sentinel/core/monitor.h"
 #include "sentinel/core/vote.h"
 
-/* All sentinels that share the registers. */
-struct fellowship {
-    struct fellow fellows[SENTINELS_MAX];
+/* All sentinels that share the registers, including this one. */
+struct sentinel_peers {
+    struct sentinel_peer entries[SENTINELS_MAX];
     uint32_t count;
-    bool keeps_registers; /* they are the acceptors, so a majority of them is needed */
+    bool are_acceptors; /* the sentinels store the registers themselves, so a majority is needed */
 };
 
-/* An earlier one of `all` at whose address the same sentinel answers as at that of `fellow`; NULL: there is none. */
-const struct fellow *fellowship_twin(const struct fellowship *all, const struct fellow *fellow);
+/* Returns an earlier entry whose address leads to the same sentinel as `peer`, or NULL if there is none. */
+const struct sentinel_peer *health_check_find_duplicate(const struct sentinel_peers *peers,
+                                                        const struct sentinel_peer *peer);
 
-/* Each adds rows. True: none of them is a danger. */
-bool advise_on_sentinels(const struct fellowship *all, struct kv_fields *fields);
-bool advise_on_shard(const struct monitor *monitor, const struct fellowship *all, bool sentinels_are_safe,
-                     int64_t now_ms, struct kv_fields *fields);
+/* Both functions add rows to `fields`, and return true if none has the level `danger`. */
+bool health_check_sentinels(const struct sentinel_peers *peers, struct kv_fields *fields);
+bool health_check_shard(const struct monitor *monitor, const struct sentinel_peers *peers, bool sentinels_are_safe,
+                        int64_t now_ms, struct kv_fields *fields);
 
 #endif

@@ -1,31 +1,33 @@
-/* One sentinel's watch over one shard: failure detection and failover, as PacificA's configuration manager does them.
- * Pure: it is told what has happened, and monitor_step says what is to be done.
+/* Failure detection and failover for one shard, in the role of PacificA's configuration manager. The monitor does no
+ * I/O: the caller reports results through monitor_on_*, and monitor_step returns the next actions.
  *
- *             the primary has not served      a quorum of          the register        a member in sync
- *             its epoch for down-after        sentinels agrees     has answered        has promised
- *   WATCHES ─────────────────────> SUSPECTS ──────────> READS ─────────> GATHERS ─────────────> NAMES
- *      ^                              ^ └───────────────────┴── failed, or took too long ──┴───────┘
- *      └── from each: the primary serves, or the roster has a new epoch
+ *          the primary has not served       a quorum of           the register        an in-sync member
+ *          its epoch for down-after         sentinels agrees      was read            has promised
+ *    IDLE ───────────────────────────> SDOWN ─────────> READ_CONFIG ───────> PREPARE ─────────────> PROMOTE
+ *     ^                                  ^ └─────────────────┴─── failed or timed out ───┴─────────────┘
+ *     └── from any phase: the primary serves, or the membership has a new epoch
  *
- * NO SENTINEL LEADS. Several may fail one primary over at once: they ask for the same epoch, and one compare-and-swap
- * wins. The quorum keeps one sentinel's bad link from disturbing a shard, but nothing that is promised rests on it.
+ * Concurrency: the sentinels have no leader. Several may fail over the same primary at the same time. They request the
+ * same epoch, and one compare-and-swap wins. The quorum keeps one sentinel's bad link from disturbing a shard, but no
+ * safety guarantee depends on it.
  *
- * WHY NOTHING IS LOST. A member promises a higher epoch only when the primary's lease is over (replica/sync/shard.h),
- * and acknowledges nothing of the old one from then on. The old primary cannot commit without that member, and cannot
- * take it out of the set without changing the version that the swap expects. So each member of the set that has
- * promised, and has kept its incarnation, has every acknowledged change. Of those the best priority is named, then the
- * longest log.
+ * Safety: a member promises a higher epoch only after the primary's lease has expired (replica/sync/shard.h), and then
+ * acknowledges nothing from the old epoch. The old primary cannot commit without that member, and cannot remove it from
+ * the in-sync set without changing the version that the swap expects. Every in-sync member that has promised and has
+ * kept its incarnation therefore has every acknowledged write. Among those, the best priority wins, then the longest
+ * log.
  *
- * ALL LOST. If every member of the set has answered and none has kept its incarnation, the longest log of all is named,
- * and the roster says that changes may be missing. An empty log never is. If some do not answer, the shard waits for
- * them, or for a person.
+ * Unclean failover: if every in-sync member has replied and none has kept its incarnation, the member with the longest
+ * log is promoted, and the membership records that writes may be lost. A member with an empty log is never promoted
+ * this way. If some in-sync members do not reply, the shard waits for them or for the operator.
  *
- * FINDING THE SHARD. While the register is empty, the nodes of the settings are asked. Their primary is invited, makes
- * one roster that names these registers as its home, and that is put into the register (replica/member/member.h).
- * A vacant roster (kvcore/topology/membership.h) counts as empty, but no earlier roster is taken any more.
+ * Enrollment: while the register is empty, the monitor probes the configured nodes and invites their primary. The
+ * primary creates a single membership that names this sentinel group, and the monitor stores it in the register
+ * (replica/member/member.h). A tombstone (kvcore/topology/membership.h) counts as empty, but prevents any older
+ * membership from being accepted.
  *
- * MEMBERS THAT MOVE. A primary writes its replicas' addresses into the roster. While none serves, or where the primary
- * has moved itself, a sentinel does (monitor_locate.c).
+ * Address changes: the primary writes its replicas' addresses into the membership. While no primary serves, or if the
+ * primary itself has moved, a sentinel does so (monitor_locate.c).
  */
 #ifndef KV_SENTINEL_CORE_MONITOR_H
 #define KV_SENTINEL_CORE_MONITOR_H
@@ -34,27 +36,27 @@
 #include "sentinel/core/settings.h"
 
 enum {
-    MONITOR_NODES_MAX = 2 * SHARD_MEMBERS_MAX, /* the members, and other addresses that are tried */
-    MONITOR_PATIENCE_MS = 1000,                /* of the owner with a node or another sentinel */
+    MONITOR_NODES_MAX = 2 * SHARD_MEMBERS_MAX, /* the members plus candidate addresses */
+    MONITOR_TIMEOUT_MS = 1000,                 /* the caller's timeout for requests to nodes and other sentinels */
 };
 
-enum monitor_phase { MONITOR_WATCHES, MONITOR_SUSPECTS, MONITOR_READS, MONITOR_GATHERS, MONITOR_NAMES };
+enum monitor_phase { MONITOR_IDLE, MONITOR_SDOWN, MONITOR_READ_CONFIG, MONITOR_PREPARE, MONITOR_PROMOTE };
 
-/* A node's last answer: its standing, with a summary in place of its roster. */
-struct sighting {
+/* A summary of a node's last status reply (struct member_status). */
+struct node_status {
     uint64_t node, shard, epoch;
     enum shard_role role;
-    bool serves, misses_register;
-    bool is_free;    /* no sentinels watch its shard */
-    bool is_foreign; /* others do, or these under another name */
+    bool is_serving, register_unreachable;
+    bool is_unmonitored; /* no sentinels monitor the node's shard */
+    bool is_foreign;     /* other sentinels monitor it, or these do under another name */
     uint64_t promised;
     struct log_position tail;
     uint32_t priority, min_in_sync;
     uint64_t host;
 };
 
-/* What a member has said when it promised the epoch that is being gathered. */
-struct promise {
+/* A member's state when it promised the epoch that is being prepared. */
+struct epoch_promise {
     bool is_given;
     uint64_t incarnation;
     struct log_position tail;
@@ -62,14 +64,15 @@ struct promise {
 
 struct monitor_node {
     char address[MEMBER_ADDRESS_BYTES];
-    int64_t asked_ms, heard_ms; /* 0: never */
-    struct sighting last;       /* counts if it was heard */
-    char failure[192];          /* why the last question had no answer; "": it had one */
-    int64_t clock_ahead_ms;     /* of its wall clock against this sentinel's; the owner's to set */
-    struct promise promise;
-    int64_t same_since_ms; /* since when the node of `last` has been the one that replies here */
-    int64_t reported_ms;   /* of a candidate address (monitor_locate.c): when it was last reported; else 0 */
-    bool is_seed;          /* a candidate that is only in the settings, where it may be a name for any member */
+    int64_t last_send_ms, last_recv_ms; /* 0 for never */
+    struct node_status last;            /* valid if last_recv_ms is set */
+    char last_error[192];               /* why the last probe failed; "" if it succeeded */
+    int64_t clock_ahead_ms;             /* offset of the node's wall clock from this sentinel's; set by the caller */
+    struct epoch_promise promise;
+    int64_t same_since_ms; /* since when the node in `last` has been replying at this address */
+    /* when this candidate address (monitor_locate.c) was last reported; 0 if it is not a candidate */
+    int64_t reported_ms;
+    bool is_seed; /* the candidate comes only from the settings, where it may be an alias for any member */
 };
 
 struct monitor_vote {
@@ -77,103 +80,110 @@ struct monitor_vote {
     int64_t given_ms;
 };
 
-/* `event`: one word, static. `text`: what has happened and why, borrowed. */
+/* Reports an event. `event` is a static one-word name. `text` is the human-readable description, borrowed for the
+ * call. */
 typedef void monitor_on_event(void *user, const char *event, const char *text);
 
 struct monitor {
     const struct monitor_settings *settings; /* borrowed */
     monitor_on_event *on_event;
     void *user;
-    struct sentinel_group home; /* of this sentinel's registers; `since` is not used */
-    struct membership roster;   /* the latest that the register is known to have held; version 0: none */
+    struct sentinel_group group;  /* this sentinel's group; `since` is unused */
+    struct membership membership; /* the newest value that the register is known to have held; version 0 if none */
     enum monitor_phase phase;
-    struct monitor_node nodes[MONITOR_NODES_MAX]; /* with a roster, its members come first, in its order */
+    struct monitor_node nodes[MONITOR_NODES_MAX]; /* the members come first, in the order of the membership */
     uint32_t node_count;
-    char note[ERROR_TEXT_BYTES]; /* what the shard waits for, and what to do; "": nothing */
+    char blocked_reason[ERROR_TEXT_BYTES]; /* what the shard is waiting for, and the remedy; "" if nothing */
     /* The fields below are private. */
-    uint64_t vacated; /* the version of a vacant roster, which counts as none; 0: the latest is not vacant */
+    uint64_t tombstone_version; /* version of the latest membership if it is a tombstone, else 0 */
     int64_t wake_ms;
-    int64_t phase_ms;     /* when the phase began */
-    int64_t served_ms;    /* when the primary was last heard to serve, or its epoch was first known */
-    bool has_served;      /* in this epoch */
-    int64_t suspected_ms; /* when the phase stopped being WATCHES */
-    bool told_quorum;
+    int64_t phase_ms;     /* when the current phase started */
+    int64_t served_ms;    /* when the primary last reported that it serves, or when its epoch was first seen */
+    bool has_served;      /* the primary has served in this epoch */
+    int64_t suspected_ms; /* when the monitor left IDLE */
+    bool quorum_logged;
     struct monitor_vote votes[SENTINELS_MAX];
     int64_t polled_ms;
-    int64_t moved_ms;    /* when a swap was last wanted for members that have moved */
-    uint64_t epoch;      /* that is being gathered */
-    int64_t promised_ms; /* when the first member promised it that could be named; 0: none has */
-    /* The register: */
-    bool calls;      /* a get or swap has no answer yet */
-    bool decides;    /* ... and is the one that READS or NAMES waits for */
-    bool has_read;   /* it has answered once, with the version ... */
-    uint64_t stored; /* ... which rises unless the register has lost data */
-    uint64_t known;  /* the version of `roster` when the call began */
-    bool is_behind;  /* it has answered with a lower one than that */
+    int64_t moved_ms;    /* when new member addresses were last proposed */
+    uint64_t epoch;      /* the epoch being prepared */
+    int64_t promised_ms; /* when the first promotable member promised that epoch; 0 if none has */
+    /* State of the register: */
+    bool call_pending;       /* a get or swap is in flight */
+    bool call_ends_phase;    /* READ_CONFIG or PROMOTE is waiting for that call */
+    bool has_read;           /* at least one call has succeeded */
+    uint64_t stored_version; /* version last returned; decreases only if the register has lost data */
+    uint64_t known_version;  /* version of `membership` when the call started */
+    bool is_behind;          /* the register returned a version below known_version */
     bool may_have_changed;
-    int64_t called_ms, relisted_ms;
-    char refusal[ERROR_TEXT_BYTES]; /* why the last call has failed; "": it has not */
-    struct membership wanted;       /* of a swap; version 0: none is due */
-    struct membership swapped;      /* of the last swap that has begun */
+    int64_t called_ms, list_updated_ms;
+    char register_error[ERROR_TEXT_BYTES]; /* why the last call failed; "" if it succeeded */
+    struct membership proposed;            /* value for the next swap; version 0 if none is due */
+    struct membership submitted;           /* value of the last swap that was started */
     uint64_t expected;
 };
 
-/* What is to be done. Each question and each call is to get one report. */
-struct monitor_todo {
-    uint32_t asks; /* bit i: nodes[i] is to be asked monitor_question; report by monitor_heard or monitor_missed */
-    bool polls;    /* the other sentinels are to be asked whether they miss the primary; report those that do */
-    bool gets;     /* report by monitor_answered or monitor_refused, as for a swap */
-    const struct membership *swap; /* to be stored, if the register has the version `expected`; borrowed; NULL: none */
+/* The actions that the caller must perform. Each probe, get and swap must be followed by exactly one result. */
+struct monitor_actions {
+    /* Bit i: send monitor_build_request to nodes[i], then call monitor_on_status or monitor_on_node_error. */
+    uint32_t probes;
+    /* Request votes from the other sentinels, and call monitor_on_vote for each that considers the primary down. */
+    bool request_votes;
+    bool get; /* Read the register, then call monitor_on_register_value or monitor_on_register_error. */
+    /* If not NULL, store this borrowed value if the register has the version `expected`. Report as for `get`. */
+    const struct membership *swap;
     uint64_t expected;
-    int64_t wake_ms; /* when to call monitor_step again, if nothing is reported before */
+    int64_t wake_ms; /* when to call monitor_step again, unless a result arrives first */
 };
 
-/* Times are by a clock that never goes back, and are above 0. */
+/* All times must come from a monotonic clock and be above 0. */
 void monitor_init(struct monitor *monitor, const struct monitor_settings *settings, monitor_on_event *on_event,
                   void *user, int64_t now_ms);
 
-/* Makes the nodes those of the roster, or of the settings. Who stays keeps what is known of it. */
+/* Rebuilds `nodes` from the membership, or from the settings if there is none. Addresses that remain keep their last
+ * status. */
 void monitor_list_nodes(struct monitor *monitor);
 
-/* To be called after each report, and at todo->wake_ms. `registers_id` and `sentinels`: as in struct registers. */
+/* Advances the state machine. Call this after each input and at ret_actions->wake_ms. `registers_id` and `sentinels`
+ * come from struct registers. */
 void monitor_step(struct monitor *monitor, uint64_t registers_id, const struct sentinel_list *sentinels, int64_t now_ms,
-                  struct monitor_todo *ret_todo);
-void monitor_question(const struct monitor *monitor, uint32_t node, struct status_request *ret_question);
+                  struct monitor_actions *ret_actions);
+void monitor_build_request(const struct monitor *monitor, uint32_t node, struct status_request *ret_request);
 
-/* --- reports --- */
+/* --- inputs --- */
 
-/* The node at this address has answered a question that asked it to promise `epoch`, or nothing. Returns it; NULL: it
- * is of no interest any more. */
-struct monitor_node *monitor_heard(struct monitor *monitor, const char *address, uint64_t epoch,
-                                   const struct member_status *standing, int64_t now_ms);
-void monitor_missed(struct monitor *monitor, const char *address, const char *why);
-/* The member of this id may be at this address. */
-void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
-/* Another sentinel, of this id, misses the primary of `epoch`. */
-void monitor_voted(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms);
-/* The register holds this roster; zeroed: it is empty. */
-void monitor_answered(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
-void monitor_refused(struct monitor *monitor, const char *why, int64_t now_ms);
-static inline void monitor_may_have_changed(struct monitor *monitor) { monitor->may_have_changed = true; }
+/* Handles the status reply from `address`. `epoch` is the epoch that the request asked the node to promise, or 0.
+ * Returns the node, or NULL if the address is no longer monitored. */
+struct monitor_node *monitor_on_status(struct monitor *monitor, const char *address, uint64_t epoch,
+                                       const struct member_status *status, int64_t now_ms);
+void monitor_on_node_error(struct monitor *monitor, const char *address, const char *reason);
+/* Reports that the member with this node id may be at `address`. */
+void monitor_on_address(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms);
+/* Reports that the sentinel with this id considers the primary of `epoch` down. */
+void monitor_on_vote(struct monitor *monitor, uint64_t sentinel, uint64_t epoch, int64_t now_ms);
+/* Reports the register's value. A zeroed membership means that the register is empty. */
+void monitor_on_register_value(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
+void monitor_on_register_error(struct monitor *monitor, const char *reason, int64_t now_ms);
+static inline void monitor_on_register_hint(struct monitor *monitor) { monitor->may_have_changed = true; }
 
-/* --- what it knows --- */
+/* --- queries --- */
 
-/* This sentinel's vote. */
-static inline bool monitor_misses(const struct monitor *monitor, uint64_t epoch)
+/* Returns this sentinel's vote on the primary of `epoch`. */
+static inline bool monitor_considers_down(const struct monitor *monitor, uint64_t epoch)
 {
-    return monitor->phase != MONITOR_WATCHES && monitor->roster.config.epoch == epoch;
+    return monitor->phase != MONITOR_IDLE && monitor->membership.config.epoch == epoch;
 }
 
-/* The address of the primary if it serves; else "". */
+/* Returns the primary's address if it is serving, or else "". */
 const char *monitor_primary(const struct monitor *monitor);
-/* Is there nothing to watch? A shard of a cluster may be a single node, or be watched under another name. Its monitor
- * then asks seldom and says nothing. */
-bool monitor_is_dormant(const struct monitor *monitor);
-/* Where a client finds the shard: the primary if it serves, of a dormant monitor a node that answers; else "". */
-const char *monitor_entrance(const struct monitor *monitor);
-/* How many sentinels have to miss the primary. */
+/* Returns whether there is nothing to monitor: a shard of a cluster may be a single node, or be monitored under another
+ * name. An inactive monitor probes rarely and reports no problems. */
+bool monitor_is_inactive(const struct monitor *monitor);
+/* Returns the address to redirect clients to: the serving primary, or for an inactive monitor any node that replies.
+ * Returns "" if there is none. */
+const char *monitor_client_address(const struct monitor *monitor);
+/* Returns how many sentinels must consider the primary down before a failover. */
 uint32_t monitor_quorum(const struct monitor *monitor);
-/* Has the member config.members[i] answered lately, as itself? */
-bool monitor_hears(const struct monitor *monitor, uint32_t i, int64_t now_ms);
+/* Returns whether config.members[i] has recently replied at its address with its own node id. */
+bool monitor_is_responsive(const struct monitor *monitor, uint32_t i, int64_t now_ms);
 
 #endif

@@ -1,71 +1,73 @@
-/* What the files sentinel/monitor*.c share. */
+/* Functions shared by the files that implement monitor.h. */
 #ifndef KV_SENTINEL_CORE_MONITOR_INTERNAL_H
 #define KV_SENTINEL_CORE_MONITOR_INTERNAL_H
 
 #include "sentinel/core/monitor.h"
 
-static inline bool monitor_has_roster(const struct monitor *monitor) { return monitor->roster.config.version; }
+static inline bool monitor_has_membership(const struct monitor *monitor) { return monitor->membership.config.version; }
 
-/* The latest version that the register is known to have held. */
+/* Returns the newest version that the register is known to have held. */
 static inline uint64_t monitor_version(const struct monitor *monitor)
 {
-    return monitor_has_roster(monitor) ? monitor->roster.config.version : monitor->vacated;
+    return monitor_has_membership(monitor) ? monitor->membership.config.version : monitor->tombstone_version;
 }
 
-/* The primary's place among the members, and so among the nodes. Only with a roster. */
-static inline uint32_t monitor_primary_at(const struct monitor *monitor)
+/* Returns the primary's index in the members, which is also its index in `nodes`. Requires a membership. */
+static inline uint32_t monitor_primary_index(const struct monitor *monitor)
 {
-    const struct shard_config *config = &monitor->roster.config;
+    const struct shard_config *config = &monitor->membership.config;
     return (uint32_t)(shard_config_find(config, config->primary) - config->members);
 }
 
 /* --- monitor.c --- */
 
-/* NULL: no node has this address. */
+/* Returns NULL if no node has this address. */
 struct monitor_node *monitor_find_node(struct monitor *monitor, const char *address);
-/* Has any node replied at this address lately? */
+/* Returns whether any node has recently replied at this address. */
 bool monitor_has_replied(const struct monitor_node *node, int64_t now_ms);
-/* Is it a member of the roster's shard that these sentinels watch? */
-bool monitor_is_ours(const struct monitor *monitor, const struct sighting *sighting);
+/* Returns whether the status comes from a member of this shard that these sentinels monitor. */
+bool monitor_is_ours(const struct monitor *monitor, const struct node_status *status);
 
 /* --- monitor_locate.c --- */
 
-/* Takes a member's own address as a candidate, and those in its copy of the roster, which it may have corrected. */
-void monitor_take_addresses(struct monitor *monitor, const struct member_status *standing, int64_t now_ms);
-/* Updates the candidates, and wants a swap if members have moved. */
-void monitor_follow_moves(struct monitor *monitor, int64_t now_ms);
+/* Adds candidate addresses from a status reply: the member's own, and those in its copy of the membership, which it may
+ * have corrected. */
+void monitor_collect_addresses(struct monitor *monitor, const struct member_status *status, int64_t now_ms);
+/* Updates the candidate addresses, and proposes a swap if members have moved. */
+void monitor_locate_members(struct monitor *monitor, int64_t now_ms);
 
-/* --- monitor_membership.c: which roster holds, and which nodes there are --- */
+/* --- monitor_membership.c --- */
 
-/* Takes over a roster that the register has held, if it is a later one. */
-void monitor_learn(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
-/* A node has told its roster. */
-void monitor_consider(struct monitor *monitor, const struct membership *roster, int64_t now_ms);
-/* Appends a node, for which there must be room. */
+/* Adopts a membership that the register has held, if it is newer than the current one. */
+void monitor_learn(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
+/* Handles the membership in a node's status reply, which may be newer or ready for enrollment. */
+void monitor_check_membership(struct monitor *monitor, const struct membership *membership, int64_t now_ms);
+/* Appends a node. The array must not be full. */
 struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address);
-/* Is nodes[i] the primary to invite? */
-bool monitor_invites(const struct monitor *monitor, uint32_t i);
-/* Wants a swap if the roster names other sentinels than there are. */
-void monitor_relist(struct monitor *monitor, int64_t now_ms);
+/* Returns whether nodes[i] is the primary that should be invited to enroll its shard. */
+bool monitor_should_invite(const struct monitor *monitor, uint32_t i);
+/* Proposes a swap if the membership's sentinel list is out of date. */
+void monitor_update_sentinel_list(struct monitor *monitor, int64_t now_ms);
 
 /* --- monitor_elect.c --- */
 
-/* Who could be named, by the promises so far: a place among the members; negative: nobody. */
+/* Returns the index of the best member to promote, given the promises so far, or -1 if there is none. */
 int monitor_candidate(const struct monitor *monitor);
-/* Has everybody promised who could be a better choice than that? */
-bool monitor_has_all(const struct monitor *monitor, uint32_t candidate);
-/* The roster that names that member. */
-void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_roster);
+/* Returns whether every member that could be a better choice than `candidate` has promised. */
+bool monitor_has_all_promises(const struct monitor *monitor, uint32_t candidate);
+/* Builds the membership in which `candidate` is the primary. */
+void monitor_elect(const struct monitor *monitor, uint32_t candidate, struct membership *ret_membership);
 
-/* --- monitor_messages.c: for people --- */
+/* --- monitor_messages.c --- */
 
-void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
+void monitor_emit(const struct monitor *monitor, const char *event, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Says how the roster differs from the one before. */
-void monitor_say_changes(const struct monitor *monitor, const struct membership *before);
-/* Says that this sentinel misses the primary, and why. */
-void monitor_say_down(const struct monitor *monitor);
-/* Brings the note up to date, and says a new one. `votes`: how many sentinels miss the primary. */
-void monitor_write_note(struct monitor *monitor, uint32_t votes, int64_t now_ms);
+/* Emits an event for each difference between `before` and the current membership. */
+void monitor_emit_changes(const struct monitor *monitor, const struct membership *before);
+/* Emits the event `down`, with the reason. */
+void monitor_emit_down(const struct monitor *monitor);
+/* Updates blocked_reason, and emits an event if there is a new reason. `votes` is the number of sentinels that consider
+ * the primary down. */
+void monitor_update_blocked_reason(struct monitor *monitor, uint32_t votes, int64_t now_ms);
 
 #endif

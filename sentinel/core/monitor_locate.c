@@ -1,15 +1,16 @@
 /* Finds members whose addresses have changed.
  *
- * The nodes after the members are candidates: addresses from the settings, and addresses at which a member was
- * reported. A member that replies at a candidate is sent the roster there. It has moved if it replies at a candidate or
- * at another member's address, but not at its own. While no primary serves, the monitor then corrects the roster.
+ * The entries of monitor.nodes after the members are candidates: addresses from the settings, and addresses at which a
+ * member was reported. A member that replies at a candidate address is sent the membership there. A member has moved if
+ * it replies at a candidate or at another member's address, but not at its own. While no primary serves, the monitor
+ * then corrects the membership.
  */
 #include "sentinel/core/monitor_internal.h"
 
 enum {
-    SEARCH_DELAY_MS = 1000, /* a normal failover is over by then */
-    MOVED_MS = 1100,        /* a member gets so long to reply at its old address */
-    CANDIDATE_MS = 3000,    /* a candidate that is not reported again is dropped */
+    SEARCH_DELAY_MS = 1000, /* a normal failover completes within this time */
+    MOVED_MS = 1100,        /* how long a member has to reply at its old address */
+    CANDIDATE_MS = 3000,    /* a candidate expires unless it is reported again within this time */
     RETRY_MS = 200,
 };
 
@@ -26,23 +27,23 @@ static void add_candidate(struct monitor *monitor, const char *address, bool is_
     }
 }
 
-void monitor_located(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms)
+void monitor_on_address(struct monitor *monitor, uint64_t node, const char *address, int64_t now_ms)
 {
-    const struct shard_config *config = &monitor->roster.config;
+    const struct shard_config *config = &monitor->membership.config;
     const struct shard_member *member = shard_config_find(config, node);
-    if (member && !monitor_hears(monitor, (uint32_t)(member - config->members), now_ms) &&
-        member_address_may_replace(address, membership_address(&monitor->roster, node)))
+    if (member && !monitor_is_responsive(monitor, (uint32_t)(member - config->members), now_ms) &&
+        member_address_may_replace(address, membership_address(&monitor->membership, node)))
         add_candidate(monitor, address, false, now_ms);
 }
 
-void monitor_take_addresses(struct monitor *monitor, const struct member_status *standing, int64_t now_ms)
+void monitor_collect_addresses(struct monitor *monitor, const struct member_status *status, int64_t now_ms)
 {
-    const struct membership *roster = &standing->membership;
-    if (roster->shard != monitor->roster.shard)
+    const struct membership *membership = &status->membership;
+    if (membership->shard != monitor->membership.shard)
         return;
-    monitor_located(monitor, standing->node, standing->address, now_ms);
-    for (uint32_t i = 0; monitor->phase != MONITOR_WATCHES && i < roster->config.count; i++)
-        monitor_located(monitor, roster->config.members[i].node, roster->addresses[i], now_ms);
+    monitor_on_address(monitor, status->node, status->address, now_ms);
+    for (uint32_t i = 0; monitor->phase != MONITOR_IDLE && i < membership->config.count; i++)
+        monitor_on_address(monitor, membership->config.members[i].node, membership->addresses[i], now_ms);
 }
 
 static void drop_old_candidates(struct monitor *monitor, int64_t now_ms)
@@ -54,15 +55,15 @@ static void drop_old_candidates(struct monitor *monitor, int64_t now_ms)
     }
 }
 
-/* The new address of config.members[index]; NULL: it is not known to have moved. */
+/* Returns the new address of config.members[index], or NULL if it is not known to have moved. */
 static const char *find_moved(const struct monitor *monitor, uint32_t index, int64_t now_ms)
 {
     const struct monitor_node *listed = &monitor->nodes[index];
     bool is_taken = monitor_has_replied(listed, now_ms);
-    if (!listed->address[0] || monitor_hears(monitor, index, now_ms))
+    if (!listed->address[0] || monitor_is_responsive(monitor, index, now_ms))
         return NULL;
     for (const struct monitor_node *node = monitor->nodes; node < monitor->nodes + monitor->node_count; node++)
-        if (node->last.node == monitor->roster.config.members[index].node && !node->is_seed &&
+        if (node->last.node == monitor->membership.config.members[index].node && !node->is_seed &&
             monitor_has_replied(node, now_ms) && monitor_is_ours(monitor, &node->last) &&
             (is_taken || now_ms - node->same_since_ms >= MOVED_MS) && strcmp(node->address, listed->address) != 0 &&
             member_address_may_replace(node->address, listed->address))
@@ -70,38 +71,38 @@ static const char *find_moved(const struct monitor *monitor, uint32_t index, int
     return NULL;
 }
 
-static void want_moves(struct monitor *monitor, int64_t now_ms)
+static void propose_addresses(struct monitor *monitor, int64_t now_ms)
 {
-    const struct shard_config *config = &monitor->roster.config;
+    const struct shard_config *config = &monitor->membership.config;
     for (uint32_t i = 0; i < config->count; i++) {
         const char *address = find_moved(monitor, i, now_ms);
         if (!address)
             continue;
-        if (!monitor->wanted.config.version) {
-            monitor->wanted = monitor->roster;
-            monitor->wanted.group.sentinels = monitor->home.sentinels;
-            monitor->expected = monitor->wanted.config.version++;
+        if (!monitor->proposed.config.version) {
+            monitor->proposed = monitor->membership;
+            monitor->proposed.group.sentinels = monitor->group.sentinels;
+            monitor->expected = monitor->proposed.config.version++;
             monitor->moved_ms = now_ms;
         }
-        (void)membership_set_address(&monitor->wanted, config->members[i].node, config->members[i].incarnation,
+        (void)membership_set_address(&monitor->proposed, config->members[i].node, config->members[i].incarnation,
                                      address);
     }
 }
 
-void monitor_follow_moves(struct monitor *monitor, int64_t now_ms)
+void monitor_locate_members(struct monitor *monitor, int64_t now_ms)
 {
     drop_old_candidates(monitor, now_ms);
-    if (monitor->phase == MONITOR_WATCHES)
+    if (monitor->phase == MONITOR_IDLE)
         return;
     bool is_stalled = now_ms - monitor->suspected_ms >= SEARCH_DELAY_MS;
     for (uint32_t i = 0; is_stalled && i < monitor->settings->node_count; i++)
         add_candidate(monitor, monitor->settings->nodes[i], true, now_ms);
-    if (monitor->phase == MONITOR_NAMES || monitor->calls || monitor->wanted.config.version || monitor->refusal[0] ||
-        monitor->is_behind || now_ms - monitor->moved_ms < RETRY_MS)
+    if (monitor->phase == MONITOR_PROMOTE || monitor->call_pending || monitor->proposed.config.version ||
+        monitor->register_error[0] || monitor->is_behind || now_ms - monitor->moved_ms < RETRY_MS)
         return;
-    want_moves(monitor, now_ms);
+    propose_addresses(monitor, now_ms);
     /* The members may be looking for the sentinels at their old addresses. */
-    if ((is_stalled || monitor->nodes[monitor_primary_at(monitor)].last.misses_register) &&
-        !monitor->wanted.config.version)
-        monitor_relist(monitor, now_ms);
+    if ((is_stalled || monitor->nodes[monitor_primary_index(monitor)].last.register_unreachable) &&
+        !monitor->proposed.config.version)
+        monitor_update_sentinel_list(monitor, now_ms);
 }

@@ -1,11 +1,12 @@
-/* Which roster a monitor goes by, and how a shard gets into the register. */
+/* Tracks a shard's current membership and its nodes, and enrolls a new shard in the register. */
 #include "sentinel/core/monitor_internal.h"
 
 #include <stdio.h>
 
-enum { RELIST_MS = 2000 }; /* other sentinels may not have heard of a new list yet, and write the old one again */
+/* rate limit: a sentinel that has not seen the new list yet may write the old one back */
+enum { LIST_UPDATE_MS = 2000 };
 
-/* --- the nodes ---------------------------------------------------------------------------------------------------- */
+/* --- nodes --- */
 
 struct monitor_node *monitor_add_node(struct monitor *monitor, const char *address)
 {
@@ -21,15 +22,15 @@ static void add_node(struct monitor *monitor, const char *address, const struct 
     for (uint32_t i = 0; i < count; i++)
         if (strcmp(before[i].address, address) == 0)
             *node = before[i];
-    node->promise = (struct promise){0};
+    node->promise = (struct epoch_promise){0};
     node->reported_ms = 0;
     node->is_seed = false;
-    node->asked_ms = 0; /* it is told the roster at once */
+    node->last_send_ms = 0; /* send the membership to the node immediately */
 }
 
 static uint32_t count_listed(const struct monitor *monitor)
 {
-    return monitor_has_roster(monitor) ? monitor->roster.config.count : monitor->settings->node_count;
+    return monitor_has_membership(monitor) ? monitor->membership.config.count : monitor->settings->node_count;
 }
 
 void monitor_list_nodes(struct monitor *monitor)
@@ -39,100 +40,103 @@ void monitor_list_nodes(struct monitor *monitor)
     memcpy(before, monitor->nodes, count * sizeof *before);
     monitor->node_count = 0;
     for (uint32_t i = 0; i < count_listed(monitor); i++)
-        add_node(monitor, monitor_has_roster(monitor) ? monitor->roster.addresses[i] : monitor->settings->nodes[i],
+        add_node(monitor,
+                 monitor_has_membership(monitor) ? monitor->membership.addresses[i] : monitor->settings->nodes[i],
                  before, count);
-    for (uint32_t i = 0; monitor_has_roster(monitor) && i < count && monitor->node_count < MONITOR_NODES_MAX; i++)
+    for (uint32_t i = 0; monitor_has_membership(monitor) && i < count && monitor->node_count < MONITOR_NODES_MAX; i++)
         if (before[i].reported_ms && !monitor_find_node(monitor, before[i].address))
             monitor->nodes[monitor->node_count++] = before[i];
 }
 
-/* Has the primary of a shard without a home asked as well, in the one place for that. */
-static void add_primary(struct monitor *monitor, const struct membership *roster)
+/* Adds the primary of an unmonitored shard to the probed nodes. One extra entry is used for this. */
+static void add_primary(struct monitor *monitor, const struct membership *membership)
 {
-    const char *address = membership_address(roster, roster->config.primary);
+    const char *address = membership_address(membership, membership->config.primary);
     if (monitor_find_node(monitor, address))
         return;
     monitor->node_count = count_listed(monitor);
     monitor_add_node(monitor, address);
 }
 
-/* --- the roster --------------------------------------------------------------------------------------------------- */
+/* --- membership --- */
 
-void monitor_learn(struct monitor *monitor, const struct membership *roster, int64_t now_ms)
+void monitor_learn(struct monitor *monitor, const struct membership *membership, int64_t now_ms)
 {
-    if (roster->config.version <= monitor_version(monitor))
+    if (membership->config.version <= monitor_version(monitor))
         return;
-    const struct membership before = monitor->roster;
-    monitor->roster = roster->shard ? *roster : (struct membership){0};
-    monitor->vacated = roster->shard ? 0 : roster->config.version;
-    monitor->wanted.config.version = 0;
+    const struct membership before = monitor->membership;
+    monitor->membership = membership->shard ? *membership : (struct membership){0};
+    monitor->tombstone_version = membership->shard ? 0 : membership->config.version;
+    monitor->proposed.config.version = 0;
     monitor_list_nodes(monitor);
-    monitor_say_changes(monitor, &before);
-    if (roster->config.epoch != before.config.epoch || roster->shard != before.shard) {
-        monitor->phase = MONITOR_WATCHES;
+    monitor_emit_changes(monitor, &before);
+    if (membership->config.epoch != before.config.epoch || membership->shard != before.shard) {
+        monitor->phase = MONITOR_IDLE;
         monitor->served_ms = monitor->phase_ms = now_ms;
-        monitor->has_served = monitor->decides = false;
-    } else if (monitor->phase == MONITOR_GATHERS) { /* the set may be another one */
-        monitor->phase = MONITOR_SUSPECTS;
+        monitor->has_served = monitor->call_ends_phase = false;
+    } else if (monitor->phase == MONITOR_PREPARE) { /* the in-sync set may have changed */
+        monitor->phase = MONITOR_SDOWN;
     }
 }
 
-/* Does each member's address lead to a member of another shard? Then the store was set up anew. */
-static bool is_gone(const struct monitor *monitor)
+/* Returns whether every member's address now leads to a member of another shard, which means that the store was
+ * re-created. */
+static bool is_shard_replaced(const struct monitor *monitor)
 {
-    for (uint32_t i = 0; i < monitor->roster.config.count; i++) {
+    for (uint32_t i = 0; i < monitor->membership.config.count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
-        if (node->failure[0] || !node->last.shard || node->last.shard == monitor->roster.shard)
+        if (node->last_error[0] || !node->last.shard || node->last.shard == monitor->membership.shard)
             return false;
     }
     return true;
 }
 
-/* May a shard in this epoch take the register's place? One that it has held may after a person has taken it away. */
-static bool may_move_in(const struct monitor *monitor, uint64_t shard, uint64_t epoch)
+/* Returns whether a shard in this epoch may be enrolled. The shard that is already in the register may enroll again in
+ * a later epoch, after the operator has released it. */
+static bool can_enroll(const struct monitor *monitor, uint64_t shard, uint64_t epoch)
 {
     if (!monitor->has_read || !shard)
         return false;
-    return shard == monitor->roster.shard ? epoch > monitor->roster.config.epoch : is_gone(monitor);
+    return shard == monitor->membership.shard ? epoch > monitor->membership.config.epoch : is_shard_replaced(monitor);
 }
 
-void monitor_consider(struct monitor *monitor, const struct membership *roster, int64_t now_ms)
+void monitor_check_membership(struct monitor *monitor, const struct membership *membership, int64_t now_ms)
 {
-    const struct sentinel_group *home = &roster->group;
-    bool is_welcome = may_move_in(monitor, roster->shard, roster->config.epoch);
-    if (!home->registers_id && is_welcome)
-        add_primary(monitor, roster);
-    if (!home->registers_id || home->registers_id != monitor->home.registers_id ||
-        strcmp(home->name, monitor->home.name) != 0 || roster->config.version <= monitor_version(monitor))
+    const struct sentinel_group *group = &membership->group;
+    bool is_enrollable = can_enroll(monitor, membership->shard, membership->config.epoch);
+    if (!group->registers_id && is_enrollable)
+        add_primary(monitor, membership);
+    if (!group->registers_id || group->registers_id != monitor->group.registers_id ||
+        strcmp(group->name, monitor->group.name) != 0 || membership->config.version <= monitor_version(monitor))
         return;
-    if (roster->config.version > home->since) { /* only the register makes those */
-        if (!monitor_has_roster(monitor) || roster->shard == monitor->roster.shard)
-            monitor_learn(monitor, roster, now_ms);
-    } else if (is_welcome && !monitor->calls && roster->config.version > monitor->stored) {
-        monitor->wanted = *roster;
-        monitor->expected = monitor->stored;
+    if (membership->config.version > group->since) { /* later versions can only come from the register */
+        if (!monitor_has_membership(monitor) || membership->shard == monitor->membership.shard)
+            monitor_learn(monitor, membership, now_ms);
+    } else if (is_enrollable && !monitor->call_pending && membership->config.version > monitor->stored_version) {
+        monitor->proposed = *membership;
+        monitor->expected = monitor->stored_version;
     }
 }
 
-/* The first, if the settings name nodes of several shards. */
-bool monitor_invites(const struct monitor *monitor, uint32_t i)
+/* If the settings list nodes of several shards, only the first primary is invited. */
+bool monitor_should_invite(const struct monitor *monitor, uint32_t i)
 {
     for (uint32_t at = 0; at <= i; at++) {
         const struct monitor_node *node = &monitor->nodes[at];
-        if (!node->failure[0] && node->last.serves && !node->last.is_foreign &&
-            may_move_in(monitor, node->last.shard, node->last.epoch))
-            return at == i && node->last.is_free;
+        if (!node->last_error[0] && node->last.is_serving && !node->last.is_foreign &&
+            can_enroll(monitor, node->last.shard, node->last.epoch))
+            return at == i && node->last.is_unmonitored;
     }
     return false;
 }
 
-void monitor_relist(struct monitor *monitor, int64_t now_ms)
+void monitor_update_sentinel_list(struct monitor *monitor, int64_t now_ms)
 {
-    if (monitor->calls || monitor->refusal[0] || now_ms - monitor->relisted_ms < RELIST_MS ||
-        sentinel_list_equal(&monitor->roster.group.sentinels, &monitor->home.sentinels))
+    if (monitor->call_pending || monitor->register_error[0] || now_ms - monitor->list_updated_ms < LIST_UPDATE_MS ||
+        sentinel_list_equal(&monitor->membership.group.sentinels, &monitor->group.sentinels))
         return;
-    monitor->relisted_ms = now_ms;
-    monitor->wanted = monitor->roster;
-    monitor->wanted.group.sentinels = monitor->home.sentinels;
-    monitor->expected = monitor->wanted.config.version++;
+    monitor->list_updated_ms = now_ms;
+    monitor->proposed = monitor->membership;
+    monitor->proposed.group.sentinels = monitor->group.sentinels;
+    monitor->expected = monitor->proposed.config.version++;
 }

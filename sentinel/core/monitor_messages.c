@@ -1,5 +1,6 @@
-/* What a monitor tells people: events, and a note on what the shard waits for. A note is kept to about 100 bytes: in a
- * client's error it stands behind the addresses of all sentinels. */
+/* Builds a monitor's messages for the operator: events, and the reason why a shard is blocked. Keep a reason to about
+ * 100 bytes, because in a client's error message it follows the addresses of all sentinels.
+ */
 #include "sentinel/core/monitor_internal.h"
 
 #include "kvcore/base/errmsg.h"
@@ -8,11 +9,11 @@
 #include <stdio.h>
 
 enum {
-    NOTE_AFTER_MS = 1000,      /* a failover takes less, and needs no note */
-    PHASE_NOTE_AFTER_MS = 200, /* and each of its phases less than this */
+    BLOCKED_AFTER_MS = 1000,      /* a normal failover takes less time and needs no explanation */
+    PHASE_BLOCKED_AFTER_MS = 200, /* each of its phases takes less than this */
 };
 
-void monitor_say(const struct monitor *monitor, const char *event, const char *format, ...)
+void monitor_emit(const struct monitor *monitor, const char *event, const char *format, ...)
 {
     char text[ERROR_TEXT_BYTES];
     va_list args;
@@ -26,159 +27,162 @@ void monitor_say(const struct monitor *monitor, const char *event, const char *f
 
 /* --- events ------------------------------------------------------------------------------------------------------- */
 
-static void say_epoch(const struct monitor *monitor)
+static void emit_epoch(const struct monitor *monitor)
 {
-    const struct membership *roster = &monitor->roster;
-    const char *primary = membership_address(roster, roster->config.primary);
-    const char *former = membership_address(roster, roster->config.old_primary);
-    unsigned long long epoch = roster->config.epoch;
-    switch (roster->config.cause) {
+    const struct membership *membership = &monitor->membership;
+    const char *primary = membership_address(membership, membership->config.primary);
+    const char *former = membership_address(membership, membership->config.old_primary);
+    unsigned long long epoch = membership->config.epoch;
+    switch (membership->config.cause) {
     case CAUSE_RESTART:
-        monitor_say(monitor, "epoch",
-                    "%s stays the primary, in epoch %llu: it was started again, or a failover was "
-                    "begun and not needed",
-                    primary, epoch);
+        monitor_emit(monitor, "epoch",
+                     "%s stays the primary, in epoch %llu: it was restarted, or a failover was started and not needed",
+                     primary, epoch);
         break;
     case CAUSE_SWITCHOVER:
-        monitor_say(monitor, "hand-over", "%s is the primary, in epoch %llu: %s has handed over", primary, epoch,
-                    former);
+        monitor_emit(monitor, "hand-over", "%s is the primary, in epoch %llu: switchover from %s", primary, epoch,
+                     former);
         break;
     case CAUSE_FAILOVER:
-        monitor_say(monitor, "failover", "%s is the primary, in epoch %llu: %s did not serve; nothing is lost", primary,
-                    epoch, former);
+        monitor_emit(monitor, "failover", "%s is the primary, in epoch %llu: %s did not serve; nothing is lost",
+                     primary, epoch, former);
         break;
     case CAUSE_UNCLEAN_FAILOVER:
-        monitor_say(monitor, "loss",
-                    "%s is the primary, in epoch %llu: no member with every acknowledged change was left; its log says "
-                    "from which index on changes may be missing",
-                    primary, epoch);
+        monitor_emit(monitor, "loss",
+                     "%s is the primary, in epoch %llu: no member with every acknowledged write was left; its log "
+                     "shows the index from which writes may be missing",
+                     primary, epoch);
         break;
     }
 }
 
-void monitor_say_changes(const struct monitor *monitor, const struct membership *before)
+void monitor_emit_changes(const struct monitor *monitor, const struct membership *before)
 {
-    const struct membership *roster = &monitor->roster;
-    if (!roster->shard) {
+    const struct membership *membership = &monitor->membership;
+    if (!membership->shard) {
         if (before->shard)
-            monitor_say(monitor, "vacant", "the shard's data are given up, and its former members are shut out");
+            monitor_emit(monitor, "vacant", "the shard's data is discarded, and its former members are fenced");
         return;
     }
-    if (roster->shard != before->shard) {
-        monitor_say(monitor, "found", "watching %u members, of which %s is the primary", roster->config.count,
-                    membership_address(roster, roster->config.primary));
+    if (membership->shard != before->shard) {
+        monitor_emit(monitor, "found", "monitoring %u members, of which %s is the primary", membership->config.count,
+                     membership_address(membership, membership->config.primary));
         return;
     }
-    if (roster->config.epoch != before->config.epoch)
-        say_epoch(monitor);
-    for (uint32_t i = 0; i < roster->config.count; i++) {
-        const struct shard_member *now = &roster->config.members[i];
+    if (membership->config.epoch != before->config.epoch)
+        emit_epoch(monitor);
+    for (uint32_t i = 0; i < membership->config.count; i++) {
+        const struct shard_member *now = &membership->config.members[i];
         const struct shard_member *then = shard_config_find(&before->config, now->node);
-        if (then && roster->addresses[i][0] && strcmp(roster->addresses[i], membership_address(before, now->node)) != 0)
-            monitor_say(monitor, "moved", "%s is at %s now", membership_address(before, now->node),
-                        roster->addresses[i]);
+        if (then && membership->addresses[i][0] &&
+            strcmp(membership->addresses[i], membership_address(before, now->node)) != 0)
+            monitor_emit(monitor, "moved", "%s has moved to %s", membership_address(before, now->node),
+                         membership->addresses[i]);
         if (now->in_sync && !(then && then->in_sync))
-            monitor_say(monitor, "in-sync", "%s has every acknowledged change", roster->addresses[i]);
+            monitor_emit(monitor, "in-sync", "%s has every acknowledged write", membership->addresses[i]);
         else if (!now->in_sync && then && then->in_sync)
-            monitor_say(monitor, "out-of-sync", "%s has not kept up with the primary", roster->addresses[i]);
+            monitor_emit(monitor, "out-of-sync", "%s has not kept up with the primary", membership->addresses[i]);
     }
 }
 
-/* Why a node is not the serving primary that is looked for. */
-static const char *fault_of(const struct monitor *monitor, const struct monitor_node *node)
+/* Returns why the node does not qualify as the serving primary. */
+static const char *describe_node(const struct monitor *monitor, const struct monitor_node *node)
 {
-    if (node->failure[0])
-        return node->failure;
-    if (!node->heard_ms)
-        return "no answer";
+    if (node->last_error[0])
+        return node->last_error;
+    if (!node->last_recv_ms)
+        return "no reply";
     if (node->last.is_foreign)
-        return "other sentinels watch it, or another `monitor`; if gone, `kv sentinel release`";
+        return "monitored by other sentinels or another `monitor`; if gone, `kv sentinel release`";
     if (!node->last.shard)
-        return monitor_has_roster(monitor) ? "it is loading its data, has lost them, or has left the shard"
-                                           : "it has no replica and is none, or is loading its data";
-    if (monitor_has_roster(monitor) && node->last.shard != monitor->roster.shard)
-        return "it belongs to another shard now; watch that under another name";
-    if (node->last.misses_register)
-        return "it does not reach the sentinels";
-    return node->last.serves ? "no answer" : "it answers, and does not serve";
+        return monitor_has_membership(monitor) ? "it is loading its data, has lost it, or has left the shard"
+                                               : "it is a standalone node, or is loading its data";
+    if (monitor_has_membership(monitor) && node->last.shard != monitor->membership.shard)
+        return "it now belongs to another shard; monitor that under another name";
+    if (node->last.register_unreachable)
+        return "it cannot reach the sentinels";
+    return node->last.is_serving ? "no reply" : "it replies but does not serve";
 }
 
-void monitor_say_down(const struct monitor *monitor)
+void monitor_emit_down(const struct monitor *monitor)
 {
-    const struct monitor_node *primary = &monitor->nodes[monitor_primary_at(monitor)];
-    monitor_say(monitor, "down", "the primary %s has not served for %u ms: %s", primary->address,
-                monitor->settings->down_after_ms, fault_of(monitor, primary));
+    const struct monitor_node *primary = &monitor->nodes[monitor_primary_index(monitor)];
+    monitor_emit(monitor, "down", "the primary %s has not served for %u ms: %s", primary->address,
+                 monitor->settings->down_after_ms, describe_node(monitor, primary));
 }
 
-/* --- the note ----------------------------------------------------------------------------------------------------- */
+/* --- blocked reason --- */
 
-static void note_seeking(const struct monitor *monitor, struct errmsg *note)
+static void describe_search(const struct monitor *monitor, struct errmsg *reason)
 {
-    const struct monitor_node *telling = &monitor->nodes[0];
+    const struct monitor_node *best = &monitor->nodes[0];
     for (uint32_t i = 1; i < monitor->node_count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
-        if (node->heard_ms && !node->failure[0] && (telling->failure[0] || !telling->heard_ms || node->last.is_foreign))
-            telling = node;
+        if (node->last_recv_ms && !node->last_error[0] &&
+            (best->last_error[0] || !best->last_recv_ms || node->last.is_foreign))
+            best = node;
     }
-    errmsg_append(note, "%s%s: %s", telling->last.is_foreign ? "" : "no shard found yet; ", telling->address,
-                  fault_of(monitor, telling));
+    errmsg_append(reason, "%s%s: %s", best->last.is_foreign ? "" : "no shard found yet; ", best->address,
+                  describe_node(monitor, best));
 }
 
-/* Why nobody can be named. */
-static void note_stalled(const struct monitor *monitor, struct errmsg *note, int64_t now_ms)
+/* Explains why no member can be promoted. */
+static void describe_stall(const struct monitor *monitor, struct errmsg *reason, int64_t now_ms)
 {
-    const struct shard_config *config = &monitor->roster.config;
-    uint32_t primary = monitor_primary_at(monitor), missing = 0;
+    const struct shard_config *config = &monitor->membership.config;
+    uint32_t primary = monitor_primary_index(monitor), missing = 0;
     for (uint32_t i = 0; i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
-        if (config->members[i].in_sync && i != primary && monitor_hears(monitor, i, now_ms) &&
+        if (config->members[i].in_sync && i != primary && monitor_is_responsive(monitor, i, now_ms) &&
             node->last.promised <= config->epoch) {
-            errmsg_append(note,
-                          "%s still hears the primary, or cannot write to its disk; the primary, seen from here: %s",
-                          node->address, fault_of(monitor, &monitor->nodes[primary]));
+            errmsg_append(
+                reason,
+                "%s is still in contact with the primary, or cannot write to its disk; the primary, seen from here: %s",
+                node->address, describe_node(monitor, &monitor->nodes[primary]));
             return;
         }
     }
-    errmsg_append(note, "no member can take over (in sync, priority above 0): ");
+    errmsg_append(reason, "no member can take over (in sync, priority above 0): ");
     for (uint32_t i = 0; i < config->count; i++)
-        if (config->members[i].in_sync && !monitor_hears(monitor, i, now_ms))
-            errmsg_append(note, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
-    errmsg_append(note, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
+        if (config->members[i].in_sync && !monitor_is_responsive(monitor, i, now_ms))
+            errmsg_append(reason, "%s%s", missing++ ? " or " : "start ", monitor->nodes[i].address);
+    errmsg_append(reason, "%s`kv -s kv://NODE promote`", missing ? ", or " : "");
 }
 
-static void compose(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *note)
+static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, int64_t now_ms, struct errmsg *reason)
 {
-    if (monitor->refusal[0])
-        errmsg_append(note, "%s", monitor->refusal);
+    if (monitor->register_error[0])
+        errmsg_append(reason, "%s", monitor->register_error);
     else if (monitor->is_behind)
-        errmsg_append(note,
-                      "the register has lost the shard's latest roster: run `kv sentinel release` at the primary");
-    else if (!monitor_has_roster(monitor) && now_ms - monitor->phase_ms >= NOTE_AFTER_MS)
-        note_seeking(monitor, note);
-    else if (monitor->phase == MONITOR_WATCHES || now_ms - monitor->suspected_ms < NOTE_AFTER_MS)
+        errmsg_append(reason,
+                      "the register has lost the shard's latest membership: run `kv sentinel release` at the primary");
+    else if (!monitor_has_membership(monitor) && now_ms - monitor->phase_ms >= BLOCKED_AFTER_MS)
+        describe_search(monitor, reason);
+    else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS)
         return;
     else if (votes < monitor_quorum(monitor))
         errmsg_append(
-            note, "%u of %u sentinels miss the primary, and the quorum is %u; `kv sentinel status` shows the others",
-            votes, monitor->home.sentinels.count, monitor_quorum(monitor));
-    else if (now_ms - monitor->phase_ms < PHASE_NOTE_AFTER_MS)
-        errmsg_append(note, "%s", monitor->note); /* too early to tell what this attempt lacks */
-    else if (monitor->phase != MONITOR_GATHERS)
-        errmsg_append(
-            note, "the failover waits for the sentinels' register; `kv sentinel status` shows which of them answer");
+            reason,
+            "%u of %u sentinels consider the primary down, and the quorum is %u; `kv sentinel status` shows the others",
+            votes, monitor->group.sentinels.count, monitor_quorum(monitor));
+    else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS)
+        errmsg_append(reason, "%s", monitor->blocked_reason); /* too early to diagnose this attempt */
+    else if (monitor->phase != MONITOR_PREPARE)
+        errmsg_append(reason,
+                      "the failover waits for the sentinels' register; `kv sentinel status` shows which of them reply");
     else if (monitor_candidate(monitor) < 0)
-        note_stalled(monitor, note, now_ms);
+        describe_stall(monitor, reason, now_ms);
 }
 
-void monitor_write_note(struct monitor *monitor, uint32_t votes, int64_t now_ms)
+void monitor_update_blocked_reason(struct monitor *monitor, uint32_t votes, int64_t now_ms)
 {
-    struct errmsg note;
-    note.text[0] = '\0';
-    if (!monitor_is_dormant(monitor))
-        compose(monitor, votes, now_ms, &note);
-    if (strncmp(note.text, monitor->note, sizeof monitor->note - 1) == 0)
+    struct errmsg reason;
+    reason.text[0] = '\0';
+    if (!monitor_is_inactive(monitor))
+        build_blocked_reason(monitor, votes, now_ms, &reason);
+    if (strncmp(reason.text, monitor->blocked_reason, sizeof monitor->blocked_reason - 1) == 0)
         return;
-    errmsg_copy(&note, monitor->note, sizeof monitor->note);
-    if (monitor->note[0])
-        monitor_say(monitor, "waits", "%s", monitor->note);
+    errmsg_copy(&reason, monitor->blocked_reason, sizeof monitor->blocked_reason);
+    if (monitor->blocked_reason[0])
+        monitor_emit(monitor, "waits", "%s", monitor->blocked_reason);
 }

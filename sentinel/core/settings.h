@@ -35,7 +35,7 @@ struct monitor_settings {
     uint32_t quorum;     /* how many sentinels must consider the primary down; 0: a majority */
     uint32_t quorum_max; /* while a file is read: the number of sentinels that it names */
     uint32_t down_after_ms;
-    bool is_of_map; /* discovered in the slot map of the sentinels' cluster, not configured in a file */
+    bool is_discovered; /* discovered in the slot map of the sentinels' cluster, not configured in a file */
 };
 
 struct settings {

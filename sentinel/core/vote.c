@@ -4,51 +4,51 @@
 
 #include <stdio.h>
 
-int inquiry_encode(struct buf *out, const struct inquiry *inquiry)
+int vote_request_encode(struct buf *out, const struct vote_request *request)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, inquiry->epoch);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(inquiry->name));
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, request->epoch);
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(request->name));
 }
 
-int inquiry_decode(struct bytes bytes, struct inquiry *ret_inquiry)
+int vote_request_decode(struct bytes bytes, struct vote_request *ret_request)
 {
     struct decode decode = peer_codec_begin(bytes);
-    ret_inquiry->epoch = decode_varint(&decode);
-    peer_codec_get_text(&decode, ret_inquiry->name, sizeof ret_inquiry->name);
+    ret_request->epoch = decode_varint(&decode);
+    peer_codec_get_text(&decode, ret_request->name, sizeof ret_request->name);
     return peer_codec_end(&decode);
 }
 
-int opinion_encode(struct buf *out, const struct opinion *opinion)
+int vote_reply_encode(struct buf *out, const struct vote_reply *reply)
 {
-    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, opinion->sentinel, opinion->registers_id, opinion->misses,
-                            opinion->host, (uint64_t)opinion->time_ms);
+    int rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, reply->sentinel, reply->registers_id, reply->is_down, reply->host,
+                            (uint64_t)reply->time_ms);
     if (rc == 0)
-        rc = peer_codec_put_bytes(out, bytes_of(opinion->trouble));
-    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(opinion->names));
+        rc = peer_codec_put_bytes(out, bytes_of(reply->last_error));
+    return rc < 0 ? rc : peer_codec_put_bytes(out, bytes_of(reply->names));
 }
 
-int opinion_decode(struct bytes bytes, struct opinion *ret_opinion)
+int vote_reply_decode(struct bytes bytes, struct vote_reply *ret_reply)
 {
     struct decode decode = peer_codec_begin(bytes);
-    ret_opinion->sentinel = decode_varint(&decode);
-    ret_opinion->registers_id = decode_varint(&decode);
-    ret_opinion->misses = decode_varint_to(&decode, 1);
-    ret_opinion->host = decode_varint(&decode);
-    ret_opinion->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
-    peer_codec_get_text(&decode, ret_opinion->trouble, sizeof ret_opinion->trouble);
-    peer_codec_get_text(&decode, ret_opinion->names, sizeof ret_opinion->names);
+    ret_reply->sentinel = decode_varint(&decode);
+    ret_reply->registers_id = decode_varint(&decode);
+    ret_reply->is_down = decode_varint_to(&decode, 1);
+    ret_reply->host = decode_varint(&decode);
+    ret_reply->time_ms = (int64_t)decode_varint_to(&decode, INT64_MAX);
+    peer_codec_get_text(&decode, ret_reply->last_error, sizeof ret_reply->last_error);
+    peer_codec_get_text(&decode, ret_reply->names, sizeof ret_reply->names);
     return peer_codec_end(&decode);
 }
 
-void opinion_add_name(struct opinion *opinion, const char *name)
+void vote_reply_add_name(struct vote_reply *reply, const char *name)
 {
-    size_t len = strlen(opinion->names);
-    snprintf(opinion->names + len, sizeof opinion->names - len, "%s%s ", len ? "" : " ", name);
+    size_t len = strlen(reply->names);
+    snprintf(reply->names + len, sizeof reply->names - len, "%s%s ", len ? "" : " ", name);
 }
 
-bool opinion_has_name(const struct opinion *opinion, const char *name)
+bool vote_reply_has_name(const struct vote_reply *reply, const char *name)
 {
-    char between[REGISTER_NAME_BYTES + 2];
-    snprintf(between, sizeof between, " %s ", name);
-    return strstr(opinion->names, between);
+    char delimited[REGISTER_NAME_BYTES + 2];
+    snprintf(delimited, sizeof delimited, " %s ", name);
+    return strstr(reply->names, delimited);
 }

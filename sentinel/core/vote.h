@@ -1,45 +1,49 @@
-/* What sentinels ask each other, and answer: the operation `opinion`, as bytes (kvcore/topology/peer_codec.h). Pure. */
+/* The request and reply of the operation `opinion`, with which sentinels vote on a primary's failure and ping each
+ * other. The encoding is that of kvcore/topology/peer_codec.h. Does no I/O.
+ */
 #ifndef KV_SENTINEL_CORE_VOTE_H
 #define KV_SENTINEL_CORE_VOTE_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/topology/membership.h"
 
-/* Do you miss the primary of this shard's epoch? Without a name: who are you? */
-struct inquiry {
+/* Asks whether the receiver considers the primary of this shard and epoch down. With an empty name, the request is a
+ * ping. */
+struct vote_request {
     char name[REGISTER_NAME_BYTES];
     uint64_t epoch;
 };
 
-struct opinion {
-    uint64_t sentinel; /* a random number of this run of the sentinel */
+struct vote_reply {
+    uint64_t sentinel; /* random id of the sentinel's process */
     uint64_t registers_id;
-    bool misses;
-    /* Only where the inquiry has no name: */
-    uint64_t host;                                      /* the same for all programs on one kernel; 0: unknown */
-    int64_t time_ms;                                    /* its wall clock */
-    char trouble[ERROR_TEXT_BYTES];                     /* as in struct registers */
-    char names[MONITORS_MAX * REGISTER_NAME_BYTES + 2]; /* of the shards that it watches, each between two blanks */
+    bool is_down;
+    /* Set only in the reply to a ping: */
+    /* identifies the kernel that the sentinel runs on; 0 if unknown */
+    uint64_t host;
+    int64_t time_ms;                                    /* the sentinel's wall clock */
+    char last_error[ERROR_TEXT_BYTES];                  /* copied from struct registers */
+    char names[MONITORS_MAX * REGISTER_NAME_BYTES + 2]; /* configured shards, each with a space on both sides */
 };
 
-/* Another sentinel, or this one, as it has last answered. */
-struct fellow {
+/* The result of the last ping to a sentinel, which may be this one. */
+struct sentinel_peer {
     char address[MEMBER_ADDRESS_BYTES];
     bool is_self;
-    char failure[192];      /* why it has not answered; "": it has, and `opinion` counts */
-    int64_t clock_ahead_ms; /* of its wall clock against this sentinel's */
-    struct opinion opinion;
+    char last_error[192];   /* why the ping failed; "" if `reply` is valid */
+    int64_t clock_ahead_ms; /* offset of its wall clock from this sentinel's */
+    struct vote_reply reply;
 };
 
-/* Each appends to `out`. -ENOMEM. */
-int inquiry_encode(struct buf *out, const struct inquiry *inquiry);
-int opinion_encode(struct buf *out, const struct opinion *opinion);
+/* Both functions append to `out`, and return -ENOMEM on failure. */
+int vote_request_encode(struct buf *out, const struct vote_request *request);
+int vote_reply_encode(struct buf *out, const struct vote_reply *reply);
 
-/* Each returns 0 or -EPROTO. */
-int inquiry_decode(struct bytes bytes, struct inquiry *ret_inquiry);
-int opinion_decode(struct bytes bytes, struct opinion *ret_opinion);
+/* Both functions return -EPROTO if the message is malformed. */
+int vote_request_decode(struct bytes bytes, struct vote_request *ret_request);
+int vote_reply_decode(struct bytes bytes, struct vote_reply *ret_reply);
 
-void opinion_add_name(struct opinion *opinion, const char *name);
-bool opinion_has_name(const struct opinion *opinion, const char *name);
+void vote_reply_add_name(struct vote_reply *reply, const char *name);
+bool vote_reply_has_name(const struct vote_reply *reply, const char *name);
 
 #endif

@@ -256,9 +256,9 @@ static void adopt(const struct etcd_call *call, uint64_t revision, uint64_t id, 
     if (list->count)
         etcd->registers.sentinels = *list;
     if (id && list->count)
-        etcd->registers.trouble[0] = '\0';
-    else if (!id && !etcd->registers.trouble[0])
-        strcpy(etcd->registers.trouble, "etcd has lost the registers; wait a moment while new ones are created");
+        etcd->registers.last_error[0] = '\0';
+    else if (!id && !etcd->registers.last_error[0])
+        strcpy(etcd->registers.last_error, "etcd has lost the registers; wait a moment while new ones are created");
 }
 
 static void advance(struct etcd_call *call, const struct etcd_result *result)
@@ -301,7 +301,7 @@ static void on_result(void *user, int rc, const struct etcd_result *result, cons
     struct etcd *etcd = call->etcd;
     call->request = NULL;
     if (rc < 0) {
-        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", reason);
+        snprintf(etcd->registers.last_error, sizeof etcd->registers.last_error, "%s", reason);
         refresh_in(etcd, RETRY_MS);
         finish(call, rc, NULL, reason);
         return;
@@ -350,7 +350,7 @@ static void end_refresh(struct etcd *etcd, int rc, const char *reason)
     if (etcd->closing)
         return;
     if (rc < 0)
-        snprintf(etcd->registers.trouble, sizeof etcd->registers.trouble, "%s", reason);
+        snprintf(etcd->registers.last_error, sizeof etcd->registers.last_error, "%s", reason);
     if (rc < 0 || etcd->refresh_again)
         refresh_in(etcd, rc < 0 ? RETRY_MS : 0);
     if (etcd->registers.id && etcd->registers.id != etcd->notified_id) {
@@ -475,7 +475,7 @@ int etcd_registers_new(uv_loop_t *loop, const struct settings *settings, struct 
         goto err_client;
     etcd->registers.ops = &etcd_ops;
     etcd->registers.sentinels = settings->sentinels;
-    strcpy(etcd->registers.trouble, "etcd has not replied yet; wait a moment");
+    strcpy(etcd->registers.last_error, "etcd has not replied yet; wait a moment");
     uv_timer_init(loop, &etcd->timer);
     etcd->timer.data = etcd;
     refresh_in(etcd, 0);

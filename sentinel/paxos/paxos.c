@@ -49,7 +49,7 @@ static void publish_state(struct paxos *paxos)
     }
     struct errmsg errmsg;
     paxos_errors_describe_state(paxos, &errmsg);
-    errmsg_copy(&errmsg, paxos->registers.trouble, sizeof paxos->registers.trouble);
+    errmsg_copy(&errmsg, paxos->registers.last_error, sizeof paxos->registers.last_error);
 }
 
 void paxos_learn(struct paxos *paxos, const struct paxos_members *members)

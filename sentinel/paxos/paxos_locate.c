@@ -159,7 +159,7 @@ void paxos_locate_tick(struct paxos *paxos)
 {
     struct paxos_search *search = &paxos->search;
     reset_if_outdated(paxos);
-    paxos->registers.seeks_members = search->missing;
+    paxos->registers.has_missing_members = search->missing;
     if (!search->missing || !paxos_is_due(paxos, search->tick_ms))
         return;
     search->tick_ms = paxos->now_ms + TICK_MS;

@@ -129,13 +129,13 @@ static void the_founding_waits_for_all_and_names_who_is_missing(void **state)
     start(A);
     start(B);
     assert_contains(get(A, "r").text, "not founded yet: the first start needs all sentinels: start c:1");
-    assert_contains(at(B)->trouble, "start c:1");
+    assert_contains(at(B)->last_error, "start c:1");
     assert_int_equal(at(A)->id, 0);
     start(C);
     paxos_world_run(&world, SOON_MS);
     assert_same_list(A, B, 3);
     assert_same_list(A, C, 3);
-    assert_string_equal(at(A)->trouble, "");
+    assert_string_equal(at(A)->last_error, "");
 }
 
 static void a_wrong_configuration_founds_nothing(void **state)
@@ -149,9 +149,9 @@ static void a_wrong_configuration_founds_nothing(void **state)
         start(i);
     world.cut[E][E] = true; /* or it would found registers alone, which D would join */
     paxos_world_run(&world, 5000);
-    assert_contains(at(A)->trouble, "spelt alike, and differs at b:1");
-    assert_contains(at(C)->trouble, "c:1 and c.example:1 are the same sentinel");
-    assert_contains(at(D)->trouble, "no address in `sentinels` leads to this sentinel");
+    assert_contains(at(A)->last_error, "spelt alike, and differs at b:1");
+    assert_contains(at(C)->last_error, "c:1 and c.example:1 are the same sentinel");
+    assert_contains(at(D)->last_error, "no address in `sentinels` leads to this sentinel");
 }
 
 static void a_stored_list_outranks_the_configuration(void **state)
@@ -274,10 +274,10 @@ static void a_failure_names_who_is_missing_and_why(void **state)
     start(B);
     disk_sim_set_budget(world.machines[B].disk, 1);
     assert_contains(swap(A, "r", 0).text, "the disk of b:1");
-    assert_contains(at(B)->trouble, "cannot write to its directory");
+    assert_contains(at(B)->last_error, "cannot write to its directory");
     disk_sim_set_budget(world.machines[B].disk, 0);
     paxos_world_run(&world, PAXOS_PING_MS);
-    assert_string_equal(at(B)->trouble, "");
+    assert_string_equal(at(B)->last_error, "");
     assert_int_equal(swap(A, "r", 0).version, 1);
 }
 
@@ -347,7 +347,7 @@ static void all_members_can_be_exchanged(void **state)
     }
     assert_int_equal(get(C, "r").version, 1);
     paxos_world_run(&world, SOON_MS);
-    assert_contains(at(C)->trouble, "run `kv sentinel add c:1`");
+    assert_contains(at(C)->last_error, "run `kv sentinel add c:1`");
     assert_contains(add(C, "c:1").text, "c:1 is a member now");
     assert_contains(add(A, "c:1").text, "c:1 is a member already");
     assert_int_equal(add(A, "d:1").rc, 0);
@@ -356,7 +356,7 @@ static void all_members_can_be_exchanged(void **state)
     paxos_world_run(&world, PAXOS_PING_MS + SOON_MS);
     assert_same_list(A, C, 2);
     assert_same_list(B, D, 2);
-    assert_contains(at(B)->trouble, "run `kv sentinel add b:1`");
+    assert_contains(at(B)->last_error, "run `kv sentinel add b:1`");
     stop(A);
     stop(B);
     assert_int_equal(get(D, "r").request, 100 + A);
@@ -370,10 +370,10 @@ static void a_lost_disk_is_replaced_by_add(void **state)
     paxos_machine_wipe(&world.machines[C]);
     start(C);
     paxos_world_run(&world, SOON_MS);
-    assert_contains(at(C)->trouble, "run `kv sentinel add c:1`");
+    assert_contains(at(C)->last_error, "run `kv sentinel add c:1`");
     assert_int_equal(add(B, "c:1").rc, 0);
     assert_same_list(A, C, 3);
-    assert_string_equal(at(C)->trouble, "");
+    assert_string_equal(at(C)->last_error, "");
     stop(A);
     assert_int_equal(swap(C, "r", 1).version, 2);
 }

@@ -283,7 +283,7 @@ static const char *find_what_fails(struct storm *storm)
     paxos_world_run(world, 2 * PAXOS_PING_MS);
     for (unsigned i = 0; i < MACHINES; i++) {
         struct registers *registers = world->machines[i].registers;
-        if (registers->trouble[0] || registers->id != first->id || registers->sentinels.count != MACHINES)
+        if (registers->last_error[0] || registers->id != first->id || registers->sentinels.count != MACHINES)
             return "a sentinel is in trouble";
         for (unsigned place = 0; place < MACHINES; place++)
             if (strcmp(registers->sentinels.addresses[place], first->sentinels.addresses[place]) != 0)

@@ -92,7 +92,7 @@ static void host_wake(struct paxos_host *host) { set_timer((struct sentinel *)ho
 static void on_change(void *user)
 {
     struct sentinel *sentinel = user;
-    monitor_may_have_changed(&sentinel->monitor);
+    monitor_on_register_hint(&sentinel->monitor);
     set_timer(sentinel, STEP, 0);
 }
 
@@ -144,9 +144,9 @@ static void on_value(void *user, int rc, const struct register_value *value, con
             (struct message){
                 .kind = VALUE, .to = request->from, .run = request->reply_run, .op = request->op, .roster = roster});
     else if (roster)
-        monitor_answered(&sentinel->monitor, roster, sim_clock_ms(sentinel->place));
+        monitor_on_register_value(&sentinel->monitor, roster, sim_clock_ms(sentinel->place));
     else
-        monitor_refused(&sentinel->monitor, why, sim_clock_ms(sentinel->place));
+        monitor_on_register_error(&sentinel->monitor, why, sim_clock_ms(sentinel->place));
     if (request->kind == STEP)
         set_timer(sentinel, STEP, 0);
     free(pending);
@@ -195,7 +195,7 @@ static void ask_node(struct sentinel *sentinel, uint32_t i)
     const char *address = sim_intern_address(sentinel->monitor.nodes[i].address);
     int64_t now_ms = sim_clock_ms(sentinel->place);
     int slot = -1;
-    monitor_question(&sentinel->monitor, i, &question);
+    monitor_build_request(&sentinel->monitor, i, &question);
     send_from(sentinel, (struct message){.kind = QUESTION,
                                          .to = sim_place_at(address),
                                          .target = address,
@@ -217,16 +217,16 @@ static void ask_node(struct sentinel *sentinel, uint32_t i)
 static void on_standing(struct sentinel *sentinel, const struct message *message)
 {
     int64_t now_ms = sim_clock_ms(sentinel->place);
-    if (now_ms - message->sent_ms > MONITOR_PATIENCE_MS)
+    if (now_ms - message->sent_ms > MONITOR_TIMEOUT_MS)
         return;
     for (int at = 0; at < MONITOR_NODES_MAX; at++)
         if (sentinel->unanswered[at].address == message->target)
             sentinel->unanswered[at].address = NULL;
     set_timer(sentinel, STEP, 0);
     if (message->roster)
-        monitor_heard(&sentinel->monitor, message->target, message->epoch, sim_status_in(message), now_ms);
+        monitor_on_status(&sentinel->monitor, message->target, message->epoch, sim_status_in(message), now_ms);
     else
-        monitor_missed(&sentinel->monitor, message->target, "connection refused");
+        monitor_on_node_error(&sentinel->monitor, message->target, "connection refused");
 }
 
 /* The flaws that change the roster of a failover. */
@@ -244,10 +244,11 @@ static void spoil(const struct monitor *monitor, struct membership *roster)
     }
 }
 
-static void swap_register(struct sentinel *sentinel, const struct monitor_todo *todo)
+static void swap_register(struct sentinel *sentinel, const struct monitor_actions *todo)
 {
     struct membership roster = *todo->swap;
-    struct message request = {.kind = STEP, .number = todo->expected, .yes = sentinel->monitor.phase == MONITOR_NAMES};
+    struct message request = {
+        .kind = STEP, .number = todo->expected, .yes = sentinel->monitor.phase == MONITOR_PROMOTE};
     if (request.yes)
         spoil(&sentinel->monitor, &roster);
     request.roster = sim_keep(&roster);
@@ -259,11 +260,11 @@ static void give_up_questions(struct sentinel *sentinel, int64_t now_ms)
 {
     struct monitor *monitor = &sentinel->monitor;
     for (int i = 0; i < MONITOR_NODES_MAX; i++) {
-        if (sentinel->unanswered[i].address && now_ms - sentinel->unanswered[i].since_ms >= MONITOR_PATIENCE_MS) {
-            monitor_missed(monitor, sentinel->unanswered[i].address, "timed out");
+        if (sentinel->unanswered[i].address && now_ms - sentinel->unanswered[i].since_ms >= MONITOR_TIMEOUT_MS) {
+            monitor_on_node_error(monitor, sentinel->unanswered[i].address, "timed out");
             sentinel->unanswered[i].address = NULL;
         }
-        if (sim_flawed(SHARD_SALVAGES_EARLY) && monitor->phase == MONITOR_GATHERS && monitor->nodes[i].failure[0])
+        if (sim_flawed(SHARD_SALVAGES_EARLY) && monitor->phase == MONITOR_PREPARE && monitor->nodes[i].last_error[0])
             monitor->nodes[i].promise.is_given = true;
     }
 }
@@ -272,24 +273,24 @@ static void step(struct sentinel *sentinel)
 {
     const struct registers *registers = registers_of(sentinel);
     struct monitor *monitor = &sentinel->monitor;
-    struct monitor_todo todo;
+    struct monitor_actions todo;
     int64_t now_ms = sim_clock_ms(sentinel->place);
     give_up_questions(sentinel, now_ms);
     monitor_step(monitor, registers->id, &registers->sentinels, now_ms, &todo);
     set_timer(sentinel, STEP, todo.wake_ms);
     for (uint32_t i = 0; i < monitor->node_count; i++)
-        if (todo.asks & 1u << i)
+        if (todo.probes & 1u << i)
             ask_node(sentinel, i);
-    for (uint32_t i = 0; todo.polls && i < registers->sentinels.count; i++) {
+    for (uint32_t i = 0; todo.request_votes && i < registers->sentinels.count; i++) {
         int to = sim_place_at(registers->sentinels.addresses[i]);
         if (to != sentinel->place)
-            send_from(
-                sentinel,
-                (struct message){.kind = INQUIRY, .to = to, .epoch = monitor->roster.config.epoch, .sent_ms = now_ms});
+            send_from(sentinel,
+                      (struct message){
+                          .kind = INQUIRY, .to = to, .epoch = monitor->membership.config.epoch, .sent_ms = now_ms});
     }
     if (todo.swap)
         swap_register(sentinel, &todo);
-    else if (todo.gets)
+    else if (todo.get)
         call_register(sentinel, &(struct message){.kind = STEP});
 }
 
@@ -307,14 +308,14 @@ static void on_caller(struct sentinel *sentinel, const struct message *message)
     struct message reply = {
         .to = message->from, .op = message->op, .epoch = message->epoch, .sent_ms = message->sent_ms};
     if (message->kind == GET || message->kind == SWAP) {
-        monitor_located(monitor, message->node, message->address, now_ms);
+        monitor_on_address(monitor, message->node, message->address, now_ms);
         call_register(sentinel, message);
-    } else if (message->kind == INQUIRY && monitor_misses(monitor, message->epoch)) {
+    } else if (message->kind == INQUIRY && monitor_considers_down(monitor, message->epoch)) {
         reply.kind = OPINION;
         reply.number = sentinel->id;
         send_from(sentinel, reply);
-    } else if (message->kind == OPINION && now_ms - message->sent_ms <= MONITOR_PATIENCE_MS) {
-        monitor_voted(monitor, message->number, message->epoch, now_ms);
+    } else if (message->kind == OPINION && now_ms - message->sent_ms <= MONITOR_TIMEOUT_MS) {
+        monitor_on_vote(monitor, message->number, message->epoch, now_ms);
         set_timer(sentinel, STEP, 0);
     } else if (message->kind == HELLO && monitor_primary(monitor)[0] && sim_place_at(monitor_primary(monitor)) >= 0) {
         reply.kind = PRIMARY;

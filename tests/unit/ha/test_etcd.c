@@ -165,7 +165,7 @@ static void open_registers(struct registers **ret_registers)
     assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, &errmsg), 0);
 }
 
-static bool is_well(const struct registers *registers) { return registers->id && !registers->trouble[0]; }
+static bool is_well(const struct registers *registers) { return registers->id && !registers->last_error[0]; }
 
 static void open_both(void)
 {
@@ -239,7 +239,7 @@ static void stopped_etcd_is_named_in_time(void **state)
     assert_int_equal(answer.rc, -ETIMEDOUT);
     assert_in_range(answer.took_ms, REGISTER_PATIENCE_MS / 2, REGISTER_PATIENCE_MS * 2);
     assert_non_null(strstr(answer.text, etcd_url));
-    assert_non_null(strstr(one->trouble, "start a majority"));
+    assert_non_null(strstr(one->last_error, "start a majority"));
     AWAIT(is_well(one));
 }
 
@@ -250,7 +250,7 @@ static void hints_go_on_after_a_restart_of_etcd(void **state)
     watch_with_two();
     uint64_t id = one->id;
     kill_etcd();
-    AWAIT(one->trouble[0] && two->trouble[0]);
+    AWAIT(one->last_error[0] && two->last_error[0]);
     assert_non_null(strstr(get(one).text, "connection refused"));
     hints = 0;
     start_etcd();
@@ -285,7 +285,7 @@ static void foreign_id_is_left_alone_and_named(void **state)
     (void)state;
     open_both();
     overwrite_id("something else");
-    AWAIT(strstr(one->trouble, "etcd-prefix"));
+    AWAIT(strstr(one->last_error, "etcd-prefix"));
     assert_true(one->id == 0);
     assert_int_equal(swap(one, 0, 1, 0).rc, -EPROTO);
     overwrite_id(NULL);

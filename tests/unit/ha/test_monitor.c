@@ -18,10 +18,10 @@ static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
 
 static struct {
     struct monitor monitor;
-    struct monitor_todo todo;
+    struct monitor_actions todo;
     struct membership roster;
     struct member_status nodes[NODES];
-    struct fellowship all;
+    struct sentinel_peers all;
     int64_t now_ms;
 } w;
 
@@ -30,7 +30,7 @@ static void step(void) { monitor_step(&w.monitor, REGISTERS, &sentinels, w.now_m
 static void hear(int node, uint64_t epoch)
 {
     w.nodes[node].granted = epoch;
-    monitor_heard(&w.monitor, w.roster.addresses[node], epoch, &w.nodes[node], w.now_ms);
+    monitor_on_status(&w.monitor, w.roster.addresses[node], epoch, &w.nodes[node], w.now_ms);
     step();
 }
 
@@ -51,16 +51,16 @@ static int set_up(void **state)
                                    .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
                                    .addresses = {"a:1", "b:1", "c:1"},
                                    .group = {REGISTERS, 1, "cache", sentinels}};
-    w.all = (struct fellowship){.count = NODES, .keeps_registers = true};
+    w.all = (struct sentinel_peers){.count = NODES, .are_acceptors = true};
     for (int i = 0; i < NODES; i++) {
         w.roster.config.members[i] = (struct shard_member){(uint64_t)i + 1, 1, true};
-        strcpy(w.all.fellows[i].address, sentinels.addresses[i]);
-        w.all.fellows[i].opinion.host = (uint64_t)i + 1;
-        opinion_add_name(&w.all.fellows[i].opinion, "cache");
+        strcpy(w.all.entries[i].address, sentinels.addresses[i]);
+        w.all.entries[i].reply.host = (uint64_t)i + 1;
+        vote_reply_add_name(&w.all.entries[i].reply, "cache");
     }
     monitor_init(&w.monitor, &settings, NULL, NULL, w.now_ms);
     step();
-    monitor_answered(&w.monitor, &w.roster, w.now_ms);
+    monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
     for (int i = 0; i < NODES; i++) {
         w.nodes[i] = (struct member_status){.node = (uint64_t)i + 1,
                                             .incarnation = 1,
@@ -81,12 +81,12 @@ static void fail_primary(void)
 {
     w.nodes[A].is_serving = false;
     pass(settings.down_after_ms);
-    monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     step();
-    assert_true(w.todo.gets);
-    monitor_answered(&w.monitor, &w.roster, w.now_ms);
+    assert_true(w.todo.get);
+    monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
     step();
-    assert_int_equal(w.monitor.phase, MONITOR_GATHERS);
+    assert_int_equal(w.monitor.phase, MONITOR_PREPARE);
 }
 
 static void assert_names(int node, enum epoch_cause cause)
@@ -106,22 +106,22 @@ static void a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_m
     (void)state;
     monitor_init(&w.monitor, &of_map, NULL, NULL, w.now_ms);
     step();
-    monitor_answered(&w.monitor, &(struct membership){0}, w.now_ms);
+    monitor_on_register_value(&w.monitor, &(struct membership){0}, w.now_ms);
     for (int is_watched = 0; is_watched <= 1; is_watched++) {
         w.nodes[A].membership = is_watched ? watched : (struct membership){0};
         hear(A, 0);
         pass(5000);
-        assert_true(monitor_is_dormant(&w.monitor));
-        assert_string_equal(w.monitor.note, "");
-        assert_string_equal(monitor_entrance(&w.monitor), "a:1");
+        assert_true(monitor_is_inactive(&w.monitor));
+        assert_string_equal(w.monitor.blocked_reason, "");
+        assert_string_equal(monitor_client_address(&w.monitor), "a:1");
     }
     w.nodes[A].membership.group = (struct sentinel_group){0};
     hear(A, 0);
     struct status_request question;
-    monitor_question(&w.monitor, A, &question);
-    assert_false(monitor_is_dormant(&w.monitor));
+    monitor_build_request(&w.monitor, A, &question);
+    assert_false(monitor_is_inactive(&w.monitor));
     assert_true(question.invitation.since);
-    assert_string_equal(w.monitor.note, "");
+    assert_string_equal(w.monitor.blocked_reason, "");
 }
 
 /* --- failing over ------------------------------------------------------------------------------------------------- */
@@ -132,10 +132,10 @@ static void a_primary_is_missed_after_down_after_and_no_sooner(void **state)
     pass(settings.down_after_ms - 1);
     assert_string_equal(monitor_primary(&w.monitor), "a:1");
     pass(1);
-    assert_true(w.todo.polls && monitor_misses(&w.monitor, EPOCH));
+    assert_true(w.todo.request_votes && monitor_considers_down(&w.monitor, EPOCH));
     assert_string_equal(monitor_primary(&w.monitor), "");
     hear(A, 0);
-    assert_false(monitor_misses(&w.monitor, EPOCH));
+    assert_false(monitor_considers_down(&w.monitor, EPOCH));
 }
 
 static void a_sentinel_that_stood_still_does_not_blame_the_primary(void **state)
@@ -143,7 +143,7 @@ static void a_sentinel_that_stood_still_does_not_blame_the_primary(void **state)
     (void)state;
     w.now_ms += 60000;
     step();
-    assert_false(monitor_misses(&w.monitor, EPOCH));
+    assert_false(monitor_considers_down(&w.monitor, EPOCH));
 }
 
 static void a_primary_that_serves_another_epoch_is_missed(void **state)
@@ -153,15 +153,15 @@ static void a_primary_that_serves_another_epoch_is_missed(void **state)
     pass(settings.down_after_ms - 1);
     hear(A, 0);
     pass(1);
-    assert_true(monitor_misses(&w.monitor, EPOCH));
+    assert_true(monitor_considers_down(&w.monitor, EPOCH));
 }
 
 static void members_that_have_swapped_addresses_are_corrected_in_one_swap(void **state)
 {
     (void)state;
     w.nodes[A].is_serving = false;
-    monitor_heard(&w.monitor, "a:1", 0, &w.nodes[B], w.now_ms);
-    monitor_heard(&w.monitor, "b:1", 0, &w.nodes[A], w.now_ms);
+    monitor_on_status(&w.monitor, "a:1", 0, &w.nodes[B], w.now_ms);
+    monitor_on_status(&w.monitor, "b:1", 0, &w.nodes[A], w.now_ms);
     pass(settings.down_after_ms);
     assert_non_null(w.todo.swap);
     assert_int_equal(w.todo.swap->config.epoch, EPOCH);
@@ -175,17 +175,17 @@ static void a_reported_address_counts_only_if_the_member_replies_there(void **st
     struct status_request question;
     (void)state;
     w.nodes[A].is_serving = false;
-    monitor_missed(&w.monitor, "a:1", "connection refused");
+    monitor_on_node_error(&w.monitor, "a:1", "connection refused");
     pass(settings.down_after_ms);
-    monitor_located(&w.monitor, A + 1, "wrong:1", w.now_ms);
-    monitor_located(&w.monitor, A + 1, "right:1", w.now_ms);
-    monitor_question(&w.monitor, NODES, &question);
+    monitor_on_address(&w.monitor, A + 1, "wrong:1", w.now_ms);
+    monitor_on_address(&w.monitor, A + 1, "right:1", w.now_ms);
+    monitor_build_request(&w.monitor, NODES, &question);
     assert_true(strcmp(question.target_address, "wrong:1") == 0 && !question.membership.shard);
     for (int i = 0; i < 10 && !w.todo.swap; i++) {
-        monitor_heard(&w.monitor, "wrong:1", 0, &(struct member_status){.node = A + 1}, w.now_ms);
-        monitor_heard(&w.monitor, "right:1", 0, &w.nodes[A], w.now_ms);
-        if (w.monitor.calls)
-            monitor_answered(&w.monitor, &w.roster, w.now_ms);
+        monitor_on_status(&w.monitor, "wrong:1", 0, &(struct member_status){.node = A + 1}, w.now_ms);
+        monitor_on_status(&w.monitor, "right:1", 0, &w.nodes[A], w.now_ms);
+        if (w.monitor.call_pending)
+            monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
         pass(200);
     }
     assert_non_null(w.todo.swap);
@@ -210,12 +210,12 @@ static void another_primary_at_the_same_address_is_not_named_to_clients(void **s
 static void only_fresh_votes_about_this_epoch_make_a_quorum(void **state)
 {
     (void)state;
-    monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     pass(settings.down_after_ms);
-    monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH - 1, w.now_ms);
+    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH - 1, w.now_ms);
     pass(1500);
-    assert_int_equal(w.monitor.phase, MONITOR_SUSPECTS);
-    assert_non_null(strstr(w.monitor.note, "1 of 3 sentinels"));
+    assert_int_equal(w.monitor.phase, MONITOR_SDOWN);
+    assert_non_null(strstr(w.monitor.blocked_reason, "1 of 3 sentinels"));
 }
 
 static void nobody_is_asked_to_promise_without_the_register(void **state)
@@ -223,13 +223,13 @@ static void nobody_is_asked_to_promise_without_the_register(void **state)
     struct status_request question;
     (void)state;
     pass(settings.down_after_ms);
-    monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     step();
-    monitor_refused(&w.monitor, "start t:1", w.now_ms);
+    monitor_on_register_error(&w.monitor, "start t:1", w.now_ms);
     pass(1000);
-    monitor_question(&w.monitor, B, &question);
+    monitor_build_request(&w.monitor, B, &question);
     assert_int_equal(question.epoch, 0);
-    assert_string_equal(w.monitor.note, "start t:1");
+    assert_string_equal(w.monitor.blocked_reason, "start t:1");
 }
 
 static void the_longest_log_is_named_and_the_set_stays(void **state)
@@ -263,10 +263,10 @@ static void a_slow_register_is_not_blamed_on_the_members(void **state)
     assert_names(B, CAUSE_FAILOVER);
     for (int i = 0; i < 12; i++) {
         w.now_ms += 100;
-        monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+        monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
         hear(B, 0);
     }
-    assert_non_null(strstr(w.monitor.note, "waits for the sentinels' register"));
+    assert_non_null(strstr(w.monitor.blocked_reason, "waits for the sentinels' register"));
 }
 
 static void the_old_primary_is_the_last_choice(void **state)
@@ -288,7 +288,7 @@ static void an_epoch_that_another_sentinel_gathers_is_joined(void **state)
     w.nodes[B].promised = EPOCH + 3;
     hear(B, 0);
     fail_primary();
-    monitor_question(&w.monitor, C, &question);
+    monitor_build_request(&w.monitor, C, &question);
     assert_int_equal(question.epoch, EPOCH + 3);
     hear(C, EPOCH + 1);
     pass(150);
@@ -331,23 +331,23 @@ static void a_roster_of_other_sentinels_is_not_believed(void **state)
     w.nodes[B].membership.config.version++;
     w.nodes[B].membership.group.registers_id++;
     hear(B, 0);
-    assert_int_equal(w.monitor.roster.config.version, VERSION);
+    assert_int_equal(w.monitor.membership.config.version, VERSION);
     w.nodes[B].membership.group.registers_id--;
     hear(B, 0);
-    assert_int_equal(w.monitor.roster.config.version, VERSION + 1);
+    assert_int_equal(w.monitor.membership.config.version, VERSION + 1);
 }
 
 static void a_register_that_has_lost_the_roster_is_not_written(void **state)
 {
     (void)state;
     pass(settings.down_after_ms);
-    monitor_voted(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
     step();
-    monitor_answered(&w.monitor, &(struct membership){0}, w.now_ms);
+    monitor_on_register_value(&w.monitor, &(struct membership){0}, w.now_ms);
     hear(B, EPOCH + 1);
     pass(1000);
     assert_null(w.todo.swap);
-    assert_non_null(strstr(w.monitor.note, "kv sentinel release"));
+    assert_non_null(strstr(w.monitor.blocked_reason, "kv sentinel release"));
 }
 
 /* --- words -------------------------------------------------------------------------------------------------------- */
@@ -359,7 +359,7 @@ static bool advises(const char *level, const char *words)
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     bool found = false;
-    advise_on_shard(&w.monitor, &w.all, advise_on_sentinels(&w.all, &fields), w.now_ms, &fields);
+    health_check_shard(&w.monitor, &w.all, health_check_sentinels(&w.all, &fields), w.now_ms, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
     for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row += 3)
         found |= bytes_equal(row[1].text, bytes_of(level)) &&
@@ -379,7 +379,7 @@ static void three_machines_survive_a_failure(void **state)
 static void two_of_three_sentinels_on_one_machine_are_a_danger(void **state)
 {
     (void)state;
-    w.all.fellows[2].opinion.host = w.all.fellows[1].opinion.host;
+    w.all.entries[2].reply.host = w.all.entries[1].reply.host;
     assert_true(advises("danger", "t:1, u:1 run on one machine"));
     assert_false(advises("ok", ""));
 }
@@ -387,9 +387,9 @@ static void two_of_three_sentinels_on_one_machine_are_a_danger(void **state)
 static void a_missing_sentinel_leaves_none_to_spare(void **state)
 {
     (void)state;
-    w.all.fellows[1].opinion.names[0] = '\0';
+    w.all.entries[1].reply.names[0] = '\0';
     assert_true(advises("danger", "none to spare") && advises("warning", "t:1 does not watch"));
-    strcpy(w.all.fellows[1].failure, "connection refused");
+    strcpy(w.all.entries[1].last_error, "connection refused");
     assert_true(advises("danger", "2 of 3 sentinels") && advises("warning", "t:1 does not answer"));
 }
 
@@ -414,19 +414,19 @@ static void replicas_that_cannot_take_over_are_named(void **state)
 
 static void the_chronicle_keeps_the_last_events_in_order(void **state)
 {
-    struct chronicle *chronicle = calloc(1, sizeof *chronicle);
+    struct event_log *chronicle = calloc(1, sizeof *chronicle);
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     (void)state;
-    for (int i = 0; i < CHRONICLE_EVENTS + 10; i++) /* while the clock is set back */
-        chronicle_add(chronicle, 5000000 - i * 1000, i % 2 ? "cache" : "other", "up", "text");
-    chronicle_tell(chronicle, bytes_of("cache"), 0, &fields);
+    for (int i = 0; i < EVENT_LOG_ENTRIES + 10; i++) /* while the clock is set back */
+        event_log_add(chronicle, 5000000 - i * 1000, i % 2 ? "cache" : "other", "up", "text");
+    event_log_add_rows(chronicle, bytes_of("cache"), 0, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
-    assert_int_equal(reply.count, 5 * CHRONICLE_EVENTS / 2);
+    assert_int_equal(reply.count, 5 * EVENT_LOG_ENTRIES / 2);
     assert_int_equal(reply.fields[0].number, 5011);
     rows.len = 0;
-    chronicle_tell(chronicle, bytes_of(""), 5000 + CHRONICLE_EVENTS + 7, &fields);
+    event_log_add_rows(chronicle, bytes_of(""), 5000 + EVENT_LOG_ENTRIES + 7, &fields);
     assert_int_equal(rows.len, 2 * 5 * sizeof(struct kv_field));
     buf_close(&rows);
     buf_close(&text);
