@@ -22,7 +22,7 @@
 #include "kvcore/base/version.h"
 #include "kvcore/os/signal_state.h"
 #include "kvcore/os/stdio_fds.h"
-#include "kvcore/server/local.h"
+#include "kvcore/server/embedded.h"
 #include "kvcore/tls/tls.h"
 
 #include <signal.h>

@@ -2,7 +2,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
-#include "kvcore/server/held.h"
+#include "kvcore/server/reply_queue.h"
 
 #include <stdlib.h>
 

@@ -3,7 +3,7 @@
  *   written      The encoded answer is already in the connection's buffer, and its position is noted as a "promise".
  *                Before the hub sends anything (conn.h, gathers), the journal writes, and the promises are dropped. If
  *                the write fails, each promised answer is replaced by an error.
- *   replicated   The encoded answer is held in a queue (held.h). The queue waits in the journal's gate for its first
+ *   replicated   The encoded answer is held in a queue (reply_queue.h). The queue waits in the journal's gate for its first
  *   synced       answer, and leaves the gate with all that may leave by then. One queue for each of the two, since a
  *                sync takes longer.
  *   the lease    A primary that may have been cut off from its shard must not answer, since there may be another.

@@ -6,8 +6,8 @@
  * the kernel needs to deliver the request. Other clients may use the socket meanwhile. local_watch reports their
  * changes, so that the owner can drop its caches and keep its open files.
  */
-#ifndef KV_SERVER_LOCAL_H
-#define KV_SERVER_LOCAL_H
+#ifndef KV_SERVER_EMBEDDED_H
+#define KV_SERVER_EMBEDDED_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/coherence/invalidations.h"

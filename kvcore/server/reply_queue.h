@@ -1,8 +1,8 @@
 /* Encoded answers of one connection that may not leave yet. They lie behind each other in one buffer, in the order in
  * which they came, and leave from the front. Pure.
  */
-#ifndef KV_SERVER_HELD_H
-#define KV_SERVER_HELD_H
+#ifndef KV_SERVER_REPLY_QUEUE_H
+#define KV_SERVER_REPLY_QUEUE_H
 
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/durability.h"

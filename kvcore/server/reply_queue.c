@@ -1,4 +1,4 @@
-#include "kvcore/server/held.h"
+#include "kvcore/server/reply_queue.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/limits.h"

@@ -1,4 +1,4 @@
-#include "kvcore/server/local.h"
+#include "kvcore/server/embedded.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/container_of.h"
