@@ -42,12 +42,12 @@ struct kvfs {
     struct daemonize_state daemonize;
     uv_loop_t loop;
     uv_signal_t signals[SHUTDOWN_SIGNALS];
-    struct local *embedded; /* NULL with a server */
-    struct client *client;  /* NULL with an embedded store */
+    struct embedded *embedded; /* NULL with a server */
+    struct client *client;     /* NULL with an embedded store */
     struct fs fs;
     struct device device;
     struct store_events events;
-    struct local_watcher watcher;
+    struct embedded_hooks watcher;
     uv_work_t opener;                 /* see on_ready */
     bool denies_write;                /* the user who runs kvfs may not write to the mount */
     struct lock_release lock_release; /* used only with a server */
@@ -112,7 +112,7 @@ static int __attribute__((format(printf, 2, 3))) fail(int code, const char *form
 
 /* --- an embedded store, which `kv` can also access --- */
 
-static void on_change(struct local_watcher *watcher, const struct kv_invalidation *invalidations, size_t count)
+static void on_change(struct embedded_hooks *watcher, const struct kv_invalidation *invalidations, size_t count)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     for (size_t i = 0; i < count; i++)
@@ -121,30 +121,30 @@ static void on_change(struct local_watcher *watcher, const struct kv_invalidatio
 
 /* Returns whether the store must hold an inode that has lost its last link. A file that may be open outlives its name,
  * whichever client removes it, until the kernel forgets the inode. */
-static bool should_hold(struct local_watcher *watcher, uint64_t id)
+static bool should_hold(struct embedded_hooks *watcher, uint64_t id)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     return lookup_counts_hold(&kvfs->fs.inodes, id);
 }
 
-static bool has_inode(struct local_watcher *watcher, uint64_t id)
+static bool has_inode(struct embedded_hooks *watcher, uint64_t id)
 {
     return fs_kernel_has_inode(&container_of(watcher, struct kvfs, watcher)->fs, id);
 }
 
-static void on_late(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply)
+static void on_late(struct embedded_hooks *watcher, enum kv_op op, const struct kv_reply *reply)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     store_events_on_late_reply(&kvfs->events, op, reply);
 }
 
-static void on_inuse_query(struct local_watcher *watcher)
+static void on_inuse_query(struct embedded_hooks *watcher)
 {
     struct kvfs *kvfs = container_of(watcher, struct kvfs, watcher);
     open_reporter_query(&kvfs->events.reporter);
 }
 
-static void pause_replies(void *user, bool paused) { local_hold_answers(((struct kvfs *)user)->embedded, paused); }
+static void pause_replies(void *user, bool paused) { embedded_pause_replies(((struct kvfs *)user)->embedded, paused); }
 
 /* --- after FUSE_INIT --- */
 
@@ -218,7 +218,7 @@ static void on_events_stopped(void *user)
         uv_close((uv_handle_t *)&kvfs->signals[i], NULL);
     inuse_replies_reset(&kvfs->fs.inuse); /* no more inodes will be held */
     if (kvfs->embedded)
-        local_close(kvfs->embedded, on_embedded_closed, kvfs);
+        embedded_close(kvfs->embedded, on_embedded_closed, kvfs);
     else
         client_free(kvfs->client, on_store_closed, kvfs);
 }
@@ -326,7 +326,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
         struct store_config config;
         rc = read_store_config(options, &config, &errmsg);
         if (rc == 0)
-            rc = local_open(&kvfs->loop, options->store.path, &config, &kvfs->embedded, &errmsg);
+            rc = embedded_open(&kvfs->loop, options->store.path, &config, &kvfs->embedded, &errmsg);
         if (rc == -EBUSY)
             busy_datadir_explain(options->store.text, &errmsg);
         if (rc < 0) {
@@ -334,9 +334,9 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
             return rc;
         }
         store_events_init_embedded(&kvfs->events, &kvfs->fs, pause_replies, kvfs);
-        kvfs->watcher = (struct local_watcher){on_change, should_hold, has_inode, on_late, on_inuse_query};
-        local_watch(kvfs->embedded, &kvfs->watcher);
-        *ret_backend = local_backend(kvfs->embedded);
+        kvfs->watcher = (struct embedded_hooks){on_change, should_hold, has_inode, on_late, on_inuse_query};
+        embedded_set_hooks(kvfs->embedded, &kvfs->watcher);
+        *ret_backend = embedded_backend(kvfs->embedded);
         return 0;
     }
     return connect_store(kvfs, ret_backend);
@@ -345,7 +345,7 @@ static int open_store(struct kvfs *kvfs, struct backend **ret_backend)
 static void close_store(struct kvfs *kvfs)
 {
     if (kvfs->embedded)
-        local_close(kvfs->embedded, NULL, NULL);
+        embedded_close(kvfs->embedded, NULL, NULL);
     if (kvfs->client) {
         store_events_close(&kvfs->events);
         client_free(kvfs->client, NULL, NULL);

@@ -103,7 +103,7 @@ static int listen_everywhere(struct daemon *daemon, const struct config *config,
 
 static void say_ready(struct daemon *daemon)
 {
-    server_use_journal(daemon->server, engine_aof_writer(&daemon->engine));
+    server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
     printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
     fflush(stdout);
     buf_close(&daemon->ready);
@@ -175,9 +175,9 @@ static void tell_directory(const char *dir)
             dir, name);
 }
 
-static void rest(void *server, bool rests) { server_rest(server, rests); }
+static void rest(void *server, bool rests) { server_pause_requests(server, rests); }
 static void close_clients(void *server) { server_close_clients(server); }
-static void lease_back(void *server) { server_lease_back(server); }
+static void lease_back(void *server) { server_lease_restored(server); }
 static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
 
 static void on_membership_error(void *user, const char *text)
@@ -235,7 +235,7 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
         engine_close(&daemon->engine, on_engine_closed, daemon);
         return rc;
     }
-    rc = server_guard(daemon->server, &config->auth, errmsg);
+    rc = server_configure_auth(daemon->server, &config->auth, errmsg);
     if (rc == 0)
         rc = open_membership(daemon, config);
     if (rc < 0) {

@@ -13,54 +13,55 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-struct local {
-    struct backend backend; /* first, so that a pointer to it is one to the local */
+struct embedded {
+    struct backend backend; /* must be first: cast to struct embedded */
     struct engine engine;
     struct server *server;
     struct session session;
     struct kv_reply reply;
     struct store_sink sink;
-    struct store_holder keeper;
-    struct local_watcher *watcher;
-    struct buf changes;  /* changes of the running request: each a struct kv_invalidation followed by its name */
-    uv_idle_t canceller; /* runs while there are cancelled calls */
+    struct store_holder holder;
+    struct embedded_hooks *hooks;
+    struct buf changes;  /* invalidations of the current request: each a struct kv_change followed by its name */
+    uv_idle_t canceller; /* active while there are cancelled calls */
     struct parked_call *cancelled;
     void (*on_closed)(void *user, int error);
     void *closed_user;
 };
 
-/* A call whose answer waits for the disk, or was deferred (deferred.h). A deferred answer may wait for the disk
- * afterwards. */
+/* A call whose reply waits for the disk or was deferred (deferred.h). A deferred reply may then also wait for the
+ * disk. */
 struct parked_call {
-    struct commit_wait wait;   /* first, so that the gate's pointer to it is one to the call */
-    struct deferred *deferred; /* NULL: the answer waits for the disk */
-    struct local *local;
+    struct commit_wait wait;   /* must be first: cast to struct parked_call */
+    struct deferred *deferred; /* NULL if the reply waits for the disk */
+    struct embedded *embedded;
     struct kv_call *call;
     enum kv_op op;
-    struct buf changes; /* as in struct local; only for an answer that waits for the disk */
+    struct buf changes; /* as in struct embedded; set only while waiting for the disk */
     struct reply_copy copy;
     int code; /* the error that the call was cancelled with */
     struct parked_call *next;
 };
 
-/* --- answers --- */
+/* --- replies --- */
 
-/* Reports the changes of a failed request as if another client had made them. From the error the owner would conclude
- * that nothing has changed. But only the log lacks the changes; the store has them. */
-static void tell_failed(struct local *local, enum kv_op op, const struct kv_reply *reply, const struct buf *changes)
+/* Reports the changes of a failed request as if another client had made them. The error suggests that nothing has
+ * changed, but the changes are in the store and are missing only from the log. */
+static void report_failed_write(struct embedded *embedded, enum kv_op op, const struct kv_reply *reply,
+                                const struct buf *changes)
 {
     struct kv_invalidation change;
-    if (!local->watcher || reply->error || !(kv_op_info(op)->flags & KV_OP_W))
+    if (!embedded->hooks || reply->error || !(kv_op_info(op)->flags & KV_OP_W))
         return;
     for (size_t at = 0; at < changes->len; at += sizeof change + change.name.len) {
         memcpy(&change, changes->data + at, sizeof change);
         change.name.data = changes->data + at + sizeof change;
-        local->watcher->on_change(local->watcher, &change, 1);
+        embedded->hooks->on_change(embedded->hooks, &change, 1);
     }
-    local->watcher->on_late(local->watcher, op, reply);
+    embedded->hooks->on_failed_write(embedded->hooks, op, reply);
 }
 
-/* Ends a call with its answer, or with the error `code`. */
+/* Completes a call with its reply, or with the error `code`. */
 static void call_end(struct parked_call *parked, int code)
 {
     struct kv_call *call = parked->call;
@@ -68,7 +69,7 @@ static void call_end(struct parked_call *parked, int code)
     char text[ERROR_TEXT_BYTES];
     call->backend_state = NULL;
     if (code < 0) {
-        tell_failed(parked->local, parked->op, &copy.reply, &parked->changes);
+        report_failed_write(parked->embedded, parked->op, &copy.reply, &parked->changes);
         aof_writer_format_error(code, text, sizeof text);
         kv_reply_fail(&copy.reply, code, "%s", text);
     }
@@ -78,137 +79,138 @@ static void call_end(struct parked_call *parked, int code)
     reply_copy_close(&copy);
 }
 
-static void on_open(struct commit_wait *wait, int error)
+static void on_commit(struct commit_wait *wait, int error)
 {
-    bool told = error < 0 && error != -ECANCELED && error != -ENOSPC && error != -EDQUOT;
-    call_end((struct parked_call *)wait, told ? -EIO : error);
+    bool is_io_error = error < 0 && error != -ECANCELED && error != -ENOSPC && error != -EDQUOT;
+    call_end((struct parked_call *)wait, is_io_error ? -EIO : error);
 }
 
-static struct parked_call *parked_new(struct local *local, enum kv_op op, struct kv_call *call)
+static struct parked_call *parked_new(struct embedded *embedded, enum kv_op op, struct kv_call *call)
 {
     struct parked_call *parked = calloc(1, sizeof *parked);
     if (!parked)
         return NULL;
-    parked->wait = (struct commit_wait){.on_release = on_open, .replies = 1};
-    parked->local = local;
+    parked->wait = (struct commit_wait){.on_release = on_commit, .replies = 1};
+    parked->embedded = embedded;
     parked->op = op;
     parked->call = call;
     call->backend_state = parked;
     return parked;
 }
 
-/* Parks the answer until the disk has synced. NULL: the answer comes later. */
-static const struct kv_reply *park(struct local *local, enum kv_op op, struct kv_call *call,
+/* Parks the reply until the disk has synced, and returns NULL. Returns an error reply if memory runs out. */
+static const struct kv_reply *park(struct embedded *embedded, enum kv_op op, struct kv_call *call,
                                    const struct durability_wait *wait)
 {
-    struct parked_call *parked = parked_new(local, op, call);
-    if (!parked || reply_copy_set(&parked->copy, &local->reply) < 0) {
+    struct parked_call *parked = parked_new(embedded, op, call);
+    if (!parked || reply_copy_set(&parked->copy, &embedded->reply) < 0) {
         free(parked);
         call->backend_state = NULL;
-        kv_reply_fail(&local->reply, -ENOMEM, "no memory for an answer that waits for the disk; the change is made");
-        return &local->reply;
+        kv_reply_fail(&embedded->reply, -ENOMEM,
+                      "out of memory for a reply that waits for the disk; the write was applied");
+        return &embedded->reply;
     }
-    parked->changes = local->changes;
-    local->changes = (struct buf){0};
-    /* Others may see the change once this returns; after a failure the gate opens. */
-    aof_writer_flush(engine_aof_writer(&local->engine));
-    aof_writer_wait(engine_aof_writer(&local->engine), wait, &parked->wait);
+    parked->changes = embedded->changes;
+    embedded->changes = (struct buf){0};
+    /* Other clients may see the change once this returns. If the write fails, the wait ends with the error. */
+    aof_writer_flush(engine_aof_writer(&embedded->engine));
+    aof_writer_wait(engine_aof_writer(&embedded->engine), wait, &parked->wait);
     return NULL;
 }
 
-/* Returns the reply if it may be given now; NULL: the answer comes when its changes are synced. */
-static const struct kv_reply *settle(struct local *local, enum kv_op op, struct kv_call *call,
-                                     const struct durability_wait *wait)
+/* Returns the reply if it can be delivered now, or NULL if it is delivered after its changes are synced. */
+static const struct kv_reply *await_durability(struct embedded *embedded, enum kv_op op, struct kv_call *call,
+                                               const struct durability_wait *wait)
 {
-    struct aof_writer *journal = engine_aof_writer(&local->engine);
-    if (!journal || (wait->level == DURABILITY_MEMORY && local->engine.store.options.durability == DURABILITY_MEMORY))
-        return &local->reply;
-    switch (aof_writer_check_reply(journal, wait)) {
+    struct aof_writer *writer = engine_aof_writer(&embedded->engine);
+    if (!writer || (wait->level == DURABILITY_MEMORY && embedded->engine.store.options.durability == DURABILITY_MEMORY))
+        return &embedded->reply;
+    switch (aof_writer_check_reply(writer, wait)) {
     case REPLY_READY:
-        aof_writer_flush(journal); /* the reply may tell of another client's change that is not written yet */
-        return &local->reply;
+        aof_writer_flush(writer); /* the reply may reveal another client's unwritten change */
+        return &embedded->reply;
     case REPLY_AFTER_COMMIT:
-        return park(local, op, call, wait);
+        return park(embedded, op, call, wait);
     case REPLY_AFTER_FLUSH:
         break;
     }
-    int rc = aof_writer_flush(journal);
+    int rc = aof_writer_flush(writer);
     if (rc < 0) {
         char text[ERROR_TEXT_BYTES];
-        tell_failed(local, op, &local->reply, &local->changes);
+        report_failed_write(embedded, op, &embedded->reply, &embedded->changes);
         aof_writer_format_error(rc, text, sizeof text);
-        kv_reply_fail(&local->reply, rc == -ENOSPC || rc == -EDQUOT ? rc : -EIO, "%s", text);
+        kv_reply_fail(&embedded->reply, rc == -ENOSPC || rc == -EDQUOT ? rc : -EIO, "%s", text);
     }
-    return &local->reply;
+    return &embedded->reply;
 }
 
-static void answer_late(struct deferred *deferred, struct kv_reply *reply)
+static void on_deferred_reply(struct deferred *deferred, struct kv_reply *reply)
 {
     struct parked_call *parked = deferred->owner;
-    struct local *local = parked->local;
+    struct embedded *embedded = parked->embedded;
     struct kv_call *call = parked->call;
-    struct durability_wait safe = deferred->commit_wait;
+    struct durability_wait commit_wait = deferred->commit_wait;
     enum kv_op op = parked->op;
     free(parked);
     call->backend_state = NULL;
-    local->reply = *reply;
-    const struct kv_reply *settled = settle(local, op, call, &safe);
-    if (settled)
-        call->on_reply(call, settled);
+    embedded->reply = *reply;
+    const struct kv_reply *ready = await_durability(embedded, op, call, &commit_wait);
+    if (ready)
+        call->on_reply(call, ready);
 }
 
-static const struct kv_reply *answer_deferred(struct local *local, enum kv_op op, struct kv_call *call,
-                                              struct deferred *deferred)
+static const struct kv_reply *defer_reply(struct embedded *embedded, enum kv_op op, struct kv_call *call,
+                                          struct deferred *deferred)
 {
-    struct parked_call *parked = parked_new(local, op, call);
+    struct parked_call *parked = parked_new(embedded, op, call);
     if (!parked) {
         deferred_drop(deferred);
-        kv_reply_fail(&local->reply, -ENOMEM, "no memory for an answer that comes later");
-        return &local->reply;
+        kv_reply_fail(&embedded->reply, -ENOMEM, "out of memory for a deferred reply");
+        return &embedded->reply;
     }
     parked->deferred = deferred;
-    deferred->on_reply = answer_late;
+    deferred->on_reply = on_deferred_reply;
     deferred->owner = parked;
     return NULL;
 }
 
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
-    struct local *local = (struct local *)backend;
-    struct store *store = &local->engine.store;
-    local->changes.len = 0;
-    struct store_outcome outcome = store_execute(store, &local->session, request, &local->reply);
+    struct embedded *embedded = (struct embedded *)backend;
+    struct store *store = &embedded->engine.store;
+    embedded->changes.len = 0;
+    struct store_outcome outcome = store_execute(store, &embedded->session, request, &embedded->reply);
     if (outcome.deferred)
-        return answer_deferred(local, request->op, call, outcome.deferred);
-    return settle(local, request->op, call, &outcome.commit_wait);
+        return defer_reply(embedded, request->op, call, outcome.deferred);
+    return await_durability(embedded, request->op, call, &outcome.commit_wait);
 }
 
 static void on_canceller(uv_idle_t *canceller)
 {
-    struct local *local = canceller->data;
+    struct embedded *embedded = canceller->data;
     uv_idle_stop(canceller);
-    while (local->cancelled) {
-        struct parked_call *parked = local->cancelled;
-        local->cancelled = parked->next;
+    while (embedded->cancelled) {
+        struct parked_call *parked = embedded->cancelled;
+        embedded->cancelled = parked->next;
         call_end(parked, parked->code);
     }
 }
 
 static void cancel(struct backend *backend, struct kv_call *call, int code)
 {
-    struct local *local = (struct local *)backend;
+    struct embedded *embedded = (struct embedded *)backend;
     struct parked_call *parked = call->backend_state;
     if (!parked || parked->code)
-        return; /* the answer is already on its way */
+        return; /* the call is already completing */
     if (parked->deferred)
         deferred_drop(parked->deferred);
     else
         commit_queue_remove(&parked->wait);
     parked->deferred = NULL;
     parked->code = code;
-    parked->next = local->cancelled;
-    local->cancelled = parked;
-    uv_idle_start(&local->canceller, on_canceller);
+    parked->next = embedded->cancelled;
+    embedded->cancelled = parked;
+    uv_idle_start(&embedded->canceller, on_canceller);
 }
 
 static void withdraw(struct backend *backend, struct kv_call *call)
@@ -225,76 +227,76 @@ static bool connected(struct backend *backend)
     return true;
 }
 
-static const struct backend_ops local_ops = {submit, cancel, withdraw, connected};
+static const struct backend_ops embedded_ops = {submit, cancel, withdraw, connected};
 
-/* Keeps the changes of a request for tell_failed. Without memory for them, the owner shows old data if the request
- * fails. */
-static void keep_changes(struct buf *kept, const struct kv_invalidation *changes, size_t count)
+/* Saves a request's invalidations for report_failed_write. If memory runs out and the request fails, the mount shows
+ * stale data. */
+static void save_changes(struct buf *saved, const struct kv_invalidation *changes, size_t count)
 {
     for (size_t i = 0; i < count; i++)
-        if (buf_reserve(kept, sizeof *changes + changes[i].name.len) == 0) {
-            (void)buf_append(kept, &changes[i], sizeof *changes);
-            (void)buf_append(kept, changes[i].name.data, changes[i].name.len);
+        if (buf_reserve(saved, sizeof *changes + changes[i].name.len) == 0) {
+            (void)buf_append(saved, &changes[i], sizeof *changes);
+            (void)buf_append(saved, changes[i].name.data, changes[i].name.len);
         }
 }
 
-/* The owner learns of the changes of its own requests by their replies, unless the requests fail. All other changes,
- * also those by expiry, are reported at once. */
+/* The mount learns about its own changes from the replies, unless a request fails. All other changes, including expiry,
+ * are reported immediately. */
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
-    struct local *local = container_of(sink, struct local, sink);
+    struct embedded *embedded = container_of(sink, struct embedded, sink);
     struct kv_invalidation changes[INVALIDATIONS_MAX];
-    if (!local->watcher)
+    if (!embedded->hooks)
         return;
     size_t count = invalidations_for_effect(effect, changes);
-    if (from == &local->session)
-        keep_changes(&local->changes, changes, count);
+    if (from == &embedded->session)
+        save_changes(&embedded->changes, changes, count);
     else if (count)
-        local->watcher->on_change(local->watcher, changes, count);
+        embedded->hooks->on_change(embedded->hooks, changes, count);
 }
 
-static bool wants(struct store_holder *keeper, uint64_t id)
+static bool is_in_use(struct store_holder *holder, uint64_t id)
 {
-    struct local *local = container_of(keeper, struct local, keeper);
-    return local->watcher && local->watcher->wants(local->watcher, id);
+    struct embedded *embedded = container_of(holder, struct embedded, holder);
+    return embedded->hooks && embedded->hooks->is_in_use(embedded->hooks, id);
 }
 
-static bool is_cached(struct store_holder *keeper, uint64_t id, bool recall)
+static bool is_cached(struct store_holder *holder, uint64_t id, bool recall)
 {
-    struct local_watcher *watcher = container_of(keeper, struct local, keeper)->watcher;
-    if (!watcher || !watcher->knows(watcher, id))
+    struct embedded_hooks *hooks = container_of(holder, struct embedded, holder)->hooks;
+    if (!hooks || !hooks->is_cached(hooks, id))
         return false;
     if (recall)
-        watcher->on_change(watcher, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_ATTR}, 1);
+        hooks->on_change(hooks, &(struct kv_invalidation){.id = id, .kind = KV_INVAL_ATTR}, 1);
     return true;
 }
 
-static void query_open_inodes(struct store_holder *keeper)
+static void query_open_inodes(struct store_holder *holder)
 {
-    struct local *local = container_of(keeper, struct local, keeper);
-    if (local->watcher)
-        local->watcher->on_inuse_query(local->watcher);
+    struct embedded *embedded = container_of(holder, struct embedded, holder);
+    if (embedded->hooks)
+        embedded->hooks->on_inuse_query(embedded->hooks);
 }
 
-/* Listens on the socket by which `kv` reaches the store. The mount works without it, so a failure is only logged as a
+/* Listens on the socket through which `kv` reaches the store. The mount works without it, so a failure only logs a
  * warning. */
-static int listen_in(struct local *local, uv_loop_t *loop, const char *dir)
+static int listen_in(struct embedded *embedded, uv_loop_t *loop, const char *dir)
 {
     char path[PATH_MAX];
     struct errmsg errmsg;
     struct server_options options = {.connections_max = CONNECTIONS_DEFAULT,
                                      .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT};
-    int rc = server_new(loop, &local->engine.store, &options, &local->server);
+    int rc = server_new(loop, &embedded->engine.store, &options, &embedded->server);
     if (rc < 0)
         return rc;
     snprintf(path, sizeof path, "%s/%s", dir, DATADIR_SOCKET);
-    if (listeners_add_unix(server_listeners(local->server), path, &errmsg) < 0)
-        log_warning("`kv -s %s` does not work while the store is mounted, the mount does: %s", dir, errmsg.text);
+    if (listeners_add_unix(server_listeners(embedded->server), path, &errmsg) < 0)
+        log_warning("`kv -s %s` does not work while the store is mounted, but the mount works: %s", dir, errmsg.text);
     return 0;
 }
 
-int local_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct local **ret_local,
-               struct errmsg *errmsg)
+int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
+                  struct errmsg *errmsg)
 {
     struct engine_options options = {.dir = dir,
                                      .mode = "embedded",
@@ -303,93 +305,92 @@ int local_open(uv_loop_t *loop, const char *dir, const struct store_config *conf
                                      .rejects_cluster_copy = true};
     char name[NAME_MAX + 1];
     if (datadir_is_foreign(dir, name, sizeof name))
-        return errmsg_set(
-            errmsg, -ENOTEMPTY,
-            "'%s' is no store, and holds other files ('%s'): a store keeps files of its own in its directory, and "
-            "does not show what is there; name an empty or a new one",
-            dir, name);
-    struct local *local = calloc(1, sizeof *local);
-    if (!local)
+        return errmsg_set(errmsg, -ENOTEMPTY,
+                          "'%s' is not a store and holds other files ('%s'): a store keeps its own files in its "
+                          "directory and does not show existing ones; use an empty or new directory",
+                          dir, name);
+    struct embedded *embedded = calloc(1, sizeof *embedded);
+    if (!embedded)
         return -ENOMEM;
-    int rc = engine_open(&local->engine, loop, &options, errmsg);
+    int rc = engine_open(&embedded->engine, loop, &options, errmsg);
     if (rc < 0)
         goto err_local;
-    rc = engine_load_now(&local->engine, errmsg);
+    rc = engine_load_now(&embedded->engine, errmsg);
     if (rc < 0)
         goto err_engine;
-    const struct slot_ownership *placement = &local->engine.store.state.ownership;
-    if (placement->map && !placement->is_only_shard) {
+    const struct slot_ownership *ownership = &embedded->engine.store.state.ownership;
+    if (ownership->map && !ownership->is_only_shard) {
         errmsg_set(errmsg, -EINVAL,
-                   "'%s' holds one shard of a cluster, so only a part of the tree: start kvcored on it, and mount its "
+                   "'%s' holds one shard of a cluster, so only part of the tree: start kvcored on it, and mount its "
                    "address kv://HOST:PORT",
                    dir);
         rc = -EINVAL;
         goto err_engine;
     }
-    rc = listen_in(local, loop, dir);
+    rc = listen_in(embedded, loop, dir);
     if (rc < 0) {
         errmsg_set(errmsg, rc, "cannot serve '%s': %s", dir, error_text(rc));
         goto err_engine;
     }
-    server_use_journal(local->server, engine_aof_writer(&local->engine));
-    uv_idle_init(loop, &local->canceller);
-    local->canceller.data = local;
-    local->backend.ops = &local_ops;
-    store_session_begin(&local->engine.store, &local->session);
-    local->sink.on_effect = on_effect;
-    store_add_sink(&local->engine.store, &local->sink);
-    local->keeper = (struct store_holder){wants, is_cached, query_open_inodes, &local->session};
-    local->engine.store.holder = &local->keeper;
-    *ret_local = local;
+    server_use_aof_writer(embedded->server, engine_aof_writer(&embedded->engine));
+    uv_idle_init(loop, &embedded->canceller);
+    embedded->canceller.data = embedded;
+    embedded->backend.ops = &embedded_ops;
+    store_session_begin(&embedded->engine.store, &embedded->session);
+    embedded->sink.on_effect = on_effect;
+    store_add_sink(&embedded->engine.store, &embedded->sink);
+    embedded->holder = (struct store_holder){is_in_use, is_cached, query_open_inodes, &embedded->session};
+    embedded->engine.store.holder = &embedded->holder;
+    *ret_embedded = embedded;
     return 0;
 
 err_engine:
-    engine_close(&local->engine, free, local); /* `free` is called in the loop */
+    engine_close(&embedded->engine, free, embedded); /* the loop calls `free` later */
     return rc;
 err_local:
-    free(local);
+    free(embedded);
     return rc;
 }
 
-struct backend *local_backend(struct local *local) { return &local->backend; }
+struct backend *embedded_backend(struct embedded *embedded) { return &embedded->backend; }
 
-void local_watch(struct local *local, struct local_watcher *watcher) { local->watcher = watcher; }
+void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks) { embedded->hooks = hooks; }
 
-void local_hold_answers(struct local *local, bool held) { server_hold_answers(local->server, held); }
+void embedded_pause_replies(struct embedded *embedded, bool paused) { server_pause_replies(embedded->server, paused); }
 
 static void on_engine_closed(void *user)
 {
-    struct local *local = user;
-    void (*on_closed)(void *user, int error) = local->on_closed;
-    void *closed_user = local->closed_user;
-    int error = local->engine.end_error;
-    buf_close(&local->changes);
-    free(local);
+    struct embedded *embedded = user;
+    void (*on_closed)(void *user, int error) = embedded->on_closed;
+    void *closed_user = embedded->closed_user;
+    int error = embedded->engine.end_error;
+    buf_close(&embedded->changes);
+    free(embedded);
     if (on_closed)
         on_closed(closed_user, error);
 }
 
 static void on_canceller_closed(uv_handle_t *canceller)
 {
-    struct local *local = canceller->data;
-    CHECK(!local->cancelled);
-    store_session_end(&local->engine.store, &local->session);
-    engine_close(&local->engine, on_engine_closed, local);
+    struct embedded *embedded = canceller->data;
+    CHECK(!embedded->cancelled);
+    store_session_end(&embedded->engine.store, &embedded->session);
+    engine_close(&embedded->engine, on_engine_closed, embedded);
 }
 
 static void on_server_closed(void *user)
 {
-    struct local *local = user;
-    for (struct deferred *deferred; (deferred = LIST_FIRST(&local->session.deferred.all));)
-        cancel(&local->backend, ((struct parked_call *)deferred->owner)->call, -ECANCELED);
-    on_canceller(&local->canceller);
-    uv_close((uv_handle_t *)&local->canceller, on_canceller_closed);
+    struct embedded *embedded = user;
+    for (struct deferred *deferred; (deferred = LIST_FIRST(&embedded->session.deferred.all));)
+        cancel(&embedded->backend, ((struct parked_call *)deferred->owner)->call, -ECANCELED);
+    on_canceller(&embedded->canceller);
+    uv_close((uv_handle_t *)&embedded->canceller, on_canceller_closed);
 }
 
-void local_close(struct local *local, void (*on_closed)(void *user, int error), void *user)
+void embedded_close(struct embedded *embedded, void (*on_closed)(void *user, int error), void *user)
 {
-    local->watcher = NULL;
-    local->on_closed = on_closed;
-    local->closed_user = user;
-    server_free(local->server, on_server_closed, local);
+    embedded->hooks = NULL;
+    embedded->on_closed = on_closed;
+    embedded->closed_user = user;
+    server_free(embedded->server, on_server_closed, embedded);
 }

@@ -1,10 +1,10 @@
-/* The embedded store: an engine in this process. The mount uses it as a backend, and `kv` through the Unix socket in
- * its data directory.
+/* The embedded store: a storage engine inside the mount's process. The mount uses it as a backend, and `kv` reaches it
+ * through the Unix socket in its data directory.
  *
- * Requests through the backend are answered at once, unless the answer has to wait until the disk has synced a change.
- * A change that only has to be written is written inside the call, by a write(2) of its own, which takes less time than
- * the kernel needs to deliver the request. Other clients may use the socket meanwhile. local_watch reports their
- * changes, so that the owner can drop its caches and keep its open files.
+ * Backend requests normally complete synchronously, unless the reply must wait for a disk sync. A change that only
+ * needs to be written gets its own write(2) inside the call, which takes less time than the kernel needs to deliver the
+ * request. Other clients may use the socket concurrently. struct embedded_hooks reports their writes, so that the mount
+ * can invalidate its caches and keep its open files alive.
  */
 #ifndef KV_SERVER_EMBEDDED_H
 #define KV_SERVER_EMBEDDED_H
@@ -16,43 +16,43 @@
 
 #include <uv.h>
 
-struct local;
+struct embedded;
 
-/* Takes the data directory (created if missing) and loads its contents, with a progress bar on a terminal. Negative
- * with a sentence in `errmsg`. */
-int local_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct local **ret_local,
-               struct errmsg *errmsg);
+/* Locks the data directory, creating it if needed, and loads its contents, with a progress bar on a terminal. Returns a
+ * negative error and sets `errmsg` on failure. */
+int embedded_open(uv_loop_t *loop, const char *dir, const struct store_config *config, struct embedded **ret_embedded,
+                  struct errmsg *errmsg);
 
-/* The store as a backend; valid until local_close. */
-struct backend *local_backend(struct local *local);
+/* Returns the store's backend interface, which is valid until embedded_close. */
+struct backend *embedded_backend(struct embedded *embedded);
 
-/* The owner's side: it caches what the backend has answered, and has files open. */
-struct local_watcher {
-    /* Another client has changed the store, or nodes have expired: the owner must forget these things. */
-    void (*on_change)(struct local_watcher *watcher, const struct kv_invalidation *changes, size_t count);
-    /* Another client is about to remove a node's last name. True: the owner uses the node. It is then held for the
-     * backend's session, as if the backend had unlinked it with the option `hold`, and must be released in the same
-     * way. */
-    bool (*wants)(struct local_watcher *watcher, uint64_t id);
-    /* Does the owner's kernel know the inode? */
-    bool (*knows)(struct local_watcher *watcher, uint64_t id);
-    /* A change has happened although its call has ended without success: it was cancelled while waiting for the disk,
-     * or the log has failed. Borrowed for the call. */
-    void (*on_late)(struct local_watcher *watcher, enum kv_op op, const struct kv_reply *reply);
-    /* Memory is short. The owner should submit KV_OP_INUSE soon, but not from this callback. Only an owner that has
-     * reported before is queried. */
-    void (*on_inuse_query)(struct local_watcher *watcher);
+/* Callbacks into the backend's user (the mount), which caches replies and has files open. */
+struct embedded_hooks {
+    /* Another client has modified the store, or inodes have expired. The mount must invalidate these items. */
+    void (*on_change)(struct embedded_hooks *hooks, const struct kv_invalidation *changes, size_t count);
+    /* Called before another client removes an inode's last link. Returns whether the mount uses the inode. If so, the
+     * inode is held for the backend's session, as if the backend had unlinked it with the option `hold`, and must be
+     * released in the same way. */
+    bool (*is_in_use)(struct embedded_hooks *hooks, uint64_t id);
+    /* Returns whether the kernel has the inode cached. */
+    bool (*is_cached)(struct embedded_hooks *hooks, uint64_t id);
+    /* A write was applied although its call failed, because the call was cancelled while waiting for the disk or the
+     * log has failed. `reply` is borrowed for the call. */
+    void (*on_failed_write)(struct embedded_hooks *hooks, enum kv_op op, const struct kv_reply *reply);
+    /* Memory is low. The mount should submit KV_OP_INUSE soon, but not from this callback. Called only if the mount has
+     * submitted that operation before. */
+    void (*on_inuse_query)(struct embedded_hooks *hooks);
 };
 
-/* Borrows the watcher until local_close. */
-void local_watch(struct local *local, struct local_watcher *watcher);
+/* Borrows `hooks` until embedded_close. */
+void embedded_set_hooks(struct embedded *embedded, struct embedded_hooks *hooks);
 
-/* While held, clients at the socket get no answers, since the owner still has caches to drop that contradict these
- * answers. Requests through the backend are not affected. */
-void local_hold_answers(struct local *local, bool held);
+/* Pauses or resumes replies to socket clients. The mount pauses them while it still has cached data that would
+ * contradict those replies. Backend requests are not affected. */
+void embedded_pause_replies(struct embedded *embedded, bool paused);
 
-/* Stops listening, and frees the store. on_closed (may be NULL) fires when the loop no longer uses it. `error`: 0, or
- * why the last changes are not safely on disk, which has been logged. */
-void local_close(struct local *local, void (*on_closed)(void *user, int error), void *user);
+/* Stops listening and frees the store. on_closed, which may be NULL, fires when the loop no longer uses the store. A
+ * nonzero `error`, which has already been logged, means that the last writes are not durable. */
+void embedded_close(struct embedded *embedded, void (*on_closed)(void *user, int error), void *user);
 
 #endif

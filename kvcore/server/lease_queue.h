@@ -1,16 +1,17 @@
-/* Requests that wait for the primary's lease.
+/* Queues requests while the primary has no lease.
  *
- * A primary whose lease has ended may have been replaced. Whatever it logged then, it would have to truncate again, and
- * since its tree cannot undo a record, it would have to reload the whole store. So requests are not executed until the
- * lease is back. If the node steps down instead, their connections close and their clients retry at the new primary.
+ * A primary whose lease has expired may have been replaced. It would have to truncate anything that it logged in that
+ * state, and because the tree cannot undo a record, it would have to reload the whole store. Requests are therefore not
+ * executed until the lease is renewed. If the node steps down instead, the connections close and the clients retry at
+ * the new primary.
  *
- * Connections are still read meanwhile, so that pings, recall acknowledgements and the operator's requests get through,
- * and the requests of a client that has disconnected are dropped. Its notifications stay if it closed the connection
+ * Connections are still read, so that pings, recall acknowledgements and admin commands get through, and so that the
+ * requests of a disconnected client are dropped. A client's notifications stay queued if it closed the connection
  * cleanly, because it had no reply to wait for. A connection with many queued requests is paused. Queued bytes count
- * toward the hub's input limit.
+ * toward the input limit of the server's connections.
  *
- * Waiting requests are replayed in time slices. Meanwhile a new request is queued here if earlier ones of its
- * connection are still to be replayed, from this queue or from the parked requests.
+ * Queued requests are replayed in time slices. During the replay, a new request is queued here if earlier requests of
+ * its connection are still waiting, either in this queue or as parked requests.
  */
 #ifndef KV_SERVER_LEASE_QUEUE_H
 #define KV_SERVER_LEASE_QUEUE_H
@@ -18,7 +19,7 @@
 #include "kvcore/net/conn.h"
 #include "kvcore/server/parked.h"
 
-/* One connection's share of the queue. Zeroed, except for `conn`. */
+/* One connection's share of the queue. Initialize to zero, except for `conn`. */
 struct lease_waiter {
     struct conn *conn;
     uint64_t count, bytes;
@@ -26,7 +27,7 @@ struct lease_waiter {
 };
 
 struct lease_queue {
-    struct parked requests; /* their owners are waiters */
+    struct parked requests; /* each owner is a struct lease_waiter */
     struct conn_group *hub;
     uint64_t counted_bytes; /* the queue's part of hub->input_bytes */
 };
@@ -36,18 +37,18 @@ void lease_queue_init(struct lease_queue *queue, struct conn_group *hub);
 /* The queue must be empty. */
 void lease_queue_close(struct lease_queue *queue);
 
-/* Copies the request. Closes the connection if there is no memory. */
+/* Queues a copy of the request. Closes the connection if memory runs out. */
 void lease_queue_add(struct lease_queue *queue, struct lease_waiter *waiter, const struct message *message);
-/* As parked_cancel. */
+/* Removes a cancellable request. Returns false if there is none with this id. */
 bool lease_queue_cancel(struct lease_queue *queue, struct lease_waiter *waiter, uint32_t id);
 /* Drops all requests of a connection that is closing. */
 void lease_queue_drop(struct lease_queue *queue, struct lease_waiter *waiter);
-/* The same, but keeps its notifications. */
+/* Like lease_queue_drop, but keeps the connection's notifications. */
 void lease_queue_drop_calls(struct lease_queue *queue, struct lease_waiter *waiter);
 
-/* Runs the oldest request, as parked_run_next; the owner is the waiter. `run` calls lease_waiter_dequeued first. */
+/* Runs the oldest request, like parked_run_next. `run` must call lease_waiter_dequeued first. */
 void lease_queue_run_next(struct lease_queue *queue, void (*run)(void *waiter, const struct message *message));
-/* One of the waiter's requests has left the queue. Resumes its connection after the last one. */
+/* Records that one of the waiter's requests has left the queue. Resumes the connection after the last one. */
 void lease_waiter_dequeued(struct lease_waiter *waiter);
 
 #endif

@@ -6,17 +6,17 @@
 
 #include <stdlib.h>
 
-/* The position of a promised answer in conn->out. */
-struct promise {
+/* The position in conn->out of a reply that waits for the log write. */
+struct unflushed_reply {
     size_t start, end;
     uint32_t id;
 };
 
-/* Answers that wait for the same reason. */
-struct queue {
-    struct commit_wait wait; /* first, so that the gate's pointer to it is one to the queue */
+/* Replies that wait for the same reason. */
+struct outbox_queue {
+    struct commit_wait wait; /* must be first: cast to struct outbox_queue */
     struct outbox *outbox;
-    struct held held;
+    struct reply_queue replies;
 };
 
 void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn)
@@ -29,12 +29,12 @@ int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply)
     int rc = encode_reply(out, id, reply);
     if (rc != -E2BIG)
         return rc;
-    kv_reply_fail(reply, -E2BIG, "the answer is longer than a message may be (%u bytes); ask for less at a time",
+    kv_reply_fail(reply, -E2BIG, "the reply is longer than a message may be (%u bytes); request less at a time",
                   MESSAGE_BYTES_MAX);
     return encode_reply(out, id, reply);
 }
 
-/* Encodes the error that replaces an answer whose change was not written. */
+/* Encodes the error that replaces a reply whose change could not be logged. */
 static int encode_failure(struct buf *out, uint32_t id, int error)
 {
     struct kv_reply reply = {0};
@@ -44,7 +44,7 @@ static int encode_failure(struct buf *out, uint32_t id, int error)
     return encode_reply(out, id, &reply);
 }
 
-/* --- promised answers --- */
+/* --- replies that wait for the log write --- */
 
 static void unlist(struct outbox *outbox)
 {
@@ -56,184 +56,185 @@ static void unlist(struct outbox *outbox)
     outbox->link = NULL;
 }
 
-static int promise(struct outbox *outbox, uint32_t id, size_t start)
+static int add_unflushed(struct outbox *outbox, uint32_t id, size_t start)
 {
-    struct promise note = {start, outbox->conn->out.len, id};
-    int rc = buf_append(&outbox->promises, &note, sizeof note);
+    struct unflushed_reply entry = {start, outbox->conn->out.len, id};
+    int rc = buf_append(&outbox->unflushed, &entry, sizeof entry);
     if (rc < 0)
         return rc;
     outbox->conn->group->batching = true;
     if (outbox->link)
         return 0;
     struct outboxes *outboxes = outbox->outboxes;
-    outbox->next = outboxes->promised;
-    outbox->link = &outboxes->promised;
+    outbox->next = outboxes->unflushed;
+    outbox->link = &outboxes->unflushed;
     if (outbox->next)
         outbox->next->link = &outbox->next;
-    outboxes->promised = outbox;
+    outboxes->unflushed = outbox;
     return 0;
 }
 
-/* Replaces the promised answers in conn->out by errors. */
-static int take_back(struct outbox *outbox, int error)
+/* Replaces the unflushed replies in conn->out by errors. */
+static int fail_unflushed(struct outbox *outbox, int error)
 {
     const struct buf *out = &outbox->conn->out;
-    const struct promise *notes = (const struct promise *)(const void *)outbox->promises.data;
-    size_t count = outbox->promises.len / sizeof *notes, at = 0;
-    struct buf instead = {0};
+    const struct unflushed_reply *entries = (const struct unflushed_reply *)(const void *)outbox->unflushed.data;
+    size_t count = outbox->unflushed.len / sizeof *entries, at = 0;
+    struct buf rewritten = {0};
     int rc = 0;
-    for (size_t i = 0; rc == 0 && i < count; at = notes[i++].end) {
-        rc = buf_append(&instead, out->data + at, notes[i].start - at);
+    for (size_t i = 0; rc == 0 && i < count; at = entries[i++].end) {
+        rc = buf_append(&rewritten, out->data + at, entries[i].start - at);
         if (rc == 0)
-            rc = encode_failure(&instead, notes[i].id, error);
+            rc = encode_failure(&rewritten, entries[i].id, error);
     }
     if (rc == 0)
-        rc = buf_append(&instead, out->data + at, out->len - at);
+        rc = buf_append(&rewritten, out->data + at, out->len - at);
     if (rc < 0) {
-        buf_close(&instead);
+        buf_close(&rewritten);
         return rc;
     }
     buf_close(&outbox->conn->out);
-    outbox->conn->out = instead;
+    outbox->conn->out = rewritten;
     return 0;
 }
 
-void outbox_settle(struct outboxes *outboxes)
+void outbox_flush_log(struct outboxes *outboxes)
 {
-    int error = outboxes->journal ? aof_writer_flush(outboxes->journal) : 0;
-    CHECK(error < 0 || !outboxes->journal || !aof_writer_has_unwritten(outboxes->journal));
-    for (struct outbox *outbox; (outbox = outboxes->promised);) {
-        int rc = error < 0 ? take_back(outbox, error) : 0;
-        outbox->promises.len = 0;
+    int error = outboxes->writer ? aof_writer_flush(outboxes->writer) : 0;
+    CHECK(error < 0 || !outboxes->writer || !aof_writer_has_unwritten(outboxes->writer));
+    for (struct outbox *outbox; (outbox = outboxes->unflushed);) {
+        int rc = error < 0 ? fail_unflushed(outbox, error) : 0;
+        outbox->unflushed.len = 0;
         unlist(outbox);
         if (rc < 0)
             conn_close(outbox->conn, rc);
     }
 }
 
-/* --- held answers --- */
+/* --- queued replies --- */
 
-static void on_open(struct commit_wait *wait, int error);
+static void on_commit(struct commit_wait *wait, int error);
 
-static struct queue *queue_of(struct outbox *outbox, enum outbox_reason reason)
+static struct outbox_queue *queue_of(struct outbox *outbox, enum outbox_reason reason)
 {
-    struct queue **queue = &outbox->queues[reason];
+    struct outbox_queue **queue = &outbox->queues[reason];
     if (!*queue && (*queue = calloc(1, sizeof **queue)))
-        **queue = (struct queue){.wait.on_release = on_open, .outbox = outbox};
+        **queue = (struct outbox_queue){.wait.on_release = on_commit, .outbox = outbox};
     return *queue;
 }
 
-/* Whether an answer only reads matters to the queue, not to the gate. */
-static struct durability_wait queued(struct durability_wait wait)
+/* The `reads` flag matters only to the reply queue, not to the commit queue. */
+static struct durability_wait without_reads(struct durability_wait wait)
 {
     wait.is_read = false;
     return wait;
 }
 
-/* Waits in the gate for the queue's first answer. */
-static void wait_on(struct queue *queue)
+/* Enters the commit queue for the first queued reply. */
+static void wait_for_first(struct outbox_queue *queue)
 {
-    if (held_count(&queue->held) == 0)
+    if (reply_queue_count(&queue->replies) == 0)
         return;
-    struct durability_wait first = queued(held_wait(held_notes(&queue->held)));
-    aof_writer_enqueue(queue->outbox->outboxes->journal, &first, &queue->wait);
+    struct durability_wait first = without_reads(reply_queue_entry_wait(reply_queue_entries(&queue->replies)));
+    aof_writer_enqueue(queue->outbox->outboxes->writer, &first, &queue->wait);
 }
 
-static int let_out(struct queue *queue, uint64_t index)
+static int release_replies(struct outbox_queue *queue, uint64_t index)
 {
     struct conn *conn = queue->outbox->conn;
-    size_t count = held_count(&queue->held);
-    int64_t bytes = held_release(&queue->held, index, &conn->out);
+    size_t count = reply_queue_count(&queue->replies);
+    int64_t bytes = reply_queue_release(&queue->replies, index, &conn->out);
     if (bytes < 0)
         return (int)bytes;
     conn->parked_bytes -= (uint64_t)bytes;
-    queue->wait.replies -= (uint32_t)(count - held_count(&queue->held));
+    queue->wait.replies -= (uint32_t)(count - reply_queue_count(&queue->replies));
     return 0;
 }
 
-/* Adds the answer that was just appended to the queue's buffer, where it begins at `start`. */
-static int add(struct queue *queue, uint32_t id, size_t start, const struct durability_wait *wait)
+/* Adds the reply that was just appended to the queue's buffer at offset `start`. */
+static int add(struct outbox_queue *queue, uint32_t id, size_t start, const struct durability_wait *wait)
 {
-    int rc = held_note_last(&queue->held, id, start, wait);
+    int rc = reply_queue_add_last(&queue->replies, id, start, wait);
     if (rc < 0)
         return rc;
     queue->wait.replies++;
-    queue->outbox->conn->parked_bytes += queue->held.bytes.len - start;
+    queue->outbox->conn->parked_bytes += queue->replies.bytes.len - start;
     return 0;
 }
 
-/* Takes all answers out of the queue. */
-static struct held take_all(struct queue *queue)
+/* Removes and returns all queued replies. */
+static struct reply_queue take_all(struct outbox_queue *queue)
 {
-    struct held all = queue->held;
-    queue->held = (struct held){0};
+    struct reply_queue all = queue->replies;
+    queue->replies = (struct reply_queue){0};
     queue->outbox->conn->parked_bytes -= all.bytes.len;
     queue->wait.replies = 0;
     return all;
 }
 
-static int after_failure(struct queue *queue, const struct held_note *note, struct bytes answer, int error)
+static int resolve_after_failure(struct outbox_queue *queue, const struct reply_queue_entry *entry,
+                                 struct bytes encoded, int error)
 {
     struct outbox *outbox = queue->outbox;
-    struct durability_wait wait = held_wait(note);
-    size_t start = queue->held.bytes.len;
+    struct durability_wait wait = reply_queue_entry_wait(entry);
+    size_t start = queue->replies.bytes.len;
     int rc = 0;
-    switch (aof_writer_failure_action(outbox->outboxes->journal, &wait)) {
+    switch (aof_writer_failure_action(outbox->outboxes->writer, &wait)) {
     case LOG_FAILURE_SEND_ERROR:
-        return encode_failure(&outbox->conn->out, note->id, error);
+        return encode_failure(&outbox->conn->out, entry->id, error);
     case LOG_FAILURE_SEND_REPLY:
-        return buf_append(&outbox->conn->out, answer.data, answer.len);
+        return buf_append(&outbox->conn->out, encoded.data, encoded.len);
     case LOG_FAILURE_KEEP_WAITING:
-        rc = buf_append(&queue->held.bytes, answer.data, answer.len);
+        rc = buf_append(&queue->replies.bytes, encoded.data, encoded.len);
         break;
     }
-    return rc < 0 ? rc : add(queue, note->id, start, &wait);
+    return rc < 0 ? rc : add(queue, entry->id, start, &wait);
 }
 
-/* The log has failed. */
-static int sort_out(struct queue *queue, int error)
+/* After a log failure, sends, fails or requeues each queued reply. */
+static int handle_log_failure(struct outbox_queue *queue, int error)
 {
-    struct held all = take_all(queue);
-    const struct held_note *notes = held_notes(&all);
+    struct reply_queue all = take_all(queue);
+    const struct reply_queue_entry *entries = reply_queue_entries(&all);
     int rc = 0;
-    for (size_t i = 0, at = 0; rc == 0 && i < held_count(&all); at += notes[i++].len)
-        rc = after_failure(queue, &notes[i], bytes_make(all.bytes.data + at, notes[i].len), error);
-    held_close(&all);
+    for (size_t i = 0, at = 0; rc == 0 && i < reply_queue_count(&all); at += entries[i++].len)
+        rc = resolve_after_failure(queue, &entries[i], bytes_make(all.bytes.data + at, entries[i].len), error);
+    reply_queue_close(&all);
     return rc;
 }
 
-static void on_open(struct commit_wait *wait, int error)
+static void on_commit(struct commit_wait *wait, int error)
 {
-    struct queue *queue = (struct queue *)wait;
+    struct outbox_queue *queue = (struct outbox_queue *)wait;
     struct conn *conn = queue->outbox->conn;
-    int rc = error < 0 ? sort_out(queue, error) : let_out(queue, wait->index);
+    int rc = error < 0 ? handle_log_failure(queue, error) : release_replies(queue, wait->index);
     if (rc < 0) {
         conn_close(conn, rc);
         return;
     }
-    wait_on(queue);
+    wait_for_first(queue);
     conn_flush_soon(conn);
 }
 
-/* --- all answers --- */
+/* --- adding replies --- */
 
 bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub)
 {
-    if (outboxes->holds && outboxes->asked_reads != hub->reads) {
-        outboxes->has_lease = outboxes->holds(outboxes->user);
-        outboxes->asked_reads = hub->reads;
+    if (outboxes->check_lease && outboxes->checked_reads != hub->reads) {
+        outboxes->has_lease = outboxes->check_lease(outboxes->user);
+        outboxes->checked_reads = hub->reads;
     }
-    return !outboxes->holds || outboxes->has_lease;
+    return !outboxes->check_lease || outboxes->has_lease;
 }
 
 static enum outbox_reason reason_of(struct outbox *outbox, const struct durability_wait *wait)
 {
-    const struct aof_writer *journal = outbox->outboxes->journal;
-    if (!journal)
+    const struct aof_writer *writer = outbox->outboxes->writer;
+    if (!writer)
         return OUTBOX_NOTHING;
     if (wait->level >= DURABILITY_REPLICATED && !outbox_has_lease(outbox->outboxes, outbox->conn->group))
         return OUTBOX_LEASE;
-    switch (aof_writer_check_reply(journal, wait)) {
+    switch (aof_writer_check_reply(writer, wait)) {
     case REPLY_AFTER_FLUSH:
         return OUTBOX_WRITTEN;
     case REPLY_AFTER_COMMIT:
@@ -244,73 +245,74 @@ static enum outbox_reason reason_of(struct outbox *outbox, const struct durabili
     return OUTBOX_NOTHING;
 }
 
-/* Where an answer is written. */
-struct place {
+/* The buffer that a reply is encoded into. */
+struct outbox_target {
     enum outbox_reason reason;
     struct buf *out;
     size_t start;
 };
 
-static int place_begin(struct outbox *outbox, const struct durability_wait *wait, struct place *ret_place)
+static int target_begin(struct outbox *outbox, const struct durability_wait *wait, struct outbox_target *ret_target)
 {
-    *ret_place = (struct place){reason_of(outbox, wait), &outbox->conn->out, 0};
-    if (ret_place->reason < OUTBOX_WRITTEN) {
-        struct queue *queue = queue_of(outbox, ret_place->reason);
+    *ret_target = (struct outbox_target){reason_of(outbox, wait), &outbox->conn->out, 0};
+    if (ret_target->reason < OUTBOX_WRITTEN) {
+        struct outbox_queue *queue = queue_of(outbox, ret_target->reason);
         if (!queue)
             return -ENOMEM;
-        ret_place->out = &queue->held.bytes;
+        ret_target->out = &queue->replies.bytes;
     }
-    ret_place->start = ret_place->out->len;
+    ret_target->start = ret_target->out->len;
     return 0;
 }
 
-static int place_end(struct outbox *outbox, uint32_t id, const struct durability_wait *wait, const struct place *place)
+static int target_end(struct outbox *outbox, uint32_t id, const struct durability_wait *wait,
+                      const struct outbox_target *target)
 {
-    if (place->reason == OUTBOX_NOTHING)
+    if (target->reason == OUTBOX_NOTHING)
         return 0;
-    if (place->reason == OUTBOX_WRITTEN)
-        return promise(outbox, id, place->start);
-    struct queue *queue = outbox->queues[place->reason];
-    int rc = add(queue, id, place->start, wait);
-    struct durability_wait first = queued(*wait);
-    if (rc == 0 && place->reason != OUTBOX_LEASE)
-        aof_writer_wait(outbox->outboxes->journal, &first, &queue->wait);
+    if (target->reason == OUTBOX_WRITTEN)
+        return add_unflushed(outbox, id, target->start);
+    struct outbox_queue *queue = outbox->queues[target->reason];
+    int rc = add(queue, id, target->start, wait);
+    struct durability_wait first = without_reads(*wait);
+    if (rc == 0 && target->reason != OUTBOX_LEASE)
+        aof_writer_wait(outbox->outboxes->writer, &first, &queue->wait);
     return rc;
 }
 
-int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait)
+int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait)
 {
-    struct place place;
-    int rc = place_begin(outbox, wait, &place);
-    if (rc == 0 && wait->is_read && place.reason < OUTBOX_WRITTEN)
+    struct outbox_target target;
+    int rc = target_begin(outbox, wait, &target);
+    if (rc == 0 && wait->is_read && target.reason < OUTBOX_WRITTEN)
         coherence_hide_leases(reply);
     if (rc == 0)
-        rc = outbox_encode(place.out, id, reply);
-    return rc < 0 ? rc : place_end(outbox, id, wait, &place);
+        rc = outbox_encode(target.out, id, reply);
+    return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 
-int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct durability_wait *wait)
+int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait)
 {
-    struct place place;
-    int rc = place_begin(outbox, wait, &place);
+    struct outbox_target target;
+    int rc = target_begin(outbox, wait, &target);
     if (rc == 0)
-        rc = buf_append(place.out, answer.data, answer.len);
-    return rc < 0 ? rc : place_end(outbox, id, wait, &place);
+        rc = buf_append(target.out, encoded.data, encoded.len);
+    return rc < 0 ? rc : target_end(outbox, id, wait, &target);
 }
 
 void outbox_resume(struct outbox *outbox)
 {
-    struct queue *queue = outbox->queues[OUTBOX_LEASE];
-    if (!queue || held_count(&queue->held) == 0)
+    struct outbox_queue *queue = outbox->queues[OUTBOX_LEASE];
+    if (!queue || reply_queue_count(&queue->replies) == 0)
         return;
-    struct held all = take_all(queue);
-    const struct held_note *notes = held_notes(&all);
+    struct reply_queue all = take_all(queue);
+    const struct reply_queue_entry *entries = reply_queue_entries(&all);
     int rc = 0;
-    for (size_t i = 0, at = 0; rc == 0 && i < held_count(&all); at += notes[i++].len) {
-        struct durability_wait wait = held_wait(&notes[i]);
-        rc = outbox_take(outbox, notes[i].id, bytes_make(all.bytes.data + at, notes[i].len), &wait);
+    for (size_t i = 0, at = 0; rc == 0 && i < reply_queue_count(&all); at += entries[i++].len) {
+        struct durability_wait wait = reply_queue_entry_wait(&entries[i]);
+        rc = outbox_add_encoded(outbox, entries[i].id, bytes_make(all.bytes.data + at, entries[i].len), &wait);
     }
-    held_close(&all);
+    reply_queue_close(&all);
     if (rc < 0)
         conn_close(outbox->conn, rc);
     else
@@ -320,16 +322,16 @@ void outbox_resume(struct outbox *outbox)
 void outbox_close(struct outbox *outbox)
 {
     for (int i = 0; i < OUTBOX_WRITTEN; i++) {
-        struct queue *queue = outbox->queues[i];
+        struct outbox_queue *queue = outbox->queues[i];
         if (!queue)
             continue;
         if (queue->wait.queue)
             commit_queue_remove(&queue->wait);
-        struct held all = take_all(queue);
-        held_close(&all);
+        struct reply_queue all = take_all(queue);
+        reply_queue_close(&all);
         free(queue);
         outbox->queues[i] = NULL;
     }
     unlist(outbox);
-    buf_close(&outbox->promises);
+    buf_close(&outbox->unflushed);
 }

@@ -1,15 +1,15 @@
-/* The answers of one connection that may not leave yet, because what they tell of is not safe enough.
+/* Delays a connection's replies until the data in them is durable enough. A reply can wait for:
  *
- *   written      The encoded answer is already in the connection's buffer, and its position is noted as a "promise".
- *                Before the hub sends anything (conn.h, gathers), the journal writes, and the promises are dropped. If
- *                the write fails, each promised answer is replaced by an error.
- *   replicated   The encoded answer is held in a queue (reply_queue.h). The queue waits in the journal's gate for its first
- *   synced       answer, and leaves the gate with all that may leave by then. One queue for each of the two, since a
- *                sync takes longer.
- *   the lease    A primary that may have been cut off from its shard must not answer, since there may be another.
- *                Answers are held in a queue of their own until the lease is back, and wait for the rest then.
+ *    written      The encoded reply is already in the connection's output buffer, and its position is recorded. Before
+ *                 any output is sent (conn.h), the log is written. If the write fails, each such reply is replaced by
+ *                 an error.
+ *    replicated   The encoded reply is kept in a reply_queue.h. That queue waits in the commit queue for its first
+ *    synced       reply, and then releases all replies that are ready. Each of the two levels has its own queue,
+ *                 because a sync takes longer.
+ *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
+ *                 separate queue until the lease is renewed, and then wait for their durability level.
  *
- * Answers of different queues overtake each other.
+ * Replies in different queues can overtake each other.
  */
 #ifndef KV_SERVER_OUTBOX_H
 #define KV_SERVER_OUTBOX_H
@@ -17,50 +17,53 @@
 #include "kvcore/engine/writer/aof_writer.h"
 #include "kvcore/net/conn.h"
 
-struct queue;
+struct outbox_queue;
 
-/* What an answer waits for. Those before OUTBOX_WRITTEN have a queue each. */
+/* What a reply waits for. Each reason before OUTBOX_WRITTEN has its own queue. */
 enum outbox_reason { OUTBOX_LEASE, OUTBOX_REPLICATED, OUTBOX_SYNCED, OUTBOX_WRITTEN, OUTBOX_NOTHING };
 
-/* Shared by all connections of a server. */
+/* State shared by the outboxes of all connections of a server. */
 struct outboxes {
-    struct aof_writer *journal; /* NULL: no answer ever waits */
-    bool (*holds)(void *user);  /* does the lease hold? NULL: the node needs none */
-    void *user;                 /* for `holds` */
-    bool has_lease;             /* its last answer ... */
-    uint64_t asked_reads;       /* ... and conn_group.reads at that time */
-    struct outbox *promised;
+    struct aof_writer *writer;       /* NULL if replies never wait */
+    bool (*check_lease)(void *user); /* returns whether the lease is valid; NULL if the node needs none */
+    void *user;                      /* argument of check_lease */
+    bool has_lease;                  /* cached result of check_lease */
+    uint64_t checked_reads;          /* the connections' read count when has_lease was cached */
+    struct outbox *unflushed;
 };
 
 /* The outbox of one connection. */
 struct outbox {
     struct outboxes *outboxes;
     struct conn *conn;
-    struct buf promises;                  /* array of struct promise */
-    struct outbox *next, **link;          /* links in outboxes->promised; link is NULL while not in that list */
-    struct queue *queues[OUTBOX_WRITTEN]; /* NULL: never used */
+    struct buf unflushed;                        /* array of struct unflushed_reply */
+    struct outbox *next, **link;                 /* list outboxes->unflushed; `link` is NULL while not in it */
+    struct outbox_queue *queues[OUTBOX_WRITTEN]; /* allocated on first use */
 };
 
-/* The hub's before_flush must call outbox_settle. Allocates nothing. */
+/* Allocates nothing. The connection's before_flush callback must call outbox_flush_log. */
 void outbox_init(struct outbox *outbox, struct outboxes *outboxes, struct conn *conn);
-/* Drops all waiting answers. */
+/* Drops all waiting replies. */
 void outbox_close(struct outbox *outbox);
 
-/* Encodes an answer, which leaves when `wait` is fulfilled. Negative: the connection must be closed. */
-int outbox_answer(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait);
+/* Encodes a reply, which is sent once `wait` is satisfied. After a negative result, the caller must close the
+ * connection. */
+int outbox_add_reply(struct outbox *outbox, uint32_t id, struct kv_reply *reply, const struct durability_wait *wait);
 
-/* The same in two steps, for an answer that first waits for something else: outbox_encode writes it to `out`, and
- * outbox_take later takes it from there. */
+/* outbox_add_reply in two steps, for a reply that first waits for something else: outbox_encode writes the reply to
+ * `out`, and outbox_add_encoded later copies it into the outbox. */
 int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
-int outbox_take(struct outbox *outbox, uint32_t id, struct bytes answer, const struct durability_wait *wait);
+int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
 
-/* Does the lease hold? Checked once for all requests that have arrived since the last check. */
+/* Returns whether the lease is valid. One check covers all requests that have arrived since the previous check. */
 bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub);
 
-/* The lease is back: lets the answers out that have waited for it, as far as they wait for nothing else. */
+/* Call this when the lease has been renewed. Releases the replies that waited for it, unless they also wait for
+ * durability. */
 void outbox_resume(struct outbox *outbox);
 
-/* Writes the log. Then drops the promises, or replaces the promised answers by errors. Call it before answers leave. */
-void outbox_settle(struct outboxes *outboxes);
+/* Writes the log. If that fails, replaces the replies that waited for the write by errors. Call this before sending any
+ * output. */
+void outbox_flush_log(struct outboxes *outboxes);
 
 #endif

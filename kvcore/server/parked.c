@@ -39,7 +39,7 @@ int parked_add(struct parked *parked, void *owner, const struct message *message
     *request = (struct parked_request){.owner = owner,
                                        .id = message->id,
                                        .is_request = message->type == MESSAGE_REQUEST,
-                                       .takes_time = kv_op_info(message->request.op)->flags & KV_OP_T};
+                                       .is_cancellable = kv_op_info(message->request.op)->flags & KV_OP_T};
     int rc = request->is_request ? encode_request(&request->frame, message->id, &message->request)
                                  : encode_notification(&request->frame, &message->request);
     if (rc < 0) {
@@ -52,7 +52,7 @@ int parked_add(struct parked *parked, void *owner, const struct message *message
     return 0;
 }
 
-static void take_out(struct parked *parked, struct parked_list *list, struct parked_request *request)
+static void unlink_request(struct parked *parked, struct parked_list *list, struct parked_request *request)
 {
     TAILQ_REMOVE(list, request, list);
     parked->count--;
@@ -65,7 +65,7 @@ static void drop_from(struct parked *parked, struct parked_list *list, const voi
         next = TAILQ_NEXT(request, list);
         if (request->owner != owner || (keeps_notifications && !request->is_request))
             continue;
-        take_out(parked, list, request);
+        unlink_request(parked, list, request);
         free_request(request);
     }
 }
@@ -87,11 +87,11 @@ uint64_t parked_drop_calls(struct parked *parked, const void *owner)
 static bool cancel_in(struct parked *parked, struct parked_list *list, const void *owner, uint32_t id)
 {
     struct parked_request *request = TAILQ_FIRST(list);
-    while (request && !(request->owner == owner && request->id == id && request->is_request && request->takes_time))
+    while (request && !(request->owner == owner && request->id == id && request->is_request && request->is_cancellable))
         request = TAILQ_NEXT(request, list);
     if (!request)
         return false;
-    take_out(parked, list, request);
+    unlink_request(parked, list, request);
     free_request(request);
     return true;
 }
@@ -111,7 +111,7 @@ void parked_run_next(struct parked *parked, void (*run)(void *owner, const struc
 {
     struct parked_request *request = TAILQ_FIRST(&parked->running);
     struct message message;
-    take_out(parked, &parked->running, request);
+    unlink_request(parked, &parked->running, request);
     run(request->owner, message_decode(parked->decoder, buf_bytes(&request->frame), &message) == 0 ? &message : NULL);
     free_request(request);
     if (!parked_is_running(parked))

@@ -1,66 +1,67 @@
-/* Sends replies, at once or when what they wait for has happened, and recalls. */
+/* Sends replies, either immediately or after their recalls and deferred work have completed, and sends lease
+ * recalls. */
 #include "kvcore/server/server_internal.h"
 
 #include "kvcore/base/container_of.h"
 
 enum {
-    HELD_ANSWER_BYTES = 256, /* memory that an answer takes beside its bytes while it waits for recalls */
+    REPLY_OVERHEAD_BYTES = 256, /* memory overhead of a reply that waits for recalls */
 };
 
-void replies_send(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
+void replies_send(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
                   const struct durability_wait *wait)
 {
-    int rc =
-        repeated.len ? outbox_take(&peer->outbox, id, repeated, wait) : outbox_answer(&peer->outbox, id, reply, wait);
+    int rc = replayed.len ? outbox_add_encoded(&client->outbox, id, replayed, wait)
+                          : outbox_add_reply(&client->outbox, id, reply, wait);
     if (rc < 0)
-        conn_close(&peer->conn, rc);
+        conn_close(&client->conn, rc);
 }
 
-void replies_send_when_recalled(struct peer *peer, uint32_t id, struct kv_reply *reply, struct bytes repeated,
-                                struct wait *wait, const struct durability_wait *safe)
+void replies_send_when_recalled(struct client_conn *client, uint32_t id, struct kv_reply *reply, struct bytes replayed,
+                                struct wait *wait, const struct durability_wait *commit_wait)
 {
     wait->id = id;
-    wait->safe = *safe;
-    wait_set_owner(wait, peer, &peer->waits);
+    wait->safe = *commit_wait;
+    wait_set_owner(wait, client, &client->waits);
     int rc =
-        repeated.len ? buf_append(&wait->reply, repeated.data, repeated.len) : outbox_encode(&wait->reply, id, reply);
+        replayed.len ? buf_append(&wait->reply, replayed.data, replayed.len) : outbox_encode(&wait->reply, id, reply);
     if (rc < 0)
-        conn_close(&peer->conn, rc);
-    wait->output_bytes = peer->session->lease_client.joined ? 0 : wait->reply.len + HELD_ANSWER_BYTES;
-    peer->conn.parked_bytes += wait->output_bytes;
+        conn_close(&client->conn, rc);
+    wait->output_bytes = client->session->lease_client.joined ? 0 : wait->reply.len + REPLY_OVERHEAD_BYTES;
+    client->conn.parked_bytes += wait->output_bytes;
 }
 
-static void answer_recalled(const struct wait *wait)
+static void send_recalled(const struct wait *wait)
 {
-    struct peer *peer = wait->owner;
-    peer->conn.internal = false;
-    peer->conn.parked_bytes -= wait->output_bytes;
-    int rc = outbox_take(&peer->outbox, wait->id, buf_bytes(&wait->reply), &wait->safe);
+    struct client_conn *client = wait->owner;
+    client->conn.internal = false;
+    client->conn.parked_bytes -= wait->output_bytes;
+    int rc = outbox_add_encoded(&client->outbox, wait->id, buf_bytes(&wait->reply), &wait->safe);
     if (rc < 0)
-        conn_close(&peer->conn, rc);
+        conn_close(&client->conn, rc);
     else
-        conn_flush_soon(&peer->conn);
+        conn_flush_soon(&client->conn);
 }
 
-/* Sends the answer to a deferred request. */
-static void answer_late(struct deferred *deferred, struct kv_reply *reply)
+/* Sends the reply to a deferred request. */
+static void on_deferred_reply(struct deferred *deferred, struct kv_reply *reply)
 {
-    struct peer *peer = deferred->owner;
-    struct coherence *coherence = peer->server->store->coherence;
+    struct client_conn *client = deferred->owner;
+    struct coherence *coherence = client->server->store->coherence;
     struct wait *wait = deferred->reports_writes && coherence ? coherence_deferred_wait(coherence) : NULL;
-    struct durability_wait safe = store_wait_least(peer->server->store, deferred->commit_wait);
-    peer->conn.internal = false;
+    struct durability_wait commit_wait = store_wait_least(client->server->store, deferred->commit_wait);
+    client->conn.internal = false;
     if (wait)
-        replies_send_when_recalled(peer, deferred->id, reply, (struct bytes){0}, wait, &safe);
+        replies_send_when_recalled(client, deferred->id, reply, (struct bytes){0}, wait, &commit_wait);
     else
-        replies_send(peer, deferred->id, reply, (struct bytes){0}, &safe);
-    conn_flush_soon(&peer->conn);
+        replies_send(client, deferred->id, reply, (struct bytes){0}, &commit_wait);
+    conn_flush_soon(&client->conn);
 }
 
-void replies_defer(struct peer *peer, const struct message *message, struct deferred *deferred)
+void replies_defer(struct client_conn *client, const struct message *message, struct deferred *deferred)
 {
-    deferred->on_reply = answer_late;
-    deferred->owner = peer;
+    deferred->on_reply = on_deferred_reply;
+    deferred->owner = client;
     deferred->id = message->id;
     if (message->type != MESSAGE_REQUEST)
         deferred_drop(deferred);
@@ -82,48 +83,48 @@ bool replies_send_deferred(struct server *server, bool is_bulk)
 
 /* --- recalls --- */
 
-/* NULL: the session has no connection. */
-static struct peer *peer_of_member(struct lease_client *member)
+/* Returns NULL if the session has no connection. */
+static struct client_conn *client_of(struct lease_client *lease_client)
 {
-    return container_of(member, struct session, lease_client)->connection;
+    return container_of(lease_client, struct session, lease_client)->connection;
 }
 
-static void append(struct peer *peer, const struct buf *bytes)
+static void append(struct client_conn *client, const struct buf *bytes)
 {
-    int rc = buf_append(&peer->conn.out, bytes->data, bytes->len);
+    int rc = buf_append(&client->conn.out, bytes->data, bytes->len);
     if (rc < 0)
-        conn_close(&peer->conn, rc);
+        conn_close(&client->conn, rc);
     else
-        conn_flush_soon(&peer->conn);
+        conn_flush_soon(&client->conn);
 }
 
-static void on_ask_timer(uv_timer_t *timer);
+static void on_inuse_timer(uv_timer_t *timer);
 
 void replies_send_recalls(struct server *server)
 {
     struct coherence *coherence = server->store->coherence;
-    struct lease_client *member;
+    struct lease_client *lease_client;
     struct wait *wait;
     struct buf messages;
     if (!coherence)
         return;
     store_release_unused(server->store);
     if (inuse_queries_has_unsent(&coherence->inuse_queries) && !server->closing &&
-        !uv_is_active((uv_handle_t *)&server->ask_timer))
-        uv_timer_start(&server->ask_timer, on_ask_timer, INUSE_BATCH_MS, 0);
-    while ((member = coherence_next_output(coherence, &messages))) {
-        if (peer_of_member(member))
-            append(peer_of_member(member), &messages);
+        !uv_is_active((uv_handle_t *)&server->inuse_timer))
+        uv_timer_start(&server->inuse_timer, on_inuse_timer, INUSE_BATCH_MS, 0);
+    while ((lease_client = coherence_next_output(coherence, &messages))) {
+        if (client_of(lease_client))
+            append(client_of(lease_client), &messages);
         buf_close(&messages);
     }
     while ((wait = waits_next_ready(&coherence->waits))) {
         if (wait->owner)
-            answer_recalled(wait);
+            send_recalled(wait);
         wait_free(wait);
     }
 }
 
-static void on_ask_timer(uv_timer_t *timer)
+static void on_inuse_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
     coherence_send_inuse_queries(server->store->coherence);

@@ -5,55 +5,56 @@
 
 #include <errno.h>
 
-static_assert(MESSAGE_BYTES_MAX < 1u << 28, "the length of an answer fits into a note");
-static_assert(DURABILITY_SYNCED < 4, "a level fits into a note");
+static_assert(MESSAGE_BYTES_MAX < 1u << 28, "the length of a reply fits into an entry");
+static_assert(DURABILITY_SYNCED < 4, "a durability level fits into an entry");
 
-void held_close(struct held *held)
+void reply_queue_close(struct reply_queue *queue)
 {
-    buf_close(&held->bytes);
-    buf_close(&held->notes);
+    buf_close(&queue->bytes);
+    buf_close(&queue->entries);
 }
 
-int held_note_last(struct held *held, uint32_t id, size_t start, const struct durability_wait *wait)
+int reply_queue_add_last(struct reply_queue *queue, uint32_t id, size_t start, const struct durability_wait *wait)
 {
-    struct held_note note = {.index = wait->index,
-                             .id = id,
-                             .len = (uint32_t)(held->bytes.len - start) & ((1u << 28) - 1),
-                             .level = wait->level & 3u,
-                             .reads = wait->is_read};
-    int rc = buf_append(&held->notes, &note, sizeof note);
+    struct reply_queue_entry entry = {.index = wait->index,
+                                      .id = id,
+                                      .len = (uint32_t)(queue->bytes.len - start) & ((1u << 28) - 1),
+                                      .level = wait->level & 3u,
+                                      .reads = wait->is_read};
+    int rc = buf_append(&queue->entries, &entry, sizeof entry);
     if (rc < 0)
-        held->bytes.len = start;
+        queue->bytes.len = start;
     return rc;
 }
 
-/* When all answers leave and nothing else waits to be sent, which is most common, their buffer becomes the output. */
-static int move(struct held *held, size_t bytes, struct buf *out)
+/* In the common case, all replies are released and `out` is empty. The buffer then becomes the output without a
+ * copy. */
+static int move(struct reply_queue *queue, size_t bytes, struct buf *out)
 {
-    if (bytes == held->bytes.len && out->len == 0) {
+    if (bytes == queue->bytes.len && out->len == 0) {
         buf_close(out);
-        *out = held->bytes;
-        held->bytes = (struct buf){0};
+        *out = queue->bytes;
+        queue->bytes = (struct buf){0};
         return 0;
     }
-    int rc = buf_append(out, held->bytes.data, bytes);
+    int rc = buf_append(out, queue->bytes.data, bytes);
     if (rc == 0)
-        buf_consume(&held->bytes, bytes);
+        buf_consume(&queue->bytes, bytes);
     return rc;
 }
 
-int64_t held_release(struct held *held, uint64_t index, struct buf *out)
+int64_t reply_queue_release(struct reply_queue *queue, uint64_t index, struct buf *out)
 {
-    const struct held_note *notes = held_notes(held);
-    size_t count = held_count(held), done = 0, bytes = 0;
-    for (; done < count && notes[done].index <= index; done++)
-        bytes += notes[done].len;
-    int rc = move(held, bytes, out);
+    const struct reply_queue_entry *entries = reply_queue_entries(queue);
+    size_t count = reply_queue_count(queue), done = 0, bytes = 0;
+    for (; done < count && entries[done].index <= index; done++)
+        bytes += entries[done].len;
+    int rc = move(queue, bytes, out);
     if (rc < 0)
         return rc;
     if (done == count)
-        held_close(held); /* an idle connection holds no buffer */
+        reply_queue_close(queue); /* an idle connection holds no buffer */
     else
-        buf_consume(&held->notes, done * sizeof *notes);
+        buf_consume(&queue->entries, done * sizeof *entries);
     return (int64_t)bytes;
 }

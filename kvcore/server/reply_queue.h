@@ -1,5 +1,5 @@
-/* Encoded answers of one connection that may not leave yet. They lie behind each other in one buffer, in the order in
- * which they came, and leave from the front. Pure.
+/* A FIFO of one connection's encoded replies that must not be sent yet. The replies are stored back to back in one
+ * buffer. Does no I/O.
  */
 #ifndef KV_SERVER_REPLY_QUEUE_H
 #define KV_SERVER_REPLY_QUEUE_H
@@ -7,39 +7,42 @@
 #include "kvcore/base/buf.h"
 #include "kvcore/rpc/durability.h"
 
-/* What is noted of each answer. */
-struct held_note {
+/* The length of one queued reply, and the struct store_wait that it waits for. */
+struct reply_queue_entry {
     uint64_t index;
-    uint32_t id; /* of the message that it answers */
+    uint32_t id; /* request id */
     uint32_t len : 28;
     uint32_t level : 2;
     uint32_t reads : 1;
 };
 
-/* Zeroed: no answers. */
-struct held {
-    struct buf bytes; /* the owner appends each answer here, then calls held_note_last */
-    struct buf notes; /* array of struct held_note */
+/* A zeroed struct is an empty queue. */
+struct reply_queue {
+    struct buf bytes;   /* the caller appends each reply here, then calls reply_queue_add_last */
+    struct buf entries; /* array of struct reply_queue_entry */
 };
 
-void held_close(struct held *held);
+void reply_queue_close(struct reply_queue *queue);
 
-/* Notes that the answer to `id`, which begins at `start` of the buffer and ends where that ends, waits for `wait`.
- * -ENOMEM: the answer is removed. */
-int held_note_last(struct held *held, uint32_t id, size_t start, const struct durability_wait *wait);
+/* Records that the bytes from `start` to the end of the buffer are the reply to request `id`, and wait for `wait`. On
+ * failure, removes those bytes and returns -ENOMEM. */
+int reply_queue_add_last(struct reply_queue *queue, uint32_t id, size_t start, const struct durability_wait *wait);
 
-static inline size_t held_count(const struct held *held) { return held->notes.len / sizeof(struct held_note); }
-static inline const struct held_note *held_notes(const struct held *held)
+static inline size_t reply_queue_count(const struct reply_queue *queue)
 {
-    return (const struct held_note *)(const void *)held->notes.data;
+    return queue->entries.len / sizeof(struct reply_queue_entry);
 }
-static inline struct durability_wait held_wait(const struct held_note *note)
+static inline const struct reply_queue_entry *reply_queue_entries(const struct reply_queue *queue)
 {
-    return (struct durability_wait){note->index, (enum durability)note->level, note->reads};
+    return (const struct reply_queue_entry *)(const void *)queue->entries.data;
+}
+static inline struct durability_wait reply_queue_entry_wait(const struct reply_queue_entry *entry)
+{
+    return (struct durability_wait){entry->index, (enum durability)entry->level, entry->reads};
 }
 
-/* Moves the answers at the front to `out`, up to the first that waits for a change behind `index`. Returns how many
- * bytes these are, or -ENOMEM. */
-int64_t held_release(struct held *held, uint64_t index, struct buf *out);
+/* Moves replies from the front to `out`, stopping at the first that waits for a log index above `index`. Returns the
+ * number of bytes moved, or -ENOMEM. */
+int64_t reply_queue_release(struct reply_queue *queue, uint64_t index, struct buf *out);
 
 #endif

@@ -17,13 +17,13 @@
 #include <stdlib.h>
 
 enum {
-    SESSION_LOOK_MS = 1000, /* period of looking for lost sessions if no leases are granted */
+    SESSION_CHECK_MS = 1000, /* interval of the check for expired sessions if no leases are granted */
 };
 
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct server *server = container_of(source, struct server, info);
-    fields_number(fields, "clients.connections", server->peer_count);
+    fields_number(fields, "clients.connections", server->client_count);
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
     fields_number(fields, "clients.refused", door_rejected(server->door));
@@ -35,58 +35,58 @@ static void before_flush(struct conn_group *hub)
 {
     struct server *server = hub->owner;
     hub->batching = false;
-    outbox_settle(&server->outboxes);
+    outbox_flush_log(&server->outboxes);
 }
 
 static void session_timer_start(struct server *server);
 
 static void resume_requests(struct server *server);
 static bool retry_yielded(struct server *server);
-static void free_lingering_peers(struct server *server);
+static void free_lingering_clients(struct server *server);
 
-/* Runs a slice of each kind of postponed work, and sends the recalls of nodes that have expired. It runs from the loop,
- * since such work arises in the middle of another request. */
-static void on_late_answers(uv_idle_t *idle)
+/* Runs a time slice of each kind of postponed work, and sends the recalls for expired inodes. Runs from the loop,
+ * because such work arises in the middle of another request. */
+static void on_late_work(uv_idle_t *idle)
 {
     struct server *server = idle->data;
     uv_idle_stop(idle);
     time_slices_resume(&server->slices);
     server->is_replay_paused = false;
     resume_requests(server);
-    free_lingering_peers(server);
+    free_lingering_clients(server);
     bool has_more = !server->hub.paused && cleanup_step(server->store);
     has_more |= retry_yielded(server);
     has_more |= replies_send_deferred(server, false);
     has_more |= replies_send_deferred(server, true);
     replies_send_recalls(server);
     if (has_more)
-        uv_idle_start(idle, on_late_answers);
+        uv_idle_start(idle, on_late_work);
 }
 
 static void schedule_late_work(void *user)
 {
     struct server *server = user;
     if (!server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
+        uv_idle_start(&server->late_work, on_late_work);
 }
 
 static void on_deferred_ready(struct deferred_queue *queue) { schedule_late_work(queue->owner); }
 
-static void on_news(struct coherence *coherence) { schedule_late_work(coherence->owner); }
+static void on_coherence_output(struct coherence *coherence) { schedule_late_work(coherence->owner); }
 
 static void on_effect(struct store_sink *sink, const struct session *from, const struct effect *effect)
 {
     struct server *server = container_of(sink, struct server, sink);
     (void)from;
     if (effect->kind == EFFECT_SLOT_OWNERSHIP && !server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
+        uv_idle_start(&server->late_work, on_late_work);
 }
 
 static void on_admit(struct visitor *visitor, const struct kv_request *hello)
 {
-    struct peer *peer = container_of(visitor, struct peer, visitor);
+    struct client_conn *client = container_of(visitor, struct client_conn, visitor);
     if (hello)
-        store_session_login(peer->server->store, peer->session, visitor->user);
+        store_session_login(client->server->store, client->session, visitor->user);
 }
 
 static void on_users(void *owner, const struct users *users)
@@ -94,12 +94,12 @@ static void on_users(void *owner, const struct users *users)
     struct server *server = owner;
     store_set_users(server->store, users);
     if (!server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
+        uv_idle_start(&server->late_work, on_late_work);
 }
 
 static const struct door_events door_events = {.on_admit = on_admit, .on_users = on_users, .what = "node"};
 
-int server_guard(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
+int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];
     int rc = door_guard(server->door, settings, errmsg);
@@ -133,15 +133,15 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     server->hub.input_bytes_max = options->input_bytes_max;
     server->info.add = add_info;
     uv_timer_init(loop, &server->session_timer);
-    uv_timer_init(loop, &server->ask_timer);
-    uv_idle_init(loop, &server->late_answers);
-    server->session_timer.data = server->ask_timer.data = server->late_answers.data = server;
+    uv_timer_init(loop, &server->inuse_timer);
+    uv_idle_init(loop, &server->late_work);
+    server->session_timer.data = server->inuse_timer.data = server->late_work.data = server;
     server->open_handles += 3;
     session_timer_start(server);
     store->deferred.on_ready = on_deferred_ready;
     store->deferred.owner = server;
     if (store->coherence) {
-        store->coherence->on_output = on_news;
+        store->coherence->on_output = on_coherence_output;
         store->coherence->owner = server;
     }
     store_add_info_source(store, &server->info);
@@ -198,128 +198,131 @@ void server_free(struct server *server, void (*on_closed)(void *user), void *use
     server->on_closed = on_closed;
     server->user = user;
     listeners_close(&server->listeners);
-    for (struct peer *peer = server->peers; peer; peer = peer->next)
-        conn_close(&peer->conn, 0);
-    free_lingering_peers(server);
+    for (struct client_conn *client = server->clients; client; client = client->next)
+        conn_close(&client->conn, 0);
+    free_lingering_clients(server);
     server->store->deferred.on_ready = NULL;
     if (server->store->coherence)
         server->store->coherence->on_output = NULL;
-    uv_close((uv_handle_t *)&server->late_answers, on_handle_closed);
+    uv_close((uv_handle_t *)&server->late_work, on_handle_closed);
     uv_close((uv_handle_t *)&server->session_timer, on_handle_closed);
-    uv_close((uv_handle_t *)&server->ask_timer, on_handle_closed);
+    uv_close((uv_handle_t *)&server->inuse_timer, on_handle_closed);
     finish_if_closed(server);
 }
 
 /* --- messages --- */
 
-void server_use_journal(struct server *server, struct aof_writer *journal) { server->outboxes.journal = journal; }
+void server_use_aof_writer(struct server *server, struct aof_writer *writer) { server->outboxes.writer = writer; }
 
 void server_use_service(struct server *server, struct service *service) { server->service = service; }
 
-/* Queued requests run before postponed work: one may be the claim of a session that would time out otherwise. */
+/* Queued requests run before postponed work, because one of them may reclaim a session that would otherwise time
+ * out. */
 static bool may_log(void *user)
 {
     const struct server *server = user;
-    return server->outboxes.holds(server->outboxes.user) && !server->lease_queue.requests.count;
+    return server->outboxes.check_lease(server->outboxes.user) && !server->lease_queue.requests.count;
 }
 
-void server_use_lease(struct server *server, bool (*holds)(void *user), void *user)
+void server_use_lease(struct server *server, bool (*check_lease)(void *user), void *user)
 {
-    server->outboxes.holds = holds;
+    server->outboxes.check_lease = check_lease;
     server->outboxes.user = user;
-    server->store->may_log = holds ? may_log : NULL;
+    server->store->may_log = check_lease ? may_log : NULL;
     server->store->may_log_user = server;
-    server_lease_back(server);
+    server_lease_restored(server);
 }
 
-void server_lease_back(struct server *server)
+void server_lease_restored(struct server *server)
 {
-    server->outboxes.asked_reads = UINT64_MAX;
-    for (struct peer *peer = server->peers; peer; peer = peer->next)
-        outbox_resume(&peer->outbox);
+    server->outboxes.checked_reads = UINT64_MAX;
+    for (struct client_conn *client = server->clients; client; client = client->next)
+        outbox_resume(&client->outbox);
     if (!server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
+        uv_idle_start(&server->late_work, on_late_work);
 }
 
-void server_rest(struct server *server, bool rests)
+void server_pause_requests(struct server *server, bool paused)
 {
-    server->hub.paused = rests;
-    if (!rests && !server->closing)
-        uv_idle_start(&server->late_answers, on_late_answers);
-    for (struct peer *peer = rests ? NULL : server->peers; peer; peer = peer->next)
-        conn_flush_soon(&peer->conn);
+    server->hub.paused = paused;
+    if (!paused && !server->closing)
+        uv_idle_start(&server->late_work, on_late_work);
+    for (struct client_conn *client = paused ? NULL : server->clients; client; client = client->next)
+        conn_flush_soon(&client->conn);
 }
 
-void server_hold_answers(struct server *server, bool held) { conn_group_cork(&server->hub, held); }
+void server_pause_replies(struct server *server, bool paused) { conn_group_cork(&server->hub, paused); }
 
-/* Lets all answers wait until the log is written. Even if a request's own answer waits for less, no client may learn of
- * a change before it is written. In a shard each answer waits for the changes that it tells of. */
-static void gather_unwritten(struct server *server)
+/* Delays all replies until the log is written. Even if a request asks for less durability, no client may see a change
+ * before it is written. In a replicated shard this is unnecessary, because each reply waits for the changes that it
+ * reveals. */
+static void batch_until_flushed(struct server *server)
 {
-    const struct aof_writer *journal = server->outboxes.journal;
-    if (journal && !server->store->is_replicated && aof_writer_has_unwritten(journal))
+    const struct aof_writer *writer = server->outboxes.writer;
+    if (writer && !server->store->is_replicated && aof_writer_has_unwritten(writer))
         server->hub.batching = true;
 }
 
-static void drop_queued(struct peer *peer)
+static void drop_queued(struct client_conn *client)
 {
-    lease_queue_drop(&peer->server->lease_queue, &peer->waiter);
-    if (peer->is_lingering)
-        schedule_late_work(peer->server);
+    lease_queue_drop(&client->server->lease_queue, &client->waiter);
+    if (client->is_lingering)
+        schedule_late_work(client->server);
 }
 
-/* Gives the peer a lasting session. If that session still has another connection, its client has given that up, and no
- * further request from there is carried out. */
-static void take_session(struct peer *peer, struct resumable_session *lasting)
+/* Attaches a resumable session to the connection. If the session still has another connection, the client has abandoned
+ * that one, so it is closed and none of its remaining requests is executed. */
+static void attach_session(struct client_conn *client, struct resumable_session *resumable)
 {
-    struct store *store = peer->server->store;
-    struct peer *before = lasting->session.connection;
-    store_session_end(store, &peer->own);
-    if (before) {
-        store_session_begin(store, &before->own);
-        before->session = &before->own;
-        drop_queued(before);
-        conn_close(&before->conn, 0);
+    struct store *store = client->server->store;
+    struct client_conn *previous = resumable->session.connection;
+    store_session_end(store, &client->own_session);
+    if (previous) {
+        store_session_begin(store, &previous->own_session);
+        previous->session = &previous->own_session;
+        drop_queued(previous);
+        conn_close(&previous->conn, 0);
     }
-    peer->session = &lasting->session;
-    peer->session->connection = peer;
-    memcpy(peer->session->address, peer->own.address, sizeof peer->own.address);
+    client->session = &resumable->session;
+    client->session->connection = client;
+    memcpy(client->session->address, client->own_session.address, sizeof client->own_session.address);
 }
 
-/* Does what a request requires beside its answer. */
-static void follow(struct peer *peer, const struct store_outcome *outcome)
+/* Performs a request's side effects on connections and sessions. */
+static void apply_outcome(struct client_conn *client, const struct store_outcome *outcome)
 {
-    gather_unwritten(peer->server);
+    batch_until_flushed(client->server);
     if (outcome->session)
-        take_session(peer, outcome->session);
+        attach_session(client, outcome->session);
     if (outcome->killed)
-        conn_close(&((struct peer *)outcome->killed)->conn, 0);
+        conn_close(&((struct client_conn *)outcome->killed)->conn, 0);
 }
 
-/* Is the message for whoever makes the node a member of a shard? */
-static bool is_for_service(const struct peer *peer, const struct message *message)
+/* Returns whether the message is a shard membership operation for the service. */
+static bool is_for_service(const struct client_conn *client, const struct message *message)
 {
-    return peer->server->service && message->error == 0 && kv_op_info(message->request.op)->flags & KV_OP_M &&
-           store_may_administer(peer->session);
+    return client->server->service && message->error == 0 && kv_op_info(message->request.op)->flags & KV_OP_M &&
+           store_may_administer(client->session);
 }
 
-/* The service may set the connection apart. So what the store has answered before must be ready to leave. */
-static void pass_on(struct peer *peer, const struct message *message)
+/* The service may mark the connection as internal, whose output waits for no log write. Earlier replies from the store
+ * must therefore be made ready to send first. */
+static void forward_to_service(struct client_conn *client, const struct message *message)
 {
-    struct server *server = peer->server;
-    if (!peer->conn.internal && peer->conn.out.len)
-        outbox_settle(&server->outboxes);
-    server->service->on_message(server->service, &peer->conn, message);
+    struct server *server = client->server;
+    if (!client->conn.internal && client->conn.out.len)
+        outbox_flush_log(&server->outboxes);
+    server->service->on_message(server->service, &client->conn, message);
 }
 
-/* Does the answer tell of the store's contents? */
-static bool tells(const struct message *message, const struct store_outcome *outcome)
+/* Returns whether the reply reveals store contents. */
+static bool reveals_data(const struct message *message, const struct store_outcome *outcome)
 {
     return !(kv_op_info(message->request.op)->flags & KV_OP_L) || outcome->commit_wait.index;
 }
 
-/* What tells a request from all others of its session (sessions.h); 0: nothing does. */
-static uint64_t number_of(const struct message *message)
+/* Returns the number that identifies a request within its session (sessions.h), or 0 if it has none. */
+static uint64_t request_number(const struct message *message)
 {
     uint64_t round = message->request.options & KV_OPT_ROUND ? message->request.round : 0;
     return message->type == MESSAGE_REQUEST && message->id ? round << 32 | message->id : 0;
@@ -331,111 +334,112 @@ static void count_parked(struct server *server)
     server->store->runtime.is_parking_full = server->parked.bytes >= PARKED_BYTES_MAX;
 }
 
-/* An error would be no true answer, since a rename may be under way. */
-static void park(struct peer *peer, const struct message *message)
+/* The request must wait: an error reply could be wrong, because a rename may be in progress. */
+static void park(struct client_conn *client, const struct message *message)
 {
-    int rc = parked_add(&peer->server->parked, peer, message);
-    count_parked(peer->server);
-    peer->parked_count += rc == 0;
+    int rc = parked_add(&client->server->parked, client, message);
+    count_parked(client->server);
+    client->parked_count += rc == 0;
     if (rc < 0)
-        conn_close(&peer->conn, rc);
+        conn_close(&client->conn, rc);
 }
 
-static void cancel_parked(struct peer *peer, uint32_t id)
+static void cancel_parked(struct client_conn *client, uint32_t id)
 {
     struct kv_reply reply = {0};
-    if (parked_cancel(&peer->server->parked, peer, id))
-        peer->parked_count--;
-    else if (!lease_queue_cancel(&peer->server->lease_queue, &peer->waiter, id))
+    if (parked_cancel(&client->server->parked, client, id))
+        client->parked_count--;
+    else if (!lease_queue_cancel(&client->server->lease_queue, &client->waiter, id))
         return;
-    kv_reply_fail(&reply, -EINTR, "taken back before it was done");
-    replies_send(peer, id, &reply, (struct bytes){0}, &(struct durability_wait){0});
+    kv_reply_fail(&reply, -EINTR, "cancelled before it completed");
+    replies_send(client, id, &reply, (struct bytes){0}, &(struct durability_wait){0});
 }
 
-/* A shard without slots has left its cluster, and is an empty store of its own. Its clients must not take it for the
- * cluster's. */
-static void close_others(struct peer *peer)
+/* A shard that has left its cluster is an empty standalone store. Its clients are disconnected, so that they do not
+ * mistake it for the cluster. */
+static void close_others(struct client_conn *client)
 {
-    for (struct peer *other = peer->server->peers; other; other = other->next)
-        if (other != peer && !other->conn.internal) {
+    for (struct client_conn *other = client->server->clients; other; other = other->next)
+        if (other != client && !other->conn.internal) {
             drop_queued(other);
             conn_close(&other->conn, 0);
         }
 }
 
-/* True: the request has yielded, which it does only with `may_yield`. */
-static bool execute(struct peer *peer, const struct message *message, bool may_yield)
+/* Returns whether the request has yielded, which requires `may_yield`. */
+static bool execute(struct client_conn *client, const struct message *message, bool may_yield)
 {
-    struct server *server = peer->server;
-    const struct slot_ownership *placement = &server->store->state.ownership;
-    bool is_part = placement->map && !placement->is_only_shard;
+    struct server *server = client->server;
+    const struct slot_ownership *ownership = &server->store->state.ownership;
+    bool is_one_of_many = ownership->map && !ownership->is_only_shard;
     struct store_outcome outcome = {0};
     if (message->error) {
         server->reply.leased = false;
         kv_reply_fail(&server->reply, message->error, "%s", message->text);
     } else {
-        peer->session->message = number_of(message);
-        peer->session->may_yield = may_yield;
-        outcome = store_execute(server->store, peer->session, &message->request, &server->reply);
-        follow(peer, &outcome);
+        client->session->message = request_number(message);
+        client->session->may_yield = may_yield;
+        outcome = store_execute(server->store, client->session, &message->request, &server->reply);
+        apply_outcome(client, &outcome);
         /* A client without leases need not send anything, so only TCP can detect that its machine has died. */
-        if ((message->request.op == KV_OP_LOCK || peer->session->locker.count) && !peer->session->lease_client.joined)
-            conn_set_peer_timeout(&peer->conn);
-        if (peer->conn.internal && tells(message, &outcome))
-            peer->conn.internal = false;
-        if (is_part && !placement->map)
-            close_others(peer);
+        if ((message->request.op == KV_OP_LOCK || client->session->locker.count) &&
+            !client->session->lease_client.joined)
+            conn_set_peer_timeout(&client->conn);
+        if (client->conn.internal && reveals_data(message, &outcome))
+            client->conn.internal = false;
+        if (is_one_of_many && !ownership->map)
+            close_others(client);
         if (message->request.op == KV_OP_HELLO) /* only other nodes expect these notifications (peers.h) */
-            peer->conn.pings_while_receiving = strcmp(peer->session->client, "kvcored") == 0;
+            client->conn.pings_while_receiving = strcmp(client->session->client, "kvcored") == 0;
         if (message->request.op == KV_OP_CANCEL)
-            cancel_parked(peer, (uint32_t)message->request.ticket);
+            cancel_parked(client, (uint32_t)message->request.ticket);
     }
     if (outcome.deferred)
-        replies_defer(peer, message, outcome.deferred);
+        replies_defer(client, message, outcome.deferred);
     else if (outcome.parks)
-        park(peer, message);
+        park(client, message);
     else if (outcome.yields || message->type != MESSAGE_REQUEST)
         return outcome.yields;
     else if (outcome.recalls)
-        replies_send_when_recalled(peer, message->id, &server->reply, outcome.replayed, outcome.recalls,
+        replies_send_when_recalled(client, message->id, &server->reply, outcome.replayed, outcome.recalls,
                                    &outcome.commit_wait);
     else
-        replies_send(peer, message->id, &server->reply, outcome.replayed, &outcome.commit_wait);
+        replies_send(client, message->id, &server->reply, outcome.replayed, &outcome.commit_wait);
     return false;
 }
 
 static void run_parked(void *owner, const struct message *message)
 {
-    struct peer *peer = owner;
-    peer->parked_count--;
-    peer->server->store->runtime.is_parking_full = false; /* it has had its room */
-    if (peer->conn.closing)                               /* its session may have gone on over another connection */
+    struct client_conn *client = owner;
+    client->parked_count--;
+    client->server->store->runtime.is_parking_full = false; /* this request was already admitted to the queue */
+    if (client->conn.closing)                               /* its session may have resumed on another connection */
         return;
     if (message)
-        execute(peer, message, false);
+        execute(client, message, false);
     else
-        conn_close(&peer->conn, -ENOMEM);
-    conn_flush_soon(&peer->conn);
+        conn_close(&client->conn, -ENOMEM);
+    conn_flush_soon(&client->conn);
 }
 
 static bool has_lease(struct server *server) { return outbox_has_lease(&server->outboxes, &server->hub); }
 
-/* For requests that have waited: the lease may have ended, or returned, since the last check. */
+/* Bypasses the cached result, for requests that have waited: the lease may have expired or been renewed since. */
 static bool has_lease_now(struct server *server)
 {
-    server->outboxes.asked_reads = UINT64_MAX;
+    server->outboxes.checked_reads = UINT64_MAX;
     return has_lease(server);
 }
 
 static bool has_parked_to_run(const struct server *server)
 {
-    return server->placed != server->store->state.ownership.generation || parked_is_running(&server->parked);
+    return server->parked_generation != server->store->state.ownership.generation || parked_is_running(&server->parked);
 }
 
 static void run_next_parked(struct server *server)
 {
     if (!parked_is_running(&server->parked)) {
-        server->placed = server->store->state.ownership.generation;
+        server->parked_generation = server->store->state.ownership.generation;
         parked_start_run(&server->parked);
     }
     if (parked_is_running(&server->parked))
@@ -445,31 +449,31 @@ static void run_next_parked(struct server *server)
         store_finish_unparking(server->store);
 }
 
-/* `is_behind`: earlier requests of this connection are still to be replayed. */
-static void execute_or_queue(struct peer *peer, const struct message *message, bool is_behind, bool may_yield)
+/* `is_behind` means that earlier requests of this connection still await replay. */
+static void execute_or_queue(struct client_conn *client, const struct message *message, bool is_behind, bool may_yield)
 {
-    struct server *server = peer->server;
+    struct server *server = client->server;
     bool waits = (is_behind || !has_lease(server)) && !message->error &&
-                 (store_needs_lease(server->store, peer->session, &message->request) ||
+                 (store_needs_lease(server->store, client->session, &message->request) ||
                   (is_behind && message->request.op == KV_OP_BYE));
     if (waits)
-        lease_queue_add(&server->lease_queue, &peer->waiter, message);
-    else if (execute(peer, message, may_yield))
-        time_slice_yield(&server->slices, &peer->slice, message);
+        lease_queue_add(&server->lease_queue, &client->waiter, message);
+    else if (execute(client, message, may_yield))
+        time_slice_yield(&server->slices, &client->slice, message);
 }
 
 static void run_queued(void *owner, const struct message *message)
 {
     struct lease_waiter *waiter = owner;
-    struct peer *peer = waiter->conn->owner;
+    struct client_conn *client = waiter->conn->owner;
     lease_waiter_dequeued(waiter);
     if (!message)
-        conn_close(&peer->conn, -ENOMEM);
-    else if (!peer->conn.closing || (peer->conn.is_closed_by_peer && message->type == MESSAGE_NOTIFICATION))
-        execute(peer, message, false);
-    conn_flush_soon(&peer->conn);
-    if (peer->is_lingering)
-        schedule_late_work(peer->server);
+        conn_close(&client->conn, -ENOMEM);
+    else if (!client->conn.closing || (client->conn.is_closed_by_peer && message->type == MESSAGE_NOTIFICATION))
+        execute(client, message, false);
+    conn_flush_soon(&client->conn);
+    if (client->is_lingering)
+        schedule_late_work(client->server);
 }
 
 static bool can_replay(const struct server *server)
@@ -484,7 +488,7 @@ static void resume_requests(struct server *server)
     if (!can_replay(server) || server->is_replay_paused || !has_lease_now(server))
         return;
     /* If a slot has opened since the last slice, the rest of the run must not overtake requests that parked again. */
-    if (parked_is_running(&server->parked) && server->slice_placed != store->state.ownership.generation)
+    if (parked_is_running(&server->parked) && server->slice_generation != store->state.ownership.generation)
         parked_start_run(&server->parked);
     int64_t end_ms = clock_mono_ms(store->options.clock) + TIME_SLICE_MS;
     do {
@@ -493,29 +497,29 @@ static void resume_requests(struct server *server)
         else
             lease_queue_run_next(&server->lease_queue, run_queued);
     } while (can_replay(server) && clock_mono_ms(store->options.clock) < end_ms);
-    server->slice_placed = store->state.ownership.generation;
+    server->slice_generation = store->state.ownership.generation;
     server->is_replay_paused = can_replay(server);
     if (server->is_replay_paused)
         schedule_late_work(server);
 }
 
-/* Returns the time. */
-static int64_t note_activity(struct peer *peer)
+/* Records that the client is alive, renews its leases, and returns the current time. */
+static int64_t record_activity(struct client_conn *client)
 {
-    struct store *store = peer->server->store;
-    if (peer->session->lease_client.joined)
-        coherence_renew(store->coherence, &peer->session->lease_client);
-    return peer->session->last_recv_ms = clock_mono_ms(store->options.clock);
+    struct store *store = client->server->store;
+    if (client->session->lease_client.joined)
+        coherence_renew(store->coherence, &client->session->lease_client);
+    return client->session->last_recv_ms = clock_mono_ms(store->options.clock);
 }
 
 static bool execute_again(struct conn *conn, const struct message *message)
 {
-    note_activity(conn->owner);
+    record_activity(conn->owner);
     conn_flush_soon(conn);
     return execute(conn->owner, message, true);
 }
 
-/* True: more requests can continue at once. */
+/* Returns whether more requests can continue immediately. */
 static bool retry_yielded(struct server *server)
 {
     return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->hub.paused &&
@@ -524,24 +528,24 @@ static bool retry_yielded(struct server *server)
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct peer *peer = conn->owner;
-    struct server *server = peer->server;
+    struct client_conn *client = conn->owner;
+    struct server *server = client->server;
     if (!message_has_request(message)) {
         conn_close(conn, -EPROTO);
         return;
     }
-    int64_t now_ms = note_activity(peer);
-    if (!door_passes(&peer->visitor, message))
+    int64_t now_ms = record_activity(client);
+    if (!door_passes(&client->visitor, message))
         return;
-    if (is_for_service(peer, message)) {
-        pass_on(peer, message);
+    if (is_for_service(client, message)) {
+        forward_to_service(client, message);
         return;
     }
     resume_requests(server);
-    bool is_behind = peer->waiter.count || (peer->parked_count && has_parked_to_run(server));
+    bool is_behind = client->waiter.count || (client->parked_count && has_parked_to_run(server));
     if (!conn->closing)
-        execute_or_queue(peer, message, is_behind, !is_behind && !conn->paused_by_owner);
-    if (time_slice_check(&server->slices, &peer->slice, now_ms))
+        execute_or_queue(client, message, is_behind, !is_behind && !conn->paused_by_owner);
+    if (time_slice_check(&server->slices, &client->slice, now_ms))
         schedule_late_work(server);
 }
 
@@ -549,20 +553,20 @@ static void on_message(struct conn *conn, const struct message *message)
 
 static void on_batch_end(struct conn *conn)
 {
-    struct server *server = ((struct peer *)conn->owner)->server;
+    struct server *server = ((struct client_conn *)conn->owner)->server;
     replies_send_recalls(server);
-    server->outboxes.asked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
+    server->outboxes.checked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
 }
 
-/* Ends lost sessions at once, so that no change waits for them. Their connections close in the loop, which tells the
- * clients. */
+/* Ends expired sessions immediately, so that no write waits for them. Their connections close later in the loop, which
+ * notifies the clients. */
 static void on_session_timer(uv_timer_t *timer)
 {
     struct server *server = timer->data;
     struct session *session;
     while ((session = store_next_session_to_close(server->store)))
         if (session->connection)
-            conn_close(&((struct peer *)session->connection)->conn, -ETIMEDOUT);
+            conn_close(&((struct client_conn *)session->connection)->conn, -ETIMEDOUT);
     store_review_scopes(server->store);
     open_inodes_refresh(server->store);
     replies_send_recalls(server);
@@ -574,16 +578,16 @@ static void on_session_timer(uv_timer_t *timer)
 static void session_timer_start(struct server *server)
 {
     const struct coherence *coherence = server->store->coherence;
-    uint64_t period_ms = coherence ? (uint64_t)coherence_period_ms(coherence) : SESSION_LOOK_MS;
+    uint64_t period_ms = coherence ? (uint64_t)coherence_period_ms(coherence) : SESSION_CHECK_MS;
     if (!server->closing && !uv_is_active((uv_handle_t *)&server->session_timer))
         uv_timer_start(&server->session_timer, on_session_timer, period_ms, period_ms);
 }
 
-static void on_ahead(struct conn *conn, const struct message *message, unsigned steps_left)
+static void on_prefetch(struct conn *conn, const struct message *message, unsigned steps_left)
 {
-    const struct peer *peer = conn->owner;
-    if (message_has_request(message) && message->error == 0 && peer->visitor.is_admitted)
-        store_prefetch(peer->server->store, &message->request, steps_left);
+    const struct client_conn *client = conn->owner;
+    if (message_has_request(message) && message->error == 0 && client->visitor.is_admitted)
+        store_prefetch(client->server->store, &message->request, steps_left);
 }
 
 static void log_closed(const struct session *session, int error)
@@ -593,21 +597,21 @@ static void log_closed(const struct session *session, int error)
                     session->client[0] ? " " : "", session->client, error_text(error), error_name(error));
 }
 
-/* Drops the connection's waiting answers, and lets the store forget the connection. */
-static void peer_leave(struct peer *peer)
+/* Drops the connection's waiting replies and requests, and detaches it from the store. */
+static void detach_client(struct client_conn *client)
 {
-    outbox_close(&peer->outbox);
-    drop_queued(peer);
-    time_slice_drop(&peer->server->slices, &peer->slice);
-    parked_drop(&peer->server->parked, peer);
-    count_parked(peer->server);
-    store_session_disconnect(peer->server->store, peer->session);
-    wait_disown_all(&peer->waits);
-    peer->session = NULL;
+    outbox_close(&client->outbox);
+    drop_queued(client);
+    time_slice_drop(&client->server->slices, &client->slice);
+    parked_drop(&client->server->parked, client);
+    count_parked(client->server);
+    store_session_disconnect(client->server->store, client->session);
+    wait_disown_all(&client->waits);
+    client->session = NULL;
 }
 
-/* Some peers have left. */
-static void after_leaving(struct server *server)
+/* Call this after detaching one or more clients. */
+static void after_detach(struct server *server)
 {
     replies_send_recalls(server);
     if (sessions_any_disconnected(&server->store->state.sessions))
@@ -616,108 +620,108 @@ static void after_leaving(struct server *server)
 
 void server_close_clients(struct server *server)
 {
-    for (struct peer *peer = server->peers; peer; peer = peer->next)
-        if (peer->session && !peer->conn.internal) {
-            conn_close(&peer->conn, -ECANCELED); /* an error: nothing more is flushed */
-            peer_leave(peer);
+    for (struct client_conn *client = server->clients; client; client = client->next)
+        if (client->session && !client->conn.internal) {
+            conn_close(&client->conn, -ECANCELED); /* with an error, so that nothing more is flushed */
+            detach_client(client);
         }
-    after_leaving(server);
+    after_detach(server);
 }
 
-static void peer_free(struct peer *peer)
+static void free_client(struct client_conn *client)
 {
-    struct server *server = peer->server;
-    if (peer->session) {
-        peer_leave(peer);
-        after_leaving(server);
+    struct server *server = client->server;
+    if (client->session) {
+        detach_client(client);
+        after_detach(server);
     }
-    if (peer->previous)
-        peer->previous->next = peer->next;
+    if (client->previous)
+        client->previous->next = client->next;
     else
-        server->peers = peer->next;
-    if (peer->next)
-        peer->next->previous = peer->previous;
-    buf_close(&peer->conn.out); /* late replies to a lingering peer */
-    free(peer);
+        server->clients = client->next;
+    if (client->next)
+        client->next->previous = client->previous;
+    buf_close(&client->conn.out); /* late replies to a lingering client */
+    free(client);
     server->open_handles--;
 }
 
-static void free_lingering_peers(struct server *server)
+static void free_lingering_clients(struct server *server)
 {
-    for (struct peer *peer = server->peers, *next; peer && server->lingering_count; peer = next) {
-        next = peer->next;
-        if (peer->is_lingering && (!peer->waiter.count || server->closing)) {
-            peer->is_lingering = false;
+    for (struct client_conn *client = server->clients, *next; client && server->lingering_count; client = next) {
+        next = client->next;
+        if (client->is_lingering && (!client->waiter.count || server->closing)) {
+            client->is_lingering = false;
             server->lingering_count--;
-            peer_free(peer);
+            free_client(client);
         }
     }
 }
 
-/* A client with leases is excluded: writes would wait for it to acknowledge recalls. */
-static bool may_linger(const struct peer *peer)
+/* A client with leases must not linger, because writes would wait for it to acknowledge recalls. */
+static bool may_linger(const struct client_conn *client)
 {
-    const struct server *server = peer->server;
-    return peer->conn.is_closed_by_peer && peer->session && !peer->session->lease_client.joined && !server->closing &&
-           server->lingering_count < server->options.connections_max;
+    const struct server *server = client->server;
+    return client->conn.is_closed_by_peer && client->session && !client->session->lease_client.joined &&
+           !server->closing && server->lingering_count < server->options.connections_max;
 }
 
-static void on_peer_closed(struct conn *conn, int error)
+static void on_client_closed(struct conn *conn, int error)
 {
-    struct peer *peer = conn->owner;
-    struct server *server = peer->server;
+    struct client_conn *client = conn->owner;
+    struct server *server = client->server;
     if (server->service)
         server->service->on_close(server->service, conn);
-    door_leave(&peer->visitor, error);
-    if (peer->session && peer->visitor.is_admitted)
-        log_closed(peer->session, error);
-    server->peer_count--;
-    lease_queue_drop_calls(&server->lease_queue, &peer->waiter);
-    peer->is_lingering = peer->waiter.count && may_linger(peer);
-    if (peer->is_lingering)
+    door_leave(&client->visitor, error);
+    if (client->session && client->visitor.is_admitted)
+        log_closed(client->session, error);
+    server->client_count--;
+    lease_queue_drop_calls(&server->lease_queue, &client->waiter);
+    client->is_lingering = client->waiter.count && may_linger(client);
+    if (client->is_lingering)
         server->lingering_count++;
     else
-        peer_free(peer);
+        free_client(client);
     finish_if_closed(server);
 }
 
-static const struct conn_handler peer_handler = {
-    .on_message = on_message, .on_lookahead = on_ahead, .on_batch_end = on_batch_end, .on_close = on_peer_closed};
+static const struct conn_handler client_handler = {
+    .on_message = on_message, .on_lookahead = on_prefetch, .on_batch_end = on_batch_end, .on_close = on_client_closed};
 
-static struct peer *peer_new(struct server *server, bool unix_socket)
+static struct client_conn *new_client(struct server *server, bool unix_socket)
 {
-    struct peer *peer = calloc(1, sizeof *peer);
-    if (!peer)
+    struct client_conn *client = calloc(1, sizeof *client);
+    if (!client)
         return NULL;
-    if (conn_init(&peer->conn, &server->hub, unix_socket, &peer_handler, peer) < 0) {
-        free(peer);
+    if (conn_init(&client->conn, &server->hub, unix_socket, &client_handler, client) < 0) {
+        free(client);
         return NULL;
     }
-    peer->server = server;
-    peer->waiter.conn = peer->slice.conn = &peer->conn;
-    outbox_init(&peer->outbox, &server->outboxes, &peer->conn);
-    store_session_begin(server->store, &peer->own);
-    peer->session = &peer->own;
-    peer->own.connection = peer;
-    peer->next = server->peers;
-    if (peer->next)
-        peer->next->previous = peer;
-    server->peers = peer;
-    server->peer_count++;
+    client->server = server;
+    client->waiter.conn = client->slice.conn = &client->conn;
+    outbox_init(&client->outbox, &server->outboxes, &client->conn);
+    store_session_begin(server->store, &client->own_session);
+    client->session = &client->own_session;
+    client->own_session.connection = client;
+    client->next = server->clients;
+    if (client->next)
+        client->next->previous = client;
+    server->clients = client;
+    server->client_count++;
     server->open_handles++;
-    return peer;
+    return client;
 }
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
     struct server *server = server_of(listeners);
-    struct peer *peer = peer_new(server, unix_socket);
-    if (!peer)
+    struct client_conn *client = new_client(server, unix_socket);
+    if (!client)
         return -ENOMEM;
-    if (door_accept(server->door, &peer->visitor, &peer->conn, listener, server->peer_count,
+    if (door_accept(server->door, &client->visitor, &client->conn, listener, server->client_count,
                     server->options.connections_max)) {
-        server->accepted += !door_is_limited(&peer->visitor);
-        snprintf(peer->own.address, sizeof peer->own.address, "%.47s", peer->visitor.peer);
+        server->accepted += !door_is_limited(&client->visitor);
+        snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->visitor.peer);
     }
     return 0;
 }

@@ -1,8 +1,7 @@
-/* The network side of a store node: listens, and turns each message of each connection into store_execute and its
- * reply.
+/* The network front end of a store: accepts connections, passes each request to store_execute, and sends the reply.
  *
- * Each connection has a session. A connection that violates the protocol is closed with a log line; any other mistake
- * of a client is answered with an error. Beyond connections_max, only members and the operator are served.
+ * Each connection has a session. A protocol violation closes the connection and is logged; any other client error gets
+ * an error reply. Above connections_max, only shard members and the operator are served.
  */
 #ifndef KV_SERVER_SERVER_H
 #define KV_SERVER_SERVER_H
@@ -19,44 +18,46 @@ struct server;
 
 struct server_options {
     uint32_t connections_max;
-    uint64_t input_bytes_max; /* incomplete requests of all connections together */
+    uint64_t input_bytes_max; /* limit for the incomplete requests of all connections together */
 };
 
-/* -ENOMEM. The store is borrowed and must outlive the server. */
+/* Borrows the store, which must outlive the server. Returns -ENOMEM on failure. */
 int server_new(uv_loop_t *loop, struct store *store, const struct server_options *options, struct server **ret_server);
 
-/* Lets in only whom the settings do; until then it lets in everybody. Negative with a sentence in `errmsg`. */
-int server_guard(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
+/* Enables authentication. Until this is called, the server admits every client. Returns a negative error and sets
+ * `errmsg` on failure. */
+int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg);
 
-/* Makes answers wait for the disk as the store requires. The journal is borrowed until the server is freed. */
-void server_use_journal(struct server *server, struct aof_writer *journal);
+/* Makes replies wait for the durability that the store requires. Borrows `writer` until the server is freed. */
+void server_use_aof_writer(struct server *server, struct aof_writer *writer);
 
-/* Passes operations about the node as a member of a shard to the service, which is borrowed until the server is freed.
- * Without one the store refuses them. */
+/* Forwards the operations that concern shard membership to `service`, which is borrowed until the server is freed.
+ * Without a service, the store rejects them. */
 void server_use_service(struct server *server, struct service *service);
 
-/* The node leads a shard: `holds` says whether its lease holds for all requests that have come before the call. It is
- * called once for all that have arrived together. If the lease does not hold, requests about the store and their
- * replies wait until server_lease_back, and the store logs nothing (lease_queue.h). NULL: the node needs no lease, and
- * whatever waits for one continues. */
-void server_use_lease(struct server *server, bool (*holds)(void *user), void *user);
-void server_lease_back(struct server *server);
+/* Makes requests depend on the primary's lease. check_lease must return whether the lease is valid for all requests
+ * received before the call; it is called once for all requests that arrive together. Without a valid lease, store
+ * requests and their replies wait until server_lease_restored, and the store logs nothing (lease_queue.h). Pass NULL if
+ * the node needs no lease, which also resumes everything that is waiting. */
+void server_use_lease(struct server *server, bool (*check_lease)(void *user), void *user);
+void server_lease_restored(struct server *server);
 
-/* Closes the connections of all clients at once, without sending any more answers: the node does not lead any more. The
- * store then has no session with a connection. Those that the service has set apart stay. */
+/* Closes all client connections immediately, without sending pending replies. Call this when the node stops being the
+ * primary. Afterwards no session of the store has a connection. Connections that the service has marked as internal
+ * stay open. */
 void server_close_clients(struct server *server);
 
-/* The caller adds the addresses to listen on; server_free closes the listeners. */
+/* Returns the listeners, to which the caller adds addresses. server_free closes them. */
 struct listeners *server_listeners(struct server *server);
 
-/* While the server rests, it reads no more requests of clients. Answers go on leaving. */
-void server_rest(struct server *server, bool rests);
+/* Stops or resumes reading client requests. Replies are still sent. */
+void server_pause_requests(struct server *server, bool paused);
 
-/* While held, requests are executed but their answers do not leave (conn_group_cork). */
-void server_hold_answers(struct server *server, bool held);
+/* Stops or resumes sending replies. Requests are still executed. */
+void server_pause_replies(struct server *server, bool paused);
 
-/* Stops listening, closes every connection (finished answers are sent as far as the sockets take them), and frees the
- * server. on_closed fires when the loop no longer uses it. */
+/* Stops listening, closes every connection, and frees the server. Completed replies are sent as far as the sockets
+ * accept them. on_closed fires when the loop no longer uses the server. */
 void server_free(struct server *server, void (*on_closed)(void *user), void *user);
 
 #endif

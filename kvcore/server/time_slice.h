@@ -1,10 +1,10 @@
 /* Shares the event loop between connections, so that none can stall the others.
  *
- * A connection whose requests have run for TIME_SLICE_MS in one iteration of the loop is paused until the next one.
+ * A connection whose requests have run for TIME_SLICE_MS in one loop iteration is paused until the next iteration.
  *
- * A request that YIELDS (store_outcome.yields) is copied, and executed again in later iterations until it completes.
- * Its connection is paused meanwhile, so the client's requests still run in order. One such request runs in each
- * iteration. The copies count toward the hub's input limit.
+ * A request that yields (store_outcome.yields) is copied, and executed again in later iterations until it completes.
+ * Its connection stays paused until then, so the client's requests still run in order. One such request runs per
+ * iteration. The copies count toward the input limit of the server's connections.
  */
 #ifndef KV_SERVER_TIME_SLICE_H
 #define KV_SERVER_TIME_SLICE_H
@@ -15,7 +15,7 @@
 
 enum { TIME_SLICE_MS = 2 };
 
-/* One connection's state. Zeroed, except for `conn`. */
+/* One connection's state. Initialize to zero, except for `conn`. */
 struct time_slice {
     struct conn *conn;
     uint64_t loop_ms; /* the loop's time, which identifies the iteration in which the slice started */
@@ -34,19 +34,20 @@ void time_slices_init(struct time_slices *slices);
 /* All connections must have been dropped. */
 void time_slices_close(struct time_slices *slices);
 
-/* Call it after each request, with the time at which that started. True: the connection is now paused. */
+/* Call this after each request, with the request's start time. Returns whether the connection is now paused. */
 bool time_slice_check(struct time_slices *slices, struct time_slice *slice, int64_t started_ms);
 
-/* Keeps a request that has yielded. Closes the connection if there is no memory. */
+/* Stores a copy of a request that has yielded, and pauses the connection. Closes the connection if memory runs out. */
 void time_slice_yield(struct time_slices *slices, struct time_slice *slice, const struct message *message);
 
-/* Forgets a connection that is closing. */
+/* Removes a connection that is closing. */
 void time_slice_drop(struct time_slices *slices, struct time_slice *slice);
 
 /* Resumes the connections that have used up their slice. */
 void time_slices_resume(struct time_slices *slices);
 
-/* Executes the next request that has yielded; `execute` returns true if it yields again. True: requests remain. */
+/* Executes the next request that has yielded. `execute` returns true if the request yields again. Returns whether any
+ * yielded requests remain. */
 bool time_slices_retry(struct time_slices *slices, bool (*execute)(struct conn *conn, const struct message *message));
 
 #endif

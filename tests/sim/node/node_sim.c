@@ -93,7 +93,7 @@ int node_sim_try_start(struct node_sim *node, struct errmsg *errmsg)
         return rc;
     }
     assert_int_equal(server_new(&node->loop, &node->engine.store, &server, &node->server), 0);
-    server_use_journal(node->server, engine_aof_writer(&node->engine));
+    server_use_aof_writer(node->server, engine_aof_writer(&node->engine));
     assert_int_equal(listeners_add_unix(server_listeners(node->server), address.sun_path, errmsg), 0);
     return 0;
 }

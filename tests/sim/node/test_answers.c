@@ -105,7 +105,7 @@ static void require_password(void)
 {
     static const struct auth_config settings = {.password = "secret"};
     struct errmsg errmsg;
-    assert_int_equal(server_guard(f.node.server, &settings, &errmsg), 0);
+    assert_int_equal(server_configure_auth(f.node.server, &settings, &errmsg), 0);
 }
 
 static void the_service_hears_nobody_without_the_password(void **state)
@@ -131,13 +131,13 @@ static void a_connection_between_nodes_waits_for_no_other(void **state)
 {
     (void)state;
     assert_int_equal(ask_member(&f.member), 0);
-    server_hold_answers(f.node.server, true);
+    server_pause_replies(f.node.server, true);
     struct kv_request set = request_set("a", bytes_of("v"), NULL);
     client_sim_send(&f.client, &set);
     for (int i = 0; i < 3; i++)
         assert_int_equal(ask_member(&f.member), 0);
     assert_false(client_sim_hears(&f.client));
-    server_hold_answers(f.node.server, false);
+    server_pause_replies(f.node.server, false);
     node_sim_settle(&f.node);
     assert_true(client_sim_hears(&f.client));
 }
@@ -187,13 +187,13 @@ static void a_step_down_closes_clients_at_once_and_answers_nothing(void **state)
     assert_int_equal(ask_member(&f.member), 0);
     client_sim_send(&f.client, &synced);
     client_sim_send(&f.client, &set);
-    server_hold_answers(f.node.server, true);
+    server_pause_replies(f.node.server, true);
     node_sim_turn(&f.node);
     assert_int_equal(store->state.index, 3);
     server_close_clients(f.node.server);
     assert_int_equal(store->session_count, 2); /* of the member, and of the client, which is away */
     assert_true(sessions_any_disconnected(&store->state.sessions));
-    server_hold_answers(f.node.server, false);
+    server_pause_replies(f.node.server, false);
     assert_true(is_closed(&f.client));
     assert_int_equal(ask_member(&f.member), 0);
 }
@@ -486,7 +486,7 @@ static void without_the_lease_nobody_is_told_of_the_store(void **state)
     assert_int_equal(f.node.engine.store.state.index, 1);
     assert_int_equal(f.node.engine.store.op_counts[KV_OP_GET], 100);
     lease = true;
-    server_lease_back(f.node.server);
+    server_lease_restored(f.node.server);
     f.client.op = KV_OP_GET;
     assert_int_equal(count_answers(&f.client), 100);
     f.client.op = KV_OP_SET;
@@ -507,7 +507,7 @@ static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
         node_sim_turn(&f.node);
     assert_int_equal(counts[KV_OP_GET], 0);
     lease = true;
-    server_lease_back(f.node.server);
+    server_lease_restored(f.node.server);
     client_sim_send(&f.client, &ttl);
     client_sim_send(&f.member, &(struct kv_request){.op = KV_OP_PING});
     for (int turns = 0; !counts[KV_OP_TTL]; turns++) {
@@ -532,7 +532,7 @@ static void without_the_lease_no_cache_is_good_for_longer(void **state)
     assert_int_equal(count_answers(&f.member), 0);
     assert_int_equal(ask(&f.client, ping), 0);
     lease = true;
-    server_lease_back(f.node.server);
+    server_lease_restored(f.node.server);
     assert_int_equal(count_answers(&f.member), 1);
 }
 

@@ -156,7 +156,7 @@ static void change_lease(void)
 {
     f.leases++;
     if (f.leases % 2)
-        server_lease_back(f.node.server);
+        server_lease_restored(f.node.server);
 }
 
 static void step(struct chance *chance)

@@ -172,7 +172,7 @@ static void server_start(void)
         listeners_add_tcp(server_listeners(f.server), &address, 1, &errmsg) < 0)
         fail_msg("%s", errmsg.text);
     f.port = socket_address_port(&server_listeners(f.server)->bound[0]);
-    server_use_journal(f.server, engine_aof_writer(&f.engine));
+    server_use_aof_writer(f.server, engine_aof_writer(&f.engine));
     f.running = true;
 }
 
