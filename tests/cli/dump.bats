@@ -137,7 +137,7 @@ PY
     mkdir "$T/.kvfs"
     echo 'kvfs dump 99' >"$T/.kvfs/dump"
     tar -C "$T" -cf "$T/new" .kvfs/dump
-    says 4 "format 'kvfs dump 99' is newer" kv load "$T/new"
+    exits 4 "format 'kvfs dump 99' is newer" kv load "$T/new"
     exits 4 'ENOENT|No such file|open' kv load "$T/nowhere"
     exits 4 'No such file' kv dump "$T/no/such/folder/dump"
     mkfifo "$T/fifo"

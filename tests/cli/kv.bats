@@ -417,7 +417,7 @@ example_of_manual() {
 
 @test "a command line that makes no sense ends with status 2, and with help" {
     exits 2 'usage' kv
-    says 2 'unknown command frobnicate' kv frobnicate
+    exits 2 'unknown command frobnicate' kv frobnicate
     exits 2 'usage: kv get KEY' kv get
     exits 2 'too many' kv get one two
     exits 2 'unknown option' kv get --bogus key

@@ -215,7 +215,7 @@ interrupt() {
     is_long
     start_cluster 1 2
     stop_node n1c
-    says 3 "its replica $(address_of n1c) may still .* start the replica and repeat" kv cluster dissolve
+    exits 3 "its replica $(address_of n1c) may still .* start the replica and repeat" kv cluster dissolve
     start_node n1c
     wait_until in_sync n1a n1c
     kv cluster dissolve

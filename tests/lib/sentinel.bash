@@ -74,7 +74,7 @@ sentinels_are_healthy() {
 }
 
 # ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.
-ask() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of "$1")" "${@:2}"; }
+sentinel_request() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of "$1")" "${@:2}"; }
 
 # shard_is_healthy MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
 shard_is_healthy() {

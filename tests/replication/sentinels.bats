@@ -373,12 +373,12 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     configure_sentinel s1
     start_sentinel s1
     exits 4 'this is a sentinel.*kv\+sentinel://' on s1 get key
-    says 1 "watches no shard 'other', only cache" /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" shards other
+    exits 1 "watches no shard 'other', only cache" /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" shards other
     exits 1 'in use|another' kvsentinel -c "$T/s1.conf"
     stop_node s1
     grep -q 'info: stopped$' "$T/s1.log"
     echo 'password = secret' >>"$T/s1.conf"
     start_sentinel s1
-    says 1 NOAUTH /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" dismiss "$(address_of s2)"
+    exits 1 NOAUTH /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" dismiss "$(address_of s2)"
     exits 2 'name the configuration file' kvsentinel
 }
