@@ -141,10 +141,13 @@ static int decode_literal(struct config_lexer *lexer, size_t len)
     return buf_append(&lexer->token, lexer->next - len, len);
 }
 
-/* ${NAME} or ${NAME:-DEFAULT}. Without a closing brace, the rest of the file is literal text. */
-static int decode_variable(struct config_lexer *lexer)
+/* Expands ${NAME} or ${NAME:-DEFAULT}. A NAME that runs into the next line is an error, because the settings there
+ * would be lost silently. At the very end of the file, an unclosed "${" is literal text. */
+static int decode_variable(struct config_lexer *lexer, struct errmsg *errmsg)
 {
     const char *end = strchr(lexer->next, '}');
+    if (lexer->next[strcspn(lexer->next, end ? ":}\n" : "\n")] == '\n')
+        return errmsg_set(errmsg, -EINVAL, "'${' is not closed; put a value that contains '${' in single quotes");
     if (!end)
         return decode_literal(lexer, strlen(lexer->next));
     char *name = strndup(lexer->next + 2, (size_t)(end - lexer->next - 2));
@@ -197,7 +200,7 @@ static int decode_quoted(struct config_lexer *lexer, struct errmsg *errmsg)
         else if (*text == '\\' && text[1] && (quote == '"' || text[1] == '\'' || text[1] == '\\'))
             rc = decode_escape(lexer, errmsg);
         else if (quote == '"' && starts_with(text, "${"))
-            rc = decode_variable(lexer);
+            rc = decode_variable(lexer, errmsg);
         else
             rc = decode_literal(lexer, 1);
     }
@@ -205,11 +208,11 @@ static int decode_quoted(struct config_lexer *lexer, struct errmsg *errmsg)
     return rc;
 }
 
-static int decode_unquoted(struct config_lexer *lexer, const char *delimiters)
+static int decode_unquoted(struct config_lexer *lexer, const char *delimiters, struct errmsg *errmsg)
 {
     int rc = 0;
     while (rc == 0 && *lexer->next && !strchr(delimiters, *lexer->next) && !text_space_len(lexer->next))
-        rc = starts_with(lexer->next, "${") ? decode_variable(lexer) : decode_literal(lexer, 1);
+        rc = starts_with(lexer->next, "${") ? decode_variable(lexer, errmsg) : decode_literal(lexer, 1);
     return rc;
 }
 
@@ -273,7 +276,7 @@ int config_lexer_read_value(struct config_lexer *lexer, enum config_position pos
         return errmsg_set(errmsg, -EINVAL, "expected a value, but the file ends");
     if (strchr("{},", first))
         return errmsg_set(errmsg, -EINVAL, "expected a value, not '%c'", first);
-    int rc = decode_unquoted(lexer, delimiters[position]);
+    int rc = decode_unquoted(lexer, delimiters[position], errmsg);
     const char *mistake = rc == 0 ? find_mistake(lexer->start, lexer->next, position) : NULL;
     return mistake ? errmsg_set(errmsg, -EINVAL, "%s", mistake) : finish_token(lexer, rc, errmsg);
 }

@@ -204,6 +204,8 @@ static void a_value_that_would_be_misread_is_refused_with_the_reason(void **stat
         {"\ndir = \nmaxmemory = 4gb\n", ":2: dir takes a path, but is empty"},
         {"\npassword = \"a b\nmaxmemory = 4gb\n", ":2: the quote that opens here is not closed"},
         {"\npassword = 'a\\'\n", ":2: the quote that opens here is not closed"},
+        {"\npassword = a${b\nmaxmemory = 4gb\n", ":2: '${' is not closed"},
+        {"\npassword = a${b\nlisten = {a:1}\n", ":2: '${' is not closed"},
         {"\xff\xfe", "not UTF-8 text"},
         {"\npassword = \"\\400\"\n", ":2: invalid octal escape"},
         {"\nlisten = {a,\n b\n", ":2: the '{' here has no matching '}'"},
