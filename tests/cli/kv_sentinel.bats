@@ -202,7 +202,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 @test "release frees a shard only when its sentinels are gone" {
     start_monitored_shard
     answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
-    answers 4 'heard [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
+    answers 4 'polled this node [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do kill_node $name; done
     wait_until on a sentinel release
     answers 1 "no sentinels monitor" -s "kv://$(address_of a)" sentinel
