@@ -2,7 +2,7 @@
 #ifndef KV_SENTINEL_SENTINEL_INTERNAL_H
 #define KV_SENTINEL_SENTINEL_INTERNAL_H
 
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/client/link/peers.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/os/clock.h"

@@ -5,7 +5,7 @@
 #ifndef KV_AUTH_USERS_H
 #define KV_AUTH_USERS_H
 
-#include "kvcore/auth/rights.h"
+#include "kvcore/auth/permissions.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/limits.h"
 

@@ -97,12 +97,12 @@
 #define PASSWORD_BYTES             256 /* including the NUL */
 #define PASSWORD_UNGUESSABLE_BYTES 32  /* a correct password of this length bypasses login throttling */
 
-/* Unauthenticated connections (kvcore/auth/door.h) */
+/* Unauthenticated connections (kvcore/auth/auth.h) */
 #define UNAUTH_TIMEOUT_MS   10000
 #define UNAUTH_MESSAGES_MAX 16
 #define UNAUTH_BYTES_MAX    8192 /* one message */
 
-/* Reserves of a server at its connection limit (kvcore/auth/door_limit.c); they scale with RLIMIT_NOFILE */
+/* Reserves of a server at its connection limit (kvcore/auth/auth_limit.c); they scale with RLIMIT_NOFILE */
 #define RESERVE_CONNECTIONS_MIN 12 /* for members, sentinels and the operator */
 #define RESERVE_CONNECTIONS_MAX 256
 #define RESERVE_FILES_MIN       24 /* for the disk and outgoing connections */

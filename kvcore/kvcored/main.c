@@ -3,7 +3,7 @@
  *
  * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
  */
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/base/version.h"

@@ -17,7 +17,7 @@
 #ifndef KV_PROXY_PROXY_H
 #define KV_PROXY_PROXY_H
 
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/base/errmsg.h"
 #include "kvcore/client/client.h"
 #include "kvcore/net/conn.h"

@@ -2,7 +2,7 @@
 #ifndef KV_SERVER_SERVER_INTERNAL_H
 #define KV_SERVER_SERVER_INTERNAL_H
 
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/net/listeners.h"
 #include "kvcore/server/lease_queue.h"
 #include "kvcore/server/outbox.h"

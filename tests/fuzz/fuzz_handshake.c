@@ -6,7 +6,7 @@
  *   3  a real client shows a certificate that is a valid one with changes, or any bytes. Only the valid one is taken.
  *   4  as 0, but the bytes follow a real handshake, encrypted.
  */
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"

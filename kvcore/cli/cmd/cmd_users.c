@@ -1,5 +1,5 @@
 /* User commands: passwd, whoami. */
-#include "kvcore/auth/hashes.h"
+#include "kvcore/auth/password_hash.h"
 #include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/errmsg.h"

@@ -1,5 +1,5 @@
-/* Computes a user's effective permission on an inode. Permissions are granted on key prefixes (kvcore/auth/rights.h),
- * so the result depends on the keys that currently lead to the inode. Does no I/O.
+/* Computes a user's effective permission on an inode. Permissions are granted on key prefixes
+ * (kvcore/auth/permissions.h), so the result depends on the keys that currently lead to the inode. Does no I/O.
  *
  * An unlinked inode is checked against its last key, which is stored in the xattr XATTR_LAST_KEY. The log, snapshots
  * and replicas therefore need no extra format for it. Clients cannot read, set or list this xattr, and only a store

@@ -1,6 +1,6 @@
 /* Tests the door before a server that answers everything with nil. Its clients come from several addresses of the
  * loopback network. */
-#include "kvcore/auth/door_parts.h"
+#include "kvcore/auth/auth_internal.h"
 #include "kvcore/base/error.h"
 #include "kvcore/net/listeners.h"
 #include "tests/support/certificates.h"

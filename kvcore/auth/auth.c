@@ -1,5 +1,5 @@
-/* Strangers and users; door_trials.c checks passwords. */
-#include "kvcore/auth/door_parts.h"
+/* Strangers and users; auth_check.c checks passwords. */
+#include "kvcore/auth/auth_internal.h"
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"

@@ -16,8 +16,8 @@
  * The connection is held while its `hello` waits. Afterwards the door gives that message to the connection's handler
  * again, so a server treats every `hello` alike.
  */
-#ifndef KV_AUTH_DOOR_H
-#define KV_AUTH_DOOR_H
+#ifndef KV_AUTH_AUTH_H
+#define KV_AUTH_AUTH_H
 
 #include "kvcore/auth/auth_config.h"
 #include "kvcore/auth/users.h"
@@ -28,7 +28,7 @@
 
 struct door;
 
-/* Whether a connection is within the server's limit, and if not, why it may stay (door_limit.c). */
+/* Whether a connection is within the server's limit, and if not, why it may stay (auth_limit.c). */
 enum conn_class { CONN_REGULAR, CONN_PENDING, CONN_OPERATOR, CONN_MEMBER, CONN_REJECTED };
 
 /* One connection. It is part of the server's own struct, zeroed. */

@@ -4,8 +4,8 @@
  * `jobs2`. The last component of an open prefix is a beginning of names. Grants only add: a key has the best right of
  * those that cover it, so no key has less than its directory.
  */
-#ifndef KV_AUTH_RIGHTS_H
-#define KV_AUTH_RIGHTS_H
+#ifndef KV_AUTH_PERMISSIONS_H
+#define KV_AUTH_PERMISSIONS_H
 
 #include "kvcore/base/bytes.h"
 

@@ -1,7 +1,7 @@
 /* Hashes of passwords, by crypt(3). Both functions are slow on purpose, some tens of milliseconds, and safe in any
  * thread. */
-#ifndef KV_AUTH_HASHES_H
-#define KV_AUTH_HASHES_H
+#ifndef KV_AUTH_PASSWORD_HASH_H
+#define KV_AUTH_PASSWORD_HASH_H
 
 #include "kvcore/base/limits.h"
 

@@ -1,4 +1,4 @@
-#include "kvcore/auth/rights.h"
+#include "kvcore/auth/permissions.h"
 
 const char *right_name(enum right right)
 {

@@ -1,8 +1,8 @@
-/* What door.c (strangers and users), door_trials.c (passwords) and door_limit.c (the connection limit) share. */
-#ifndef KV_AUTH_DOOR_PARTS_H
-#define KV_AUTH_DOOR_PARTS_H
+/* What auth.c (strangers and users), auth_check.c (passwords) and auth_limit.c (the connection limit) share. */
+#ifndef KV_AUTH_AUTH_INTERNAL_H
+#define KV_AUTH_AUTH_INTERNAL_H
 
-#include "kvcore/auth/door.h"
+#include "kvcore/auth/auth.h"
 #include "kvcore/auth/throttle.h"
 #include "kvcore/auth/users_file.h"
 #include "kvcore/base/hash_set.h"
@@ -27,13 +27,13 @@ struct door {
     uint32_t stranger_count;
     uint32_t crowds[DOOR_CROWDS]; /* the number of strangers, by the hash of their address */
     uv_timer_t timer;
-    /* Of door_trials.c: */
+    /* Of auth_check.c: */
     struct throttle throttle;
     struct hash_set *right_ones; /* digests */
     struct trials waiting;       /* for their turn, the newest first; or with their refusal */
     struct trials hashing;       /* the first is in the pool */
     struct hash_set *hashing_addresses;
-    /* Of door_limit.c: */
+    /* Of auth_limit.c: */
     struct visitors pending, operators; /* oldest first */
     uint32_t clients_max;
     uint32_t beyond_limit; /* open connections that are not regular */
@@ -45,7 +45,7 @@ struct door {
     bool is_closing, timer_is_closed;
 };
 
-/* --- door.c --- */
+/* --- auth.c --- */
 
 /* `hello`: as for on_admit. */
 void door_admit(struct visitor *visitor, const struct user *user, const struct kv_request *hello);
@@ -65,7 +65,7 @@ void door_set_timer(struct door *door);
 /* Frees a door that is closing, once the loop no longer uses it. */
 void door_finish(struct door *door);
 
-/* --- door_limit.c --- */
+/* --- auth_limit.c --- */
 
 /* Applies the connection limit to a new connection, which it may close. The parameters are those of door_accept. */
 void limit_enter(struct visitor *visitor, uint64_t open_count, uint32_t clients_max);
@@ -79,7 +79,7 @@ void limit_expire(struct door *door);
 /* The connection is closed. */
 void limit_leave(struct visitor *visitor);
 
-/* --- door_trials.c --- */
+/* --- auth_check.c --- */
 
 /* A stranger's `hello` has a password. True: it is right, and the visitor is admitted. Else the rest follows. */
 bool trial_begin(struct visitor *visitor, const struct message *hello);

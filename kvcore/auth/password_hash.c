@@ -1,4 +1,4 @@
-#include "kvcore/auth/hashes.h"
+#include "kvcore/auth/password_hash.h"
 
 #include "kvcore/topology/password.h"
 

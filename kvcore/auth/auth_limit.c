@@ -14,7 +14,7 @@
  * If the reserve is full too, the oldest pending connection is closed, else the oldest operator's. So neither idle
  * clients nor a monitoring script that leaks connections can lock members out.
  */
-#include "kvcore/auth/door_parts.h"
+#include "kvcore/auth/auth_internal.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"

@@ -15,9 +15,9 @@
  * costs later clients one turn. A long password that is known to be right needs no turn: it has to withstand guessing
  * by itself.
  */
-#include "kvcore/auth/door_parts.h"
+#include "kvcore/auth/auth_internal.h"
 
-#include "kvcore/auth/hashes.h"
+#include "kvcore/auth/password_hash.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
