@@ -355,11 +355,11 @@ void requests_on_message(struct conn *conn, const struct message *message)
     struct sentinel_conn *client = conn->owner;
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
-    else if (!door_passes(&client->visitor, message) || message->type == MESSAGE_NOTIFICATION)
+    else if (!auth_filter(&client->visitor, message) || message->type == MESSAGE_NOTIFICATION)
         return;
     else if (message->error)
         send_error(client, message->id, message->error, message->text);
-    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !door_trusts(&client->visitor))
+    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_is_admin(&client->visitor))
         send_error(client, message->id, -EACCES,
                    "a sentinel only redirects users to the primary; all other requests need admin=/");
     else

@@ -43,7 +43,7 @@ static void finish_if_closed(struct sentinel *sentinel)
 {
     if (!sentinel->closing || sentinel->open || sentinel->listeners.open)
         return;
-    door_free(sentinel->door);
+    auth_free(sentinel->door);
     tls_free(sentinel->login.tls);
     conn_group_close(&sentinel->hub);
     buf_close(&sentinel->addresses);
@@ -103,7 +103,7 @@ static void on_client_closed(struct conn *conn, int error)
     struct sentinel_conn *client = conn->owner;
     struct sentinel *sentinel = client->sentinel;
     struct pending *pending;
-    door_leave(&client->visitor, error);
+    auth_conn_close(&client->visitor, error);
     LIST_FOREACH(pending, &client->pending_requests, list)
         pending->client = NULL;
     LIST_REMOVE(client, list);
@@ -127,7 +127,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     sentinel->open++;
     sentinel->client_count++;
     /* A shorter keepalive than a node's: a client that was partitioned reconnects, and never closes this connection. */
-    if (door_accept(sentinel->door, &client->visitor, &client->conn, listener, sentinel->client_count,
+    if (auth_accept(sentinel->door, &client->visitor, &client->conn, listener, sentinel->client_count,
                     CONNECTIONS_DEFAULT))
         uv_tcp_keepalive(&client->conn.tcp, 1, KEEPALIVE_S);
     return 0;
@@ -137,12 +137,12 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)
 {
-    static const struct door_events door_events = {.what = "sentinel"};
+    static const struct auth_events door_events = {.server_kind = "sentinel"};
     const struct settings *settings = sentinel->settings;
     sentinel->id = random_nonzero();
-    int rc = door_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
+    int rc = auth_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
     if (rc == 0)
-        rc = door_guard(sentinel->door, &settings->auth, errmsg);
+        rc = auth_configure(sentinel->door, &settings->auth, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
                                auth_config_scheme(&settings->auth), &sentinel->addresses, errmsg);

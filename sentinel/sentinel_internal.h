@@ -42,7 +42,7 @@ struct pending {
 struct sentinel_conn {
     struct conn conn;
     struct sentinel *sentinel;
-    struct visitor visitor;
+    struct auth_conn visitor;
     LIST_HEAD(, pending) pending_requests;
     LIST_ENTRY(sentinel_conn) list;
 };
@@ -54,7 +54,7 @@ struct sentinel {
     struct registers *registers;
     struct login login; /* credentials for nodes and other sentinels */
     struct peers peers;
-    struct door *door;
+    struct auth *door;
     struct listeners listeners;
     struct buf addresses;
     struct conn_group hub;

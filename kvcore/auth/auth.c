@@ -1,4 +1,4 @@
-/* Strangers and users; auth_check.c checks passwords. */
+/* Tracks the authentication state of connections. Passwords are verified in auth_check.c. */
 #include "kvcore/auth/auth_internal.h"
 
 #include "kvcore/base/check.h"
@@ -15,28 +15,28 @@
 #include <xxhash.h>
 
 enum {
-    REVIEW_MS = 25, /* while trials wait */
-    COMPLAINT_MS = 1000,
-    ROOM_LOOKS_MAX = 256, /* strangers that are considered for one newcomer */
+    POLL_MS = 25, /* timer interval while password checks are waiting */
+    LOG_INTERVAL_MS = 1000,
+    EVICT_SCAN_MAX = 256, /* unauthenticated connections examined for one eviction */
 };
 
-/* --- answers, and the log --- */
+/* --- error replies and logging --- */
 
-void door_refuse(struct visitor *visitor, uint32_t id, int code, const char *text)
+void auth_reply_error(struct auth_conn *client, uint32_t id, int code, const char *text)
 {
     struct kv_reply reply = {0};
     kv_reply_fail(&reply, code, "%s", text);
-    int rc = encode_reply(&visitor->conn->out, id, &reply);
+    int rc = encode_reply(&client->conn->out, id, &reply);
     if (rc < 0)
-        conn_close(visitor->conn, rc);
+        conn_close(client->conn, rc);
     else
-        conn_flush_soon(visitor->conn);
+        conn_flush_soon(client->conn);
 }
 
-static void refuse_message(struct visitor *visitor, const struct message *message, int code, const char *format, ...)
+static void reject_message(struct auth_conn *client, const struct message *message, int code, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 
-static void refuse_message(struct visitor *visitor, const struct message *message, int code, const char *format, ...)
+static void reject_message(struct auth_conn *client, const struct message *message, int code, const char *format, ...)
 {
     char text[ERROR_TEXT_BYTES];
     int len = message->error ? 0 : snprintf(text, sizeof text, "%s: ", kv_op_info(message->request.op)->name);
@@ -45,145 +45,145 @@ static void refuse_message(struct visitor *visitor, const struct message *messag
     vsnprintf(text + len, sizeof text - (size_t)len, format, args);
     va_end(args);
     if (message->type == MESSAGE_REQUEST)
-        door_refuse(visitor, message->id, code, text);
+        auth_reply_error(client, message->id, code, text);
 }
 
-void door_complain(struct visitor *visitor, const char *text)
+void auth_log_failure(struct auth_conn *client, const char *text)
 {
-    struct door *door = visitor->door;
-    uint64_t now_ms = uv_now(door->loop);
-    if (door->logged_ms && now_ms - door->logged_ms < COMPLAINT_MS) {
-        door->unlogged++;
+    struct auth *auth = client->auth;
+    uint64_t now_ms = uv_now(auth->loop);
+    if (auth->logged_ms && now_ms - auth->logged_ms < LOG_INTERVAL_MS) {
+        auth->suppressed++;
         return;
     }
-    if (door->unlogged)
-        log_warning("%llu more clients were turned away", (unsigned long long)door->unlogged);
-    log_warning("client %s: %s", visitor->peer, text);
-    door->logged_ms = now_ms;
-    door->unlogged = 0;
+    if (auth->suppressed)
+        log_warning("%llu more clients were rejected", (unsigned long long)auth->suppressed);
+    log_warning("client %s: %s", client->peer, text);
+    auth->logged_ms = now_ms;
+    auth->suppressed = 0;
 }
 
-/* --- strangers --- */
+/* --- unauthenticated connections --- */
 
-static uint32_t *crowd_of(const struct visitor *visitor)
+static uint32_t *address_count(const struct auth_conn *client)
 {
-    return &visitor->door->crowds[visitor->address % DOOR_CROWDS];
+    return &client->auth->address_counts[client->address_hash % ADDRESS_BUCKETS];
 }
 
-static void unlist(struct visitor *visitor)
+static void remove_from_list(struct auth_conn *client)
 {
-    struct door *door = visitor->door;
-    if (!visitor->is_listed)
+    struct auth *auth = client->auth;
+    if (!client->is_listed)
         return;
-    visitor->is_listed = false;
-    if (visitor->is_admitted) {
-        TAILQ_REMOVE(&door->users, visitor, list);
+    client->is_listed = false;
+    if (client->is_authenticated) {
+        TAILQ_REMOVE(&auth->users, client, list);
         return;
     }
-    TAILQ_REMOVE(&door->strangers, visitor, list);
-    door->stranger_count--;
-    --*crowd_of(visitor);
+    TAILQ_REMOVE(&auth->unauthenticated, client, list);
+    auth->unauthenticated_count--;
+    --*address_count(client);
 }
 
-/* Answers that are ready still leave. */
-static void dismiss(struct visitor *visitor, const char *why)
+/* Closes the connection after sending its pending replies. */
+static void drop_client(struct auth_conn *client, const char *reason)
 {
-    if (!visitor->conn->closing) {
-        visitor->door->dismissed++;
-        door_complain(visitor, why);
+    if (!client->conn->closing) {
+        client->auth->dropped++;
+        auth_log_failure(client, reason);
     }
-    unlist(visitor);
-    conn_close(visitor->conn, 0);
+    remove_from_list(client);
+    conn_close(client->conn, 0);
 }
 
-void door_admit(struct visitor *visitor, const struct user *user, const struct kv_request *hello)
+void auth_admit(struct auth_conn *client, const struct user *user, const struct kv_request *hello)
 {
-    struct door *door = visitor->door;
-    unlist(visitor);
-    visitor->is_admitted = true;
-    visitor->user = user;
-    visitor->is_listed = user;
-    visitor->conn->message_bytes_max = 0;
+    struct auth *auth = client->auth;
+    remove_from_list(client);
+    client->is_authenticated = true;
+    client->user = user;
+    client->is_listed = user;
+    client->conn->message_bytes_max = 0;
     if (user)
-        TAILQ_INSERT_TAIL(&door->users, visitor, list);
-    if (door->events->on_admit)
-        door->events->on_admit(visitor, hello);
+        TAILQ_INSERT_TAIL(&auth->users, client, list);
+    if (auth->events->on_admit)
+        auth->events->on_admit(client, hello);
 }
 
 static void on_timer(uv_timer_t *timer)
 {
-    struct door *door = timer->data;
-    struct visitor *first;
-    trials_review(door);
-    limit_expire(door);
-    while ((first = TAILQ_FIRST(&door->strangers)) && first->until_ms <= uv_now(door->loop)) {
-        if (!door->password[0] && conn_is_secure(first->conn))
-            door_admit(first, NULL, NULL);
+    struct auth *auth = timer->data;
+    struct auth_conn *first;
+    auth_check_poll(auth);
+    auth_limit_expire(auth);
+    while ((first = TAILQ_FIRST(&auth->unauthenticated)) && first->deadline_ms <= uv_now(auth->loop)) {
+        if (!auth->password[0] && conn_is_secure(first->conn))
+            auth_admit(first, NULL, NULL);
         else
-            dismiss(first, "it has not logged in within ten seconds");
+            drop_client(first, "authentication timed out after ten seconds");
     }
-    door_set_timer(door);
+    auth_update_timer(auth);
 }
 
-void door_set_timer(struct door *door)
+void auth_update_timer(struct auth *auth)
 {
-    const struct visitor *first = TAILQ_FIRST(&door->strangers), *pending = TAILQ_FIRST(&door->pending);
+    const struct auth_conn *first = TAILQ_FIRST(&auth->unauthenticated), *pending = TAILQ_FIRST(&auth->pending);
     if (!first && !pending)
         return;
-    uint64_t due_ms = first ? first->until_ms : UINT64_MAX;
-    if (pending && pending->pending_until_ms < due_ms)
-        due_ms = pending->pending_until_ms;
-    uint64_t now_ms = uv_now(door->loop), wait_ms = due_ms > now_ms ? due_ms - now_ms : 0;
-    if (!TAILQ_EMPTY(&door->waiting) && wait_ms > REVIEW_MS)
-        wait_ms = REVIEW_MS;
-    if (!uv_is_active((uv_handle_t *)&door->timer) || wait_ms < uv_timer_get_due_in(&door->timer))
-        uv_timer_start(&door->timer, on_timer, wait_ms, 0);
+    uint64_t due_ms = first ? first->deadline_ms : UINT64_MAX;
+    if (pending && pending->pending_deadline_ms < due_ms)
+        due_ms = pending->pending_deadline_ms;
+    uint64_t now_ms = uv_now(auth->loop), wait_ms = due_ms > now_ms ? due_ms - now_ms : 0;
+    if (!TAILQ_EMPTY(&auth->waiting) && wait_ms > POLL_MS)
+        wait_ms = POLL_MS;
+    if (!uv_is_active((uv_handle_t *)&auth->timer) || wait_ms < uv_timer_get_due_in(&auth->timer))
+        uv_timer_start(&auth->timer, on_timer, wait_ms, 0);
 }
 
-/* Finds out where the visitor is. Returns whether that is this host. */
-static bool locate(struct visitor *visitor)
+/* Records the peer's address and its hash. Returns whether it is a loopback address. */
+static bool identify_peer(struct auth_conn *client)
 {
-    char host[sizeof visitor->peer];
+    char host[sizeof client->peer];
     uv_os_fd_t fd;
-    if (uv_fileno(&visitor->conn->handle, &fd) == 0)
-        endpoint_of_peer(fd, visitor->peer, sizeof visitor->peer);
-    const char *from = visitor->peer + (visitor->peer[0] == '['), *port = strrchr(from, ':');
-    snprintf(host, sizeof host, "%.*s", port ? (int)(port - from) - (from > visitor->peer) : 0, from);
-    visitor->address = XXH3_64bits_withSeed(host, strlen(host), visitor->door->seed);
+    if (uv_fileno(&client->conn->handle, &fd) == 0)
+        endpoint_of_peer(fd, client->peer, sizeof client->peer);
+    const char *from = client->peer + (client->peer[0] == '['), *port = strrchr(from, ':');
+    snprintf(host, sizeof host, "%.*s", port ? (int)(port - from) - (from > client->peer) : 0, from);
+    client->address_hash = XXH3_64bits_withSeed(host, strlen(host), client->auth->seed);
     return address_is_loopback(host);
 }
 
-void door_enter(struct door *door, struct visitor *visitor, struct conn *conn)
+void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn)
 {
-    visitor->door = door;
-    visitor->conn = conn;
-    bool is_here = locate(visitor);
+    client->auth = auth;
+    client->conn = conn;
+    bool is_loopback = identify_peer(client);
     if (conn->handle.type == UV_TCP) {
-        conn_offer_tls(conn, door->tls);
-        visitor->needs_tls = door->tls && door->plaintext != TLS_PLAINTEXT_ANYWHERE &&
-                             (!is_here || door->plaintext == TLS_PLAINTEXT_NOWHERE);
+        conn_offer_tls(conn, auth->tls);
+        client->needs_tls = auth->tls && auth->plaintext != TLS_PLAINTEXT_ANYWHERE &&
+                            (!is_loopback || auth->plaintext == TLS_PLAINTEXT_NOWHERE);
     }
-    if (!door->password[0] && !visitor->needs_tls) {
-        door_admit(visitor, NULL, NULL);
+    if (!auth->password[0] && !client->needs_tls) {
+        auth_admit(client, NULL, NULL);
         return;
     }
     conn->message_bytes_max = UNAUTH_BYTES_MAX;
-    conn->tls_lifts_limit = !door->password[0];
-    visitor->until_ms = uv_now(door->loop) + UNAUTH_TIMEOUT_MS;
-    visitor->is_listed = true;
-    TAILQ_INSERT_TAIL(&door->strangers, visitor, list);
-    door->stranger_count++;
-    ++*crowd_of(visitor);
-    door_set_timer(door);
+    conn->tls_lifts_limit = !auth->password[0];
+    client->deadline_ms = uv_now(auth->loop) + UNAUTH_TIMEOUT_MS;
+    client->is_listed = true;
+    TAILQ_INSERT_TAIL(&auth->unauthenticated, client, list);
+    auth->unauthenticated_count++;
+    ++*address_count(client);
+    auth_update_timer(auth);
 }
 
-bool door_accept(struct door *door, struct visitor *visitor, struct conn *conn, uv_stream_t *listener,
+bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, uv_stream_t *listener,
                  uint64_t open_count, uint32_t clients_max)
 {
     int rc = uv_accept(listener, &conn->stream);
     if (rc == 0) {
-        door_enter(door, visitor, conn);
-        limit_enter(visitor, open_count, clients_max);
+        auth_conn_init(auth, client, conn);
+        auth_limit_accept(client, open_count, clients_max);
     }
     if (rc == 0 && !conn->closing) {
         conn_set_keepalive(conn);
@@ -194,216 +194,220 @@ bool door_accept(struct door *door, struct visitor *visitor, struct conn *conn, 
     return !conn->closing;
 }
 
-bool door_make_room(struct door *door, const struct visitor *newcomer)
+bool auth_evict_unauthenticated(struct auth *auth, const struct auth_conn *new_client)
 {
-    struct visitor *stranger = TAILQ_FIRST(&door->strangers);
-    for (int looks = 0; stranger && looks < ROOM_LOOKS_MAX; looks++, stranger = TAILQ_NEXT(stranger, list))
-        if (stranger->class == CONN_REGULAR && (*crowd_of(stranger) > *crowd_of(newcomer) ||
-                                                (stranger != newcomer && stranger->address == newcomer->address))) {
-            dismiss(stranger, "max-connections is reached, and its address has many that have not logged in");
+    struct auth_conn *candidate = TAILQ_FIRST(&auth->unauthenticated);
+    for (int scanned = 0; candidate && scanned < EVICT_SCAN_MAX; scanned++, candidate = TAILQ_NEXT(candidate, list))
+        if (candidate->class == CONN_REGULAR &&
+            (*address_count(candidate) > *address_count(new_client) ||
+             (candidate != new_client && candidate->address_hash == new_client->address_hash))) {
+            drop_client(candidate, "closed before authentication: max-connections is reached, and its address has too "
+                                   "many unauthenticated connections");
             return true;
         }
     return false;
 }
 
-void door_leave(struct visitor *visitor, int error)
+void auth_conn_close(struct auth_conn *client, int error)
 {
-    if (!visitor->door)
+    if (!client->auth)
         return;
     if (error == KV_TLS) {
-        visitor->door->tls_failures++;
-        door_complain(visitor, conn_error_text(visitor->conn, error));
-    } else if (!visitor->is_admitted && (error == -EPROTO || error == -E2BIG)) {
-        visitor->door->dismissed++;
-        door_complain(visitor, error == -E2BIG ? "it has sent a long message before its login"
-                                               : "it has sent what is no MessagePack-RPC");
+        client->auth->tls_failures++;
+        auth_log_failure(client, conn_error_text(client->conn, error));
+    } else if (!client->is_authenticated && (error == -EPROTO || error == -E2BIG)) {
+        client->auth->dropped++;
+        auth_log_failure(client, error == -E2BIG ? "message too long before authentication"
+                                                 : "protocol error: not MessagePack-RPC");
     }
-    if (visitor->trial)
-        trial_abandon(visitor->trial);
-    limit_leave(visitor);
-    unlist(visitor);
+    if (client->check)
+        auth_check_cancel(client->check);
+    auth_limit_release(client);
+    remove_from_list(client);
 }
 
 /* --- messages --- */
 
-static bool names_other_user(const struct visitor *visitor, const struct kv_request *hello)
+static bool names_other_user(const struct auth_conn *client, const struct kv_request *hello)
 {
-    return hello->options & KV_OPT_USER &&
-           !bytes_equal(hello->user, bytes_of(visitor->user ? visitor->user->name : ""));
+    return hello->options & KV_OPT_USER && !bytes_equal(hello->user, bytes_of(client->user ? client->user->name : ""));
 }
 
-static bool examine_hello(struct visitor *visitor, const struct message *message)
+static bool handle_hello(struct auth_conn *client, const struct message *message)
 {
-    const struct door *door = visitor->door;
-    bool is_other = names_other_user(visitor, &message->request);
-    if (is_other && !door->users_file)
-        refuse_message(visitor, message, KV_NOAUTH, "this %s has no users: it lacks a users-file", door->events->what);
-    else if (is_other && visitor->is_admitted)
-        refuse_message(visitor, message, KV_NOAUTH, "a connection keeps its user; make a new one");
-    else if (visitor->is_admitted)
+    const struct auth *auth = client->auth;
+    bool is_other = names_other_user(client, &message->request);
+    if (is_other && !auth->users_file)
+        reject_message(client, message, KV_NOAUTH, "this %s has no users: users-file is not set",
+                       auth->events->server_kind);
+    else if (is_other && client->is_authenticated)
+        reject_message(client, message, KV_NOAUTH, "cannot change the user of a connection; open a new connection");
+    else if (client->is_authenticated)
         return true;
     else if (!(message->request.options & KV_OPT_PASSWORD))
-        refuse_message(visitor, message, KV_NOAUTH, "a password is required");
+        reject_message(client, message, KV_NOAUTH, "a password is required");
     else
-        return trial_begin(visitor, message);
-    if (visitor->is_admitted) /* what follows was meant to run as that user, and may come through a proxy's tunnel */
-        dismiss(visitor, "it has named a user that its connection cannot have");
+        return auth_check_start(client, message);
+    /* later requests were meant to run as that user, and may arrive through a proxy's tunnel */
+    if (client->is_authenticated)
+        drop_client(client, "closed, because it cannot be authenticated as the requested user");
     return false;
 }
 
-static bool authenticate(struct visitor *visitor, const struct message *message)
+static bool authenticate(struct auth_conn *client, const struct message *message)
 {
-    struct door *door = visitor->door;
-    if (!visitor->is_admitted && visitor->needs_tls && !conn_is_secure(visitor->conn)) {
-        refuse_message(visitor, message, KV_TLS,
-                       "this %s takes only connections with TLS: write kvs:// for kv://, or give a server that calls "
-                       "it tls-cert-file",
-                       door->events->what);
-        dismiss(visitor, "it has come without TLS (tls-plaintext)");
+    struct auth *auth = client->auth;
+    if (!client->is_authenticated && client->needs_tls && !conn_is_secure(client->conn)) {
+        reject_message(client, message, KV_TLS,
+                       "this %s accepts only connections with TLS: use kvs:// instead of kv://, or set tls-cert-file "
+                       "on the connecting server",
+                       auth->events->server_kind);
+        drop_client(client, "plaintext connection rejected (tls-plaintext)");
         return false;
     }
-    if (!visitor->is_admitted && !door->password[0])
-        door_admit(visitor, NULL, NULL);
-    if (!visitor->is_admitted && visitor->messages++ == UNAUTH_MESSAGES_MAX) {
-        dismiss(visitor, "it has sent many messages without logging in");
+    if (!client->is_authenticated && !auth->password[0])
+        auth_admit(client, NULL, NULL);
+    if (!client->is_authenticated && client->messages++ == UNAUTH_MESSAGES_MAX) {
+        drop_client(client, "too many messages before authentication");
         return false;
     }
     if (!message->error && message->request.op == KV_OP_HELLO)
-        return examine_hello(visitor, message);
-    if (visitor->is_admitted)
+        return handle_hello(client, message);
+    if (client->is_authenticated)
         return true;
     if (message->error)
-        refuse_message(visitor, message, message->error, "%s", message->text);
+        reject_message(client, message, message->error, "%s", message->text);
     else
-        refuse_message(visitor, message, KV_NOAUTH, "this %s has a password: send it by hello first",
-                       door->events->what);
+        reject_message(client, message, KV_NOAUTH, "this %s requires a password: send it with hello first",
+                       auth->events->server_kind);
     return false;
 }
 
-bool door_examine(struct visitor *visitor, const struct message *message)
+bool auth_filter_slow(struct auth_conn *client, const struct message *message)
 {
-    return authenticate(visitor, message) && limit_examine(visitor, message);
+    return authenticate(client, message) && auth_limit_filter(client, message);
 }
 
 /* --- users --- */
 
-/* Equal for tables with the same names and rights. Hashes are left out: their salts may differ. */
-static uint64_t mark_of(const struct users *users)
+/* Returns a value that is equal for tables with the same names and permissions. Password hashes are excluded, because
+ * their salts may differ. */
+static uint64_t fingerprint_users(const struct users *users)
 {
-    uint64_t mark = 0;
+    uint64_t fingerprint = 0;
     for (size_t i = 0; i < users_count(users); i++) {
         const struct user *user = users_at(users, i);
         uint64_t seed = XXH3_64bits(user->name, strlen(user->name));
-        mark += seed;
-        for (size_t k = 0; k < user->rights.count; k++) {
-            const struct grant *grant = &user->rights.grants[k];
-            mark += XXH3_64bits_withSeed(grant->text, strlen(grant->text), seed + grant->right);
+        fingerprint += seed;
+        for (size_t k = 0; k < user->permissions.count; k++) {
+            const struct grant *grant = &user->permissions.grants[k];
+            fingerprint += XXH3_64bits_withSeed(grant->text, strlen(grant->text), seed + grant->permission);
         }
     }
-    return (uint32_t)mark;
+    return (uint32_t)fingerprint;
 }
 
-/* For one whose connection is closing. */
-static const struct user nobody = {.name = "(removed)"};
+/* Replaces the user of a connection that is closing. It has no permissions, whereas NULL would mean full access. */
+static const struct user removed_user = {.name = "(removed)"};
 
 static void on_users(void *owner, const struct users *users)
 {
-    struct door *door = owner;
-    for (struct visitor *visitor = TAILQ_FIRST(&door->users), *next; visitor; visitor = next) {
-        const struct user *before = visitor->user, *user = users_find(users, bytes_of(before->name));
-        next = TAILQ_NEXT(visitor, list);
-        visitor->user = user;
+    struct auth *auth = owner;
+    for (struct auth_conn *client = TAILQ_FIRST(&auth->users), *next; client; client = next) {
+        const struct user *before = client->user, *user = users_find(users, bytes_of(before->name));
+        next = TAILQ_NEXT(client, list);
+        client->user = user;
         if (user && strcmp(user->hash, before->hash) == 0)
             continue;
-        log_info("closing the connection of %s at %s: %s", before->name, visitor->peer,
+        log_info("closing the connection of %s at %s: %s", before->name, client->peer,
                  user ? "the password has changed" : "the user was removed");
-        visitor->user = &nobody;
-        unlist(visitor);
-        conn_close(visitor->conn, KV_NOAUTH);
+        client->user = &removed_user;
+        remove_from_list(client);
+        conn_close(client->conn, KV_NOAUTH);
     }
-    door->users_mark = mark_of(users);
-    if (door->events->on_users)
-        door->events->on_users(door->owner, users);
+    auth->users_fingerprint = fingerprint_users(users);
+    if (auth->events->on_users)
+        auth->events->on_users(auth->owner, users);
 }
 
-const struct users *door_users(const struct door *door) { return users_file_table(door->users_file); }
+const struct users *auth_users(const struct auth *auth) { return users_file_table(auth->users_file); }
 
-void door_add_info(const struct door *door, struct kv_fields *fields)
+void auth_add_info(const struct auth *auth, struct kv_fields *fields)
 {
-    fields_number(fields, "clients.reserved", door->reserve_used);
-    fields_number(fields, "clients.strangers", door->stranger_count);
-    fields_number(fields, "clients.dismissed", door->dismissed);
-    fields_number(fields, "clients.wrong_passwords", door->wrong_passwords);
-    fields_number(fields, "clients.tls_failures", door->tls_failures);
-    fields_number(fields, "clients.users", users_count(door_users(door)));
-    fields_number(fields, "clients.users_mark", door->users_mark);
-    if (users_file_complaint(door->users_file)[0])
-        fields_text(fields, "clients.users_trouble", "%s", users_file_complaint(door->users_file));
-    if (door->tls)
-        fields_number(fields, "clients.tls_expires", (uint64_t)door->tls->expires_s);
+    fields_number(fields, "clients.reserved", auth->reserve_used);
+    fields_number(fields, "clients.strangers", auth->unauthenticated_count);
+    fields_number(fields, "clients.dismissed", auth->dropped);
+    fields_number(fields, "clients.wrong_passwords", auth->wrong_passwords);
+    fields_number(fields, "clients.tls_failures", auth->tls_failures);
+    fields_number(fields, "clients.users", users_count(auth_users(auth)));
+    fields_number(fields, "clients.users_mark", auth->users_fingerprint);
+    if (users_file_error(auth->users_file)[0])
+        fields_text(fields, "clients.users_trouble", "%s", users_file_error(auth->users_file));
+    if (auth->tls)
+        fields_number(fields, "clients.tls_expires", (uint64_t)auth->tls->expires_s);
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
-int door_guard(struct door *door, const struct auth_config *settings, struct errmsg *errmsg)
+int auth_configure(struct auth *auth, const struct auth_config *settings, struct errmsg *errmsg)
 {
     int rc = 0;
-    random_fill(door->secret, sizeof door->secret);
-    random_fill(&door->seed, sizeof door->seed);
-    memcpy(door->password, settings->password, sizeof door->password);
-    door->plaintext = settings->tls.plaintext;
+    random_fill(auth->secret, sizeof auth->secret);
+    random_fill(&auth->seed, sizeof auth->seed);
+    memcpy(auth->password, settings->password, sizeof auth->password);
+    auth->plaintext = settings->tls.plaintext;
     if (settings->tls.cert[0])
-        rc = tls_new(&settings->tls, TLS_SERVER, &door->tls, errmsg);
+        rc = tls_new(&settings->tls, TLS_SERVER, &auth->tls, errmsg);
     if (rc == 0 && settings->users_path[0])
-        rc = users_file_new(door->loop, settings->users_path, on_users, door, &door->users_file, errmsg);
-    door->users_mark = mark_of(door_users(door));
+        rc = users_file_new(auth->loop, settings->users_path, on_users, auth, &auth->users_file, errmsg);
+    auth->users_fingerprint = fingerprint_users(auth_users(auth));
     return rc;
 }
 
-int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, struct door **ret_door)
+int auth_new(uv_loop_t *loop, const struct auth_events *events, void *owner, struct auth **ret_auth)
 {
-    struct door *door = calloc(1, sizeof *door);
-    if (!door)
+    struct auth *auth = calloc(1, sizeof *auth);
+    if (!auth)
         return -ENOMEM;
-    door->loop = loop;
-    door->events = events;
-    door->owner = owner;
-    TAILQ_INIT(&door->strangers);
-    TAILQ_INIT(&door->users);
-    TAILQ_INIT(&door->pending);
-    TAILQ_INIT(&door->operators);
-    TAILQ_INIT(&door->waiting);
-    TAILQ_INIT(&door->hashing);
-    uv_timer_init(loop, &door->timer);
-    door->timer.data = door;
-    *ret_door = door;
+    auth->loop = loop;
+    auth->events = events;
+    auth->owner = owner;
+    TAILQ_INIT(&auth->unauthenticated);
+    TAILQ_INIT(&auth->users);
+    TAILQ_INIT(&auth->pending);
+    TAILQ_INIT(&auth->operators);
+    TAILQ_INIT(&auth->waiting);
+    TAILQ_INIT(&auth->hashing);
+    uv_timer_init(loop, &auth->timer);
+    auth->timer.data = auth;
+    *ret_auth = auth;
     return 0;
 }
 
-void door_finish(struct door *door)
+void auth_free_if_idle(struct auth *auth)
 {
-    if (!door->timer_is_closed || !TAILQ_EMPTY(&door->hashing))
+    if (!auth->timer_is_closed || !TAILQ_EMPTY(&auth->hashing))
         return;
-    CHECK(!door->hashing_addresses); /* one that stays would never have a turn again */
-    throttle_close(&door->throttle);
-    hash_set_free(&door->right_ones);
-    tls_free(door->tls);
-    free(door);
+    CHECK(!auth->hashing_addresses); /* a leaked entry would block its address forever */
+    throttle_close(&auth->throttle);
+    hash_set_free(&auth->verified);
+    tls_free(auth->tls);
+    free(auth);
 }
 
 static void on_timer_closed(uv_handle_t *handle)
 {
-    struct door *door = handle->data;
-    door->timer_is_closed = true;
-    door_finish(door);
+    struct auth *auth = handle->data;
+    auth->timer_is_closed = true;
+    auth_free_if_idle(auth);
 }
 
-void door_free(struct door *door)
+void auth_free(struct auth *auth)
 {
-    if (!door)
+    if (!auth)
         return;
-    CHECK(TAILQ_EMPTY(&door->strangers) && TAILQ_EMPTY(&door->users) && TAILQ_EMPTY(&door->waiting));
-    door->is_closing = true;
-    users_file_free(door->users_file);
-    uv_close((uv_handle_t *)&door->timer, on_timer_closed);
+    CHECK(TAILQ_EMPTY(&auth->unauthenticated) && TAILQ_EMPTY(&auth->users) && TAILQ_EMPTY(&auth->waiting));
+    auth->is_closing = true;
+    users_file_free(auth->users_file);
+    uv_close((uv_handle_t *)&auth->timer, on_timer_closed);
 }

@@ -1,20 +1,23 @@
-/* The door of a node, a sentinel or a proxy: it decides who comes in, and keeps those outside from doing harm.
+/* Authenticates the connections of a node, a sentinel or a proxy, and limits the resources that unauthenticated clients
+ * can use.
  *
- *       ┌──────────── neither a password nor TLS is needed ────────────┐
- *       │                                                              v
- *   accepted ──> STRANGER ──hello──> on trial ──right──────────────> ADMITTED ──the user is removed, ──> closed
- *                  │   ^────wrong──────┘                                        or has a new hash
- *                  └── over a limit ──> closed
+ *        ┌───────────── neither a password nor TLS is required ─────────────┐
+ *        │                                                                  v
+ *    accepted ──> UNAUTHENTICATED ──hello──> password check ──correct──> AUTHENTICATED
+ *                    │      ^───────wrong──────────┘                        │ user removed, or
+ *                    └── over a limit ──> closed <──────────────────────────┘ password hash changed
  *
- * A STRANGER has UNAUTH_TIMEOUT_MS, UNAUTH_MESSAGES_MAX messages and UNAUTH_BYTES_MAX for each. When the server is
- * full, an address with many strangers gives way to one with fewer, and an old stranger to a new one of its address.
+ * An unauthenticated connection is limited to UNAUTH_TIMEOUT_MS and to UNAUTH_MESSAGES_MAX messages of UNAUTH_BYTES_MAX
+ * each. When the server is full, a new connection evicts an unauthenticated one from an address that has more of them,
+ * or an older one from its own address.
  *
- * A USER'S PASSWORD is checked by crypt(3) in libuv's pool, one at a time, since the disk needs the other threads. One
- * that was right is known by a keyed digest from then on, so a script's many short connections do not wait. A name that
- * is nobody's takes as long, and gets the same answer. Wrong passwords are slowed down (throttle.h).
+ * User passwords are verified with crypt(3) in libuv's thread pool, one at a time, because disk I/O needs the other
+ * threads. A verified password is cached as a keyed digest, so that a script's many short connections do not each wait
+ * for a hash. An unknown user gets the same error after the same delay as a wrong password, so a client cannot probe
+ * for user names. Failed logins are throttled (throttle.h).
  *
- * The connection is held while its `hello` waits. Afterwards the door gives that message to the connection's handler
- * again, so a server treats every `hello` alike.
+ * The connection is paused while its `hello` is checked. On success the message is passed to the connection's handler
+ * again, so a server handles every `hello` in the same way.
  */
 #ifndef KV_AUTH_AUTH_H
 #define KV_AUTH_AUTH_H
@@ -26,93 +29,97 @@
 
 #include <sys/queue.h>
 
-struct door;
+struct auth;
 
-/* Whether a connection is within the server's limit, and if not, why it may stay (auth_limit.c). */
+/* CONN_REGULAR is within the connection limit. The other classes describe connections beyond it (auth_limit.c). */
 enum conn_class { CONN_REGULAR, CONN_PENDING, CONN_OPERATOR, CONN_MEMBER, CONN_REJECTED };
 
-/* One connection. It is part of the server's own struct, zeroed. */
-struct visitor {
-    bool is_admitted;
-    const struct user *user; /* NULL: it may do everything. Another after each on_users */
-    char peer[56];           /* where it is, for people (endpoint_of_peer) */
+/* The authentication state of one connection. The server embeds it, zeroed, in its own per-connection struct. */
+struct auth_conn {
+    bool is_authenticated;
+    const struct user *user; /* NULL means full access; the pointer changes with each on_users */
+    char peer[56];           /* the peer's address as text (endpoint_of_peer) */
     /* The fields below are private. */
     bool is_listed, needs_tls;
     uint8_t messages;
     struct conn *conn;
-    struct door *door;
-    TAILQ_ENTRY(visitor) list; /* of the strangers, oldest first; or of the admitted users */
-    uint64_t address;          /* a keyed hash, without the port */
-    uint64_t until_ms;
-    struct trial *trial; /* its `hello` that waits; NULL: none does */
+    struct auth *auth;
+    TAILQ_ENTRY(auth_conn) list; /* in auth->unauthenticated (oldest first) or auth->users */
+    uint64_t address_hash;       /* keyed hash of the peer's address, without the port */
+    uint64_t deadline_ms;
+    struct password_check *check; /* the password check in progress, or NULL */
     enum conn_class class;
-    bool exceeds_files;                /* the limit that it is beyond is that of open files */
-    TAILQ_ENTRY(visitor) reserve_list; /* while pending or an operator's */
-    uint64_t pending_until_ms;
+    bool exceeds_files;                  /* the exceeded limit is RLIMIT_NOFILE, not max-connections */
+    TAILQ_ENTRY(auth_conn) reserve_list; /* used by CONN_PENDING and CONN_OPERATOR */
+    uint64_t pending_deadline_ms;
 };
 
-struct door_events {
-    /* The visitor has come in, with this `hello`, which the connection's handler gets next; NULL: it needed none. May
-     * be NULL. */
-    void (*on_admit)(struct visitor *visitor, const struct kv_request *hello);
-    /* There is a new table of users. The one before is freed after the call. May be NULL. */
+struct auth_events {
+    /* Called when a connection has been authenticated. `hello` is the request that the connection's handler receives
+     * next, or NULL if no login was needed. The callback may be NULL. */
+    void (*on_admit)(struct auth_conn *client, const struct kv_request *hello);
+    /* Called when the users file has been reloaded. The previous table is freed after the call. May be NULL. */
     void (*on_users)(void *owner, const struct users *users);
-    const char *what; /* the server is, in answers: "node" */
+    const char *server_kind; /* names the server in error replies, such as "node" */
 };
 
-/* A door that lets everybody in. -ENOMEM. */
-int door_new(uv_loop_t *loop, const struct door_events *events, void *owner, struct door **ret_door);
+/* Creates an instance that admits every client until auth_configure is called. Returns -ENOMEM on failure. */
+int auth_new(uv_loop_t *loop, const struct auth_events *events, void *owner, struct auth **ret_auth);
 
-/* From now on the door goes by these settings, which are copied; once for a door. Loads the certificate and the users.
- * Negative with a sentence in `errmsg`. */
-int door_guard(struct door *door, const struct auth_config *settings, struct errmsg *errmsg);
+/* Copies the settings and loads the certificate and the users file. Call this at most once. Returns a negative code and
+ * fills `errmsg` on failure. */
+int auth_configure(struct auth *auth, const struct auth_config *settings, struct errmsg *errmsg);
 
-/* After the last door_leave. The loop must turn until the door's handles have closed. Accepts NULL. */
-void door_free(struct door *door);
+/* Frees the instance after the last auth_conn_close. The loop must keep running until its handles have closed. Accepts
+ * NULL. */
+void auth_free(struct auth *auth);
 
-/* NULL: there are none. */
-const struct users *door_users(const struct door *door);
+/* Returns the current table of users, or NULL if there is no users file. */
+const struct users *auth_users(const struct auth *auth);
 
-/* The accept path of every server; call it from the listeners' on_connection, after conn_init. Accepts the connection,
- * begins its authentication, applies the connection limit, enables TCP keepalive and starts reading.
+/* Accepts a connection, starts its authentication, applies the connection limit, enables TCP keepalive and starts
+ * reading. Every server calls this from its listeners' on_connection, after conn_init.
  *
  * `open_count` includes this connection. Beyond `clients_max`, only members, sentinels and the operator are served, and
- * clients get KV_BUSY. Returns false if the connection failed or was rejected; its on_close then follows. */
-bool door_accept(struct door *door, struct visitor *visitor, struct conn *conn, uv_stream_t *listener,
+ * clients get KV_BUSY. Returns false if the connection failed or was rejected; its on_close then follows.
+ */
+bool auth_accept(struct auth *auth, struct auth_conn *client, struct conn *conn, uv_stream_t *listener,
                  uint64_t open_count, uint32_t clients_max);
 
-/* Only the authentication step of door_accept, for a connection that is open but not yet started. */
-void door_enter(struct door *door, struct visitor *visitor, struct conn *conn);
+/* Performs only the authentication step of auth_accept, for a connection that is open but not yet started. */
+void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *conn);
 
-/* The number of connections that were closed at the limit so far. */
-uint64_t door_rejected(const struct door *door);
-/* Logs a warning if the limit of open files allows fewer clients. */
-void door_check_file_limit(uint32_t clients_max);
+/* Returns the number of connections rejected at the connection limit. */
+uint64_t auth_rejected_count(const struct auth *auth);
+/* Logs a warning if RLIMIT_NOFILE allows fewer than `clients_max` clients. */
+void auth_check_file_limit(uint32_t clients_max);
 
-/* The connection is closed, with this error. Also for one that has not entered. Call it in on_close. */
-void door_leave(struct visitor *visitor, int error);
+/* Releases a connection's state; call this from on_close with its error. Safe even if auth_conn_init was never
+ * called. */
+void auth_conn_close(struct auth_conn *client, int error);
 
-bool door_examine(struct visitor *visitor, const struct message *message);
+bool auth_filter_slow(struct auth_conn *client, const struct message *message);
 
-static inline bool door_is_limited(const struct visitor *visitor)
+static inline bool auth_is_limited(const struct auth_conn *client)
 {
-    return visitor->class != CONN_REGULAR && visitor->class != CONN_MEMBER;
+    return client->class != CONN_REGULAR && client->class != CONN_MEMBER;
 }
 
-/* Is the message for the server? If not, the door has answered it or will. Not for responses. */
-static inline bool door_passes(struct visitor *visitor, const struct message *message)
+/* Returns whether the server should handle this request or notification. If not, this module replies to it, now or
+ * later. Do not pass responses. */
+static inline bool auth_filter(struct auth_conn *client, const struct message *message)
 {
     bool is_hello = !message->error && message->request.op == KV_OP_HELLO;
-    return (visitor->is_admitted && !is_hello && !door_is_limited(visitor)) || door_examine(visitor, message);
+    return (client->is_authenticated && !is_hello && !auth_is_limited(client)) || auth_filter_slow(client, message);
 }
 
-/* May an admitted visitor do all that the password allows? */
-static inline bool door_trusts(const struct visitor *visitor)
+/* Returns whether an authenticated connection has full access, as with the server's own password. */
+static inline bool auth_is_admin(const struct auth_conn *client)
 {
-    return !visitor->user || rights_is_admin(&visitor->user->rights);
+    return !client->user || permissions_is_admin(&client->user->permissions);
 }
 
-/* Adds its counters to the section `clients` of `info`. */
-void door_add_info(const struct door *door, struct kv_fields *fields);
+/* Adds the authentication counters to the section `clients` of `info`. */
+void auth_add_info(const struct auth *auth, struct kv_fields *fields);
 
 #endif

@@ -1,19 +1,19 @@
-/* A trial is one password on its way to a verdict.
+/* Verifies the password of a `hello`, with caching and throttling.
  *
- *   WAITS ──its turn──> known to be right ─────────────────────> the visitor is admitted
- *     ^        ├──────> unknown: HASHES ──right───────────────────────^
- *     │        │                  ├─wrong─> REFUSES, until its time ──> the visitor is a stranger again
- *     │        └──────> known to be wrong ─────^
- *     └───────────────────────────┘ the user's hash has changed meanwhile
+ *    WAITING ──eligible──┬── cached as correct ───────────────> PASSED: the client is authenticated
+ *      ^                 ├── not cached ──> HASHING ──correct─────^
+ *      │                 │                   │  └──wrong──> FAILED: the error is sent after a delay
+ *      │                 └── cached as wrong ┼────────────────^
+ *      └── the user's hash has changed ──────┘
  *
- * It is a trial's turn when the throttle lets it, and no other of its address hashes. Else a guesser could send many at
- * once, and see which is answered without a hash. For the same reason a trial that hashes counts as a guess even if the
- * visitor leaves.
+ * A check is eligible when the throttle allows it and no other check from its address is hashing. Otherwise an attacker
+ * could send many guesses concurrently and observe which one gets a reply without hashing. For the same reason, a check
+ * that needs a hash counts as a guess even if the client disconnects.
  *
- * A guesser and a rightful client with the same address and name cannot be told apart, so they share the turns. The
- * newest trial goes first, and one that the throttle has held for long is told to try again: a burst of guesses then
- * costs later clients one turn. A long password that is known to be right needs no turn: it has to withstand guessing
- * by itself.
+ * An attacker and a legitimate client with the same address and user name are indistinguishable, so they share the
+ * throttle. The newest check runs first, and one that has been throttled for too long gets KV_BUSY, so a burst of
+ * guesses delays later clients by only one throttle interval. A long password that is cached as correct bypasses the
+ * throttle: its length must protect it from guessing.
  */
 #include "kvcore/auth/auth_internal.h"
 
@@ -28,344 +28,350 @@
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { PATIENCE_MS = 2 * THROTTLE_LAST_MS };
+enum { THROTTLE_WAIT_MS_MAX = 2 * THROTTLE_LAST_MS };
 
-static_assert(PATIENCE_MS < CLIENT_CONNECT_MS, "the client hears the reason before it gives up");
+static_assert(THROTTLE_WAIT_MS_MAX < CLIENT_CONNECT_MS, "the client receives the error before it times out");
 
-enum trial_state { TRIAL_WAITS, TRIAL_HASHES, TRIAL_REFUSES, TRIAL_PUT_OFF, TRIAL_PASSED };
+enum check_state { CHECK_WAITING, CHECK_HASHING, CHECK_FAILED, CHECK_BUSY, CHECK_PASSED };
 
-struct trial {
-    struct door *door;
-    struct visitor *visitor; /* NULL: it has left */
-    enum trial_state state;
-    TAILQ_ENTRY(trial) list; /* of door->hashing or door->waiting */
+struct password_check {
+    struct auth *auth;
+    struct auth_conn *client; /* NULL after the client has disconnected */
+    enum check_state state;
+    TAILQ_ENTRY(password_check) list; /* in auth->hashing or auth->waiting */
     struct throttle_key key;
     bool is_for_user;
-    char name[USER_NAME_BYTES];    /* "" if it is none that a user could have */
-    char password[PASSWORD_BYTES]; /* "" likewise */
-    char hash[USER_HASH_BYTES];    /* that the password is held against */
+    char name[USER_NAME_BYTES];    /* "" if too long or otherwise invalid */
+    char password[PASSWORD_BYTES]; /* "" if too long or otherwise invalid */
+    char hash[USER_HASH_BYTES];    /* the hash that the password is compared with */
     uint64_t digest;
-    bool is_hurried;   /* its refusal does not wait */
-    uint64_t until_ms; /* of that wait; before, of the wait for the throttle */
-    struct buf hello;  /* encoded; empty while the message is still being handled */
+    bool skips_delay;  /* a failure is reported without delay */
+    uint64_t until_ms; /* end of the failure delay; before that, of the wait for the throttle */
+    struct buf hello;  /* the encoded request; empty while the original is still being handled */
     uv_work_t work;
-    int verdict; /* of hashes_check */
+    int result; /* result of password_hash_check */
 };
 
-static void trial_free(struct trial *trial)
+static void check_free(struct password_check *check)
 {
-    if (trial->visitor)
-        trial->visitor->trial = NULL;
-    if (trial->hello.data)
-        explicit_bzero(trial->hello.data, trial->hello.len);
-    buf_close(&trial->hello);
-    explicit_bzero(trial, sizeof *trial);
-    free(trial);
+    if (check->client)
+        check->client->check = NULL;
+    if (check->hello.data)
+        explicit_bzero(check->hello.data, check->hello.len);
+    buf_close(&check->hello);
+    explicit_bzero(check, sizeof *check);
+    free(check);
 }
 
-static const struct user *user_of(const struct trial *trial)
+static const struct user *user_of(const struct password_check *check)
 {
-    return trial->is_for_user ? users_find(door_users(trial->door), bytes_of(trial->name)) : NULL;
+    return check->is_for_user ? users_find(auth_users(check->auth), bytes_of(check->name)) : NULL;
 }
 
-/* --- verdicts --- */
+/* --- results --- */
 
-static void find_wrong(struct trial *trial)
+static void record_failure(struct password_check *check)
 {
-    struct door *door = trial->door;
+    struct auth *auth = check->auth;
     char text[USER_NAME_BYTES + 64] = "the password is wrong";
-    uint64_t now_ms = uv_now(door->loop), wait_ms = throttle_fail(&door->throttle, trial->key, trial->digest, now_ms);
-    trial->state = TRIAL_REFUSES;
-    trial->until_ms = now_ms + (trial->is_hurried ? 0 : wait_ms);
-    door->wrong_passwords++;
-    if (trial->is_for_user) /* a name that is nobody's may be a password in the wrong place */
-        snprintf(text, sizeof text, user_of(trial) ? "the password of %s is wrong" : "there is no such user",
-                 trial->name);
-    if (trial->visitor)
-        door_complain(trial->visitor, text);
+    uint64_t now_ms = uv_now(auth->loop), wait_ms = throttle_fail(&auth->throttle, check->key, check->digest, now_ms);
+    check->state = CHECK_FAILED;
+    check->until_ms = now_ms + (check->skips_delay ? 0 : wait_ms);
+    auth->wrong_passwords++;
+    if (check->is_for_user) /* an unknown name may be a misplaced password, so it is not logged */
+        snprintf(text, sizeof text, user_of(check) ? "the password of %s is wrong" : "there is no such user",
+                 check->name);
+    if (check->client)
+        auth_log_failure(check->client, text);
 }
 
-static void remember_right(struct door *door, uint64_t digest)
+static void cache_verified(struct auth *auth, uint64_t digest)
 {
-    if (door->right_ones && door->right_ones->count > 2 * users_count(door_users(door)))
-        hash_set_free(&door->right_ones); /* most are of hashes that have changed since */
-    hash_set_add(&door->right_ones, digest);
+    if (auth->verified && auth->verified->count > 2 * users_count(auth_users(auth)))
+        hash_set_free(&auth->verified); /* most entries are for hashes that have since changed */
+    hash_set_add(&auth->verified, digest);
 }
 
-/* A name that is nobody's is held against another user's hash, for the time that this takes. */
-static void choose_hash(struct trial *trial)
+/* An unknown user is checked against another user's hash, so that the check takes the same time. */
+static void choose_hash(struct password_check *check)
 {
-    const struct users *users = door_users(trial->door);
-    const struct user *user = user_of(trial);
+    const struct users *users = auth_users(check->auth);
+    const struct user *user = user_of(check);
     if (!user && users_count(users))
-        user = users_at(users, trial->key.name % users_count(users));
-    snprintf(trial->hash, sizeof trial->hash, "%s", user ? user->hash : "");
+        user = users_at(users, check->key.name % users_count(users));
+    snprintf(check->hash, sizeof check->hash, "%s", user ? user->hash : "");
 }
 
-static uint64_t digest_of(const struct trial *trial)
+static uint64_t digest_of(const struct password_check *check)
 {
     char text[USER_NAME_BYTES + PASSWORD_BYTES + USER_HASH_BYTES + 1];
-    int len = snprintf(text, sizeof text, "%s%c%s%c%s%c", trial->name, 0, trial->password, 0, trial->hash,
-                       user_of(trial) ? 'u' : '-');
-    uint64_t digest = digest_keyed(bytes_make((const char *)trial->door->secret, sizeof trial->door->secret),
+    int len = snprintf(text, sizeof text, "%s%c%s%c%s%c", check->name, 0, check->password, 0, check->hash,
+                       user_of(check) ? 'u' : '-');
+    uint64_t digest = digest_keyed(bytes_make((const char *)check->auth->secret, sizeof check->auth->secret),
                                    bytes_make(text, (size_t)len));
     explicit_bzero(text, sizeof text);
     return digest;
 }
 
-static bool is_known_right(struct trial *trial)
+static bool is_verified(struct password_check *check)
 {
-    if (!trial->is_for_user && password_matches(trial->door->password, bytes_of(trial->password)))
+    if (!check->is_for_user && password_matches(check->auth->password, bytes_of(check->password)))
         return true;
-    if (trial->is_for_user)
-        choose_hash(trial);
-    trial->digest = digest_of(trial);
-    return trial->is_for_user && trial->digest && hash_set_has(trial->door->right_ones, trial->digest);
+    if (check->is_for_user)
+        choose_hash(check);
+    check->digest = digest_of(check);
+    return check->is_for_user && check->digest && hash_set_has(check->auth->verified, check->digest);
 }
 
-/* Decides what can be decided without a hash, if it is the trial's turn. The trial WAITS, and is in no list. */
-static void examine(struct trial *trial)
+/* Decides an eligible check if that is possible without hashing. The check must be CHECK_WAITING and in no list. */
+static void try_without_hashing(struct password_check *check)
 {
-    struct door *door = trial->door;
-    uint64_t now_ms = uv_now(door->loop);
-    bool is_throttled = throttle_due_ms(&door->throttle, trial->key) > now_ms;
-    if (is_throttled && now_ms >= trial->until_ms)
-        trial->state = TRIAL_PUT_OFF;
-    else if (is_throttled || hash_set_has(door->hashing_addresses, trial->key.address))
+    struct auth *auth = check->auth;
+    uint64_t now_ms = uv_now(auth->loop);
+    bool is_throttled = throttle_due_ms(&auth->throttle, check->key) > now_ms;
+    if (is_throttled && now_ms >= check->until_ms)
+        check->state = CHECK_BUSY;
+    else if (is_throttled || hash_set_has(auth->hashing_addresses, check->key.address))
         return;
-    else if (is_known_right(trial))
-        trial->state = TRIAL_PASSED;
-    else if (!trial->hash[0] || throttle_knows_wrong(&door->throttle, trial->key, trial->digest))
-        find_wrong(trial);
+    else if (is_verified(check))
+        check->state = CHECK_PASSED;
+    else if (!check->hash[0] || throttle_is_known_wrong(&auth->throttle, check->key, check->digest))
+        record_failure(check);
     else
-        trial->state = hash_set_add(&door->hashing_addresses, trial->key.address) ? TRIAL_HASHES : TRIAL_PUT_OFF;
+        check->state = hash_set_add(&auth->hashing_addresses, check->key.address) ? CHECK_HASHING : CHECK_BUSY;
 }
 
-/* --- the pool --- */
+/* --- the thread pool --- */
 
-static void hash_first(struct door *door);
+static void hash_first(struct auth *auth);
 
-static void in_pool(uv_work_t *work)
+static void hash_in_pool(uv_work_t *work)
 {
-    struct trial *trial = work->data;
-    trial->verdict = hashes_check(trial->password, trial->hash);
+    struct password_check *check = work->data;
+    check->result = password_hash_check(check->password, check->hash);
 }
 
-static void take_verdict(struct trial *trial)
+static void apply_hash_result(struct password_check *check)
 {
-    const struct user *user = user_of(trial);
-    if (user && strcmp(user->hash, trial->hash) != 0) {
-        trial->state = TRIAL_WAITS;
-    } else if (user && trial->verdict > 0 && trial->password[0]) {
-        trial->state = TRIAL_PASSED;
-        if (trial->digest)
-            remember_right(trial->door, trial->digest);
+    const struct user *user = user_of(check);
+    if (user && strcmp(user->hash, check->hash) != 0) {
+        check->state = CHECK_WAITING;
+    } else if (user && check->result > 0 && check->password[0]) {
+        check->state = CHECK_PASSED;
+        if (check->digest)
+            cache_verified(check->auth, check->digest);
     } else {
-        if (user && trial->verdict < 0)
-            log_error("the password of %s cannot be checked: %s", user->name,
-                      trial->verdict == -EINVAL ? "crypt(3) does not know that hash; make one with kv passwd"
-                                                : error_text(trial->verdict));
-        if (trial->verdict == -ENOMEM)
-            trial->digest = 0; /* it is not known to be wrong */
-        find_wrong(trial);
+        if (user && check->result < 0)
+            log_error("cannot check the password of %s: %s", user->name,
+                      check->result == -EINVAL ? "crypt(3) does not support that hash; generate one with kv passwd"
+                                               : error_text(check->result));
+        if (check->result == -ENOMEM)
+            check->digest = 0; /* do not cache the password as wrong */
+        record_failure(check);
     }
 }
 
-static void end_hashing(struct trial *trial)
+static void end_hashing(struct password_check *check)
 {
-    TAILQ_REMOVE(&trial->door->hashing, trial, list);
-    hash_set_remove(&trial->door->hashing_addresses, trial->key.address);
+    TAILQ_REMOVE(&check->auth->hashing, check, list);
+    hash_set_remove(&check->auth->hashing_addresses, check->key.address);
 }
 
-static void conclude(struct trial *trial);
+static void finish_or_requeue(struct password_check *check);
 
 static void on_hashed(uv_work_t *work, int status)
 {
-    struct trial *trial = work->data;
-    struct door *door = trial->door;
+    struct password_check *check = work->data;
+    struct auth *auth = check->auth;
     (void)status;
-    end_hashing(trial);
-    if (door->is_closing) {
-        trial_free(trial);
-        door_finish(door);
+    end_hashing(check);
+    if (auth->is_closing) {
+        check_free(check);
+        auth_free_if_idle(auth);
         return;
     }
-    hash_first(door);
-    take_verdict(trial);
-    conclude(trial);
-    trials_review(door);
-    door_set_timer(door);
+    hash_first(auth);
+    apply_hash_result(check);
+    finish_or_requeue(check);
+    auth_check_poll(auth);
+    auth_update_timer(auth);
 }
 
-static void hash_first(struct door *door)
+static void hash_first(struct auth *auth)
 {
-    struct trial *trial = TAILQ_FIRST(&door->hashing);
-    if (!trial)
+    struct password_check *check = TAILQ_FIRST(&auth->hashing);
+    if (!check)
         return;
-    trial->work.data = trial;
-    uv_queue_work(door->loop, &trial->work, in_pool, on_hashed);
+    check->work.data = check;
+    uv_queue_work(auth->loop, &check->work, hash_in_pool, on_hashed);
 }
 
-/* Puts a trial that has to go on into its list. An address that has not failed is hashed before those that have. */
-static void file(struct trial *trial)
+/* Adds an unfinished check to its list. Addresses without recent failures are hashed first. */
+static void enqueue(struct password_check *check)
 {
-    struct door *door = trial->door;
-    struct trial *running = TAILQ_FIRST(&door->hashing);
-    if (trial->state != TRIAL_HASHES)
-        TAILQ_INSERT_TAIL(&door->waiting, trial, list);
-    else if (running && !throttle_has_failed(&door->throttle, trial->key.address, uv_now(door->loop)))
-        TAILQ_INSERT_AFTER(&door->hashing, running, trial, list);
+    struct auth *auth = check->auth;
+    struct password_check *running = TAILQ_FIRST(&auth->hashing);
+    if (check->state != CHECK_HASHING)
+        TAILQ_INSERT_TAIL(&auth->waiting, check, list);
+    else if (running && !throttle_has_failed(&auth->throttle, check->key.address, uv_now(auth->loop)))
+        TAILQ_INSERT_AFTER(&auth->hashing, running, check, list);
     else
-        TAILQ_INSERT_TAIL(&door->hashing, trial, list);
-    if (trial->state == TRIAL_HASHES && !running)
-        hash_first(door);
+        TAILQ_INSERT_TAIL(&auth->hashing, check, list);
+    if (check->state == CHECK_HASHING && !running)
+        hash_first(auth);
 }
 
-/* --- the end --- */
+/* --- completion --- */
 
-static bool is_over(const struct trial *trial)
+static bool is_finished(const struct password_check *check)
 {
-    if (trial->state == TRIAL_REFUSES)
-        return trial->until_ms <= uv_now(trial->door->loop);
-    return trial->state == TRIAL_PASSED || trial->state == TRIAL_PUT_OFF;
+    if (check->state == CHECK_FAILED)
+        return check->until_ms <= uv_now(check->auth->loop);
+    return check->state == CHECK_PASSED || check->state == CHECK_BUSY;
 }
 
-/* Returns whether the visitor is admitted. */
-static bool announce(struct trial *trial, const struct message *hello)
+/* Authenticates the client or sends the error reply. Returns whether the client is authenticated. */
+static bool deliver_result(struct password_check *check, const struct message *hello)
 {
-    CHECK(trial->state != TRIAL_PASSED || !trial->is_for_user || user_of(trial)); /* no user would be all rights */
-    if (trial->state == TRIAL_PUT_OFF) {
-        trial->door->dismissed++;
-        door_complain(trial->visitor, "it is put off, since many wrong passwords come from its address");
+    /* a NULL user would have full access */
+    CHECK(check->state != CHECK_PASSED || !check->is_for_user || user_of(check));
+    if (check->state == CHECK_BUSY) {
+        check->auth->dropped++;
+        auth_log_failure(check->client, "login throttled: too many wrong passwords from this address");
     }
-    if (trial->state == TRIAL_PASSED)
-        door_admit(trial->visitor, user_of(trial), &hello->request);
-    else if (hello->type == MESSAGE_REQUEST && trial->state == TRIAL_PUT_OFF)
-        door_refuse(trial->visitor, hello->id, KV_BUSY,
-                    "hello: many wrong passwords come from this address; try again");
+    if (check->state == CHECK_PASSED)
+        auth_admit(check->client, user_of(check), &hello->request);
+    else if (hello->type == MESSAGE_REQUEST && check->state == CHECK_BUSY)
+        auth_reply_error(check->client, hello->id, KV_BUSY,
+                         "hello: too many wrong passwords from this address; try again");
     else if (hello->type == MESSAGE_REQUEST)
-        door_refuse(trial->visitor, hello->id, KV_NOAUTH,
-                    trial->is_for_user ? "hello: the user or the password is wrong" : "hello: the password is wrong");
-    return trial->state == TRIAL_PASSED;
+        auth_reply_error(check->client, hello->id, KV_NOAUTH,
+                         check->is_for_user ? "hello: the user or the password is wrong"
+                                            : "hello: the password is wrong");
+    return check->state == CHECK_PASSED;
 }
 
-/* For a trial that has waited, and is in no list. */
-static void conclude(struct trial *trial)
+/* Completes an asynchronous check, or queues it again. The check must be in no list. */
+static void finish_or_requeue(struct password_check *check)
 {
-    struct conn *conn = trial->visitor ? trial->visitor->conn : NULL;
+    struct conn *conn = check->client ? check->client->conn : NULL;
     struct message hello;
-    if (conn && !conn->closing && !is_over(trial)) {
-        file(trial);
+    if (conn && !conn->closing && !is_finished(check)) {
+        enqueue(check);
         return;
     }
     if (conn && !conn->closing) {
-        int rc = message_decode(conn->group->decoder, buf_bytes(&trial->hello), &hello);
+        int rc = message_decode(conn->group->decoder, buf_bytes(&check->hello), &hello);
         conn_pause(conn, false);
         if (rc < 0)
             conn_close(conn, rc);
-        else if (announce(trial, &hello))
+        else if (deliver_result(check, &hello))
             conn_handle(conn, &hello);
     }
-    trial_free(trial);
+    check_free(check);
 }
 
-void trials_review(struct door *door)
+void auth_check_poll(struct auth *auth)
 {
-    struct trials all = TAILQ_HEAD_INITIALIZER(all);
-    struct trial *trial;
-    TAILQ_CONCAT(&all, &door->waiting, list);
-    while ((trial = TAILQ_FIRST(&all))) {
-        TAILQ_REMOVE(&all, trial, list);
-        if (trial->state == TRIAL_WAITS && !trial->visitor->conn->closing)
-            examine(trial);
-        conclude(trial);
+    struct password_check_list all = TAILQ_HEAD_INITIALIZER(all);
+    struct password_check *check;
+    TAILQ_CONCAT(&all, &auth->waiting, list);
+    while ((check = TAILQ_FIRST(&all))) {
+        TAILQ_REMOVE(&all, check, list);
+        if (check->state == CHECK_WAITING && !check->client->conn->closing)
+            try_without_hashing(check);
+        finish_or_requeue(check);
     }
 }
 
-void trial_abandon(struct trial *trial)
+void auth_check_cancel(struct password_check *check)
 {
-    struct door *door = trial->door;
-    if (trial == TAILQ_FIRST(&door->hashing)) {
-        trial->visitor->trial = NULL;
-        trial->visitor = NULL;
+    struct auth *auth = check->auth;
+    if (check == TAILQ_FIRST(&auth->hashing)) {
+        check->client->check = NULL;
+        check->client = NULL;
         return;
     }
-    if (trial->state == TRIAL_HASHES) {
-        end_hashing(trial);
-        throttle_fail(&door->throttle, trial->key, 0, uv_now(door->loop)); /* it has seen that no digest was known */
+    if (check->state == CHECK_HASHING) {
+        end_hashing(check);
+        /* the client has learned that the password is not cached */
+        throttle_fail(&auth->throttle, check->key, 0, uv_now(auth->loop));
     } else {
-        TAILQ_REMOVE(&door->waiting, trial, list);
+        TAILQ_REMOVE(&auth->waiting, check, list);
     }
-    trial_free(trial);
+    check_free(check);
 }
 
-/* --- the beginning --- */
+/* --- starting a check --- */
 
-/* Leaves the string empty if the bytes are none, or too many. */
-static void copy_string(char *into, size_t room, struct bytes text)
+/* Leaves the string empty if the text is too long or contains a NUL. */
+static void copy_string(char *into, size_t capacity, struct bytes text)
 {
-    if (text.len && text.len < room && !memchr(text.data, 0, text.len))
+    if (text.len && text.len < capacity && !memchr(text.data, 0, text.len))
         memcpy(into, text.data, text.len);
 }
 
-/* Nodes and sentinels wait only briefly for each other, and would report silence instead of the wrong password. Others
- * gain nothing by giving these names: what slows a guesser is the wait before the next check. */
+/* Nodes and sentinels use short timeouts, so a delayed error would be reported as a timeout instead of a wrong
+ * password. An attacker gains nothing by using these names, because guessing is limited by the delay before the next
+ * check. */
 static bool is_daemon(const struct kv_request *hello)
 {
     return hello->options & KV_OPT_CLIENT &&
            (bytes_equal(hello->name, bytes_of("kvcored")) || bytes_equal(hello->name, bytes_of("kvsentinel")));
 }
 
-static struct trial *trial_new(struct visitor *visitor, const struct kv_request *hello)
+static struct password_check *check_new(struct auth_conn *client, const struct kv_request *hello)
 {
-    struct trial *trial = calloc(1, sizeof *trial);
-    if (!trial)
+    struct password_check *check = calloc(1, sizeof *check);
+    if (!check)
         return NULL;
     struct bytes name = hello->options & KV_OPT_USER ? hello->user : bytes_of("");
-    trial->door = visitor->door;
-    trial->visitor = visitor;
-    /* The server's own password counts as from another address, so that guesses at users do not hold up the daemons. */
-    trial->key.address = (name.len ? visitor->address : ~visitor->address) | 1ull << 63; /* not 0, for the set */
-    trial->key.name = XXH3_64bits_withSeed(name.data, name.len, visitor->door->seed);
-    trial->until_ms = uv_now(visitor->door->loop) + PATIENCE_MS;
-    trial->is_for_user = name.len;
-    trial->is_hurried = is_daemon(hello);
-    copy_string(trial->name, sizeof trial->name, name);
-    copy_string(trial->password, sizeof trial->password, hello->value);
-    return trial;
+    check->auth = client->auth;
+    check->client = client;
+    /* The server's own password is throttled under a different address, so that guesses at user passwords do not delay
+     * the daemons. */
+    /* a hash_set cannot hold 0 */
+    check->key.address = (name.len ? client->address_hash : ~client->address_hash) | 1ull << 63;
+    check->key.name = XXH3_64bits_withSeed(name.data, name.len, client->auth->seed);
+    check->until_ms = uv_now(client->auth->loop) + THROTTLE_WAIT_MS_MAX;
+    check->is_for_user = name.len;
+    check->skips_delay = is_daemon(hello);
+    copy_string(check->name, sizeof check->name, name);
+    copy_string(check->password, sizeof check->password, hello->value);
+    return check;
 }
 
-bool trial_begin(struct visitor *visitor, const struct message *hello)
+bool auth_check_start(struct auth_conn *client, const struct message *hello)
 {
-    struct trial *trial = trial_new(visitor, &hello->request);
-    if (!trial) {
-        conn_close(visitor->conn, -ENOMEM);
+    struct password_check *check = check_new(client, &hello->request);
+    if (!check) {
+        conn_close(client->conn, -ENOMEM);
         return false;
     }
-    if (trial->is_for_user)
-        users_file_look(visitor->door->users_file);
-    bool is_long = strlen(trial->is_for_user ? trial->password : visitor->door->password) >= PASSWORD_UNGUESSABLE_BYTES;
-    if (is_long && is_known_right(trial))
-        trial->state = TRIAL_PASSED;
-    else if (is_long && !trial->is_for_user)
-        find_wrong(trial);
+    if (check->is_for_user)
+        users_file_check(client->auth->users_file);
+    bool is_long = strlen(check->is_for_user ? check->password : client->auth->password) >= PASSWORD_UNGUESSABLE_BYTES;
+    if (is_long && is_verified(check))
+        check->state = CHECK_PASSED;
+    else if (is_long && !check->is_for_user)
+        record_failure(check);
     else
-        examine(trial);
-    if (is_over(trial)) {
-        bool is_admitted = announce(trial, hello);
-        trial_free(trial);
-        return is_admitted;
+        try_without_hashing(check);
+    if (is_finished(check)) {
+        bool is_authenticated = deliver_result(check, hello);
+        check_free(check);
+        return is_authenticated;
     }
-    int rc = hello->type == MESSAGE_REQUEST ? encode_request(&trial->hello, hello->id, &hello->request)
-                                            : encode_notification(&trial->hello, &hello->request);
+    int rc = hello->type == MESSAGE_REQUEST ? encode_request(&check->hello, hello->id, &hello->request)
+                                            : encode_notification(&check->hello, &hello->request);
     if (rc < 0)
-        conn_close(visitor->conn, rc);
-    visitor->trial = trial;
-    conn_pause(visitor->conn, true);
-    if (trial->state == TRIAL_WAITS)
-        TAILQ_INSERT_HEAD(&visitor->door->waiting, trial, list);
+        conn_close(client->conn, rc);
+    client->check = check;
+    conn_pause(client->conn, true);
+    if (check->state == CHECK_WAITING)
+        TAILQ_INSERT_HEAD(&client->auth->waiting, check, list);
     else
-        file(trial);
-    door_set_timer(visitor->door);
+        enqueue(check);
+    auth_update_timer(client->auth);
     return false;
 }

@@ -7,22 +7,22 @@
 
 /* A zeroed struct means no authentication and no TLS. */
 struct auth_config {
-    char password[PASSWORD_BYTES]; /* "": none */
-    char users_path[PATH_MAX];     /* "": there are no users */
+    char password[PASSWORD_BYTES]; /* "" if not set */
+    char users_path[PATH_MAX];     /* "" if not set */
     struct tls_settings tls;
 };
 
 extern const struct setting_table auth_proxy_table;
-extern const struct setting_table auth_member_table; /* of nodes and sentinels */
+extern const struct setting_table auth_member_table; /* for nodes and sentinels */
 
-/* -EINVAL: the settings are inconsistent. `is_client`: as for tls_settings_check. */
+/* Returns -EINVAL if the settings are inconsistent. See tls_settings_check for `is_client`. */
 int auth_config_check(const struct auth_config *config, bool is_client, struct errmsg *errmsg);
 
-/* The first of these addresses that would admit an unauthenticated client from another host; NULL: there is none. */
+/* Returns the first address that would admit an unauthenticated client from another host, or NULL. */
 const struct address *auth_config_find_exposed(const struct auth_config *config, const struct address *listen,
                                                unsigned listen_count);
 
-/* The scheme of the address that clients use for this server: "kv" or "kvs". */
+/* Returns the URL scheme that clients use for this server: "kv" or "kvs". */
 static inline const char *auth_config_scheme(const struct auth_config *config)
 {
     return config->tls.cert[0] ? "kvs" : "kv";

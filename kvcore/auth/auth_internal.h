@@ -1,4 +1,6 @@
-/* What auth.c (strangers and users), auth_check.c (passwords) and auth_limit.c (the connection limit) share. */
+/* Internal interfaces between auth.c (connection state), auth_check.c (password checks) and auth_limit.c (the
+ * connection limit).
+ */
 #ifndef KV_AUTH_AUTH_INTERNAL_H
 #define KV_AUTH_AUTH_INTERNAL_H
 
@@ -7,87 +9,90 @@
 #include "kvcore/auth/users_file.h"
 #include "kvcore/base/hash_set.h"
 
-enum { DOOR_CROWDS = 1024 };
+enum { ADDRESS_BUCKETS = 1024 };
 
-TAILQ_HEAD(visitors, visitor);
-TAILQ_HEAD(trials, trial);
+TAILQ_HEAD(auth_conn_list, auth_conn);
+TAILQ_HEAD(password_check_list, password_check);
 
-struct door {
+struct auth {
     uv_loop_t *loop;
-    const struct door_events *events;
+    const struct auth_events *events;
     void *owner;
     char password[PASSWORD_BYTES];
-    struct tls *tls; /* NULL: there is no certificate */
+    struct tls *tls; /* NULL without a certificate */
     enum tls_plaintext plaintext;
-    struct users_file *users_file; /* NULL: there are no users */
-    uint64_t users_mark;           /* for `info` */
-    uint8_t secret[32];            /* the key of hashes and digests */
+    struct users_file *users_file; /* NULL without a users file */
+    uint64_t users_fingerprint;    /* reported by `info` */
+    uint8_t secret[32];            /* key for password digests */
     uint64_t seed;
-    struct visitors strangers, users;
-    uint32_t stranger_count;
-    uint32_t crowds[DOOR_CROWDS]; /* the number of strangers, by the hash of their address */
+    struct auth_conn_list unauthenticated, users;
+    uint32_t unauthenticated_count;
+    uint32_t address_counts[ADDRESS_BUCKETS]; /* unauthenticated connections per address hash */
     uv_timer_t timer;
-    /* Of auth_check.c: */
+    /* Used by auth_check.c: */
     struct throttle throttle;
-    struct hash_set *right_ones; /* digests */
-    struct trials waiting;       /* for their turn, the newest first; or with their refusal */
-    struct trials hashing;       /* the first is in the pool */
+    struct hash_set *verified; /* digests of verified passwords */
+    /* checks that are throttled (newest first) or are delaying their error reply */
+    struct password_check_list waiting;
+    struct password_check_list hashing; /* checks that need a hash; the first is running in the thread pool */
     struct hash_set *hashing_addresses;
-    /* Of auth_limit.c: */
-    struct visitors pending, operators; /* oldest first */
+    /* Used by auth_limit.c: */
+    struct auth_conn_list pending, operators; /* oldest first */
     uint32_t clients_max;
-    uint32_t beyond_limit; /* open connections that are not regular */
-    uint32_t reserve_used; /* the same without the rejected ones, which are closing */
+    uint32_t beyond_limit; /* open connections that are not CONN_REGULAR */
+    uint32_t reserve_used; /* like beyond_limit, without rejected connections that are closing */
     uint64_t rejected, rejected_logged, rejected_logged_ms;
-    /* So far: */
-    uint64_t wrong_passwords, tls_failures, dismissed;
-    uint64_t unlogged, logged_ms; /* complaints since the last in the log, and when that was */
+    /* Counters since startup: */
+    uint64_t wrong_passwords, tls_failures, dropped;
+    uint64_t suppressed, logged_ms; /* failures suppressed since the last log line, and the time of that line */
     bool is_closing, timer_is_closed;
 };
 
 /* --- auth.c --- */
 
-/* `hello`: as for on_admit. */
-void door_admit(struct visitor *visitor, const struct user *user, const struct kv_request *hello);
+/* Marks the connection as authenticated and calls on_admit with `hello`. */
+void auth_admit(struct auth_conn *client, const struct user *user, const struct kv_request *hello);
 
-/* Answers a request with this error. */
-void door_refuse(struct visitor *visitor, uint32_t id, int code, const char *text);
+/* Sends an error reply to request `id`. */
+void auth_reply_error(struct auth_conn *client, uint32_t id, int code, const char *text);
 
-/* Logs what has happened with this visitor; but at most one line a second. */
-void door_complain(struct visitor *visitor, const char *text);
+/* Logs a failure of this client, limited to one line per second for the whole server. */
+void auth_log_failure(struct auth_conn *client, const char *text);
 
-/* The server is full. Closes a stranger's connection in favour of this newcomer, if that is fair. False: it is not. */
-bool door_make_room(struct door *door, const struct visitor *newcomer);
+/* Closes an unauthenticated connection to make space for `new_client` on a full server. Returns false if none can be
+ * evicted fairly. */
+bool auth_evict_unauthenticated(struct auth *auth, const struct auth_conn *new_client);
 
-/* Something may be due at another time now. */
-void door_set_timer(struct door *door);
+/* Reschedules the timer after a deadline may have changed. */
+void auth_update_timer(struct auth *auth);
 
-/* Frees a door that is closing, once the loop no longer uses it. */
-void door_finish(struct door *door);
+/* Frees a closing instance once neither the timer nor the thread pool uses it. */
+void auth_free_if_idle(struct auth *auth);
 
 /* --- auth_limit.c --- */
 
-/* Applies the connection limit to a new connection, which it may close. The parameters are those of door_accept. */
-void limit_enter(struct visitor *visitor, uint64_t open_count, uint32_t clients_max);
+/* Applies the connection limit to a new connection, and may close it. The parameters are those of auth_accept. */
+void auth_limit_accept(struct auth_conn *client, uint64_t open_count, uint32_t clients_max);
 
-/* May this authenticated connection send the message? If not, it is rejected and closed. */
-bool limit_examine(struct visitor *visitor, const struct message *message);
+/* Returns whether this authenticated connection may send the message. If not, the connection is rejected and closed. */
+bool auth_limit_filter(struct auth_conn *client, const struct message *message);
 
 /* Closes the pending connections that have timed out. */
-void limit_expire(struct door *door);
+void auth_limit_expire(struct auth *auth);
 
-/* The connection is closed. */
-void limit_leave(struct visitor *visitor);
+/* Releases the share of the reserve that a closed connection occupied. */
+void auth_limit_release(struct auth_conn *client);
 
 /* --- auth_check.c --- */
 
-/* A stranger's `hello` has a password. True: it is right, and the visitor is admitted. Else the rest follows. */
-bool trial_begin(struct visitor *visitor, const struct message *hello);
+/* Starts checking the password in `hello`. Returns true if the client was authenticated immediately. Otherwise an error
+ * reply has been sent, or the check completes asynchronously. */
+bool auth_check_start(struct auth_conn *client, const struct message *hello);
 
-/* The visitor has left. */
-void trial_abandon(struct trial *trial);
+/* Cancels the check of a connection that has closed. */
+void auth_check_cancel(struct password_check *check);
 
-/* Goes on with the trials that are due. */
-void trials_review(struct door *door);
+/* Advances the waiting checks that are due. */
+void auth_check_poll(struct auth *auth);
 
 #endif

@@ -1,18 +1,18 @@
-/* The connection limit, and the reserve beyond it.
+/* The connection limit, and the reserve of connections beyond it.
  *
- * A server is full when it has its maximum of clients, or when a new connection's descriptor is so high that few are
- * left. The kernel assigns the lowest free number, so the numbers above a threshold stay free for the reserve, the disk
- * and outgoing connections. That holds for the whole process, also if a node runs a sentinel.
+ * A server is full when it has max-connections clients, or when a new connection's descriptor is close to
+ * RLIMIT_NOFILE. The kernel assigns the lowest free descriptor, so those above a threshold stay available for the
+ * reserve, disk I/O and outgoing connections. This holds for the whole process, even if a node hosts a sentinel.
  *
- * A full server cannot know who is calling, so it accepts the connection into the reserve, and lets its requests
- * decide:
+ * A full server cannot identify a peer before it has sent a request. It therefore accepts the connection into the
+ * reserve and classifies it by its requests:
  *
- *   PENDING ──hello of kvcored or kvsentinel──> MEMBER     may do everything
- *      ├──────an admin command────────────────> OPERATOR   may send further admin commands
- *      └──────any other request──> BUSY, and closed; also closed after RESERVE_PENDING_MS
+ *    PENDING ──hello of kvcored or kvsentinel──> MEMBER     unrestricted
+ *       ├──────an admin command────────────────> OPERATOR   may send further admin commands
+ *       └──────any other request──> BUSY, and closed; also closed after RESERVE_PENDING_MS
  *
- * If the reserve is full too, the oldest pending connection is closed, else the oldest operator's. So neither idle
- * clients nor a monitoring script that leaks connections can lock members out.
+ * If the reserve is full too, the oldest pending connection is closed, or else the oldest operator connection. Neither
+ * idle clients nor a monitoring script that leaks connections can therefore lock members out.
  */
 #include "kvcore/auth/auth_internal.h"
 
@@ -27,8 +27,8 @@ enum { REJECTED_LOG_MS = 10000 };
 
 struct fd_budget {
     uint64_t limit;
-    uint64_t client_fds; /* a client's descriptor is below this number */
-    uint64_t reserve;    /* connections of one server beyond its limit */
+    uint64_t client_fds; /* clients must have a descriptor below this number */
+    uint64_t reserve;    /* connections that one server accepts beyond its limit */
 };
 
 static uint64_t clamp(uint64_t value, uint64_t min, uint64_t max)
@@ -36,7 +36,8 @@ static uint64_t clamp(uint64_t value, uint64_t min, uint64_t max)
     return value < min ? min : value > max ? max : value;
 }
 
-/* Reads the limit each time, since prlimit(1) may change it. There are two reserves: a node's and its sentinel's. */
+/* Reads the limit on every call, because prlimit(1) may change it. Allows for two reserves: the node's and its
+ * sentinel's. */
 static struct fd_budget read_budget(void)
 {
     struct rlimit files = {.rlim_cur = RLIM_INFINITY};
@@ -48,99 +49,99 @@ static struct fd_budget read_budget(void)
     return (struct fd_budget){limit, limit - kept, reserve};
 }
 
-void door_check_file_limit(uint32_t clients_max)
+void auth_check_file_limit(uint32_t clients_max)
 {
     const struct fd_budget budget = read_budget();
     if (budget.client_fds < clients_max + (uint64_t)RESERVE_FILES_MIN)
-        log_warning("only %llu files may be open, fewer than max-connections (%u) needs: fewer than %llu clients are "
-                    "served at once; raise `ulimit -n`",
+        log_warning("the limit of open files (%llu) is too low for max-connections (%u): fewer than %llu clients can "
+                    "connect; raise `ulimit -n`",
                     (unsigned long long)budget.limit, clients_max, (unsigned long long)budget.client_fds);
 }
 
-uint64_t door_rejected(const struct door *door) { return door->rejected; }
+uint64_t auth_rejected_count(const struct auth *auth) { return auth->rejected; }
 
-static void describe_limit(const struct visitor *visitor, char *text, size_t text_bytes)
+static void describe_limit(const struct auth_conn *client, char *text, size_t text_bytes)
 {
-    if (visitor->exceeds_files)
+    if (client->exceeds_files)
         snprintf(text, text_bytes, "the limit of open files (%llu, `ulimit -n`) allows no more clients",
                  (unsigned long long)read_budget().limit);
     else
-        snprintf(text, text_bytes, "max-connections (%u) has been reached", visitor->door->clients_max);
+        snprintf(text, text_bytes, "max-connections (%u) has been reached", client->auth->clients_max);
 }
 
-/* Rejected clients retry, so one log line covers all since the previous one. */
-static void count_rejected(const struct visitor *visitor)
+/* Rejected clients retry, so rejections are aggregated into one log line per REJECTED_LOG_MS. */
+static void count_rejected(const struct auth_conn *client)
 {
-    struct door *door = visitor->door;
+    struct auth *auth = client->auth;
     char limit[ERROR_TEXT_BYTES];
-    uint64_t now_ms = uv_now(door->loop);
-    door->rejected++;
-    if (door->rejected_logged_ms && now_ms - door->rejected_logged_ms < REJECTED_LOG_MS)
+    uint64_t now_ms = uv_now(auth->loop);
+    auth->rejected++;
+    if (auth->rejected_logged_ms && now_ms - auth->rejected_logged_ms < REJECTED_LOG_MS)
         return;
-    describe_limit(visitor, limit, sizeof limit);
-    log_warning("connections refused, as %s: %llu since the last line like this, the latest from %s", limit,
-                (unsigned long long)(door->rejected - door->rejected_logged), visitor->peer);
-    door->rejected_logged = door->rejected;
-    door->rejected_logged_ms = now_ms;
+    describe_limit(client, limit, sizeof limit);
+    log_warning("connections refused because %s: %llu since the last report, most recently from %s", limit,
+                (unsigned long long)(auth->rejected - auth->rejected_logged), client->peer);
+    auth->rejected_logged = auth->rejected;
+    auth->rejected_logged_ms = now_ms;
 }
 
 static bool occupies_reserve(enum conn_class class) { return class != CONN_REGULAR && class != CONN_REJECTED; }
 
-static struct visitors *list_of(struct door *door, enum conn_class class)
+static struct auth_conn_list *list_of(struct auth *auth, enum conn_class class)
 {
-    return class == CONN_PENDING ? &door->pending : class == CONN_OPERATOR ? &door->operators : NULL;
+    return class == CONN_PENDING ? &auth->pending : class == CONN_OPERATOR ? &auth->operators : NULL;
 }
 
-static void set_class(struct visitor *visitor, enum conn_class class)
+static void set_class(struct auth_conn *client, enum conn_class class)
 {
-    struct door *door = visitor->door;
-    struct visitors *from = list_of(door, visitor->class), *to = list_of(door, class);
+    struct auth *auth = client->auth;
+    struct auth_conn_list *from = list_of(auth, client->class), *to = list_of(auth, class);
     if (from)
-        TAILQ_REMOVE(from, visitor, reserve_list);
+        TAILQ_REMOVE(from, client, reserve_list);
     if (to)
-        TAILQ_INSERT_TAIL(to, visitor, reserve_list);
-    door->reserve_used += (uint32_t)(occupies_reserve(class) - occupies_reserve(visitor->class));
-    door->beyond_limit += (uint32_t)((class != CONN_REGULAR) - (visitor->class != CONN_REGULAR));
-    visitor->class = class;
+        TAILQ_INSERT_TAIL(to, client, reserve_list);
+    auth->reserve_used += (uint32_t)(occupies_reserve(class) - occupies_reserve(client->class));
+    auth->beyond_limit += (uint32_t)((class != CONN_REGULAR) - (client->class != CONN_REGULAR));
+    client->class = class;
 }
 
-/* Replies that are ready are still sent. */
-static void reject(struct visitor *visitor)
+/* Closes the connection after sending its pending replies. */
+static void reject(struct auth_conn *client)
 {
-    count_rejected(visitor);
-    set_class(visitor, CONN_REJECTED);
-    conn_close(visitor->conn, 0);
+    count_rejected(client);
+    set_class(client, CONN_REJECTED);
+    conn_close(client->conn, 0);
 }
 
-void limit_enter(struct visitor *visitor, uint64_t open_count, uint32_t clients_max)
+void auth_limit_accept(struct auth_conn *client, uint64_t open_count, uint32_t clients_max)
 {
-    struct door *door = visitor->door;
+    struct auth *auth = client->auth;
     const struct fd_budget budget = read_budget();
     uv_os_fd_t fd = 0;
-    uv_fileno(&visitor->conn->handle, &fd);
-    door->clients_max = clients_max;
-    visitor->exceeds_files = (uint64_t)fd >= budget.client_fds;
-    if (!visitor->exceeds_files && open_count - door->beyond_limit <= clients_max)
+    uv_fileno(&client->conn->handle, &fd);
+    auth->clients_max = clients_max;
+    client->exceeds_files = (uint64_t)fd >= budget.client_fds;
+    if (!client->exceeds_files && open_count - auth->beyond_limit <= clients_max)
         return;
-    /* A descriptor that is too high stays so, but the one that becomes free serves the client's next attempt. */
-    if (door_make_room(door, visitor) && !visitor->exceeds_files)
+    /* Eviction cannot lower this connection's descriptor, but it frees one for the client's next attempt. */
+    if (auth_evict_unauthenticated(auth, client) && !client->exceeds_files)
         return;
-    visitor->pending_until_ms = uv_now(door->loop) + RESERVE_PENDING_MS;
-    struct visitor *victim = TAILQ_FIRST(TAILQ_EMPTY(&door->pending) ? &door->operators : &door->pending);
-    set_class(visitor, CONN_PENDING);
-    if (door->reserve_used > budget.reserve)
-        reject(victim ? victim : visitor);
-    door_set_timer(door);
+    client->pending_deadline_ms = uv_now(auth->loop) + RESERVE_PENDING_MS;
+    struct auth_conn *victim = TAILQ_FIRST(TAILQ_EMPTY(&auth->pending) ? &auth->operators : &auth->pending);
+    set_class(client, CONN_PENDING);
+    if (auth->reserve_used > budget.reserve)
+        reject(victim ? victim : client);
+    auth_update_timer(auth);
 }
 
-void limit_expire(struct door *door)
+void auth_limit_expire(struct auth *auth)
 {
-    struct visitor *first;
-    while ((first = TAILQ_FIRST(&door->pending)) && first->pending_until_ms <= uv_now(door->loop))
+    struct auth_conn *first;
+    while ((first = TAILQ_FIRST(&auth->pending)) && first->pending_deadline_ms <= uv_now(auth->loop))
         reject(first);
 }
 
-void limit_leave(struct visitor *visitor) { set_class(visitor, CONN_REGULAR); }
+void auth_limit_release(struct auth_conn *client) { set_class(client, CONN_REGULAR); }
 
 static bool is_admin_command(enum kv_op op)
 {
@@ -154,35 +155,35 @@ static bool is_named(const struct kv_request *hello, const char *name)
     return hello->options & KV_OPT_CLIENT && bytes_equal(hello->name, bytes_of(name));
 }
 
-/* The class that a pending or an operator's connection has after this request. */
-static enum conn_class classify(const struct visitor *visitor, const struct kv_request *request)
+/* Returns the class of a pending or operator connection after this request. */
+static enum conn_class classify(const struct auth_conn *client, const struct kv_request *request)
 {
-    if (!door_trusts(visitor) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
+    if (!auth_is_admin(client) || request->options & (KV_OPT_SESSION | KV_OPT_LEASE))
         return CONN_REJECTED;
     if (request->op == KV_OP_HELLO && (is_named(request, "kvcored") || is_named(request, "kvsentinel")))
         return CONN_MEMBER;
     if (request->op == KV_OP_HELLO) /* other programs retry after an error here, and try other nodes */
-        return is_named(request, "kv") || !(request->options & KV_OPT_CLIENT) ? visitor->class : CONN_REJECTED;
-    bool is_keepalive = visitor->class == CONN_OPERATOR && (request->op == KV_OP_PING || request->op == KV_OP_BYE);
+        return is_named(request, "kv") || !(request->options & KV_OPT_CLIENT) ? client->class : CONN_REJECTED;
+    bool is_keepalive = client->class == CONN_OPERATOR && (request->op == KV_OP_PING || request->op == KV_OP_BYE);
     return is_admin_command(request->op) || is_keepalive ? CONN_OPERATOR : CONN_REJECTED;
 }
 
-bool limit_examine(struct visitor *visitor, const struct message *message)
+bool auth_limit_filter(struct auth_conn *client, const struct message *message)
 {
     char limit[ERROR_TEXT_BYTES / 2], text[ERROR_TEXT_BYTES];
-    if (!door_is_limited(visitor) || message->error)
+    if (!auth_is_limited(client) || message->error)
         return true;
-    enum conn_class class = classify(visitor, &message->request);
+    enum conn_class class = classify(client, &message->request);
     if (class != CONN_REJECTED) {
-        if (class != CONN_PENDING) /* an operator's connection moves to the end of its list: it is in use */
-            set_class(visitor, class);
+        if (class != CONN_PENDING) /* also moves an active operator connection to the end of its list */
+            set_class(client, class);
         return true;
     }
-    describe_limit(visitor, limit, sizeof limit);
+    describe_limit(client, limit, sizeof limit);
     snprintf(text, sizeof text, "%s: this %s has too many connections: %s", kv_op_info(message->request.op)->name,
-             visitor->door->events->what, limit);
+             client->auth->events->server_kind, limit);
     if (message->type == MESSAGE_REQUEST)
-        door_refuse(visitor, message->id, KV_BUSY, text);
-    reject(visitor);
+        auth_reply_error(client, message->id, KV_BUSY, text);
+    reject(client);
     return false;
 }

@@ -8,7 +8,7 @@
 
 static_assert(USER_HASH_BYTES >= CRYPT_OUTPUT_SIZE, "every hash fits");
 
-/* `setting`: a salt, or a hash that begins with one. */
+/* `setting` is a salt, or a hash that starts with one. */
 static int hash_with(const char *password, const char *setting, char ret_hash[USER_HASH_BYTES])
 {
     struct crypt_data *work = calloc(1, sizeof *work);
@@ -20,7 +20,7 @@ static int hash_with(const char *password, const char *setting, char ret_hash[US
     return rc;
 }
 
-int hashes_make(const char *password, char ret_hash[USER_HASH_BYTES])
+int password_hash_make(const char *password, char ret_hash[USER_HASH_BYTES])
 {
     char salt[CRYPT_GENSALT_OUTPUT_SIZE];
     if (!crypt_gensalt_rn(NULL, 0, NULL, 0, salt, sizeof salt))
@@ -28,7 +28,7 @@ int hashes_make(const char *password, char ret_hash[USER_HASH_BYTES])
     return hash_with(password, salt, ret_hash);
 }
 
-int hashes_check(const char *password, const char *hash)
+int password_hash_check(const char *password, const char *hash)
 {
     char made[USER_HASH_BYTES];
     int rc = hash_with(password, hash, made);

@@ -1,5 +1,4 @@
-/* Hashes of passwords, by crypt(3). Both functions are slow on purpose, some tens of milliseconds, and safe in any
- * thread. */
+/* Password hashing with crypt(3). Both functions are thread-safe and deliberately slow, taking tens of milliseconds. */
 #ifndef KV_AUTH_PASSWORD_HASH_H
 #define KV_AUTH_PASSWORD_HASH_H
 
@@ -7,10 +6,11 @@
 
 #include <stdbool.h>
 
-/* With a new salt, by the method that the system prefers: on Debian yescrypt. 0 or -errno. */
-int hashes_make(const char *password, char ret_hash[USER_HASH_BYTES]);
+/* Hashes a password with a new salt and the system's preferred method (yescrypt on Debian). Returns 0 or -errno. */
+int password_hash_make(const char *password, char ret_hash[USER_HASH_BYTES]);
 
-/* 1: it is the password of that hash; 0: it is not; -EINVAL: this system does not know the method; -ENOMEM. */
-int hashes_check(const char *password, const char *hash);
+/* Returns 1 if the password matches the hash, 0 if not, -EINVAL if the system does not support the hash method, or
+ * -ENOMEM. */
+int password_hash_check(const char *password, const char *hash);
 
 #endif

@@ -1,55 +1,55 @@
-/* What a user may do with which keys. Pure: it knows keys, and no tree.
+/* A user's permissions on keys. This module works on key strings only and never accesses the tree.
  *
- * A grant gives a right for a prefix, which is whole components: `jobs` is that key and all keys below it, and not
- * `jobs2`. The last component of an open prefix is a beginning of names. Grants only add: a key has the best right of
- * those that cover it, so no key has less than its directory.
+ * A grant gives a permission on a prefix of whole components: `jobs` covers that key and all keys below it, but not
+ * `jobs2`. A prefix that ends in `*` is a wildcard, whose last component matches any name that starts with it. Grants
+ * are additive: a key has the highest permission of the grants that cover it, so it never has less than its directory.
  */
 #ifndef KV_AUTH_PERMISSIONS_H
 #define KV_AUTH_PERMISSIONS_H
 
 #include "kvcore/base/bytes.h"
 
-/* Each includes those before it. */
-enum right {
-    RIGHT_NONE,
-    RIGHT_PASS, /* of the root, and of each directory on the way to a prefix; no grant has it */
-    RIGHT_READ,
-    RIGHT_WRITE,
-    RIGHT_ADMIN,
+/* Each level implies the preceding ones. */
+enum permission {
+    PERM_NONE,
+    PERM_TRAVERSE, /* implicit for the root and for each ancestor of a prefix; cannot be granted */
+    PERM_READ,
+    PERM_WRITE,
+    PERM_ADMIN,
 };
 
 struct grant {
-    enum right right;
-    struct bytes prefix; /* a key, empty for the root; if it is open, the beginning of keys */
-    bool is_open;        /* it was written with `*` */
-    const char *text;    /* the prefix as it was written */
+    enum permission permission;
+    struct bytes prefix; /* a key, or empty for the root; for a wildcard, the text before the `*` */
+    bool is_wildcard;    /* the prefix ended in `*` */
+    const char *text;    /* the prefix as written in the users file */
 };
 
-struct rights {
+struct permissions {
     struct grant *grants;
     size_t count;
 };
 
-/* "read", "write", "admin"; else "none". */
-const char *right_name(enum right right);
+/* Returns "read", "write", "admin", or otherwise "none". */
+const char *permission_name(enum permission permission);
 
-/* The right for this key. */
-enum right rights_at(const struct rights *rights, struct bytes key);
+/* Returns the highest permission that the grants give on this key. */
+enum permission permissions_for_key(const struct permissions *permissions, struct bytes key);
 
-/* Is there a right to write for a prefix below the directory? */
-bool rights_write_below(const struct rights *rights, struct bytes dir);
+/* Returns whether a grant allows writing to some prefix below the directory. */
+bool permissions_can_write_below(const struct permissions *permissions, struct bytes dir);
 
-/* Might something in a directory that is renamed be read or written under the old key only? */
-bool rights_may_fall(const struct rights *rights, struct bytes from, struct bytes to);
+/* Returns whether renaming the directory `from` to `to` may remove read or write access to something in it. */
+bool permissions_may_shrink(const struct permissions *permissions, struct bytes from, struct bytes to);
 
-/* Is it admin of `/`? */
-bool rights_is_admin(const struct rights *rights);
+/* Returns whether the grants include admin on `/`. */
+bool permissions_is_admin(const struct permissions *permissions);
 
-/* Have both the same grants, in the same order? */
-bool rights_equal(const struct rights *a, const struct rights *b);
+/* Returns whether both have the same grants in the same order. */
+bool permissions_equal(const struct permissions *a, const struct permissions *b);
 
-/* Does the grant's prefix lie below the directory `dir`? Then *ret_name is the entry of `dir` that leads there, or,
- * with *ret_is_open, the beginning of the names that the grant covers. */
-bool grant_is_below(const struct grant *grant, struct bytes dir, struct bytes *ret_name, bool *ret_is_open);
+/* Returns whether the grant's prefix is below the directory `dir`. If so, *ret_name is the entry of `dir` that leads to
+ * the prefix or, if *ret_is_wildcard is set, the start of the names that the grant covers. */
+bool grant_is_below(const struct grant *grant, struct bytes dir, struct bytes *ret_name, bool *ret_is_wildcard);
 
 #endif

@@ -1,8 +1,8 @@
-/* The table keeps a copy of the text, in which each word is ended by a NUL, and the decoded prefixes in a second block
- * of the same size. The grants point into both.
+/* The table owns a copy of the text, with each field NUL-terminated, and a second block of the same size for the
+ * decoded prefixes. The grants point into both.
  *
- * A message repeats a word only where its form shows that it is no password: a password with blanks in place of the
- * hash, or one in front of the name, must not reach a log.
+ * An error message quotes a field only if its syntax shows that it is not a password. A password written by mistake in
+ * place of the hash, possibly with spaces, or before the name must not reach a log.
  */
 #include "kvcore/auth/users.h"
 
@@ -27,13 +27,13 @@ struct users {
 
 struct parser {
     struct users *users;
-    char *rest;   /* of the line */
-    char *prefix; /* where the next decoded prefix goes */
+    char *rest;   /* unparsed remainder of the line */
+    char *prefix; /* destination of the next decoded prefix */
     size_t line;
     struct errmsg *errmsg;
 };
 
-__attribute__((format(printf, 2, 3))) static int refuse(struct parser *parser, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static int fail(struct parser *parser, const char *format, ...)
 {
     errmsg_set(parser->errmsg, -EINVAL, "line %zu: ", parser->line);
     va_list arguments;
@@ -43,14 +43,14 @@ __attribute__((format(printf, 2, 3))) static int refuse(struct parser *parser, c
     return -EINVAL;
 }
 
-/* --- words --- */
+/* --- fields --- */
 
-/* NULL: the line ends, or a comment begins. */
-static char *next_word(struct parser *parser)
+/* Returns NULL at the end of the line or at a comment. */
+static char *next_field(struct parser *parser)
 {
     char *word = parser->rest;
-    for (size_t blank; (blank = text_space_len(word));)
-        word += blank;
+    for (size_t space; (space = text_space_len(word));)
+        word += space;
     if (*word == '\0' || *word == '#')
         return NULL;
     char *end = word;
@@ -78,7 +78,7 @@ bool user_name_is_valid(struct bytes name)
     return true;
 }
 
-/* $id$, then parameters and salt, then `$` and the hash proper (crypt(5)). */
+/* Matches the format of crypt(5): $id$, parameters and salt, then `$` and the hash itself. */
 static bool is_hash(const char *word)
 {
     enum { PROPER_BYTES_MIN = 22 };
@@ -96,18 +96,18 @@ static bool is_hash(const char *word)
 
 /* --- prefixes --- */
 
-/* What is wrong with the decoded prefix; NULL: nothing. */
-static const char *prefix_flaw(struct bytes prefix, bool is_open)
+/* Returns an error message for an invalid decoded prefix, or NULL. */
+static const char *validate_prefix(struct bytes prefix, bool is_wildcard)
 {
     if (prefix.len > PREFIX_BYTES_MAX)
-        return "is longer than 512 bytes: give the right for a directory above it";
+        return "is longer than 512 bytes: grant the permission on a directory above it";
     for (size_t start = 0, end; prefix.len && start <= prefix.len; start = end + 1) {
         const char *slash = memchr(prefix.data + start, '/', prefix.len - start);
         end = slash ? (size_t)(slash - prefix.data) : prefix.len;
         struct bytes name = bytes_make(prefix.data + start, end - start);
         if (name.len > NAME_BYTES_MAX)
             return "has a component of more than 255 bytes, which no key has";
-        if (is_open && !slash)
+        if (is_wildcard && !slash)
             break;
         if (name.len == 0)
             return "has an empty component: write one '/' between two names";
@@ -117,7 +117,7 @@ static const char *prefix_flaw(struct bytes prefix, bool is_open)
     return NULL;
 }
 
-/* A '/' at either end means nothing. Returns what is wrong; NULL: nothing. */
+/* Decodes grant->text, ignoring a leading or trailing '/'. Returns an error message, or NULL on success. */
 static const char *decode_prefix(struct parser *parser, struct grant *grant)
 {
     const char *in = grant->text + (grant->text[0] == '/');
@@ -128,10 +128,10 @@ static const char *decode_prefix(struct parser *parser, struct grant *grant)
         if (*in == '*' && in[1])
             return "has a '*' that is not at its end: write %2A for that character in a name";
         if (*in == '"' || *in == '\'' || *in == ',')
-            return "has a quote or a comma: give each prefix a right of its own; in a name write %20 for a space, %2C "
-                   "for a comma, %22 and %27 for quotes";
+            return "has a quote or a comma: write a separate permission for each prefix; in a name write %20 for a "
+                   "space, %2C for a comma, %22 and %27 for quotes";
         if (*in == '*') {
-            grant->is_open = true;
+            grant->is_wildcard = true;
         } else if (*in == '%') {
             int high = hex_digit(in[1]), low = high < 0 ? -1 : hex_digit(in[2]);
             if (low < 0 || high + low == 0)
@@ -144,36 +144,36 @@ static const char *decode_prefix(struct parser *parser, struct grant *grant)
     }
     grant->prefix = bytes_make(parser->prefix, (size_t)(out - parser->prefix));
     parser->prefix = out;
-    return prefix_flaw(grant->prefix, grant->is_open);
+    return validate_prefix(grant->prefix, grant->is_wildcard);
 }
 
 /* --- lines --- */
 
 static int parse_grant(struct parser *parser, const char *word, struct user *user)
 {
-    struct rights *rights = &user->rights;
+    struct permissions *permissions = &user->permissions;
     struct grant grant = {0};
-    for (enum right right = RIGHT_READ; right <= RIGHT_ADMIN; right++) {
-        size_t len = strlen(right_name(right));
-        if (strncmp(word, right_name(right), len) == 0 && word[len] == '=')
-            grant = (struct grant){.right = right, .text = word + len + 1};
+    for (enum permission permission = PERM_READ; permission <= PERM_ADMIN; permission++) {
+        size_t len = strlen(permission_name(permission));
+        if (strncmp(word, permission_name(permission), len) == 0 && word[len] == '=')
+            grant = (struct grant){.permission = permission, .text = word + len + 1};
     }
     if (!grant.text)
-        return refuse(parser,
-                      "word %zu is no right: write read=PREFIX, write=PREFIX or admin=PREFIX, without blanks; a space "
-                      "in a prefix is %%20",
-                      rights->count + 3);
-    const char *flaw = decode_prefix(parser, &grant);
-    if (flaw)
-        return refuse(parser, "the prefix in '%.64s' %s", word, flaw);
-    if (rights->count == USER_GRANTS_MAX)
-        return refuse(parser, "%s has more than %d rights: put the keys below fewer prefixes", user->name,
-                      USER_GRANTS_MAX);
-    struct grant *grants = realloc(rights->grants, (rights->count + 1) * sizeof *grants);
+        return fail(parser,
+                    "field %zu is not a permission: write read=PREFIX, write=PREFIX or admin=PREFIX, without spaces; a "
+                    "space in a prefix is %%20",
+                    permissions->count + 3);
+    const char *problem = decode_prefix(parser, &grant);
+    if (problem)
+        return fail(parser, "the prefix in '%.64s' %s", word, problem);
+    if (permissions->count == USER_GRANTS_MAX)
+        return fail(parser, "%s has more than %d permissions: put the keys below fewer prefixes", user->name,
+                    USER_GRANTS_MAX);
+    struct grant *grants = realloc(permissions->grants, (permissions->count + 1) * sizeof *grants);
     if (!grants)
         return -ENOMEM;
-    rights->grants = grants;
-    grants[rights->count++] = grant;
+    permissions->grants = grants;
+    grants[permissions->count++] = grant;
     return 0;
 }
 
@@ -193,27 +193,27 @@ static struct user *add_user(struct users *users, size_t line)
 
 static int parse_line(struct parser *parser)
 {
-    const char *name = next_word(parser);
+    const char *name = next_field(parser);
     if (!name)
         return 0;
     if (!user_name_is_valid(bytes_of(name)))
-        return refuse(parser,
-                      "the first word is no name: write NAME HASH RIGHT..., with blanks between them; a name has up to "
-                      "%d letters, digits and . _ - @",
-                      USER_NAME_BYTES - 1);
-    const char *hash = next_word(parser);
+        return fail(parser,
+                    "the first field is not a user name: write NAME HASH PERMISSION..., separated by spaces; a name "
+                    "has up to %d letters, digits and . _ - @",
+                    USER_NAME_BYTES - 1);
+    const char *hash = next_field(parser);
     if (!hash || !is_hash(hash))
-        return refuse(parser, "the second word is no hash of a password: write what `kv passwd` prints, which begins "
-                              "with $y$ or the like, and never the password itself");
+        return fail(parser, "the second field is not a password hash: write the output of `kv passwd`, which starts "
+                            "with $y$ or similar, and never the password itself");
     if (parser->users->count == USERS_MAX)
-        return refuse(parser, "there are more than %d users: remove some", USERS_MAX);
+        return fail(parser, "there are more than %d users: remove some", USERS_MAX);
     struct user *user = add_user(parser->users, parser->line);
     if (!user)
         return -ENOMEM;
     strcpy(user->name, name);
     strcpy(user->hash, hash);
     int rc = 0;
-    for (const char *word; rc == 0 && (word = next_word(parser));)
+    for (const char *word; rc == 0 && (word = next_field(parser));)
         rc = parse_grant(parser, word, user);
     return rc;
 }
@@ -224,7 +224,7 @@ static int parse_lines(struct parser *parser, char *line, const char *text_end)
         parser->line++;
         end = line + strcspn(line, "\r\n");
         if (*end == '\0' && end < text_end)
-            return refuse(parser, "there is a byte 0: save the file as text in UTF-8");
+            return fail(parser, "the line contains a NUL byte: save the file as UTF-8 text");
         if (end[0] == '\r' && end[1] == '\n')
             *end++ = '\0';
         *end = '\0';
@@ -243,7 +243,7 @@ static int compare_entries(const void *a, const void *b)
     return order ? order : (one->line > other->line) - (one->line < other->line);
 }
 
-static int sort(struct parser *parser)
+static int sort_users(struct parser *parser)
 {
     struct entry *entries = parser->users->entries;
     if (entries)
@@ -251,8 +251,8 @@ static int sort(struct parser *parser)
     for (size_t i = 1; i < parser->users->count; i++)
         if (strcmp(entries[i - 1].user.name, entries[i].user.name) == 0) {
             parser->line = entries[i].line;
-            return refuse(parser, "%s is in line %zu already: write all rights of a user in one line",
-                          entries[i].user.name, entries[i - 1].line);
+            return fail(parser, "%s is already defined in line %zu: write all permissions of a user on one line",
+                        entries[i].user.name, entries[i - 1].line);
         }
     return 0;
 }
@@ -270,9 +270,9 @@ int users_parse(struct bytes text, struct users **ret_users, struct errmsg *errm
         rc = parse_lines(&parser, users->text, users->text + text.len);
     }
     if (rc == 0)
-        rc = sort(&parser);
+        rc = sort_users(&parser);
     if (rc == -ENOMEM)
-        refuse(&parser, "there is no memory for the users");
+        fail(&parser, "out of memory for the users");
     if (rc < 0)
         users_free(users);
     else
@@ -285,7 +285,7 @@ void users_free(struct users *users)
     if (!users)
         return;
     for (size_t i = 0; i < users->count; i++)
-        free(users->entries[i].user.rights.grants);
+        free(users->entries[i].user.permissions.grants);
     free(users->entries);
     free(users->text);
     free(users->prefixes);

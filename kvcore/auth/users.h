@@ -1,6 +1,6 @@
-/* The table of users, from the text of a users file (docs/operating/users.md). Pure. A line is
+/* Parses a users file (docs/operating/users.md) into a table of users. This module does no I/O. Each line has the form
  *
- *     NAME HASH RIGHT=PREFIX...          alice $y$j9T$... read=config write=jobs write=session:*
+ *      NAME HASH PERMISSION=PREFIX...          alice $y$j9T$... read=config write=jobs write=session:*
  */
 #ifndef KV_AUTH_USERS_H
 #define KV_AUTH_USERS_H
@@ -11,25 +11,26 @@
 
 struct user {
     char name[USER_NAME_BYTES];
-    char hash[USER_HASH_BYTES]; /* of the password, as crypt(3) makes it */
-    struct rights rights;
+    char hash[USER_HASH_BYTES]; /* password hash in the format of crypt(3) */
+    struct permissions permissions;
 };
 
 struct users;
 
-/* -EINVAL with a sentence in `errmsg` that begins with "line N: " and repeats nothing that may be a password; -ENOMEM.
- * The table does not point into the text. */
+/* Parses the text into a table that does not reference it. Returns -ENOMEM, or -EINVAL with a message that starts with
+ * "line N: " and never quotes anything that could be a password. */
 int users_parse(struct bytes text, struct users **ret_users, struct errmsg *errmsg);
 /* Accepts NULL. */
 void users_free(struct users *users);
 
-/* NULL: there is no such user. For these three, a NULL table is an empty one. */
+/* Returns the user with this name, or NULL. This function and the next two treat a NULL table as empty. */
 const struct user *users_find(const struct users *users, struct bytes name);
 size_t users_count(const struct users *users);
-/* In the order of their names. */
+/* Returns the user at `index` in name order. */
 const struct user *users_at(const struct users *users, size_t index);
 
-/* 1 to 63 letters, digits, `.`, `_`, `-` and `@`, of which the first is a letter, a digit or `_`. */
+/* Returns whether the name consists of 1 to 63 letters, digits, `.`, `_`, `-` and `@`, and starts with a letter, a
+ * digit or `_`. */
 bool user_name_is_valid(struct bytes name);
 
 #endif

@@ -14,32 +14,32 @@
 #include <unistd.h>
 
 enum {
-    LOOK_MS = 1000,
+    POLL_MS = 1000,
     READS_MAX = 8,
-    SETTLE_MS = 200,   /* for a file without a last line end */
-    WRITER_MS = 10000, /* for one that its writer has not closed, if it ends with a line end */
+    DEBOUNCE_MS = 200, /* delay before accepting a file without a final newline */
+    WRITER_MS = 10000, /* delay before accepting a newline-terminated file that its writer keeps open */
 };
 
 struct users_file {
     char path[PATH_MAX];
     struct users *users;
-    struct buf text;          /* of `users` */
-    struct file_stamp stamp;  /* when the file was last read */
-    uint64_t writer_until_ms; /* somebody is writing it; 0: nobody is known to */
-    bool is_unsettled;        /* it is to be read again, even if the stamp is the same */
-    bool is_unread;           /* the last read has failed */
-    struct errmsg complaint;  /* the last one in the log; "": the file is fine */
+    struct buf text;          /* the text from which `users` was parsed */
+    struct file_stamp stamp;  /* taken when the file was last read */
+    uint64_t writer_until_ms; /* end of the wait for an active writer, or 0 if none is known */
+    bool needs_reread;        /* read the file again even if its stamp is unchanged */
+    bool read_failed;
+    struct errmsg last_error; /* the last error logged, or "" if the file is valid */
     users_file_on_change *on_change;
     void *owner;
-    int inotify; /* negative: there is none, and no `watch` */
+    int inotify; /* negative if inotify is unavailable; `watch` is then unused */
     uv_poll_t watch;
     uv_timer_t timer;
-    unsigned open; /* handles */
+    unsigned open; /* number of open libuv handles */
 };
 
 /* --- reading --- */
 
-/* Does not wait for the writer of a pipe. */
+/* Opens with O_NONBLOCK, so that a FIFO without a writer cannot block the loop. */
 static int read_text(const char *path, struct buf *text, struct errmsg *errmsg)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
@@ -47,7 +47,7 @@ static int read_text(const char *path, struct buf *text, struct errmsg *errmsg)
     if (fd >= 0)
         close(fd);
     return rc < 0 ? errmsg_set(errmsg, rc, "users file %s: %s", path,
-                               rc == -ESPIPE ? "a pipe cannot be read again; name a file" : strerror(-rc))
+                               rc == -ESPIPE ? "a pipe cannot be reloaded; use a regular file" : strerror(-rc))
                   : rc;
 }
 
@@ -58,8 +58,8 @@ static int parse(const char *path, const struct buf *text, struct users **ret_us
     return rc < 0 ? errmsg_set(errmsg, rc, "users file %s: %s", path, cause.text) : rc;
 }
 
-/* Takes the text, if it is a table. */
-static int adopt(struct users_file *file, struct buf *text, struct errmsg *errmsg)
+/* Parses the text and, if it is valid, takes ownership of it and replaces the table. */
+static int install_table(struct users_file *file, struct buf *text, struct errmsg *errmsg)
 {
     struct users *before = file->users;
     int rc = parse(file->path, text, &file->users, errmsg);
@@ -76,100 +76,100 @@ static int adopt(struct users_file *file, struct buf *text, struct errmsg *errms
     return 0;
 }
 
-/* --- noticing --- */
+/* --- change detection --- */
 
-/* Returns whether inotify has news of the file. Two changes within one tick of the file system's clock may leave the
- * same stamp. */
-static bool take_events(struct users_file *file)
+/* Returns whether inotify has reported a change to the file. The stamp alone is not enough, because two changes within
+ * one tick of the file system's clock may leave it unchanged. */
+static bool drain_events(struct users_file *file)
 {
     _Alignas(struct inotify_event) char events[4096];
     const char *slash = strrchr(file->path, '/'), *name = slash ? slash + 1 : file->path;
-    bool has_news = false;
+    bool has_event = false;
     for (ssize_t len; file->inotify >= 0 && (len = read(file->inotify, events, sizeof events)) > 0;)
         for (const char *at = events; at < events + len;) {
             const struct inotify_event *event = (const void *)at;
             at += sizeof *event + event->len;
-            has_news |= event->mask & IN_Q_OVERFLOW;
+            has_event |= event->mask & IN_Q_OVERFLOW;
             if (!event->len || strcmp(event->name, name) != 0)
                 continue;
-            has_news = true;
+            has_event = true;
             file->writer_until_ms = event->mask & IN_MODIFY ? uv_now(file->timer.loop) + WRITER_MS : 0;
         }
-    return has_news;
+    return has_event;
 }
 
 static void on_timer(uv_timer_t *timer);
 
-/* `is_settled`: the file has had its time. */
-static void read_again(struct users_file *file, bool is_settled)
+/* `is_stable` means that the file has not changed during the debounce delay. */
+static void reload(struct users_file *file, bool is_stable)
 {
     struct buf text = {0};
     struct errmsg errmsg = {0};
-    file->is_unsettled = true;
+    file->needs_reread = true;
     if (uv_now(file->timer.loop) < file->writer_until_ms)
         return;
     int rc = read_text(file->path, &text, &errmsg);
-    for (int i = 0; i < READS_MAX && take_events(file); i++) { /* it has changed under the read */
+    for (int i = 0; i < READS_MAX && drain_events(file); i++) { /* the file changed during the read */
         text.len = 0;
         errmsg.text[0] = '\0';
         rc = read_text(file->path, &text, &errmsg);
     }
     bool differs = rc == 0 && !bytes_equal(buf_bytes(&text), buf_bytes(&file->text));
-    bool looks_cut = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
-    file->is_unsettled = take_events(file) || uv_now(file->timer.loop) < file->writer_until_ms ||
-                         (looks_cut && (!is_settled || file->writer_until_ms));
-    file->is_unread = rc < 0;
-    if (file->is_unsettled) {
-        uv_timer_start(&file->timer, on_timer, SETTLE_MS, LOOK_MS);
+    bool seems_truncated = rc < 0 || (differs && (!text.len || text.data[text.len - 1] != '\n'));
+    file->needs_reread = drain_events(file) || uv_now(file->timer.loop) < file->writer_until_ms ||
+                         (seems_truncated && (!is_stable || file->writer_until_ms));
+    file->read_failed = rc < 0;
+    if (file->needs_reread) {
+        uv_timer_start(&file->timer, on_timer, DEBOUNCE_MS, POLL_MS);
     } else {
-        rc = differs ? adopt(file, &text, &errmsg) : rc;
-        if (rc < 0 && strcmp(errmsg.text, file->complaint.text) != 0)
-            log_error("%s; the users stay as they were", errmsg.text);
-        file->complaint = errmsg;
+        rc = differs ? install_table(file, &text, &errmsg) : rc;
+        if (rc < 0 && strcmp(errmsg.text, file->last_error.text) != 0)
+            log_error("%s; keeping the previous users", errmsg.text);
+        file->last_error = errmsg;
     }
     buf_close(&text);
 }
 
-/* Returns whether the file was read. */
-static bool look(struct users_file *file)
+/* Returns whether the file has changed. */
+static bool reload_if_changed(struct users_file *file)
 {
-    bool has_changed = take_events(file);
+    bool has_changed = drain_events(file);
     has_changed |= file_stamp_update(&file->stamp, file->path);
     if (has_changed)
-        read_again(file, false);
+        reload(file, false);
     return has_changed;
 }
 
-void users_file_look(struct users_file *file) { look(file); }
+void users_file_check(struct users_file *file) { reload_if_changed(file); }
 
-/* A file that could not be read is tried again, too: the reason may have been a lack of descriptors. */
+/* Also retries after a failed read, whose cause may be transient, such as a lack of descriptors. */
 static void on_timer(uv_timer_t *timer)
 {
     struct users_file *file = timer->data;
-    if (!look(file) && (file->is_unsettled || file->is_unread))
-        read_again(file, true);
+    if (!reload_if_changed(file) && (file->needs_reread || file->read_failed))
+        reload(file, true);
 }
 
 static void on_events(uv_poll_t *watch, int status, int events)
 {
     struct users_file *file = watch->data;
     (void)status, (void)events;
-    if (!take_events(file))
+    if (!drain_events(file))
         return;
     file_stamp_update(&file->stamp, file->path);
-    read_again(file, false);
+    reload(file, false);
 }
 
 static void watch(struct users_file *file, uv_loop_t *loop)
 {
-    char folder[PATH_MAX];
+    char directory[PATH_MAX];
     uv_timer_init(loop, &file->timer);
-    uv_timer_start(&file->timer, on_timer, LOOK_MS, LOOK_MS);
+    uv_timer_start(&file->timer, on_timer, POLL_MS, POLL_MS);
     file->timer.data = file->watch.data = file;
     file->open = 1;
     file->inotify = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
     int rc = file->inotify < 0 ? -1
-                               : inotify_add_watch(file->inotify, dirname(strcpy(folder, file->path)),
+                               : inotify_add_watch(file->inotify, dirname(strcpy(directory, file->path)),
                                                    IN_MODIFY | IN_CLOSE_WRITE | IN_MOVED_TO);
     rc = rc < 0 ? -errno : uv_poll_init(loop, &file->watch, file->inotify);
     if (rc == 0) {
@@ -177,13 +177,13 @@ static void watch(struct users_file *file, uv_loop_t *loop)
         file->open++;
         return;
     }
-    log_warning("changes of %s may take a second to count: inotify: %s", file->path, strerror(-rc));
+    log_warning("changes to %s may take a second to apply: inotify: %s", file->path, strerror(-rc));
     if (file->inotify >= 0)
         close(file->inotify);
     file->inotify = -1;
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 static void free_memory(struct users_file *file)
 {
@@ -234,4 +234,4 @@ void users_file_free(struct users_file *file)
 
 const struct users *users_file_table(const struct users_file *file) { return file ? file->users : NULL; }
 
-const char *users_file_complaint(const struct users_file *file) { return file ? file->complaint.text : ""; }
+const char *users_file_error(const struct users_file *file) { return file ? file->last_error.text : ""; }

@@ -1,12 +1,12 @@
-/* Keeps a table of users (users.h) in step with its file.
+/* Loads a users file (users.h) and reloads it when it changes.
  *
- * The file's folder is watched by inotify, so a change counts before the next request. What inotify does not see, such
- * as a moved symlink or a change on another host of NFS, is found at each login and by a look each second. A file that
- * is missing or wrong leaves the table as it is, with a line in the log.
+ * The file's directory is watched with inotify, so a change takes effect before the next request. Changes that inotify
+ * misses, such as a repointed symlink or a write from another NFS client, are detected at each login and by polling
+ * once per second. If the file is missing or invalid, the error is logged and the previous table stays in use.
  *
- * A file that is rewritten in place is empty or cut off for a moment, and `read=/srv` must not be taken for `read=/`.
- * So it counts when its writer has closed it. One that does not end with a line end counts only when it has stayed the
- * same for a while, since inotify may not know of the writer.
+ * A file that is rewritten in place is briefly empty or truncated, and `read=/srv` must not be read as `read=/`. A
+ * change therefore takes effect only when the writer has closed the file. Because inotify may miss the writer, a file
+ * without a final newline must also stay unchanged for a short time.
  */
 #ifndef KV_AUTH_USERS_FILE_H
 #define KV_AUTH_USERS_FILE_H
@@ -18,23 +18,23 @@
 
 struct users_file;
 
-/* There is a new table. The one before is freed after the call. */
+/* Called with each new table. The previous table is freed after the call. */
 typedef void users_file_on_change(void *owner, const struct users *users);
 
-/* Reads the file; on_change is not called for that. Negative with a sentence in `errmsg`. */
+/* Loads the file, without calling on_change. Returns a negative code and fills `errmsg` on failure. */
 int users_file_new(uv_loop_t *loop, const char *path, users_file_on_change *on_change, void *owner,
                    struct users_file **ret_file, struct errmsg *errmsg);
 
-/* The table stays until the loop has turned. Accepts NULL. */
+/* Stops watching the file. The table stays valid until the loop has closed the handles. Accepts NULL. */
 void users_file_free(struct users_file *file);
 
-/* Borrowed until the next on_change has returned. NULL if `file` is. */
+/* Returns the current table, which is valid until the next on_change has returned. Returns NULL if `file` is NULL. */
 const struct users *users_file_table(const struct users_file *file);
 
-/* Why the table is not that of the file as it is now. "": it is, or `file` is NULL. */
-const char *users_file_complaint(const struct users_file *file);
+/* Returns the error of the last reload, or "" if it succeeded or `file` is NULL. */
+const char *users_file_error(const struct users_file *file);
 
-/* Reads the file again now, if it has changed. */
-void users_file_look(struct users_file *file);
+/* Reloads the file immediately if it has changed. */
+void users_file_check(struct users_file *file);
 
 #endif

@@ -262,7 +262,7 @@ int main(int argc, char **argv)
         return 1;
     }
     daemon_raise_file_limit();
-    door_check_file_limit(config.connections_max);
+    auth_check_file_limit(config.connections_max);
     signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &config, &errmsg);

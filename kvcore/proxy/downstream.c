@@ -68,7 +68,7 @@ struct client *downstream_client(struct downstream *downstream)
     return downstream->pool->client;
 }
 
-void downstream_on_login(struct visitor *auth, const struct kv_request *hello)
+void downstream_on_login(struct auth_conn *auth, const struct kv_request *hello)
 {
     struct downstream *downstream = container_of(auth, struct downstream, auth);
     if (auth->user && !(downstream->pool = pool_join(downstream->proxy, auth->user->name, hello->value)))
@@ -198,7 +198,7 @@ static void on_message(struct conn *conn, const struct message *message)
     downstream->proxy->requests++;
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
-    else if (!door_passes(&downstream->auth, message) || conn->closing)
+    else if (!auth_filter(&downstream->auth, message) || conn->closing)
         return;
     else if (message->error)
         downstream_reject(target_of(downstream, message), message->error, "%s", message->text);
@@ -253,9 +253,9 @@ void downstream_resume(struct downstream *downstream)
 static void on_close(struct conn *conn, int error)
 {
     struct downstream *downstream = conn->owner;
-    door_leave(&downstream->auth, error);
+    auth_conn_close(&downstream->auth, error);
     if (error && error != -ECONNRESET && error != -EPIPE && error != KV_TLS && error != KV_NOAUTH &&
-        downstream->number && downstream->auth.is_admitted)
+        downstream->number && downstream->auth.is_authenticated)
         log_warning("connection %llu (%s) closed: %s (%s)", (unsigned long long)downstream->number,
                     downstream->auth.peer, error_text(error), error_name(error));
     downstream->closed = true;

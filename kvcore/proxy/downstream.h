@@ -32,7 +32,7 @@ struct pool {
 
 struct downstream {
     struct conn conn;
-    struct visitor auth;
+    struct auth_conn auth;
     struct proxy *proxy;
     LIST_ENTRY(downstream) list;
     uint64_t number;
@@ -60,11 +60,11 @@ struct reply_target {
 
 /* --- downstream.c --- */
 
-/* Returns NULL if memory runs out. The caller passes the connection to door_accept. */
+/* Returns NULL if memory runs out. The caller passes the connection to auth_accept. */
 struct downstream *downstream_new(struct proxy *proxy, bool unix_socket);
 
 /* Called when the connection has authenticated. */
-void downstream_on_login(struct visitor *auth, const struct kv_request *hello);
+void downstream_on_login(struct auth_conn *auth, const struct kv_request *hello);
 
 /* Returns the credentials that the proxy uses at the store for this downstream. */
 static inline const struct login *downstream_login(const struct downstream *downstream)

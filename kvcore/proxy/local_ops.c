@@ -51,8 +51,8 @@ static void add_info(const struct proxy *proxy, struct kv_fields *fields)
     fields_number(fields, "clients.connections", proxy->connections + proxy->tunnels.count);
     fields_number(fields, "clients.connections_max", proxy->settings->connections_max);
     fields_number(fields, "clients.accepted", proxy->accepted);
-    fields_number(fields, "clients.refused", door_rejected(proxy->auth));
-    door_add_info(proxy->auth, fields);
+    fields_number(fields, "clients.refused", auth_rejected_count(proxy->auth));
+    auth_add_info(proxy->auth, fields);
     conn_group_add_info(&proxy->group, fields);
 }
 
@@ -88,7 +88,7 @@ void local_ops_execute(struct reply_target target, const struct kv_request *requ
     const struct kv_reply nothing = {.kind = kv_op_info(request->op)->reply}; /* nil, or no rows */
     if (request->op == KV_OP_CANCEL)
         forward_withdraw(target.downstream, request->ticket);
-    if (request->op == KV_OP_INFO && !door_trusts(&target.downstream->auth))
+    if (request->op == KV_OP_INFO && !auth_is_admin(&target.downstream->auth))
         forward_begin(target, request); /* the store decides what a non-admin user may see */
     else if (request->op == KV_OP_HELLO || request->op == KV_OP_INFO)
         reply_with_fields(target, request);

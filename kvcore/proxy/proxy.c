@@ -12,7 +12,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct downstream *downstream = downstream_new(proxy, unix_socket);
     if (!downstream)
         return -ENOMEM;
-    if (door_accept(proxy->auth, &downstream->auth, &downstream->conn, listener,
+    if (auth_accept(proxy->auth, &downstream->auth, &downstream->conn, listener,
                     proxy->connections + proxy->tunnels.count, proxy->settings->connections_max))
         downstream->number = ++proxy->accepted;
     return 0;
@@ -77,8 +77,8 @@ static void on_users(void *owner, const struct users *users)
 
 int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_settings *settings, struct errmsg *errmsg)
 {
-    static const struct door_events door_events = {
-        .on_admit = downstream_on_login, .on_users = on_users, .what = "proxy"};
+    static const struct auth_events door_events = {
+        .on_admit = downstream_on_login, .on_users = on_users, .server_kind = "proxy"};
     proxy->loop = loop;
     proxy->settings = settings;
     struct client_options options = proxy_client_options(proxy);
@@ -87,13 +87,13 @@ int proxy_start(struct proxy *proxy, uv_loop_t *loop, const struct proxy_setting
     if (rc == 0)
         rc = tunnels_init(&proxy->tunnels, loop, settings->store.login.tls);
     if (rc == 0)
-        rc = door_new(loop, &door_events, proxy, &proxy->auth);
+        rc = auth_new(loop, &door_events, proxy, &proxy->auth);
     if (rc == 0)
-        rc = door_guard(proxy->auth, &settings->auth, errmsg);
+        rc = auth_configure(proxy->auth, &settings->auth, errmsg);
     if (rc == 0)
         rc = client_new(loop, &settings->store, &options, &proxy->pool);
     if (rc < 0) {
-        door_free(proxy->auth);
+        auth_free(proxy->auth);
         tunnels_shutdown(&proxy->tunnels);
         conn_group_close(&proxy->group);
         return rc;
@@ -119,7 +119,7 @@ void proxy_finish_close(struct proxy *proxy)
     if (!proxy->closing || !LIST_EMPTY(&proxy->downstreams))
         return;
     forwards_free_spare(proxy);
-    door_free(proxy->auth);
+    auth_free(proxy->auth);
     conn_group_close(&proxy->group);
 }
 

@@ -36,7 +36,7 @@ struct proxy {
     uv_loop_t *loop;
     const struct proxy_settings *settings;
     struct conn_group group;
-    struct door *auth;
+    struct auth *auth;
     LIST_HEAD(, pool) pools; /* per-user pools */
     struct primary_trackers trackers;
     struct probes probes; /* with --eject */

@@ -104,7 +104,7 @@ void tunnel_open(struct tunnels *tunnels, struct conn *client, const struct user
     tunnel->shard = shard;
     if (user)
         tunnel->user = *user;
-    tunnel->user.rights = (struct rights){0};
+    tunnel->user.permissions = (struct permissions){0};
     side_init(tunnel, &tunnel->client, client->handle.type != UV_TCP);
     side_init(tunnel, &tunnel->node, primary->path);
     tunnel->node.out = *first;

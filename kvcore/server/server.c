@@ -26,8 +26,8 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.connections", server->client_count);
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
-    fields_number(fields, "clients.refused", door_rejected(server->door));
-    door_add_info(server->door, fields);
+    fields_number(fields, "clients.refused", auth_rejected_count(server->door));
+    auth_add_info(server->door, fields);
     conn_group_add_info(&server->hub, fields);
 }
 
@@ -82,7 +82,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
         uv_idle_start(&server->late_work, on_late_work);
 }
 
-static void on_admit(struct visitor *visitor, const struct kv_request *hello)
+static void on_admit(struct auth_conn *visitor, const struct kv_request *hello)
 {
     struct client_conn *client = container_of(visitor, struct client_conn, visitor);
     if (hello)
@@ -97,13 +97,13 @@ static void on_users(void *owner, const struct users *users)
         uv_idle_start(&server->late_work, on_late_work);
 }
 
-static const struct door_events door_events = {.on_admit = on_admit, .on_users = on_users, .what = "node"};
+static const struct auth_events door_events = {.on_admit = on_admit, .on_users = on_users, .server_kind = "node"};
 
 int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];
-    int rc = door_guard(server->door, settings, errmsg);
-    store_set_users(server->store, door_users(server->door));
+    int rc = auth_configure(server->door, settings, errmsg);
+    store_set_users(server->store, auth_users(server->door));
     return rc;
 }
 
@@ -117,7 +117,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
         return -ENOMEM;
     int rc = conn_group_init(&server->hub, loop);
     if (rc == 0)
-        rc = door_new(loop, &door_events, server, &server->door);
+        rc = auth_new(loop, &door_events, server, &server->door);
     if (rc < 0) {
         conn_group_close(&server->hub);
         free(server);
@@ -171,7 +171,7 @@ static void finish_if_closed(struct server *server)
     lease_queue_close(&server->lease_queue);
     store_set_users(server->store, NULL);
     server->store->may_log = NULL;
-    door_free(server->door);
+    auth_free(server->door);
     conn_group_close(&server->hub);
     free(server);
     if (on_closed)
@@ -535,7 +535,7 @@ static void on_message(struct conn *conn, const struct message *message)
         return;
     }
     int64_t now_ms = record_activity(client);
-    if (!door_passes(&client->visitor, message))
+    if (!auth_filter(&client->visitor, message))
         return;
     if (is_for_service(client, message)) {
         forward_to_service(client, message);
@@ -586,7 +586,7 @@ static void session_timer_start(struct server *server)
 static void on_prefetch(struct conn *conn, const struct message *message, unsigned steps_left)
 {
     const struct client_conn *client = conn->owner;
-    if (message_has_request(message) && message->error == 0 && client->visitor.is_admitted)
+    if (message_has_request(message) && message->error == 0 && client->visitor.is_authenticated)
         store_prefetch(client->server->store, &message->request, steps_left);
 }
 
@@ -672,8 +672,8 @@ static void on_client_closed(struct conn *conn, int error)
     struct server *server = client->server;
     if (server->service)
         server->service->on_close(server->service, conn);
-    door_leave(&client->visitor, error);
-    if (client->session && client->visitor.is_admitted)
+    auth_conn_close(&client->visitor, error);
+    if (client->session && client->visitor.is_authenticated)
         log_closed(client->session, error);
     server->client_count--;
     lease_queue_drop_calls(&server->lease_queue, &client->waiter);
@@ -718,9 +718,9 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct client_conn *client = new_client(server, unix_socket);
     if (!client)
         return -ENOMEM;
-    if (door_accept(server->door, &client->visitor, &client->conn, listener, server->client_count,
+    if (auth_accept(server->door, &client->visitor, &client->conn, listener, server->client_count,
                     server->options.connections_max)) {
-        server->accepted += !door_is_limited(&client->visitor);
+        server->accepted += !auth_is_limited(&client->visitor);
         snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->visitor.peer);
     }
     return 0;

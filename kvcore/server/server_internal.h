@@ -13,7 +13,7 @@
 /* An accepted connection. */
 struct client_conn {
     struct conn conn;
-    struct visitor visitor;
+    struct auth_conn visitor;
     struct session *session; /* own_session or a resumable session; NULL once detached from the store */
     struct session own_session;
     struct outbox outbox;
@@ -41,7 +41,7 @@ struct server {
     bool is_replay_paused;      /* that slice was used up; the replay continues in the next loop iteration */
     struct store_sink sink;     /* detects slot ownership changes, which may unblock parked requests */
     struct listeners listeners;
-    struct door *door;
+    struct auth *door;
     struct client_conn *clients;
     uint32_t client_count, lingering_count; /* each connection is counted in exactly one of the two */
     uint64_t accepted;

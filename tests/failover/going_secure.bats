@@ -87,7 +87,7 @@ write_on() {
     wait "$WRITER"
     [ "$(cat "$T/counts")" = "$(seq "$(store get count)")" ]
     run at clients kv -s kv://a,b,c get count
-    [[ $output == *"takes only connections with TLS"* ]]
+    [[ $output == *"accepts only connections with TLS"* ]]
 }
 
 @test "a client that looks for the primary does not shake hands for each question" {

@@ -63,7 +63,7 @@ static void check_why(const struct tls_link *link, int rc)
 
 struct guest {
     struct conn conn;
-    struct visitor visitor;
+    struct auth_conn visitor;
 };
 
 static void on_message(struct conn *conn, const struct message *message)
@@ -72,10 +72,10 @@ static void on_message(struct conn *conn, const struct message *message)
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
     else
-        CHECK(door_passes(&guest->visitor, message) <= guest->visitor.is_admitted);
+        CHECK(auth_filter(&guest->visitor, message) <= guest->visitor.is_authenticated);
 }
 
-static void on_close(struct conn *conn, int error) { door_leave(&((struct guest *)conn->owner)->visitor, error); }
+static void on_close(struct conn *conn, int error) { auth_conn_close(&((struct guest *)conn->owner)->visitor, error); }
 
 static void send_all(int fd, struct bytes bytes, size_t step)
 {
@@ -104,25 +104,25 @@ static void shake_and_send(int fd, struct bytes input, size_t step)
 static void knock(struct bytes input, size_t step, bool shakes_hands)
 {
     static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
-    static const struct door_events events = {.what = "fuzzer"};
+    static const struct auth_events events = {.server_kind = "fuzzer"};
     struct guest guest = {0};
-    struct door *door;
+    struct auth *door;
     int pair[2];
-    CHECK(door_new(&loop, &events, NULL, &door) == 0 && door_guard(door, &auth_config, NULL) == 0);
+    CHECK(auth_new(&loop, &events, NULL, &door) == 0 && auth_configure(door, &auth_config, NULL) == 0);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
     CHECK(conn_init(&guest.conn, &hub, true, &handler, &guest) == 0 && uv_pipe_open(&guest.conn.pipe, pair[0]) == 0);
-    door_enter(door, &guest.visitor, &guest.conn);
+    auth_conn_init(door, &guest.visitor, &guest.conn);
     conn_offer_tls(&guest.conn, server);
     CHECK(conn_start(&guest.conn) == 0);
     if (shakes_hands)
         shake_and_send(pair[1], input, step);
     else
         send_all(pair[1], input, step);
-    CHECK(!guest.visitor.is_admitted || memmem(input.data, input.len, "sesame", 6));
-    CHECK(guest.visitor.is_admitted || hub.input_bytes <= 4 * UNAUTH_BYTES_MAX);
+    CHECK(!guest.visitor.is_authenticated || memmem(input.data, input.len, "sesame", 6));
+    CHECK(guest.visitor.is_authenticated || hub.input_bytes <= 4 * UNAUTH_BYTES_MAX);
     conn_close(&guest.conn, -ECANCELED);
     uv_run(&loop, UV_RUN_NOWAIT);
-    door_free(door);
+    auth_free(door);
     uv_run(&loop, UV_RUN_NOWAIT);
     close(pair[1]);
 }

@@ -7,14 +7,14 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void check_grant(const struct rights *rights, const struct grant *grant)
+static void check_grant(const struct permissions *rights, const struct grant *grant)
 {
     struct bytes name;
     bool is_open;
     if (grant_is_below(grant, (struct bytes){0}, &name, &is_open))
-        CHECK(is_open || (name_check(name, NULL) == 0 && rights_at(rights, name) != RIGHT_NONE));
-    if (!grant->is_open)
-        CHECK(key_check(grant->prefix, NULL) == 0 && rights_at(rights, grant->prefix) >= grant->right);
+        CHECK(is_open || (name_check(name, NULL) == 0 && permissions_for_key(rights, name) != PERM_NONE));
+    if (!grant->is_wildcard)
+        CHECK(key_check(grant->prefix, NULL) == 0 && permissions_for_key(rights, grant->prefix) >= grant->permission);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -26,8 +26,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (size_t i = 0; i < users_count(users); i++) {
         const struct user *user = users_at(users, i);
         CHECK(user_name_is_valid(bytes_of(user->name)) && users_find(users, bytes_of(user->name)) == user);
-        for (size_t k = 0; k < user->rights.count; k++)
-            check_grant(&user->rights, &user->rights.grants[k]);
+        for (size_t k = 0; k < user->permissions.count; k++)
+            check_grant(&user->permissions, &user->permissions.grants[k]);
     }
     users_free(users);
     return 0;

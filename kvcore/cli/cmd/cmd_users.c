@@ -256,7 +256,7 @@ int run_passwd(struct cli *cli, int argc, char **argv)
         return edit_file(cli, file, &edit);
     if (!read_password(cli, password))
         return EXIT_FAILED;
-    int rc = hashes_make(password, hash);
+    int rc = password_hash_make(password, hash);
     edit.hash = hash;
     if (rc == 0)
         return file ? edit_file(cli, file, &edit) : print_line(cli, &args, hash);

@@ -24,7 +24,7 @@ void dir_filter_attr(const struct exec *exec, const struct inode *dir, struct kv
     struct store *store = exec->store;
     struct key_builder path;
     bool has_key = key_builder_init_at(&path, dir);
-    if (has_key && rights_at(&exec->user->rights, key_builder_key(&path)) >= RIGHT_READ)
+    if (has_key && permissions_for_key(&exec->user->permissions, key_builder_key(&path)) >= PERM_READ)
         return;
     uint64_t version = state_version(&store->state, exec->changed ? exec->index : store->state.index);
     struct traverse_stamp stamp = {clock_real_ns(store->options.clock), version};
@@ -46,7 +46,7 @@ struct name_span {
 };
 
 struct dir_filter {
-    const struct rights *rights;
+    const struct permissions *rights;
     const struct dir *dir;
     struct key_builder path;
     size_t span_count;
@@ -60,7 +60,7 @@ static int compare_spans(const void *a, const void *b)
 
 static void filter_init(struct dir_filter *filter, const struct exec *exec, const struct inode *dir)
 {
-    filter->rights = &exec->user->rights;
+    filter->rights = &exec->user->permissions;
     filter->dir = inode_dir(dir);
     filter->span_count = 0;
     bool has_key = key_builder_init_at(&filter->path, dir);
@@ -75,9 +75,9 @@ static void filter_init(struct dir_filter *filter, const struct exec *exec, cons
 static bool is_visible(struct dir_filter *filter, const struct dentry *dentry)
 {
     key_builder_push(&filter->path, dentry_name(dentry));
-    enum right perm = rights_at(filter->rights, key_builder_key(&filter->path));
+    enum permission perm = permissions_for_key(filter->rights, key_builder_key(&filter->path));
     key_builder_pop(&filter->path);
-    return effective_perm_for_type(perm, dentry_inode(dentry)) != RIGHT_NONE;
+    return effective_perm_for_type(perm, dentry_inode(dentry)) != PERM_NONE;
 }
 
 static bool has_prefix(const struct dentry *dentry, struct bytes prefix)

@@ -136,7 +136,7 @@ void store_end_reservations(struct store *store, int64_t now_ms)
 
 bool exec_is_visible(const struct exec *exec, const struct inode *inode)
 {
-    return !exec->user || permission_on_inode(exec->store, exec->session, inode, RIGHT_PASS) != RIGHT_NONE;
+    return !exec->user || permission_on_inode(exec->store, exec->session, inode, PERM_TRAVERSE) != PERM_NONE;
 }
 
 /* If this fails, non-admin users lose access to the inode. */

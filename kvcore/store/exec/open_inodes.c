@@ -112,7 +112,7 @@ static bool may_report(const struct exec *exec, uint64_t id)
     if (!exec->user)
         return true;
     const struct inode *inode = tree_find(exec->tree, id);
-    enum right needed = inode && inode_is_dir(inode) ? RIGHT_PASS : RIGHT_WRITE;
+    enum permission needed = inode && inode_is_dir(inode) ? PERM_TRAVERSE : PERM_WRITE;
     return permission_on_inode(exec->store, exec->session, inode, needed) >= needed;
 }
 

@@ -12,17 +12,18 @@ static bool may_have_open(const struct store *store, const struct session *sessi
            (queries->joined && (uintptr_t)radix_find(&store->queried_inodes, id) > queries->last_replied);
 }
 
-enum right permission_on_inode(const struct store *store, const struct session *session, const struct inode *inode,
-                               enum right enough)
+enum permission permission_on_inode(const struct store *store, const struct session *session, const struct inode *inode,
+                                    enum permission enough)
 {
     if (!inode || (inode_nlink(inode) == 0 && !may_have_open(store, session, inode->id)))
-        return RIGHT_NONE;
+        return PERM_NONE;
     return effective_perm_of_inode(session->non_admin, inode, enough);
 }
 
-int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum right perm, struct bytes key)
+int permission_deny(struct kv_reply *reply, enum kv_op op, const struct user *user, enum permission perm,
+                    struct bytes key)
 {
-    const char *name = right_name(perm < RIGHT_READ ? RIGHT_READ : perm);
+    const char *name = permission_name(perm < PERM_READ ? PERM_READ : perm);
     if (!key.len)
         return kv_reply_fail(reply, -EACCES, "%s: user %s lacks the permission '%s' there", kv_op_info(op)->name,
                              user->name, name);

@@ -141,7 +141,7 @@ static bool touches_renamed_file(struct exec *exec, const struct kv_ref *ref)
             continue;
         const struct inode *file = tree_find(exec->tree, ownership->intents[i].id);
         const struct dentry *name = file ? inode_first_dentry(file) : NULL;
-        if (name && exec->user && effective_perm_of_inode(exec->user, file, RIGHT_READ) == RIGHT_NONE)
+        if (name && exec->user && effective_perm_of_inode(exec->user, file, PERM_READ) == PERM_NONE)
             continue; /* no request of this user can reach the file */
         if (file && (file == inode || (name && sees_entries && name->dir == inode)))
             return true;

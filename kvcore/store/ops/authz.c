@@ -20,7 +20,7 @@ enum rule_flag {
 };
 
 struct authz_rule {
-    enum right node, target; /* `node` also applies to each key of a multi-key request */
+    enum permission node, target; /* `node` also applies to each key of a multi-key request */
     unsigned flags;
 };
 
@@ -42,51 +42,51 @@ static const struct authz_rule rules[KV_OP_COUNT] = {
     [KV_OP_SLOT_MAP] = {.flags = ANY_USER},
     [KV_OP_SLOT_LIST] = {.flags = ANY_USER},
 
-    [KV_OP_EXISTS] = {.node = RIGHT_PASS},
-    [KV_OP_LS] = {.node = RIGHT_PASS},
-    [KV_OP_STAT] = {.node = RIGHT_PASS},
-    [KV_OP_READDIR] = {.node = RIGHT_PASS},
-    [KV_OP_SYNC] = {.node = RIGHT_PASS},
-    [KV_OP_GETXATTR] = {.node = RIGHT_PASS},
-    [KV_OP_LISTXATTR] = {.node = RIGHT_PASS},
+    [KV_OP_EXISTS] = {.node = PERM_TRAVERSE},
+    [KV_OP_LS] = {.node = PERM_TRAVERSE},
+    [KV_OP_STAT] = {.node = PERM_TRAVERSE},
+    [KV_OP_READDIR] = {.node = PERM_TRAVERSE},
+    [KV_OP_SYNC] = {.node = PERM_TRAVERSE},
+    [KV_OP_GETXATTR] = {.node = PERM_TRAVERSE},
+    [KV_OP_LISTXATTR] = {.node = PERM_TRAVERSE},
 
-    [KV_OP_GET] = {.node = RIGHT_READ},
-    [KV_OP_GETRANGE] = {.node = RIGHT_READ},
-    [KV_OP_MGET] = {.node = RIGHT_READ},
-    [KV_OP_TTL] = {.node = RIGHT_READ},
-    [KV_OP_READLINK] = {.node = RIGHT_READ},
-    [KV_OP_READ] = {.node = RIGHT_READ},
-    [KV_OP_SEEK] = {.node = RIGHT_READ},
-    [KV_OP_LOCK] = {.node = RIGHT_READ}, /* for a shared lock; an exclusive lock needs write permission */
-    [KV_OP_UNLOCK] = {.node = RIGHT_READ},
-    [KV_OP_GETLOCK] = {.node = RIGHT_READ},
+    [KV_OP_GET] = {.node = PERM_READ},
+    [KV_OP_GETRANGE] = {.node = PERM_READ},
+    [KV_OP_MGET] = {.node = PERM_READ},
+    [KV_OP_TTL] = {.node = PERM_READ},
+    [KV_OP_READLINK] = {.node = PERM_READ},
+    [KV_OP_READ] = {.node = PERM_READ},
+    [KV_OP_SEEK] = {.node = PERM_READ},
+    [KV_OP_LOCK] = {.node = PERM_READ}, /* for a shared lock; an exclusive lock needs write permission */
+    [KV_OP_UNLOCK] = {.node = PERM_READ},
+    [KV_OP_GETLOCK] = {.node = PERM_READ},
 
-    [KV_OP_SET] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_APPEND] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_INCR] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_SETRANGE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_MSET] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_SETATTR] = {.node = RIGHT_WRITE, .flags = HAS_MODE | REWRITES},
-    [KV_OP_WRITE] = {.node = RIGHT_WRITE, .flags = REWRITES},
-    [KV_OP_FALLOCATE] = {.node = RIGHT_WRITE, .flags = REWRITES},
-    [KV_OP_COPY] = {.node = RIGHT_READ, .target = RIGHT_WRITE, .flags = REWRITES},
-    [KV_OP_SETXATTR] = {.node = RIGHT_WRITE},
-    [KV_OP_REMOVEXATTR] = {.node = RIGHT_WRITE},
-    [KV_OP_EXPIRE] = {.node = RIGHT_WRITE},
-    [KV_OP_PERSIST] = {.node = RIGHT_WRITE},
+    [KV_OP_SET] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_APPEND] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_INCR] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_SETRANGE] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_MSET] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_SETATTR] = {.node = PERM_WRITE, .flags = HAS_MODE | REWRITES},
+    [KV_OP_WRITE] = {.node = PERM_WRITE, .flags = REWRITES},
+    [KV_OP_FALLOCATE] = {.node = PERM_WRITE, .flags = REWRITES},
+    [KV_OP_COPY] = {.node = PERM_READ, .target = PERM_WRITE, .flags = REWRITES},
+    [KV_OP_SETXATTR] = {.node = PERM_WRITE},
+    [KV_OP_REMOVEXATTR] = {.node = PERM_WRITE},
+    [KV_OP_EXPIRE] = {.node = PERM_WRITE},
+    [KV_OP_PERSIST] = {.node = PERM_WRITE},
 
-    [KV_OP_CREATE] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
-    [KV_OP_MKNOD] = {.node = RIGHT_WRITE, .flags = HAS_MODE},
-    [KV_OP_TMPFILE] = {.node = RIGHT_WRITE, .flags = HAS_MODE | ABOVE_WRITABLE},
-    [KV_OP_MKDIR] = {.node = RIGHT_WRITE, .flags = ABOVE_WRITABLE},
-    [KV_OP_SYMLINK] = {.node = RIGHT_WRITE},
-    [KV_OP_LINK] = {.node = RIGHT_WRITE, .target = RIGHT_WRITE},
-    [KV_OP_DEL] = {.node = RIGHT_WRITE, .flags = BY_NAME},
-    [KV_OP_UNLINK] = {.node = RIGHT_WRITE, .flags = BY_NAME},
-    [KV_OP_RMDIR] = {.node = RIGHT_WRITE, .flags = BY_NAME},
-    [KV_OP_RENAME] = {.node = RIGHT_WRITE, .target = RIGHT_WRITE, .flags = BY_NAME},
+    [KV_OP_CREATE] = {.node = PERM_WRITE, .flags = HAS_MODE},
+    [KV_OP_MKNOD] = {.node = PERM_WRITE, .flags = HAS_MODE},
+    [KV_OP_TMPFILE] = {.node = PERM_WRITE, .flags = HAS_MODE | ABOVE_WRITABLE},
+    [KV_OP_MKDIR] = {.node = PERM_WRITE, .flags = ABOVE_WRITABLE},
+    [KV_OP_SYMLINK] = {.node = PERM_WRITE},
+    [KV_OP_LINK] = {.node = PERM_WRITE, .target = PERM_WRITE},
+    [KV_OP_DEL] = {.node = PERM_WRITE, .flags = BY_NAME},
+    [KV_OP_UNLINK] = {.node = PERM_WRITE, .flags = BY_NAME},
+    [KV_OP_RMDIR] = {.node = PERM_WRITE, .flags = BY_NAME},
+    [KV_OP_RENAME] = {.node = PERM_WRITE, .target = PERM_WRITE, .flags = BY_NAME},
 
-    [KV_OP_LOCKS] = {.node = RIGHT_ADMIN},
+    [KV_OP_LOCKS] = {.node = PERM_ADMIN},
 };
 
 /* --- resolving a reference --- */
@@ -96,7 +96,7 @@ struct ref_check {
     struct tree_walk_hook guard; /* must be first */
     struct exec *exec;
     const struct user *user;
-    enum right perm;           /* permission for the resolved name, or for the inode if the reference is an id */
+    enum permission perm;      /* permission for the resolved name, or for the inode if the reference is an id */
     const struct inode *inode; /* NULL if there is none, or the reference does not resolve */
     struct key_builder path;   /* key of that name or directory */
 };
@@ -111,14 +111,14 @@ static int on_step(struct tree_walk_hook *guard, enum tree_step step, struct byt
     struct ref_check *check = (struct ref_check *)guard;
     if (step == TREE_STEP_DOWN) {
         key_builder_push(&check->path, name);
-    } else if (step == TREE_STEP_LINK && check->perm < RIGHT_READ) {
+    } else if (step == TREE_STEP_LINK && check->perm < PERM_READ) {
         return -EACCES;
     } else {
         check->exec->authz.needs_recheck = true;
         key_builder_pop(&check->path);
     }
-    check->perm = rights_at(&check->user->rights, key_builder_key(&check->path));
-    return check->perm == RIGHT_NONE ? -EACCES : 0;
+    check->perm = permissions_for_key(&check->user->permissions, key_builder_key(&check->path));
+    return check->perm == PERM_NONE ? -EACCES : 0;
 }
 
 static void descend(struct ref_check *check, struct bytes key)
@@ -126,7 +126,7 @@ static void descend(struct ref_check *check, struct bytes key)
     struct bytes name;
     while (key_next(&key, &name))
         key_builder_push(&check->path, name);
-    check->perm = rights_at(&check->user->rights, key_builder_key(&check->path));
+    check->perm = permissions_for_key(&check->user->permissions, key_builder_key(&check->path));
 }
 
 static bool is_remote(const struct exec *exec, const struct kv_ref *ref)
@@ -145,20 +145,20 @@ static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool fo
     struct lookup_result lookup;
     if (key_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
-    check->perm = rights_at(&check->user->rights, ref->name);
-    if (check->perm == RIGHT_NONE)
+    check->perm = permissions_for_key(&check->user->permissions, ref->name);
+    if (check->perm == PERM_NONE)
         return 0;
     if (is_remote(exec, ref)) {
         descend(check, ref->name);
-        return check->perm >= RIGHT_READ ? IS_HARMLESS : 0;
+        return check->perm >= PERM_READ ? IS_HARMLESS : 0;
     }
     exec->authz.used_tree = true;
     int rc = tree_walk_hooked(exec->tree, ownership->map ? &ownership->open : NULL, &check->guard, ref->name, follow,
                               exec->expiry_now_ns, &lookup);
     if (rc == KV_DETOUR)
         return IS_HARMLESS;
-    if (rc < 0 && check->perm == RIGHT_PASS)
-        check->perm = RIGHT_NONE;
+    if (rc < 0 && check->perm == PERM_TRAVERSE)
+        check->perm = PERM_NONE;
     if (rc < 0)
         return 0;
     if (lookup.rest.len)
@@ -168,7 +168,7 @@ static int follow_key(struct ref_check *check, const struct kv_ref *ref, bool fo
     return 0;
 }
 
-static int follow_id(struct ref_check *check, uint64_t id, enum right enough)
+static int follow_id(struct ref_check *check, uint64_t id, enum permission enough)
 {
     struct exec *exec = check->exec;
     const struct kv_ref ref = kv_ref_id(id);
@@ -177,8 +177,8 @@ static int follow_id(struct ref_check *check, uint64_t id, enum right enough)
     if (check->user == exec->user)
         check->perm = permission_on_inode(exec->store, exec->session, inode, enough);
     else
-        check->perm = inode && inode_nlink(inode) ? effective_perm_of_inode(check->user, inode, enough) : RIGHT_NONE;
-    if (check->perm == RIGHT_NONE)
+        check->perm = inode && inode_nlink(inode) ? effective_perm_of_inode(check->user, inode, enough) : PERM_NONE;
+    if (check->perm == PERM_NONE)
         return IS_UNKNOWN;
     if (exec->session->revoked_ids)
         hash_set_remove(&exec->session->revoked_ids, session_revoked_hash(id));
@@ -191,7 +191,7 @@ static int follow_id(struct ref_check *check, uint64_t id, enum right enough)
 static int follow_name(struct ref_check *check, const struct kv_ref *ref)
 {
     struct exec *exec = check->exec;
-    int rc = follow_id(check, ref->id, RIGHT_PASS);
+    int rc = follow_id(check, ref->id, PERM_TRAVERSE);
     if (rc != 0)
         return rc;
     const struct inode *dir = check->inode;
@@ -199,10 +199,10 @@ static int follow_name(struct ref_check *check, const struct kv_ref *ref)
     if (!inode_is_dir(dir) || name_check(ref->name, NULL) < 0)
         return IS_HARMLESS;
     descend(check, ref->name);
-    if (check->perm == RIGHT_NONE)
+    if (check->perm == PERM_NONE)
         return 0;
     if (is_remote(exec, ref)) /* only that shard knows the file's other names, which may grant more */
-        return check->perm >= RIGHT_READ ? IS_HARMLESS : 0;
+        return check->perm >= PERM_READ ? IS_HARMLESS : 0;
     exec->authz.used_tree = true;
     const struct inode *inode = tree_lookup(dir, ref->name);
     check->inode = inode && !inode_has_expired(inode, exec->expiry_now_ns) ? inode : NULL;
@@ -219,7 +219,7 @@ static int follow_ref(struct ref_check *check, const struct kv_ref *ref, bool fo
         return follow_key(check, ref, follow);
     if (ref->kind == KV_REF_NAME)
         return follow_name(check, ref);
-    return follow_id(check, ref->id, RIGHT_WRITE);
+    return follow_id(check, ref->id, PERM_WRITE);
 }
 
 /* --- privilege escalation on the hosts that mount the store --- */
@@ -263,12 +263,12 @@ static bool grants_privilege(const struct kv_request *request, unsigned flags, c
 
 /* --- denials --- */
 
-static int deny(const struct ref_check *check, const struct kv_ref *ref, enum right perm)
+static int deny(const struct ref_check *check, const struct kv_ref *ref, enum permission perm)
 {
     return permission_deny(check->exec->reply, check->exec->request->op, check->user, perm, ref->name);
 }
 
-static int deny_unknown(const struct ref_check *check, const struct kv_ref *ref, enum right perm)
+static int deny_unknown(const struct ref_check *check, const struct kv_ref *ref, enum permission perm)
 {
     struct exec *exec = check->exec;
     uint64_t routing_version = slot_check_stale_version(exec->store);
@@ -294,21 +294,21 @@ static bool sets_expiry(const struct kv_request *request)
            (request->op == KV_OP_SETXATTR && bytes_equal(request->name, bytes_of(XATTR_TTL)));
 }
 
-static bool has_perm(const struct ref_check *check, enum right perm, unsigned flags)
+static bool has_perm(const struct ref_check *check, enum permission perm, unsigned flags)
 {
     if (check->perm >= perm)
         return true;
-    return check->perm >= RIGHT_READ && check->inode && !(flags & BY_NAME) &&
+    return check->perm >= PERM_READ && check->inode && !(flags & BY_NAME) &&
            effective_perm_of_inode(check->user, check->inode, perm) >= perm;
 }
 
 static bool is_above_writable(const struct ref_check *check)
 {
-    return check->perm != RIGHT_NONE && (!check->inode || inode_is_dir(check->inode)) &&
-           rights_write_below(&check->user->rights, key_builder_key(&check->path));
+    return check->perm != PERM_NONE && (!check->inode || inode_is_dir(check->inode)) &&
+           permissions_can_write_below(&check->user->permissions, key_builder_key(&check->path));
 }
 
-static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum right perm, unsigned flags)
+static int check_resolved(const struct ref_check *check, const struct kv_ref *ref, enum permission perm, unsigned flags)
 {
     const struct kv_request *request = check->exec->request;
     struct authz_result *authz = &check->exec->authz;
@@ -317,12 +317,12 @@ static int check_resolved(const struct ref_check *check, const struct kv_ref *re
             return deny(check, ref, perm);
         authz->is_above_writable = true;
     }
-    authz->is_traverse_only = check->perm == RIGHT_PASS;
-    if (perm < RIGHT_WRITE)
+    authz->is_traverse_only = check->perm == PERM_TRAVERSE;
+    if (perm < PERM_WRITE)
         return 0;
-    if (grants_privilege(request, flags, check->inode) && !has_perm(check, RIGHT_ADMIN, 0))
-        return deny(check, ref, RIGHT_ADMIN);
-    if (check->inode && sets_expiry(request) && !effective_perm_on_all_names(check->user, check->inode, RIGHT_WRITE))
+    if (grants_privilege(request, flags, check->inode) && !has_perm(check, PERM_ADMIN, 0))
+        return deny(check, ref, PERM_ADMIN);
+    if (check->inode && sets_expiry(request) && !effective_perm_on_all_names(check->user, check->inode, PERM_WRITE))
         return kv_reply_fail(
             check->exec->reply, -EACCES,
             "%s: the file has another name, for which user %s lacks the permission 'write'; remove this name instead",
@@ -342,7 +342,7 @@ static bool is_checked_by_target(const struct exec *exec, const struct kv_ref *r
     return is_remote(exec, ref) || !hash_set_has(exec->session->revoked_ids, session_revoked_hash(ref->id));
 }
 
-static int check_ref(struct exec *exec, const struct kv_ref *ref, enum right perm, unsigned flags)
+static int check_ref(struct exec *exec, const struct kv_ref *ref, enum permission perm, unsigned flags)
 {
     struct ref_check check;
     check.exec = exec;
@@ -364,7 +364,7 @@ int authz_check_new_name(struct exec *exec, const struct user *user, const struc
     int rc = follow_ref(&check, ref, false);
     if (rc == IS_UNKNOWN)
         return -ESTALE;
-    return rc == IS_HARMLESS || check.perm >= RIGHT_WRITE ? 0 : deny(&check, ref, RIGHT_WRITE);
+    return rc == IS_HARMLESS || check.perm >= PERM_WRITE ? 0 : deny(&check, ref, PERM_WRITE);
 }
 
 struct lock_search {
@@ -383,7 +383,7 @@ static bool is_own_lock(const struct exec *exec)
 {
     struct lock_search search = {.id = exec->request->inode.id};
     if (exec->request->inode.kind != KV_REF_ID ||
-        permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), RIGHT_READ) >= RIGHT_READ)
+        permission_on_inode(exec->store, exec->session, tree_find(exec->tree, search.id), PERM_READ) >= PERM_READ)
         return false;
     locker_each_inode(&exec->session->locker, on_locked_inode, &search);
     return search.found;
@@ -406,9 +406,9 @@ static bool is_left_to_slot_check(const struct exec *exec)
 static bool lists_all_locks(const struct exec *exec)
 {
     const struct kv_ref *ref = &exec->request->inode;
-    const struct rights *rights = &exec->user->rights;
+    const struct permissions *rights = &exec->user->permissions;
     for (size_t i = 0; ref->kind == KV_REF_KEY && ref->name.len == 0 && i < rights->count; i++)
-        if (rights->grants[i].right == RIGHT_ADMIN)
+        if (rights->grants[i].permission == PERM_ADMIN)
             return true;
     return false;
 }
@@ -421,7 +421,7 @@ int authz_check(struct exec *exec)
     /* a store node replies to these only that it is not a sentinel */
     if (rule.flags & ANY_USER || info->flags & KV_OP_S)
         return 0;
-    if (rule.node == RIGHT_NONE)
+    if (rule.node == PERM_NONE)
         return kv_reply_fail(exec->reply, -EACCES, "%s: this operation needs the permission admin=/", info->name);
     if ((request->op == KV_OP_UNLOCK && is_own_lock(exec)) || (request->op == KV_OP_LOCKS && lists_all_locks(exec)))
         return 0;
@@ -430,7 +430,7 @@ int authz_check(struct exec *exec)
         return 0;
     }
     if (request->op == KV_OP_LOCK && !(request->options & KV_OPT_SHARED))
-        rule.node = RIGHT_WRITE;
+        rule.node = PERM_WRITE;
     int rc = 0;
     if (!strchr(info->args, 'n')) {
         for (size_t i = 0; rc == 0 && i < request->inode_count; i++)

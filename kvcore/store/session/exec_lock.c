@@ -263,7 +263,7 @@ static struct session *holder_of(const struct lock_spec *spec)
 
 static bool is_authorized(const struct store *store, const struct session *session, uint64_t id, bool shared)
 {
-    enum right perm = shared ? RIGHT_READ : RIGHT_WRITE;
+    enum permission perm = shared ? PERM_READ : PERM_WRITE;
     const struct inode *inode = tree_find(store->state.tree, id);
     return !inode || effective_perm_of_inode(session->non_admin, inode, perm) >= perm;
 }
@@ -352,7 +352,7 @@ static void add_lock(struct kv_fields *fields, const struct lock_spec *spec, con
 
 static bool is_admin_of(const struct exec *exec, const struct inode *inode)
 {
-    return !exec->user || (inode && effective_perm_of_inode(exec->user, inode, RIGHT_ADMIN) == RIGHT_ADMIN);
+    return !exec->user || (inode && effective_perm_of_inode(exec->user, inode, PERM_ADMIN) == PERM_ADMIN);
 }
 
 int exec_GETLOCK(struct exec *exec)
@@ -392,7 +392,7 @@ static bool on_lock(void *user, uint64_t id, const struct lock_spec *spec, bool 
         return true;
     int len = inode ? tree_key_of(inode, path.key) : -ENOENT;
     if (non_admin && len >= 0) /* the first name may be hidden from this user */
-        len = effective_perm_find_key(non_admin, inode, RIGHT_ADMIN, &path) ? (int)path.len : 0;
+        len = effective_perm_find_key(non_admin, inode, PERM_ADMIN, &path) ? (int)path.len : 0;
     list->left--;
     fields_row(&list->fields);
     fields_bytes(&list->fields, "key", bytes_make(path.key, len < 0 ? 0 : (size_t)len));

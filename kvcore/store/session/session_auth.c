@@ -12,7 +12,7 @@ static const struct user removed_user = {.name = "(removed)"};
 
 static const struct user *non_admin_of(const struct user *user)
 {
-    return user && !rights_is_admin(&user->rights) ? user : NULL;
+    return user && !permissions_is_admin(&user->permissions) ? user : NULL;
 }
 
 const struct user *session_auth_non_admin(const struct store *store, struct bytes name)
@@ -33,7 +33,7 @@ static bool hides_name(void *owner, const struct lease_client *client, uint64_t 
     const struct store *store = owner;
     const struct user *user = session_of(client)->non_admin;
     const struct inode *inode = user ? tree_find(store->state.tree, dir) : NULL;
-    return inode && inode_is_dir(inode) && effective_perm_of_name(user, inode, name) == RIGHT_NONE;
+    return inode && inode_is_dir(inode) && effective_perm_of_name(user, inode, name) == PERM_NONE;
 }
 
 static bool hides_inode(void *owner, const struct lease_client *client, uint64_t id)
@@ -41,7 +41,7 @@ static bool hides_inode(void *owner, const struct lease_client *client, uint64_t
     const struct store *store = owner;
     const struct user *user = session_of(client)->non_admin;
     const struct inode *inode = user ? tree_find(store->state.tree, id) : NULL;
-    return user && (!inode || effective_perm_of_inode(user, inode, RIGHT_PASS) == RIGHT_NONE);
+    return user && (!inode || effective_perm_of_inode(user, inode, PERM_TRAVERSE) == PERM_NONE);
 }
 
 /* --- revocation --- */
@@ -100,10 +100,10 @@ static void after_key_change(struct store *store, const struct inode *inode, uin
     struct lease_client *client;
     TAILQ_FOREACH(client, &store->coherence->clients, list) {
         struct session *session = session_of(client);
-        enum right before =
-            session->non_admin ? effective_perm_of_name(session->non_admin, from_dir, from) : RIGHT_NONE;
-        if (before == RIGHT_NONE ||
-            (before >= RIGHT_READ && effective_perm_of_inode(session->non_admin, inode, RIGHT_READ) >= RIGHT_READ))
+        enum permission before =
+            session->non_admin ? effective_perm_of_name(session->non_admin, from_dir, from) : PERM_NONE;
+        if (before == PERM_NONE ||
+            (before >= PERM_READ && effective_perm_of_inode(session->non_admin, inode, PERM_READ) >= PERM_READ))
             continue;
         if (inode_is_dir(inode))
             recall(store, session, inode);
@@ -139,7 +139,7 @@ static bool reduces_lock_holder_perms(struct store *store, const struct inode *d
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         if (!session->non_admin || (!session->locker.count && LIST_EMPTY(&session->deferred.all)))
             continue;
-        if (rights_may_fall(&session->non_admin->rights, key_builder_key(&before), key_builder_key(&now)))
+        if (permissions_may_shrink(&session->non_admin->permissions, key_builder_key(&before), key_builder_key(&now)))
             return true;
     }
     return false;
@@ -178,7 +178,7 @@ static bool has_same_perms(const struct user *one, const struct user *other)
 {
     if (!one || !other)
         return one == other;
-    return strcmp(one->name, other->name) == 0 && rights_equal(&one->rights, &other->rights);
+    return strcmp(one->name, other->name) == 0 && permissions_equal(&one->permissions, &other->permissions);
 }
 
 /* Returns whether the session's permissions have changed. */
@@ -226,11 +226,11 @@ void store_set_users(struct store *store, const struct users *users)
 
 bool store_may_administer(const struct session *session) { return session->authenticated && !session->non_admin; }
 
-static void add_perm(struct kv_fields *fields, const char *user, enum right perm, const char *prefix)
+static void add_perm(struct kv_fields *fields, const char *user, enum permission perm, const char *prefix)
 {
     fields_row(fields);
     fields_bytes(fields, "user", bytes_of(user));
-    fields_bytes(fields, "right", bytes_of(right_name(perm)));
+    fields_bytes(fields, "right", bytes_of(permission_name(perm)));
     fields_bytes(fields, "prefix", bytes_of(prefix));
 }
 
@@ -239,10 +239,10 @@ int exec_WHOAMI(struct exec *exec)
     const struct user *user = exec->session->user;
     struct kv_fields fields = exec_fields(exec, (struct bytes){0});
     if (!user)
-        add_perm(&fields, "", RIGHT_ADMIN, "/");
-    else if (user->rights.count == 0)
-        add_perm(&fields, user->name, RIGHT_NONE, "");
-    for (size_t i = 0; user && i < user->rights.count; i++)
-        add_perm(&fields, user->name, user->rights.grants[i].right, user->rights.grants[i].text);
+        add_perm(&fields, "", PERM_ADMIN, "/");
+    else if (user->permissions.count == 0)
+        add_perm(&fields, user->name, PERM_NONE, "");
+    for (size_t i = 0; user && i < user->permissions.count; i++)
+        add_perm(&fields, user->name, user->permissions.grants[i].permission, user->permissions.grants[i].text);
     return fields_finish_rows(&fields, exec->reply);
 }

@@ -72,7 +72,7 @@ static bool is_watched(const struct watch_query *query, const struct history_eve
 
 static bool is_visible(const struct user *user, struct bytes key, bool is_dir)
 {
-    return rights_at(&user->rights, key) >= (is_dir ? RIGHT_PASS : RIGHT_READ);
+    return permissions_for_key(&user->permissions, key) >= (is_dir ? PERM_TRAVERSE : PERM_READ);
 }
 
 /* Returns whether the event matches the query, and stores it in *ret_visible as the user may see it. A rename with one
@@ -100,7 +100,7 @@ static int check_perms(const struct watch_query *query, struct kv_reply *reply)
     const struct user *user = query->session->non_admin;
     for (size_t i = 0; user && i < query->count; i++)
         if (!is_visible(user, query->prefixes[i], true))
-            return permission_deny(reply, KV_OP_WATCH, user, RIGHT_READ, query->prefixes[i]);
+            return permission_deny(reply, KV_OP_WATCH, user, PERM_READ, query->prefixes[i]);
     return 0;
 }
 

@@ -77,16 +77,16 @@ bool key_builder_init_at(struct key_builder *path, const struct inode *dir)
 
 /* --- permissions --- */
 
-static enum right perm_of_name(const struct user *user, const struct inode *dir, struct bytes name,
-                               struct key_builder *path)
+static enum permission perm_of_name(const struct user *user, const struct inode *dir, struct bytes name,
+                                    struct key_builder *path)
 {
     if (!key_builder_init_at(path, dir))
-        return RIGHT_NONE;
+        return PERM_NONE;
     key_builder_push(path, name);
-    return rights_at(&user->rights, key_builder_key(path));
+    return permissions_for_key(&user->permissions, key_builder_key(path));
 }
 
-enum right effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name)
+enum permission effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name)
 {
     struct key_builder path;
     return perm_of_name(user, dir, name, &path);
@@ -101,7 +101,7 @@ struct name_search {
 };
 
 /* Gets the permission for the next name. Returns false after the last name or at the cost limit. */
-static bool search_step(struct name_search *search, enum right *ret_perm)
+static bool search_step(struct name_search *search, enum permission *ret_perm)
 {
     const struct dentry *name = search->next;
     if (!name || search->cost_bytes > SEARCH_BYTES_MAX)
@@ -112,42 +112,44 @@ static bool search_step(struct name_search *search, enum right *ret_perm)
     return true;
 }
 
-static enum right perm_of_unlinked(const struct user *user, const struct inode *inode)
+static enum permission perm_of_unlinked(const struct user *user, const struct inode *inode)
 {
     struct bytes key = {0}, creator = {0};
     if (inode->id != ROOT_ID && !find_last_key(inode, &key, &creator))
-        return RIGHT_NONE;
+        return PERM_NONE;
     if (creator.data && !bytes_equal(creator, bytes_of(user->name)))
-        return RIGHT_NONE;
-    enum right perm = rights_at(&user->rights, key);
-    return creator.data && perm < RIGHT_WRITE && rights_write_below(&user->rights, key) ? RIGHT_WRITE : perm;
+        return PERM_NONE;
+    enum permission perm = permissions_for_key(&user->permissions, key);
+    return creator.data && perm < PERM_WRITE && permissions_can_write_below(&user->permissions, key) ? PERM_WRITE
+                                                                                                     : perm;
 }
 
-enum right effective_perm_of_inode(const struct user *user, const struct inode *inode, enum right enough)
+enum permission effective_perm_of_inode(const struct user *user, const struct inode *inode, enum permission enough)
 {
     struct key_builder path;
     struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = &path};
-    enum right perm, best = search.next ? RIGHT_NONE : effective_perm_for_type(perm_of_unlinked(user, inode), inode);
+    enum permission perm,
+        best = search.next ? PERM_NONE : effective_perm_for_type(perm_of_unlinked(user, inode), inode);
     while (best < enough && search_step(&search, &perm))
         best = effective_perm_for_type(perm, inode) > best ? perm : best;
     return best;
 }
 
-bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum right perm)
+bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum permission perm)
 {
     struct key_builder path;
     struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = &path};
-    for (enum right found; search_step(&search, &found);)
+    for (enum permission found; search_step(&search, &found);)
         if (found < perm)
             return false;
     return !search.next;
 }
 
-bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum right perm,
+bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum permission perm,
                              struct key_builder *ret_path)
 {
     struct name_search search = {.user = user, .next = inode_first_dentry(inode), .path = ret_path};
-    for (enum right found; search_step(&search, &found);)
+    for (enum permission found; search_step(&search, &found);)
         if (found >= perm)
             return true;
     return false;

@@ -37,23 +37,23 @@ static inline struct bytes key_builder_truncated(const struct key_builder *path)
 }
 
 /* Returns the permission for a name in a directory, regardless of the inode that the name refers to. */
-enum right effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name);
+enum permission effective_perm_of_name(const struct user *user, const struct inode *dir, struct bytes name);
 
 /* Returns the highest permission among the inode's names, but stops searching once it reaches `enough`. Only a
- * directory can have RIGHT_PASS. */
-enum right effective_perm_of_inode(const struct user *user, const struct inode *inode, enum right enough);
+ * directory can have PERM_TRAVERSE. */
+enum permission effective_perm_of_inode(const struct user *user, const struct inode *inode, enum permission enough);
 
 /* Returns whether the user has this permission for every name of the inode. */
-bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum right perm);
+bool effective_perm_on_all_names(const struct user *user, const struct inode *inode, enum permission perm);
 
 /* Finds a key of the inode for which the user has this permission. Returns false if there is none. */
-bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum right perm,
+bool effective_perm_find_key(const struct user *user, const struct inode *inode, enum permission perm,
                              struct key_builder *ret_path);
 
 /* Adjusts a key's permission to the inode at that key: traverse permission applies only to directories. */
-static inline enum right effective_perm_for_type(enum right perm, const struct inode *inode)
+static inline enum permission effective_perm_for_type(enum permission perm, const struct inode *inode)
 {
-    return perm == RIGHT_PASS && inode && !inode_is_dir(inode) ? RIGHT_NONE : perm;
+    return perm == PERM_TRAVERSE && inode && !inode_is_dir(inode) ? PERM_NONE : perm;
 }
 
 #endif

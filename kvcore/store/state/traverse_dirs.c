@@ -66,7 +66,7 @@ static bool is_visible(const struct traverse_dir *entry, struct bytes name)
     path.len = entry->key_len;
     memcpy(path.key, entry->key, path.len);
     key_builder_push(&path, name);
-    return rights_at(&entry->user->rights, key_builder_key(&path)) != RIGHT_NONE;
+    return permissions_for_key(&entry->user->permissions, key_builder_key(&path)) != PERM_NONE;
 }
 
 /* An empty name means that the directory itself has changed. */
@@ -114,7 +114,7 @@ void traverse_dirs_set_users(struct traverse_dirs *table, const struct users *us
     for (uint64_t dir = 0; (first = radix_next(&table->by_dir, dir, &dir)); dir++) {
         for (struct traverse_dir **link = &first, *entry; (entry = *link);) {
             const struct user *user = users_find(users, bytes_of(entry->user->name));
-            if (user && rights_equal(&user->rights, &entry->user->rights)) {
+            if (user && permissions_equal(&user->permissions, &entry->user->permissions)) {
                 entry->user = user;
                 link = &entry->next;
             } else {

@@ -214,7 +214,7 @@ static void a_server_without_tls_says_so(void **state)
     loop_until(&f.loop, f.client.is_closed && f.server.is_closed);
     assert_int_equal(f.client.error, KV_TLS);
     assert_non_null(strstr(f.client.why, "the server does not speak TLS"));
-    assert_non_null(strstr(f.server.why, "the client speaks TLS"));
+    assert_non_null(strstr(f.server.why, "the client uses TLS"));
 }
 
 static void a_client_without_tls_is_understood_on_the_same_socket(void **state)

@@ -23,7 +23,7 @@ static const char long_password[] = "Zk3vQ8rT1mXc7LpW0yHn5BdJ9sGe2UaF";
 
 struct guest {
     struct conn conn;
-    struct visitor visitor;
+    struct auth_conn visitor;
 };
 
 struct caller {
@@ -39,7 +39,7 @@ static struct fixture {
     uv_loop_t loop;
     struct conn_group hub, callers_hub;
     struct listeners listeners;
-    struct door *door;
+    struct auth *door;
     int port;
     struct guest guests[CLIENTS];
     struct caller callers[CLIENTS];
@@ -54,7 +54,7 @@ static struct auth_config settings;
 
 static void on_request(struct conn *conn, const struct message *message)
 {
-    if (!door_passes(&((struct guest *)conn->owner)->visitor, message))
+    if (!auth_filter(&((struct guest *)conn->owner)->visitor, message))
         return;
     f.served++;
     assert_int_equal(encode_reply(&conn->out, message->id, &(struct kv_reply){0}), 0);
@@ -62,7 +62,7 @@ static void on_request(struct conn *conn, const struct message *message)
 
 static void on_guest_closed(struct conn *conn, int error)
 {
-    door_leave(&((struct guest *)conn->owner)->visitor, error);
+    auth_conn_close(&((struct guest *)conn->owner)->visitor, error);
     f.open--;
 }
 
@@ -72,7 +72,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct guest *guest = &f.guests[f.guest_count++];
     (void)listeners;
     assert_int_equal(conn_init(&guest->conn, &f.hub, unix_socket, &handler, guest), 0);
-    door_accept(f.door, &guest->visitor, &guest->conn, listener, ++f.open, f.open_max);
+    auth_accept(f.door, &guest->visitor, &guest->conn, listener, ++f.open, f.open_max);
     return 0;
 }
 
@@ -92,10 +92,10 @@ static void write_users(const char *text, const char *first, const char *second)
 
 static void open_door(void)
 {
-    static const struct door_events events = {.on_users = on_users, .what = "node"};
+    static const struct auth_events events = {.on_users = on_users, .server_kind = "node"};
     struct errmsg errmsg;
-    assert_int_equal(door_new(&f.loop, &events, NULL, &f.door), 0);
-    assert_int_equal(door_guard(f.door, &settings, &errmsg), 0);
+    assert_int_equal(auth_new(&f.loop, &events, NULL, &f.door), 0);
+    assert_int_equal(auth_configure(f.door, &settings, &errmsg), 0);
     assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, 1, &errmsg), 0);
     f.port = socket_address_port(&f.listeners.bound[0]);
 }
@@ -121,7 +121,7 @@ static int teardown(void **state)
         conn_close(&f.guests[i].conn, -ECANCELED);
     listeners_close(&f.listeners);
     loop_until(&f.loop, f.open == 0);
-    door_free(f.door);
+    auth_free(f.door);
     conn_group_close(&f.hub);
     conn_group_close(&f.callers_hub);
     uv_run(&f.loop, UV_RUN_DEFAULT);
@@ -170,7 +170,7 @@ static struct caller *call_from(int host)
     return caller;
 }
 
-static struct visitor *visitor_of(const struct caller *caller) { return &f.guests[caller - f.callers].visitor; }
+static struct auth_conn *visitor_of(const struct caller *caller) { return &f.guests[caller - f.callers].visitor; }
 
 static void send_request(struct caller *caller, struct kv_request request)
 {
@@ -231,15 +231,15 @@ static void each_comes_in_by_the_own_password_only(void **state)
     open_door();
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct caller *caller = call_from(1);
-        const struct visitor *visitor = visitor_of(caller);
+        const struct auth_conn *visitor = visitor_of(caller);
         assert_int_equal(log_in(caller, cases[i].user, cases[i].password), cases[i].says[0] ? KV_NOAUTH : 0);
         assert_string_equal(caller->text, cases[i].says);
         send_set(caller, 1);
         assert_int_equal(last_answer(caller), cases[i].says[0] ? KV_NOAUTH : 0);
         assert_string_equal(visitor->user ? visitor->user->name : "", cases[i].says[0] ? "" : cases[i].user);
     }
-    assert_false(door_trusts(visitor_of(&f.callers[1])));
-    assert_true(door_trusts(visitor_of(&f.callers[3])));
+    assert_false(auth_is_admin(visitor_of(&f.callers[1])));
+    assert_true(auth_is_admin(visitor_of(&f.callers[3])));
     assert_int_equal(log_in(&f.callers[1], "", "sesame"), 0);
     assert_string_equal(visitor_of(&f.callers[1])->user->name, "alice");
     assert_int_equal(log_in(&f.callers[1], "bob", "birch"), KV_NOAUTH);
@@ -304,9 +304,9 @@ static void a_stranger_has_ten_seconds(void **state)
     open_door();
     struct caller *silent = call_from(1), *known = call_from(1);
     assert_int_equal(log_in(known, "", "sesame"), 0);
-    assert_in_range(visitor_of(silent)->until_ms - uv_now(&f.loop), 5000, 10000);
-    visitor_of(silent)->until_ms = visitor_of(known)->until_ms = uv_now(&f.loop) + 20;
-    door_set_timer(f.door);
+    assert_in_range(visitor_of(silent)->deadline_ms - uv_now(&f.loop), 5000, 10000);
+    visitor_of(silent)->deadline_ms = visitor_of(known)->deadline_ms = uv_now(&f.loop) + 20;
+    auth_update_timer(f.door);
     loop_until(&f.loop, silent->is_closed);
     send_set(known, 1);
     assert_int_equal(last_answer(known), 0);
@@ -369,7 +369,7 @@ static bool passes_at_once(struct caller *caller, const char *user, const char *
                                               .options = KV_OPT_USER | KV_OPT_PASSWORD,
                                               .user = bytes_of(user),
                                               .value = bytes_of(password)}};
-    return door_passes(visitor_of(caller), &hello);
+    return auth_filter(visitor_of(caller), &hello);
 }
 
 static void a_long_password_does_not_wait_behind_guesses(void **state)
@@ -454,7 +454,7 @@ static void a_change_of_the_file_counts_for_connections_that_exist(void **state)
     write_users("alice %s admin=/\nbob %s admin=/\n", "apple", "beech");
     send_set(bob, 1);
     assert_int_equal(last_answer(bob), -ECONNRESET);
-    assert_true(door_trusts(visitor_of(alice)));
+    assert_true(auth_is_admin(visitor_of(alice)));
     assert_int_equal(log_in(call_from(1), "bob", "birch"), KV_NOAUTH);
     assert_int_equal(log_in(call_from(1), "bob", "beech"), 0);
     write_users("carol %s\n", "cedar", "");
@@ -470,14 +470,14 @@ static void a_file_that_is_wrong_missing_or_half_written_changes_nothing(void **
     open_door();
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         write_users(texts[i], "apple", "");
-        users_file_look(f.door->users_file);
+        users_file_check(f.door->users_file);
         assert_int_equal(f.tables, 0);
     }
     assert_int_equal(unlink(settings.users_path), 0);
     assert_int_equal(log_in(call_from(1), "bob", "birch"), 0);
     write_users("alice %s admin=/", "apple", "");
     loop_until(&f.loop, f.tables == 1);
-    assert_int_equal(users_count(door_users(f.door)), 1);
+    assert_int_equal(users_count(auth_users(f.door)), 1);
 }
 
 static void a_file_counts_when_its_writer_has_closed_it(void **state)

@@ -29,7 +29,7 @@ static void the_wait_doubles_up_to_a_second(void **state)
     }
     assert_int_equal(throttle_due_ms(&throttle, (struct throttle_key){2, 1}), 0);
     assert_int_equal(throttle_due_ms(&throttle, (struct throttle_key){1, 2}), 0);
-    assert_int_equal(throttle_fail(&throttle, guesser, 99, NOW_MS + THROTTLE_KEPT_MS), 0);
+    assert_int_equal(throttle_fail(&throttle, guesser, 99, NOW_MS + THROTTLE_EXPIRY_MS), 0);
     throttle_close(&throttle);
 }
 
@@ -42,8 +42,8 @@ static void an_outdated_password_is_slow_for_itself_alone(void **state)
         wait_ms = throttle_fail(&throttle, guesser, 7, NOW_MS);
     assert_int_equal(wait_ms, THROTTLE_LAST_MS);
     assert_int_equal(throttle_due_ms(&throttle, guesser), NOW_MS);
-    assert_true(throttle_knows_wrong(&throttle, guesser, 7));
-    assert_false(throttle_knows_wrong(&throttle, guesser, 8));
+    assert_true(throttle_is_known_wrong(&throttle, guesser, 7));
+    assert_false(throttle_is_known_wrong(&throttle, guesser, 8));
     throttle_close(&throttle);
 }
 
@@ -85,7 +85,8 @@ static void it_does_what_the_list_of_all_failures_says(void **state)
         struct throttle_key key = {chance_below(&chance, 3), chance_below(&chance, THROTTLE_NAMES)};
         uint64_t since_ms = now_ms += chance_below(&chance, 2500), expected_ms = 0, in_a_row = 0;
         failures[count] = (struct failure){key, now_ms};
-        for (const struct failure *at = &failures[count + 1]; at-- > failures && since_ms - at->ms < THROTTLE_KEPT_MS;)
+        for (const struct failure *at = &failures[count + 1];
+             at-- > failures && since_ms - at->ms < THROTTLE_EXPIRY_MS;)
             if (at->key.address == key.address && at->key.name == key.name) {
                 since_ms = at->ms;
                 expected_ms = ++in_a_row <= THROTTLE_FREE ? 0 : expected_ms ? 2 * expected_ms : THROTTLE_FIRST_MS;

@@ -21,11 +21,11 @@ static void a_file_is_read_as_editors_save_it(void **state)
     assert_null(users_find(users, bytes_of("zo")));
     const struct user *zoe = users_find(users, bytes_of("zoe"));
     assert_string_equal(zoe->hash, ANY_HASH);
-    assert_int_equal(zoe->rights.count, 2);
-    assert_int_equal(rights_at(&zoe->rights, bytes_of("a#b")), RIGHT_READ);
-    assert_int_equal(rights_at(&zoe->rights, bytes_of("x y/z")), RIGHT_WRITE);
-    assert_false(rights_is_admin(&zoe->rights));
-    assert_true(rights_is_admin(&users_find(users, bytes_of("ops"))->rights));
+    assert_int_equal(zoe->permissions.count, 2);
+    assert_int_equal(permissions_for_key(&zoe->permissions, bytes_of("a#b")), PERM_READ);
+    assert_int_equal(permissions_for_key(&zoe->permissions, bytes_of("x y/z")), PERM_WRITE);
+    assert_false(permissions_is_admin(&zoe->permissions));
+    assert_true(permissions_is_admin(&users_find(users, bytes_of("ops"))->permissions));
     users_free(users);
     users = parse("");
     assert_null(users_find(users, bytes_of("zoe")));
@@ -41,14 +41,14 @@ static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
         {"al:hunter2", "no name"},
         {"hunter2", "no hash"},
         {"al $6$salt$short", "no hash"},
-        {"al " ANY_HASH " hunter2", "word 3 is no right"},
-        {"al " ANY_HASH " read = a", "word 3 is no right"},
+        {"al " ANY_HASH " hunter2", "field 3 is not a permission"},
+        {"al " ANY_HASH " read = a", "field 3 is not a permission"},
         {"al " ANY_HASH " read=", "is empty"},
         {"al " ANY_HASH " read=a//b", "empty component"},
         {"al " ANY_HASH " read=//", "empty component"},
         {"al " ANY_HASH " read=a/../b", "'..'"},
         {"al " ANY_HASH " read=*/a", "not at its end"},
-        {"al " ANY_HASH " read=a,b", "a right of its own"},
+        {"al " ANY_HASH " read=a,b", "a separate permission for each prefix"},
         {"al " ANY_HASH " read=a%2", "hexadecimal"},
         {"al " ANY_HASH " read=a%00", "hexadecimal"},
         {"bo " ANY_HASH, "bo is in line 1 already"},
@@ -83,21 +83,21 @@ static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state
 {
     static const struct {
         const char *key;
-        enum right right;
+        enum permission right;
     } cases[] = {
-        {"", RIGHT_PASS},     {"jobs", RIGHT_READ},      {"jobs/1", RIGHT_READ}, {"jobs2", RIGHT_NONE},
-        {"job", RIGHT_NONE},  {"jobs/new", RIGHT_WRITE}, {"s:", RIGHT_WRITE},    {"s:1/x", RIGHT_WRITE},
-        {"s", RIGHT_NONE},    {"a", RIGHT_PASS},         {"a/b", RIGHT_PASS},    {"a/b/c", RIGHT_ADMIN},
-        {"a/bc", RIGHT_NONE}, {"a/x", RIGHT_NONE},       {"star*", RIGHT_READ},  {"stars", RIGHT_NONE},
+        {"", PERM_TRAVERSE}, {"jobs", PERM_READ},      {"jobs/1", PERM_READ},  {"jobs2", PERM_NONE},
+        {"job", PERM_NONE},  {"jobs/new", PERM_WRITE}, {"s:", PERM_WRITE},     {"s:1/x", PERM_WRITE},
+        {"s", PERM_NONE},    {"a", PERM_TRAVERSE},     {"a/b", PERM_TRAVERSE}, {"a/b/c", PERM_ADMIN},
+        {"a/bc", PERM_NONE}, {"a/x", PERM_NONE},       {"star*", PERM_READ},   {"stars", PERM_NONE},
     };
     (void)state;
     struct users *users = parse("u " ANY_HASH " write=jobs/new read=jobs write=s:* admin=a/b/* read=star%2A\n"
                                 "v " ANY_HASH " admin=*");
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
-        if (rights_at(&users_at(users, 0)->rights, bytes_of(cases[i].key)) != cases[i].right)
+        if (permissions_for_key(&users_at(users, 0)->permissions, bytes_of(cases[i].key)) != cases[i].right)
             fail_msg("'%s'", cases[i].key);
-    assert_int_equal(rights_at(&users_at(users, 1)->rights, bytes_of("x")), RIGHT_ADMIN);
-    assert_false(rights_is_admin(&users_at(users, 1)->rights));
+    assert_int_equal(permissions_for_key(&users_at(users, 1)->permissions, bytes_of("x")), PERM_ADMIN);
+    assert_false(permissions_is_admin(&users_at(users, 1)->permissions));
     users_free(users);
 }
 

@@ -69,13 +69,13 @@ static bool is_within(const char *key, const char *dir)
     return strncmp(key, dir, strlen(dir)) == 0 && (key[strlen(dir)] == '/' || key[strlen(dir)] == '\0');
 }
 
-static enum right model_right(const char *key)
+static enum permission model_right(const char *key)
 {
     if (is_within(key, "w") || is_within(key, "r/w") || is_within(key, "p/w") || key[0] == 's')
-        return RIGHT_WRITE;
+        return PERM_WRITE;
     if (is_within(key, "r") || is_within(key, "p/r"))
-        return RIGHT_READ;
-    return !key[0] || strcmp(key, "p") == 0 ? RIGHT_PASS : RIGHT_NONE;
+        return PERM_READ;
+    return !key[0] || strcmp(key, "p") == 0 ? PERM_TRAVERSE : PERM_NONE;
 }
 
 static const struct inode *node_at(const char *key) { return tree_find(other.store.state.tree, site_id(&other, key)); }
@@ -83,7 +83,7 @@ static const struct inode *node_at(const char *key) { return tree_find(other.sto
 struct resolved {
     char key[PATH_BYTES]; /* without symlinks */
     const struct inode *node;
-    enum right right;
+    enum permission right;
 };
 
 static void append(char *key, const char *name, size_t len)
@@ -110,8 +110,8 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
         size_t dir_len = strlen(ret->key);
         append(ret->key, name, len);
         const struct inode *node = node_at(ret->key);
-        enum right right = model_right(ret->key);
-        if (right == RIGHT_NONE || (right == RIGHT_PASS && node && !inode_is_dir(node)) ||
+        enum permission right = model_right(ret->key);
+        if (right == PERM_NONE || (right == PERM_TRAVERSE && node && !inode_is_dir(node)) ||
             (!node && strstr(rest, "..")))
             return false;
         if (!node && *rest)
@@ -135,11 +135,11 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
 static struct resolved model_resolve(const char *key, bool follow)
 {
     struct resolved resolved = {.key = ""};
-    bool arrives = model_right(key) != RIGHT_NONE && model_walk(key, follow, &resolved);
+    bool arrives = model_right(key) != PERM_NONE && model_walk(key, follow, &resolved);
     resolved.right = model_right(resolved.key);
     resolved.node = arrives ? node_at(resolved.key) : NULL;
-    if (!arrives && resolved.right == RIGHT_PASS)
-        resolved.right = RIGHT_NONE;
+    if (!arrives && resolved.right == PERM_TRAVERSE)
+        resolved.right = PERM_NONE;
     return resolved;
 }
 
@@ -149,7 +149,7 @@ static bool has_writable_name(const struct inode *node)
     for (const struct dentry *name = node ? inode_first_dentry(node) : NULL; name; name = inode_next_dentry(name)) {
         key[tree_key_of(name->dir, key)] = '\0';
         append(key, name->name, name->name_len);
-        if (model_right(key) == RIGHT_WRITE)
+        if (model_right(key) == PERM_WRITE)
             return true;
     }
     return false;
@@ -161,17 +161,17 @@ static bool model_allows_key(const struct kv_request *request, const char *key, 
     const struct kv_op_info *info = kv_op_info(op);
     struct resolved at =
         model_resolve(key, info->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS));
-    *ret_is_partial |= at.right == RIGHT_PASS;
+    *ret_is_partial |= at.right == PERM_TRAVERSE;
     if (op == KV_OP_STAT || op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_EXISTS || op == KV_OP_SYNC ||
         op == KV_OP_LISTXATTR || op == KV_OP_GETXATTR)
-        return at.right >= RIGHT_PASS;
+        return at.right >= PERM_TRAVERSE;
     if (!(info->flags & KV_OP_W) || (op == KV_OP_COPY && is_first))
-        return at.right >= RIGHT_READ;
+        return at.right >= PERM_READ;
     if (op == KV_OP_MKDIR && at.right && (!at.node || inode_is_dir(at.node)) &&
-        (at.right == RIGHT_PASS || strcmp(at.key, "r") == 0))
+        (at.right == PERM_TRAVERSE || strcmp(at.key, "r") == 0))
         return true;
     bool is_about_name = op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME;
-    return at.right == RIGHT_WRITE || (at.right == RIGHT_READ && !is_about_name && has_writable_name(at.node));
+    return at.right == PERM_WRITE || (at.right == PERM_READ && !is_about_name && has_writable_name(at.node));
 }
 
 static void the_store_allows_what_the_model_does(void **state)

@@ -357,8 +357,8 @@ static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
 {
     struct pair *pair = *state;
     struct side *side = pair->sides;
-    struct grant grant = {.right = RIGHT_WRITE, .prefix = bytes_of("mine")};
-    const struct user user = {.name = "al", .rights = {&grant, 1}};
+    struct grant grant = {.permission = PERM_WRITE, .prefix = bytes_of("mine")};
+    const struct user user = {.name = "al", .permissions = {&grant, 1}};
     struct session session;
     char text[ERROR_TEXT_BYTES];
     move_key(pair, "far");
@@ -386,9 +386,9 @@ static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
 static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(void **state)
 {
     struct pair *pair = *state;
-    struct grant grants[] = {{.right = RIGHT_READ, .prefix = bytes_of("{far}r")},
-                             {.right = RIGHT_WRITE, .prefix = bytes_of("{far}w")}};
-    const struct user user = {.name = "al", .rights = {grants, 2}};
+    struct grant grants[] = {{.permission = PERM_READ, .prefix = bytes_of("{far}r")},
+                             {.permission = PERM_WRITE, .prefix = bytes_of("{far}w")}};
+    const struct user user = {.name = "al", .permissions = {grants, 2}};
     const struct kv_request write = {
         .op = KV_OP_WRITE, .inode = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
     put(pair, "{far}r", "v");
