@@ -1,6 +1,6 @@
 /* A link is an SSL object whose BIO reads from link->received and writes to link->wire. OpenSSL's own memory BIOs would
  * copy each byte once more, and keep the largest buffer that they ever needed. */
-#include "kvcore/tls/parts.h"
+#include "kvcore/tls/tls_internal.h"
 
 #include "kvcore/base/error.h"
 

@@ -3,7 +3,7 @@
 #include "kvcore/base/log.h"
 #include "kvcore/config/credential.h"
 #include "kvcore/os/file_stamp.h"
-#include "kvcore/tls/parts.h"
+#include "kvcore/tls/tls_internal.h"
 
 #include <errno.h>
 #include <openssl/err.h>

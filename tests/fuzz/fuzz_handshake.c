@@ -10,7 +10,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
-#include "kvcore/tls/parts.h"
+#include "kvcore/tls/tls_internal.h"
 #include "tests/support/certificates.h"
 
 #include <openssl/err.h>

@@ -1,6 +1,6 @@
 /* Says which side has refused which certificate, and why. The side that refuses knows the reason. The other one gets an
  * alert, which only names the kind (RFC 8446, 6.2). */
-#include "kvcore/tls/parts.h"
+#include "kvcore/tls/tls_internal.h"
 
 #include "kvcore/base/error.h"
 

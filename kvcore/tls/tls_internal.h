@@ -1,6 +1,6 @@
 /* What the files that use OpenSSL share. */
-#ifndef KV_TLS_PARTS_H
-#define KV_TLS_PARTS_H
+#ifndef KV_TLS_TLS_INTERNAL_H
+#define KV_TLS_TLS_INTERNAL_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/tls/link.h"
@@ -15,7 +15,7 @@ int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
 /* For SSL_CTX_set_verify: notes why a link refuses a certificate. */
 int tls_link_on_verify(int is_good, X509_STORE_CTX *chain);
 
-/* --- reasons.c: each writes a sentence for people --- */
+/* --- tls_error.c: each writes a sentence for people --- */
 
 /* This side refuses the certificate at which the check of `chain` has stopped. `host`: as for tls_link_new. */
 void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg);
