@@ -82,7 +82,7 @@ void conn_tls_shutdown(struct conn *conn, int error)
     if (conn->writing || !conn->started || (error && error != KV_TLS))
         return;
     if (!error)
-        link->ops->end(link);
+        link->ops->shutdown(link);
     uv_buf_t last = uv_buf_init(link->wire.data, (unsigned)link->wire.len);
     if (last.len)
         uv_try_write(&conn->stream, &last, 1);
@@ -91,7 +91,7 @@ void conn_tls_shutdown(struct conn *conn, int error)
 const char *conn_error_text(const struct conn *conn, int error)
 {
     if (error == KV_TLS)
-        return conn->link ? conn->link->why : "the client uses TLS, but this server has no tls-cert-file";
+        return conn->link ? conn->link->error : "the client uses TLS, but this server has no tls-cert-file";
     if (conn->link && !conn->link->established && conn->started && (!error || error == -ECONNRESET))
         return "the connection was closed during the TLS handshake";
     return error ? error_text(error) : NULL;

@@ -1,4 +1,4 @@
-/* A short digest by which a password is known again without being kept. */
+/* Keyed digests, which let a server recognize a password without storing it. */
 #ifndef KV_TLS_DIGEST_H
 #define KV_TLS_DIGEST_H
 
@@ -6,7 +6,7 @@
 
 #include <stdint.h>
 
-/* 64 bits of HMAC-SHA-256 (RFC 2104). 0: it could not be made. */
+/* Returns 64 bits of HMAC-SHA-256 (RFC 2104), or 0 on failure. */
 uint64_t digest_keyed(struct bytes key, struct bytes text);
 
 #endif

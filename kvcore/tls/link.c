@@ -1,5 +1,6 @@
-/* A link is an SSL object whose BIO reads from link->received and writes to link->wire. OpenSSL's own memory BIOs would
- * copy each byte once more, and keep the largest buffer that they ever needed. */
+/* A link is an SSL object whose BIO reads from link->received and writes to link->wire. OpenSSL's memory BIOs would add
+ * a copy of every byte, and never shrink their buffers.
+ */
 #include "kvcore/tls/tls_internal.h"
 
 #include "kvcore/base/error.h"
@@ -12,18 +13,18 @@
 #include <stdlib.h>
 
 struct link {
-    struct tls_link link; /* first, so that it points to the whole */
+    struct tls_link link; /* must be first */
     SSL *ssl;
-    char host[]; /* "": this is the server's end */
+    char host[]; /* "" on the server side */
 };
 
 /* --- the BIO --- */
 
-static int bio_read(BIO *bio, char *into, size_t room, size_t *ret_len)
+static int bio_read(BIO *bio, char *into, size_t capacity, size_t *ret_len)
 {
     struct bytes *received = &((struct tls_link *)BIO_get_data(bio))->received;
     BIO_clear_retry_flags(bio);
-    *ret_len = room < received->len ? room : received->len;
+    *ret_len = capacity < received->len ? capacity : received->len;
     if (!*ret_len) {
         BIO_set_retry_read(bio);
         return 0;
@@ -46,7 +47,7 @@ static long bio_control(BIO *bio, int command, long number, void *pointer)
     return command == BIO_CTRL_FLUSH;
 }
 
-static BIO_METHOD *bio_method; /* constant once it is made; OpenSSL has only 127 numbers for such methods */
+static BIO_METHOD *bio_method; /* created once, because OpenSSL has only 127 indexes for custom methods */
 
 static void make_bio_method(void)
 {
@@ -58,36 +59,36 @@ static void make_bio_method(void)
 
 /* --- the link --- */
 
-int tls_link_on_verify(int is_good, X509_STORE_CTX *chain)
+int tls_link_on_verify(int is_valid, X509_STORE_CTX *chain)
 {
     struct link *link = SSL_get_app_data(X509_STORE_CTX_get_ex_data(chain, SSL_get_ex_data_X509_STORE_CTX_idx()));
-    if (!is_good) {
+    if (!is_valid) {
         struct errmsg errmsg;
-        reasons_we_refuse(chain, link->host[0] ? link->host : NULL, &errmsg);
-        errmsg_copy(&errmsg, link->link.why, sizeof link->link.why);
+        tls_error_verify(chain, link->host[0] ? link->host : NULL, &errmsg);
+        errmsg_copy(&errmsg, link->link.error, sizeof link->link.error);
     }
-    return is_good;
+    return is_valid;
 }
 
 static int fail(struct link *link)
 {
-    if (!link->link.why[0]) {
+    if (!link->link.error[0]) {
         struct errmsg errmsg;
-        reasons_failure(link->ssl, ERR_peek_error(), &errmsg);
-        errmsg_copy(&errmsg, link->link.why, sizeof link->link.why);
+        tls_error_openssl(link->ssl, ERR_peek_error(), &errmsg);
+        errmsg_copy(&errmsg, link->link.error, sizeof link->link.error);
     }
     ERR_clear_error();
     return KV_TLS;
 }
 
-static int link_read(struct tls_link *tls_link, char *into, size_t room)
+static int link_read(struct tls_link *tls_link, char *into, size_t capacity)
 {
     struct link *link = (struct link *)tls_link;
     if (tls_link->established && !tls_link->received.len && !SSL_pending(link->ssl))
         return 0;
-    if (ERR_peek_error()) /* libcurl shares the thread's queue of errors */
+    if (ERR_peek_error()) /* libcurl shares the thread's error queue */
         ERR_clear_error();
-    int len = SSL_read(link->ssl, into, room < INT_MAX ? (int)room : INT_MAX);
+    int len = SSL_read(link->ssl, into, capacity < INT_MAX ? (int)capacity : INT_MAX);
     tls_link->established = tls_link->established || SSL_is_init_finished(link->ssl);
     if (len > 0)
         return len;
@@ -105,9 +106,9 @@ static int link_write(struct tls_link *tls_link, struct bytes plain)
     return SSL_write_ex(link->ssl, plain.data, plain.len, &written) ? 0 : fail(link);
 }
 
-static void link_end(struct tls_link *tls_link)
+static void link_shutdown(struct tls_link *tls_link)
 {
-    if (tls_link->established && !tls_link->why[0] && SSL_shutdown(((struct link *)tls_link)->ssl) < 0)
+    if (tls_link->established && !tls_link->error[0] && SSL_shutdown(((struct link *)tls_link)->ssl) < 0)
         ERR_clear_error();
 }
 
@@ -118,25 +119,25 @@ static void link_free(struct tls_link *tls_link)
     free(tls_link);
 }
 
-/* An address is checked against the certificate's addresses, and not sent as the server's name (RFC 6066, 3).
- * The common name never counts: that of a client's certificate may well be a host's. */
+/* Sets the identity to verify. An IP address is matched against the certificate's IP addresses, and is not sent as SNI
+ * (RFC 6066, section 3). The common name is never matched, because a client certificate may have a host name there. */
 static bool expect_host(SSL *ssl, char *host)
 {
     struct in6_addr address;
-    size_t len = strcspn(host, "%"); /* without the zone of an IPv6 address, or the root's dot */
+    size_t len = strcspn(host, "%"); /* strip an IPv6 zone and a trailing dot */
     host[len - (len > 1 && host[len - 1] == '.')] = '\0';
     if (inet_pton(AF_INET6, host, &address) == 1 && IN6_IS_ADDR_V4MAPPED(&address)) /* the connection uses IPv4 */
         return X509_VERIFY_PARAM_set1_ip(SSL_get0_param(ssl), &address.s6_addr[12], sizeof(struct in_addr));
     if (inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1)
         return X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host);
     SSL_set_hostflags(ssl, X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS | X509_CHECK_FLAG_NEVER_CHECK_SUBJECT);
-    /* To OpenSSL an empty name means any, and one that begins with a dot any in that domain. */
+    /* OpenSSL treats an empty name as matching any host, and a leading dot as matching any host in that domain. */
     return host[0] && host[0] != '.' && SSL_set1_host(ssl, host) && SSL_set_tlsext_host_name(ssl, host);
 }
 
 int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link)
 {
-    static const struct tls_link_ops ops = {link_read, link_write, link_end, link_free};
+    static const struct tls_link_ops ops = {link_read, link_write, link_shutdown, link_free};
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, make_bio_method);
     struct link *link = bio_method ? calloc(1, sizeof *link + (host ? strlen(host) : 0) + 1) : NULL;

@@ -47,7 +47,7 @@ static int parse_protocols(const struct setting_input *input, struct errmsg *err
         return errmsg_set(errmsg, -EINVAL, "%s takes TLSv1.3, TLSv1.2 or TLSv1.2+TLSv1.3, not '%s'",
                           input->setting->name, input->text);
     settings->allows_1_2 = has_1_2;
-    settings->refuses_1_3 = !has_1_3;
+    settings->disables_1_3 = !has_1_3;
     return 0;
 }
 
@@ -99,7 +99,7 @@ const struct setting_table tls_client_table = {client_rows, on_set};
 const struct setting_table tls_server_table = {server_rows, on_set};
 const struct setting_table tls_member_table = {member_rows, on_set};
 
-/* The name of a given setting that has no effect without a certificate; NULL: there is none. */
+/* Returns the name of a given setting that has no effect without a certificate, or NULL. */
 static const char *find_needing_certificate(const struct tls_settings *settings, bool is_client)
 {
     if (settings->key[0])

@@ -9,19 +9,19 @@
 
 enum tls_auth { TLS_AUTH_DEFAULT, TLS_AUTH_NO, TLS_AUTH_OPTIONAL, TLS_AUTH_REQUIRED };
 
-/* From where a server that has a certificate accepts TCP connections without TLS. */
+/* The peers from which a server with a certificate also accepts plaintext TCP connections. */
 enum tls_plaintext { TLS_PLAINTEXT_LOOPBACK, TLS_PLAINTEXT_NOWHERE, TLS_PLAINTEXT_ANYWHERE };
 
-/* A zeroed struct holds the defaults: no TLS. Paths are absolute; "": not set. */
+/* A zeroed struct holds the defaults, with TLS disabled. Paths are absolute, or "" if not set. */
 struct tls_settings {
-    char cert[PATH_MAX], key[PATH_MAX];               /* of this server or client */
+    char cert[PATH_MAX], key[PATH_MAX];               /* the identity of this server or client */
     char client_cert[PATH_MAX], client_key[PATH_MAX]; /* for a server's outgoing connections, if they differ */
     char ca[PATH_MAX];                                /* if not set, a client trusts the system's CAs */
     enum tls_auth auth;
     enum tls_plaintext plaintext;
-    bool allows_1_2, refuses_1_3;
+    bool allows_1_2, disables_1_3;
     enum tristate replication; /* TRISTATE_NO: connections to nodes and sentinels use plaintext */
-    const char *first_set;     /* the name of the first setting that was given; NULL: none was */
+    const char *first_set;     /* name of the first setting that was given, or NULL */
 };
 
 /* Each table includes the one before it. */
@@ -29,8 +29,8 @@ extern const struct setting_table tls_client_table; /* kv and kvfs */
 extern const struct setting_table tls_server_table; /* kvproxy */
 extern const struct setting_table tls_member_table; /* kvcored and kvsentinel */
 
-/* -EINVAL: a setting would have no effect without another one. `is_client`: the program opens TLS connections, whether
- * or not it accepts any. */
+/* Returns -EINVAL if a setting would have no effect without another one. `is_client` means that the program opens TLS
+ * connections, whether or not it accepts any. */
 int tls_settings_check(const struct tls_settings *settings, bool is_client, struct errmsg *errmsg);
 
 /* By default, a server that has a CA requires a certificate from every client, as Redis does. */

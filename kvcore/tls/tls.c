@@ -11,66 +11,67 @@
 #include <time.h>
 
 enum { CERT, KEY, CA, FILES };
-enum { CHAIN_BYTES_MAX = 32768 }; /* of a peer's certificates, which are held before anything is known of it */
+enum { CHAIN_BYTES_MAX = 32768 }; /* bounds the memory for an unverified peer's certificate chain */
 
-/* AES-128 comes first since it is the fastest. In TLS 1.2 only ciphers with forward secrecy and authentication. */
+/* AES-128 is preferred because it is the fastest. TLS 1.2 is limited to AEAD ciphers with forward secrecy. */
 static const char suites_1_3[] = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
 static const char ciphers_1_2[] = "ECDHE+AES128+AESGCM:ECDHE+AESGCM:ECDHE+CHACHA20";
 
-struct loaded {
-    struct tls tls; /* first, so that it points to the whole */
+struct tls_state {
+    struct tls tls; /* must be first */
     struct tls_settings settings;
     enum tls_side side;
-    const char *paths[FILES];        /* "": none */
-    struct file_stamp stamps[FILES]; /* when they were last read, with or without success */
+    const char *paths[FILES];        /* "" if not set */
+    struct file_stamp stamps[FILES]; /* taken at the last load attempt */
     SSL_CTX *context;
-    struct errmsg complaint; /* why they could not be loaded then; "": they could */
-    time_t complaint_s;
+    struct errmsg last_error; /* error of the last load attempt, or "" */
+    time_t last_attempt_s;
 };
 
 /* --- loading --- */
 
-/* OpenSSL would ask at the terminal. */
-static int on_passphrase(char *into, int room, int writes, void *is_encrypted)
+/* Stops OpenSSL from prompting on the terminal. */
+static int on_passphrase(char *into, int capacity, int writes, void *is_encrypted)
 {
-    (void)into, (void)room, (void)writes;
+    (void)into, (void)capacity, (void)writes;
     *(bool *)is_encrypted = true;
     return -1;
 }
 
-/* `fault`: what is wrong if the file can be read. */
-static int refuse(const char *what, const char *path, const char *fault, struct errmsg *errmsg)
+/* Reports a load failure. `problem` is the message to use unless OpenSSL has a more specific one. */
+static int fail_load(const char *what, const char *path, const char *problem, struct errmsg *errmsg)
 {
     unsigned long error = ERR_peek_error();
     int reason = ERR_GET_REASON(error);
     if (ERR_SYSTEM_ERROR(error))
-        fault = strerror(reason);
+        problem = strerror(reason);
     else if (ERR_GET_LIB(error) == ERR_LIB_SSL && reason != ERR_R_PEM_LIB && ERR_reason_error_string(error))
-        fault = ERR_reason_error_string(error); /* "ee key too small" */
+        problem = ERR_reason_error_string(error); /* such as "ee key too small" */
     ERR_clear_error();
-    return errmsg_set(errmsg, -EINVAL, "%s %s: %s", what, path, fault);
+    return errmsg_set(errmsg, -EINVAL, "%s %s: %s", what, path, problem);
 }
 
 static int load_certificate(SSL_CTX *context, const char *cert, const char *key, struct errmsg *errmsg)
 {
-    char passed[PATH_MAX];
+    char credential[PATH_MAX];
     bool is_encrypted = false;
     SSL_CTX_set_default_passwd_cb(context, on_passphrase);
     SSL_CTX_set_default_passwd_cb_userdata(context, &is_encrypted);
-    /* The key comes first: a certificate that does not fit then drops it, which can be told from a file without one. */
-    bool has_key = SSL_CTX_use_PrivateKey_file(context, credential_path(key, passed), SSL_FILETYPE_PEM) == 1;
+    /* Load the key first: OpenSSL then drops it if the certificate does not match, which distinguishes a mismatch from
+     * a file without a key. */
+    bool has_key = SSL_CTX_use_PrivateKey_file(context, credential_path(key, credential), SSL_FILETYPE_PEM) == 1;
     SSL_CTX_set_default_passwd_cb(context, NULL);
     if (!has_key && key != cert)
-        return refuse("key", key,
-                      is_encrypted
-                          ? "it has a passphrase; `openssl pkey` writes a copy without"
-                          : "there is no private key in PEM format in it; is it the certificate, or saved as UTF-16?",
-                      errmsg);
+        return fail_load(
+            "key", key,
+            is_encrypted ? "it has a passphrase; write an unencrypted copy with `openssl pkey`"
+                         : "there is no private key in PEM format in it; is it the certificate, or saved as UTF-16?",
+            errmsg);
     ERR_clear_error();
-    if (SSL_CTX_use_certificate_chain_file(context, credential_path(cert, passed)) != 1)
-        return refuse("certificate", cert, "there is no certificate in PEM format in it", errmsg);
+    if (SSL_CTX_use_certificate_chain_file(context, credential_path(cert, credential)) != 1)
+        return fail_load("certificate", cert, "there is no certificate in PEM format in it", errmsg);
     if (!has_key)
-        return refuse("certificate", cert, "its private key is missing: give tls-key-file", errmsg);
+        return fail_load("certificate", cert, "its private key is missing: give tls-key-file", errmsg);
     if (SSL_CTX_check_private_key(context) != 1) {
         ERR_clear_error();
         return errmsg_set(errmsg, -EINVAL, "the key in %s does not belong to the certificate in %s", key, cert);
@@ -78,17 +79,17 @@ static int load_certificate(SSL_CTX *context, const char *cert, const char *key,
     return 0;
 }
 
-/* A certificate that is out of date is used only for want of a better one. */
-static int check_dates(const struct loaded *loaded, SSL_CTX *context, struct errmsg *errmsg)
+/* A certificate outside its validity period is accepted only if no valid one is already loaded. */
+static int check_dates(const struct tls_state *state, SSL_CTX *context, struct errmsg *errmsg)
 {
-    const X509 *before = loaded->context ? SSL_CTX_get0_certificate(loaded->context) : NULL;
-    struct errmsg fault;
-    if (!reasons_out_of_date(SSL_CTX_get0_certificate(context), &fault))
+    const X509 *before = state->context ? SSL_CTX_get0_certificate(state->context) : NULL;
+    struct errmsg problem;
+    if (!tls_error_dates(SSL_CTX_get0_certificate(context), &problem))
         return 0;
-    errmsg_set(errmsg, -EINVAL, "certificate %s: %s", loaded->paths[CERT], fault.text);
-    if (before && !reasons_out_of_date(before, NULL))
+    errmsg_set(errmsg, -EINVAL, "certificate %s: %s", state->paths[CERT], problem.text);
+    if (before && !tls_error_dates(before, NULL))
         return -EINVAL;
-    if (loaded->side == TLS_SERVER)
+    if (state->side == TLS_SERVER)
         log_warning("%s", errmsg->text);
     errmsg->text[0] = '\0';
     return 0;
@@ -101,123 +102,125 @@ static int64_t expiry_of(SSL_CTX *context)
     return certificate && ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &parts) ? timegm(&parts) : 0;
 }
 
-static int load_authorities(const struct loaded *loaded, SSL_CTX *context, struct errmsg *errmsg)
+static int load_cas(const struct tls_state *state, SSL_CTX *context, struct errmsg *errmsg)
 {
-    char passed[PATH_MAX];
-    const char *path = loaded->paths[CA];
-    if (path[0] && SSL_CTX_load_verify_file(context, credential_path(path, passed)) != 1)
-        return refuse("authority", path, "there is no certificate in PEM format in it", errmsg);
-    if (path[0] || loaded->side == TLS_SERVER)
+    char credential[PATH_MAX];
+    const char *path = state->paths[CA];
+    if (path[0] && SSL_CTX_load_verify_file(context, credential_path(path, credential)) != 1)
+        return fail_load("authority", path, "there is no certificate in PEM format in it", errmsg);
+    if (path[0] || state->side == TLS_SERVER)
         return 0;
-    /* Reading the system's one file of all authorities takes longer than many handshakes; its folder has them, too. */
+    /* Parsing the system's CA bundle takes longer than many handshakes, and the CA directory has the same
+     * certificates. */
     SSL_CTX_set_default_verify_dir(context);
     if (getenv(X509_get_default_cert_file_env()))
         SSL_CTX_set_default_verify_file(context);
     return 0;
 }
 
-static int verify_mode(const struct loaded *loaded)
+static int verify_mode(const struct tls_state *state)
 {
-    enum tls_auth auth = tls_settings_auth(&loaded->settings);
-    if (loaded->side == TLS_CLIENT || auth == TLS_AUTH_OPTIONAL)
+    enum tls_auth auth = tls_settings_auth(&state->settings);
+    if (state->side == TLS_CLIENT || auth == TLS_AUTH_OPTIONAL)
         return SSL_VERIFY_PEER;
     return auth == TLS_AUTH_REQUIRED ? SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT : SSL_VERIFY_NONE;
 }
 
-static bool configure(const struct loaded *loaded, SSL_CTX *context)
+static bool configure(const struct tls_state *state, SSL_CTX *context)
 {
     SSL_CTX_set_options(context, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
-    /* An idle link holds no buffers. The chain that is sent is the one in the certificate's file. */
+    /* Release the buffers of idle links, and send exactly the chain that is in the certificate file. */
     SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_NO_AUTO_CHAIN);
     SSL_CTX_set_session_cache_mode(context, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_max_cert_list(context, CHAIN_BYTES_MAX);
-    SSL_CTX_set_verify(context, verify_mode(loaded), tls_link_on_verify);
+    SSL_CTX_set_verify(context, verify_mode(state), tls_link_on_verify);
     return SSL_CTX_set_num_tickets(context, 0) &&
-           SSL_CTX_set_min_proto_version(context, loaded->settings.allows_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION) &&
-           SSL_CTX_set_max_proto_version(context, loaded->settings.refuses_1_3 ? TLS1_2_VERSION : 0) &&
+           SSL_CTX_set_min_proto_version(context, state->settings.allows_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION) &&
+           SSL_CTX_set_max_proto_version(context, state->settings.disables_1_3 ? TLS1_2_VERSION : 0) &&
            SSL_CTX_set_ciphersuites(context, suites_1_3) && SSL_CTX_set_cipher_list(context, ciphers_1_2);
 }
 
-/* After a failure the context stays what it was. */
-static int load(struct loaded *loaded, struct errmsg *errmsg)
+/* Loads the files into a new context. On failure the previous context stays in use. */
+static int load(struct tls_state *state, struct errmsg *errmsg)
 {
     ERR_clear_error();
-    SSL_CTX *context = SSL_CTX_new(loaded->side == TLS_SERVER ? TLS_server_method() : TLS_client_method());
-    int rc = context && configure(loaded, context) ? 0 : -EINVAL;
+    SSL_CTX *context = SSL_CTX_new(state->side == TLS_SERVER ? TLS_server_method() : TLS_client_method());
+    int rc = context && configure(state, context) ? 0 : -EINVAL;
     if (rc < 0) {
         const char *reason = ERR_reason_error_string(ERR_peek_error());
-        errmsg_set(errmsg, rc, "OpenSSL cannot be set up: %s", reason ? reason : "out of memory");
+        errmsg_set(errmsg, rc, "cannot initialize OpenSSL: %s", reason ? reason : "out of memory");
     }
-    if (rc == 0 && loaded->paths[CERT][0])
-        rc = load_certificate(context, loaded->paths[CERT], loaded->paths[KEY], errmsg);
-    if (rc == 0 && loaded->paths[CERT][0])
-        rc = check_dates(loaded, context, errmsg);
+    if (rc == 0 && state->paths[CERT][0])
+        rc = load_certificate(context, state->paths[CERT], state->paths[KEY], errmsg);
+    if (rc == 0 && state->paths[CERT][0])
+        rc = check_dates(state, context, errmsg);
     if (rc == 0)
-        rc = load_authorities(loaded, context, errmsg);
-    SSL_CTX_free(rc == 0 ? loaded->context : context);
+        rc = load_cas(state, context, errmsg);
+    SSL_CTX_free(rc == 0 ? state->context : context);
     if (rc < 0)
         return rc;
-    loaded->context = context;
-    loaded->tls.expires_s = expiry_of(context);
+    state->context = context;
+    state->tls.expires_s = expiry_of(context);
     return 0;
 }
 
 /* --- renewal --- */
 
-static bool files_have_changed(struct loaded *loaded)
+static bool files_have_changed(struct tls_state *state)
 {
     bool changed = false;
     for (int i = 0; i < FILES; i++)
-        changed |= loaded->paths[i][0] && file_stamp_update(&loaded->stamps[i], loaded->paths[i]);
+        changed |= state->paths[i][0] && file_stamp_update(&state->stamps[i], state->paths[i]);
     return changed;
 }
 
-/* After a failure it tries again each second: the reason may have been a lack of descriptors. */
-static void renew(struct loaded *loaded)
+/* After a failure, retries at most once per second, because the cause may be transient, such as a lack of
+ * descriptors. */
+static void reload(struct tls_state *state)
 {
-    const char *whose = loaded->side == TLS_SERVER ? "incoming" : "outgoing";
+    const char *direction = state->side == TLS_SERVER ? "incoming" : "outgoing";
     struct errmsg errmsg = {0};
-    if (!files_have_changed(loaded) && (!loaded->complaint.text[0] || loaded->complaint_s == time(NULL)))
+    if (!files_have_changed(state) && (!state->last_error.text[0] || state->last_attempt_s == time(NULL)))
         return;
-    if (load(loaded, &errmsg) == 0)
-        log_info("the certificates for %s connections have changed, and were loaded again", whose);
-    else if (strcmp(errmsg.text, loaded->complaint.text) != 0)
-        log_warning("%s connections go on with the old certificates: %s", whose, errmsg.text);
-    loaded->complaint = errmsg;
-    loaded->complaint_s = time(NULL);
+    if (load(state, &errmsg) == 0)
+        log_info("reloaded the changed certificates for %s connections", direction);
+    else if (strcmp(errmsg.text, state->last_error.text) != 0)
+        log_warning("%s connections keep using the old certificates: %s", direction, errmsg.text);
+    state->last_error = errmsg;
+    state->last_attempt_s = time(NULL);
 }
 
 static int new_link(struct tls *tls, const char *host, struct tls_link **ret_link)
 {
-    struct loaded *loaded = (struct loaded *)tls;
-    renew(loaded);
-    return tls_link_new(loaded->context, host, ret_link);
+    struct tls_state *state = (struct tls_state *)tls;
+    reload(state);
+    return tls_link_new(state->context, host, ret_link);
 }
 
-static void free_loaded(struct tls *tls)
+static void free_state(struct tls *tls)
 {
-    SSL_CTX_free(((struct loaded *)tls)->context);
+    SSL_CTX_free(((struct tls_state *)tls)->context);
     free(tls);
 }
 
 int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, struct errmsg *errmsg)
 {
-    struct loaded *loaded = calloc(1, sizeof *loaded);
-    if (!loaded)
-        return errmsg_set(errmsg, -ENOMEM, "the certificates cannot be loaded: out of memory");
-    loaded->tls = (struct tls){.link_new = new_link, .free = free_loaded};
-    loaded->settings = *settings;
-    loaded->side = side;
+    struct tls_state *state = calloc(1, sizeof *state);
+    if (!state)
+        return errmsg_set(errmsg, -ENOMEM, "cannot load the certificates: out of memory");
+    state->tls = (struct tls){.link_new = new_link, .free = free_state};
+    state->settings = *settings;
+    state->side = side;
     bool has_other = side == TLS_CLIENT && settings->client_cert[0];
-    const char *key = has_other ? loaded->settings.client_key : loaded->settings.key;
-    loaded->paths[CERT] = has_other ? loaded->settings.client_cert : loaded->settings.cert;
-    loaded->paths[KEY] = key[0] ? key : loaded->paths[CERT];
-    loaded->paths[CA] = loaded->settings.ca;
-    files_have_changed(loaded);
-    int rc = load(loaded, errmsg);
+    const char *key = has_other ? state->settings.client_key : state->settings.key;
+    state->paths[CERT] = has_other ? state->settings.client_cert : state->settings.cert;
+    state->paths[KEY] = key[0] ? key : state->paths[CERT];
+    state->paths[CA] = state->settings.ca;
+    files_have_changed(state);
+    int rc = load(state, errmsg);
     if (rc < 0)
-        free(loaded);
+        free(state);
     else
-        *ret_tls = &loaded->tls;
+        *ret_tls = &state->tls;
     return rc;
 }

@@ -1,10 +1,10 @@
-/* TLS by OpenSSL: loads certificates, keys and authorities, and makes links (link.h) with them.
+/* Creates TLS contexts with OpenSSL: loads the certificate, key and CAs from which links (link.h) are created.
  *
- * RENEWAL. Before each new link the files are looked at, and loaded again if one has changed. If that fails, as when a
- * certificate is there before its key, or the new one is out of date, the old ones stay in use. Links that exist go on
- * as they are.
+ * Renewal: before each new link the files are checked, and reloaded if any has changed. If the reload fails, for
+ * example because a certificate was installed before its key or is outside its validity period, the old files stay in
+ * use. Existing links are not affected.
  *
- * Sessions are never resumed, so each connection's certificate is checked against today's date and authorities.
+ * Session resumption is disabled, so every connection's certificate is verified against the current time and CAs.
  */
 #ifndef KV_TLS_TLS_H
 #define KV_TLS_TLS_H
@@ -15,7 +15,8 @@
 
 enum tls_side { TLS_CLIENT, TLS_SERVER };
 
-/* The settings are copied. Negative with a sentence in `errmsg`, which names the file. */
+/* Creates a context from a copy of the settings. On failure, returns a negative code and a message that names the
+ * file. */
 int tls_new(const struct tls_settings *settings, enum tls_side side, struct tls **ret_tls, struct errmsg *errmsg);
 
 #endif

@@ -1,5 +1,6 @@
-/* Says which side has refused which certificate, and why. The side that refuses knows the reason. The other one gets an
- * alert, which only names the kind (RFC 8446, 6.2). */
+/* Builds TLS error messages that state which side rejected which certificate, and why. Only the rejecting side has the
+ * details; its peer receives just an alert code (RFC 8446, section 6.2).
+ */
 #include "kvcore/tls/tls_internal.h"
 
 #include "kvcore/base/error.h"
@@ -10,7 +11,7 @@
 
 enum { NAME_TEXT_BYTES = 64 };
 
-/* A stranger may have written the text, and it goes to logs and terminals. */
+/* The text is untrusted and is written to logs and terminals, so unprintable bytes are replaced. */
 static void add_text(struct errmsg *errmsg, const ASN1_STRING *text)
 {
     const unsigned char *data = ASN1_STRING_get0_data(text);
@@ -18,7 +19,7 @@ static void add_text(struct errmsg *errmsg, const ASN1_STRING *text)
         errmsg_append(errmsg, "%c", data[i] >= ' ' && data[i] <= '~' ? data[i] : '?');
 }
 
-/* The common name, or else the last part. */
+/* Appends the common name, or else the last component of the name. */
 static void add_name(struct errmsg *errmsg, const X509_NAME *name)
 {
     int at = X509_NAME_get_index_by_NID(name, NID_commonName, -1);
@@ -64,7 +65,7 @@ static void add_wrong_name(struct errmsg *errmsg, const X509 *certificate, const
     GENERAL_NAMES_free(names);
 }
 
-bool reasons_out_of_date(const X509 *certificate, struct errmsg *errmsg)
+bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg)
 {
     bool is_early = X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0;
     if (!is_early && X509_cmp_current_time(X509_get0_notAfter(certificate)) > 0)
@@ -75,14 +76,14 @@ bool reasons_out_of_date(const X509 *certificate, struct errmsg *errmsg)
     return true;
 }
 
-static bool lacks_authority(int error)
+static bool is_unknown_ca(int error)
 {
     return error == X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT || error == X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY ||
            error == X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT || error == X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN ||
            error == X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE || error == X509_V_ERR_CERT_SIGNATURE_FAILURE;
 }
 
-void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg)
+void tls_error_verify(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg)
 {
     const X509 *leaf = X509_STORE_CTX_get0_cert(chain), *faulty = X509_STORE_CTX_get_current_cert(chain);
     int error = X509_STORE_CTX_get_error(chain);
@@ -92,7 +93,7 @@ void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *e
                host ? ERROR_REFUSES_SERVER_TEXT : "this server refuses the client's certificate ");
     add_name(errmsg, X509_get_subject_name(leaf));
     errmsg_append(errmsg, ": ");
-    if (lacks_authority(error)) {
+    if (is_unknown_ca(error)) {
         errmsg_append(errmsg, "unknown authority ");
         add_name(errmsg, X509_get_issuer_name(faulty));
         errmsg_append(errmsg, "; tls-ca-cert-file must have that authority's certificate");
@@ -108,14 +109,14 @@ void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *e
     else if (error == X509_V_ERR_INVALID_PURPOSE)
         errmsg_append(errmsg, "its extendedKeyUsage lacks %s", host ? "serverAuth" : "clientAuth");
     else if ((error == X509_V_ERR_CERT_HAS_EXPIRED || error == X509_V_ERR_CERT_NOT_YET_VALID) &&
-             reasons_out_of_date(faulty, &dates))
+             tls_error_dates(faulty, &dates))
         errmsg_append(errmsg, "%s", dates.text);
     else
         errmsg_append(errmsg, "%s", X509_verify_cert_error_string(error));
 }
 
-/* What the peer's alert says of our certificate. NULL: it is about something else. */
-static const char *verdict_of(int reason, bool is_server)
+/* Returns the meaning of the peer's alert about the local certificate, or NULL for any other error. */
+static const char *describe_alert(int reason, bool is_server)
 {
     switch (reason) {
     case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
@@ -123,21 +124,21 @@ static const char *verdict_of(int reason, bool is_server)
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
         return "unknown authority; its tls-ca-cert-file must have that authority's certificate";
     case SSL_R_TLSV1_ALERT_DECRYPT_ERROR:
-        return "its signature is not by the authority of that name which the other side knows";
+        return "its signature does not match the peer's CA of that name";
     case SSL_R_SSLV3_ALERT_UNSUPPORTED_CERTIFICATE:
         return is_server ? "its extendedKeyUsage lacks serverAuth" : "its extendedKeyUsage lacks clientAuth";
     case SSL_R_SSLV3_ALERT_BAD_CERTIFICATE:
         return is_server ? "wrong name, or not valid yet" : "not valid yet, or damaged";
     case SSL_R_SSLV3_ALERT_CERTIFICATE_REVOKED:
     case SSL_R_SSLV3_ALERT_CERTIFICATE_UNKNOWN:
-        return "it does not say why";
+        return "no reason given";
     default:
         return NULL;
     }
 }
 
-/* NULL: OpenSSL's own words will do. */
-static const char *known_failure(int reason, bool is_server)
+/* Returns a message for a common failure, or NULL to use OpenSSL's text. */
+static const char *describe_failure(int reason, bool is_server)
 {
     switch (reason) {
     case SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED:
@@ -145,7 +146,8 @@ static const char *known_failure(int reason, bool is_server)
     case SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE:
         return "this server refuses a client without a certificate (tls-auth-clients)";
     case SSL_R_SSLV3_ALERT_HANDSHAKE_FAILURE:
-        return is_server ? NULL : "the server refuses the handshake: it wants a client's certificate, or other ciphers";
+        return is_server ? NULL
+                         : "the server refuses the handshake: it requires a client certificate, or other ciphers";
     case SSL_R_WRONG_VERSION_NUMBER:
         return is_server ? NULL : "the server does not speak TLS: give it tls-cert-file, or connect without TLS";
     case SSL_R_TLSV1_ALERT_PROTOCOL_VERSION:
@@ -156,24 +158,24 @@ static const char *known_failure(int reason, bool is_server)
     }
 }
 
-void reasons_failure(const SSL *ssl, unsigned long error, struct errmsg *errmsg)
+void tls_error_openssl(const SSL *ssl, unsigned long error, struct errmsg *errmsg)
 {
     bool is_server = SSL_is_server(ssl);
     int reason = ERR_GET_LIB(error) == ERR_LIB_SSL ? ERR_GET_REASON(error) : 0;
     const X509 *own = SSL_get_certificate(ssl);
-    const char *verdict = own ? verdict_of(reason, is_server) : NULL, *known = known_failure(reason, is_server);
-    const char *theirs = ERR_reason_error_string(error);
+    const char *alert = own ? describe_alert(reason, is_server) : NULL, *known = describe_failure(reason, is_server);
+    const char *openssl_text = ERR_reason_error_string(error);
     errmsg->text[0] = '\0';
-    if (verdict) {
+    if (alert) {
         errmsg_append(errmsg, "%s",
                       is_server ? "the client refuses this server's certificate "
                                 : "the server refuses this client's certificate ");
         add_name(errmsg, X509_get_subject_name(own));
-        errmsg_append(errmsg, ": %s", verdict);
+        errmsg_append(errmsg, ": %s", alert);
     } else if (known) {
         errmsg_append(errmsg, "%s", known);
     } else {
         errmsg_append(errmsg, "TLS has failed: %s",
-                      theirs ? theirs : "out of memory, or an error that OpenSSL does not name");
+                      openssl_text ? openssl_text : "out of memory, or an unknown OpenSSL error");
     }
 }

@@ -1,4 +1,4 @@
-/* What the files that use OpenSSL share. */
+/* Internal interfaces between the files that use OpenSSL. */
 #ifndef KV_TLS_TLS_INTERNAL_H
 #define KV_TLS_TLS_INTERNAL_H
 
@@ -9,21 +9,22 @@
 
 /* --- link.c --- */
 
-/* As `link_new` of struct tls. */
+/* Implements `link_new` of struct tls. */
 int tls_link_new(SSL_CTX *context, const char *host, struct tls_link **ret_link);
 
-/* For SSL_CTX_set_verify: notes why a link refuses a certificate. */
+/* The callback for SSL_CTX_set_verify. Records why a certificate was rejected. */
 int tls_link_on_verify(int is_good, X509_STORE_CTX *chain);
 
-/* --- tls_error.c: each writes a sentence for people --- */
+/* --- tls_error.c: human-readable error messages --- */
 
-/* This side refuses the certificate at which the check of `chain` has stopped. `host`: as for tls_link_new. */
-void reasons_we_refuse(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg);
+/* Describes why this side rejected the certificate at which the verification of `chain` stopped. See tls_link_new for
+ * `host`. */
+void tls_error_verify(X509_STORE_CTX *chain, const char *host, struct errmsg *errmsg);
 
-/* A call on `ssl` has failed with this error of OpenSSL. */
-void reasons_failure(const SSL *ssl, unsigned long error, struct errmsg *errmsg);
+/* Describes an OpenSSL error from a call on `ssl`. */
+void tls_error_openssl(const SSL *ssl, unsigned long error, struct errmsg *errmsg);
 
-/* Why no peer will accept this certificate today. False: its dates are fine. */
-bool reasons_out_of_date(const X509 *certificate, struct errmsg *errmsg);
+/* Returns whether the certificate has expired or is not yet valid, and if so fills `errmsg`. */
+bool tls_error_dates(const X509 *certificate, struct errmsg *errmsg);
 
 #endif

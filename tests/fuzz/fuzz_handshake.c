@@ -54,8 +54,8 @@ static struct tls_link *link_of(struct tls *tls)
 
 static void check_why(const struct tls_link *link, int rc)
 {
-    CHECK(rc == 0 || rc == -EPIPE || (rc == KV_TLS && link->why[0]));
-    for (const char *at = link->why; *at; at++)
+    CHECK(rc == 0 || rc == -EPIPE || (rc == KV_TLS && link->error[0]));
+    for (const char *at = link->error; *at; at++)
         CHECK(*at >= ' ' && *at <= '~');
 }
 

@@ -83,7 +83,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
 
 @test "a socket on which another server listens is refused, and left to it" {
     start_server
-    exits 1 "s.sock.*another process listens" kvcored --unix "$T/s.sock"
+    exits 1 "s.sock.*another process is listening" kvcored --unix "$T/s.sock"
     is PONG kv ping
 }
 
@@ -147,7 +147,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     timeout 20 kvcored --unix "$deep/s.sock" >"$T/deep.out" 2>&1 3>&- &
     SERVER_PID=$!
     wait_until grep -q "kv+unix://$deep/s.sock" "$T/deep.out"
-    exits 1 'another process listens' kvcored --unix "$deep/s.sock"
+    exits 1 'another process is listening' kvcored --unix "$deep/s.sock"
     mount_kvfs "kv+unix://$deep/s.sock" "$T/mnt"
     echo hello >"$T/mnt/greeting"
     is hello kv -s "kv+unix://$deep/s.sock" get greeting
@@ -361,7 +361,7 @@ for w in waiting:
 print("full", flush=True)
 time.sleep(60)' "$T/s.sock" >"$T/out" 3>&- &
     wait_until grep -q full "$T/out"
-    exits 1 'another process listens' kvcored --unix "$T/s.sock"
+    exits 1 'another process is listening' kvcored --unix "$T/s.sock"
     kill %1
 }
 

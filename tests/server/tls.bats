@@ -73,7 +73,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     start_secure --tls-plaintext nowhere
     kv -s "kv+unix://$T/s.sock" set a 1
     run -4 kv -s "kv://127.0.0.1:$PORT" get a
-    [[ $output == *'write kvs:// for kv://'* ]]
+    [[ $output == *'use kvs:// instead of kv://'* ]]
     stop_server
     start_server --listen 127.0.0.1:0
     run -4 kv -s "$(tcp_address)" --tls ping

@@ -500,7 +500,7 @@ static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(
     open_door();
     struct caller *plain = call_from(1);
     assert_int_equal(log_in(plain, "", "sesame"), KV_TLS);
-    assert_non_null(strstr(plain->text, "write kvs://"));
+    assert_non_null(strstr(plain->text, "use kvs://"));
     loop_until(&f.loop, plain->is_closed);
     struct tls_settings client = certificates_settings("client", "ca");
     assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);

@@ -74,8 +74,8 @@ static void expect(struct meeting meeting, const char *client_says, const char *
     assert_int_equal(meeting.client_rc, client_says ? KV_TLS : 0);
     assert_int_equal(meeting.server_rc, server_says ? KV_TLS : 0);
     assert_int_equal(meeting.server->established, !server_says);
-    assert_has(meeting.client->why, client_says ? client_says : "");
-    assert_has(meeting.server->why, server_says ? server_says : "");
+    assert_has(meeting.client->error, client_says ? client_says : "");
+    assert_has(meeting.server->error, server_says ? server_says : "");
     part(&meeting);
 }
 
@@ -90,7 +90,7 @@ static void plaintext_arrives_whole_however_the_wire_is_cut(void **state)
         struct buf plain = {0};
         assert_int_equal(meeting.client->ops->write(meeting.client, bytes_make(sent, sizeof sent)), 0);
         assert_null(memmem(meeting.client->wire.data, meeting.client->wire.len, sent, 8));
-        meeting.client->ops->end(meeting.client);
+        meeting.client->ops->shutdown(meeting.client);
         assert_int_equal(links_pass(meeting.client, meeting.server, step, &plain), -EPIPE);
         assert_true(bytes_equal(buf_bytes(&plain), bytes_make(sent, sizeof sent)));
         buf_close(&plain);
@@ -107,7 +107,7 @@ static void a_changed_byte_ends_the_link(void **state)
     meeting.client->wire.data[8] ^= 1;
     assert_int_equal(links_pass(meeting.client, meeting.server, SIZE_MAX, &plain), KV_TLS);
     assert_int_equal(plain.len, 0);
-    assert_has(meeting.server->why, "TLS has failed: decryption failed");
+    assert_has(meeting.server->error, "TLS has failed: decryption failed");
     part(&meeting);
 }
 

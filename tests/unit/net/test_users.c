@@ -51,7 +51,7 @@ static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
         {"al " ANY_HASH " read=a,b", "a separate permission for each prefix"},
         {"al " ANY_HASH " read=a%2", "hexadecimal"},
         {"al " ANY_HASH " read=a%00", "hexadecimal"},
-        {"bo " ANY_HASH, "bo is in line 1 already"},
+        {"bo " ANY_HASH, "bo is already defined in line 1"},
     };
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
