@@ -21,8 +21,8 @@ struct scope {
     struct setting_ref refs[SETTINGS_MAX];
     struct buf values[SETTINGS_MAX]; /* for each setting, a sequence of: an int with the line, the text, a NUL */
     size_t count;
-    int brace_line;      /* of the section's '{'; 0 at the top level */
-    const char *section; /* the name that starts a section here; NULL: there is none */
+    int brace_line;      /* line of the section's '{', or 0 at the top level */
+    const char *section; /* the keyword that starts a section in this scope, or NULL */
 };
 
 static void scope_init(struct scope *scope, const struct setting_table *table, void *config, int brace_line)

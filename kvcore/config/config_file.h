@@ -18,8 +18,8 @@ struct config_hint {
 
 struct config_schema {
     const struct setting_table *table; /* with at most one SETTING_SECTION row */
-    const char *manual;                /* which syntax errors refer to: "kvcored.conf(5)" */
-    const struct config_hint *hints;   /* ends with a row without a name; may be NULL */
+    const char *manual;                /* the manual page that syntax errors cite, such as "kvcored.conf(5)" */
+    const struct config_hint *hints;   /* terminated by a row without a name; may be NULL */
 };
 
 /* Applies the top-level values in the order of the table, then the sections in the order of the file. Stops at the

@@ -113,7 +113,7 @@ bool config_lexer_accept(struct config_lexer *lexer, const char *punctuation)
     return true;
 }
 
-/* Does the text start with NAME = or NAME += ? */
+/* Returns whether the text starts with "NAME =" or "NAME +=". */
 static bool is_assignment(const char *text)
 {
     size_t len = strspn(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-");
@@ -244,7 +244,7 @@ int config_lexer_read_name(struct config_lexer *lexer, struct errmsg *errmsg)
     return errmsg_set(errmsg, -EINVAL, "expected the name of a setting, not '%c'", first);
 }
 
-/* Detects the usual mistakes around the unquoted value from `text` to `end`. NULL: there is none. */
+/* Returns an error message for a common mistake around the unquoted value from `text` to `end`, or NULL. */
 static const char *find_mistake(const char *text, const char *end, enum config_position position)
 {
     const char *after = skip_spaces(end);

@@ -26,13 +26,13 @@ enum config_position { CONFIG_AT_TOP, CONFIG_IN_LIST, CONFIG_IN_SECTION, CONFIG_
 struct config_lexer {
     struct buf text;   /* the whole file, with a terminating NUL */
     const char *next;  /* the first byte that has not been consumed */
-    const char *start; /* of the token that was last read or examined */
-    int line;          /* of `start` */
+    const char *start; /* start of the token that was last read or examined */
+    int line;          /* line number of `start` */
     struct buf token;  /* the last name or value, decoded, with a terminating NUL */
     bool after_punctuation;
 };
 
-/* Reads a file, or a pipe to its end. On failure there is nothing to close. */
+/* Reads a whole file or pipe. On failure there is nothing to close. */
 int config_lexer_open(struct config_lexer *lexer, const char *path, struct errmsg *errmsg);
 void config_lexer_close(struct config_lexer *lexer);
 
@@ -45,12 +45,12 @@ bool config_lexer_next_statement(struct config_lexer *lexer);
 /* Consumes the next token if it is this punctuation. */
 bool config_lexer_accept(struct config_lexer *lexer, const char *punctuation);
 
-/* Call after '='. Is the value omitted, so that the end of the file follows, or a setting or a `section` (may be NULL)
- * on a later line? On the same line, c2VjcmV0= is a value although it looks like a setting. */
+/* Returns whether the value after '=' is omitted: the file ends, or a later line starts with a setting or with
+ * `section` (may be NULL). On the same line, c2VjcmV0= is a value although it looks like a setting. */
 bool config_lexer_value_is_omitted(const struct config_lexer *lexer, const char *section);
 
-/* Each reads the next token into lexer->token, with quotes removed and escapes and ${VARIABLES} replaced. -EINVAL: the
- * token is missing, or probably does not mean what its author intended; the message has no location. -ENOMEM. */
+/* Read the next token into lexer->token, removing quotes and expanding escapes and ${VARIABLES}. Return -ENOMEM, or
+ * -EINVAL if the token is missing or is a likely mistake. The error message does not include the location. */
 int config_lexer_read_name(struct config_lexer *lexer, struct errmsg *errmsg);
 int config_lexer_read_value(struct config_lexer *lexer, enum config_position position, struct errmsg *errmsg);
 

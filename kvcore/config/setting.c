@@ -283,7 +283,7 @@ const char *setting_placeholder(const struct setting *setting)
     return setting->placeholder ? setting->placeholder : types[setting->type].placeholder;
 }
 
-/* "": the help text has to describe the default, if there is one. */
+/* Returns the default as text, or "" if the help text has to describe it. */
 static const char *format_default(const struct setting *setting, char number[NUMBER_TEXT_BYTES])
 {
     if (setting->initial_text)

@@ -38,7 +38,7 @@ enum setting_flag {
     SETTING_FILE_ONLY = 1 << 0,  /* has no command-line option */
     SETTING_POSITIONAL = 1 << 1, /* is the argument of the command line, not an option */
     SETTING_SWITCH = 1 << 2,     /* the option takes no value, and means yes */
-    SETTING_READS_FILE = 1 << 3, /* the value names a file that is read at once, so a failure is not a usage error */
+    SETTING_READS_FILE = 1 << 3, /* the value names a file that is read immediately; a failure is not a usage error */
     SETTING_NEEDS_UNIT = 1 << 4, /* a duration that rejects a bare number */
 };
 
@@ -55,19 +55,19 @@ struct setting_input {
 struct setting {
     const char *name;
     enum setting_type type;
-    size_t offset, bytes;          /* of the field; for a list, `bytes` is the size of one element */
-    size_t count_offset, capacity; /* of a list; capacity 0: the setting has a single value */
-    uint64_t min, max;             /* of a number, size or duration; max 0: the field is 64 bits wide and unbounded */
+    size_t offset, bytes;          /* location of the field; for a list, `bytes` is the size of one element */
+    size_t count_offset, capacity; /* for a list; capacity is 0 if the setting has a single value */
+    uint64_t min, max;             /* range of a number, size or duration; max 0 means an unbounded 64-bit field */
     uint64_t initial;              /* the default of a number, size, duration or enum */
-    const char *initial_text;      /* the default of other types; NULL: zero bytes */
-    const char *const *choices;    /* ends with NULL; a choice "" cannot be written, and stands for "not set" */
-    int default_port;              /* of an address */
+    const char *initial_text;      /* the default of other types; if NULL, the field stays zeroed */
+    const char *const *choices;    /* NULL-terminated; the choice "" cannot be written, and means "not set" */
+    int default_port;              /* for an address without a port */
     const struct setting_table *table;
     /* Replaces the type's parser, and may call it (setting_parse). For a section, parses the title. */
     int (*parse)(const struct setting_input *input, struct errmsg *errmsg);
     unsigned flags;
-    char letter;             /* the short option; 0: none */
-    const char *placeholder; /* for the value in --help; NULL: the type's own */
+    char letter;             /* the short option, or 0 */
+    const char *placeholder; /* names the value in --help; NULL selects the type's default */
     const char *help;        /* --help appends the choices and the default */
 };
 
@@ -94,14 +94,14 @@ struct setting_ref {
  * the caller only reads the rows. */
 size_t settings_list(const struct setting_table *table, void *config, struct setting_ref ret_refs[SETTINGS_MAX]);
 
-/* NULL: the table has no such setting. */
+/* Returns the setting with this name, or NULL. */
 const struct setting *settings_find(const struct setting_table *table, const char *name);
 
 /* Applies the defaults to a zeroed struct. */
 void settings_set_defaults(const struct setting_table *table, void *config);
 
-/* Sets a setting from text, or appends to a list. -EINVAL for an invalid value or an unknown name; a setting that reads
- * a file can fail with other codes. On failure the setting keeps its value. */
+/* Set a setting from text, or append to a list. Return -EINVAL for an invalid value or an unknown name; a setting that
+ * reads a file can fail with other codes. On failure the setting keeps its value. */
 int settings_set(const struct setting_table *table, void *config, const char *name, const char *text,
                  struct errmsg *errmsg);
 int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *errmsg);
@@ -109,13 +109,13 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
 /* Empties a list. Leaves other settings unchanged. */
 void setting_clear_list(const struct setting_ref *ref);
 
-/* The last element of a list that is not empty. */
+/* Returns the last element of a non-empty list. */
 void *setting_last_element(const struct setting_ref *ref);
 
-/* The parser of the setting's type, for `parse` functions that only add a rule to it. */
+/* Runs the default parser for the setting's type, for `parse` functions that only add a rule to it. */
 int setting_parse(const struct setting_input *input, struct errmsg *errmsg);
 
-/* The name of the setting's value in --help, such as "SIZE". NULL for a switch. */
+/* Returns the name of the setting's value in --help, such as "SIZE", or NULL for a switch. */
 const char *setting_placeholder(const struct setting *setting);
 
 /* Writes the help text, followed by the choices and the default. */

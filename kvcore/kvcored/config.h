@@ -16,23 +16,23 @@ enum { REPLICA_OF_BYTES = ADDRESS_NODES_MAX * MEMBER_ADDRESS_BYTES };
 struct config {
     struct address listen[LISTEN_MAX];
     unsigned listen_count;
-    char unix_path[4096]; /* "": none */
-    char dir[4096];       /* "": none */
+    char unix_path[4096]; /* "" if not set */
+    char dir[4096];       /* "" if not set */
     struct auth_config auth;
     uint32_t connections_max;
     struct store_config store;
     uint32_t lease_ms;
-    uint64_t history_bytes;              /* 0: no history is kept */
-    char replica_of[REPLICA_OF_BYTES];   /* HOST:PORT of members of a shard, separated by commas; "": none */
+    uint64_t history_bytes;              /* 0 disables the history */
+    char replica_of[REPLICA_OF_BYTES];   /* comma-separated HOST:PORT of a shard's members, or "" */
     bool sub_replica;                    /* replicate from exactly that node, without joining its shard */
-    char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT at which peers reach this node; "": the address that they see */
+    char announce[MEMBER_ADDRESS_BYTES]; /* HOST:PORT at which peers reach this node; "" to use the observed address */
     uint32_t min_in_sync;                /* a primary rejects writes while fewer members are in sync */
     uint32_t replica_timeout_ms;         /* a replica without progress for this long leaves the in-sync set */
-    uint32_t primary_lease_ms;           /* 0: the same as replica_timeout_ms */
-    uint32_t priority;                   /* in a failover the lowest is promoted first; 0: never promoted */
-    char sentinel[4096];                 /* the configuration file of a sentinel to run inside the node; "": none */
-    int sentinel_port;                   /* of a sentinel that `kv cluster` starts; 0: the default */
-    int announce_sentinel_port;          /* at which other hosts reach that sentinel; 0: the port that it listens on */
+    uint32_t primary_lease_ms;           /* 0 means replica_timeout_ms */
+    uint32_t priority;                   /* a failover promotes the lowest first; 0 is never promoted */
+    char sentinel[4096];                 /* configuration file of a sentinel hosted by this node, or "" */
+    int sentinel_port;                   /* port of a sentinel that `kv cluster` starts; 0 for the default */
+    int announce_sentinel_port;          /* port at which other hosts reach that sentinel; 0 for its listening port */
     bool restored;                       /* a copied data directory may serve the slots of its cluster's shard */
     enum log_level log_level;
 };
@@ -46,8 +46,8 @@ void config_init(struct config *config);
  * names an address or a socket. May exit: see command_line_parse. */
 void config_load(struct config *config, int argc, char **argv);
 
-/* May a node run with these settings? -EACCES: other hosts could reach it without a password. -EINVAL: the settings are
- * inconsistent, or the node could not be a member of the shard that they name. */
+/* Validates the settings as a whole. Returns -EACCES if other hosts could reach the node without a password, or -EINVAL
+ * if the settings are inconsistent or the node could not be a member of the shard that they name. */
 int config_check(const struct config *config, struct errmsg *errmsg);
 
 #endif

@@ -1,7 +1,7 @@
-/* kvcored: a store node. Reads its options, makes the engine and the server, says that it is ready, and runs the loop
- * until SIGTERM, SIGINT or SIGHUP, which close everything in order.
+/* kvcored, the store node. Parses its settings, opens the engine and the server, prints the ready line, and runs the
+ * event loop until SIGTERM, SIGINT or SIGHUP triggers an orderly shutdown.
  *
- * Exit status: 0 stopped as asked; 1 could not start; 2 usage.
+ * Exit status: 0 after a clean shutdown, 1 after a failure, 2 for a usage error.
  */
 #include "kvcore/auth/auth.h"
 #include "kvcore/base/error.h"
@@ -29,14 +29,14 @@ struct daemon {
     uv_loop_t loop;
     struct engine engine;
     struct server *server;
-    struct replication membership;
-    struct migrator_io *courier; /* NULL: there is none yet */
-    int port;                    /* the first on which the server listens */
+    struct replication replication;
+    struct migrator_io *migrator; /* NULL until the data is loaded */
+    int port;                     /* the first TCP port that the server listens on */
     struct shutdown_signals signals;
-    struct hosted_sentinel *duty;
-    struct login login; /* at other nodes and sentinels */
-    struct buf ready;   /* the addresses that the server listens on, until they are logged */
-    /* A copy of the listeners' addresses, because the membership outlives the server. */
+    struct hosted_sentinel *sentinel;
+    struct login login; /* credentials for connections to other nodes and sentinels */
+    struct buf ready;   /* listening addresses, kept until the ready line is printed */
+    /* A copy of the listeners' addresses, because replication outlives the server. */
     union socket_address bound[LISTEN_MAX];
     bool stopping;
     int exit_code;
@@ -44,64 +44,62 @@ struct daemon {
 
 static void on_engine_closed(void *user) { (void)user; }
 
-static void on_membership_closed(void *user)
+static void on_replication_closed(void *user)
 {
     struct daemon *daemon = user;
     engine_close(&daemon->engine, on_engine_closed, daemon);
 }
 
-static void on_courier_closed(void *user)
+static void on_migrator_closed(void *user)
 {
     struct daemon *daemon = user;
-    replication_close(&daemon->membership, on_membership_closed, daemon);
+    replication_close(&daemon->replication, on_replication_closed, daemon);
 }
 
 static void on_server_closed(void *user)
 {
     struct daemon *daemon = user;
-    migrator_io_free(daemon->courier, on_courier_closed, daemon);
+    migrator_io_free(daemon->migrator, on_migrator_closed, daemon);
 }
 
-/* Closes everything in order. The loop ends when that is done. */
+/* Starts the shutdown, which closes the components in order. The loop exits when it is complete. */
 static void stop(struct daemon *daemon)
 {
     shutdown_signals_close(&daemon->signals);
-    hosted_sentinel_close(daemon->duty);
+    hosted_sentinel_close(daemon->sentinel);
     server_free(daemon->server, on_server_closed, daemon);
 }
 
-static void on_handed(void *user) { stop(user); }
+static void on_switchover_done(void *user) { stop(user); }
 
 static void on_signal(void *user)
 {
     struct daemon *daemon = user;
     if (engine_is_loading(&daemon->engine))
-        exit(0); /* loading cannot be aborted, and changes nothing on the disk */
+        exit(0); /* loading cannot be aborted, and does not modify the disk */
     if (daemon->stopping)
         return;
     daemon->stopping = true;
-    replication_switch_over(&daemon->membership, on_handed, daemon);
+    replication_switch_over(&daemon->replication, on_switchover_done, daemon);
 }
 
-/* Listens on all addresses, and writes them to `ready` as a client would name them. */
-static int listen_everywhere(struct daemon *daemon, const struct config *config, struct buf *ready,
-                             struct errmsg *errmsg)
+/* Listens on all configured addresses, and appends their URLs to `ready`. */
+static int start_listeners(struct daemon *daemon, const struct config *config, struct buf *ready, struct errmsg *errmsg)
 {
     char socket_path[sizeof config->dir + 16];
     struct listeners *listeners = server_listeners(daemon->server);
     int rc = listeners_add_all(listeners, config->listen, config->listen_count, config->unix_path,
                                auth_config_scheme(&config->auth), ready, errmsg);
     daemon->port = socket_address_port(&listeners->bound[0]);
-    if (rc == 0 && config->dir[0]) { /* some file systems have no sockets */
+    if (rc == 0 && config->dir[0]) { /* not fatal: some file systems do not support sockets */
         snprintf(socket_path, sizeof socket_path, "%s/%s", config->dir, DATADIR_SOCKET);
         if (listeners_add_unix(listeners, socket_path, errmsg) < 0)
-            log_warning("`kv -s %s` does not work, only the addresses of the ready line do: %s", config->dir,
-                        errmsg->text);
+            log_warning("`kv -s %s` will not work; use an address from the ready line: %s", config->dir, errmsg->text);
     }
     return rc;
 }
 
-static void say_ready(struct daemon *daemon)
+static void announce_ready(struct daemon *daemon)
 {
     server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
     printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
@@ -109,25 +107,25 @@ static void say_ready(struct daemon *daemon)
     buf_close(&daemon->ready);
 }
 
-static void on_loaded(void *user, int rc, const char *why)
+static void on_loaded(void *user, int rc, const char *error)
 {
     struct daemon *daemon = user;
     struct errmsg errmsg = {0};
     if (rc == 0)
-        say_ready(daemon);
+        announce_ready(daemon);
     if (rc == 0)
-        rc = replication_start(&daemon->membership, &errmsg);
-    if (rc == 0 && (rc = migrator_io_new(&daemon->membership, &daemon->courier)) < 0)
+        rc = replication_start(&daemon->replication, &errmsg);
+    if (rc == 0 && (rc = migrator_io_new(&daemon->replication, &daemon->migrator)) < 0)
         errmsg_set(&errmsg, rc, "%s", error_text(rc));
     if (rc == 0)
         return;
-    fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : why);
+    fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error);
     daemon->exit_code = 1;
     stop(daemon);
 }
 
-/* Lets the node run a sentinel. */
-static int open_duty(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
+/* Enables the node to host a sentinel. */
+static int open_hosted_sentinel(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
     const struct hosted_sentinel_options options = {.settings = config->sentinel,
                                                     .dir = config->dir,
@@ -139,22 +137,22 @@ static int open_duty(struct daemon *daemon, const struct config *config, struct 
                                                     .announced_port = config->announce_sentinel_port,
                                                     .votes_are_stale =
                                                         !config->restored && engine_is_copied(&daemon->engine),
-                                                    .other = &daemon->membership.service};
-    int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->duty, errmsg);
+                                                    .other = &daemon->replication.service};
+    int rc = hosted_sentinel_new(&daemon->loop, &options, &daemon->sentinel, errmsg);
     if (rc == 0)
-        server_use_service(daemon->server, hosted_sentinel_service(daemon->duty));
+        server_use_service(daemon->server, hosted_sentinel_service(daemon->sentinel));
     return rc;
 }
 
-/* Listens while the data are still being loaded. Clients are told the progress. */
+/* Starts listening before the data is loaded, so that clients can see the loading progress. */
 static int serve(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
-    int rc = listen_everywhere(daemon, config, &daemon->ready, errmsg);
-    daemon->membership.options.port = daemon->port;
+    int rc = start_listeners(daemon, config, &daemon->ready, errmsg);
+    daemon->replication.options.port = daemon->port;
     memcpy(daemon->bound, server_listeners(daemon->server)->bound, sizeof daemon->bound);
-    daemon->membership.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
+    daemon->replication.options.listens = (struct listen_addresses){daemon->bound, config->listen_count};
     if (rc == 0)
-        rc = open_duty(daemon, config, errmsg);
+        rc = open_hosted_sentinel(daemon, config, errmsg);
     if (rc == 0)
         rc = shutdown_signals_start(&daemon->signals, &daemon->loop, on_signal, daemon);
     if (rc == 0 && !engine_load(&daemon->engine, on_loaded, daemon))
@@ -162,25 +160,24 @@ static int serve(struct daemon *daemon, const struct config *config, struct errm
     return rc;
 }
 
-/* Says where the data are, before the store's files are made there. */
-static void tell_directory(const char *dir)
+/* Logs a missing or suspicious data directory. Must run before the store creates its files there. */
+static void log_data_directory(const char *dir)
 {
     char name[NAME_MAX + 1];
     if (!dir)
         log_info("in memory only: there is no data directory (--dir)");
     else if (datadir_is_foreign(dir, name, sizeof name))
-        log_warning(
-            "'%s' was no store, and holds other files ('%s'), which the store's own files now lie among; if that "
-            "is a mistake, stop kvcored and name an empty directory or a new one",
-            dir, name);
+        log_warning("'%s' was not a data directory and holds other files ('%s'); the store's files are created next to "
+                    "them. If that is a mistake, stop kvcored and use an empty or new directory",
+                    dir, name);
 }
 
-static void rest(void *server, bool rests) { server_pause_requests(server, rests); }
+static void pause_clients(void *server, bool paused) { server_pause_requests(server, paused); }
 static void close_clients(void *server) { server_close_clients(server); }
-static void lease_back(void *server) { server_lease_restored(server); }
+static void on_lease_renewed(void *server) { server_lease_restored(server); }
 static void use_lease(void *server, bool (*holds)(void *user), void *user) { server_use_lease(server, holds, user); }
 
-static void on_membership_error(void *user, const char *text)
+static void on_replication_error(void *user, const char *text)
 {
     struct daemon *daemon = user;
     fprintf(stderr, "kvcored: %s\n", text);
@@ -190,11 +187,11 @@ static void on_membership_error(void *user, const char *text)
     daemon->stopping = true;
 }
 
-/* Lets the node be, or become, a member of a shard. */
-static int open_membership(struct daemon *daemon, const struct config *config)
+/* Opens replication, which lets the node be or become a member of a shard. */
+static int open_replication(struct daemon *daemon, const struct config *config)
 {
-    const struct replication_server server = {daemon->server,      rest,  close_clients, use_lease, lease_back,
-                                              on_membership_error, daemon};
+    const struct replication_server server = {daemon->server,   pause_clients,        close_clients, use_lease,
+                                              on_lease_renewed, on_replication_error, daemon};
     uint32_t lease_ms = config->primary_lease_ms ? config->primary_lease_ms : config->replica_timeout_ms;
     const struct replication_options options = {
         .replica_of = config->replica_of,
@@ -205,13 +202,13 @@ static int open_membership(struct daemon *daemon, const struct config *config)
         .min_in_sync = config->min_in_sync,
         .priority = config->priority,
         .times = {.lease_ms = lease_ms, .timeout_ms = config->replica_timeout_ms}};
-    int rc = replication_open(&daemon->membership, &daemon->loop, &daemon->engine, &server, &options);
+    int rc = replication_open(&daemon->replication, &daemon->loop, &daemon->engine, &server, &options);
     if (rc == 0)
-        server_use_service(daemon->server, &daemon->membership.service);
+        server_use_service(daemon->server, &daemon->replication.service);
     return rc;
 }
 
-/* After a failure, everything that was opened is closed when the loop has run. */
+/* After a failure, the caller must still run the loop to close what was opened. */
 static int start(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
@@ -226,7 +223,7 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
     int rc = auth_config_login(&config->auth, &daemon->login, errmsg);
     if (rc < 0)
         return rc;
-    tell_directory(engine.dir);
+    log_data_directory(engine.dir);
     rc = engine_open(&daemon->engine, &daemon->loop, &engine, errmsg);
     if (rc < 0)
         return rc;
@@ -237,9 +234,9 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
     }
     rc = server_configure_auth(daemon->server, &config->auth, errmsg);
     if (rc == 0)
-        rc = open_membership(daemon, config);
+        rc = open_replication(daemon, config);
     if (rc < 0) {
-        server_free(daemon->server, on_membership_closed, daemon);
+        server_free(daemon->server, on_replication_closed, daemon);
         return rc;
     }
     rc = serve(daemon, config, errmsg);
@@ -269,7 +266,7 @@ int main(int argc, char **argv)
     if (started < 0)
         fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
-    hosted_sentinel_free(daemon.duty); /* last: a hand-over may have needed the sentinel */
+    hosted_sentinel_free(daemon.sentinel); /* last, because a switchover may have needed the sentinel */
     tls_free(daemon.login.tls);
     rc = uv_loop_close(&daemon.loop);
     if (started < 0)

@@ -115,7 +115,7 @@ static const char *argument_name(char letter)
     case 'n':
     case 'N':
     case 'P':
-        return "node";
+        return "inode";
     case 't':
         return "target";
     case 'v':

@@ -114,7 +114,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     mkdir "$T/data"
     touch "$T/data/report.txt"
     start_server --dir "$T/data"
-    grep -q "warning: '$T/data' was no store, and holds other files ('report.txt')" "$T/server.log"
+    grep -q "warning: '$T/data' was not a data directory and holds other files ('report.txt')" "$T/server.log"
     stop_server
     : >"$T/server.log"
     start_server --dir "$T/data"

@@ -262,22 +262,22 @@ static const struct {
          -EINVAL, "set: argument 2 (value) is missing"),
     CASE("\xa3"
          "set\x90",
-         -EINVAL, "set: argument 1 (node) is missing"),
+         -EINVAL, "set: argument 1 (inode) is missing"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\xa1w",
          -EINVAL, "set: 3 arguments, at most 2"),
     CASE("\xa3"
          "get\x91\xff",
          -EINVAL,
-         "get: argument 1 (node) must be a key (str or bin), an id (uint) or [directory id, name], not a negative "
+         "get: argument 1 (inode) must be a key (str or bin), an id (uint) or [directory id, name], not a negative "
          "integer"),
     CASE("\xa3"
          "get\x91\x91\x01",
          -EINVAL,
-         "get: argument 1 (node) must be a key (str or bin), an id (uint) or [directory id, name], not an array"),
+         "get: argument 1 (inode) must be a key (str or bin), an id (uint) or [directory id, name], not an array"),
     CASE("\xa3"
          "del\x90",
-         -EINVAL, "del: argument 1 (node) is missing"),
+         -EINVAL, "del: argument 1 (inode) is missing"),
     CASE("\xa4"
          "mset\x91\xa1k",
          -EINVAL, "mset: argument 2 (value) is missing"),
@@ -287,7 +287,7 @@ static const struct {
     CASE("\xa4"
          "mget\x92\xa1k\xc3",
          -EINVAL,
-         "mget: argument 2 (node) must be a key (str or bin), an id (uint) or [directory id, name], not a boolean"),
+         "mget: argument 2 (inode) must be a key (str or bin), an id (uint) or [directory id, name], not a boolean"),
     CASE("\xa4"
          "read\x93\x01\xff\x01",
          -EINVAL, "read: argument 2 (offset) must be a non-negative integer, not a negative integer"),
@@ -300,7 +300,7 @@ static const struct {
     CASE("\xa3"
          "get\x91\xcb\x43\x40\x00\x00\x00\x00\x00\x00", /* 2^53 */
          -EINVAL,
-         "get: argument 1 (node) must be a key (str or bin), an id (uint) or [directory id, name], not a float, which "
+         "get: argument 1 (inode) must be a key (str or bin), an id (uint) or [directory id, name], not a float, which "
          "may be rounded at this size"),
     CASE("\xa3"
          "set\x93\xa1k\xa1v\x81\xa3"
