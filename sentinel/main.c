@@ -17,7 +17,7 @@
 
 const char *argp_program_version = "kvsentinel " KVFS_VERSION;
 
-struct daemon {
+struct kvsentinel {
     uv_loop_t loop;
     struct settings settings;
     struct sentinel *sentinel;
@@ -60,12 +60,12 @@ static const char *read_command_line(int argc, char **argv)
 
 static void stop(void *user)
 {
-    struct daemon *daemon = user;
+    struct kvsentinel *daemon = user;
     shutdown_signals_close(&daemon->signals);
     sentinel_free(daemon->sentinel);
 }
 
-static int start(struct daemon *daemon, struct errmsg *errmsg)
+static int start(struct kvsentinel *daemon, struct errmsg *errmsg)
 {
     const struct settings *settings = &daemon->settings;
     int rc = sentinel_new(&daemon->loop, settings, settings->etcd_count ? etcd_registers_new : paxos_uv_registers_new,
@@ -86,7 +86,7 @@ static int start(struct daemon *daemon, struct errmsg *errmsg)
 
 int main(int argc, char **argv)
 {
-    static struct daemon daemon;
+    static struct kvsentinel daemon;
     struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
     settings_init(&daemon.settings);

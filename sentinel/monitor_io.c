@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 /* A status request in flight to a node. */
-struct node_probe {
+struct status_rpc {
     struct monitor_io *io;
     uint64_t epoch;
     char address[MEMBER_ADDRESS_BYTES];
@@ -26,7 +26,7 @@ void monitor_io_wake(struct monitor_io *io)
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
 /* If nodes have swapped addresses, a member of one shard replies to the monitor of another. */
-static void report_to_own_monitor(const struct node_probe *probe, const struct member_status *status)
+static void report_to_own_monitor(const struct status_rpc *probe, const struct member_status *status)
 {
     const struct sentinel_group *group = &status->membership.group;
     if (!group->registers_id || strcmp(group->name, probe->io->settings.name) == 0)
@@ -38,7 +38,7 @@ static void report_to_own_monitor(const struct node_probe *probe, const struct m
 
 static void on_status(void *user, const struct kv_reply *reply)
 {
-    struct node_probe *probe = user;
+    struct status_rpc *probe = user;
     struct monitor *monitor = &probe->io->monitor;
     struct monitor_node *node;
     struct member_status status;
@@ -57,14 +57,14 @@ static void on_status(void *user, const struct kv_reply *reply)
 static void probe_node(struct monitor_io *io, uint32_t at)
 {
     const char *address = io->monitor.nodes[at].address;
-    struct node_probe *probe = malloc(sizeof *probe);
+    struct status_rpc *probe = malloc(sizeof *probe);
     struct status_request query;
     struct buf bytes = {0};
     monitor_build_request(&io->monitor, at, &query);
     int rc = probe ? status_request_encode(&bytes, &query) : -ENOMEM;
     if (rc == 0) {
         const struct kv_request request = {.op = KV_OP_MEMBER, .value = buf_bytes(&bytes)};
-        *probe = (struct node_probe){.io = io, .epoch = query.epoch};
+        *probe = (struct status_rpc){.io = io, .epoch = query.epoch};
         memcpy(probe->address, address, sizeof probe->address);
         rc = peers_call(&io->sentinel->peers, address, &request, MONITOR_TIMEOUT_MS, on_status, probe);
     }

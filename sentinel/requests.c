@@ -168,19 +168,19 @@ static void on_hello(struct sentinel_conn *client, const struct message *message
 
 /* --- the registers ------------------------------------------------------------------------------------------------ */
 
-static struct pending *pending_new(struct sentinel_conn *client, uint32_t id)
+static struct pending_reply *pending_new(struct sentinel_conn *client, uint32_t id)
 {
-    struct pending *pending = malloc(sizeof *pending);
+    struct pending_reply *pending = malloc(sizeof *pending);
     if (!pending) {
         send_error(client, id, -ENOMEM, NULL);
         return NULL;
     }
-    *pending = (struct pending){.client = client, .id = id};
-    LIST_INSERT_HEAD(&client->pending_requests, pending, list);
+    *pending = (struct pending_reply){.client = client, .id = id};
+    LIST_INSERT_HEAD(&client->pending_replies, pending, list);
     return pending;
 }
 
-static void pending_free(struct pending *pending)
+static void pending_free(struct pending_reply *pending)
 {
     if (pending->client)
         LIST_REMOVE(pending, list);
@@ -191,7 +191,7 @@ static void pending_free(struct pending *pending)
  * unresponsive. */
 static void on_value(void *user, int rc, const struct register_value *value, const char *reason)
 {
-    struct pending *pending = user;
+    struct pending_reply *pending = user;
     struct buf bytes = {0};
     if (pending->client && rc < 0)
         send_error(pending->client, pending->id, KV_BUSY, reason);
@@ -219,7 +219,7 @@ static void on_register(struct sentinel_conn *client, const struct message *mess
 {
     struct registers *registers = client->sentinel->registers;
     struct register_request request;
-    struct pending *pending;
+    struct pending_reply *pending;
     if (register_request_decode(message->request.value, &request) < 0) {
         send_error(client, message->id, -EPROTO, "register: the request is not valid, or of another version of kvfs");
     } else if (request.registers_id && request.registers_id != registers->id) {
@@ -239,7 +239,7 @@ static void on_register(struct sentinel_conn *client, const struct message *mess
 
 static void on_changed(void *user, int rc, const char *text)
 {
-    struct pending *pending = user;
+    struct pending_reply *pending = user;
     if (pending->client && rc == 0)
         sentinel_peers_sync_list(pending->client->sentinel);
     if (pending->client && rc < 0)
@@ -255,7 +255,7 @@ static void on_change_members(struct sentinel_conn *client, const struct message
     struct bytes name = message->request.name;
     char given[MEMBER_ADDRESS_BYTES + 1], address[MEMBER_ADDRESS_BYTES];
     struct errmsg errmsg;
-    struct pending *pending = pending_new(client, message->id);
+    struct pending_reply *pending = pending_new(client, message->id);
     if (!pending)
         return;
     snprintf(given, sizeof given, "%.*s", (int)name.len, name.len ? name.data : "");
@@ -355,11 +355,11 @@ void requests_on_message(struct conn *conn, const struct message *message)
     struct sentinel_conn *client = conn->owner;
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
-    else if (!auth_filter(&client->visitor, message) || message->type == MESSAGE_NOTIFICATION)
+    else if (!auth_filter(&client->auth, message) || message->type == MESSAGE_NOTIFICATION)
         return;
     else if (message->error)
         send_error(client, message->id, message->error, message->text);
-    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_is_admin(&client->visitor))
+    else if (kv_op_info(message->request.op)->flags & KV_OP_S && !auth_is_admin(&client->auth))
         send_error(client, message->id, -EACCES,
                    "a sentinel only redirects users to the primary; all other requests need admin=/");
     else

@@ -43,9 +43,9 @@ static void finish_if_closed(struct sentinel *sentinel)
 {
     if (!sentinel->closing || sentinel->open || sentinel->listeners.open)
         return;
-    auth_free(sentinel->door);
+    auth_free(sentinel->auth);
     tls_free(sentinel->login.tls);
-    conn_group_close(&sentinel->hub);
+    conn_group_close(&sentinel->conns);
     buf_close(&sentinel->addresses);
     buf_close(&sentinel->rows);
     buf_close(&sentinel->text);
@@ -102,9 +102,9 @@ static void on_client_closed(struct conn *conn, int error)
 {
     struct sentinel_conn *client = conn->owner;
     struct sentinel *sentinel = client->sentinel;
-    struct pending *pending;
-    auth_conn_close(&client->visitor, error);
-    LIST_FOREACH(pending, &client->pending_requests, list)
+    struct pending_reply *pending;
+    auth_conn_close(&client->auth, error);
+    LIST_FOREACH(pending, &client->pending_replies, list)
         pending->client = NULL;
     LIST_REMOVE(client, list);
     sentinel->client_count--;
@@ -118,7 +118,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 {
     struct sentinel *sentinel = sentinel_of(listeners);
     struct sentinel_conn *client = calloc(1, sizeof *client);
-    if (!client || conn_init(&client->conn, &sentinel->hub, unix_socket, &client_handler, client) < 0) {
+    if (!client || conn_init(&client->conn, &sentinel->conns, unix_socket, &client_handler, client) < 0) {
         free(client);
         return -ENOMEM;
     }
@@ -127,7 +127,7 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     sentinel->open++;
     sentinel->client_count++;
     /* A shorter keepalive than a node's: a client that was partitioned reconnects, and never closes this connection. */
-    if (auth_accept(sentinel->door, &client->visitor, &client->conn, listener, sentinel->client_count,
+    if (auth_accept(sentinel->auth, &client->auth, &client->conn, listener, sentinel->client_count,
                     CONNECTIONS_DEFAULT))
         uv_tcp_keepalive(&client->conn.tcp, 1, KEEPALIVE_S);
     return 0;
@@ -137,12 +137,12 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
 
 static int start(struct sentinel *sentinel, sentinel_registers_new *registers_new, struct errmsg *errmsg)
 {
-    static const struct auth_events door_events = {.server_kind = "sentinel"};
+    static const struct auth_events auth_events = {.server_kind = "sentinel"};
     const struct settings *settings = sentinel->settings;
     sentinel->id = random_nonzero();
-    int rc = auth_new(sentinel->loop, &door_events, sentinel, &sentinel->door);
+    int rc = auth_new(sentinel->loop, &auth_events, sentinel, &sentinel->auth);
     if (rc == 0)
-        rc = auth_configure(sentinel->door, &settings->auth, errmsg);
+        rc = auth_configure(sentinel->auth, &settings->auth, errmsg);
     if (rc == 0)
         rc = listeners_add_all(&sentinel->listeners, settings->listen, settings->listen_count, "",
                                auth_config_scheme(&settings->auth), &sentinel->addresses, errmsg);
@@ -162,17 +162,17 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
 {
     errmsg_set(errmsg, -ENOMEM, "the sentinel cannot start: %s", error_text(-ENOMEM));
     struct sentinel *sentinel = calloc(1, sizeof *sentinel);
-    int rc = sentinel ? conn_group_init(&sentinel->hub, loop) : -ENOMEM;
+    int rc = sentinel ? conn_group_init(&sentinel->conns, loop) : -ENOMEM;
     if (rc < 0)
         goto err_memory;
     rc = auth_config_login(&settings->auth, &sentinel->login, errmsg);
     if (rc == 0)
         rc = peers_open(&sentinel->peers, loop, "kvsentinel", &sentinel->login);
     if (rc < 0)
-        goto err_hub;
+        goto err_conns;
     sentinel->loop = loop;
     sentinel->settings = settings;
-    sentinel->hub.input_bytes_max = INPUT_BYTES_MAX;
+    sentinel->conns.input_bytes_max = INPUT_BYTES_MAX;
     sentinel->listeners =
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
     uv_timer_init(loop, &sentinel->ping_timer);
@@ -184,9 +184,9 @@ int sentinel_new(uv_loop_t *loop, const struct settings *settings, sentinel_regi
         *ret_sentinel = sentinel;
     return rc;
 
-err_hub:
+err_conns:
     tls_free(sentinel->login.tls);
-    conn_group_close(&sentinel->hub);
+    conn_group_close(&sentinel->conns);
 err_memory:
     free(sentinel);
     return rc;

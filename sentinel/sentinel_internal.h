@@ -32,18 +32,18 @@ struct discovery {
 };
 
 /* A client request that is waiting for a register call. */
-struct pending {
+struct pending_reply {
     struct sentinel_conn *client; /* NULL if the connection has closed */
     uint32_t id;
-    LIST_ENTRY(pending) list;
+    LIST_ENTRY(pending_reply) list;
 };
 
 /* An accepted connection. */
 struct sentinel_conn {
     struct conn conn;
     struct sentinel *sentinel;
-    struct auth_conn visitor;
-    LIST_HEAD(, pending) pending_requests;
+    struct auth_conn auth;
+    LIST_HEAD(, pending_reply) pending_replies;
     LIST_ENTRY(sentinel_conn) list;
 };
 
@@ -54,13 +54,13 @@ struct sentinel {
     struct registers *registers;
     struct login login; /* credentials for nodes and other sentinels */
     struct peers peers;
-    struct auth *door;
+    struct auth *auth;
     struct listeners listeners;
     struct buf addresses;
-    struct conn_group hub;
+    struct conn_group conns;
     LIST_HEAD(, sentinel_conn) clients;
     uint32_t client_count;
-    struct sentinel_peers group;
+    struct sentinel_peers peer_table;
     uv_timer_t ping_timer;
     char logged_error[ERROR_TEXT_BYTES]; /* the registers' error that was last logged */
     struct event_log events;

@@ -93,7 +93,7 @@ void sentinel_peers_request_votes(struct monitor_io *io)
     struct vote_request query = {.epoch = io->monitor.membership.config.epoch};
     memcpy(query.name, io->monitor.settings->name, sizeof query.name);
     for (uint32_t i = 0; i < list->count; i++) {
-        const struct sentinel_peer *peer = find_peer(&sentinel->group, list->addresses[i]);
+        const struct sentinel_peer *peer = find_peer(&sentinel->peer_table, list->addresses[i]);
         struct vote_rpc *rpc = peer && peer->is_self ? NULL : malloc(sizeof *rpc);
         if (!rpc)
             continue;
@@ -115,7 +115,7 @@ static void on_ping_reply(void *user, const struct kv_reply *reply)
 {
     struct ping_rpc *call = user;
     struct sentinel *sentinel = call->sentinel;
-    struct sentinel_peer *peer = sentinel->closing ? NULL : find_peer(&sentinel->group, call->address);
+    struct sentinel_peer *peer = sentinel->closing ? NULL : find_peer(&sentinel->peer_table, call->address);
     free(call);
     if (!peer)
         return;
@@ -134,7 +134,7 @@ static void on_ping_reply(void *user, const struct kv_reply *reply)
 static void rebuild_peers(struct sentinel *sentinel)
 {
     const struct sentinel_list *list = &sentinel->registers->sentinels;
-    struct sentinel_peers *all = &sentinel->group, before = *all;
+    struct sentinel_peers *all = &sentinel->peer_table, before = *all;
     all->count = list->count;
     for (uint32_t i = 0; i < list->count; i++) {
         struct sentinel_peer *peer = &all->entries[i], *known = find_peer(&before, list->addresses[i]);
@@ -172,12 +172,12 @@ static void on_ping_timer(uv_timer_t *timer)
 {
     struct sentinel *sentinel = timer->data;
     const struct vote_request query = {0};
-    if (sentinel->group.count) /* skipped at startup, when the registers cannot be ready yet */
+    if (sentinel->peer_table.count) /* skipped at startup, when the registers cannot be ready yet */
         log_register_state(sentinel);
     rebuild_peers(sentinel);
-    uv_timer_start(timer, on_ping_timer, are_healthy(&sentinel->group) ? PING_MS : FAST_PING_MS, 0);
-    for (uint32_t i = 0; i < sentinel->group.count; i++) {
-        struct sentinel_peer *peer = &sentinel->group.entries[i];
+    uv_timer_start(timer, on_ping_timer, are_healthy(&sentinel->peer_table) ? PING_MS : FAST_PING_MS, 0);
+    for (uint32_t i = 0; i < sentinel->peer_table.count; i++) {
+        struct sentinel_peer *peer = &sentinel->peer_table.entries[i];
         struct ping_rpc *call = peer->is_self ? NULL : malloc(sizeof *call);
         if (peer->is_self)
             sentinel_peers_build_reply(sentinel, &query, &peer->reply);
@@ -192,9 +192,9 @@ static void on_ping_timer(uv_timer_t *timer)
 void sentinel_peers_sync_list(struct sentinel *sentinel)
 {
     const struct sentinel_list *list = &sentinel->registers->sentinels;
-    bool is_same = list->count == sentinel->group.count;
+    bool is_same = list->count == sentinel->peer_table.count;
     for (uint32_t i = 0; is_same && i < list->count; i++)
-        is_same = find_peer(&sentinel->group, list->addresses[i]);
+        is_same = find_peer(&sentinel->peer_table, list->addresses[i]);
     if (is_same || sentinel->closing)
         return;
     on_ping_timer(&sentinel->ping_timer);
@@ -203,7 +203,7 @@ void sentinel_peers_sync_list(struct sentinel *sentinel)
 
 void sentinel_peers_start(struct sentinel *sentinel)
 {
-    sentinel->group.are_acceptors = sentinel->registers->ops->serve;
+    sentinel->peer_table.are_acceptors = sentinel->registers->ops->serve;
     sentinel->ping_timer.data = sentinel;
     uv_timer_start(&sentinel->ping_timer, on_ping_timer, 0, 0);
 }

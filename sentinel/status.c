@@ -79,7 +79,7 @@ static void add_sentinel(struct kv_fields *fields, const char *address, const ch
 
 static void add_sentinels(const struct sentinel *sentinel, struct kv_fields *fields)
 {
-    const struct sentinel_peers *all = &sentinel->group;
+    const struct sentinel_peers *all = &sentinel->peer_table;
     bool is_listed = false;
     for (const struct sentinel_peer *peer = all->entries; peer < all->entries + all->count; peer++) {
         const struct sentinel_peer *duplicate = health_check_find_duplicate(all, peer);
@@ -106,7 +106,7 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
     if (request->op == KV_OP_EVENTS)
         event_log_add_rows(&sentinel->events, only ? request->name : bytes_of(""),
                            request->options & KV_OPT_SINCE ? request->offset : 0, fields);
-    bool are_safe = request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->group, fields);
+    bool are_safe = request->op == KV_OP_ADVICE && health_check_sentinels(&sentinel->peer_table, fields);
     for (uint32_t i = 0; i < sentinel->monitor_count; i++) {
         const struct monitor *monitor = &sentinel->monitors[i]->monitor;
         if (only ? monitor != &only->monitor : sentinel->monitors[i]->is_retired || monitor_is_inactive(monitor))
@@ -116,6 +116,6 @@ void status_add_rows(struct sentinel *sentinel, const struct kv_request *request
         else if (request->op == KV_OP_NODES)
             add_nodes(monitor, fields);
         else if (request->op == KV_OP_ADVICE)
-            health_check_shard(monitor, &sentinel->group, are_safe, clock_now_ms(), fields);
+            health_check_shard(monitor, &sentinel->peer_table, are_safe, clock_now_ms(), fields);
     }
 }

@@ -4,13 +4,13 @@
 
 static void count_input(struct lease_queue *queue)
 {
-    queue->hub->input_bytes += queue->requests.bytes - queue->counted_bytes;
+    queue->group->input_bytes += queue->requests.bytes - queue->counted_bytes;
     queue->counted_bytes = queue->requests.bytes;
 }
 
-void lease_queue_init(struct lease_queue *queue, struct conn_group *hub)
+void lease_queue_init(struct lease_queue *queue, struct conn_group *group)
 {
-    *queue = (struct lease_queue){.hub = hub};
+    *queue = (struct lease_queue){.group = group};
     parked_init(&queue->requests);
 }
 

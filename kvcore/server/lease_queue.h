@@ -28,12 +28,12 @@ struct lease_waiter {
 
 struct lease_queue {
     struct parked requests; /* each owner is a struct lease_waiter */
-    struct conn_group *hub;
-    uint64_t counted_bytes; /* the queue's part of hub->input_bytes */
+    struct conn_group *group;
+    uint64_t counted_bytes; /* the queue's part of group->input_bytes */
 };
 
-/* The hub is borrowed. */
-void lease_queue_init(struct lease_queue *queue, struct conn_group *hub);
+/* Borrows `group`. */
+void lease_queue_init(struct lease_queue *queue, struct conn_group *group);
 /* The queue must be empty. */
 void lease_queue_close(struct lease_queue *queue);
 

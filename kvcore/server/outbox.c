@@ -218,11 +218,11 @@ static void on_commit(struct commit_wait *wait, int error)
 
 /* --- adding replies --- */
 
-bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub)
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *group)
 {
-    if (outboxes->check_lease && outboxes->checked_reads != hub->reads) {
+    if (outboxes->check_lease && outboxes->checked_reads != group->reads) {
         outboxes->has_lease = outboxes->check_lease(outboxes->user);
-        outboxes->checked_reads = hub->reads;
+        outboxes->checked_reads = group->reads;
     }
     return !outboxes->check_lease || outboxes->has_lease;
 }

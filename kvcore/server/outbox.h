@@ -3,7 +3,7 @@
  *    written      The encoded reply is already in the connection's output buffer, and its position is recorded. Before
  *                 any output is sent (conn.h), the log is written. If the write fails, each such reply is replaced by
  *                 an error.
- *    replicated   The encoded reply is kept in a reply_queue.h. That queue waits in the commit queue for its first
+ *    replicated   The encoded reply is kept in a struct reply_queue, which waits in the commit queue for its first
  *    synced       reply, and then releases all replies that are ready. Each of the two levels has its own queue,
  *                 because a sync takes longer.
  *    the lease    A primary without a lease must not reply, because it may have been replaced. Replies stay in a
@@ -56,7 +56,7 @@ int outbox_encode(struct buf *out, uint32_t id, struct kv_reply *reply);
 int outbox_add_encoded(struct outbox *outbox, uint32_t id, struct bytes encoded, const struct durability_wait *wait);
 
 /* Returns whether the lease is valid. One check covers all requests that have arrived since the previous check. */
-bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *hub);
+bool outbox_has_lease(struct outboxes *outboxes, const struct conn_group *group);
 
 /* Call this when the lease has been renewed. Releases the replies that waited for it, unless they also wait for
  * durability. */

@@ -26,15 +26,15 @@ static void add_info(struct store_info_source *source, struct kv_fields *fields)
     fields_number(fields, "clients.connections", server->client_count);
     fields_number(fields, "clients.connections_max", server->options.connections_max);
     fields_number(fields, "clients.accepted", server->accepted);
-    fields_number(fields, "clients.refused", auth_rejected_count(server->door));
-    auth_add_info(server->door, fields);
-    conn_group_add_info(&server->hub, fields);
+    fields_number(fields, "clients.refused", auth_rejected_count(server->auth));
+    auth_add_info(server->auth, fields);
+    conn_group_add_info(&server->group, fields);
 }
 
-static void before_flush(struct conn_group *hub)
+static void before_flush(struct conn_group *group)
 {
-    struct server *server = hub->owner;
-    hub->batching = false;
+    struct server *server = group->owner;
+    group->batching = false;
     outbox_flush_log(&server->outboxes);
 }
 
@@ -54,7 +54,7 @@ static void on_late_work(uv_idle_t *idle)
     server->is_replay_paused = false;
     resume_requests(server);
     free_lingering_clients(server);
-    bool has_more = !server->hub.paused && cleanup_step(server->store);
+    bool has_more = !server->group.paused && cleanup_step(server->store);
     has_more |= retry_yielded(server);
     has_more |= replies_send_deferred(server, false);
     has_more |= replies_send_deferred(server, true);
@@ -82,11 +82,11 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
         uv_idle_start(&server->late_work, on_late_work);
 }
 
-static void on_admit(struct auth_conn *visitor, const struct kv_request *hello)
+static void on_admit(struct auth_conn *auth, const struct kv_request *hello)
 {
-    struct client_conn *client = container_of(visitor, struct client_conn, visitor);
+    struct client_conn *client = container_of(auth, struct client_conn, auth);
     if (hello)
-        store_session_login(client->server->store, client->session, visitor->user);
+        store_session_login(client->server->store, client->session, auth->user);
 }
 
 static void on_users(void *owner, const struct users *users)
@@ -97,13 +97,13 @@ static void on_users(void *owner, const struct users *users)
         uv_idle_start(&server->late_work, on_late_work);
 }
 
-static const struct auth_events door_events = {.on_admit = on_admit, .on_users = on_users, .server_kind = "node"};
+static const struct auth_events auth_events = {.on_admit = on_admit, .on_users = on_users, .server_kind = "node"};
 
 int server_configure_auth(struct server *server, const struct auth_config *settings, struct errmsg *errmsg)
 {
     server->store->options.needs_login = settings->password[0];
-    int rc = auth_configure(server->door, settings, errmsg);
-    store_set_users(server->store, auth_users(server->door));
+    int rc = auth_configure(server->auth, settings, errmsg);
+    store_set_users(server->store, auth_users(server->auth));
     return rc;
 }
 
@@ -115,11 +115,11 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     struct server *server = calloc(1, sizeof *server);
     if (!server)
         return -ENOMEM;
-    int rc = conn_group_init(&server->hub, loop);
+    int rc = conn_group_init(&server->group, loop);
     if (rc == 0)
-        rc = auth_new(loop, &door_events, server, &server->door);
+        rc = auth_new(loop, &auth_events, server, &server->auth);
     if (rc < 0) {
-        conn_group_close(&server->hub);
+        conn_group_close(&server->group);
         free(server);
         return rc;
     }
@@ -128,9 +128,9 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     server->options = *options;
     server->listeners =
         (struct listeners){.loop = loop, .on_connection = on_connection, .on_closed = on_listener_closed};
-    server->hub.before_flush = before_flush;
-    server->hub.owner = server;
-    server->hub.input_bytes_max = options->input_bytes_max;
+    server->group.before_flush = before_flush;
+    server->group.owner = server;
+    server->group.input_bytes_max = options->input_bytes_max;
     server->info.add = add_info;
     uv_timer_init(loop, &server->session_timer);
     uv_timer_init(loop, &server->inuse_timer);
@@ -148,7 +148,7 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     parked_init(&server->parked);
     time_slices_init(&server->slices);
     cleanup_set_callback(store, schedule_late_work, server);
-    lease_queue_init(&server->lease_queue, &server->hub);
+    lease_queue_init(&server->lease_queue, &server->group);
     server->sink.on_effect = on_effect;
     store_add_sink(store, &server->sink);
     *ret_server = server;
@@ -171,8 +171,8 @@ static void finish_if_closed(struct server *server)
     lease_queue_close(&server->lease_queue);
     store_set_users(server->store, NULL);
     server->store->may_log = NULL;
-    auth_free(server->door);
-    conn_group_close(&server->hub);
+    auth_free(server->auth);
+    conn_group_close(&server->group);
     free(server);
     if (on_closed)
         on_closed(user);
@@ -244,14 +244,14 @@ void server_lease_restored(struct server *server)
 
 void server_pause_requests(struct server *server, bool paused)
 {
-    server->hub.paused = paused;
+    server->group.paused = paused;
     if (!paused && !server->closing)
         uv_idle_start(&server->late_work, on_late_work);
     for (struct client_conn *client = paused ? NULL : server->clients; client; client = client->next)
         conn_flush_soon(&client->conn);
 }
 
-void server_pause_replies(struct server *server, bool paused) { conn_group_cork(&server->hub, paused); }
+void server_pause_replies(struct server *server, bool paused) { conn_group_cork(&server->group, paused); }
 
 /* Delays all replies until the log is written. Even if a request asks for less durability, no client may see a change
  * before it is written. In a replicated shard this is unnecessary, because each reply waits for the changes that it
@@ -260,7 +260,7 @@ static void batch_until_flushed(struct server *server)
 {
     const struct aof_writer *writer = server->outboxes.writer;
     if (writer && !server->store->is_replicated && aof_writer_has_unwritten(writer))
-        server->hub.batching = true;
+        server->group.batching = true;
 }
 
 static void drop_queued(struct client_conn *client)
@@ -422,7 +422,7 @@ static void run_parked(void *owner, const struct message *message)
     conn_flush_soon(&client->conn);
 }
 
-static bool has_lease(struct server *server) { return outbox_has_lease(&server->outboxes, &server->hub); }
+static bool has_lease(struct server *server) { return outbox_has_lease(&server->outboxes, &server->group); }
 
 /* Bypasses the cached result, for requests that have waited: the lease may have expired or been renewed since. */
 static bool has_lease_now(struct server *server)
@@ -478,7 +478,7 @@ static void run_queued(void *owner, const struct message *message)
 
 static bool can_replay(const struct server *server)
 {
-    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->hub.paused;
+    return (has_parked_to_run(server) || server->lease_queue.requests.count) && !server->group.paused;
 }
 
 /* Runs the waiting requests that can continue, oldest first, for one time slice. */
@@ -522,7 +522,7 @@ static bool execute_again(struct conn *conn, const struct message *message)
 /* Returns whether more requests can continue immediately. */
 static bool retry_yielded(struct server *server)
 {
-    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->hub.paused &&
+    return !TAILQ_EMPTY(&server->slices.yielded) && !has_parked_to_run(server) && !server->group.paused &&
            has_lease_now(server) && time_slices_retry(&server->slices, execute_again);
 }
 
@@ -535,7 +535,7 @@ static void on_message(struct conn *conn, const struct message *message)
         return;
     }
     int64_t now_ms = record_activity(client);
-    if (!auth_filter(&client->visitor, message))
+    if (!auth_filter(&client->auth, message))
         return;
     if (is_for_service(client, message)) {
         forward_to_service(client, message);
@@ -586,7 +586,7 @@ static void session_timer_start(struct server *server)
 static void on_prefetch(struct conn *conn, const struct message *message, unsigned steps_left)
 {
     const struct client_conn *client = conn->owner;
-    if (message_has_request(message) && message->error == 0 && client->visitor.is_authenticated)
+    if (message_has_request(message) && message->error == 0 && client->auth.is_authenticated)
         store_prefetch(client->server->store, &message->request, steps_left);
 }
 
@@ -672,8 +672,8 @@ static void on_client_closed(struct conn *conn, int error)
     struct server *server = client->server;
     if (server->service)
         server->service->on_close(server->service, conn);
-    auth_conn_close(&client->visitor, error);
-    if (client->session && client->visitor.is_authenticated)
+    auth_conn_close(&client->auth, error);
+    if (client->session && client->auth.is_authenticated)
         log_closed(client->session, error);
     server->client_count--;
     lease_queue_drop_calls(&server->lease_queue, &client->waiter);
@@ -693,7 +693,7 @@ static struct client_conn *new_client(struct server *server, bool unix_socket)
     struct client_conn *client = calloc(1, sizeof *client);
     if (!client)
         return NULL;
-    if (conn_init(&client->conn, &server->hub, unix_socket, &client_handler, client) < 0) {
+    if (conn_init(&client->conn, &server->group, unix_socket, &client_handler, client) < 0) {
         free(client);
         return NULL;
     }
@@ -718,10 +718,10 @@ static int on_connection(struct listeners *listeners, uv_stream_t *listener, boo
     struct client_conn *client = new_client(server, unix_socket);
     if (!client)
         return -ENOMEM;
-    if (auth_accept(server->door, &client->visitor, &client->conn, listener, server->client_count,
+    if (auth_accept(server->auth, &client->auth, &client->conn, listener, server->client_count,
                     server->options.connections_max)) {
-        server->accepted += !auth_is_limited(&client->visitor);
-        snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->visitor.peer);
+        server->accepted += !auth_is_limited(&client->auth);
+        snprintf(client->own_session.address, sizeof client->own_session.address, "%.47s", client->auth.peer);
     }
     return 0;
 }

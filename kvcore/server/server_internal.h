@@ -13,7 +13,7 @@
 /* An accepted connection. */
 struct client_conn {
     struct conn conn;
-    struct auth_conn visitor;
+    struct auth_conn auth;
     struct session *session; /* own_session or a resumable session; NULL once detached from the store */
     struct session own_session;
     struct outbox outbox;
@@ -30,7 +30,7 @@ struct server {
     uv_loop_t *loop;
     struct store *store;
     struct server_options options;
-    struct conn_group hub;
+    struct conn_group group;
     struct outboxes outboxes;
     struct service *service; /* borrowed; may be NULL */
     struct lease_queue lease_queue;
@@ -41,7 +41,7 @@ struct server {
     bool is_replay_paused;      /* that slice was used up; the replay continues in the next loop iteration */
     struct store_sink sink;     /* detects slot ownership changes, which may unblock parked requests */
     struct listeners listeners;
-    struct auth *door;
+    struct auth *auth;
     struct client_conn *clients;
     uint32_t client_count, lingering_count; /* each connection is counted in exactly one of the two */
     uint64_t accepted;

@@ -20,7 +20,7 @@
 #include "kvcore/topology/membership.h"
 #include "kvcore/topology/register_value.h"
 
-enum { REGISTER_PATIENCE_MS = 1000, REGISTER_CHANGE_MS = 30000 };
+enum { REGISTER_CALL_MS = 1000, REGISTER_CHANGE_MS = 30000 };
 
 struct registers;
 

@@ -25,9 +25,9 @@
 
 enum {
     CALLS_MAX = 256,
-    CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves time to deliver the failure */
-    CHANGE_MS = 5000,                    /* timeout for add and remove */
-    RETRY_MS = 250,                      /* delay after a failed refresh */
+    CALL_MS = REGISTER_CALL_MS - 50, /* leaves time to deliver the failure */
+    CHANGE_MS = 5000,                /* timeout for add and remove */
+    RETRY_MS = 250,                  /* delay after a failed refresh */
 };
 
 enum { READ_ID, READ_SENTINELS, READ_REGISTER }; /* indexes of a transaction's reads */

@@ -2,7 +2,7 @@
  * sentinel is both an acceptor and a proposer.
  *
  * This core has no sockets and no clock. A host (struct paxos_host) transports its messages and supplies the time:
- * builtin.c with libuv, or a test with virtual time.
+ * paxos_uv.c with libuv, or a test with virtual time.
  *
  *    host A                                                 host B
  *    paxos_tick ──> send(address of B, request) ──────────> registers->ops->serve(request, &reply)

@@ -18,7 +18,7 @@
 #include <stdlib.h>
 
 enum {
-    CALL_MS = REGISTER_PATIENCE_MS - 50, /* leaves a margin for a late tick */
+    CALL_MS = REGISTER_CALL_MS - 50, /* leaves a margin for a late tick */
     READ_RETRY_MS = 10,
     READ_STUCK_MS = 60, /* a ballot that only a minority has accepted for this long counts as abandoned */
     READING_MS_MAX = 300,

@@ -19,10 +19,10 @@
 #include <stdlib.h>
 
 enum {
-    PROBE_MS = REGISTER_PATIENCE_MS,
+    PROBE_MS = REGISTER_CALL_MS,
     /* a reconfiguration fails after this long without progress */
     STALL_MS = 3000,
-    RECONFIG_MS = REGISTER_CHANGE_MS - 2 * REGISTER_PATIENCE_MS, /* leaves time for the last call to complete */
+    RECONFIG_MS = REGISTER_CHANGE_MS - 2 * REGISTER_CALL_MS, /* leaves time for the last call to complete */
 };
 
 enum reconfig_stage { NEW, PROBING, COLLECTING, REWRITING, SWAPPING, SWAPPED };

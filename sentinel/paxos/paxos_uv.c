@@ -119,15 +119,15 @@ static void on_idle(uv_idle_t *idle)
  * be down, so the reason is passed to the core and logged. */
 static void handle_reply(struct paxos_uv *driver, const char *address, const struct kv_reply *reply)
 {
-    struct buf answer = {0};
+    struct buf payload = {0};
     int rc = reply->error;
     if (driver->closing || rc == -ETIMEDOUT || rc == -ECONNREFUSED || rc == -ECONNRESET || rc == -ECANCELED)
         return;
     for (size_t i = 0; rc == 0 && i < reply->count; i++)
-        rc = buf_append(&answer, reply->pieces[i].data, reply->pieces[i].len);
+        rc = buf_append(&payload, reply->pieces[i].data, reply->pieces[i].len);
     if (rc == 0)
-        rc = answer.len ? paxos_deliver(driver->paxos, buf_bytes(&answer)) : -EPROTO;
-    buf_close(&answer);
+        rc = payload.len ? paxos_deliver(driver->paxos, buf_bytes(&payload)) : -EPROTO;
+    buf_close(&payload);
     if (rc == 0)
         return;
     const char *reason = reply->error && reply->text[0] ? reply->text : error_text(rc);
@@ -160,7 +160,7 @@ static void host_send(struct paxos_host *host, const char *address, struct bytes
         return;
     rpc->driver = driver;
     snprintf(rpc->address, sizeof rpc->address, "%s", address);
-    if (peers_call(&driver->peers, address, &call, REGISTER_PATIENCE_MS, on_reply, rpc) < 0)
+    if (peers_call(&driver->peers, address, &call, REGISTER_CALL_MS, on_reply, rpc) < 0)
         free(rpc);
 }
 

@@ -154,8 +154,8 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     configure_sentinel s2
     start_sentinel s1 s2
     wait_until answers 0 "^$(alias_of s2) +duplicate" -s "kv://$(address_of s1)" sentinel
-    answers 1 "are one sentinel" -s "kv://$(address_of s1)" sentinel check
-    answers 1 "cache: 2 sentinels watch" -s "kv://$(address_of s1)" sentinel check
+    answers 1 "are the same sentinel" -s "kv://$(address_of s1)" sentinel check
+    answers 1 "cache: 2 sentinels monitor" -s "kv://$(address_of s1)" sentinel check
 }
 
 @test "status shows a removal at once, and the removed sentinel says that it is no member" {
@@ -163,16 +163,16 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     start_monitored_shard
     kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
     [ "$(sentinel_request s2 sentinels "" address | wc -l)" = 2 ]
-    answers 0 "^this sentinel is no member" -s "kv://$(address_of s1)" sentinel
+    answers 0 "^this sentinel is not a member" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "what is no fit sentinel, or is taken for a node, is told why" {
     start_monitored_shard
-    answers 4 'refuses: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
+    answers 4 'rejected the request: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
     configure_sentinel s4
     echo 'password = other' >>"$T/s4.conf"
     start_sentinel s4
-    answers 4 'refuses: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
+    answers 4 'rejected the request: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
     answers 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
     start_node d --replica-of "$(address_of s1)"
     wait_until grep -q 'needs the port of a node' "$T/d.log"
@@ -186,7 +186,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     for name in s1 s2; do configure_sentinel $name; done
     echo 'password = other' >>"$T/s2.conf"
     start_sentinel s1 s2
-    wait_until answers 0 "not founded yet: $(address_of s2) refuses: .*password" -s "kv://$(address_of s1)" sentinel
+    wait_until answers 0 "not bootstrapped yet: $(address_of s2) rejected the request: .*password" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "check tells of an empty store in a replica's place, and of too few sentinels" {
@@ -194,9 +194,9 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     kill_node c
     rm -r "$T/c"
     start_node c
-    wait_until answers 1 "empty store answers at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
+    wait_until answers 1 "empty store replies at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
     for name in s2 s3; do kill_node $name; done
-    wait_until answers 1 "1 sentinel watches .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
+    wait_until answers 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
 }
 
 @test "release frees a shard only when its sentinels are gone" {

@@ -340,7 +340,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     NODE_PID[squatter]=$!
     wait_until node_is_ready squatter
     start_node n3a
-    grep 'is tried again each second' "$T/n3a.log"
+    grep 'cannot start; retrying every second' "$T/n3a.log"
     kv set "$(key_of 3)" value
     stop_node squatter
     wait_until status_is '.sentinels[].state' 'up up up'

@@ -181,7 +181,7 @@ survives_failure_of_primary() {
     start_node c
     launch c sc kvsentinel -c "$T/sc.conf"
     wait_until sentinels_are_at a b c
-    exits 0 'no member any more' on a sentinel remove c
+    exits 0 'no longer a member' on a sentinel remove c
 }
 
 @test "a replica behind a firewall is not chosen for a switchover" {

@@ -151,7 +151,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_monitored_shard 'quorum = 3'
     kill_node s3
     kill_node a
-    wait_until sentinel_reports s1 shards '2 of 3 sentinels miss the primary, and the quorum is 3'
+    wait_until sentinel_reports s1 shards '2 of 3 sentinels consider the primary down, and the quorum is 3'
     [ "$(member_field b b ROLE) $(member_field c c ROLE)" = 'replica replica' ]
     start_sentinel s3
     store set key v
@@ -165,7 +165,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1
     stop_node b
     [ "$(store incr count)" = 3 ]
-    wait_until sentinel_reports s3 events "hand-over.*$(address_of b) has handed over"
+    wait_until sentinel_reports s3 events "hand-over.*switchover from $(address_of b)"
 }
 
 @test "a primary that comes back with an empty disk wipes nobody" {
@@ -188,7 +188,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_sentinel s1 s2
     wait_until sentinel_reports s1 shards "$(address_of s3)"
     start_sentinel s3
-    wait_until sentinel_reports s1 shards "$(address_of a): it has no replica"
+    wait_until sentinel_reports s1 shards "$(address_of a): it is a standalone node"
     on a set key v
     start_node b --replica-of "$(address_of a)"
     wait_until shard_is_healthy 2 s1 s2 s3
@@ -219,7 +219,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
         rm -r "${T:?}/$name"
     done
     start_sentinel s1 s2 s3
-    wait_until sentinel_reports s1 shards 'other sentinels watch it'
+    wait_until sentinel_reports s1 shards 'monitored by other sentinels'
     wait_until exits 0 'no sentinels watch' kv -s "kv://$(address_of a)" sentinel release
     wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
@@ -254,7 +254,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     start_node c
     is v kv -s "$SENTINEL_STORE" --timeout 20s get key
     wait_until shard_is_healthy 2 s1
-    wait_until sentinel_reports s2 events "moved.*is at $(address_of b) now"
+    wait_until sentinel_reports s2 events "moved.*has moved to $(address_of b)"
 }
 
 @test "a node that is no member is not promoted, whatever it has" {
@@ -295,7 +295,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     head -c 8000000 /dev/zero >"$T/value"
     sets() { store set key <"$T/value"; }
     wait_until sets
-    wait_until sentinel_reports s1 events "hand-over.*$(address_of a) has handed over"
+    wait_until sentinel_reports s1 events "hand-over.*switchover from $(address_of a)"
     cmp "$T/value" <(store get key)
 }
 
@@ -373,7 +373,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     configure_sentinel s1
     start_sentinel s1
     exits 4 'this is a sentinel.*kv\+sentinel://' on s1 get key
-    exits 1 "watches no shard 'other', only cache" /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" shards other
+    exits 1 "monitors no shard 'other', only cache" /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of s1)" shards other
     exits 1 'in use|another' kvsentinel -c "$T/s1.conf"
     stop_node s1
     grep -q 'info: stopped$' "$T/s1.log"

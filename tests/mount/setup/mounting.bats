@@ -241,7 +241,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
 @test "a folder with files of one's own is not taken for a store's, nor changed" {
     mkdir "$T/docs"
     echo mine >"$T/docs/letter.txt"
-    exits 1 "letter.txt.*name an empty or a new one" kvfs "$T/docs" "$M"
+    exits 1 "letter.txt.*use an empty or new directory" kvfs "$T/docs" "$M"
     is letter.txt ls -A "$T/docs"
     mkdir -p "$T/disk/lost+found"
     mount_kvfs "$T/disk" "$M"

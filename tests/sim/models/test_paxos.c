@@ -76,7 +76,7 @@ static struct outcome await(int rc, struct outcome *outcome, int64_t patience_ms
 static struct outcome get(unsigned machine, const char *name)
 {
     struct outcome outcome = {0};
-    return await(at(machine)->ops->get(at(machine), name, on_value, &outcome), &outcome, REGISTER_PATIENCE_MS);
+    return await(at(machine)->ops->get(at(machine), name, on_value, &outcome), &outcome, REGISTER_CALL_MS);
 }
 
 static struct outcome swap_bytes(unsigned machine, const char *name, uint64_t expected, struct bytes bytes)
@@ -84,7 +84,7 @@ static struct outcome swap_bytes(unsigned machine, const char *name, uint64_t ex
     struct outcome outcome = {0};
     const struct register_value value = {expected + 1, 100 + machine, bytes};
     return await(at(machine)->ops->swap(at(machine), name, expected, &value, on_value, &outcome), &outcome,
-                 REGISTER_PATIENCE_MS);
+                 REGISTER_CALL_MS);
 }
 
 static struct outcome swap(unsigned machine, const char *name, uint64_t expected)
@@ -128,7 +128,7 @@ static void the_founding_waits_for_all_and_names_who_is_missing(void **state)
     paxos_world_init(&world, 1, 3);
     start(A);
     start(B);
-    assert_contains(get(A, "r").text, "not founded yet: the first start needs all sentinels: start c:1");
+    assert_contains(get(A, "r").text, "not bootstrapped yet: the first start needs all sentinels: start c:1");
     assert_contains(at(B)->last_error, "start c:1");
     assert_int_equal(at(A)->id, 0);
     start(C);
@@ -149,7 +149,7 @@ static void a_wrong_configuration_founds_nothing(void **state)
         start(i);
     world.cut[E][E] = true; /* or it would found registers alone, which D would join */
     paxos_world_run(&world, 5000);
-    assert_contains(at(A)->last_error, "spelt alike, and differs at b:1");
+    assert_contains(at(A)->last_error, "spelled identically, on all sentinels, but differs at b:1");
     assert_contains(at(C)->last_error, "c:1 and c.example:1 are the same sentinel");
     assert_contains(at(D)->last_error, "no address in `sentinels` leads to this sentinel");
 }
@@ -266,11 +266,11 @@ static void a_failure_names_who_is_missing_and_why(void **state)
     stop(C);
     struct outcome failed = get(A, "r");
     assert_int_equal(failed.rc, -ETIMEDOUT);
-    assert_contains(failed.text, "a majority of the sentinels does not answer: start ");
+    assert_contains(failed.text, "a majority of the sentinels does not reply: start ");
     assert_true(strstr(failed.text, "b:1 or c:1") || strstr(failed.text, "c:1 or b:1"));
     paxos_machine_wipe(&world.machines[C]);
     start(C);
-    assert_contains(get(A, "r").text, "start b:1, or bring back the former directory of c:1");
+    assert_contains(get(A, "r").text, "start b:1, or restore the previous directory of c:1");
     start(B);
     disk_sim_set_budget(world.machines[B].disk, 1);
     assert_contains(swap(A, "r", 0).text, "the disk of b:1");
@@ -348,11 +348,11 @@ static void all_members_can_be_exchanged(void **state)
     assert_int_equal(get(C, "r").version, 1);
     paxos_world_run(&world, SOON_MS);
     assert_contains(at(C)->last_error, "run `kv sentinel add c:1`");
-    assert_contains(add(C, "c:1").text, "c:1 is a member now");
-    assert_contains(add(A, "c:1").text, "c:1 is a member already");
+    assert_contains(add(C, "c:1").text, "c:1 is now a member");
+    assert_contains(add(A, "c:1").text, "c:1 is already a member");
     assert_int_equal(add(A, "d:1").rc, 0);
     assert_int_equal(dismiss(A, "a:1").rc, 0);
-    assert_string_equal(dismiss(D, "b:1").text, "b:1 is no member any more; the sentinels are c:1, d:1");
+    assert_string_equal(dismiss(D, "b:1").text, "b:1 is no longer a member; the sentinels are c:1, d:1");
     paxos_world_run(&world, PAXOS_PING_MS + SOON_MS);
     assert_same_list(A, C, 2);
     assert_same_list(B, D, 2);
@@ -473,16 +473,17 @@ static void a_change_that_would_do_harm_is_refused(void **state)
     found(3);
     world.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
     start(E);
-    assert_contains(add(A, "d:1").text, "no sentinel answers at d:1");
+    assert_contains(add(A, "d:1").text, "no sentinel replies at d:1");
     assert_contains(add(A, "e:1").text, "e:1 belongs to other registers");
     assert_contains(dismiss(E, "e:1").text, "e:1 is the last sentinel");
-    assert_contains(dismiss(A, "d:1").text, "d:1 is no member; the sentinels are ");
+    assert_contains(dismiss(A, "d:1").text, "d:1 is not a member; the sentinels are ");
     stop(C);
-    assert_contains(dismiss(A, "b:1").text, "no majority of the sentinels would answer: first start or remove c:1");
+    assert_contains(dismiss(A, "b:1").text,
+                    "no majority of the sentinels would be reachable: first start or remove c:1");
     assert_int_equal(at(A)->sentinels.count, 3);
     assert_int_equal(dismiss(A, "c:1").rc, 0);
     stop(B);
-    assert_contains(dismiss(A, "b:1").text, "does not answer: start b:1");
+    assert_contains(dismiss(A, "b:1").text, "does not reply: start b:1");
 }
 
 static void there_is_no_room_for_an_eighth_member(void **state)

@@ -71,7 +71,7 @@ static void on_value(void *user, int rc, const struct register_value *value, con
 {
     struct client *client = user;
     struct storm *storm = client->storm;
-    CHECK(client->is_calling && storm->world.now_ms - client->began_ms <= REGISTER_PATIENCE_MS && !rc == !why[0]);
+    CHECK(client->is_calling && storm->world.now_ms - client->began_ms <= REGISTER_CALL_MS && !rc == !why[0]);
     client->is_calling = false;
     client->rc = rc;
     totals.failures += rc < 0;
@@ -289,7 +289,7 @@ static const char *find_what_fails(struct storm *storm)
             if (strcmp(registers->sentinels.addresses[place], first->sentinels.addresses[place]) != 0)
                 return "the lists differ";
         call(&storm->clients[0], registers, i % NAMES, true);
-        paxos_world_run(world, REGISTER_PATIENCE_MS);
+        paxos_world_run(world, REGISTER_CALL_MS);
         if (storm->clients[0].rc < 0)
             return "a swap fails";
     }

@@ -237,7 +237,7 @@ static void stopped_etcd_is_named_in_time(void **state)
     struct answer answer = get(one);
     kill(etcd_pid, SIGCONT);
     assert_int_equal(answer.rc, -ETIMEDOUT);
-    assert_in_range(answer.took_ms, REGISTER_PATIENCE_MS / 2, REGISTER_PATIENCE_MS * 2);
+    assert_in_range(answer.took_ms, REGISTER_CALL_MS / 2, REGISTER_CALL_MS * 2);
     assert_non_null(strstr(answer.text, etcd_url));
     assert_non_null(strstr(one->last_error, "start a majority"));
     AWAIT(is_well(one));

@@ -390,7 +390,7 @@ static void a_missing_sentinel_leaves_none_to_spare(void **state)
     w.all.entries[1].reply.names[0] = '\0';
     assert_true(advises("danger", "none to spare") && advises("warning", "t:1 does not watch"));
     strcpy(w.all.entries[1].last_error, "connection refused");
-    assert_true(advises("danger", "2 of 3 sentinels") && advises("warning", "t:1 does not answer"));
+    assert_true(advises("danger", "2 of 3 sentinels") && advises("warning", "t:1 does not reply"));
 }
 
 static void replicas_that_cannot_take_over_are_named(void **state)
