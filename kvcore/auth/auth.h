@@ -92,14 +92,16 @@ void auth_conn_init(struct auth *auth, struct auth_conn *client, struct conn *co
 /* Returns the number of connections rejected at the connection limit. */
 uint64_t auth_rejected_count(const struct auth *auth);
 /* Logs a warning if RLIMIT_NOFILE allows fewer than `clients_max` clients. */
-void auth_check_file_limit(uint32_t clients_max);
+void auth_warn_file_limit(uint32_t clients_max);
 
 /* Releases a connection's state; call this from on_close with its error. Safe even if auth_conn_init was never
  * called. */
 void auth_conn_close(struct auth_conn *client, int error);
 
+/* The out-of-line part of auth_filter. */
 bool auth_filter_slow(struct auth_conn *client, const struct message *message);
 
+/* Returns whether the connection is beyond the connection limit and may not send arbitrary requests. */
 static inline bool auth_is_limited(const struct auth_conn *client)
 {
     return client->class != CONN_REGULAR && client->class != CONN_MEMBER;

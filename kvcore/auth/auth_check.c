@@ -32,12 +32,12 @@ enum { THROTTLE_WAIT_MS_MAX = 2 * THROTTLE_LAST_MS };
 
 static_assert(THROTTLE_WAIT_MS_MAX < CLIENT_CONNECT_MS, "the client receives the error before it times out");
 
-enum check_state { CHECK_WAITING, CHECK_HASHING, CHECK_FAILED, CHECK_BUSY, CHECK_PASSED };
+enum password_check_state { CHECK_WAITING, CHECK_HASHING, CHECK_FAILED, CHECK_BUSY, CHECK_PASSED };
 
 struct password_check {
     struct auth *auth;
     struct auth_conn *client; /* NULL after the client has disconnected */
-    enum check_state state;
+    enum password_check_state state;
     TAILQ_ENTRY(password_check) list; /* in auth->hashing or auth->waiting */
     struct throttle_key key;
     bool is_for_user;

@@ -49,7 +49,7 @@ static struct fd_budget read_budget(void)
     return (struct fd_budget){limit, limit - kept, reserve};
 }
 
-void auth_check_file_limit(uint32_t clients_max)
+void auth_warn_file_limit(uint32_t clients_max)
 {
     const struct fd_budget budget = read_budget();
     if (budget.client_fds < clients_max + (uint64_t)RESERVE_FILES_MIN)

@@ -25,7 +25,7 @@ struct users {
     char *text, *prefixes;
 };
 
-struct parser {
+struct users_parser {
     struct users *users;
     char *rest;   /* unparsed remainder of the line */
     char *prefix; /* destination of the next decoded prefix */
@@ -33,7 +33,7 @@ struct parser {
     struct errmsg *errmsg;
 };
 
-__attribute__((format(printf, 2, 3))) static int fail(struct parser *parser, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static int fail(struct users_parser *parser, const char *format, ...)
 {
     errmsg_set(parser->errmsg, -EINVAL, "line %zu: ", parser->line);
     va_list arguments;
@@ -46,7 +46,7 @@ __attribute__((format(printf, 2, 3))) static int fail(struct parser *parser, con
 /* --- fields --- */
 
 /* Returns NULL at the end of the line or at a comment. */
-static char *next_field(struct parser *parser)
+static char *next_field(struct users_parser *parser)
 {
     char *word = parser->rest;
     for (size_t space; (space = text_space_len(word));)
@@ -118,7 +118,7 @@ static const char *validate_prefix(struct bytes prefix, bool is_wildcard)
 }
 
 /* Decodes grant->text, ignoring a leading or trailing '/'. Returns an error message, or NULL on success. */
-static const char *decode_prefix(struct parser *parser, struct grant *grant)
+static const char *decode_prefix(struct users_parser *parser, struct grant *grant)
 {
     const char *in = grant->text + (grant->text[0] == '/');
     char *out = parser->prefix;
@@ -149,7 +149,7 @@ static const char *decode_prefix(struct parser *parser, struct grant *grant)
 
 /* --- lines --- */
 
-static int parse_grant(struct parser *parser, const char *word, struct user *user)
+static int parse_grant(struct users_parser *parser, const char *word, struct user *user)
 {
     struct permissions *permissions = &user->permissions;
     struct grant grant = {0};
@@ -191,7 +191,7 @@ static struct user *add_user(struct users *users, size_t line)
     return &users->entries[users->count++].user;
 }
 
-static int parse_line(struct parser *parser)
+static int parse_line(struct users_parser *parser)
 {
     const char *name = next_field(parser);
     if (!name)
@@ -218,7 +218,7 @@ static int parse_line(struct parser *parser)
     return rc;
 }
 
-static int parse_lines(struct parser *parser, char *line, const char *text_end)
+static int parse_lines(struct users_parser *parser, char *line, const char *text_end)
 {
     for (char *end; line < text_end; line = end + 1) {
         parser->line++;
@@ -243,7 +243,7 @@ static int compare_entries(const void *a, const void *b)
     return order ? order : (one->line > other->line) - (one->line < other->line);
 }
 
-static int sort_users(struct parser *parser)
+static int sort_users(struct users_parser *parser)
 {
     struct entry *entries = parser->users->entries;
     if (entries)
@@ -262,7 +262,7 @@ static int sort_users(struct parser *parser)
 int users_parse(struct bytes text, struct users **ret_users, struct errmsg *errmsg)
 {
     struct users *users = calloc(1, sizeof *users);
-    struct parser parser = {.users = users, .errmsg = errmsg};
+    struct users_parser parser = {.users = users, .errmsg = errmsg};
     int rc = users && (users->text = calloc(1, text.len + 1)) && (users->prefixes = malloc(text.len + 1)) ? 0 : -ENOMEM;
     if (rc == 0 && text.len) {
         memcpy(users->text, text.data, text.len);

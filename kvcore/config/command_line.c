@@ -8,7 +8,7 @@ enum { STATUS_FAILED = 1, STATUS_USAGE = 2 };
 /* The argp key of a setting without a short option is FIRST_KEY plus its index. */
 enum { FIRST_KEY = 256 };
 
-struct parser {
+struct option_parser {
     const struct command_line *command_line;
     void *config;
     struct setting_ref refs[SETTINGS_MAX];
@@ -18,13 +18,13 @@ struct parser {
     bool reads_files; /* the first pass, which applies only --config */
 };
 
-static _Noreturn void fail(const struct parser *parser, int status, const struct errmsg *errmsg)
+static _Noreturn void fail(const struct option_parser *parser, int status, const struct errmsg *errmsg)
 {
     fprintf(stderr, "%s: %s\n", parser->command_line->program, errmsg->text);
     exit(status);
 }
 
-static void apply_option(struct parser *parser, size_t index, const char *text)
+static void apply_option(struct option_parser *parser, size_t index, const char *text)
 {
     const struct setting_ref *ref = &parser->refs[index];
     struct errmsg errmsg;
@@ -37,7 +37,7 @@ static void apply_option(struct parser *parser, size_t index, const char *text)
 
 static error_t on_option(int key, char *arg, struct argp_state *state)
 {
-    struct parser *parser = state->input;
+    struct option_parser *parser = state->input;
     struct errmsg errmsg;
     if (key == 'h')
         argp_state_help(state, stdout, ARGP_HELP_STD_HELP); /* exits */
@@ -68,7 +68,7 @@ void command_line_parse(const struct command_line *command_line, int argc, char 
         {.key = 'h', .flags = OPTION_HIDDEN}};
     struct argp_option *option = options + 2;
     struct argp argp = {.options = options, .parser = on_option, .doc = command_line->doc};
-    struct parser parser = {.command_line = command_line, .config = config, .reads_files = true};
+    struct option_parser parser = {.command_line = command_line, .config = config, .reads_files = true};
     parser.count = settings_list(command_line->schema->table, config, parser.refs);
     for (size_t i = 0; i < parser.count; i++) {
         const struct setting *setting = parser.refs[i].setting;

@@ -8,7 +8,7 @@
 #include <errno.h>
 #include <string.h>
 
-struct parser {
+struct file_parser {
     const struct config_schema *schema;
     const char *path;
     struct config_lexer lexer;
@@ -42,13 +42,13 @@ static void scope_close(struct scope *scope)
 
 /* --- errors ------------------------------------------------------------------------------------------------------- */
 
-static int add_location(struct parser *parser, int rc, int line)
+static int add_location(struct file_parser *parser, int rc, int line)
 {
     return errmsg_set(parser->errmsg, rc, "%s:%d: %s", parser->path, line, parser->errmsg->text);
 }
 
 /* Adds the location, the hint for `name` (may be NULL) and the manual page to the message. */
-static int fail_syntax(struct parser *parser, int rc, int line, const char *name)
+static int fail_syntax(struct file_parser *parser, int rc, int line, const char *name)
 {
     for (const struct config_hint *hint = parser->schema->hints; name && hint && hint->name; hint++)
         if (strcmp(hint->name, name) == 0)
@@ -57,12 +57,12 @@ static int fail_syntax(struct parser *parser, int rc, int line, const char *name
     return add_location(parser, rc, line);
 }
 
-static int fail_at_name(struct parser *parser, int line, const char *problem, const char *name)
+static int fail_at_name(struct file_parser *parser, int line, const char *problem, const char *name)
 {
     return fail_syntax(parser, errmsg_set(parser->errmsg, -EINVAL, "%s '%.200s'", problem, name), line, name);
 }
 
-static int fail_unclosed(struct parser *parser, int brace_line)
+static int fail_unclosed(struct file_parser *parser, int brace_line)
 {
     return fail_syntax(parser, errmsg_set(parser->errmsg, -EINVAL, "the '{' here has no matching '}'"), brace_line,
                        NULL);
@@ -70,7 +70,7 @@ static int fail_unclosed(struct parser *parser, int brace_line)
 
 /* --- assignments -------------------------------------------------------------------------------------------------- */
 
-static int collect(struct parser *parser, struct buf *values, const char *text)
+static int collect(struct file_parser *parser, struct buf *values, const char *text)
 {
     int rc = buf_append(values, &parser->lexer.line, sizeof parser->lexer.line);
     if (rc == 0)
@@ -78,7 +78,7 @@ static int collect(struct parser *parser, struct buf *values, const char *text)
     return rc < 0 ? add_location(parser, errmsg_set(parser->errmsg, rc, "out of memory"), parser->lexer.line) : 0;
 }
 
-static int parse_value(struct parser *parser, enum config_position position, struct buf *values)
+static int parse_value(struct file_parser *parser, enum config_position position, struct buf *values)
 {
     int rc = config_lexer_read_value(&parser->lexer, position, parser->errmsg);
     return rc < 0 ? fail_syntax(parser, rc, parser->lexer.line, NULL)
@@ -86,7 +86,7 @@ static int parse_value(struct parser *parser, enum config_position position, str
 }
 
 /* Starts after the '{'. The last value may be followed by a comma. */
-static int parse_list(struct parser *parser, const char *name, struct buf *values)
+static int parse_list(struct file_parser *parser, const char *name, struct buf *values)
 {
     struct config_lexer *lexer = &parser->lexer;
     int brace_line = lexer->line, rc = 0;
@@ -102,7 +102,7 @@ static int parse_list(struct parser *parser, const char *name, struct buf *value
 }
 
 /* Starts after the name. */
-static int parse_assignment(struct parser *parser, struct scope *scope, size_t index)
+static int parse_assignment(struct file_parser *parser, struct scope *scope, size_t index)
 {
     struct config_lexer *lexer = &parser->lexer;
     const struct setting *setting = scope->refs[index].setting;
@@ -122,7 +122,7 @@ static int parse_assignment(struct parser *parser, struct scope *scope, size_t i
                              : fail_at_name(parser, line, "expected a single value, not a list, for", setting->name);
 }
 
-static int apply_values(struct parser *parser, const struct scope *scope)
+static int apply_values(struct file_parser *parser, const struct scope *scope)
 {
     for (size_t i = 0; i < scope->count; i++)
         for (size_t at = 0; at < scope->values[i].len;) {
@@ -139,10 +139,10 @@ static int apply_values(struct parser *parser, const struct scope *scope)
 
 /* --- sections and the top level ----------------------------------------------------------------------------------- */
 
-static int parse_scope(struct parser *parser, struct scope *scope);
+static int parse_scope(struct file_parser *parser, struct scope *scope);
 
 /* Starts after the name. */
-static int parse_section(struct parser *parser, const struct setting_ref *ref)
+static int parse_section(struct file_parser *parser, const struct setting_ref *ref)
 {
     struct config_lexer *lexer = &parser->lexer;
     const struct setting *setting = ref->setting;
@@ -170,7 +170,7 @@ static int parse_section(struct parser *parser, const struct setting_ref *ref)
     return rc;
 }
 
-static int parse_statement(struct parser *parser, struct scope *scope)
+static int parse_statement(struct file_parser *parser, struct scope *scope)
 {
     struct config_lexer *lexer = &parser->lexer;
     int rc = config_lexer_read_name(lexer, parser->errmsg);
@@ -183,7 +183,7 @@ static int parse_statement(struct parser *parser, struct scope *scope)
     return fail_at_name(parser, lexer->line, "unknown setting", lexer->token.data);
 }
 
-static int parse_scope(struct parser *parser, struct scope *scope)
+static int parse_scope(struct file_parser *parser, struct scope *scope)
 {
     while (config_lexer_next_statement(&parser->lexer)) {
         if (scope->brace_line && config_lexer_accept(&parser->lexer, "}"))
@@ -199,7 +199,7 @@ int config_file_read(const struct config_schema *schema, const char *path, void 
 {
     char credential[PATH_MAX];
     struct errmsg ignored = {0};
-    struct parser parser = {.schema = schema, .path = path, .errmsg = errmsg ? errmsg : &ignored};
+    struct file_parser parser = {.schema = schema, .path = path, .errmsg = errmsg ? errmsg : &ignored};
     int rc = config_lexer_open(&parser.lexer, credential_path(path, credential), errmsg);
     if (rc < 0)
         return rc;

@@ -5,7 +5,7 @@
 
 #include "kvcore/base/errmsg.h"
 
-/* -EINVAL if the path is "~" or starts with "~/". The message says what to write instead. */
+/* Returns -EINVAL if the path is "~" or starts with "~/". The message says what to write instead. */
 int tilde_check(const char *path, struct errmsg *errmsg);
 
 #endif

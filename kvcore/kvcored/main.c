@@ -25,7 +25,7 @@
 
 const char *argp_program_version = "kvcored " KVFS_VERSION;
 
-struct daemon {
+struct kvcored {
     uv_loop_t loop;
     struct engine engine;
     struct server *server;
@@ -46,24 +46,24 @@ static void on_engine_closed(void *user) { (void)user; }
 
 static void on_replication_closed(void *user)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     engine_close(&daemon->engine, on_engine_closed, daemon);
 }
 
 static void on_migrator_closed(void *user)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     replication_close(&daemon->replication, on_replication_closed, daemon);
 }
 
 static void on_server_closed(void *user)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     migrator_io_free(daemon->migrator, on_migrator_closed, daemon);
 }
 
 /* Starts the shutdown, which closes the components in order. The loop exits when it is complete. */
-static void stop(struct daemon *daemon)
+static void stop(struct kvcored *daemon)
 {
     shutdown_signals_close(&daemon->signals);
     hosted_sentinel_close(daemon->sentinel);
@@ -74,7 +74,7 @@ static void on_switchover_done(void *user) { stop(user); }
 
 static void on_signal(void *user)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     if (engine_is_loading(&daemon->engine))
         exit(0); /* loading cannot be aborted, and does not modify the disk */
     if (daemon->stopping)
@@ -84,7 +84,8 @@ static void on_signal(void *user)
 }
 
 /* Listens on all configured addresses, and appends their URLs to `ready`. */
-static int start_listeners(struct daemon *daemon, const struct config *config, struct buf *ready, struct errmsg *errmsg)
+static int start_listeners(struct kvcored *daemon, const struct config *config, struct buf *ready,
+                           struct errmsg *errmsg)
 {
     char socket_path[sizeof config->dir + 16];
     struct listeners *listeners = server_listeners(daemon->server);
@@ -99,7 +100,7 @@ static int start_listeners(struct daemon *daemon, const struct config *config, s
     return rc;
 }
 
-static void announce_ready(struct daemon *daemon)
+static void announce_ready(struct kvcored *daemon)
 {
     server_use_aof_writer(daemon->server, engine_aof_writer(&daemon->engine));
     printf("kvcored %s ready:%.*s\n", KVFS_VERSION, (int)daemon->ready.len, daemon->ready.data);
@@ -109,7 +110,7 @@ static void announce_ready(struct daemon *daemon)
 
 static void on_loaded(void *user, int rc, const char *error)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     struct errmsg errmsg = {0};
     if (rc == 0)
         announce_ready(daemon);
@@ -125,7 +126,7 @@ static void on_loaded(void *user, int rc, const char *error)
 }
 
 /* Enables the node to host a sentinel. */
-static int open_hosted_sentinel(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
+static int open_hosted_sentinel(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
     const struct hosted_sentinel_options options = {.settings = config->sentinel,
                                                     .dir = config->dir,
@@ -145,7 +146,7 @@ static int open_hosted_sentinel(struct daemon *daemon, const struct config *conf
 }
 
 /* Starts listening before the data is loaded, so that clients can see the loading progress. */
-static int serve(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
+static int serve(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
     int rc = start_listeners(daemon, config, &daemon->ready, errmsg);
     daemon->replication.options.port = daemon->port;
@@ -179,7 +180,7 @@ static void use_lease(void *server, bool (*holds)(void *user), void *user) { ser
 
 static void on_replication_error(void *user, const char *text)
 {
-    struct daemon *daemon = user;
+    struct kvcored *daemon = user;
     fprintf(stderr, "kvcored: %s\n", text);
     daemon->exit_code = 1;
     if (!daemon->stopping)
@@ -188,7 +189,7 @@ static void on_replication_error(void *user, const char *text)
 }
 
 /* Opens replication, which lets the node be or become a member of a shard. */
-static int open_replication(struct daemon *daemon, const struct config *config)
+static int open_replication(struct kvcored *daemon, const struct config *config)
 {
     const struct replication_server server = {daemon->server,   pause_clients,        close_clients, use_lease,
                                               on_lease_renewed, on_replication_error, daemon};
@@ -209,7 +210,7 @@ static int open_replication(struct daemon *daemon, const struct config *config)
 }
 
 /* After a failure, the caller must still run the loop to close what was opened. */
-static int start(struct daemon *daemon, const struct config *config, struct errmsg *errmsg)
+static int start(struct kvcored *daemon, const struct config *config, struct errmsg *errmsg)
 {
     struct engine_options engine = {.dir = config->dir[0] ? config->dir : NULL,
                                     .mode = "server",
@@ -247,7 +248,7 @@ static int start(struct daemon *daemon, const struct config *config, struct errm
 
 int main(int argc, char **argv)
 {
-    static struct daemon daemon;
+    static struct kvcored daemon;
     static struct config config;
     struct errmsg errmsg = {0};
     stdio_fds_ensure_open();
@@ -259,7 +260,7 @@ int main(int argc, char **argv)
         return 1;
     }
     daemon_raise_file_limit();
-    auth_check_file_limit(config.connections_max);
+    auth_warn_file_limit(config.connections_max);
     signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &config, &errmsg);

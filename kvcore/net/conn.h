@@ -63,6 +63,9 @@ struct conn_group {
     bool batching;
     void (*before_flush)(struct conn_group *group);
     void *owner; /* user data for before_flush */
+    /* Set by the owner to pause input. A connection with new messages handles one more batch and then pauses, but still
+     * sends its replies. After clearing the flag, call conn_flush_soon to resume each connection. */
+    bool paused;
     /* The fields below are private. */
     char *read_buffer;                /* CONN_READ_BYTES */
     char *wire_buffer;                /* CONN_READ_BYTES, for encrypted input */
@@ -74,10 +77,6 @@ struct conn_group {
     struct conn *flushing;            /* the list that is currently being processed */
     uv_idle_t *flusher; /* active while a connection is dirty; heap-allocated because it outlives the group */
     bool corked;
-    bool
-        /* Set by the owner to pause input. A connection with new messages handles one more batch and then pauses, but
-         * still sends its replies. After clearing the flag, call conn_flush_soon to resume each connection. */
-        paused;
 };
 
 /* Initializes a group. Makes the process ignore SIGPIPE, which libuv's writes to a closed socket would raise. Returns

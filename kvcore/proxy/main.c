@@ -83,7 +83,7 @@ int main(int argc, char **argv)
     proxy_settings_read(argc, argv, &daemon.settings);
     log_open("kvproxy", daemon.settings.log_level);
     daemon_raise_file_limit();
-    auth_check_file_limit(daemon.settings.connections_max);
+    auth_warn_file_limit(daemon.settings.connections_max);
     uv_loop_init(&daemon.loop);
     int started = start(&daemon, &errmsg);
     if (started < 0)

@@ -183,9 +183,9 @@ def check_errors(address):
     # Wrong arguments are named by the operation and the argument.
     s.expect_error("EINVAL", "set: argument 2 (value)", "set", "key", 5)
     s.expect_error("EINVAL", "set: argument 2 (value) is missing", "set", "key")
-    s.expect_error("EINVAL", "get: argument 1 (node)", "get", None)
-    s.expect_error("EINVAL", "get: argument 1 (node)", "get", -1)
-    s.expect_error("EINVAL", "get: argument 1 (node)", "get", [1, 2, 3])
+    s.expect_error("EINVAL", "get: argument 1 (inode)", "get", None)
+    s.expect_error("EINVAL", "get: argument 1 (inode)", "get", -1)
+    s.expect_error("EINVAL", "get: argument 1 (inode)", "get", [1, 2, 3])
     s.expect_error("EINVAL", "", "get", "a", "b")
     s.expect_error("EINVAL", "incr: argument 2 (delta)", "incr", "n", "5")
     s.expect_error("EINVAL", "incr: argument 2 (delta)", "incr", "n", 2**63)

@@ -36,11 +36,11 @@ static void a_file_is_read_as_editors_save_it(void **state)
 static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
 {
     static const char *const cases[][2] = {
-        {"al hunter2 read=a", "no hash"},
-        {"al $hunter2$ read=a", "no hash"},
-        {"al:hunter2", "no name"},
-        {"hunter2", "no hash"},
-        {"al $6$salt$short", "no hash"},
+        {"al hunter2 read=a", "not a password hash"},
+        {"al $hunter2$ read=a", "not a password hash"},
+        {"al:hunter2", "not a user name"},
+        {"hunter2", "not a password hash"},
+        {"al $6$salt$short", "not a password hash"},
         {"al " ANY_HASH " hunter2", "field 3 is not a permission"},
         {"al " ANY_HASH " read = a", "field 3 is not a permission"},
         {"al " ANY_HASH " read=", "is empty"},
