@@ -161,10 +161,9 @@ static void build_blocked_reason(const struct monitor *monitor, uint32_t votes, 
     else if (monitor->phase == MONITOR_IDLE || now_ms - monitor->suspected_ms < BLOCKED_AFTER_MS)
         return;
     else if (votes < monitor_quorum(monitor))
-        errmsg_append(
-            reason,
-            "%u of %u sentinels consider the primary down, and the quorum is %u; `kv sentinel status` shows the others",
-            votes, monitor->group.sentinels.count, monitor_quorum(monitor));
+        errmsg_append(reason,
+                      "%u of %u sentinels consider the primary down, and the quorum is %u; see `kv sentinel status`",
+                      votes, monitor->group.sentinels.count, monitor_quorum(monitor));
     else if (now_ms - monitor->phase_ms < PHASE_BLOCKED_AFTER_MS)
         errmsg_append(reason, "%s", monitor->blocked_reason); /* too early to diagnose this attempt */
     else if (monitor->phase != MONITOR_PREPARE)

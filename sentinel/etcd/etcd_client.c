@@ -109,8 +109,8 @@ static void fail_rejected(struct etcd_request *request, unsigned endpoint, int r
                                           "--auto-compaction-retention"
                          : rc == -EFBIG ? "give etcd a --max-request-bytes of at least 1572864"
                                         : "sentinels do not log in to etcd, so use an etcd without authentication";
-    snprintf(reason, sizeof reason, "etcd at %.90s rejected the request (%.100s); %s",
-             request->client->endpoints[endpoint].url, message, advice);
+    snprintf(reason, sizeof reason, "etcd at %.90s failed (%.100s); %s", request->client->endpoints[endpoint].url,
+             message, advice);
     finish(request, rc, NULL, reason);
 }
 

@@ -55,7 +55,7 @@ static bool can_bootstrap(const struct paxos *paxos, struct errmsg *errmsg)
         paxos_errors_append_list(errmsg, list, duplicates, " and ");
         errmsg_append(errmsg, " are the same sentinel: list it once in `sentinels`");
     } else if (rejecting >= 0) {
-        errmsg_append(errmsg, "%s rejected the request: %s; compare `password`, `sentinels` and the certificates",
+        errmsg_append(errmsg, "%s replied: %s; compare `password`, `sentinels` and the certificates",
                       list->addresses[rejecting], bootstrap->rejections[rejecting]);
     } else if (unresponsive) {
         errmsg_append(errmsg, "the first start needs all sentinels: start ");

@@ -162,8 +162,7 @@ static int plan_addition(const struct paxos_reconfig *reconfig, struct paxos_mem
                           "`sentinels`, and start it",
                           reconfig->address);
     if (!reconfig->candidate && reconfig->rejection[0])
-        return errmsg_set(errmsg, -ETIMEDOUT,
-                          "%s rejected the request: %s; it must be a sentinel with the same password",
+        return errmsg_set(errmsg, -ETIMEDOUT, "%s replied: %s; it must be a sentinel with the same password",
                           reconfig->address, reconfig->rejection);
     if (!reconfig->candidate)
         return errmsg_set(errmsg, -ETIMEDOUT, "no sentinel replies at %s: start it first, with the same password",

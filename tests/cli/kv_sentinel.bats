@@ -168,11 +168,11 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
 @test "what is no fit sentinel, or is taken for a node, is told why" {
     start_monitored_shard
-    answers 4 'rejected the request: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
+    answers 4 'replied: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
     configure_sentinel s4
     echo 'password = other' >>"$T/s4.conf"
     start_sentinel s4
-    answers 4 'rejected the request: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
+    answers 4 'replied: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
     answers 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
     start_node d --replica-of "$(address_of s1)"
     wait_until grep -q 'needs the port of a node' "$T/d.log"
@@ -186,7 +186,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     for name in s1 s2; do configure_sentinel $name; done
     echo 'password = other' >>"$T/s2.conf"
     start_sentinel s1 s2
-    wait_until answers 0 "not bootstrapped yet: $(address_of s2) rejected the request: .*password" -s "kv://$(address_of s1)" sentinel
+    wait_until answers 0 "not bootstrapped yet: $(address_of s2) replied: .*password" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "check tells of an empty store in a replica's place, and of too few sentinels" {
