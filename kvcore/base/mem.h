@@ -16,9 +16,9 @@ enum { MEM_PREFAULT_BYTES = 4 << 20 };
 
 struct mem {
     size_t used; /* bytes currently allocated */
-    size_t
-        retained;  /* The part of `used` that only a snapshot needs: its buffers, and chunks that files have dropped. */
-    size_t shared; /* bytes saved by sharing chunks instead of copying them for each reference */
+    /* The part of `used` that only a snapshot needs: its buffers, and chunks that files have dropped. */
+    size_t retained;
+    size_t shared;      /* bytes saved by sharing chunks instead of copying them for each reference */
     int64_t fail_after; /* if N > 0, the Nth allocation from now and all later ones fail */
     struct mem *parent; /* set for a snapshot, which then uses only the parent's counters; borrowed */
 };
