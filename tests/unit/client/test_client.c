@@ -3,9 +3,9 @@
 
 #include <poll.h>
 
-/* --- the ordinary ------------------------------------------------------------------------------------------------ */
+/* --- normal operation --- */
 
-static void answers_find_their_requests_in_any_order(void **state)
+static void replies_match_their_requests_in_any_order(void **state)
 {
     struct fixture *f = *state;
     struct call calls[3];
@@ -24,21 +24,21 @@ static void answers_find_their_requests_in_any_order(void **state)
     }
 }
 
-static void an_error_of_the_server_reaches_the_call(void **state)
+static void server_error_is_passed_to_the_call(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct kv_reply no = {0};
+    struct kv_reply failure = {0};
     call_start(f, &call, KV_OP_GET, 1);
     run_until(f, f->peer.count == 1);
-    kv_reply_fail(&no, KV_CROSSSLOT, "not here");
-    peer_send(&f->peer.requests[0], &no);
+    kv_reply_fail(&failure, KV_CROSSSLOT, "not here");
+    peer_send(&f->peer.requests[0], &failure);
     run_until(f, call.ended);
     assert_int_equal(call.error, KV_CROSSSLOT);
     assert_string_equal(call.text, "not here");
 }
 
-static void hello_with_name_and_password_goes_first(void **state)
+static void hello_with_name_and_password_is_sent_first(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -54,16 +54,16 @@ static void hello_with_name_and_password_goes_first(void **state)
     run_until(f, call.ended);
 }
 
-static void on_request_answer(struct peer *peer, struct peer_request *request)
+static void reply_immediately(struct peer *peer, struct peer_request *request)
 {
     (void)peer;
     peer_answer(request);
 }
 
-static void client_call_waits_for_its_answer(void **state)
+static void client_call_waits_for_its_reply(void **state)
 {
     struct fixture *f = *state;
-    f->peer.on_request = on_request_answer;
+    f->peer.on_request = reply_immediately;
     struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(7)};
     const struct kv_reply *reply = client_call(f->client, &request);
     assert_int_equal(reply->error, 0);
@@ -74,7 +74,7 @@ static void client_call_waits_for_its_answer(void **state)
 }
 
 struct chain {
-    struct call call; /* first */
+    struct call call; /* must be first */
     struct fixture *f;
     unsigned left;
 };
@@ -88,20 +88,20 @@ static void on_chain_reply(struct kv_call *kv_call, const struct kv_reply *reply
         assert_null(backend_submit(client_backend(chain->f->client), &request, kv_call));
 }
 
-static void a_call_may_be_submitted_again_in_its_callback(void **state)
+static void call_can_be_resubmitted_from_its_callback(void **state)
 {
     struct fixture *f = *state;
     struct chain chain = {.call.call.on_reply = on_chain_reply, .f = f, .left = 100};
     struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(1)};
-    f->peer.on_request = on_request_answer;
+    f->peer.on_request = reply_immediately;
     assert_null(backend_submit(client_backend(f->client), &request, &chain.call.call));
     run_until(f, chain.left == 0);
     assert_int_equal(f->peer.count, 100);
 }
 
-/* --- bounds ------------------------------------------------------------------------------------------------------- */
+/* --- limits --- */
 
-static void no_more_than_inflight_max_are_sent_at_once(void **state)
+static void requests_in_flight_are_limited(void **state)
 {
     enum { MORE = 50 };
     struct fixture *f = *state;
@@ -114,7 +114,7 @@ static void no_more_than_inflight_max_are_sent_at_once(void **state)
     peer_answer(&f->peer.requests[5]);
     run_until(f, f->peer.count == CLIENT_INFLIGHT_MAX + 1);
     assert_int_equal(f->peer.requests[CLIENT_INFLIGHT_MAX].tag, CLIENT_INFLIGHT_MAX);
-    f->peer.on_request = on_request_answer;
+    f->peer.on_request = reply_immediately;
     for (size_t i = 0; i < CLIENT_INFLIGHT_MAX + 1; i++)
         if (!f->peer.requests[i].answered)
             peer_answer(&f->peer.requests[i]);
@@ -124,13 +124,13 @@ static void no_more_than_inflight_max_are_sent_at_once(void **state)
     free(calls);
 }
 
-static void many_requests_leave_before_the_turn_of_the_loop_ends(void **state)
+static void large_batch_is_sent_before_the_loop_iteration_ends(void **state)
 {
     enum { MANY = 300 };
     struct fixture *f = *state;
     struct call *calls = calloc(MANY, sizeof *calls);
     struct pollfd socket = {.events = POLLIN};
-    f->peer.on_request = on_request_answer;
+    f->peer.on_request = reply_immediately;
     call_start(f, &calls[0], KV_OP_GET, 0);
     run_until(f, f->ended == 1);
     assert_int_equal(uv_fileno(&f->peer.conns[0]->handle, &socket.fd), 0);
@@ -141,7 +141,7 @@ static void many_requests_leave_before_the_turn_of_the_loop_ends(void **state)
     free(calls);
 }
 
-static void what_was_in_flight_goes_before_what_waits(void **state)
+static void resent_requests_precede_queued_requests(void **state)
 {
     struct fixture *f = *state;
     struct call *calls = calloc(CLIENT_INFLIGHT_MAX + 1, sizeof *calls);
@@ -157,8 +157,8 @@ static void what_was_in_flight_goes_before_what_waits(void **state)
     free(calls);
 }
 
-/* What the connection had taken ends uncertain when it breaks; what waited does not. */
-static void no_more_bytes_than_output_bytes_are_given_to_the_connection(void **state)
+/* When the connection breaks, only the writes already in its output buffer fail with KV_UNCERTAIN. */
+static void output_bytes_of_the_connection_are_limited(void **state)
 {
     enum { CALLS = 40, VALUE_BYTES = 1 << 20, TAKEN_MAX = CLIENT_OUTPUT_BYTES / VALUE_BYTES + 1 };
     struct fixture *f = *state;
@@ -168,7 +168,7 @@ static void no_more_bytes_than_output_bytes_are_given_to_the_connection(void **s
     for (unsigned i = 0; i < CALLS; i++)
         assert_null(call_submit_value(f, &calls[i], KV_OP_APPEND, i, bytes_make(value, VALUE_BYTES)));
     peer_drop(&f->peer);
-    f->peer.on_request = on_request_answer;
+    f->peer.on_request = reply_immediately;
     run_until(f, f->ended == CALLS);
     for (unsigned i = 0; i < CALLS; i++)
         uncertain += calls[i].error == KV_UNCERTAIN;
@@ -176,7 +176,7 @@ static void no_more_bytes_than_output_bytes_are_given_to_the_connection(void **s
     free(value);
 }
 
-static void past_requests_max_submit_says_busy(void **state)
+static void submit_fails_with_busy_beyond_the_request_limit(void **state)
 {
     struct fixture *f = *state;
     struct call *calls = calloc(CLIENT_REQUESTS_MAX + 1, sizeof *calls);
@@ -197,7 +197,7 @@ static void past_requests_max_submit_says_busy(void **state)
     free(calls);
 }
 
-static void past_held_bytes_submit_says_busy(void **state)
+static void submit_fails_with_busy_beyond_the_byte_limit(void **state)
 {
     enum { VALUE_BYTES = 64 << 20 };
     struct fixture *f = *state;
@@ -218,26 +218,26 @@ static void past_held_bytes_submit_says_busy(void **state)
     free(value);
 }
 
-static void on_request_answer_long(struct peer *peer, struct peer_request *request)
+static void reply_with_large_value(struct peer *peer, struct peer_request *request)
 {
     (void)peer;
     static char value[256 << 10];
-    struct bytes piece = {value, sizeof value};
-    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = sizeof value};
+    struct bytes chunk = {value, sizeof value};
+    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &chunk, .count = 1, .bytes = sizeof value};
     if (request->op == KV_OP_GET)
         peer_send(request, &reply);
     else
         peer_answer(request);
 }
 
-/* The peer stops reading while much waits to be sent to us; were we to do the same, all would stand still. */
-static void long_requests_and_long_answers_do_not_wait_for_each_other(void **state)
+/* The peer stops reading while its output buffer is full. If the client did the same, the two would deadlock. */
+static void large_requests_and_large_replies_do_not_deadlock(void **state)
 {
     enum { CALLS = 128 };
     struct fixture *f = *state;
     static struct call calls[CALLS];
     static char value[256 << 10];
-    f->peer.on_request = on_request_answer_long;
+    f->peer.on_request = reply_with_large_value;
     for (unsigned i = 0; i < CALLS; i++)
         assert_null(
             call_submit_value(f, &calls[i], i % 2 ? KV_OP_APPEND : KV_OP_GET, i, bytes_make(value, sizeof value)));
@@ -246,9 +246,9 @@ static void long_requests_and_long_answers_do_not_wait_for_each_other(void **sta
         assert_int_equal(calls[i].error, 0);
 }
 
-/* --- the end ------------------------------------------------------------------------------------------------------ */
+/* --- freeing the client --- */
 
-static void free_ends_what_waits_and_what_is_in_flight(void **state)
+static void free_cancels_queued_and_in_flight_calls(void **state)
 {
     struct fixture *f = *state;
     struct call sent, write, waiting;
@@ -274,7 +274,7 @@ static void on_reply_free(struct kv_call *kv_call, const struct kv_reply *reply)
         client_free(fixture_now->client, on_client_closed, fixture_now);
 }
 
-static void a_client_may_be_freed_in_a_callback(void **state)
+static void client_can_be_freed_in_a_callback(void **state)
 {
     struct fixture *f = *state;
     struct call first, second;
@@ -290,28 +290,28 @@ static void a_client_may_be_freed_in_a_callback(void **state)
     assert_int_equal(second.error, -ECANCELED);
 }
 
-/* --- chance ------------------------------------------------------------------------------------------------------- */
+/* --- random faults --- */
 
-enum { CHANCE_CALLS = 400 };
+enum { RANDOM_CALLS = 400 };
 
-static unsigned times_seen(const struct peer *peer, uint64_t tag, bool answered_only)
+static unsigned count_received(const struct peer *peer, uint64_t tag, bool replied_only)
 {
     unsigned seen = 0;
     for (size_t i = 0; i < peer->count; i++)
-        seen += peer->requests[i].tag == tag && (!answered_only || peer->requests[i].answered);
+        seen += peer->requests[i].tag == tag && (!replied_only || peer->requests[i].answered);
     return seen;
 }
 
-static void peer_act(struct fixture *f, struct chance *chance, struct call *calls, uint64_t started)
+static void do_random_action(struct fixture *f, struct chance *chance, struct call *calls, uint64_t started)
 {
-    uint64_t dice = chance_below(chance, 100);
-    if (dice < 4)
+    uint64_t roll = chance_below(chance, 100);
+    if (roll < 4)
         peer_drop(&f->peer);
-    else if (dice < 6 && f->peer.listener)
+    else if (roll < 6 && f->peer.listener)
         peer_deafen(&f->peer);
-    else if (dice < 20 && !f->peer.listener)
+    else if (roll < 20 && !f->peer.listener)
         peer_listen(&f->peer);
-    else if (dice < 25 && started) {
+    else if (roll < 25 && started) {
         struct call *call = &calls[chance_below(chance, started)];
         if (!call->ended)
             backend_cancel(client_backend(f->client), &call->call, -EINTR);
@@ -322,42 +322,43 @@ static void peer_act(struct fixture *f, struct chance *chance, struct call *call
     }
 }
 
-static void answer_all(struct peer *peer)
+static void reply_to_all(struct peer *peer)
 {
-    peer->on_request = on_request_answer;
+    peer->on_request = reply_immediately;
     for (size_t i = 0; i < peer->count; i++)
         if (!peer->requests[i].answered && peer->requests[i].from)
             peer_answer(&peer->requests[i]);
 }
 
-/* Whatever breaks when: every call ends once; what may not be sent twice never is; what may be ends well. */
-static void every_call_ends_once_whatever_happens(void **state)
+/* Under any sequence of faults, every call completes once, an append is never sent twice, and a get succeeds unless it
+ * is cancelled. */
+static void every_call_completes_once_under_random_faults(void **state)
 {
     struct fixture *f = *state;
-    struct chance chance = chance_start("every_call_ends_once_whatever_happens");
-    static struct call calls[CHANCE_CALLS];
-    static bool appends[CHANCE_CALLS];
+    struct chance chance = chance_start(__func__);
+    static struct call calls[RANDOM_CALLS];
+    static bool appends[RANDOM_CALLS];
     uint64_t started = 0;
     f->ended = 0;
-    while (started < CHANCE_CALLS) {
+    while (started < RANDOM_CALLS) {
         if (chance_below(&chance, 3) == 0) {
             appends[started] = chance_below(&chance, 2);
             call_start(f, &calls[started], appends[started] ? KV_OP_APPEND : KV_OP_GET, started);
             started++;
         }
-        peer_act(f, &chance, calls, started);
+        do_random_action(f, &chance, calls, started);
         uv_run(&f->loop, UV_RUN_NOWAIT);
     }
     if (!f->peer.listener)
         peer_listen(&f->peer);
-    answer_all(&f->peer);
-    run_until(f, f->ended == CHANCE_CALLS);
-    for (unsigned i = 0; i < CHANCE_CALLS; i++) {
+    reply_to_all(&f->peer);
+    run_until(f, f->ended == RANDOM_CALLS);
+    for (unsigned i = 0; i < RANDOM_CALLS; i++) {
         assert_int_equal(calls[i].ended, 1);
         if (appends[i])
-            assert_true(times_seen(&f->peer, i, false) <= 1);
+            assert_true(count_received(&f->peer, i, false) <= 1);
         if (calls[i].error == 0)
-            assert_true(times_seen(&f->peer, i, true) >= 1);
+            assert_true(count_received(&f->peer, i, true) >= 1);
         else
             assert_true(calls[i].error == -EINTR || (appends[i] && calls[i].error == KV_UNCERTAIN));
     }
@@ -366,21 +367,21 @@ static void every_call_ends_once_whatever_happens(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST_CONNECTED(answers_find_their_requests_in_any_order),
-        TEST_CONNECTED(an_error_of_the_server_reaches_the_call),
-        TEST_FRESH(hello_with_name_and_password_goes_first),
-        TEST_CONNECTED(client_call_waits_for_its_answer),
-        TEST_CONNECTED(a_call_may_be_submitted_again_in_its_callback),
-        TEST_CONNECTED(no_more_than_inflight_max_are_sent_at_once),
-        TEST_CONNECTED(many_requests_leave_before_the_turn_of_the_loop_ends),
-        TEST_CONNECTED(what_was_in_flight_goes_before_what_waits),
-        TEST_CONNECTED(no_more_bytes_than_output_bytes_are_given_to_the_connection),
-        TEST_FRESH(past_requests_max_submit_says_busy),
-        TEST_FRESH(past_held_bytes_submit_says_busy),
-        TEST_CONNECTED(long_requests_and_long_answers_do_not_wait_for_each_other),
-        TEST_CONNECTED(free_ends_what_waits_and_what_is_in_flight),
-        TEST_CONNECTED(a_client_may_be_freed_in_a_callback),
-        TEST_CONNECTED(every_call_ends_once_whatever_happens),
+        TEST_CONNECTED(replies_match_their_requests_in_any_order),
+        TEST_CONNECTED(server_error_is_passed_to_the_call),
+        TEST_FRESH(hello_with_name_and_password_is_sent_first),
+        TEST_CONNECTED(client_call_waits_for_its_reply),
+        TEST_CONNECTED(call_can_be_resubmitted_from_its_callback),
+        TEST_CONNECTED(requests_in_flight_are_limited),
+        TEST_CONNECTED(large_batch_is_sent_before_the_loop_iteration_ends),
+        TEST_CONNECTED(resent_requests_precede_queued_requests),
+        TEST_CONNECTED(output_bytes_of_the_connection_are_limited),
+        TEST_FRESH(submit_fails_with_busy_beyond_the_request_limit),
+        TEST_FRESH(submit_fails_with_busy_beyond_the_byte_limit),
+        TEST_CONNECTED(large_requests_and_large_replies_do_not_deadlock),
+        TEST_CONNECTED(free_cancels_queued_and_in_flight_calls),
+        TEST_CONNECTED(client_can_be_freed_in_a_callback),
+        TEST_CONNECTED(every_call_completes_once_under_random_faults),
     };
     return cmocka_run_group_tests_name("client", tests, NULL, NULL);
 }

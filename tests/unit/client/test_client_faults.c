@@ -2,7 +2,7 @@
 
 /* --- no connection ------------------------------------------------------------------------------------------------ */
 
-static void requests_wait_for_a_server_that_comes_later(void **state)
+static void requests_wait_until_the_server_starts(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -22,7 +22,7 @@ static void requests_wait_for_a_server_that_comes_later(void **state)
     assert_int_equal(f->ups, 1);
 }
 
-static void a_deadline_says_what_was_tried(void **state)
+static void timeout_error_describes_the_connection_attempts(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -39,20 +39,20 @@ static void a_deadline_says_what_was_tried(void **state)
     assert_non_null(strstr(call.text, "connection attempts failed, last: connection refused"));
 }
 
-static void attempts_become_fewer(void **state)
+static void connection_attempts_back_off(void **state)
 {
     struct fixture *f = *state;
     struct address address = peer_address(&f->peer);
     f->peer.hello_error = KV_LOADING;
-    client_begin(f, &address, 0, true); /* no reason to fail fast */
+    client_begin(f, &address, 0, true); /* KV_LOADING does not trigger fail_fast */
     run_for(f, 200);
     unsigned early = f->peer.accepted;
-    assert_in_range(early, 2, 12); /* waits of 10 to 20 ms, 20 to 40, 40 to 80, 80 to 160 */
+    assert_in_range(early, 2, 12); /* delays of 10 to 20 ms, 20 to 40, 40 to 80, 80 to 160 */
     run_for(f, 800);
     assert_in_range(f->peer.accepted - early, 1, 6); /* 80 to 160, 160 to 320, 320 to 640, 500 to 1000 */
 }
 
-static void fail_fast_ends_calls_when_nobody_listens(void **state)
+static void fail_fast_fails_calls_when_the_connection_is_refused(void **state)
 {
     struct fixture *f = *state;
     struct call first, second;
@@ -67,8 +67,8 @@ static void fail_fast_ends_calls_when_nobody_listens(void **state)
     assert_non_null(strstr(first.text, "connection refused"));
 }
 
-/* A primary that hands over closes the connections that it has just then. */
-static void fail_fast_tries_again_where_a_connection_was_closed(void **state)
+/* During a switchover, the old primary closes its current connections. */
+static void fail_fast_retries_after_a_closed_connection(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -82,7 +82,7 @@ static void fail_fast_tries_again_where_a_connection_was_closed(void **state)
     assert_int_equal(call.error, 0);
 }
 
-static void fail_fast_ends_calls_where_every_connection_is_closed(void **state)
+static void fail_fast_fails_calls_when_every_connection_is_closed(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -94,7 +94,7 @@ static void fail_fast_ends_calls_where_every_connection_is_closed(void **state)
     assert_int_equal(call.error, -ECONNRESET);
 }
 
-static void fail_fast_names_a_socket_that_is_not_there(void **state)
+static void fail_fast_reports_a_missing_socket(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -102,13 +102,13 @@ static void fail_fast_names_a_socket_that_is_not_there(void **state)
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
     run_until(f, call.ended);
-    assert_int_equal(call.error, -ECONNREFUSED); /* and not ENOENT, which a key has */
+    assert_int_equal(call.error, -ECONNREFUSED); /* not ENOENT, which would mean a missing key */
     assert_non_null(strstr(call.text, "/nowhere/kvfs.sock: no such file"));
 }
 
-/* --- no entry ----------------------------------------------------------------------------------------------------- */
+/* --- failed handshake --- */
 
-static void a_wrong_password_ends_everything_at_once(void **state)
+static void wrong_password_fails_all_calls_immediately(void **state)
 {
     struct fixture *f = *state;
     struct call waiting, later;
@@ -131,7 +131,7 @@ static void a_wrong_password_ends_everything_at_once(void **state)
     assert_int_equal(later.error, 0);
 }
 
-static void another_protocol_is_named_as_such(void **state)
+static void foreign_protocol_is_reported(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -144,7 +144,7 @@ static void another_protocol_is_named_as_such(void **state)
     assert_non_null(strstr(call.text, "the peer is not a kvfs store"));
 }
 
-static void a_server_that_loads_is_waited_for(void **state)
+static void client_waits_for_a_loading_server(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -161,8 +161,8 @@ static void a_server_that_loads_is_waited_for(void **state)
     assert_int_equal(call.error, 0);
 }
 
-/* Not the request: whoever asks says by a deadline how long it waits, also where a refusal ends it at once. */
-static void a_server_that_is_silent_is_tried_again(void **state)
+/* A handshake timeout does not fail the request, even with fail_fast. Only the caller's deadline limits the wait. */
+static void unresponsive_server_is_retried(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -181,9 +181,9 @@ static void a_server_that_is_silent_is_tried_again(void **state)
     assert_int_equal(call.error, 0);
 }
 
-/* --- a broken connection ------------------------------------------------------------------------------------------ */
+/* --- lost connection --- */
 
-static void a_break_resends_what_may_be_and_ends_the_rest_uncertain(void **state)
+static void disconnect_resends_idempotent_requests_and_fails_others_as_uncertain(void **state)
 {
     struct fixture *f = *state;
     struct call get, append, set, write, waiting;
@@ -216,7 +216,7 @@ static void a_break_resends_what_may_be_and_ends_the_rest_uncertain(void **state
     assert_int_equal(f->ups, 2);
 }
 
-static void a_deadline_counts_through_a_break(void **state)
+static void deadline_applies_across_a_disconnect(void **state)
 {
     struct fixture *f = *state;
     struct call call;
@@ -241,36 +241,36 @@ static void start_lock(struct fixture *f, struct call *call, bool waits)
     assert_null(backend_submit(client_backend(f->client), &request, &call->call));
 }
 
-static void a_lock_has_a_deadline_unless_the_server_lets_it_wait(void **state)
+static void lock_has_a_deadline_unless_it_is_waiting_on_the_server(void **state)
 {
     struct fixture *f = *state;
-    struct call waits, tries;
+    struct call waits, try_lock;
     struct address address = peer_address(&f->peer);
     client_begin(f, &address, 150, false);
     start_lock(f, &waits, true);
-    start_lock(f, &tries, false);
-    run_until(f, tries.ended);
-    assert_int_equal(tries.error, -ETIMEDOUT);
+    start_lock(f, &try_lock, false);
+    run_until(f, try_lock.ended);
+    assert_int_equal(try_lock.error, -ETIMEDOUT);
     run_for(f, 200);
     assert_false(waits.ended);
     peer_deafen(&f->peer);
     peer_drop(&f->peer);
-    run_until(f, waits.ended); /* there is no server that lets it */
+    run_until(f, waits.ended); /* the deadline applies again while disconnected */
     assert_int_equal(waits.error, -ETIMEDOUT);
 }
 
-/* --- an answer too late ------------------------------------------------------------------------------------------- */
+/* --- late replies --- */
 
-/* Its owner thinks that nothing has happened. */
-static void a_change_that_was_given_up_is_told_of_when_it_has_happened_after_all(void **state)
+/* Without the report, the caller would assume that the write was not executed. */
+static void late_reply_to_a_cancelled_write_is_reported(void **state)
 {
     struct fixture *f = *state;
-    struct call change, question;
-    call_start(f, &change, KV_OP_APPEND, 1);
-    call_start(f, &question, KV_OP_GET, 2);
+    struct call append, get;
+    call_start(f, &append, KV_OP_APPEND, 1);
+    call_start(f, &get, KV_OP_GET, 2);
     run_until(f, f->peer.count == 2);
-    backend_cancel(client_backend(f->client), &change.call, -EINTR);
-    backend_cancel(client_backend(f->client), &question.call, -EINTR);
+    backend_cancel(client_backend(f->client), &append.call, -EINTR);
+    backend_cancel(client_backend(f->client), &get.call, -EINTR);
     run_until(f, f->ended == 2);
     assert_int_equal(f->late_count, 0);
     peer_answer(&f->peer.requests[1]);
@@ -281,7 +281,7 @@ static void a_change_that_was_given_up_is_told_of_when_it_has_happened_after_all
     assert_int_equal(f->ended, 2);
 }
 
-static void nobody_waits_any_more_after_giving_up(void **state)
+static void abort_fails_pending_and_new_calls(void **state)
 {
     struct fixture *f = *state;
     struct call sent, waiting, next;
@@ -295,12 +295,12 @@ static void nobody_waits_any_more_after_giving_up(void **state)
     run_until(f, sent.ended && waiting.ended);
     assert_int_equal(sent.error, -ENOTCONN);
     assert_int_equal(waiting.error, -ENOTCONN);
-    const struct kv_reply *refusal = call_submit_value(f, &next, KV_OP_GET, 3, bytes_of(""));
-    assert_non_null(refusal);
-    assert_int_equal(refusal->error, -ENOTCONN);
+    const struct kv_reply *rejection = call_submit_value(f, &next, KV_OP_GET, 3, bytes_of(""));
+    assert_non_null(rejection);
+    assert_int_equal(rejection->error, -ENOTCONN);
 }
 
-static void a_late_answer_is_ignored(void **state)
+static void late_reply_is_ignored(void **state)
 {
     struct fixture *f = *state;
     struct call late, next;
@@ -321,7 +321,7 @@ static void a_late_answer_is_ignored(void **state)
     assert_int_not_equal(f->peer.requests[0].id, f->peer.requests[1].id);
 }
 
-static void cancel_ends_the_wait_with_its_code(void **state)
+static void cancel_completes_the_call_with_the_given_error(void **state)
 {
     struct fixture *f = *state;
     struct call sent, other;
@@ -340,16 +340,17 @@ static void cancel_ends_the_wait_with_its_code(void **state)
     assert_int_equal(f->peer.accepted, 1);
 }
 
-/* --- an answer that makes no sense -------------------------------------------------------------------------------- */
+/* --- protocol errors --- */
 
-static void after_nonsense_all_goes_on(struct fixture *f, struct call *get, struct call *append, const char *why)
+static void expect_protocol_error_and_reconnect(struct fixture *f, struct call *get, struct call *append,
+                                                const char *reason)
 {
     struct call next;
     run_until(f, get->ended && append->ended);
     assert_int_equal(get->error, -EPROTO);
-    assert_non_null(strstr(get->text, why));
+    assert_non_null(strstr(get->text, reason));
     assert_int_equal(append->error, KV_UNCERTAIN);
-    assert_non_null(strstr(append->text, why));
+    assert_non_null(strstr(append->text, reason));
     size_t seen = f->peer.count;
     call_start(f, &next, KV_OP_GET, 9);
     run_until(f, f->peer.count == seen + 1);
@@ -359,34 +360,34 @@ static void after_nonsense_all_goes_on(struct fixture *f, struct call *get, stru
     assert_int_equal(next.error, 0);
 }
 
-static void an_answer_to_nothing_breaks_the_connection(void **state)
+static void reply_with_an_unknown_id_closes_the_connection(void **state)
 {
     struct fixture *f = *state;
     struct call get, append;
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
     run_until(f, f->peer.count == 2);
-    struct peer_request invented = f->peer.requests[0];
-    invented.id ^= 1u << 20;
-    peer_answer(&invented);
-    after_nonsense_all_goes_on(f, &get, &append, "a request that was never sent");
+    struct peer_request unknown = f->peer.requests[0];
+    unknown.id ^= 1u << 20;
+    peer_answer(&unknown);
+    expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
 }
 
-static void a_second_answer_breaks_the_connection(void **state)
+static void duplicate_reply_closes_the_connection(void **state)
 {
     struct fixture *f = *state;
-    struct call answered, get, append;
-    call_start(f, &answered, KV_OP_GET, 1);
+    struct call completed, get, append;
+    call_start(f, &completed, KV_OP_GET, 1);
     call_start(f, &get, KV_OP_GET, 2);
     call_start(f, &append, KV_OP_APPEND, 3);
     run_until(f, f->peer.count == 3);
     peer_answer(&f->peer.requests[0]);
     peer_answer(&f->peer.requests[0]);
-    after_nonsense_all_goes_on(f, &get, &append, "a request that was never sent");
-    assert_int_equal(answered.error, 0);
+    expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
+    assert_int_equal(completed.error, 0);
 }
 
-static void an_answer_to_an_earlier_request_is_not_taken_for_a_later_one(void **state)
+static void reply_to_an_earlier_request_does_not_match_a_later_request(void **state)
 {
     struct fixture *f = *state;
     struct call earlier, get, append;
@@ -398,10 +399,10 @@ static void an_answer_to_an_earlier_request_is_not_taken_for_a_later_one(void **
     call_start(f, &append, KV_OP_APPEND, 3);
     run_until(f, f->peer.count == 3);
     peer_answer(&f->peer.requests[0]);
-    after_nonsense_all_goes_on(f, &get, &append, "a request that was never sent");
+    expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
 }
 
-static void an_answer_of_another_shape_breaks_the_connection(void **state)
+static void reply_of_the_wrong_type_closes_the_connection(void **state)
 {
     struct fixture *f = *state;
     struct call get, append;
@@ -411,10 +412,10 @@ static void an_answer_of_another_shape_breaks_the_connection(void **state)
     struct peer_request wrong = f->peer.requests[0];
     wrong.op = KV_OP_INCR;
     peer_answer(&wrong);
-    after_nonsense_all_goes_on(f, &get, &append, "the reply to get does not have the format");
+    expect_protocol_error_and_reconnect(f, &get, &append, "the reply to get does not have the format");
 }
 
-static void a_request_from_the_server_breaks_the_connection(void **state)
+static void request_from_the_server_closes_the_connection(void **state)
 {
     struct fixture *f = *state;
     struct call get, append;
@@ -424,10 +425,10 @@ static void a_request_from_the_server_breaks_the_connection(void **state)
     run_until(f, f->peer.count == 2);
     assert_int_equal(encode_request(&f->peer.requests[0].from->out, 1, &ping), 0);
     conn_flush_soon(f->peer.requests[0].from);
-    after_nonsense_all_goes_on(f, &get, &append, "the server sent a request");
+    expect_protocol_error_and_reconnect(f, &get, &append, "the server sent a request");
 }
 
-static void bytes_that_are_no_message_break_the_connection(void **state)
+static void malformed_message_closes_the_connection(void **state)
 {
     struct fixture *f = *state;
     struct call get, append;
@@ -436,36 +437,36 @@ static void bytes_that_are_no_message_break_the_connection(void **state)
     run_until(f, f->peer.count == 2);
     assert_int_equal(buf_append(&f->peer.requests[0].from->out, "\xc1", 1), 0);
     conn_flush_soon(f->peer.requests[0].from);
-    after_nonsense_all_goes_on(f, &get, &append, "invalid MessagePack-RPC");
+    expect_protocol_error_and_reconnect(f, &get, &append, "invalid MessagePack-RPC");
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST_FRESH(requests_wait_for_a_server_that_comes_later),
-        TEST_FRESH(a_deadline_says_what_was_tried),
-        TEST_FRESH(attempts_become_fewer),
-        TEST_FRESH(fail_fast_ends_calls_when_nobody_listens),
-        TEST_FRESH(fail_fast_tries_again_where_a_connection_was_closed),
-        TEST_FRESH(fail_fast_ends_calls_where_every_connection_is_closed),
-        TEST_FRESH(fail_fast_names_a_socket_that_is_not_there),
-        TEST_FRESH(a_wrong_password_ends_everything_at_once),
-        TEST_FRESH(another_protocol_is_named_as_such),
-        TEST_FRESH(a_server_that_loads_is_waited_for),
-        TEST_FRESH(a_server_that_is_silent_is_tried_again),
-        TEST_CONNECTED(a_break_resends_what_may_be_and_ends_the_rest_uncertain),
-        TEST_FRESH(a_deadline_counts_through_a_break),
-        TEST_FRESH(a_lock_has_a_deadline_unless_the_server_lets_it_wait),
-        TEST_CONNECTED(a_change_that_was_given_up_is_told_of_when_it_has_happened_after_all),
-        TEST_CONNECTED(nobody_waits_any_more_after_giving_up),
-        TEST_FRESH(a_late_answer_is_ignored),
-        TEST_CONNECTED(cancel_ends_the_wait_with_its_code),
-        TEST_CONNECTED(an_answer_to_nothing_breaks_the_connection),
-        TEST_CONNECTED(a_second_answer_breaks_the_connection),
-        TEST_CONNECTED(an_answer_to_an_earlier_request_is_not_taken_for_a_later_one),
-        TEST_CONNECTED(an_answer_of_another_shape_breaks_the_connection),
-        TEST_CONNECTED(a_request_from_the_server_breaks_the_connection),
-        TEST_CONNECTED(bytes_that_are_no_message_break_the_connection),
+        TEST_FRESH(requests_wait_until_the_server_starts),
+        TEST_FRESH(timeout_error_describes_the_connection_attempts),
+        TEST_FRESH(connection_attempts_back_off),
+        TEST_FRESH(fail_fast_fails_calls_when_the_connection_is_refused),
+        TEST_FRESH(fail_fast_retries_after_a_closed_connection),
+        TEST_FRESH(fail_fast_fails_calls_when_every_connection_is_closed),
+        TEST_FRESH(fail_fast_reports_a_missing_socket),
+        TEST_FRESH(wrong_password_fails_all_calls_immediately),
+        TEST_FRESH(foreign_protocol_is_reported),
+        TEST_FRESH(client_waits_for_a_loading_server),
+        TEST_FRESH(unresponsive_server_is_retried),
+        TEST_CONNECTED(disconnect_resends_idempotent_requests_and_fails_others_as_uncertain),
+        TEST_FRESH(deadline_applies_across_a_disconnect),
+        TEST_FRESH(lock_has_a_deadline_unless_it_is_waiting_on_the_server),
+        TEST_CONNECTED(late_reply_to_a_cancelled_write_is_reported),
+        TEST_CONNECTED(abort_fails_pending_and_new_calls),
+        TEST_FRESH(late_reply_is_ignored),
+        TEST_CONNECTED(cancel_completes_the_call_with_the_given_error),
+        TEST_CONNECTED(reply_with_an_unknown_id_closes_the_connection),
+        TEST_CONNECTED(duplicate_reply_closes_the_connection),
+        TEST_CONNECTED(reply_to_an_earlier_request_does_not_match_a_later_request),
+        TEST_CONNECTED(reply_of_the_wrong_type_closes_the_connection),
+        TEST_CONNECTED(request_from_the_server_closes_the_connection),
+        TEST_CONNECTED(malformed_message_closes_the_connection),
     };
     return cmocka_run_group_tests_name("client_faults", tests, NULL, NULL);
 }

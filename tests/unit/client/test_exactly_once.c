@@ -1,6 +1,7 @@
-/* Tests that each change happens exactly once, and is answered as the first time, whatever happens to the connection.
- * Clients of a real server use connections that break after some number of bytes. A second store gets the same requests
- * without failures, and must end in the same state. */
+/* Tests that each write executes exactly once, and that a resent write gets the original reply. Clients reach a real
+ * server through connections that break after some number of bytes. A model store executes the same requests without
+ * faults, and its replies must match.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
 #include "kvcore/client/client.h"
@@ -18,22 +19,22 @@
 enum {
     CLIENTS = 24,
     ROUNDS = 40,
-    BATCH_MAX = 6, /* requests at a time */
+    BATCH_MAX = 6, /* concurrent requests per client */
     CUT_BYTES_MAX = 1600,
-    PATIENCE_MS = 60000,
+    TIMEOUT_MS = 60000,
     RESTARTS = 5,
     RESTART_MS = 200,
 };
 
 struct request {
-    struct kv_call call; /* first */
-    struct actor *user;
+    struct kv_call call; /* must be first */
+    struct actor *actor;
     struct kv_request request;
     char keys[2][32];
     char value[16];
 };
 
-/* One client with its own keys, and what a store without connections answers. */
+/* A client with its own keys, and its session in the model store. */
 struct actor {
     struct client *client;
     unsigned number, round, left;
@@ -50,54 +51,54 @@ static struct fixture {
     struct cutter cutter;
     struct store model;
     struct kv_reply reply;
-    struct actor users[CLIENTS];
+    struct actor actors[CLIENTS];
     unsigned done;
     struct chance chance;
-    uv_timer_t patience, restart;
-    char dir[40]; /* "": the server keeps nothing, and is not started anew */
+    uv_timer_t timeout, restart;
+    char dir[40]; /* data directory; "" for no persistence and no restarts */
     int port;
     unsigned restarts;
-    uint64_t repeated;
+    uint64_t replayed;
     bool running, ending, closed;
 } f;
 
-static void on_patience(uv_timer_t *timer)
+static void on_timeout(uv_timer_t *timer)
 {
     (void)timer;
     fail_msg("%u of %u clients are done, after %u connections", f.done, CLIENTS, f.cutter.connections);
 }
 
-/* Every length comes, in both directions: the other one is left whole. */
-static void cut_somewhere(struct cutter *cutter, size_t ret_limits[2])
+/* Varies the offset at which connections break, and alternates the direction. The other direction is not limited. */
+static void choose_cut(struct cutter *cutter, size_t ret_limits[2])
 {
     size_t at = (cutter->connections * 7919u) % CUT_BYTES_MAX;
     ret_limits[cutter->connections % 2] = at;
     ret_limits[1 - cutter->connections % 2] = SIZE_MAX;
 }
 
-/* --- what is asked --- */
+/* --- requests --- */
 
-/* Requests that are under way together have no name in common: one that failed, and is sent again, may be carried out
- * after those behind it. */
+/* Concurrent requests use different keys, because a request that failed and is resent may execute after later
+ * requests. */
 static struct kv_ref key_of(struct request *request, int which)
 {
-    struct actor *user = request->user;
-    snprintf(request->keys[which], sizeof request->keys[which], "%u/%u.%u", user->number,
-             (unsigned)(request - user->requests), (unsigned)chance_below(&user->chance, 3));
+    struct actor *actor = request->actor;
+    snprintf(request->keys[which], sizeof request->keys[which], "%u/%u.%u", actor->number,
+             (unsigned)(request - actor->requests), (unsigned)chance_below(&actor->chance, 3));
     return kv_ref_key(bytes_of(request->keys[which]));
 }
 
-/* What leads to another state, or another answer, when it is done twice. */
+/* Builds a random request that is not idempotent: a second execution would change the state or the reply. */
 static void request_make(struct request *request)
 {
     static const enum kv_op ops[] = {KV_OP_APPEND, KV_OP_APPEND, KV_OP_INCR,   KV_OP_INCR,  KV_OP_RENAME,
                                      KV_OP_UNLINK, KV_OP_DEL,    KV_OP_CREATE, KV_OP_MKDIR, KV_OP_SYMLINK};
-    struct actor *user = request->user;
+    struct actor *actor = request->actor;
     struct kv_request *made = &request->request;
-    *made = (struct kv_request){.op = ops[chance_below(&user->chance, sizeof ops / sizeof ops[0])]};
+    *made = (struct kv_request){.op = ops[chance_below(&actor->chance, sizeof ops / sizeof ops[0])]};
     made->inode = key_of(request, 0);
     made->target = key_of(request, 1);
-    snprintf(request->value, sizeof request->value, "%u", (unsigned)chance_below(&user->chance, 10));
+    snprintf(request->value, sizeof request->value, "%u", (unsigned)chance_below(&actor->chance, 10));
     made->value = bytes_of(request->value);
     if (made->op == KV_OP_DEL) {
         made->inodes = &made->inode;
@@ -107,13 +108,12 @@ static void request_make(struct request *request)
         made->delta = 1;
     if (made->op == KV_OP_CREATE)
         made->options = KV_OPT_NX;
-    if (chance_below(&user->chance, 2)) /* as a mount asks */
+    if (chance_below(&actor->chance, 2)) /* request a lease, as a mount does */
         made->options |= kv_op_info(made->op)->options & KV_OPT_LEASE;
 }
 
-/* Versions and times are the server's own. */
-static void assert_same_answer(const struct kv_request *request, const struct kv_reply *got,
-                               const struct kv_reply *want)
+/* Ignores versions and timestamps, which differ between the two stores. */
+static void assert_same_reply(const struct kv_request *request, const struct kv_reply *got, const struct kv_reply *want)
 {
     if (got->error != want->error)
         fail_msg("%s %.*s: %s, not %s", kv_op_info(request->op)->name, (int)request->inode.name.len,
@@ -131,34 +131,34 @@ static void assert_same_answer(const struct kv_request *request, const struct kv
         assert_int_equal(got->attr.size, want->attr.size);
 }
 
-static void batch_begin(struct actor *user);
+static void batch_start(struct actor *actor);
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
     struct request *request = (struct request *)call;
-    struct actor *user = request->user;
-    store_execute(&f.model, &user->session, &request->request, &f.reply);
-    assert_same_answer(&request->request, reply, &f.reply);
-    if (--user->left)
+    struct actor *actor = request->actor;
+    store_execute(&f.model, &actor->session, &request->request, &f.reply);
+    assert_same_reply(&request->request, reply, &f.reply);
+    if (--actor->left)
         return;
-    if (++user->round < ROUNDS || (f.dir[0] && f.restarts < RESTARTS))
-        batch_begin(user);
+    if (++actor->round < ROUNDS || (f.dir[0] && f.restarts < RESTARTS))
+        batch_start(actor);
     else
         f.done++;
 }
 
-static void batch_begin(struct actor *user)
+static void batch_start(struct actor *actor)
 {
-    user->left = 1 + (unsigned)chance_below(&user->chance, BATCH_MAX);
-    for (unsigned i = 0, count = user->left; i < count; i++) {
-        struct request *request = &user->requests[i];
-        *request = (struct request){.call.on_reply = on_reply, .user = user};
+    actor->left = 1 + (unsigned)chance_below(&actor->chance, BATCH_MAX);
+    for (unsigned i = 0, count = actor->left; i < count; i++) {
+        struct request *request = &actor->requests[i];
+        *request = (struct request){.call.on_reply = on_reply, .actor = actor};
         request_make(request);
-        assert_null(backend_submit(client_backend(user->client), &request->request, &request->call));
+        assert_null(backend_submit(client_backend(actor->client), &request->request, &request->call));
     }
 }
 
-/* --- the fixture --- */
+/* --- fixture --- */
 
 static void server_start(void)
 {
@@ -188,16 +188,16 @@ static void make_directory(struct store *store, unsigned number)
     store_session_end(store, &session);
 }
 
-static void user_start(struct actor *user, unsigned number)
+static void actor_start(struct actor *actor, unsigned number)
 {
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.cutter.port, .text = "the server"};
     struct client_options options = {.resumable = true};
-    *user = (struct actor){.number = number, .chance = {chance_next(&f.chance)}};
-    store_session_begin(&f.model, &user->session);
+    *actor = (struct actor){.number = number, .chance = {chance_next(&f.chance)}};
+    store_session_begin(&f.model, &actor->session);
     make_directory(&f.model, number);
     make_directory(&f.engine.store, number);
-    assert_int_equal(client_new(&f.loop, &address, &options, &user->client), 0);
-    batch_begin(user);
+    assert_int_equal(client_new(&f.loop, &address, &options, &actor->client), 0);
+    batch_start(actor);
 }
 
 static void on_engine_closed(void *user)
@@ -220,14 +220,14 @@ static void server_stop(void)
     server_free(f.server, on_server_closed, NULL);
 }
 
-/* Every other time with a snapshot in between. */
+/* Restarts the server, and saves a snapshot on every second restart. */
 static void on_restart(uv_timer_t *timer)
 {
     (void)timer;
     if (!f.running || f.restarts == RESTARTS)
         return;
     f.restarts++;
-    f.repeated += f.engine.store.state.sessions.replayed;
+    f.replayed += f.engine.store.state.sessions.replayed;
     if (f.restarts % 2)
         f.engine.config.snapshots.at_exit = f.engine.snapshots.policy.at_exit = true;
     server_stop();
@@ -240,52 +240,52 @@ static void run(const char *test)
     struct store_options model = {.memory_bytes_max = UINT64_MAX, .clock = clock_system(), .root_mode = 0755};
     f.chance = chance_start(test);
     uv_loop_init(&f.loop);
-    uv_timer_init(&f.loop, &f.patience);
+    uv_timer_init(&f.loop, &f.timeout);
     uv_timer_init(&f.loop, &f.restart);
-    uv_timer_start(&f.patience, on_patience, PATIENCE_MS, 0);
+    uv_timer_start(&f.timeout, on_timeout, TIMEOUT_MS, 0);
     assert_int_equal(store_init(&f.model, &model), 0);
     server_start();
-    cutter_start(&f.cutter, &f.loop, f.port, cut_somewhere);
+    cutter_start(&f.cutter, &f.loop, f.port, choose_cut);
     for (unsigned i = 0; i < CLIENTS; i++)
-        user_start(&f.users[i], i);
+        actor_start(&f.actors[i], i);
     if (f.dir[0])
         uv_timer_start(&f.restart, on_restart, RESTART_MS, RESTART_MS);
     while (f.done < CLIENTS || !f.running)
         uv_run(&f.loop, UV_RUN_ONCE);
-    f.repeated += f.engine.store.state.sessions.replayed;
+    f.replayed += f.engine.store.state.sessions.replayed;
 }
 
-static void end(void)
+static void clean_up(void)
 {
     f.cutter.heals = f.ending = true;
     for (unsigned i = 0; i < CLIENTS; i++)
-        client_free(f.users[i].client, on_client_closed, &f.users[i]);
+        client_free(f.actors[i].client, on_client_closed, &f.actors[i]);
     while (f.cutter.open)
         uv_run(&f.loop, UV_RUN_ONCE);
     cutter_stop(&f.cutter);
     server_stop();
     while (!f.closed)
         uv_run(&f.loop, UV_RUN_ONCE);
-    uv_close((uv_handle_t *)&f.patience, NULL);
+    uv_close((uv_handle_t *)&f.timeout, NULL);
     uv_close((uv_handle_t *)&f.restart, NULL);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     assert_int_equal(uv_loop_close(&f.loop), 0);
     for (unsigned i = 0; i < CLIENTS; i++)
-        store_session_end(&f.model, &f.users[i].session);
+        store_session_end(&f.model, &f.actors[i].session);
     store_close(&f.model);
     memset(&f, 0, sizeof f);
 }
 
-static void changes_happen_once_over_connections_that_break_at_any_byte(void **state)
+static void writes_execute_once_when_connections_break_at_any_byte(void **state)
 {
     (void)state;
     run("connections that break");
-    assert_true(f.repeated > 0);
+    assert_true(f.replayed > 0);
     assert_true(f.engine.store.state.sessions.resumed > CLIENTS);
-    end();
+    clean_up();
 }
 
-static void changes_happen_once_while_the_server_is_started_anew(void **state)
+static void writes_execute_once_across_server_restarts(void **state)
 {
     char remove[64];
     (void)state;
@@ -293,8 +293,8 @@ static void changes_happen_once_while_the_server_is_started_anew(void **state)
     assert_non_null(mkdtemp(f.dir));
     snprintf(remove, sizeof remove, "rm -r %s", f.dir);
     run("restarts");
-    assert_true(f.repeated > 0);
-    end();
+    assert_true(f.replayed > 0);
+    clean_up();
     assert_int_equal(system(remove), 0);
 }
 
@@ -302,8 +302,8 @@ int main(void)
 {
     log_open("test", LOG_LEVEL_ERROR);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(changes_happen_once_over_connections_that_break_at_any_byte),
-        cmocka_unit_test(changes_happen_once_while_the_server_is_started_anew),
+        cmocka_unit_test(writes_execute_once_when_connections_break_at_any_byte),
+        cmocka_unit_test(writes_execute_once_across_server_restarts),
     };
     return cmocka_run_group_tests_name("exactly once", tests, NULL, NULL);
 }

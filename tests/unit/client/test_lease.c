@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-static void leases_are_trusted_for_nine_tenths_of_a_term_from_the_question(void **state)
+static void leases_are_valid_for_nine_tenths_of_the_duration_from_the_request(void **state)
 {
     (void)state;
     struct lease lease = {0};
@@ -15,34 +15,34 @@ static void leases_are_trusted_for_nine_tenths_of_a_term_from_the_question(void 
     assert_false(lease_check_expiry(&lease, 999));
     assert_true(lease_check_expiry(&lease, 1000));
     assert_false(lease.held);
-    assert_false(lease_check_expiry(&lease, 1001)); /* it is said once */
+    assert_false(lease_check_expiry(&lease, 1001)); /* expiry is reported only once */
 }
 
-static void an_answer_renews_from_when_it_was_asked_for(void **state)
+static void reply_renews_from_the_time_of_its_request(void **state)
 {
     (void)state;
     struct lease lease = {0};
     assert_true(lease_begin(&lease, 1000, 0, 0));
     assert_true(lease_renew(&lease, 400, 800));
     assert_false(lease_check_expiry(&lease, 1299));
-    assert_true(lease_renew(&lease, 200, 1000)); /* an earlier question's answer takes nothing back */
+    assert_true(lease_renew(&lease, 200, 1000)); /* a reply to an older request does not shorten the lease */
     assert_false(lease_check_expiry(&lease, 1299));
     assert_true(lease_check_expiry(&lease, 1300));
-    assert_false(lease_renew(&lease, 400, 1350)); /* too late to be of use */
+    assert_false(lease_renew(&lease, 400, 1350)); /* the renewed lease would already have expired */
     assert_true(lease_renew(&lease, 1300, 1400));
     assert_true(lease.held);
 }
 
-static void an_answer_that_comes_too_late_does_not_hide_the_end(void **state)
+static void late_reply_does_not_mask_the_expiry(void **state)
 {
     (void)state;
     struct lease lease = {0};
     assert_true(lease_begin(&lease, 1000, 0, 0));
-    assert_false(lease_renew(&lease, 333, 5000)); /* we were stopped meanwhile, and this is what is read first */
+    assert_false(lease_renew(&lease, 333, 5000)); /* the process was stopped, and reads this reply first */
     assert_true(lease_check_expiry(&lease, 5000));
 }
 
-static void it_asks_every_third_of_a_term_and_looks_in_time(void **state)
+static void ping_is_due_every_third_of_the_duration_and_expiry_is_checked_on_time(void **state)
 {
     (void)state;
     struct lease lease = {0};
@@ -53,7 +53,7 @@ static void it_asks_every_third_of_a_term_and_looks_in_time(void **state)
     assert_true(lease_check_ping(&lease, 310));
     assert_false(lease_check_ping(&lease, 310));
     assert_true(lease_check_ping(&lease, 610));
-    assert_int_equal(lease_next_ms(&lease), 810); /* when the trust ends, which comes before the next question */
+    assert_int_equal(lease_next_ms(&lease), 810); /* the lease expires before the next ping */
     lease_end(&lease);
     assert_false(lease_renew(&lease, 900, 900));
 }
@@ -61,10 +61,10 @@ static void it_asks_every_third_of_a_term_and_looks_in_time(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(leases_are_trusted_for_nine_tenths_of_a_term_from_the_question),
-        cmocka_unit_test(an_answer_renews_from_when_it_was_asked_for),
-        cmocka_unit_test(an_answer_that_comes_too_late_does_not_hide_the_end),
-        cmocka_unit_test(it_asks_every_third_of_a_term_and_looks_in_time),
+        cmocka_unit_test(leases_are_valid_for_nine_tenths_of_the_duration_from_the_request),
+        cmocka_unit_test(reply_renews_from_the_time_of_its_request),
+        cmocka_unit_test(late_reply_does_not_mask_the_expiry),
+        cmocka_unit_test(ping_is_due_every_third_of_the_duration_and_expiry_is_checked_on_time),
     };
     return cmocka_run_group_tests_name("lease", tests, NULL, NULL);
 }

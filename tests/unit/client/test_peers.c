@@ -1,4 +1,4 @@
-/* Tests calls from one daemon to another. The other daemon is a peer in the test's own loop. */
+/* Tests calls from one daemon to another. The remote daemon is a fake server on the test's loop. */
 #include "kvcore/client/link/peers.h"
 
 #include "tests/support/loop_until.h"
@@ -22,14 +22,14 @@ static struct {
 struct outcome {
     unsigned ended;
     int error;
-    char text[ERROR_TEXT_BYTES]; /* the value, or the error's text */
-    struct outcome *next;        /* the callback makes this call */
+    char text[ERROR_TEXT_BYTES]; /* the value or the error message */
+    struct outcome *next;        /* a call that the callback starts */
     int next_rc;
 };
 
-/* --- a name service: slow*.test is the loopback address, once the test lets it reply ------------------------------ */
+/* --- fake resolver: slow*.test resolves to loopback once `lookup_may_end` is set --- */
 
-static atomic_bool lookup_begun, lookup_may_end;
+static atomic_bool lookup_started, lookup_may_end;
 
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **ret_found)
 {
@@ -38,7 +38,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
         return real(name, service, hints, ret_found);
     if (strncmp(name, "slow", 4) != 0)
         return EAI_NONAME;
-    lookup_begun = true;
+    lookup_started = true;
     while (!lookup_may_end)
         usleep(1000);
     return real("127.0.0.1", service, hints, ret_found);
@@ -46,7 +46,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 
 /* --- fixture ------------------------------------------------------------------------------------------------------ */
 
-static int call(struct outcome *outcome, uint64_t tag, uint32_t patience_ms);
+static int call(struct outcome *outcome, uint64_t tag, uint32_t timeout_ms);
 
 static void on_reply(void *user, const struct kv_reply *reply)
 {
@@ -59,10 +59,10 @@ static void on_reply(void *user, const struct kv_reply *reply)
         outcome->next_rc = call(outcome->next, 99, LONG_MS);
 }
 
-static int call(struct outcome *outcome, uint64_t tag, uint32_t patience_ms)
+static int call(struct outcome *outcome, uint64_t tag, uint32_t timeout_ms)
 {
     const struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(tag)};
-    return peers_call(&f.peers, f.address, &request, patience_ms, on_reply, outcome);
+    return peers_call(&f.peers, f.address, &request, timeout_ms, on_reply, outcome);
 }
 
 static void on_closed(void *user)
@@ -79,7 +79,7 @@ static void on_request(struct peer *peer, struct peer_request *request)
 
 static void use_host(const char *host) { snprintf(f.address, sizeof f.address, "%s:%d", host, f.peer.port); }
 
-static void expect_end(const struct outcome *outcome, int error, const char *text)
+static void expect_outcome(const struct outcome *outcome, int error, const char *text)
 {
     loop_until(&f.loop, outcome->ended);
     assert_int_equal(outcome->ended, 1);
@@ -91,7 +91,7 @@ static int setup(void **state)
 {
     (void)state;
     memset(&f, 0, sizeof f);
-    lookup_begun = lookup_may_end = false;
+    lookup_started = lookup_may_end = false;
     uv_loop_init(&f.loop);
     peer_start(&f.peer, &f.loop);
     use_host("127.0.0.1");
@@ -114,7 +114,7 @@ static int teardown(void **state)
 
 /* --- tests -------------------------------------------------------------------------------------------------------- */
 
-static void calls_share_a_connection_and_each_gets_its_own_answer(void **state)
+static void calls_share_a_connection_and_each_gets_its_own_reply(void **state)
 {
     (void)state;
     struct outcome first = {0}, second = {0};
@@ -122,75 +122,75 @@ static void calls_share_a_connection_and_each_gets_its_own_answer(void **state)
     assert_int_equal(call(&second, 22, LONG_MS), 0);
     loop_until(&f.loop, f.peer.count == 2);
     peer_answer(&f.peer.requests[1]);
-    expect_end(&second, 0, "22");
+    expect_outcome(&second, 0, "22");
     assert_int_equal(first.ended, 0);
     peer_answer(&f.peer.requests[0]);
-    expect_end(&first, 0, "11");
+    expect_outcome(&first, 0, "11");
     assert_int_equal(f.peer.accepted, 1);
     assert_string_equal(f.peer.name, "test");
     assert_string_equal(f.peer.password, "secret");
 }
 
-static void a_node_that_is_not_the_primary_answers_too(void **state)
+static void replica_can_be_called(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
     f.peer.moved = "";
     f.peer.on_request = on_request;
     call(&outcome, 11, LONG_MS);
-    expect_end(&outcome, 0, "11");
+    expect_outcome(&outcome, 0, "11");
 }
 
-static void a_timeout_in_silence_retires_the_connection(void **state)
+static void timeout_on_an_unresponsive_connection_retires_it(void **state)
 {
     (void)state;
-    struct outcome patient = {0}, hasty = {0}, later = {0};
-    call(&patient, 11, LONG_MS);
+    struct outcome long_call = {0}, short_call = {0}, later = {0};
+    call(&long_call, 11, LONG_MS);
     loop_until(&f.loop, f.peer.count == 1);
     call(&later, 12, LONG_MS);
     loop_until(&f.loop, f.peer.count == 2);
     peer_answer(&f.peer.requests[1]);
-    expect_end(&later, 0, "12"); /* so the answer to hello has been heard, too */
-    call(&hasty, 22, SHORT_MS);
-    expect_end(&hasty, -ETIMEDOUT, "no reply within 50 ms");
+    expect_outcome(&later, 0, "12"); /* the reply to hello has therefore arrived too */
+    call(&short_call, 22, SHORT_MS);
+    expect_outcome(&short_call, -ETIMEDOUT, "no reply within 50 ms");
     later = (struct outcome){0};
     f.peer.on_request = on_request;
     call(&later, 33, LONG_MS);
-    expect_end(&later, 0, "33");
+    expect_outcome(&later, 0, "33");
     assert_int_equal(f.peer.accepted, 2);
     peer_answer(&f.peer.requests[2]); /* too late */
     peer_answer(&f.peer.requests[0]);
-    expect_end(&patient, 0, "11");
+    expect_outcome(&long_call, 0, "11");
     loop_until(&f.loop, f.peer.conn_count == 1);
-    assert_int_equal(hasty.ended, 1);
+    assert_int_equal(short_call.ended, 1);
 }
 
-static void a_timeout_beside_other_answers_keeps_the_connection(void **state)
+static void timeout_on_a_responsive_connection_keeps_it(void **state)
 {
     (void)state;
-    struct outcome hasty = {0}, other = {0}, later = {0};
-    call(&hasty, 11, 10 * SHORT_MS);
+    struct outcome short_call = {0}, other = {0}, later = {0};
+    call(&short_call, 11, 10 * SHORT_MS);
     call(&other, 22, LONG_MS);
     loop_until(&f.loop, f.peer.count == 2);
     peer_answer(&f.peer.requests[1]);
-    expect_end(&hasty, -ETIMEDOUT, "no reply");
+    expect_outcome(&short_call, -ETIMEDOUT, "no reply");
     f.peer.on_request = on_request;
     call(&later, 33, LONG_MS);
-    expect_end(&later, 0, "33");
+    expect_outcome(&later, 0, "33");
     assert_int_equal(f.peer.accepted, 1);
 }
 
-static void a_refusal_comes_after_the_call_has_returned(void **state)
+static void refused_connection_is_reported_after_the_call_returns(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
     peer_deafen(&f.peer);
     assert_int_equal(call(&outcome, 11, LONG_MS), 0);
     assert_int_equal(outcome.ended, 0);
-    expect_end(&outcome, -ECONNREFUSED, "refused");
+    expect_outcome(&outcome, -ECONNREFUSED, "refused");
 }
 
-static void a_bad_address_and_an_unknown_name_are_told_apart(void **state)
+static void invalid_address_and_unknown_host_give_different_errors(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
@@ -198,21 +198,21 @@ static void a_bad_address_and_an_unknown_name_are_told_apart(void **state)
     assert_int_equal(call(&outcome, 11, LONG_MS), -EINVAL);
     use_host("unknown.test");
     assert_int_equal(call(&outcome, 11, LONG_MS), 0);
-    expect_end(&outcome, -ECONNREFUSED, "cannot be resolved");
+    expect_outcome(&outcome, -ECONNREFUSED, "cannot be resolved");
 }
 
-static void a_wrong_password_ends_all_calls(void **state)
+static void wrong_password_fails_all_calls(void **state)
 {
     (void)state;
     struct outcome first = {0}, second = {0};
     f.peer.hello_error = KV_NOAUTH;
     call(&first, 11, LONG_MS);
     call(&second, 22, LONG_MS);
-    expect_end(&first, KV_NOAUTH, "no entry");
-    expect_end(&second, KV_NOAUTH, "no entry");
+    expect_outcome(&first, KV_NOAUTH, "no entry");
+    expect_outcome(&second, KV_NOAUTH, "no entry");
 }
 
-static void closing_cancels_the_calls_under_way_and_takes_no_more(void **state)
+static void close_cancels_pending_calls_and_rejects_new_calls(void **state)
 {
     (void)state;
     struct outcome never = {0}, sent = {.next = &never}, unsent = {0};
@@ -221,44 +221,44 @@ static void closing_cancels_the_calls_under_way_and_takes_no_more(void **state)
     use_host("slow.test");
     call(&unsent, 22, LONG_MS);
     peers_close(&f.peers, on_closed, NULL);
-    expect_end(&sent, -ECANCELED, "ending");
-    expect_end(&unsent, -ECANCELED, "ending");
+    expect_outcome(&sent, -ECANCELED, "ending");
+    expect_outcome(&unsent, -ECANCELED, "ending");
     assert_int_equal(sent.next_rc, -ECANCELED);
     loop_until(&f.loop, f.closed && !f.peer.conn_count);
     assert_int_equal(never.ended, 0);
 }
 
-static void closing_does_not_wait_for_the_name_service(void **state)
+static void close_does_not_wait_for_name_resolution(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
     use_host("slow-abandoned.test");
     call(&outcome, 11, LONG_MS);
-    loop_until(&f.loop, lookup_begun);
+    loop_until(&f.loop, lookup_started);
     peers_close(&f.peers, on_closed, NULL);
-    expect_end(&outcome, -ECANCELED, "ending");
+    expect_outcome(&outcome, -ECANCELED, "ending");
     loop_until(&f.loop, f.closed);
     lookup_may_end = true;
     assert_int_equal(f.peer.accepted, 0);
 }
 
-static void a_slow_name_service_is_named_in_the_timeout(void **state)
+static void timeout_error_mentions_slow_name_resolution(void **state)
 {
     (void)state;
-    struct outcome hasty = {0}, later = {0};
+    struct outcome short_call = {0}, later = {0};
     use_host("slow.test");
-    call(&hasty, 11, SHORT_MS);
-    expect_end(&hasty, -ETIMEDOUT, "from the name service");
+    call(&short_call, 11, SHORT_MS);
+    expect_outcome(&short_call, -ETIMEDOUT, "from the name service");
     lookup_may_end = true;
     f.peer.on_request = on_request;
     call(&later, 22, LONG_MS);
-    expect_end(&later, 0, "22");
+    expect_outcome(&later, 0, "22");
 }
 
-static void calls_beyond_the_limit_are_refused_until_one_ends(void **state)
+static void calls_beyond_the_limit_are_rejected_until_one_completes(void **state)
 {
     (void)state;
-    static struct outcome all; /* teardown ends these calls */
+    static struct outcome all; /* teardown cancels these calls */
     for (unsigned i = 0; i < PEERS_CALLS_MAX; i++)
         assert_int_equal(call(&all, i + 1, LONG_MS), 0);
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
@@ -269,18 +269,18 @@ static void calls_beyond_the_limit_are_refused_until_one_ends(void **state)
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
 }
 
-static void a_callback_may_call_again_after_a_timeout_a_break_and_an_answer(void **state)
+static void callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply(void **state)
 {
     (void)state;
-    struct outcome last = {0}, answered = {.next = &last}, broken = {.next = &answered}, hasty = {.next = &broken};
-    call(&hasty, 11, SHORT_MS);
-    expect_end(&hasty, -ETIMEDOUT, "no reply");
+    struct outcome last = {0}, replied = {.next = &last}, broken = {.next = &replied}, short_call = {.next = &broken};
+    call(&short_call, 11, SHORT_MS);
+    expect_outcome(&short_call, -ETIMEDOUT, "no reply");
     loop_until(&f.loop, f.peer.count && f.peer.requests[f.peer.count - 1].tag == 99);
     f.peer.on_request = on_request;
     peer_drop(&f.peer);
-    expect_end(&broken, -ECONNRESET, "");
-    expect_end(&answered, 0, "99");
-    expect_end(&last, 0, "99");
+    expect_outcome(&broken, -ECONNRESET, "");
+    expect_outcome(&replied, 0, "99");
+    expect_outcome(&last, 0, "99");
 }
 
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
@@ -288,18 +288,18 @@ static void a_callback_may_call_again_after_a_timeout_a_break_and_an_answer(void
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(calls_share_a_connection_and_each_gets_its_own_answer),
-        TEST(a_node_that_is_not_the_primary_answers_too),
-        TEST(a_timeout_in_silence_retires_the_connection),
-        TEST(a_timeout_beside_other_answers_keeps_the_connection),
-        TEST(a_refusal_comes_after_the_call_has_returned),
-        TEST(a_bad_address_and_an_unknown_name_are_told_apart),
-        TEST(a_wrong_password_ends_all_calls),
-        TEST(closing_cancels_the_calls_under_way_and_takes_no_more),
-        TEST(closing_does_not_wait_for_the_name_service),
-        TEST(a_slow_name_service_is_named_in_the_timeout),
-        TEST(calls_beyond_the_limit_are_refused_until_one_ends),
-        TEST(a_callback_may_call_again_after_a_timeout_a_break_and_an_answer),
+        TEST(calls_share_a_connection_and_each_gets_its_own_reply),
+        TEST(replica_can_be_called),
+        TEST(timeout_on_an_unresponsive_connection_retires_it),
+        TEST(timeout_on_a_responsive_connection_keeps_it),
+        TEST(refused_connection_is_reported_after_the_call_returns),
+        TEST(invalid_address_and_unknown_host_give_different_errors),
+        TEST(wrong_password_fails_all_calls),
+        TEST(close_cancels_pending_calls_and_rejects_new_calls),
+        TEST(close_does_not_wait_for_name_resolution),
+        TEST(timeout_error_mentions_slow_name_resolution),
+        TEST(calls_beyond_the_limit_are_rejected_until_one_completes),
+        TEST(callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply),
     };
     return cmocka_run_group_tests_name("peers", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests the consistent hash of kv+hash://, and the table of ids that the router keeps. */
+/* Tests the consistent hash ring of kv+hash://, and the router's map from inode ids to shards. */
 #include "kvcore/base/id.h"
 #include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/client/route/ring.h"
@@ -9,12 +9,12 @@
 
 #include <cmocka.h>
 
-static struct slot_map *ring_of(const char *text, uint32_t left_out)
+static struct slot_map *ring_of(const char *text, uint32_t ejected)
 {
     static struct address address;
     struct errmsg errmsg;
     assert_int_equal(address_parse(text, &address, &errmsg), 0);
-    struct slot_map *map = ring_new(&address, left_out);
+    struct slot_map *map = ring_new(&address, ejected);
     assert_non_null(map);
     return map;
 }
@@ -24,7 +24,7 @@ static const char *owner(const struct slot_map *map, unsigned slot)
     return slot_map_shard(map, map->owners[slot])->addresses;
 }
 
-static void one_node_more_takes_its_share_and_nothing_else_moves(void **state)
+static void added_node_takes_its_share_and_no_other_slots_move(void **state)
 {
     char text[512] = "kv+hash://n1", added[32];
     struct slot_map *before = ring_of(text, 0);
@@ -60,15 +60,15 @@ static void order_case_and_default_port_do_not_matter(void **state)
     assert_same_owners(ring_of("kv+hash://a,b:1,[::1]", 0), ring_of("KV+HASH://[::1]:7400,B:1,a:7400", 0));
 }
 
-static void a_node_that_is_left_out_is_as_one_that_is_not_named(void **state)
+static void ejected_node_is_treated_as_unlisted(void **state)
 {
     (void)state;
     assert_same_owners(ring_of("kv+hash://a,b,c", 2), ring_of("kv+hash://a,c", 0));
     assert_same_owners(ring_of("kv+hash://a,b,c", 7), ring_of("kv+hash://a,b,c", 0));
 }
 
-/* People's keys lie where this says. */
-static void the_ring_is_the_same_in_every_version(void **state)
+/* The ring determines where existing keys are stored, so it must never change. */
+static void ring_is_stable_across_versions(void **state)
 {
     struct slot_map *map = ring_of("kv+hash://a,b,c", 0);
     char owners[33] = "";
@@ -79,48 +79,48 @@ static void the_ring_is_the_same_in_every_version(void **state)
     slot_map_free(map);
 }
 
-static void places_agree_with_an_array(void **state)
+static void id_shard_map_matches_an_array(void **state)
 {
     enum { IDS = 500 };
     struct chance chance = chance_start("places");
-    struct id_shard_map places = {0};
+    struct id_shard_map ids = {0};
     uint32_t model[IDS] = {0};
     (void)state;
     for (uint32_t step = 1; step < 50000; step++) {
         size_t at = chance_below(&chance, IDS);
         uint64_t id = id_make(at % 7, at + 1);
-        struct id_shard_entry *found = id_shard_map_find(&places, id);
+        struct id_shard_entry *found = id_shard_map_find(&ids, id);
         assert_int_equal(found ? found->shard : 0, model[at]);
         model[at] = chance_below(&chance, 2) ? step : 0;
         if (model[at])
-            id_shard_map_add(&places, id)->shard = step;
+            id_shard_map_add(&ids, id)->shard = step;
         else
-            id_shard_map_remove(&places, found);
+            id_shard_map_remove(&ids, found);
     }
-    id_shard_map_clear(&places);
+    id_shard_map_clear(&ids);
 }
 
-static void places_keep_their_bound_and_the_newest(void **state)
+static void id_shard_map_is_bounded_and_keeps_the_newest_entry(void **state)
 {
-    struct id_shard_map places = {.count_max = 128};
+    struct id_shard_map ids = {.count_max = 128};
     (void)state;
     for (uint64_t id = 1; id < 5000; id++) {
-        id_shard_map_add(&places, id)->shard = 1;
-        assert_non_null(id_shard_map_find(&places, id));
-        assert_true(places.count <= 128 && places.capacity <= 256);
+        id_shard_map_add(&ids, id)->shard = 1;
+        assert_non_null(id_shard_map_find(&ids, id));
+        assert_true(ids.count <= 128 && ids.capacity <= 256);
     }
-    id_shard_map_clear(&places);
+    id_shard_map_clear(&ids);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(one_node_more_takes_its_share_and_nothing_else_moves),
+        cmocka_unit_test(added_node_takes_its_share_and_no_other_slots_move),
         cmocka_unit_test(order_case_and_default_port_do_not_matter),
-        cmocka_unit_test(a_node_that_is_left_out_is_as_one_that_is_not_named),
-        cmocka_unit_test(the_ring_is_the_same_in_every_version),
-        cmocka_unit_test(places_agree_with_an_array),
-        cmocka_unit_test(places_keep_their_bound_and_the_newest),
+        cmocka_unit_test(ejected_node_is_treated_as_unlisted),
+        cmocka_unit_test(ring_is_stable_across_versions),
+        cmocka_unit_test(id_shard_map_matches_an_array),
+        cmocka_unit_test(id_shard_map_is_bounded_and_keeps_the_newest_entry),
     };
     return cmocka_run_group_tests_name("ring", tests, NULL, NULL);
 }

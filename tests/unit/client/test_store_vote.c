@@ -32,12 +32,12 @@ static void vote(const char *name, const struct identity *identity, const char *
     store_vote_record(&nodes, nodes_add(&nodes, bytes_of(name), NODE_REDIRECT), identity, bytes_of(members));
 }
 
-static void a_redirect_leads_only_to_the_same_shard(void **state)
+static void redirect_is_allowed_only_within_the_same_shard(void **state)
 {
     (void)state;
     assert_true(store_vote_allows(&nodes, &theirs));
     vote("b:1", &ours, "b:1 x:1");
-    vote("x:1", &theirs, "x:1 b:1"); /* not given, so it has no vote */
+    vote("x:1", &theirs, "x:1 b:1"); /* not listed in the address, so it has no vote */
     assert_true(store_vote_allows(&nodes, &ours));
     assert_false(store_vote_allows(&nodes, &theirs));
     assert_false(store_vote_allows(&nodes, &(struct identity){.node = 3}));
@@ -75,7 +75,7 @@ static void the_shards_of_a_cluster_are_one_store(void **state)
     assert_false(store_vote_allows(&nodes, &(struct identity){.cluster = 6}));
 }
 
-static void a_client_waits_only_for_a_node_that_no_other_supports(void **state)
+static void client_waits_only_for_a_node_that_no_other_node_supports(void **state)
 {
     (void)state;
     vote("a:1", &ours, "a:1 x:1");
@@ -89,11 +89,11 @@ static void a_client_waits_only_for_a_node_that_no_other_supports(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(a_redirect_leads_only_to_the_same_shard),
+        TEST(redirect_is_allowed_only_within_the_same_shard),
         TEST(a_tie_allows_no_store_until_a_third_node_votes),
         TEST(nodes_at_reused_addresses_are_not_counted),
         TEST(the_shards_of_a_cluster_are_one_store),
-        TEST(a_client_waits_only_for_a_node_that_no_other_supports),
+        TEST(client_waits_only_for_a_node_that_no_other_node_supports),
     };
     return cmocka_run_group_tests_name("store_vote", tests, NULL, NULL);
 }
