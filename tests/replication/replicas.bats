@@ -328,7 +328,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     exits 4 'kv failover' on b promote --force
     exits 0 'primary already' on a promote
     start_node c
-    exits 1 'no replica' on c promote
+    exits 1 'not a replica' on c promote
     exits 1 'no replicas' on c failover
 }
 

@@ -174,7 +174,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     is v kv -s "kv://:secret@${address#kv://}" get key
     is v kv -s "kv://:s%65cret@${address#kv://}/" get key
     is v kv -s "KV://:secret@LocalHost:${address##*:}/" get key
-    exits 2 "leave 'dir' out" kv -s "kv://:secret@${address#kv://}/dir" get key
+    exits 2 "remove 'dir' from the address" kv -s "kv://:secret@${address#kv://}/dir" get key
     # No message repeats a password.
     fails grep -r secret "$T/server.log" "$T/server.out"
     exits 4 NOAUTH kv -s "kv://:wrongsecret@${address#kv://}" get key
