@@ -3,7 +3,7 @@
  *   users ──> router ──> lines ──> primaries: store, leases, recorder, mover <──> the register <── an operator
  *
  * Router, codec, store, leases, records and mover are the product's. Modelled are the connections, what kvcore/server
- * does around a store, replication (a record is committed a little later; shard_world.h has the real thing), the
+ * does around a store, replication (a record is committed a little later; shard_sim.h has the real thing), the
  * register and `kv cluster`. Each world begins as one node with data, and has two parts:
  *
  *   STORM   users work; slots move, moves are cancelled, shards come and go; primaries fail and go on for a while

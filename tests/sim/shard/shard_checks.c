@@ -1,5 +1,5 @@
 /* What has to hold in a simulated shard at each moment, judged by somebody who sees everything. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #include <stdio.h>
 

@@ -1,5 +1,5 @@
 /* Clients, each with one request at a time, which it repeats until it has an answer. Mounts only read, and cache. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 static void send_request(int place, struct client *client)
 {

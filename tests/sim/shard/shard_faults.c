@@ -1,5 +1,5 @@
 /* The faults of the storm. None of them outlasts it. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 static struct {
     unsigned theme, gap_ms;

@@ -1,7 +1,7 @@
 /* What a primary does for mounts. The store is one value, so a lease covers everything: a write is answered when each
  * mount has dropped what is older, or its lease is over. Sessions are in the log, and tell a new primary whom to wait
  * for. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 enum { RECALL_AGAIN_MS = 20 };
 

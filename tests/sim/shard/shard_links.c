@@ -1,6 +1,6 @@
 /* A model of the replication connections, replica/sync/primary_link.c and replica/sync/senders.c. Unlike TCP, it loses,
  * repeats and reorders messages; each carries the id of its connection. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #include <stdio.h>
 

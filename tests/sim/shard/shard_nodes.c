@@ -1,7 +1,7 @@
 /* The nodes. Each runs the product's replica/member/member.h; this is its host, with a simulated log, disk and
  * network. */
 #include "kvcore/base/check.h"
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #include <errno.h>
 #include <stdio.h>

@@ -1,6 +1,6 @@
 /* What operators do to a shard: they restore and clone disks, move nodes to other addresses, and run admin commands.
  * After the storm they also resolve what the product leaves to them by design, and nothing else. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 enum { RETRY_MS = 300, PROMOTE_AFTER_MS = 3000 };
 

@@ -1,5 +1,5 @@
 /* A model of the server: a node executes the requests of clients, and replies when the member releases them. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 /* What the node reads from its clock, for leases. */
 static int64_t lease_clock_ms(int at)

@@ -2,7 +2,7 @@
  * sentinel/paxos/paxos_uv.c does, on a simulated disk. */
 #include "kvcore/base/check.h"
 #include "sentinel/paxos/paxos_internal.h"
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 #include "tests/support/disk_sim.h"
 
 #include <errno.h>

@@ -1,11 +1,11 @@
-/* Runs many shards with their sentinels under virtual time (shard_world.h), on all cores, and says what that has
+/* Runs many shards with their sentinels under virtual time (shard_sim.h), on all cores, and says what that has
  * covered.
  *
  *     simulate [SEEDS [FIRST_SEED]]      a violation is printed with its seed, and makes the exit status 1
  *     simulate --seed SEED [FLAW]        the history of one, perhaps with a planted flaw
  *     simulate --flaws [SEEDS [FLAW]]    for each flaw, how often it is found, and the seed to note
  */
-#include "tests/sim/shard/shard_world.h"
+#include "tests/sim/shard/shard_sim.h"
 
 #include <inttypes.h>
 #include <signal.h>
@@ -130,7 +130,7 @@ static enum shard_flaw flaw_named(const char *symbol)
     for (enum shard_flaw flaw = SHARD_SOUND; flaw < SHARD_FLAWS; flaw++)
         if (strcmp(shard_flaw_info(flaw)->symbol, symbol) == 0)
             return flaw;
-    fprintf(stderr, "simulate: there is no flaw %s; tests/sim/shard/shard_world.h lists them\n", symbol);
+    fprintf(stderr, "simulate: there is no flaw %s; tests/sim/shard/shard_sim.h lists them\n", symbol);
     exit(2);
 }
 

@@ -1,7 +1,7 @@
-/* Whole shards under virtual time (shard_world.h): sound code survives every seed, and each planted flaw is found. Then
+/* Whole shards under virtual time (shard_sim.h): sound code survives every seed, and each planted flaw is found. Then
  * single members, told what no member of a simulated shard says. */
 #include "replica/sync/shard.h"
-#include "tests/sim/shard/shard_world.h"
+#include "tests/sim/shard/shard_sim.h"
 #include "tests/support/seed.h"
 
 #include <setjmp.h>

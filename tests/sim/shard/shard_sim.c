@@ -1,6 +1,6 @@
 /* Makes a world from a seed, and runs it: storm, calm and trial. */
 #include "kvcore/base/check.h"
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #include <stdio.h>
 

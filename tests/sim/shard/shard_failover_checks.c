@@ -1,5 +1,5 @@
 /* The trial: one more fault in a healthy shard with default settings, on a network that loses nothing. */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 15000, GAP_MS = 500 };
 

@@ -1,6 +1,6 @@
 /* Plants flaws in the product's replica/sync/shard.c and register_client.c. The linker sends the member's calls here
  * (--wrap in the Makefile). */
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
 

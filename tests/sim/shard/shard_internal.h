@@ -1,11 +1,11 @@
-/* What the parts of the simulated shard share (shard_world.h). */
-#ifndef KV_TESTS_SIM_SHARD_SHARD_PARTS_H
-#define KV_TESTS_SIM_SHARD_SHARD_PARTS_H
+/* What the parts of the simulated shard share (shard_sim.h). */
+#ifndef KV_TESTS_SIM_SHARD_SHARD_INTERNAL_H
+#define KV_TESTS_SIM_SHARD_SHARD_INTERNAL_H
 
 #include "replica/member/member.h"
 #include "sentinel/core/monitor.h"
 #include "sentinel/paxos/paxos.h"
-#include "tests/sim/shard/shard_world.h"
+#include "tests/sim/shard/shard_sim.h"
 #include "tests/support/seed.h"
 
 #include <inttypes.h>
@@ -240,7 +240,7 @@ extern struct sim {
     struct shard_result *result;
 } sim;
 
-/* --- shard_parts.c: chance, reports, time, the network, logs --- */
+/* --- shard_core.c: chance, reports, time, the network, logs --- */
 
 /* Forgets the world before. */
 void sim_reset(uint64_t seed);
@@ -349,7 +349,7 @@ void sim_links_leave_primary(int at);
 /* The process ends, and its kernel closes all connections. */
 void sim_links_close(int at);
 
-/* --- shard_flaws.c --- */
+/* --- shard_bugs.c --- */
 
 void sim_flaws_on_start(struct member *member);
 
@@ -429,7 +429,7 @@ void sim_cut_off(int place, int first, int end, int64_t end_ms);
 /* One failure that lasts. Returns within how many milliseconds a write must get its reply. */
 int sim_single_failure(void);
 
-/* --- shard_trials.c and shard_world.c --- */
+/* --- shard_failover_checks.c and shard_sim.c --- */
 
 void sim_run_trial(unsigned theme);
 void sim_pass_a_millisecond(void);

@@ -1,4 +1,4 @@
-#include "tests/sim/shard/shard_parts.h"
+#include "tests/sim/shard/shard_internal.h"
 
 #include "kvcore/base/check.h"
 

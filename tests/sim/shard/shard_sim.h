@@ -8,7 +8,7 @@
  *   STORM   the faults of shard_faults.c, on a network that delays, loses and repeats messages; clocks drift
  *   CALM    no faults: within SETTLE_MS all nodes are in sync and all clients get replies. An operator acts only where
  *           the product asks for one (shard_operator.c)
- *   TRIAL   with default settings, one more fault and a time limit (shard_trials.c)
+ *   TRIAL   with default settings, one more fault and a time limit (shard_failover_checks.c)
  *
  * CHECKED after each step (shard_checks.c): an epoch has one primary, which begins when no other has a lease; every
  * member of the in-sync set has all that is committed; no answer and no mount's cache is older than what was answered
@@ -16,8 +16,8 @@
  * CAUSE_UNCLEAN_FAILOVER, and it may say so only when each machine of the set has restarted or been restored. No node
  * truncates a record that it knows is committed, and no old disk image is elected.
  */
-#ifndef KV_TESTS_SIM_SHARD_SHARD_WORLD_H
-#define KV_TESTS_SIM_SHARD_SHARD_WORLD_H
+#ifndef KV_TESTS_SIM_SHARD_SHARD_SIM_H
+#define KV_TESTS_SIM_SHARD_SHARD_SIM_H
 
 #include <stdbool.h>
 #include <stdint.h>
