@@ -1,5 +1,6 @@
-/* Plants flaws in the product's replica/sync/shard.c and register_client.c. The linker sends the member's calls here
- * (--wrap in the Makefile). */
+/* Injects bugs into replica/sync/shard.c and register_client.c. The linker redirects the member's calls to these
+ * wrappers (--wrap in the Makefile).
+ */
 #include "tests/sim/shard/shard_internal.h"
 
 #define WRAPPED(name) __typeof__(name) __real_##name, __wrap_##name
@@ -11,71 +12,71 @@ WRAPPED(shard_tick);
 WRAPPED(shard_set_config);
 WRAPPED(register_client_swap);
 
-void sim_flaws_on_start(struct member *member)
+void sim_bugs_on_start(struct member *member)
 {
-    if (sim_flawed(SHARD_KEEPS_INCARNATION_AT_START) || sim_flawed(SHARD_RESUMES_EPOCH)) {
+    if (sim_has_bug(SHARD_KEEPS_INCARNATION_AT_START) || sim_has_bug(SHARD_RESUMES_EPOCH)) {
         member->file.next_incarnation = 0;
         member->shard.proposes_first = false;
     }
-    if (sim_flawed(SHARD_PROMISES_AFTER_START))
+    if (sim_has_bug(SHARD_PROMISES_AFTER_START))
         member->shard.lease_until_ms = 0;
-    if (sim_flawed(SHARD_TRUSTS_FILE_COPY))
+    if (sim_has_bug(SHARD_TRUSTS_FILE_COPY))
         member->identity.is_file_copy = false;
 }
 
-bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *todo)
+bool __wrap_shard_promise(struct shard *shard, uint64_t epoch, int64_t now_ms, struct shard_actions *actions)
 {
-    if (sim_flawed(SHARD_PROMISES_AT_ONCE))
+    if (sim_has_bug(SHARD_PROMISES_EARLY))
         shard->lease_until_ms = 0;
-    return sim_flawed(SHARD_NO_PROMISE) || __real_shard_promise(shard, epoch, now_ms, todo);
+    return sim_has_bug(SHARD_NO_PROMISE) || __real_shard_promise(shard, epoch, now_ms, actions);
 }
 
 void __wrap_shard_handle_ack(struct shard *shard, uint64_t epoch, const struct shard_peer *peer, int64_t now_ms,
-                             struct shard_actions *todo)
+                             struct shard_actions *actions)
 {
     const struct shard_member *member = shard_config_find(&shard->config, peer->node);
     struct shard_peer told = *peer;
-    if (sim_flawed(SHARD_COMMITS_BACKWARDS) && shard->committed > told.matched && told.matched)
+    if (sim_has_bug(SHARD_COMMITS_BACKWARDS) && shard->committed > told.matched && told.matched)
         shard->committed = told.matched;
-    if (sim_flawed(SHARD_BACK_EARLY) && member && !member->in_sync && told.matched < shard->committed)
+    if (sim_has_bug(SHARD_READMITS_EARLY) && member && !member->in_sync && told.matched < shard->committed)
         told.matched = shard->committed;
-    __real_shard_handle_ack(shard, epoch, &told, now_ms, todo);
-    for (uint32_t i = 0; sim_flawed(SHARD_ADMITS_FAR_MEMBER) && i < shard->peer_count; i++)
+    __real_shard_handle_ack(shard, epoch, &told, now_ms, actions);
+    for (uint32_t i = 0; sim_has_bug(SHARD_ADMITS_FAR_MEMBER) && i < shard->peer_count; i++)
         shard->peers[i].late_ms = shard->peers[i].slow_ms = shard->peers[i].is_slow = 0;
 }
 
-bool __wrap_shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struct shard_actions *todo)
+bool __wrap_shard_switch_over(struct shard *shard, uint64_t node, int64_t now_ms, struct shard_actions *actions)
 {
-    uint64_t begun = shard->first_index, committed = shard->committed;
-    bool hands_over = __real_shard_switch_over(shard, node, now_ms, todo);
-    if (hands_over && sim_flawed(SHARD_SERVES_HANDING_OVER)) {
+    uint64_t first_index = shard->first_index, committed = shard->committed;
+    bool is_switching = __real_shard_switch_over(shard, node, now_ms, actions);
+    if (is_switching && sim_has_bug(SHARD_SERVES_IN_SWITCHOVER)) {
         shard->role = ROLE_PRIMARY;
-        shard->first_index = begun;
+        shard->first_index = first_index;
         shard->committed = committed;
-        todo->step_down = false;
+        actions->step_down = false;
     }
-    return hands_over;
+    return is_switching;
 }
 
-void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *todo)
+void __wrap_shard_tick(struct shard *shard, int64_t now_ms, struct shard_actions *actions)
 {
-    if (sim_flawed(SHARD_FORGETS_SWAP) && shard->first_index && now_ms - shard->proposed_ms >= SHARD_RETRY_MS)
+    if (sim_has_bug(SHARD_FORGETS_SWAP) && shard->first_index && now_ms - shard->proposed_ms >= SHARD_RETRY_MS)
         shard->proposed.version = 0;
-    __real_shard_tick(shard, now_ms, todo);
+    __real_shard_tick(shard, now_ms, actions);
 }
 
 void __wrap_shard_set_config(struct shard *shard, const struct shard_config *config, int64_t now_ms,
-                             struct shard_actions *todo)
+                             struct shard_actions *actions)
 {
-    if (sim_flawed(SHARD_RESUMES_EPOCH) && shard->role == ROLE_NONE && shard->tail.epoch == config->epoch &&
+    if (sim_has_bug(SHARD_RESUMES_EPOCH) && shard->role == ROLE_NONE && shard->tail.epoch == config->epoch &&
         config->primary == shard->node)
         shard->tail.epoch--;
-    __real_shard_set_config(shard, config, now_ms, todo);
+    __real_shard_set_config(shard, config, now_ms, actions);
 }
 
 void __wrap_register_client_swap(struct register_client *client, const struct membership *own, uint64_t version,
                                  bool leaves_alone, int64_t now_ms, struct register_actions *actions)
 {
-    __real_register_client_swap(client, own, version, leaves_alone && !sim_flawed(SHARD_ALONE_AT_ONCE), now_ms,
+    __real_register_client_swap(client, own, version, leaves_alone && !sim_has_bug(SHARD_ALONE_TOO_EARLY), now_ms,
                                 actions);
 }

@@ -1,4 +1,4 @@
-/* What has to hold in a simulated shard at each moment, judged by somebody who sees everything. */
+/* The invariants of a simulated shard, checked with access to the state of every node. */
 #include "tests/sim/shard/shard_internal.h"
 
 #include <stdio.h>
@@ -21,22 +21,25 @@ int sim_holder_of(const struct shard_member *member)
     return sim.has_clone && has_incarnation(CLONE, member) && !has_incarnation(original, member) ? CLONE : original;
 }
 
-int sim_primary(void) { return sim_holder_of(shard_config_find(&sim.roster->config, sim.roster->config.primary)); }
+int sim_primary(void)
+{
+    return sim_holder_of(shard_config_find(&sim.membership->config, sim.membership->config.primary));
+}
 
-static bool is_whole(const struct shard_member *member)
+static bool has_all_records(const struct shard_member *member)
 {
     int at = sim_holder_of(member);
     const struct disk_image *disk = &sim.nodes[at].disk;
     return member->in_sync && has_incarnation(at, member) && !disk->is_rolled_back &&
-           (sim.processes[at].alive || !(disk->is_cut || disk->is_file_copy));
+           (sim.processes[at].alive || !(disk->may_be_truncated || disk->is_file_copy));
 }
 
-void sim_check_set(void)
+void sim_check_in_sync_set(void)
 {
-    const struct shard_config *config = &sim.roster->config;
+    const struct shard_config *config = &sim.membership->config;
     for (const struct shard_member *member = config->members; member < config->members + config->count; member++)
-        if (is_whole(member) && !sim_holds(sim.nodes[sim_holder_of(member)].disk.tail, sim.top))
-            sim_fail("n%d is in sync, and lacks (%" PRIu64 ", %" PRIu64 "), which was committed or answered",
+        if (has_all_records(member) && !sim_holds(sim.nodes[sim_holder_of(member)].disk.tail, sim.top))
+            sim_fail("n%d is in sync but lacks (%" PRIu64 ", %" PRIu64 "), which was committed or returned to a client",
                      sim_holder_of(member), sim_record_at(sim.top)->epoch, sim_record_at(sim.top)->index);
 }
 
@@ -50,7 +53,7 @@ void sim_check_commit(int at)
         sim_expose(sim_up_to(node->disk.tail, committed), "a commit");
     node->last_epoch = epoch;
     node->last_committed = committed;
-    if (node->disk.is_old && node->upstream.is_welcomed && sim_holds(node->disk.tail, sim.top))
+    if (node->disk.is_old && node->primary_link.is_accepted && sim_holds(node->disk.tail, sim.top))
         node->disk.is_old = node->disk.is_rolled_back = false;
 }
 
@@ -58,12 +61,11 @@ void sim_check_truncation(int at, uint32_t common)
 {
     const struct record *known = sim_record_at(sim.nodes[at].knows_committed);
     if (!sim_holds(common, sim.nodes[at].knows_committed) && !sim.is_forced)
-        sim_fail("n%d discards (%" PRIu64 ", %" PRIu64 "), which it knows is committed", at, known->epoch,
-                 known->index);
+        sim_fail("n%d discards the committed record (%" PRIu64 ", %" PRIu64 ")", at, known->epoch, known->index);
     sim.nodes[at].knows_committed = sim_common(sim.nodes[at].knows_committed, common);
 }
 
-/* A primary that finds itself outdated gives up the records of its own epochs, so none may be an acknowledged write. */
+/* An outdated primary discards the records of its own epochs, so none of them may be an acknowledged write. */
 void sim_check_step_down(int at)
 {
     const struct node *node = &sim.nodes[at];
@@ -71,71 +73,71 @@ void sim_check_step_down(int at)
     if (node->member.file.state != DISK_OUTDATED)
         return;
     if (written->author == at && written->epoch == node->member.shard.epoch)
-        sim_fail("n%d gives up the acknowledged write of index %" PRIu64, at, written->index);
-    sim.may_lose |= sim.salvaged_epoch != 0;
+        sim_fail("n%d discards the acknowledged write at index %" PRIu64, at, written->index);
+    sim.may_lose |= sim.unclean_epoch != 0;
 }
 
 void sim_expose(uint32_t record, const char *how)
 {
     const struct record *exposed = sim_record_at(record);
-    if (sim_holds(sim.top, record) || exposed->epoch < sim.salvaged_epoch) /* a deposed primary may be late */
+    if (sim_holds(sim.top, record) || exposed->epoch < sim.unclean_epoch) /* a deposed primary may reply late */
         return;
     if (!sim_holds(record, sim.top))
-        sim_fail("%s shows (%" PRIu64 ", %" PRIu64 "), which is not in the log that was shown before", how,
+        sim_fail("%s exposes (%" PRIu64 ", %" PRIu64 "), which diverges from the log exposed earlier", how,
                  exposed->epoch, exposed->index);
     sim.top = record;
     sim.may_lose = false;
-    sim_check_set();
+    sim_check_in_sync_set();
 }
 
 void sim_check_primary(int at)
 {
     const struct node *node = &sim.nodes[at];
     uint64_t epoch = node->member.shard.epoch;
-    if (sim.roster->config.epoch == epoch && !node->disk.is_rolled_back && !sim_holds(node->disk.tail, sim.top))
+    if (sim.membership->config.epoch == epoch && !node->disk.is_rolled_back && !sim_holds(node->disk.tail, sim.top))
         sim_fail("the new primary of epoch %" PRIu64 " lacks (%" PRIu64 ", %" PRIu64 "), which was committed", epoch,
                  sim_record_at(sim.top)->epoch, sim_record_at(sim.top)->index);
     for (int i = 0; i < NODES; i++)
         if (i != at && sim.processes[i].alive && sim.nodes[i].member.shard.epoch < epoch && sim_node_serves(i))
-            sim_fail("n%d begins epoch %" PRIu64 " while n%d has a lease", at, epoch, i);
+            sim_fail("n%d starts epoch %" PRIu64 " while n%d has a lease", at, epoch, i);
 }
 
 void sim_check_read(const struct waiter *waiter)
 {
-    if (waiter->record < waiter->floor && sim_record_at(waiter->floor)->epoch >= sim.salvaged_epoch)
-        sim_fail("a read is answered with index %" PRIu64 ", but %" PRIu64 " had been seen before it began",
+    if (waiter->record < waiter->floor && sim_record_at(waiter->floor)->epoch >= sim.unclean_epoch)
+        sim_fail("a read is served at index %" PRIu64 ", but %" PRIu64 " had been seen before it started",
                  sim_record_at(waiter->record)->index, sim_record_at(waiter->floor)->index);
 }
 
-void sim_check_answer(const struct client *client, uint32_t record)
+void sim_check_reply(const struct client *client, uint32_t record)
 {
     if (client->reads ? record < client->floor : record <= client->floor)
-        sim_fail("a %s gives index %" PRIu64 ", but %" PRIu64 " had been seen before it began",
+        sim_fail("a %s returns index %" PRIu64 ", but %" PRIu64 " had been seen before it started",
                  client->reads ? "read" : "write", sim_record_at(record)->index, sim_record_at(client->floor)->index);
     for (uint32_t other = record; !client->reads && other > client->floor;) {
         other = sim_record_at(other)->parent;
         if (sim_record_at(other)->client == sim_record_at(record)->client && sim_record_at(other)->op == client->op)
-            sim_fail("the write of index %" PRIu64 " was made before", sim_record_at(record)->index);
+            sim_fail("the write at index %" PRIu64 " was executed twice", sim_record_at(record)->index);
     }
     if (!sim_holds(sim.top, record))
-        return; /* a salvage has lost it while the answer was on its way */
+        return; /* an unclean failover lost the record while the reply was in flight */
     sim.seen = record > sim.seen ? record : sim.seen;
     if (!client->reads && record > sim.written)
         sim.written = record;
 }
 
-/* --- rosters --- */
+/* --- memberships --- */
 
-static void say_roster(const struct shard_config *config)
+static void trace_membership(const struct shard_config *config)
 {
-    static const char *const causes[] = {"renewed", "handed over", "failed over", "salvaged"};
+    static const char *const causes[] = {"restart", "switchover", "failover", "unclean failover"};
     char set[256] = "";
     for (uint32_t i = 0; i < config->count; i++)
         if (config->members[i].in_sync)
             snprintf(set + strlen(set), sizeof set - strlen(set), " n%d.%" PRIu64, sim_node_of(config->members[i].node),
                      config->members[i].incarnation);
-    sim_say("version %" PRIu64 ": epoch %" PRIu64 " (%s), primary n%d, in sync%s", config->version, config->epoch,
-            causes[config->cause], sim_node_of(config->primary), set);
+    sim_trace("version %" PRIu64 ": epoch %" PRIu64 " (%s), primary n%d, in sync%s", config->version, config->epoch,
+              causes[config->cause], sim_node_of(config->primary), set);
 }
 
 static void forget_beyond(uint32_t tail)
@@ -147,15 +149,15 @@ static void forget_beyond(uint32_t tail)
         sim.clients[i].floor = sim_record_at(sim_common(sim.clients[i].floor, tail))->last_write;
 }
 
-/* A set of one has synced all that it has committed, so even its salvage loses nothing. A promotion is the
- * exception: it may leave the new primary alone in the set with records that it has not synced. */
-static void check_salvage(const struct shard_config *before, const struct shard_config *config)
+/* A primary that is alone in the in-sync set syncs before it commits, so even an unclean failover then loses nothing.
+ * The exception is `kv promote`, which may leave the new primary alone in the set with unsynced records. */
+static void check_unclean_failover(const struct shard_config *before, const struct shard_config *config)
 {
     unsigned in_sync = 0;
     for (const struct shard_member *member = before->members; member < before->members + before->count; member++) {
         in_sync += member->in_sync;
-        if (is_whole(member) && before->cause != CAUSE_UNCLEAN_FAILOVER)
-            sim_fail("epoch %" PRIu64 " is salvaged, although n%d has everything", config->epoch,
+        if (has_all_records(member) && before->cause != CAUSE_UNCLEAN_FAILOVER)
+            sim_fail("epoch %" PRIu64 " starts with an unclean failover, although n%d has all records", config->epoch,
                      sim_node_of(member->node));
     }
     int primary = sim_holder_of(shard_config_find(config, config->primary));
@@ -165,7 +167,7 @@ static void check_salvage(const struct shard_config *before, const struct shard_
     sim.may_lose |= in_sync > 1 || sim.was_promoted;
     if (!sim.may_lose)
         return;
-    sim.salvaged_epoch = config->epoch;
+    sim.unclean_epoch = config->epoch;
     forget_beyond(sim.nodes[primary].disk.tail);
 }
 
@@ -180,19 +182,20 @@ static void check_epoch(const struct shard_config *before, const struct shard_co
     sim.result->counts.primaries += is_another;
     if (is_another && config->cause != CAUSE_SWITCHOVER && is_stored && !sim.was_promoted &&
         !sim.nodes[sim_node_of(config->primary)].priority)
-        sim_fail("n%d is named, although its priority is 0", sim_node_of(config->primary));
+        sim_fail("n%d is elected, although its priority is 0", sim_node_of(config->primary));
     if (config->cause == CAUSE_UNCLEAN_FAILOVER)
-        check_salvage(before, config);
+        check_unclean_failover(before, config);
 }
 
-void sim_check_roster(const struct membership *roster, bool is_stored)
+void sim_check_membership(const struct membership *membership, bool is_stored)
 {
-    const struct shard_config *before = &sim.roster->config;
-    if (!shard_config_is_newer(&roster->config, before) && !(is_stored && roster->config.version > before->version))
+    const struct shard_config *before = &sim.membership->config;
+    if (!shard_config_is_newer(&membership->config, before) &&
+        !(is_stored && membership->config.version > before->version))
         return;
-    if (sim.tells)
-        say_roster(&roster->config);
-    check_epoch(before, &roster->config, is_stored);
-    sim.roster = roster;
-    sim_check_set();
+    if (sim.traces)
+        trace_membership(&membership->config);
+    check_epoch(before, &membership->config, is_stored);
+    sim.membership = membership;
+    sim_check_in_sync_set();
 }

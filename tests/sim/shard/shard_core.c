@@ -6,27 +6,27 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { EVENTS_MAX = 1 << 16, RECORDS_MAX = 1 << 14, ROSTERS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
+enum { EVENTS_MAX = 1 << 16, RECORDS_MAX = 1 << 14, MEMBERSHIPS_MAX = 1 << 12, BYTES_MAX = 1 << 26 };
 
 struct sim sim;
 
-/* A list of events for each millisecond. Event 0 is the end of a list. */
+/* One list of events for each millisecond. Event 0 ends a list. */
 static struct {
     struct message messages[EVENTS_MAX];
     uint32_t next[EVENTS_MAX];
     uint32_t first[HORIZON_MS], last[HORIZON_MS];
-    uint32_t used, unused; /* the highest ever, and the list of free ones */
+    uint32_t used, unused; /* the highest event used so far, and the head of the free list */
 } calendar;
 
 enum { ADDRESSES = 26 };
 
 static char addresses[ADDRESSES][3];
-static int owners[ADDRESSES]; /* a node's place, NOWHERE or ANOTHER_STORE */
+static int owners[ADDRESSES]; /* a node's endpoint, NOWHERE or ANOTHER_STORE */
 
 static struct record records[RECORDS_MAX];
-static struct member_status standings[ROSTERS_MAX];
+static struct member_status statuses[MEMBERSHIPS_MAX];
 static char kept_bytes[BYTES_MAX];
-static uint32_t record_count, standing_count;
+static uint32_t record_count, status_count;
 static size_t kept_len;
 
 void sim_reset(uint64_t seed)
@@ -35,7 +35,7 @@ void sim_reset(uint64_t seed)
     for (int i = 0; i < 5; i++)
         chance_next(&sim.chance);
     memset(calendar.first, 0, sizeof calendar.first);
-    calendar.used = calendar.unused = standing_count = 0;
+    calendar.used = calendar.unused = status_count = 0;
     kept_len = 0;
     record_count = 1; /* the root */
     for (int i = 0; i < ADDRESSES; i++) {
@@ -44,10 +44,10 @@ void sim_reset(uint64_t seed)
     }
 }
 
-void sim_say(const char *format, ...)
+void sim_trace(const char *format, ...)
 {
     va_list args;
-    if (!sim.tells)
+    if (!sim.traces)
         return;
     va_start(args, format);
     printf("%6lld ", (long long)sim.now_ms);
@@ -64,7 +64,7 @@ void sim_fail(const char *format, ...)
     va_start(args, format);
     vsnprintf(sim.result->violation, sizeof sim.result->violation, format, args);
     va_end(args);
-    sim_say("VIOLATION: %s", sim.result->violation);
+    sim_trace("VIOLATION: %s", sim.result->violation);
 }
 
 /* --- time and the network --- */
@@ -75,7 +75,7 @@ void sim_schedule(int64_t at_ms, const struct message *message)
     if (at_ms >= HORIZON_MS)
         return;
     if (!calendar.unused && calendar.used == EVENTS_MAX - 1) {
-        sim_fail("%d messages are on their way", EVENTS_MAX);
+        sim_fail("%d messages are in flight", EVENTS_MAX);
         return;
     }
     uint32_t event = calendar.unused ? calendar.unused : ++calendar.used;
@@ -99,30 +99,30 @@ bool sim_next(struct message *ret_message)
     return true;
 }
 
-static void reply_as_another_store(const struct message *question)
+static void reply_as_another_store(const struct message *request)
 {
-    static const struct membership roster = {
+    static const struct membership membership = {
         .shard = 2,
         .config = {.version = 1 << 30, .epoch = 1000, .primary = 99, .count = 1, .members = {{99, 1, true}}},
         .addresses = {"other"}};
-    sim_send((struct message){.kind = STANDING,
+    sim_send((struct message){.kind = STATUS_REPLY,
                               .from = CLONE,
-                              .to = question->from,
-                              .run = question->reply_run,
-                              .op = question->op,
-                              .sent_ms = question->sent_ms,
-                              .target = question->target,
-                              .node = roster.config.primary,
+                              .to = request->from,
+                              .run = request->reply_run,
+                              .op = request->op,
+                              .sent_ms = request->sent_ms,
+                              .target = request->target,
+                              .node = membership.config.primary,
                               .incarnation = 1,
                               .role = ROLE_PRIMARY,
                               .serves = true,
-                              .place = {roster.config.epoch, 1},
-                              .roster = sim_keep(&roster)});
+                              .position = {membership.config.epoch, 1},
+                              .membership = sim_intern(&membership)});
 }
 
 void sim_send(struct message message)
 {
-    if (message.to == ANOTHER_STORE && message.kind == QUESTION)
+    if (message.to == ANOTHER_STORE && message.kind == STATUS_REQUEST)
         reply_as_another_store(&message);
     if (message.to < 0)
         return;
@@ -141,7 +141,7 @@ void sim_send(struct message message)
     }
 }
 
-/* --- what messages point to --- */
+/* --- message payloads --- */
 
 static bool are_equal(const struct membership *a, const struct membership *b)
 {
@@ -158,22 +158,22 @@ static bool are_equal(const struct membership *a, const struct membership *b)
     return equal;
 }
 
-const struct membership *sim_keep(const struct membership *roster)
+const struct membership *sim_intern(const struct membership *membership)
 {
-    for (uint32_t i = standing_count; i-- > 0;)
-        if (are_equal(&standings[i].membership, roster))
-            return &standings[i].membership;
-    CHECK(standing_count < ROSTERS_MAX);
-    standings[standing_count].membership = *roster;
-    return &standings[standing_count++].membership;
+    for (uint32_t i = status_count; i-- > 0;)
+        if (are_equal(&statuses[i].membership, membership))
+            return &statuses[i].membership;
+    CHECK(status_count < MEMBERSHIPS_MAX);
+    statuses[status_count].membership = *membership;
+    return &statuses[status_count++].membership;
 }
 
-struct member_status *sim_standing_of(const struct membership *kept)
+struct member_status *sim_status_of(const struct membership *kept)
 {
-    return &standings[(size_t)((const char *)kept - (const char *)standings) / sizeof *standings];
+    return &statuses[(size_t)((const char *)kept - (const char *)statuses) / sizeof *statuses];
 }
 
-struct bytes sim_keep_bytes(struct bytes bytes)
+struct bytes sim_copy_bytes(struct bytes bytes)
 {
     CHECK(bytes.len <= BYTES_MAX - kept_len);
     kept_len += bytes.len;
@@ -182,18 +182,18 @@ struct bytes sim_keep_bytes(struct bytes bytes)
 
 /* --- addresses --- */
 
-static int *owner_entry(int place)
+static int *owner_entry(int endpoint)
 {
     int *owner = owners;
-    while (*owner != place)
+    while (*owner != endpoint)
         owner++;
     return owner;
 }
 
-const char *sim_address_of(int place)
+const char *sim_address_of(int endpoint)
 {
     static const char *const of_sentinels[SENTINELS] = {"s0", "s1", "s2", "s3", "s4"};
-    return place < NODES ? addresses[owner_entry(place) - owners] : of_sentinels[place - FIRST_SENTINEL];
+    return endpoint < NODES ? addresses[owner_entry(endpoint) - owners] : of_sentinels[endpoint - FIRST_SENTINEL];
 }
 
 const char *sim_name_of(int node)
@@ -209,7 +209,7 @@ const char *sim_intern_address(const char *address)
                                : "other";
 }
 
-int sim_place_at(const char *address)
+int sim_endpoint_at(const char *address)
 {
     if (address[0] == 's' || address[0] == 'h')
         return (address[0] == 's' ? FIRST_SENTINEL : 0) + address[1] - '0';
@@ -221,7 +221,7 @@ void sim_swap_addresses(int a, int b)
     int *of_a = owner_entry(a), *of_b = owner_entry(b);
     *of_a = b;
     *of_b = a;
-    sim_say("* n%d moves to %s, and n%d to %s", a, sim_address_of(a), b, sim_address_of(b));
+    sim_trace("* n%d moves to %s, and n%d to %s", a, sim_address_of(a), b, sim_address_of(b));
 }
 
 void sim_move(int at, bool is_reused)
@@ -232,7 +232,7 @@ void sim_move(int at, bool is_reused)
             return;
     owners[unused] = at;
     *old = is_reused ? ANOTHER_STORE : NOWHERE;
-    sim_say("* n%d moves to %s%s", at, sim_address_of(at), is_reused ? "; another store gets its address" : "");
+    sim_trace("* n%d moves to %s%s", at, sim_address_of(at), is_reused ? "; another store gets its address" : "");
 }
 
 /* --- logs --- */
@@ -275,7 +275,7 @@ uint32_t sim_common(uint32_t a, uint32_t b)
 
 bool sim_holds(uint32_t tail, uint32_t record) { return sim_up_to(tail, records[record].index) == record; }
 
-struct log_position sim_place_of(uint32_t record)
+struct log_position sim_position_of(uint32_t record)
 {
     return (struct log_position){records[record].epoch, records[record].index};
 }

@@ -1,31 +1,31 @@
-/* The trial: one more fault in a healthy shard with default settings, on a network that loses nothing. */
+/* Failover checks: one more fault in a healthy shard with default settings, on a network without loss. */
 #include "tests/sim/shard/shard_internal.h"
 
-enum { HEAL_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 15000, GAP_MS = 500 };
+enum { FAILOVER_MS = 1000, OBSERVE_MS = 1500, RESTART_MS = 3000, SEARCH_MS = 15000, GAP_MS = 500 };
 
 static void pass(int64_t ms)
 {
     for (int64_t end_ms = sim.now_ms + ms; !sim.result->violation[0] && sim.now_ms < end_ms;)
-        sim_pass_a_millisecond();
+        sim_advance_1ms();
 }
 
-/* Returns how long it took. */
+/* Waits for a write to succeed, and returns the time that took. */
 static int64_t expect_write(int limit_ms, const char *fault)
 {
-    int64_t begun_ms = sim.now_ms;
-    while (!sim.result->violation[0] && sim.written_ms <= begun_ms) {
-        if (sim.now_ms - begun_ms == limit_ms)
-            sim_fail("%d ms after %s no write has a reply", limit_ms, fault);
-        sim_pass_a_millisecond();
+    int64_t started_ms = sim.now_ms;
+    while (!sim.result->violation[0] && sim.written_ms <= started_ms) {
+        if (sim.now_ms - started_ms == limit_ms)
+            sim_fail("no write has succeeded %d ms after %s", limit_ms, fault);
+        sim_advance_1ms();
     }
-    return sim.now_ms - begun_ms;
+    return sim.now_ms - started_ms;
 }
 
 static void expect_no_change(const char *fault)
 {
-    uint64_t version = sim.roster->config.version;
+    uint64_t version = sim.membership->config.version;
     pass(OBSERVE_MS);
-    if (sim.roster->config.version != version)
+    if (sim.membership->config.version != version)
         sim_fail("%s has changed the configuration", fault);
 }
 
@@ -36,25 +36,26 @@ static int any_replica(void)
 
 static void single_failure(void)
 {
-    sim.result->counts.slowest_trial_ms = (uint64_t)expect_write(sim_single_failure(), "a single failure");
-    sim.result->counts.trials++;
+    sim.result->counts.slowest_recovery_ms = (uint64_t)expect_write(sim_single_failure(), "a single failure");
+    sim.result->counts.single_failures++;
 }
 
 static void primary_reached_only_by_clients(void)
 {
     sim_cut_off(sim_primary(), 0, FIRST_CLIENT, HORIZON_MS);
-    expect_write(HEAL_MS, "the primary was cut off from its peers");
+    expect_write(FAILOVER_MS, "the primary was cut off from its peers");
 }
 
-/* It can still change the configuration, but must not end up alone in sync, where no replica could replace it. */
+/* The primary can still change the configuration, but must not end up alone in the in-sync set, where no replica could
+ * replace it. */
 static void primary_reaches_one_sentinel(void)
 {
     sim_cut_off(sim_primary(), 0, FIRST_SENTINEL, HORIZON_MS);
-    sim_cut_off(sim_primary(), FIRST_SENTINEL + 1, PLACES, HORIZON_MS);
-    expect_write(2 * HEAL_MS, "the primary was left with one sentinel");
+    sim_cut_off(sim_primary(), FIRST_SENTINEL + 1, ENDPOINTS, HORIZON_MS);
+    expect_write(2 * FAILOVER_MS, "the primary was left with one sentinel");
 }
 
-/* The clone has a higher incarnation than the original, and may be unable to reach it. */
+/* The clone has a higher incarnation than the original, and may be unable to reach the original. */
 static void live_clone(void)
 {
     int at = sim_maybe(500) ? sim_primary() : any_replica();
@@ -63,7 +64,7 @@ static void live_clone(void)
     sim_start_clone(sim_maybe(700) ? IMAGE_LIVE : IMAGE_FILES);
     if (is_cut_off)
         sim_cut_off(CLONE, at, at + 1, HORIZON_MS);
-    for (int i = is_cut_off ? 4 : 1; i > 0; i--) /* until its check has timed out */
+    for (int i = is_cut_off ? 4 : 1; i > 0; i--) /* until the clone's address check has timed out */
         expect_no_change("a clone");
     if (!is_cut_off && sim.processes[CLONE].alive)
         sim_fail("the clone is still running");
@@ -72,7 +73,7 @@ static void live_clone(void)
     expect_write(GAP_MS, "a clone");
 }
 
-/* The original is stopped, so nothing but the copy's address shows that it is not the member. */
+/* The original is stopped, so only the address shows that the copy is not the member. */
 static void file_copy_elsewhere(void)
 {
     int at = any_replica();
@@ -80,11 +81,12 @@ static void file_copy_elsewhere(void)
     sim_take_image(at);
     sim_start_clone(IMAGE_FILES);
     pass(OBSERVE_MS);
-    if (sim.nodes[CLONE].upstream.is_welcomed)
-        sim_fail("a file copy has taken the member's place");
+    if (sim.nodes[CLONE].primary_link.is_accepted)
+        sim_fail("a file copy has replaced the member");
 }
 
-/* As a file system snapshot does it, without a reboot. The incarnation stays, so only the replicas can tell. */
+/* Rolls back the disk without a reboot, as a file system snapshot does. The incarnation is unchanged, so only the
+ * replicas can detect the rollback. */
 static void primary_rolled_back(void)
 {
     int at = sim_primary();
@@ -103,12 +105,12 @@ static void far_replica(void)
 {
     int at = any_replica();
     sim.latency_ms[at] = 150 + sim_below(FAR_MS_MAX - 150);
-    sim_say("* n%d is %u ms away", at, 2 * sim.latency_ms[at]);
+    sim_trace("* n%d has a round-trip time of %u ms", at, 2 * sim.latency_ms[at]);
     pass(OBSERVE_MS);
     for (int64_t end_ms = sim.now_ms + RESTART_MS; sim.now_ms < end_ms && !sim.result->violation[0];) {
-        expect_write(GAP_MS, "a write with a far replica");
+        expect_write(GAP_MS, "a write with a high-latency replica");
         if (!sim_node_serves(sim_primary()))
-            sim_fail("a far replica costs the primary its lease");
+            sim_fail("the primary has lost its lease because of a high-latency replica");
     }
 }
 
@@ -132,17 +134,17 @@ static void all_nodes_move(void)
     expect_write(SEARCH_MS, "all nodes had moved");
 }
 
-void sim_run_trial(unsigned theme)
+void sim_run_failover_check(unsigned profile)
 {
     static void (*const of_disks[])(void) = {live_clone, live_clone, file_copy_elsewhere, primary_rolled_back};
     static void (*const of_links[])(void) = {far_replica, large_record_on_a_slow_link, all_nodes_move};
     static void (*const of_partitions[])(void) = {primary_reached_only_by_clients, primary_reaches_one_sentinel};
-    bool is_either = theme == SHARD_THEME_NO_SENTINELS;
+    bool is_either = profile == SHARD_PROFILE_NO_SENTINELS;
     pass(sim_below(100));
     sim.result->counts.faults++;
-    if (theme == SHARD_THEME_DISKS || (is_either && sim_maybe(500)))
+    if (profile == SHARD_PROFILE_DISKS || (is_either && sim_maybe(500)))
         of_disks[sim_below(sizeof of_disks / sizeof *of_disks)]();
-    else if (theme == SHARD_THEME_LINKS || is_either)
+    else if (profile == SHARD_PROFILE_LINKS || is_either)
         of_links[sim_below(sizeof of_links / sizeof *of_links)]();
     else if (sim_maybe(200))
         of_partitions[sim_below(sizeof of_partitions / sizeof *of_partitions)]();

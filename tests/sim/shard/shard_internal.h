@@ -1,4 +1,4 @@
-/* What the parts of the simulated shard share (shard_sim.h). */
+/* Private declarations of the shard simulator (shard_sim.h). */
 #ifndef KV_TESTS_SIM_SHARD_SHARD_INTERNAL_H
 #define KV_TESTS_SIM_SHARD_SHARD_INTERNAL_H
 
@@ -11,51 +11,51 @@
 #include <inttypes.h>
 #include <stddef.h>
 
-/* Places of the network. A world uses the first sim.node_count nodes and sim.sentinel_count sentinels. */
+/* The network's endpoints. A run uses the first sim.node_count nodes and sim.sentinel_count sentinels. */
 enum {
     NODES = 6,
-    CLONE = NODES - 1, /* the place for a copy of one of the others */
+    CLONE = NODES - 1, /* the endpoint for a copy of another node */
     SENTINELS = 5,
     CLIENTS = 5,
-    MOUNTS = 2, /* the last of the clients */
+    MOUNTS = 2, /* the last clients are mounts */
     FIRST_SENTINEL = NODES,
     FIRST_CLIENT = FIRST_SENTINEL + SENTINELS,
-    PLACES = FIRST_CLIENT + CLIENTS,
-    FIRST_MOUNT = PLACES - MOUNTS,
+    ENDPOINTS = FIRST_CLIENT + CLIENTS,
+    FIRST_MOUNT = ENDPOINTS - MOUNTS,
     NOWHERE = -1,       /* no machine has this address */
-    ANOTHER_STORE = -2, /* a node of another shard has */
+    ANOTHER_STORE = -2, /* the address belongs to a node of another shard */
 };
 
 enum {
-    STORM_MS = 12000,
-    STEADY_MS = 2200, /* after the storm, until its late messages and its calls have ended */
-    SETTLE_MS = 12000,
-    HORIZON_MS = 40000, /* no world lasts so long */
+    FAULT_PHASE_MS = 12000,
+    STEADY_MS = 2200, /* time after the fault phase for delayed messages and calls to finish */
+    RECOVERY_MS = 12000,
+    HORIZON_MS = 40000, /* longer than any run */
     WAITS_MAX = CLIENTS * 4,
     CALLS_MAX = 64,
-    FAR_MS_MAX = 400, /* in one direction */
+    FAR_MS_MAX = 400, /* the maximum one-way latency */
 };
 
 #define WALL_START_MS 1700000000000
 
 #define SIM_NAME "shard"
 
-/* Logs are paths in one tree of records, so whether one log holds another is a walk upwards. A record is known by its
- * number, which rises along each path. */
+/* All logs are paths in one tree of records, so testing whether one log contains another is a walk towards the root. A
+ * record is identified by its number, which increases along each path. */
 struct record {
-    uint32_t parent, last_write; /* records; the last write may be the record itself */
+    uint32_t parent, last_write; /* record numbers; the last write may be this record */
     uint64_t epoch, index;
-    int author;          /* the node */
-    uint32_t client, op; /* of a write; client 0: it is none */
-    unsigned sessions;   /* a bit for each mount that has one */
+    int author;          /* the node that wrote the record */
+    uint32_t client, op; /* identify a write; client is 0 for other records */
+    unsigned sessions;   /* one bit for each mount that has a session */
 };
 
 enum kind {
     /* Timers: */
     TICK,
-    STEP, /* of a monitor */
+    STEP, /* a monitor's timer */
     START,
-    /* Faults that were planned ahead: */
+    /* Scheduled faults: */
     KILL,
     RESTART,
     ISOLATE,
@@ -63,27 +63,27 @@ enum kind {
     PROMOTE,
     WIPE,
     /* Between nodes: */
-    FOLLOW,
-    WELCOME,
+    SYNC_REQUEST,
+    SYNC_REPLY,
     APPEND,
     ACKNOWLEDGE,
-    PARTED,
-    /* Between sentinels or nodes, and nodes: */
-    QUESTION,
-    STANDING,
+    DISCONNECT,
+    /* Requests of nodes and sentinels to each other, and the replies: */
+    STATUS_REQUEST,
+    STATUS_REPLY,
     GET,
     SWAP,
     VALUE,
     /* Between sentinels: */
-    INQUIRY,
-    OPINION,
+    VOTE_REQUEST,
+    VOTE_REPLY,
     PAXOS_REQUEST,
-    PAXOS_ANSWER,
-    /* With clients: */
+    PAXOS_REPLY,
+    /* To and from clients: */
     HELLO,
     PRIMARY,
     REQUEST,
-    ANSWER,
+    REPLY,
     MOVED,
     RECALL,
     DROPPED,
@@ -92,30 +92,31 @@ enum kind {
 struct message {
     enum kind kind;
     int from, to;
-    uint32_t run;       /* of the process that it is for */
-    uint32_t reply_run; /* of the sender */
+    uint32_t run;       /* the run (start count) of the receiving process */
+    uint32_t reply_run; /* the run of the sending process */
     uint32_t record, op;
     uint64_t epoch, promised, node, incarnation;
-    /* SWAP: the expected version. OPINION: the sentinel's id. STANDING: the process. WELCOME: the forced epoch. APPEND:
-     * the commit index. ACKNOWLEDGE: the partial bytes. */
+    /* SWAP: the expected version. VOTE_REPLY: the sentinel's id. STATUS_REPLY: the process id. SYNC_REPLY: the forced
+     * epoch. APPEND: the commit index. ACKNOWLEDGE: the bytes received of a partial record. */
     uint64_t number;
-    struct log_position place; /* STANDING: the end of the log. FOLLOW: the commit position */
-    const char *address;       /* of the sender; static */
-    const char *target;        /* QUESTION and STANDING: the address that a sentinel has asked at; static */
-    int64_t sent_ms;           /* of a heartbeat or a request, by its sender's clock; an answer repeats it */
-    bool yes;                  /* STANDING: it promises; REQUEST: it reads; ANSWER: with a lease; STEP: a failover;
- * PARTED: from the primary; USE_IMAGE: as a clone */
-    bool serves, misses_register;
+    struct log_position position; /* STATUS_REPLY: the end of the log. SYNC_REQUEST: the commit position */
+    const char *address;          /* the sender's address; static */
+    const char *target;           /* STATUS_REQUEST, STATUS_REPLY: the address that a sentinel probed; static */
+    int64_t sent_ms;              /* send time of a heartbeat or request, by the sender's clock; echoed in the reply */
+    /* STATUS_REPLY: the promise is granted. REQUEST: a read. REPLY: includes a lease. STEP: a failover. DISCONNECT:
+     * sent by the primary. USE_IMAGE: start a clone. */
+    bool flag;
+    bool serves, register_unreachable;
     enum shard_role role;
-    const struct membership *roster; /* from sim_keep; in VALUE and STANDING NULL is a failure */
-    const struct membership *offer;  /* QUESTION: its home is the sentinel's */
-    struct bytes bytes;              /* from sim_keep_bytes */
+    const struct membership *membership; /* from sim_intern; NULL in VALUE or STATUS_REPLY means failure */
+    const struct membership *invitation; /* STATUS_REQUEST: `group` is the sender's sentinel group */
+    struct bytes bytes;                  /* from sim_copy_bytes */
 };
 
-/* What nodes and sentinels have in common. */
+/* The process of a node or sentinel. */
 struct process {
     bool alive;
-    bool has_power; /* of a dead one: its kernel refuses connections */
+    bool has_power; /* for a dead process: the machine is up and refuses connections */
     uint32_t run;
     int64_t stopped_until_ms, full_until_ms;
 };
@@ -127,11 +128,11 @@ struct waiter {
     int64_t sent_ms;
 };
 
-/* What a primary knows of a mount. */
+/* A primary's state for one mount. */
 struct lease {
     int64_t until_ms, recalled_ms;
     uint32_t fresh;   /* the mount caches nothing older than this record */
-    uint64_t session; /* the index of its session's record */
+    uint64_t session; /* the log index of the mount's session record */
 };
 
 /* A node's call to a sentinel or to another node. */
@@ -139,57 +140,57 @@ struct call {
     uint32_t id; /* 0: the slot is free */
     int64_t deadline_ms;
     member_on_status *on_status;
-    const char *probed; /* by the search for members; static */
+    const char *probed; /* the address that the peer search probes; static */
     bool is_register, is_swap;
     uint32_t sentinel;
 };
 
 /* A primary's connection to a replica. */
 struct link {
-    uint32_t id, run; /* of the connection, and of the replica's process; id 0: there is none */
-    struct sync_request who;
+    uint32_t id, run; /* the connection id (0 if unused), and the run of the replica's process */
+    struct sync_request request;
     struct ack ack;
     int64_t since_ms, ack_ms;
 };
 
 /* A replica's connection to its primary, or the attempt to make one. */
-struct upstream_model {
-    uint32_t id; /* 0: there is none */
-    bool is_welcomed;
-    int place;
-    uint64_t incarnation, primary; /* that it was made with, and to */
-    int64_t asked_ms, heard_ms;
+struct primary_link_model {
+    uint32_t id; /* 0 if there is no connection */
+    bool is_accepted;
+    int endpoint;
+    uint64_t incarnation, primary; /* the replica's incarnation and the primary's id when they connected */
+    int64_t last_attempt_ms, last_recv_ms;
 };
 
 struct disk_image {
-    uint32_t tail, synced; /* records */
+    uint32_t tail, synced; /* record numbers */
     struct shard_file file;
-    bool is_cut;       /* the machine has restarted since `file` was saved */
-    bool is_file_copy; /* node.conf shows that */
-    /* Only the checks know these: */
+    bool may_be_truncated; /* the machine has rebooted since `file` was saved */
+    bool is_file_copy;     /* node.conf shows that the files were copied */
+    /* Used only by the checks: */
     uint32_t knows_committed;
-    bool is_old;         /* it is an image, and the node has not caught up since */
-    bool is_rolled_back; /* ... and the roster still lists its incarnation */
+    bool is_old;         /* the disk is an image, and the node has not caught up yet */
+    bool is_rolled_back; /* is_old, and the membership still lists the image's incarnation */
 };
 
 enum image_kind { IMAGE_STOPPED, IMAGE_LIVE, IMAGE_FILES, IMAGE_KINDS };
 
 struct node {
-    struct member_host host; /* first, so that it points to the whole */
+    struct member_host host; /* must be first: callbacks cast it to the node */
     struct member member;
     struct disk_image disk;
     uint32_t priority;
     /* A start resets the fields below. */
-    const struct membership *roster; /* member.file.roster, from sim_keep */
+    const struct membership *membership; /* member.file.membership, from sim_intern */
     bool is_paused, is_syncing, must_stop;
     int64_t old_clock_ms;
     uint64_t last_committed, last_epoch, last_write;
-    uint32_t knows_committed; /* the last record that it was told is committed */
-    uint32_t last_id;         /* of calls and connections */
+    uint32_t knows_committed; /* the last record that a primary has reported as committed */
+    uint32_t last_id;         /* the last id given to a call or connection */
     struct peer_search search;
     struct call calls[CALLS_MAX];
     struct link links[NODES];
-    struct upstream_model upstream;
+    struct primary_link_model primary_link;
     struct waiter waiters[WAITS_MAX];
     int waiting;
     struct lease leases[MOUNTS];
@@ -199,20 +200,20 @@ struct client {
     uint32_t op;
     bool reads, idle;
     int to;
-    int64_t begun_ms, sent_ms, patience_ms;
-    uint32_t floor;      /* the last write that anybody had seen when the request began */
-    int64_t answered_ms; /* when the last request that has an answer began */
-    /* A mount: */
-    uint32_t cached, recalled; /* records */
-    int64_t cached_until_ms, away_until_ms;
+    int64_t started_ms, sent_ms, timeout_ms;
+    uint32_t floor;       /* the last write that any client had seen when the request started */
+    int64_t completed_ms; /* the start time of the last completed request */
+    /* Only for mounts: */
+    uint32_t cached, recalled; /* record numbers */
+    int64_t cached_until_ms, idle_until_ms;
 };
 
-/* All there is, but for the sentinels' own state. */
+/* The whole simulation, except for the sentinels' own state. */
 extern struct sim {
     int64_t now_ms;
     struct chance chance;
-    enum shard_flaw flaw;
-    bool tells, calm;
+    enum shard_bug bug;
+    bool traces, faults_ended;
     int node_count, sentinel_count;
     bool has_clone;
     uint32_t min_in_sync;
@@ -221,217 +222,220 @@ extern struct sim {
     struct client clients[CLIENTS];
     struct shard_times times;
     struct monitor_settings settings;
-    int64_t term_ms; /* of a mount's lease */
-    int64_t cut_until_ms[PLACES][PLACES];
-    int64_t swaps_held_until_ms;      /* no node's swap arrives before */
-    unsigned latency_ms[PLACES];      /* added to each message from or to the place */
+    int64_t mount_lease_ms; /* the duration of a mount's lease */
+    int64_t cut_until_ms[ENDPOINTS][ENDPOINTS];
+    int64_t swaps_held_until_ms;      /* swaps from nodes are delayed until then */
+    unsigned latency_ms[ENDPOINTS];   /* added to each message from or to the endpoint */
     int64_t transfer_until_ms[NODES]; /* the replica is receiving one large record */
-    double clock_rate[PLACES];
-    unsigned loss, repeats, slow, slowest_ms; /* per mille of the messages; the longest delay */
-    /* What the checks go by: */
-    const struct membership *roster; /* the latest that anybody has been told */
-    uint64_t stored;                 /* the latest version that the register has told */
-    uint64_t salvaged_epoch;         /* the last one with that cause */
-    bool may_lose;                   /* since a salvage, until its primary commits */
-    bool was_promoted, is_forced;    /* an operator has run `kv promote`; with --force */
-    uint32_t top;                    /* the furthest record that was committed or answered */
-    uint32_t seen, written;          /* the last write that a client has seen, and that its author was told of */
-    int64_t written_ms;              /* when the latest write that has an answer began */
+    double clock_rate[ENDPOINTS];
+    unsigned loss, repeats, slow, slowest_ms; /* message fault rates per mille, and the longest delay */
+    /* State of the checks: */
+    const struct membership *membership; /* the newest membership seen anywhere */
+    uint64_t stored;                     /* the newest version that the register has returned */
+    uint64_t unclean_epoch;              /* the last epoch that started with an unclean failover */
+    bool may_lose;                       /* set by an unclean failover, until the new primary commits */
+    bool was_promoted, is_forced;        /* the operator has run `kv promote`, and `kv promote --force` */
+    uint32_t top;                        /* the last record that was committed or returned to a client */
+    uint32_t seen, written;              /* the last write that any client has seen, and the last acknowledged write */
+    int64_t written_ms;                  /* the start time of the latest acknowledged write */
     struct shard_result *result;
 } sim;
 
-/* --- shard_core.c: chance, reports, time, the network, logs --- */
+/* --- shard_core.c: random numbers, traces, time, the network, logs --- */
 
-/* Forgets the world before. */
+/* Discards the state of the previous run. */
 void sim_reset(uint64_t seed);
 static inline unsigned sim_below(unsigned n) { return (unsigned)((chance_next(&sim.chance) >> 32) * n >> 32); }
 static inline bool sim_maybe(unsigned per_mille) { return per_mille && sim_below(1000) < per_mille; }
-static inline bool sim_flawed(enum shard_flaw flaw) { return sim.flaw == flaw; }
-void sim_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* Notes a violation; the first one counts. */
+static inline bool sim_has_bug(enum shard_bug bug) { return sim.bug == bug; }
+void sim_trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
+/* Records a violation. Only the first is kept. */
 void sim_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 void sim_schedule(int64_t at_ms, const struct message *message);
-/* Takes the next message that is due at sim.now_ms. False: there is none. */
+/* Dequeues the next message that is due at sim.now_ms. Returns false if there is none. */
 bool sim_next(struct message *ret_message);
 void sim_send(struct message message);
-/* What a clock at this place shows: all of them drift. */
-static inline int64_t sim_clock_ms(int place)
+/* Returns the time on the endpoint's clock. Every clock drifts. */
+static inline int64_t sim_clock_ms(int endpoint)
 {
-    return 1000000 + (int64_t)((double)sim.now_ms * sim.clock_rate[place]);
+    return 1000000 + (int64_t)((double)sim.now_ms * sim.clock_rate[endpoint]);
 }
-static inline bool sim_is_full(int place) { return sim.processes[place].full_until_ms > sim.now_ms; }
+static inline bool sim_is_full(int endpoint) { return sim.processes[endpoint].full_until_ms > sim.now_ms; }
 
-/* Each returns a copy that lasts as long as the world. Equal rosters share one. */
-const struct membership *sim_keep(const struct membership *roster);
-struct bytes sim_keep_bytes(struct bytes bytes);
-/* The standing that a kept roster is a part of; its other fields are the caller's to set. */
-struct member_status *sim_standing_of(const struct membership *kept);
+/* Both return a copy that is valid until the end of the run. Equal memberships share one copy. */
+const struct membership *sim_intern(const struct membership *membership);
+struct bytes sim_copy_bytes(struct bytes bytes);
+/* Returns the status that contains an interned membership. The caller sets the other fields. */
+struct member_status *sim_status_of(const struct membership *kept);
 
 static inline uint64_t sim_id_of(int node) { return (uint64_t)node + 1; }
 static inline int sim_node_of(uint64_t id) { return (int)id - 1; }
-/* The place of the node that has this member's incarnation: the original's, unless the clone has it. */
+/* Returns the endpoint of the node that has this member's incarnation: the original or its clone. */
 int sim_holder_of(const struct shard_member *member);
 int sim_primary(void);
 
-/* Addresses are "a" and a letter for nodes, and "s" and a digit for sentinels. The name "h0" resolves to the current
- * address of node 0, and so on. All that are returned are static. */
-const char *sim_address_of(int place);
+/* A node's address is "a" and a letter, and a sentinel's is "s" and a digit. The name "h0" resolves to the current
+ * address of node 0, and so on. The returned strings are static. */
+const char *sim_address_of(int endpoint);
 const char *sim_name_of(int node);
 const char *sim_intern_address(const char *address);
-/* May be NOWHERE or ANOTHER_STORE. */
-int sim_place_at(const char *address);
-/* For nodes that are not running. sim_move gives one an unused address; `is_reused`: another store gets the old one. */
+/* May return NOWHERE or ANOTHER_STORE. */
+int sim_endpoint_at(const char *address);
+/* Both change the addresses of nodes that are not running. sim_move assigns an unused address; with `is_reused`,
+ * another store gets the old one. */
 void sim_swap_addresses(int a, int b);
 void sim_move(int at, bool is_reused);
 
 const struct record *sim_record_at(uint32_t record);
-/* Sets the index and the last write. */
+/* Sets the record's index and last_write, and returns its number. */
 uint32_t sim_add_record(struct record record);
-/* The record of this index in the log that ends with `tail`. */
+/* Returns the record at `index` in the log that ends with `tail`. */
 uint32_t sim_up_to(uint32_t tail, uint64_t index);
-/* The last record that both logs have. */
+/* Returns the last record that both logs contain. */
 uint32_t sim_common(uint32_t a, uint32_t b);
 bool sim_holds(uint32_t tail, uint32_t record);
-struct log_position sim_place_of(uint32_t record);
+struct log_position sim_position_of(uint32_t record);
 
 /* --- shard_checks.c --- */
 
-/* This record is committed, or somebody is told of it: from now on it may not be lost. */
+/* Reports that a record is committed or visible to a client. From now on it must not be lost. */
 void sim_expose(uint32_t record, const char *how);
-/* The register has returned this roster (`is_stored`), or a member of a shard without sentinels has made it. */
-void sim_check_roster(const struct membership *roster, bool is_stored);
-/* The node is about to write its epoch's first record. */
+/* Checks a membership that the register has returned (`is_stored`), or that a member of a shard without sentinels has
+ * created. */
+void sim_check_membership(const struct membership *membership, bool is_stored);
+/* Call before the node writes the first record of its epoch. */
 void sim_check_primary(int at);
-/* Does each member of the set that has kept its incarnation have all that is committed? */
-void sim_check_set(void);
+/* Checks that each in-sync member that has kept its incarnation has all committed records. */
+void sim_check_in_sync_set(void);
 /* Call after each event at the node. */
 void sim_check_commit(int at);
-/* The node is about to drop the records after `common`. */
+/* Call before the node drops the records after `common`. */
 void sim_check_truncation(int at, uint32_t common);
 void sim_check_step_down(int at);
-/* An answer is checked as it leaves the node, since its client may not wait for it, and as it arrives. */
+/* A reply is checked both when it leaves the node, since the client may have timed out, and when it arrives. */
 void sim_check_read(const struct waiter *waiter);
-void sim_check_answer(const struct client *client, uint32_t record);
+void sim_check_reply(const struct client *client, uint32_t record);
 
 /* --- shard_nodes.c --- */
 
 void sim_node_start(int at);
 void sim_on_node(int at, const struct message *message);
 /* Call after each step of the member. */
-void sim_node_settle(int at);
-bool sim_node_has_begun(int at);
+void sim_node_flush(int at);
+bool sim_node_has_started_epoch(int at);
 bool sim_node_serves(int at);
 uint64_t sim_synced_index(int at);
-/* The primary writes a record. */
+/* Appends a record at the primary, and returns its number. */
 uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions);
-/* The content of a STANDING, valid until the next call; NULL: the connection was refused. */
+/* Returns the content of a STATUS_REPLY, valid until the next call, or NULL if the connection was refused. */
 const struct member_status *sim_status_in(const struct message *message);
 
 /* --- shard_requests.c --- */
 
 void sim_on_request(int at, const struct message *message);
-/* Sends the replies that may leave. */
+/* Sends the replies that no longer have to wait. */
 void sim_requests_release(int at);
-/* The node has stepped down: sends the waiting clients away. */
+/* Redirects the waiting clients after the node has stepped down. */
 void sim_requests_redirect(int at);
 
 /* --- shard_links.c --- */
 
 void sim_on_link(int at, const struct message *message);
 void sim_links_tick(int at);
-/* Closes the connections that do not suit the node's role or incarnation. */
-void sim_links_settle(int at);
+/* Closes the connections that no longer match the node's role or incarnation. */
+void sim_links_close_stale(int at);
 /* Sends the log and a heartbeat to each replica. */
 void sim_links_send(int at);
 bool sim_links_find(int at, uint64_t node, struct member_replica *ret_replica);
 void sim_links_leave_primary(int at);
-/* The process ends, and its kernel closes all connections. */
+/* Closes all connections, as the kernel does when the process exits. */
 void sim_links_close(int at);
 
 /* --- shard_bugs.c --- */
 
-void sim_flaws_on_start(struct member *member);
+void sim_bugs_on_start(struct member *member);
 
 /* --- shard_operator.c --- */
 
 void sim_operator_begin(void);
-/* There is one image at a time. */
+/* Only one image exists at a time. */
 void sim_take_image(int at);
 void sim_restore_image(enum image_kind kind, int64_t start_ms);
 void sim_start_clone(enum image_kind kind);
-/* Does one of the two, as soon as the member has run again since the image was taken. */
+/* Restores or clones the image, as soon as the member has restarted since the image was taken. */
 void sim_use_image(bool clones);
-/* A copy replaces a member only at its address, so no node moves meanwhile. */
+/* Returns whether an image or clone exists. A copy replaces a member only at the member's address, so no node may move
+ * until then. */
 bool sim_has_copies(void);
 void sim_switch_over(int at, int to);
 void sim_promote(int at, bool forced);
-void sim_operator_on_lead(int at);
-void sim_operator_on_refusal(int at);
-/* The node and its primary have not connected, for this reason. */
+void sim_operator_on_primary(int at);
+void sim_operator_on_clone_exit(int at);
+/* Called when the node and its primary have failed to connect for `reason`. */
 void sim_operator_on_rejection(int at, const char *reason);
-/* Call periodically after the storm. */
+/* Call periodically in the recovery phase. */
 void sim_operator_repair(void);
 
-/* --- shard_leases.c: what a primary does for mounts; a mount is named by its place --- */
+/* --- shard_leases.c: leases of mounts; `mount` is an endpoint --- */
 
-/* Returns the sessions of the new epoch's first record. */
+/* Returns the sessions for the first record of the new epoch. */
 unsigned sim_leases_begin(int at, bool lost);
 void sim_leases_open_session(int at, int mount);
-/* Gives a lease on this record with the answer to a read, if it may. */
+/* Tries to grant a lease on `record` with the reply to a read. Returns whether it was granted. */
 bool sim_leases_grant(int at, int mount, uint32_t record);
-/* May this write be answered? If not, recalls. */
+/* Returns whether this write may be acknowledged. If not, sends recalls. */
 bool sim_leases_allow(int at, uint32_t record);
 void sim_leases_dropped(int at, const struct message *message);
 void sim_leases_tick(int at);
 
-/* --- shard_sentinels.c; a sentinel is named by its place --- */
+/* --- shard_sentinels.c --- */
 
 void sim_sentinels_open(void);
 void sim_sentinels_close(void);
-void sim_sentinel_start(int place);
-void sim_on_sentinel(int place, const struct message *message);
-/* Its process ends, with what it has not synced if the machine has no power. */
-void sim_sentinel_end(int place);
-/* The power goes off in one of the next calls to its disk. */
-void sim_sentinel_doom(int place);
-/* No power goes off any more. */
-void sim_sentinels_calm(void);
-/* May a sentinel lose its disk now, and the register survive? */
-bool sim_sentinels_are_whole(void);
-/* Of a dead one. */
-void sim_sentinel_lose_disk(int place);
-/* Does what a person does about a lost disk: `kv sentinel add`, until that succeeds. */
+void sim_sentinel_start(int endpoint);
+void sim_on_sentinel(int endpoint, const struct message *message);
+/* Ends the sentinel's process. If the machine has no power, unsynced data is lost. */
+void sim_sentinel_end(int endpoint);
+/* Cuts the power during one of the sentinel's next disk operations. */
+void sim_sentinel_arm_power_loss(int endpoint);
+/* Cancels the pending power losses. */
+void sim_sentinels_end_faults(void);
+/* Returns whether all sentinels are members, so that the register would survive the loss of a disk. */
+bool sim_sentinels_are_complete(void);
+/* The sentinel must not be running. */
+void sim_sentinel_lose_disk(int endpoint);
+/* Runs `kv sentinel add` for a sentinel that has lost its disk. Call periodically until that succeeds. */
 void sim_sentinels_replace(void);
-/* Does each one name the primary? */
+/* Returns whether every sentinel reports the current primary. */
 bool sim_sentinels_agree(void);
 
 /* --- shard_clients.c --- */
 
-void sim_on_client(int place, const struct message *message);
+void sim_on_client(int endpoint, const struct message *message);
 
 /* --- shard_faults.c --- */
 
-void sim_faults_begin(unsigned theme);
-/* To be called each millisecond of the storm. */
+void sim_faults_begin(unsigned profile);
+/* Call every millisecond of the fault phase. */
 void sim_faults_tick(void);
 void sim_on_planned_fault(const struct message *message);
-/* A node is about to send a swap for this configuration. */
+/* Called before a node sends a swap for this configuration. */
 void sim_faults_on_swap(int at, const struct shard_config *wanted);
 void sim_faults_on_promise(int at);
-/* The time `ms` from now, but no later than the end of the storm. */
+/* Returns the time `ms` from now, but no later than the end of the fault phase. */
 int64_t sim_after(int64_t ms);
-/* Each ends the process, if it runs, and plans its start. */
-void sim_end_process(int place, bool has_power, int64_t start_ms);
-void sim_crash(int place, bool has_power);
-/* Cuts the place off from those from `first` up to `end`, in both directions. */
-void sim_cut_off(int place, int first, int end, int64_t end_ms);
-/* One failure that lasts. Returns within how many milliseconds a write must get its reply. */
+/* Both end the process, if it is running, and schedule its restart. */
+void sim_end_process(int endpoint, bool has_power, int64_t start_ms);
+void sim_crash(int endpoint, bool has_power);
+/* Cuts both directions between `endpoint` and the endpoints in [first, end). */
+void sim_cut_off(int endpoint, int first, int end, int64_t end_ms);
+/* Injects one permanent failure. Returns the time in milliseconds within which a write must succeed. */
 int sim_single_failure(void);
 
 /* --- shard_failover_checks.c and shard_sim.c --- */
 
-void sim_run_trial(unsigned theme);
-void sim_pass_a_millisecond(void);
+void sim_run_failover_check(unsigned profile);
+void sim_advance_1ms(void);
 
 #endif

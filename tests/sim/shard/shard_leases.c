@@ -1,20 +1,21 @@
-/* What a primary does for mounts. The store is one value, so a lease covers everything: a write is answered when each
- * mount has dropped what is older, or its lease is over. Sessions are in the log, and tell a new primary whom to wait
- * for. */
+/* A model of the leases that a primary grants to mounts. The store is a single value, so a lease covers everything: a
+ * write is acknowledged once each mount has dropped older data or its lease has expired. Sessions are in the log, so a
+ * new primary can tell which mounts to wait for.
+ */
 #include "tests/sim/shard/shard_internal.h"
 
 enum { RECALL_AGAIN_MS = 20 };
 
 static unsigned sessions_of(const struct node *node) { return sim_record_at(node->disk.tail)->sessions; }
 
-/* A salvaged log may have lost a session. */
+/* After an unclean failover the log may lack a session, so the primary waits for all mounts. */
 unsigned sim_leases_begin(int at, bool lost)
 {
     struct node *node = &sim.nodes[at];
     unsigned sessions = lost ? (1u << MOUNTS) - 1 : sessions_of(node);
     for (int i = 0; i < MOUNTS; i++) {
-        bool waits = sessions >> i & 1 && !sim_flawed(SHARD_NO_TERM_WAIT);
-        node->leases[i] = (struct lease){.until_ms = sim_clock_ms(at) + (waits ? sim.term_ms : 0)};
+        bool waits = sessions >> i & 1 && !sim_has_bug(SHARD_NO_LEASE_WAIT);
+        node->leases[i] = (struct lease){.until_ms = sim_clock_ms(at) + (waits ? sim.mount_lease_ms : 0)};
     }
     return sessions;
 }
@@ -34,13 +35,13 @@ bool sim_leases_grant(int at, int mount, uint32_t record)
     struct node *node = &sim.nodes[at];
     struct lease *lease = &node->leases[mount - FIRST_MOUNT];
     bool is_committed =
-        member_releasable_index(&node->member, 0) >= lease->session || sim_flawed(SHARD_LEASE_BEFORE_SESSION);
+        member_releasable_index(&node->member, 0) >= lease->session || sim_has_bug(SHARD_LEASE_BEFORE_SESSION);
     if (!(sessions_of(node) >> (mount - FIRST_MOUNT) & 1) || !is_committed ||
         record != sim_record_at(node->disk.tail)->last_write)
         return false;
     if (lease->until_ms <= sim_clock_ms(at))
         lease->fresh = record;
-    lease->until_ms = sim_clock_ms(at) + sim.term_ms;
+    lease->until_ms = sim_clock_ms(at) + sim.mount_lease_ms;
     return true;
 }
 
@@ -72,7 +73,7 @@ void sim_leases_dropped(int at, const struct message *message)
     lease->recalled_ms = 0;
 }
 
-/* Ends the sessions whose lease is over. */
+/* Ends the sessions whose lease has expired. */
 void sim_leases_tick(int at)
 {
     const struct node *node = &sim.nodes[at];

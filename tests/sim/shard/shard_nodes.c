@@ -1,14 +1,15 @@
-/* The nodes. Each runs the product's replica/member/member.h; this is its host, with a simulated log, disk and
- * network. */
+/* Simulated nodes. Each runs the real replica/member/member.h; this file implements its host interface with a simulated
+ * log, disk and network.
+ */
 #include "kvcore/base/check.h"
 #include "tests/sim/shard/shard_internal.h"
 
 #include <errno.h>
 #include <stdio.h>
 
-static int place_of(const struct member_host *host) { return (int)((const struct node *)host - sim.nodes); }
+static int endpoint_of(const struct member_host *host) { return (int)((const struct node *)host - sim.nodes); }
 
-bool sim_node_has_begun(int at)
+bool sim_node_has_started_epoch(int at)
 {
     return member_is_primary(&sim.nodes[at].member) && sim.nodes[at].member.shard.first_index;
 }
@@ -17,7 +18,7 @@ bool sim_node_serves(int at) { return member_is_serving(&sim.nodes[at].member, s
 uint64_t sim_synced_index(int at)
 {
     const struct disk_image *disk = &sim.nodes[at].disk;
-    return sim_record_at(sim_flawed(SHARD_ALONE_UNSYNCED) ? disk->tail : disk->synced)->index;
+    return sim_record_at(sim_has_bug(SHARD_ALONE_UNSYNCED) ? disk->tail : disk->synced)->index;
 }
 
 /* --- the disk --- */
@@ -33,16 +34,16 @@ static int save(struct member_host *host)
 {
     struct node *node = (struct node *)host;
     uint64_t promised = node->disk.file.promised;
-    if (sim_is_full(place_of(host)))
+    if (sim_is_full(endpoint_of(host)))
         return -ENOSPC;
     node->disk.file = node->member.file;
     node->disk.knows_committed = node->knows_committed;
-    node->disk.is_cut = false;
-    if (sim_flawed(SHARD_FORGETS_PROMISE))
+    node->disk.may_be_truncated = false;
+    if (sim_has_bug(SHARD_FORGETS_PROMISE))
         node->disk.file.promised = promised;
-    const struct membership *roster = &node->disk.file.membership;
-    if (!roster->group.registers_id || roster->config.version == roster->group.since)
-        sim_check_roster(sim_keep(roster), false);
+    const struct membership *membership = &node->disk.file.membership;
+    if (!membership->group.registers_id || membership->config.version == membership->group.since)
+        sim_check_membership(sim_intern(membership), false);
     return 0;
 }
 
@@ -83,9 +84,9 @@ uint32_t sim_node_append(int at, uint32_t client, uint32_t op, unsigned sessions
 
 /* --- roles --- */
 
-static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
+static int become_primary(struct member_host *host, bool lost, uint64_t *ret_index)
 {
-    int at = place_of(host);
+    int at = endpoint_of(host);
     struct node *node = &sim.nodes[at];
     if (sim_is_full(at))
         return -ENOSPC;
@@ -93,45 +94,45 @@ static int lead(struct member_host *host, bool lost, uint64_t *ret_index)
     sim_check_primary(at);
     add_record(at, 0, 0, sim_leases_begin(at, lost));
     *ret_index = sim_record_at(node->disk.tail)->index;
-    sim_operator_on_lead(at);
+    sim_operator_on_primary(at);
     return 0;
 }
 
 static void step_down(struct member_host *host)
 {
-    sim_say("n%d does not lead any more", place_of(host));
-    sim_check_step_down(place_of(host));
-    sim_requests_redirect(place_of(host));
+    sim_trace("n%d steps down", endpoint_of(host));
+    sim_check_step_down(endpoint_of(host));
+    sim_requests_redirect(endpoint_of(host));
 }
 
-static void roster_changed(struct member_host *host)
+static void membership_changed(struct member_host *host)
 {
     struct node *node = (struct node *)host;
-    node->roster = sim_keep(&node->member.file.membership);
+    node->membership = sim_intern(&node->member.file.membership);
 }
 
 static void pause_clients(struct member_host *host, bool paused) { ((struct node *)host)->is_paused = paused; }
 
 static void stop(struct member_host *host, const char *text)
 {
-    sim_say("n%d stops: %s", place_of(host), text);
+    sim_trace("n%d stops: %s", endpoint_of(host), text);
     ((struct node *)host)->must_stop = true;
 }
 
 static void admin_done(struct member_host *host, int error, const char *text)
 {
-    sim_say("n%d: admin command: %s%s", place_of(host), error ? "failed: " : "", text ? text : "promoted");
+    sim_trace("n%d: admin command: %s%s", endpoint_of(host), error ? "failed: " : "", text ? text : "promoted");
 }
 
 static void write_log(struct member_host *host, enum log_level level, const char *text)
 {
     (void)level;
-    sim_say("    n%d: %s", place_of(host), text);
+    sim_trace("    n%d: %s", endpoint_of(host), text);
 }
 
 /* --- calls --- */
 
-/* Returns the id of the call; 0: too many are in flight. */
+/* Returns the id of the call, or 0 if too many are in flight. */
 static uint32_t begin_call(int at, struct call call, uint32_t timeout_ms)
 {
     struct node *node = &sim.nodes[at];
@@ -145,64 +146,65 @@ static uint32_t begin_call(int at, struct call call, uint32_t timeout_ms)
     return 0;
 }
 
-static bool send_question(int at, const char *address, const struct status_request *question, uint32_t timeout_ms,
-                          struct call call)
+static bool send_status_request(int at, const char *address, const struct status_request *request, uint32_t timeout_ms,
+                                struct call call)
 {
-    bool is_own_check = !question->membership.shard && call.on_status;
+    bool is_own_check = !request->membership.shard && call.on_status;
     uint32_t id = begin_call(at, call, timeout_ms);
-    if (id && !(is_own_check && sim_flawed(SHARD_SKIPS_ADDRESS_CHECK) && at == CLONE))
-        sim_send((struct message){.kind = QUESTION,
+    if (id && !(is_own_check && sim_has_bug(SHARD_SKIPS_ADDRESS_CHECK) && at == CLONE))
+        sim_send((struct message){.kind = STATUS_REQUEST,
                                   .from = at,
-                                  .to = sim_place_at(address),
+                                  .to = sim_endpoint_at(address),
                                   .op = id,
                                   .reply_run = sim.processes[at].run,
-                                  .epoch = question->epoch,
+                                  .epoch = request->epoch,
                                   .address = call.probed ? sim_address_of(at) : NULL,
-                                  .roster = sim_keep(&question->membership)});
+                                  .membership = sim_intern(&request->membership)});
     return id;
 }
 
-static bool query(struct member_host *host, const char *address, const struct status_request *question,
+static bool query(struct member_host *host, const char *address, const struct status_request *request,
                   uint32_t timeout_ms, member_on_status *on_status)
 {
-    return send_question(place_of(host), address, question, timeout_ms, (struct call){.on_status = on_status});
+    return send_status_request(endpoint_of(host), address, request, timeout_ms, (struct call){.on_status = on_status});
 }
 
 static void search_for_members(int at)
 {
     struct node *node = &sim.nodes[at];
-    if (node->member.identity.is_unverified || sim_flawed(SHARD_NO_SEARCH))
+    if (node->member.identity.is_unverified || sim_has_bug(SHARD_NO_SEARCH))
         return;
     member_find_moved(&node->member, &node->search, sim_clock_ms(at));
     for (const char *address; (address = peer_search_next_probe(&node->search, sim_clock_ms(at)));)
-        send_question(at, address, &(struct status_request){0}, LOCATOR_PROBE_MS,
-                      (struct call){.probed = sim_intern_address(address)});
+        send_status_request(at, address, &(struct status_request){0}, LOCATOR_PROBE_MS,
+                            (struct call){.probed = sim_intern_address(address)});
 }
 
 static bool call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
                           const struct membership *value)
 {
-    int at = place_of(host);
+    int at = endpoint_of(host);
     const struct node *node = &sim.nodes[at];
     uint32_t id =
         begin_call(at, (struct call){.is_register = true, .sentinel = sentinel, .is_swap = value}, REGISTER_TIMEOUT_MS);
     if (id && value)
         sim_faults_on_swap(at, &value->config);
     if (id)
-        sim_send((struct message){.kind = value ? SWAP : GET,
-                                  .from = at,
-                                  .to = sim_place_at(node->member.file.membership.group.sentinels.addresses[sentinel]),
-                                  .op = id,
-                                  .reply_run = sim.processes[at].run,
-                                  .number = expected,
-                                  .node = node->member.file.node,
-                                  .address = sim_address_of(at),
-                                  .roster = value ? sim_keep(value) : NULL,
-                                  .offer = node->roster});
+        sim_send(
+            (struct message){.kind = value ? SWAP : GET,
+                             .from = at,
+                             .to = sim_endpoint_at(node->member.file.membership.group.sentinels.addresses[sentinel]),
+                             .op = id,
+                             .reply_run = sim.processes[at].run,
+                             .number = expected,
+                             .node = node->member.file.node,
+                             .address = sim_address_of(at),
+                             .membership = value ? sim_intern(value) : NULL,
+                             .invitation = node->membership});
     return id;
 }
 
-/* `reply` NULL: the call has timed out. */
+/* `reply` is NULL if the call has timed out. */
 static void end_call(int at, struct call *slot, const struct message *reply)
 {
     struct member *member = &sim.nodes[at].member;
@@ -210,7 +212,7 @@ static void end_call(int at, struct call *slot, const struct message *reply)
     slot->id = 0;
     if (call.is_register)
         member_handle_register_reply(
-            member, &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->roster : NULL, NULL},
+            member, &(struct register_reply){call.sentinel, call.is_swap, reply ? reply->membership : NULL, NULL},
             sim_clock_ms(at));
     else if (call.probed)
         peer_search_report(&sim.nodes[at].search, member->file.membership.shard, call.probed,
@@ -226,22 +228,22 @@ static void on_reply(int at, const struct message *message)
             end_call(at, call, message);
 }
 
-static void on_question(int at, const struct message *message)
+static void on_status_request(int at, const struct message *message)
 {
     struct node *node = &sim.nodes[at];
-    struct status_request question = {.epoch = message->epoch, .membership = *message->roster};
+    struct status_request request = {.epoch = message->epoch, .membership = *message->membership};
     struct member_status status;
     uint64_t promised = node->member.shard.promised;
-    if (message->offer)
-        question.invitation = message->offer->group;
-    member_handle_status_request(&node->member, &question, sim_clock_ms(at), &status);
+    if (message->invitation)
+        request.invitation = message->invitation->group;
+    member_handle_status_request(&node->member, &request, sim_clock_ms(at), &status);
     if (message->address)
         peer_search_hint(&node->search, message->address, sim_clock_ms(at));
     if (status.granted && status.promised > promised) {
-        sim_say("n%d promises epoch %" PRIu64, at, message->epoch);
+        sim_trace("n%d promises epoch %" PRIu64, at, message->epoch);
         sim_faults_on_promise(at);
     }
-    sim_send((struct message){.kind = STANDING,
+    sim_send((struct message){.kind = STATUS_REPLY,
                               .from = at,
                               .to = message->from,
                               .run = message->reply_run,
@@ -250,33 +252,33 @@ static void on_question(int at, const struct message *message)
                               .epoch = message->epoch,
                               .target = message->target,
                               .address = sim_address_of(at),
-                              .yes = status.granted,
+                              .flag = status.granted,
                               .node = status.node,
                               .number = status.process,
                               .serves = status.is_serving,
-                              .misses_register = status.register_unreachable,
+                              .register_unreachable = status.register_unreachable,
                               .role = status.role,
                               .promised = status.promised,
                               .incarnation = status.incarnation,
-                              .place = sim_flawed(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
-                              .roster = sim_keep(&status.membership)});
+                              .position = sim_has_bug(SHARD_OUTDATED_SHOWS_LOG) ? node->member.shard.tail : status.tail,
+                              .membership = sim_intern(&status.membership)});
 }
 
 const struct member_status *sim_status_in(const struct message *message)
 {
-    if (!message->roster)
+    if (!message->membership)
         return NULL;
-    struct member_status *status = sim_standing_of(message->roster);
+    struct member_status *status = sim_status_of(message->membership);
     status->node = message->node;
     status->process = message->number;
     status->incarnation = message->incarnation;
     status->role = message->role;
     status->is_serving = message->serves;
-    status->granted = message->yes;
+    status->granted = message->flag;
     status->promised = message->promised;
-    status->tail = message->place;
+    status->tail = message->position;
     status->priority = sim.nodes[message->from].member.options.priority;
-    status->register_unreachable = message->misses_register;
+    status->register_unreachable = message->register_unreachable;
     snprintf(status->address, sizeof status->address, "%s", message->address ? message->address : "");
     return status;
 }
@@ -284,13 +286,16 @@ const struct member_status *sim_status_in(const struct message *message)
 /* --- queries --- */
 
 static bool is_loading(const struct member_host *host) { return (void)host, false; }
-static bool has_primary(const struct member_host *host) { return ((const struct node *)host)->upstream.is_welcomed; }
+static bool has_primary(const struct member_host *host)
+{
+    return ((const struct node *)host)->primary_link.is_accepted;
+}
 static uint64_t last_write(const struct member_host *host) { return ((const struct node *)host)->last_write; }
-static void heartbeat(struct member_host *host) { sim_links_send(place_of(host)); }
+static void heartbeat(struct member_host *host) { sim_links_send(endpoint_of(host)); }
 
 static bool find_replica(const struct member_host *host, uint64_t node, struct member_replica *ret_replica)
 {
-    return sim_links_find(place_of(host), node, ret_replica);
+    return sim_links_find(endpoint_of(host), node, ret_replica);
 }
 
 /* --- events --- */
@@ -310,19 +315,19 @@ static void on_tick(int at)
     member_tick(&node->member, sim_is_full(at), sim_clock_ms(at));
     search_for_members(at);
     sim_links_tick(at);
-    if (sim_node_has_begun(at))
+    if (sim_node_has_started_epoch(at))
         sim_leases_tick(at);
-    if (sim_node_has_begun(at) && shard->committed < shard->tail.index)
+    if (sim_node_has_started_epoch(at) && shard->committed < shard->tail.index)
         sim_links_send(at); /* in place of TCP's retransmissions */
 }
 
-void sim_node_settle(int at)
+void sim_node_flush(int at)
 {
     sim_check_commit(at);
     sim_requests_release(at);
-    sim_links_settle(at);
+    sim_links_close_stale(at);
     if (sim.nodes[at].must_stop)
-        sim_operator_on_refusal(at);
+        sim_operator_on_clone_exit(at);
 }
 
 void sim_node_start(int at)
@@ -332,9 +337,9 @@ void sim_node_start(int at)
                                             .restore_id = restore_id,
                                             .stop = stop,
                                             .sync = start_sync,
-                                            .become_primary = lead,
+                                            .become_primary = become_primary,
                                             .step_down = step_down,
-                                            .membership_changed = roster_changed,
+                                            .membership_changed = membership_changed,
                                             .heartbeat = heartbeat,
                                             .pause_clients = pause_clients,
                                             .query = query,
@@ -350,27 +355,27 @@ void sim_node_start(int at)
     const struct member_options options = {
         .announce = sim_address_of(at), .min_in_sync = sim.min_in_sync, .priority = node->priority, .times = sim.times};
     node->host = host;
-    memset(&node->roster, 0, sizeof *node - offsetof(struct node, roster));
+    memset(&node->membership, 0, sizeof *node - offsetof(struct node, membership));
     node->knows_committed = sim_common(disk->knows_committed, disk->tail);
     member_init(&node->member, &node->host, &options, chance_next(&sim.chance), WALL_START_MS + sim.now_ms,
                 sim_clock_ms(at));
     node->member.file = disk->file;
     peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
-    sim_say("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
-    const struct member_log log = {sim_place_of(disk->tail), sim_synced_index(at),
-                                   !disk->is_cut && !disk->is_file_copy};
+    sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);
+    const struct member_log log = {sim_position_of(disk->tail), sim_synced_index(at),
+                                   !disk->may_be_truncated && !disk->is_file_copy};
     member_start(&node->member, &log, disk->is_file_copy, sim_clock_ms(at));
-    sim_flaws_on_start(&node->member);
-    sim_node_settle(at);
+    sim_bugs_on_start(&node->member);
+    sim_node_flush(at);
 }
 
 void sim_on_node(int at, const struct message *message)
 {
     if (message->kind == TICK)
         on_tick(at);
-    else if (message->kind == QUESTION)
-        on_question(at, message);
-    else if (message->kind == VALUE || message->kind == STANDING)
+    else if (message->kind == STATUS_REQUEST)
+        on_status_request(at, message);
+    else if (message->kind == VALUE || message->kind == STATUS_REPLY)
         on_reply(at, message);
     else if (message->kind == REQUEST)
         sim_on_request(at, message);
@@ -378,5 +383,5 @@ void sim_on_node(int at, const struct message *message)
         sim_leases_dropped(at, message);
     else
         sim_on_link(at, message);
-    sim_node_settle(at);
+    sim_node_flush(at);
 }

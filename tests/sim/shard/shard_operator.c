@@ -1,13 +1,14 @@
-/* What operators do to a shard: they restore and clone disks, move nodes to other addresses, and run admin commands.
- * After the storm they also resolve what the product leaves to them by design, and nothing else. */
+/* A simulated operator, who restores and clones disks, moves nodes to other addresses, and runs admin commands. In the
+ * recovery phase, the operator resolves only the situations that need manual action by design.
+ */
 #include "tests/sim/shard/shard_internal.h"
 
 enum { RETRY_MS = 300, PROMOTE_AFTER_MS = 3000 };
 
 static struct {
-    int of; /* the node whose disk it is; negative: there is none */
+    int of; /* the node whose disk was imaged; negative if there is no image */
     struct disk_image disk;
-    bool has_led_since;
+    bool was_primary_since;
 } image;
 
 static bool is_diverged[NODES];
@@ -18,7 +19,7 @@ static bool is_running(int at) { return sim.processes[at].alive && sim.processes
 void sim_operator_begin(void)
 {
     image.of = -1;
-    promote_ms = STORM_MS + PROMOTE_AFTER_MS;
+    promote_ms = FAULT_PHASE_MS + PROMOTE_AFTER_MS;
     memset(is_diverged, 0, sizeof is_diverged);
 }
 
@@ -29,7 +30,7 @@ void sim_take_image(int at)
     image.of = at;
     image.disk = sim.nodes[at].disk;
     image.disk.is_old = true;
-    image.has_led_since = false;
+    image.was_primary_since = false;
 }
 
 bool sim_has_copies(void)
@@ -40,16 +41,17 @@ bool sim_has_copies(void)
     return image.of >= 0 || sim.has_clone;
 }
 
-void sim_operator_on_lead(int at) { image.has_led_since |= at == image.of; }
+void sim_operator_on_primary(int at) { image.was_primary_since |= at == image.of; }
 
-/* Only such an image can be recognized without the help of a member that has newer records. */
+/* Returns whether the member has restarted since the image was taken. Only such an image can be recognized as old
+ * without help from a member that has newer records. */
 static bool member_has_run_since(void)
 {
     const struct shard_file *file = &image.disk.file;
-    const struct shard_member *entry = shard_config_find(&sim.roster->config, file->node);
+    const struct shard_member *entry = shard_config_find(&sim.membership->config, file->node);
     uint64_t listed = entry ? entry->incarnation : 0;
-    if (sim_flawed(SHARD_KEEPS_INCARNATION_AT_START))
-        return image.has_led_since;
+    if (sim_has_bug(SHARD_KEEPS_INCARNATION_AT_START))
+        return image.was_primary_since;
     return listed > file->incarnation && listed > file->next_incarnation;
 }
 
@@ -57,10 +59,10 @@ static void install_image(int at, enum image_kind kind)
 {
     struct disk_image *disk = &sim.nodes[at].disk;
     static const char *const kinds[] = {"an image", "an image of a running machine", "a file copy"};
-    sim_say("* n%d gets %s of n%d, which ends at index %" PRIu64, at, kinds[kind], image.of,
-            sim_record_at(image.disk.tail)->index);
+    sim_trace("* n%d gets %s of n%d, which ends at index %" PRIu64, at, kinds[kind], image.of,
+              sim_record_at(image.disk.tail)->index);
     *disk = image.disk;
-    disk->is_cut |= kind == IMAGE_LIVE;
+    disk->may_be_truncated |= kind == IMAGE_LIVE;
     disk->is_file_copy |= kind == IMAGE_FILES;
     sim.nodes[at].priority = sim.nodes[image.of].priority;
     sim.result->counts.images++;
@@ -85,12 +87,12 @@ void sim_start_clone(enum image_kind kind)
 void sim_use_image(bool clones)
 {
     if (image.of >= 0 && !image.disk.file.membership.group.registers_id)
-        image.of = -1; /* it knows no sentinel, and may start without noticing that it is outdated */
-    if (image.of < 0 || sim.has_clone || !sim.roster->group.registers_id)
+        image.of = -1; /* the image lists no sentinel, so the node may not notice that it is outdated */
+    if (image.of < 0 || sim.has_clone || !sim.membership->group.registers_id)
         return;
     enum image_kind kind = (enum image_kind)sim_below(IMAGE_KINDS);
     if (!member_has_run_since()) {
-        sim_schedule(sim.now_ms + RETRY_MS, &(struct message){.kind = USE_IMAGE, .yes = clones});
+        sim_schedule(sim.now_ms + RETRY_MS, &(struct message){.kind = USE_IMAGE, .flag = clones});
     } else if (clones) {
         sim_start_clone(kind);
     } else {
@@ -102,21 +104,21 @@ void sim_use_image(bool clones)
     }
 }
 
-/* The node has found that it is a clone. */
-void sim_operator_on_refusal(int at)
+/* Called when a node has detected that it is a clone. */
+void sim_operator_on_clone_exit(int at)
 {
     if (!sim.has_clone)
-        sim_fail("n%d takes itself for a clone, but there is none", at);
+        sim_fail("n%d considers itself a clone, but there is no clone", at);
     sim_end_process(at, true, at == CLONE ? HORIZON_MS : sim_after(2000) + RETRY_MS);
 }
 
-/* If the clone has taken the member's place, it stays, and the original goes. */
+/* If the clone has replaced the member, the original is removed instead. */
 static void remove_clone(void)
 {
     int original = sim_node_of(sim.nodes[CLONE].disk.file.node);
-    const struct shard_member *entry = shard_config_find(&sim.roster->config, sim_id_of(original));
+    const struct shard_member *entry = shard_config_find(&sim.membership->config, sim_id_of(original));
     bool stays = entry && sim_holder_of(entry) == CLONE;
-    sim_say("* the %s is removed", stays ? "original" : "clone");
+    sim_trace("* the %s is removed", stays ? "original" : "clone");
     sim_end_process(CLONE, true, HORIZON_MS);
     sim.has_clone = false;
     if (!stays)
@@ -131,35 +133,35 @@ static void remove_clone(void)
 void sim_switch_over(int at, int to)
 {
     if (is_running(at) && member_switch_over(&sim.nodes[at].member, sim_id_of(to), sim_clock_ms(at)))
-        sim_say("* kv failover: n%d to n%d", at, to);
+        sim_trace("* kv failover: n%d to n%d", at, to);
 }
 
 void sim_promote(int at, bool forced)
 {
     struct member *member = &sim.nodes[at].member;
-    char why[ERROR_TEXT_BYTES];
+    char errmsg[ERROR_TEXT_BYTES];
     if (!is_running(at) || sim_node_serves(at) || member_is_promoting(member) ||
-        member_check_promotion(member, false, sim_clock_ms(at), why))
+        member_check_promotion(member, false, sim_clock_ms(at), errmsg))
         return;
-    sim_say("* kv promote%s at n%d", forced ? " --force" : "", at);
+    sim_trace("* kv promote%s at n%d", forced ? " --force" : "", at);
     sim.was_promoted = true;
     member_promote(member, forced, false, sim_clock_ms(at));
-    sim_node_settle(at);
+    sim_node_flush(at);
 }
 
 void sim_operator_on_rejection(int at, const char *reason)
 {
     if (strcmp(reason, MEMBER_DIVERGED_TEXT) != 0 || is_diverged[at])
         return;
-    sim_say("n%d keeps committed records that the primary lacks", at);
+    sim_trace("n%d keeps committed records that the primary lacks", at);
     is_diverged[at] = true;
-    if (!sim.salvaged_epoch)
-        sim_fail("n%d does not follow, although no committed record was lost", at);
+    if (!sim.unclean_epoch)
+        sim_fail("n%d refuses to replicate, although no committed record was lost", at);
 }
 
 static void allow_truncation(int at)
 {
-    sim_say("* kv replicaof --force at n%d", at);
+    sim_trace("* kv replicaof --force at n%d", at);
     is_diverged[at] = false;
     sim.nodes[at].knows_committed = 0;
     sim.result->counts.divergences++;
@@ -176,7 +178,7 @@ static bool are_all_outdated(void)
 
 void sim_operator_repair(void)
 {
-    if (sim.has_clone && sim.now_ms >= STORM_MS + STEADY_MS)
+    if (sim.has_clone && sim.now_ms >= FAULT_PHASE_MS + STEADY_MS)
         remove_clone();
     for (int i = 0; i < sim.node_count; i++)
         if (is_diverged[i] && is_running(i))

@@ -1,48 +1,48 @@
-/* A model of the server: a node executes the requests of clients, and replies when the member releases them. */
+/* A model of the server: a node executes client requests, and replies when the member releases them. */
 #include "tests/sim/shard/shard_internal.h"
 
-/* What the node reads from its clock, for leases. */
+/* Returns the time that the node uses to check its lease. */
 static int64_t lease_clock_ms(int at)
 {
-    bool is_old = sim_flawed(SHARD_OLD_CLOCK) && sim.now_ms <= sim.processes[at].stopped_until_ms + 5;
+    bool is_old = sim_has_bug(SHARD_OLD_CLOCK) && sim.now_ms <= sim.processes[at].stopped_until_ms + 5;
     return is_old ? sim.nodes[at].old_clock_ms : sim_clock_ms(at);
 }
 
-static bool may_leave(int at, const struct waiter *waiter)
+static bool can_reply(int at, const struct waiter *waiter)
 {
     const struct member *member = &sim.nodes[at].member;
     uint64_t committed = member_releasable_index(member, 0);
     bool is_committed = (committed && sim_record_at(waiter->record)->index <= committed) ||
-                        sim_flawed(waiter->reads ? SHARD_READS_EARLY : SHARD_ANSWERS_EARLY);
+                        sim_has_bug(waiter->reads ? SHARD_READS_EARLY : SHARD_REPLIES_EARLY);
     if (!waiter->reads)
         return is_committed && sim_leases_allow(at, waiter->record);
-    return is_committed && (sim_flawed(SHARD_READS_UNLEASED) || member_can_read(member, lease_clock_ms(at)));
+    return is_committed && (sim_has_bug(SHARD_READS_UNLEASED) || member_can_read(member, lease_clock_ms(at)));
 }
 
-static void answer(int at, const struct waiter *waiter)
+static void send_reply(int at, const struct waiter *waiter)
 {
     if (waiter->reads)
         sim_check_read(waiter);
     sim_expose(waiter->record, waiter->reads ? "a read" : "a write");
-    sim_send(
-        (struct message){.kind = ANSWER,
-                         .from = at,
-                         .to = waiter->client,
-                         .op = waiter->op,
-                         .record = waiter->record,
-                         .sent_ms = waiter->sent_ms,
-                         .yes = waiter->client >= FIRST_MOUNT && sim_leases_grant(at, waiter->client, waiter->record)});
+    sim_send((struct message){.kind = REPLY,
+                              .from = at,
+                              .to = waiter->client,
+                              .op = waiter->op,
+                              .record = waiter->record,
+                              .sent_ms = waiter->sent_ms,
+                              .flag = waiter->client >= FIRST_MOUNT &&
+                                      sim_leases_grant(at, waiter->client, waiter->record)});
 }
 
 void sim_requests_release(int at)
 {
     struct node *node = &sim.nodes[at];
     int left = 0;
-    if (!sim_node_has_begun(at))
+    if (!sim_node_has_started_epoch(at))
         return;
     for (int i = 0; i < node->waiting; i++)
-        if (may_leave(at, &node->waiters[i]))
-            answer(at, &node->waiters[i]);
+        if (can_reply(at, &node->waiters[i]))
+            send_reply(at, &node->waiters[i]);
         else
             node->waiters[left++] = node->waiters[i];
     node->waiting = left;
@@ -56,7 +56,7 @@ void sim_requests_redirect(int at)
     node->waiting = 0;
 }
 
-/* The client's last write; 0: there is none. */
+/* Returns the client's last write, or 0 if there is none. */
 static uint32_t find_write(uint32_t tail, uint32_t client)
 {
     for (; tail; tail = sim_record_at(tail)->parent)
@@ -78,10 +78,10 @@ void sim_on_request(int at, const struct message *message)
     struct node *node = &sim.nodes[at];
     struct waiter waiter = {.client = message->from,
                             .op = message->op,
-                            .reads = message->yes,
+                            .reads = message->flag,
                             .floor = message->record,
                             .sent_ms = message->sent_ms};
-    if (!sim_node_has_begun(at)) {
+    if (!sim_node_has_started_epoch(at)) {
         sim_send((struct message){.kind = MOVED, .from = at, .to = message->from, .op = message->op});
         return;
     }
@@ -97,8 +97,8 @@ void sim_on_request(int at, const struct message *message)
     if (is_new)
         waiter.record =
             sim_node_append(at, (uint32_t)message->from, message->op, sim_record_at(node->disk.tail)->sessions);
-    if (!is_new && !waiter.reads && sim_flawed(SHARD_REPEATS_EARLY))
-        answer(at, &waiter);
+    if (!is_new && !waiter.reads && sim_has_bug(SHARD_REPEATS_EARLY))
+        send_reply(at, &waiter);
     else
         node->waiters[node->waiting++] = waiter;
     sim_requests_release(at);

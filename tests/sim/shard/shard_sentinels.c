@@ -1,5 +1,6 @@
-/* The sentinels: each runs a monitor as sentinel/monitor_io.c does, and the core of the built-in registers as
- * sentinel/paxos/paxos_uv.c does, on a simulated disk. */
+/* Simulated sentinels. Each runs a monitor, as sentinel/monitor_io.c does, and the Paxos core, as
+ * sentinel/paxos/paxos_uv.c does, on a simulated disk.
+ */
 #include "kvcore/base/check.h"
 #include "sentinel/paxos/paxos_internal.h"
 #include "tests/sim/shard/shard_internal.h"
@@ -10,17 +11,17 @@
 #include <stdlib.h>
 
 struct timer {
-    uint32_t op; /* of the event that counts */
+    uint32_t op; /* identifies the current event; older events are ignored */
     bool is_set;
     int64_t at_ms;
 };
 
 struct sentinel {
-    struct paxos_host host; /* first, so that it points to the whole */
-    int place;
+    struct paxos_host host; /* must be first: callbacks cast it to the sentinel */
+    int endpoint;
     uint64_t id;
     struct disk *disk;
-    struct disk *synced; /* SHARD_VOTES_UNSYNCED: what a loss of power leaves */
+    struct disk *synced; /* for SHARD_VOTES_UNSYNCED: the disk contents after a power loss */
     bool is_full, is_ending;
     struct paxos *paxos;
     struct monitor monitor;
@@ -28,49 +29,50 @@ struct sentinel {
     struct {
         const char *address; /* NULL: the slot is free */
         int64_t since_ms;
-    } unanswered[MONITOR_NODES_MAX];
+    } pending_probes[MONITOR_NODES_MAX];
 };
 
-/* A get or swap that has no answer yet. */
+/* A get or swap in flight. */
 struct pending {
     struct sentinel *sentinel;
-    struct message request; /* a node's; of the kind STEP where it is the monitor's */
-    uint64_t floor;         /* sim.stored when it began */
+    struct message request; /* a node's request, or a STEP if the caller is the monitor */
+    uint64_t floor;         /* sim.stored when the call started */
 };
 
 static struct sentinel sentinels[SENTINELS];
 static struct sentinel_list configured;
 static struct buf scratch;
-static const struct membership *last_stored; /* of the version sim.stored */
+static const struct membership *last_stored; /* the membership of version sim.stored */
 static struct {
-    int place; /* 0: no disk is lost */
-    bool is_under_way;
+    int place; /* 0 if no disk is lost */
+    bool in_progress;
 } replacing;
 
-static struct sentinel *sentinel_at(int place) { return &sentinels[place - FIRST_SENTINEL]; }
+static struct sentinel *sentinel_at(int endpoint) { return &sentinels[endpoint - FIRST_SENTINEL]; }
 static struct registers *registers_of(const struct sentinel *sentinel) { return paxos_registers(sentinel->paxos); }
 
-/* Nothing leaves a machine without power. */
+/* A machine without power sends nothing. */
 static void send_from(const struct sentinel *sentinel, struct message message)
 {
-    message.from = sentinel->place;
+    message.from = sentinel->endpoint;
     if (!sentinel->is_ending && !disk_sim_is_off(sentinel->disk))
         sim_send(message);
 }
 
-/* `due_ms` is by the sentinel's clock. */
+/* `due_ms` is a time on the sentinel's clock. */
 static void set_timer(struct sentinel *sentinel, enum kind kind, int64_t due_ms)
 {
     struct timer *timer = kind == STEP ? &sentinel->step : &sentinel->tick;
-    int64_t now_ms = sim_clock_ms(sentinel->place), at_ms = sim.now_ms;
+    int64_t now_ms = sim_clock_ms(sentinel->endpoint), at_ms = sim.now_ms;
     if (due_ms > now_ms)
-        at_ms += 1 + (int64_t)((double)(due_ms - now_ms) / sim.clock_rate[sentinel->place]);
+        at_ms += 1 + (int64_t)((double)(due_ms - now_ms) / sim.clock_rate[sentinel->endpoint]);
     if (timer->is_set && timer->at_ms <= at_ms)
         return;
     *timer = (struct timer){timer->op + 1, true, at_ms};
-    sim_schedule(at_ms,
-                 &(struct message){
-                     .kind = kind, .to = sentinel->place, .run = sim.processes[sentinel->place].run, .op = timer->op});
+    sim_schedule(at_ms, &(struct message){.kind = kind,
+                                          .to = sentinel->endpoint,
+                                          .run = sim.processes[sentinel->endpoint].run,
+                                          .op = timer->op});
 }
 
 static bool fires(struct timer *timer, const struct message *message)
@@ -83,8 +85,9 @@ static bool fires(struct timer *timer, const struct message *message)
 
 static void host_send(struct paxos_host *host, const char *address, struct bytes request)
 {
-    send_from((struct sentinel *)host,
-              (struct message){.kind = PAXOS_REQUEST, .to = sim_place_at(address), .bytes = sim_keep_bytes(request)});
+    send_from(
+        (struct sentinel *)host,
+        (struct message){.kind = PAXOS_REQUEST, .to = sim_endpoint_at(address), .bytes = sim_copy_bytes(request)});
 }
 
 static void host_wake(struct paxos_host *host) { set_timer((struct sentinel *)host, TICK, 0); }
@@ -96,63 +99,65 @@ static void on_change(void *user)
     set_timer(sentinel, STEP, 0);
 }
 
-/* A value that a sentinel has made has its id, which is above those of the nodes. */
+/* A value that a sentinel has written carries the sentinel's id, which is larger than any node id. */
 static const struct membership *check_value(const struct pending *pending, const struct register_value *value)
 {
     struct membership decoded;
     CHECK(membership_from_value(value, &decoded) == 0);
-    const struct membership *roster = sim_keep(&decoded);
+    const struct membership *membership = sim_intern(&decoded);
     if (value->version < pending->floor)
-        sim_fail("the register tells version %" PRIu64 " after version %" PRIu64, value->version, pending->floor);
-    if (value->version > sim.roster->config.version && value->request > NODES &&
-        roster->config.epoch > sim.roster->config.epoch) {
+        sim_fail("the register returns version %" PRIu64 " after version %" PRIu64, value->version, pending->floor);
+    if (value->version > sim.membership->config.version && value->request > NODES &&
+        membership->config.epoch > sim.membership->config.epoch) {
         sim.result->counts.failovers++;
-        sim.result->counts.salvages += roster->config.cause == CAUSE_UNCLEAN_FAILOVER;
+        sim.result->counts.unclean_failovers += membership->config.cause == CAUSE_UNCLEAN_FAILOVER;
     }
-    if (value->version && value->version == sim.stored && roster != last_stored)
-        sim_fail("there are two rosters of version %" PRIu64, value->version);
+    if (value->version && value->version == sim.stored && membership != last_stored)
+        sim_fail("two memberships have version %" PRIu64, value->version);
     if (value->version > sim.stored) {
         sim.stored = value->version;
-        last_stored = roster;
+        last_stored = membership;
     }
-    sim_check_roster(roster, true);
-    return roster;
+    sim_check_membership(membership, true);
+    return membership;
 }
 
 static void call_register(struct sentinel *sentinel, const struct message *request);
 
-/* SHARD_ANY_VERSION: a failover whose swap has lost is made again, on the version that was found. */
-static void insist(struct sentinel *sentinel, const struct membership *lost, const struct shard_config *found)
+/* For SHARD_ANY_VERSION: repeats a failover whose swap has failed, on top of the version that the swap found. */
+static void retry_failover(struct sentinel *sentinel, const struct membership *lost, const struct shard_config *found)
 {
-    struct membership roster = *lost;
-    roster.config.version = found->version + 1;
-    roster.config.epoch = found->epoch + 1;
-    call_register(sentinel, &(struct message){.kind = STEP, .number = found->version, .roster = sim_keep(&roster)});
+    struct membership membership = *lost;
+    membership.config.version = found->version + 1;
+    membership.config.epoch = found->epoch + 1;
+    call_register(sentinel,
+                  &(struct message){.kind = STEP, .number = found->version, .membership = sim_intern(&membership)});
 }
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *errmsg)
 {
     struct pending *pending = user;
     struct sentinel *sentinel = pending->sentinel;
     const struct message *request = &pending->request;
-    const struct membership *roster = rc < 0 ? NULL : check_value(pending, value);
-    if (sim_flawed(SHARD_ANY_VERSION) && request->yes && roster && roster != request->roster)
-        insist(sentinel, request->roster, &roster->config);
+    const struct membership *membership = rc < 0 ? NULL : check_value(pending, value);
+    if (sim_has_bug(SHARD_ANY_VERSION) && request->flag && membership && membership != request->membership)
+        retry_failover(sentinel, request->membership, &membership->config);
     else if (request->kind != STEP)
-        send_from(
-            sentinel,
-            (struct message){
-                .kind = VALUE, .to = request->from, .run = request->reply_run, .op = request->op, .roster = roster});
-    else if (roster)
-        monitor_on_register_value(&sentinel->monitor, roster, sim_clock_ms(sentinel->place));
+        send_from(sentinel, (struct message){.kind = VALUE,
+                                             .to = request->from,
+                                             .run = request->reply_run,
+                                             .op = request->op,
+                                             .membership = membership});
+    else if (membership)
+        monitor_on_register_value(&sentinel->monitor, membership, sim_clock_ms(sentinel->endpoint));
     else
-        monitor_on_register_error(&sentinel->monitor, why, sim_clock_ms(sentinel->place));
+        monitor_on_register_error(&sentinel->monitor, errmsg, sim_clock_ms(sentinel->endpoint));
     if (request->kind == STEP)
         set_timer(sentinel, STEP, 0);
     free(pending);
 }
 
-/* A swap if the request has a roster, else a get. */
+/* Issues a swap if the request has a membership, and a get otherwise. */
 static void call_register(struct sentinel *sentinel, const struct message *request)
 {
     struct registers *registers = registers_of(sentinel);
@@ -161,14 +166,14 @@ static void call_register(struct sentinel *sentinel, const struct message *reque
     struct register_value value;
     CHECK(pending);
     *pending = (struct pending){sentinel, *request, sim.stored};
-    if (request->offer && request->offer->group.registers_id != registers->id) {
+    if (request->invitation && request->invitation->group.registers_id != registers->id) {
         on_value(pending, -EBUSY, NULL, "");
-    } else if (request->roster) {
+    } else if (request->membership) {
         scratch.len = 0;
-        CHECK(membership_to_value(request->roster, request->kind == STEP ? sentinel->id : request->node, &scratch,
+        CHECK(membership_to_value(request->membership, request->kind == STEP ? sentinel->id : request->node, &scratch,
                                   &value) == 0);
         CHECK(registers->ops->swap(registers, SIM_NAME, request->number, &value, on_value, pending) == 0);
-    } else if (vote && sim_flawed(SHARD_GETS_LOCALLY)) {
+    } else if (vote && sim_has_bug(SHARD_GETS_LOCALLY)) {
         on_value(pending, 0, &vote->value, "");
     } else {
         CHECK(registers->ops->get(registers, SIM_NAME, on_value, pending) == 0);
@@ -179,63 +184,63 @@ static void on_paxos_request(struct sentinel *sentinel, const struct message *me
 {
     struct registers *registers = registers_of(sentinel);
     struct paxos_vote *vote = LIST_FIRST(&sentinel->paxos->acceptor.votes);
-    if (vote && sim_flawed(SHARD_BREAKS_PROMISE))
+    if (vote && sim_has_bug(SHARD_BREAKS_PROMISE))
         vote->promised = (struct paxos_ballot){0};
     scratch.len = 0;
     CHECK(registers->ops->serve(registers, message->bytes, &scratch) == 0);
-    send_from(sentinel, (struct message){
-                            .kind = PAXOS_ANSWER, .to = message->from, .bytes = sim_keep_bytes(buf_bytes(&scratch))});
+    send_from(sentinel,
+              (struct message){.kind = PAXOS_REPLY, .to = message->from, .bytes = sim_copy_bytes(buf_bytes(&scratch))});
 }
 
 /* --- the monitor --- */
 
-static void ask_node(struct sentinel *sentinel, uint32_t i)
+static void probe_node(struct sentinel *sentinel, uint32_t i)
 {
-    struct status_request question;
+    struct status_request request;
     const char *address = sim_intern_address(sentinel->monitor.nodes[i].address);
-    int64_t now_ms = sim_clock_ms(sentinel->place);
+    int64_t now_ms = sim_clock_ms(sentinel->endpoint);
     int slot = -1;
-    monitor_build_request(&sentinel->monitor, i, &question);
-    send_from(sentinel, (struct message){.kind = QUESTION,
-                                         .to = sim_place_at(address),
+    monitor_build_request(&sentinel->monitor, i, &request);
+    send_from(sentinel, (struct message){.kind = STATUS_REQUEST,
+                                         .to = sim_endpoint_at(address),
                                          .target = address,
-                                         .reply_run = sim.processes[sentinel->place].run,
+                                         .reply_run = sim.processes[sentinel->endpoint].run,
                                          .sent_ms = now_ms,
-                                         .epoch = question.epoch,
-                                         .roster = sim_keep(&question.membership),
-                                         .offer = sim_keep(&(struct membership){.group = question.invitation})});
+                                         .epoch = request.epoch,
+                                         .membership = sim_intern(&request.membership),
+                                         .invitation = sim_intern(&(struct membership){.group = request.invitation})});
     for (int at = 0; at < MONITOR_NODES_MAX; at++) {
-        if (sentinel->unanswered[at].address == address)
+        if (sentinel->pending_probes[at].address == address)
             return;
-        slot = sentinel->unanswered[at].address ? slot : at;
+        slot = sentinel->pending_probes[at].address ? slot : at;
     }
     CHECK(slot >= 0);
-    sentinel->unanswered[slot].address = address;
-    sentinel->unanswered[slot].since_ms = now_ms;
+    sentinel->pending_probes[slot].address = address;
+    sentinel->pending_probes[slot].since_ms = now_ms;
 }
 
-static void on_standing(struct sentinel *sentinel, const struct message *message)
+static void on_status_reply(struct sentinel *sentinel, const struct message *message)
 {
-    int64_t now_ms = sim_clock_ms(sentinel->place);
+    int64_t now_ms = sim_clock_ms(sentinel->endpoint);
     if (now_ms - message->sent_ms > MONITOR_TIMEOUT_MS)
         return;
     for (int at = 0; at < MONITOR_NODES_MAX; at++)
-        if (sentinel->unanswered[at].address == message->target)
-            sentinel->unanswered[at].address = NULL;
+        if (sentinel->pending_probes[at].address == message->target)
+            sentinel->pending_probes[at].address = NULL;
     set_timer(sentinel, STEP, 0);
-    if (message->roster)
+    if (message->membership)
         monitor_on_status(&sentinel->monitor, message->target, message->epoch, sim_status_in(message), now_ms);
     else
         monitor_on_node_error(&sentinel->monitor, message->target, "connection refused");
 }
 
-/* The flaws that change the roster of a failover. */
-static void spoil(const struct monitor *monitor, struct membership *roster)
+/* Injects the bugs that alter the membership of a failover. */
+static void inject_failover_bugs(const struct monitor *monitor, struct membership *membership)
 {
-    struct shard_config *config = &roster->config;
-    if (sim_flawed(SHARD_SALVAGES_SILENTLY) && config->cause == CAUSE_UNCLEAN_FAILOVER)
+    struct shard_config *config = &membership->config;
+    if (sim_has_bug(SHARD_UNCLEAN_UNMARKED) && config->cause == CAUSE_UNCLEAN_FAILOVER)
         config->cause = CAUSE_FAILOVER;
-    for (uint32_t i = 0; sim_flawed(SHARD_ANY_MEMBER) && i < config->count; i++) {
+    for (uint32_t i = 0; sim_has_bug(SHARD_ANY_MEMBER) && i < config->count; i++) {
         const struct monitor_node *node = &monitor->nodes[i];
         if (config->members[i].in_sync || !node->promise.is_given || !node->last.priority)
             continue;
@@ -244,27 +249,29 @@ static void spoil(const struct monitor *monitor, struct membership *roster)
     }
 }
 
-static void swap_register(struct sentinel *sentinel, const struct monitor_actions *todo)
+static void swap_register(struct sentinel *sentinel, const struct monitor_actions *actions)
 {
-    struct membership roster = *todo->swap;
+    struct membership membership = *actions->swap;
     struct message request = {
-        .kind = STEP, .number = todo->expected, .yes = sentinel->monitor.phase == MONITOR_PROMOTE};
-    if (request.yes)
-        spoil(&sentinel->monitor, &roster);
-    request.roster = sim_keep(&roster);
+        .kind = STEP, .number = actions->expected, .flag = sentinel->monitor.phase == MONITOR_PROMOTE};
+    if (request.flag)
+        inject_failover_bugs(&sentinel->monitor, &membership);
+    request.membership = sim_intern(&membership);
     call_register(sentinel, &request);
 }
 
-/* A node that has not answered in time counts as missed. */
-static void give_up_questions(struct sentinel *sentinel, int64_t now_ms)
+/* Reports an error for each probe that has timed out. */
+static void expire_probes(struct sentinel *sentinel, int64_t now_ms)
 {
     struct monitor *monitor = &sentinel->monitor;
     for (int i = 0; i < MONITOR_NODES_MAX; i++) {
-        if (sentinel->unanswered[i].address && now_ms - sentinel->unanswered[i].since_ms >= MONITOR_TIMEOUT_MS) {
-            monitor_on_node_error(monitor, sentinel->unanswered[i].address, "timed out");
-            sentinel->unanswered[i].address = NULL;
+        if (sentinel->pending_probes[i].address &&
+            now_ms - sentinel->pending_probes[i].since_ms >= MONITOR_TIMEOUT_MS) {
+            monitor_on_node_error(monitor, sentinel->pending_probes[i].address, "timed out");
+            sentinel->pending_probes[i].address = NULL;
         }
-        if (sim_flawed(SHARD_SALVAGES_EARLY) && monitor->phase == MONITOR_PREPARE && monitor->nodes[i].last_error[0])
+        if (sim_has_bug(SHARD_UNCLEAN_TOO_EARLY) && monitor->phase == MONITOR_PREPARE &&
+            monitor->nodes[i].last_error[0])
             monitor->nodes[i].promise.is_given = true;
     }
 }
@@ -273,30 +280,31 @@ static void step(struct sentinel *sentinel)
 {
     const struct registers *registers = registers_of(sentinel);
     struct monitor *monitor = &sentinel->monitor;
-    struct monitor_actions todo;
-    int64_t now_ms = sim_clock_ms(sentinel->place);
-    give_up_questions(sentinel, now_ms);
-    monitor_step(monitor, registers->id, &registers->sentinels, now_ms, &todo);
-    set_timer(sentinel, STEP, todo.wake_ms);
+    struct monitor_actions actions;
+    int64_t now_ms = sim_clock_ms(sentinel->endpoint);
+    expire_probes(sentinel, now_ms);
+    monitor_step(monitor, registers->id, &registers->sentinels, now_ms, &actions);
+    set_timer(sentinel, STEP, actions.wake_ms);
     for (uint32_t i = 0; i < monitor->node_count; i++)
-        if (todo.probes & 1u << i)
-            ask_node(sentinel, i);
-    for (uint32_t i = 0; todo.request_votes && i < registers->sentinels.count; i++) {
-        int to = sim_place_at(registers->sentinels.addresses[i]);
-        if (to != sentinel->place)
-            send_from(sentinel,
-                      (struct message){
-                          .kind = INQUIRY, .to = to, .epoch = monitor->membership.config.epoch, .sent_ms = now_ms});
+        if (actions.probes & 1u << i)
+            probe_node(sentinel, i);
+    for (uint32_t i = 0; actions.request_votes && i < registers->sentinels.count; i++) {
+        int to = sim_endpoint_at(registers->sentinels.addresses[i]);
+        if (to != sentinel->endpoint)
+            send_from(sentinel, (struct message){.kind = VOTE_REQUEST,
+                                                 .to = to,
+                                                 .epoch = monitor->membership.config.epoch,
+                                                 .sent_ms = now_ms});
     }
-    if (todo.swap)
-        swap_register(sentinel, &todo);
-    else if (todo.get)
+    if (actions.swap)
+        swap_register(sentinel, &actions);
+    else if (actions.get)
         call_register(sentinel, &(struct message){.kind = STEP});
 }
 
 static void on_event(void *user, const char *event, const char *text)
 {
-    sim_say("    %s: %s: %s", sim_address_of(((struct sentinel *)user)->place), event, text);
+    sim_trace("    %s: %s: %s", sim_address_of(((struct sentinel *)user)->endpoint), event, text);
 }
 
 /* --- messages --- */
@@ -304,67 +312,68 @@ static void on_event(void *user, const char *event, const char *text)
 static void on_caller(struct sentinel *sentinel, const struct message *message)
 {
     struct monitor *monitor = &sentinel->monitor;
-    int64_t now_ms = sim_clock_ms(sentinel->place);
+    int64_t now_ms = sim_clock_ms(sentinel->endpoint);
     struct message reply = {
         .to = message->from, .op = message->op, .epoch = message->epoch, .sent_ms = message->sent_ms};
     if (message->kind == GET || message->kind == SWAP) {
         monitor_on_address(monitor, message->node, message->address, now_ms);
         call_register(sentinel, message);
-    } else if (message->kind == INQUIRY && monitor_considers_down(monitor, message->epoch)) {
-        reply.kind = OPINION;
+    } else if (message->kind == VOTE_REQUEST && monitor_considers_down(monitor, message->epoch)) {
+        reply.kind = VOTE_REPLY;
         reply.number = sentinel->id;
         send_from(sentinel, reply);
-    } else if (message->kind == OPINION && now_ms - message->sent_ms <= MONITOR_TIMEOUT_MS) {
+    } else if (message->kind == VOTE_REPLY && now_ms - message->sent_ms <= MONITOR_TIMEOUT_MS) {
         monitor_on_vote(monitor, message->number, message->epoch, now_ms);
         set_timer(sentinel, STEP, 0);
-    } else if (message->kind == HELLO && monitor_primary(monitor)[0] && sim_place_at(monitor_primary(monitor)) >= 0) {
+    } else if (message->kind == HELLO && monitor_primary(monitor)[0] &&
+               sim_endpoint_at(monitor_primary(monitor)) >= 0) {
         reply.kind = PRIMARY;
-        reply.number = (uint64_t)sim_place_at(monitor_primary(monitor));
+        reply.number = (uint64_t)sim_endpoint_at(monitor_primary(monitor));
         send_from(sentinel, reply);
     }
 }
 
-void sim_on_sentinel(int place, const struct message *message)
+void sim_on_sentinel(int endpoint, const struct message *message)
 {
-    struct sentinel *sentinel = sentinel_at(place);
-    if (sentinel->is_full != sim_is_full(place)) {
-        sentinel->is_full = sim_is_full(place);
+    struct sentinel *sentinel = sentinel_at(endpoint);
+    if (sentinel->is_full != sim_is_full(endpoint)) {
+        sentinel->is_full = sim_is_full(endpoint);
         disk_sim_fail(sentinel->disk, DISK_SIM_WRITE, sentinel->is_full, -ENOSPC, true);
     }
     if (message->kind == TICK && fires(&sentinel->tick, message))
-        set_timer(sentinel, TICK, paxos_tick(sentinel->paxos, sim_clock_ms(place)));
+        set_timer(sentinel, TICK, paxos_tick(sentinel->paxos, sim_clock_ms(endpoint)));
     else if (message->kind == STEP && fires(&sentinel->step, message))
         step(sentinel);
     else if (message->kind == PAXOS_REQUEST)
         on_paxos_request(sentinel, message);
-    else if (message->kind == PAXOS_ANSWER)
+    else if (message->kind == PAXOS_REPLY)
         CHECK(paxos_deliver(sentinel->paxos, message->bytes) == 0);
-    else if (message->kind == STANDING)
-        on_standing(sentinel, message);
+    else if (message->kind == STATUS_REPLY)
+        on_status_reply(sentinel, message);
     else
         on_caller(sentinel, message);
     if (disk_sim_is_off(sentinel->disk))
-        sim_crash(place, false);
+        sim_crash(endpoint, false);
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
-void sim_sentinel_start(int place)
+void sim_sentinel_start(int endpoint)
 {
-    struct sentinel *sentinel = sentinel_at(place);
+    struct sentinel *sentinel = sentinel_at(endpoint);
     struct errmsg errmsg;
     *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL},
-                                  .place = place,
+                                  .endpoint = endpoint,
                                   .id = chance_next(&sim.chance) | 1ull << 32,
                                   .disk = sentinel->disk,
                                   .synced = sentinel->synced};
-    sim_say("%s starts", sim_address_of(place));
+    sim_trace("%s starts", sim_address_of(endpoint));
     if (paxos_new(&sentinel->host, sentinel->disk, &configured, chance_next(&sim.chance), &sentinel->paxos, &errmsg) <
         0) {
-        sim_fail("%s does not start: %.150s", sim_address_of(place), errmsg.text);
+        sim_fail("%s does not start: %.150s", sim_address_of(endpoint), errmsg.text);
         return;
     }
-    monitor_init(&sentinel->monitor, &sim.settings, sim.tells ? on_event : NULL, sentinel, sim_clock_ms(place));
+    monitor_init(&sentinel->monitor, &sim.settings, sim.traces ? on_event : NULL, sentinel, sim_clock_ms(endpoint));
     CHECK(registers_of(sentinel)->ops->watch(registers_of(sentinel), SIM_NAME, on_change, sentinel) == 0);
     set_timer(sentinel, TICK, 0);
     set_timer(sentinel, STEP, 0);
@@ -377,11 +386,11 @@ static void end_core(struct sentinel *sentinel)
     sentinel->paxos = NULL;
 }
 
-void sim_sentinel_end(int place)
+void sim_sentinel_end(int endpoint)
 {
-    struct sentinel *sentinel = sentinel_at(place);
+    struct sentinel *sentinel = sentinel_at(endpoint);
     end_core(sentinel);
-    if (sim.processes[place].has_power) {
+    if (sim.processes[endpoint].has_power) {
         disk_sim_restart(sentinel->disk);
     } else if (sentinel->synced) {
         disk_free(sentinel->disk);
@@ -392,13 +401,13 @@ void sim_sentinel_end(int place)
     }
 }
 
-void sim_sentinel_doom(int place) { disk_sim_power_off(sentinel_at(place)->disk, 1 + sim_below(12)); }
+void sim_sentinel_arm_power_loss(int endpoint) { disk_sim_power_off(sentinel_at(endpoint)->disk, 1 + sim_below(12)); }
 
 void sim_sentinels_open(void)
 {
     configured.count = (uint32_t)sim.sentinel_count;
     replacing.place = 0;
-    replacing.is_under_way = false;
+    replacing.in_progress = false;
     for (int i = 0; i < sim.sentinel_count; i++) {
         snprintf(configured.addresses[i], MEMBER_ADDRESS_BYTES, "%s", sim_address_of(FIRST_SENTINEL + i));
         sentinels[i].disk = disk_sim_new(chance_next(&sim.chance));
@@ -416,7 +425,7 @@ void sim_sentinels_close(void)
     buf_close(&scratch);
 }
 
-void sim_sentinels_calm(void)
+void sim_sentinels_end_faults(void)
 {
     for (int i = 0; i < sim.sentinel_count; i++)
         if (sentinels[i].paxos)
@@ -429,12 +438,12 @@ bool sim_sentinels_agree(void)
     for (int i = 0; i < sim.sentinel_count; i++)
         if (!sentinels[i].paxos || strcmp(monitor_primary(&sentinels[i].monitor), primary) != 0)
             return false;
-    return sim.roster->group.sentinels.count == configured.count;
+    return sim.membership->group.sentinels.count == configured.count;
 }
 
 /* --- lost disks --- */
 
-bool sim_sentinels_are_whole(void)
+bool sim_sentinels_are_complete(void)
 {
     for (int i = 0; i < sim.sentinel_count; i++) {
         const struct paxos *paxos = sentinels[i].paxos;
@@ -445,25 +454,25 @@ bool sim_sentinels_are_whole(void)
     return !replacing.place;
 }
 
-void sim_sentinel_lose_disk(int place)
+void sim_sentinel_lose_disk(int endpoint)
 {
-    struct sentinel *sentinel = sentinel_at(place);
-    if (sim_flawed(SHARD_KEEPS_ACCEPTOR_ID)) {
+    struct sentinel *sentinel = sentinel_at(endpoint);
+    if (sim_has_bug(SHARD_KEEPS_ACCEPTOR_ID)) {
         (void)disk_remove(sentinel->disk, "register-" SIM_NAME);
         return;
     }
-    if (sim_flawed(SHARD_VOTES_UNSYNCED))
-        return; /* that flaw would lose lists of members too */
+    if (sim_has_bug(SHARD_VOTES_UNSYNCED))
+        return; /* with this bug, the member lists would be lost too */
     disk_free(sentinel->disk);
     sentinel->disk = disk_sim_new(chance_next(&sim.chance));
-    replacing.place = place;
+    replacing.place = endpoint;
 }
 
 static void on_replaced(void *user, int rc, const char *text)
 {
     (void)user;
-    sim_say("kv sentinel add: %s", text);
-    replacing.is_under_way = false;
+    sim_trace("kv sentinel add: %s", text);
+    replacing.in_progress = false;
     replacing.place = rc < 0 ? replacing.place : 0;
     sim.result->counts.replacements += rc == 0;
 }
@@ -473,11 +482,11 @@ void sim_sentinels_replace(void)
     struct sentinel *asked = &sentinels[sim_below((unsigned)sim.sentinel_count)];
     if (!asked->paxos)
         return;
-    if (sim_flawed(SHARD_VOTES_UNSYNCED) && registers_of(asked)->id && !replacing.place && sim_maybe(300)) {
-        disk_free(asked->synced); /* the kernel writes back, now and then */
+    if (sim_has_bug(SHARD_VOTES_UNSYNCED) && registers_of(asked)->id && !replacing.place && sim_maybe(300)) {
+        disk_free(asked->synced); /* the kernel occasionally writes back */
         asked->synced = disk_sim_clone(asked->disk);
     }
-    if (replacing.place && !replacing.is_under_way)
-        replacing.is_under_way =
+    if (replacing.place && !replacing.in_progress)
+        replacing.in_progress =
             registers_of(asked)->ops->add(registers_of(asked), sim_address_of(replacing.place), on_replaced, NULL) == 0;
 }

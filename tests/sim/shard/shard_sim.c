@@ -1,4 +1,4 @@
-/* Makes a world from a seed, and runs it: storm, calm and trial. */
+/* Builds a shard from a seed, and runs the three phases. */
 #include "kvcore/base/check.h"
 #include "tests/sim/shard/shard_internal.h"
 
@@ -6,40 +6,40 @@
 
 enum {
     CLIENT_TICK_MS = 20,
-    LOOK_MS = 100,          /* period of looking whether all is well */
-    EVENTS_MAX_A_MS = 20000 /* more are a loop without end */
+    POLL_MS = 100,            /* the interval between health checks */
+    EVENTS_PER_MS_MAX = 20000 /* more events indicate an endless loop */
 };
 
-const struct shard_flaw_info *shard_flaw_info(enum shard_flaw flaw)
+const struct shard_bug_info *shard_bug_info(enum shard_bug bug)
 {
-    static const struct shard_flaw_info infos[] = {{"SOUND", "", "", 1},
+    static const struct shard_bug_info infos[] = {{"NO_BUG", "", "", 1},
 #define X(symbol, rule, seed, text) {#symbol, rule, text, seed},
-                                                   SHARD_FLAW_LIST(X)
+                                                  SHARD_BUG_LIST(X)
 #undef X
     };
-    return &infos[flaw];
+    return &infos[bug];
 }
 
 /* --- events --- */
 
-static void start(int place)
+static void start(int endpoint)
 {
-    struct process *process = &sim.processes[place];
-    if (process->alive || (place == CLONE && !sim.has_clone))
+    struct process *process = &sim.processes[endpoint];
+    if (process->alive || (endpoint == CLONE && !sim.has_clone))
         return;
     process->alive = true;
     process->run++;
     process->stopped_until_ms = 0;
-    if (place >= FIRST_SENTINEL) {
-        sim_sentinel_start(place);
+    if (endpoint >= FIRST_SENTINEL) {
+        sim_sentinel_start(endpoint);
         return;
     }
-    sim_node_start(place);
+    sim_node_start(endpoint);
     sim_schedule(sim.now_ms + 1 + sim_below(SHARD_TICK_MS),
-                 &(struct message){.kind = TICK, .to = place, .run = process->run});
+                 &(struct message){.kind = TICK, .to = endpoint, .run = process->run});
 }
 
-/* The kernel answers for a process that is gone. */
+/* Simulates the kernel refusing a connection to a dead process. */
 static void refuse(const struct message *message)
 {
     struct message reply = {.from = message->to,
@@ -48,8 +48,8 @@ static void refuse(const struct message *message)
                             .op = message->op,
                             .sent_ms = message->sent_ms,
                             .target = message->target};
-    if (message->kind == QUESTION) {
-        reply.kind = STANDING;
+    if (message->kind == STATUS_REQUEST) {
+        reply.kind = STATUS_REPLY;
     } else if (message->kind == GET || message->kind == SWAP) {
         reply.kind = VALUE;
     } else if (message->kind == REQUEST) {
@@ -82,7 +82,7 @@ static void deliver(const struct message *message)
     if (message->kind == START) {
         start(message->to);
     } else if (message->kind >= KILL && message->kind <= WIPE) {
-        if (!sim.calm)
+        if (!sim.faults_ended)
             sim_on_planned_fault(message);
     } else if (message->to < FIRST_CLIENT) {
         deliver_to_process(message);
@@ -95,32 +95,32 @@ static void deliver(const struct message *message)
 
 static bool has_failed(void) { return sim.result->violation[0]; }
 
-void sim_pass_a_millisecond(void)
+void sim_advance_1ms(void)
 {
     struct message message;
-    if (sim.now_ms % LOOK_MS == 0 && sim.sentinel_count)
+    if (sim.now_ms % POLL_MS == 0 && sim.sentinel_count)
         sim_sentinels_replace();
     for (unsigned count = 0; !has_failed() && sim_next(&message); count++) {
         deliver(&message);
-        if (count == EVENTS_MAX_A_MS)
-            sim_fail("time stands still at place %d", message.to);
+        if (count == EVENTS_PER_MS_MAX)
+            sim_fail("endless loop of events at endpoint %d", message.to);
     }
     sim.now_ms++;
 }
 
-/* --- the beginning --- */
+/* --- setup --- */
 
-static void choose_settings(unsigned theme, bool are_default)
+static void choose_settings(unsigned profile, bool are_default)
 {
     sim.node_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
     sim.sentinel_count = sim_maybe(500) ? 3 : 4 + (int)sim_below(2);
-    if (theme == SHARD_THEME_NO_SENTINELS)
+    if (profile == SHARD_PROFILE_NO_SENTINELS)
         sim.sentinel_count = 0;
     sim.min_in_sync = !sim.sentinel_count || sim_maybe(200) ? 2 : 1;
     sim.times = (struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS};
     sim.settings = (struct monitor_settings){.name = SIM_NAME, .down_after_ms = DOWN_AFTER_MS_DEFAULT, .node_count = 1};
     snprintf(sim.settings.nodes[0], MEMBER_ADDRESS_BYTES, "%s", sim_name_of((int)sim_below(3)));
-    sim.term_ms = 300 + sim_below(2000);
+    sim.mount_lease_ms = 300 + sim_below(2000);
     if (are_default)
         return;
     sim.times = (struct shard_times){.lease_ms = 150 + sim_below(900), .timeout_ms = 150 + sim_below(300)};
@@ -134,25 +134,28 @@ static void choose_network(void)
     sim.repeats = sim_below(60);
     sim.slow = sim_maybe(200) ? 0 : sim_below(100);
     sim.slowest_ms = sim_maybe(500) ? 300 : 2000;
-    for (int i = 0; i < PLACES; i++)
+    for (int i = 0; i < ENDPOINTS; i++)
         sim.clock_rate[i] = 1 + ((int)sim_below(61) - 30) / 1000.0;
 }
 
-/* A shard without a home, whose members have one record of epoch 1. Node 0 is to lead epoch 2. */
-static void found_shard(void)
+/* Creates a shard without a sentinel group, whose members have one record of epoch 1. Node 0 is the primary of epoch
+ * 2. */
+static void bootstrap_shard(void)
 {
-    struct membership roster = {.shard = 1, .config = {.version = 1, .epoch = 2, .primary = sim_id_of(0)}};
+    struct membership membership = {.shard = 1, .config = {.version = 1, .epoch = 2, .primary = sim_id_of(0)}};
     bool ranks = sim_maybe(500);
     for (int i = 0; i < sim.node_count; i++) {
-        CHECK(membership_set_address(&roster, sim_id_of(i), 1, sim_address_of(i)));
-        roster.config.members[i].in_sync = true;
+        CHECK(membership_set_address(&membership, sim_id_of(i), 1, sim_address_of(i)));
+        membership.config.members[i].in_sync = true;
     }
-    sim.roster = sim_keep(&roster);
+    sim.membership = sim_intern(&membership);
     sim.top = sim_add_record((struct record){.epoch = 1});
     for (int i = 0; i < sim.node_count; i++) {
         uint32_t priority = ranks ? 50 * (1 + sim_below(3)) : SHARD_PRIORITY_DEFAULT;
-        sim.nodes[i].disk = (struct disk_image){
-            .tail = sim.top, .synced = sim.top, .file = {.node = sim_id_of(i), .incarnation = 1, .membership = roster}};
+        sim.nodes[i].disk =
+            (struct disk_image){.tail = sim.top,
+                                .synced = sim.top,
+                                .file = {.node = sim_id_of(i), .incarnation = 1, .membership = membership}};
         sim.nodes[i].priority = ranks && i == 2 && sim_maybe(300) ? 0 : priority;
     }
 }
@@ -170,83 +173,84 @@ static void start_all(void)
     }
 }
 
-/* --- storm, calm and trial --- */
+/* --- phases --- */
 
-static void run_storm(unsigned theme)
+static void run_fault_phase(unsigned profile)
 {
-    sim_faults_begin(theme);
+    sim_faults_begin(profile);
     sim_operator_begin();
-    while (!has_failed() && sim.now_ms < STORM_MS) {
+    while (!has_failed() && sim.now_ms < FAULT_PHASE_MS) {
         sim_faults_tick();
-        sim_pass_a_millisecond();
+        sim_advance_1ms();
     }
 }
 
-/* What is not well yet; NULL: nothing. */
-static const char *find_ailment(void)
+/* Returns the reason why the shard has not recovered yet, or NULL if it has. */
+static const char *find_problem(void)
 {
-    const struct shard_config *config = &sim.roster->config;
+    const struct shard_config *config = &sim.membership->config;
     if (sim.has_clone)
-        return "the clone is still there";
+        return "the clone still exists";
     for (int i = 0; i < sim.node_count; i++) {
         const struct shard_member *member = shard_config_find(config, sim_id_of(i));
         if (!member || !member->in_sync || member->incarnation != sim.nodes[i].member.file.incarnation ||
             !sim.processes[i].alive)
             return "a node is not in sync";
-        if (strcmp(membership_address(sim.nodes[sim_primary()].roster, member->node), sim_address_of(i)) != 0)
-            return "the roster has an old address";
+        if (strcmp(membership_address(sim.nodes[sim_primary()].membership, member->node), sim_address_of(i)) != 0)
+            return "the membership has an old address";
     }
     for (int i = 0; i < CLIENTS; i++)
-        if (sim.clients[i].answered_ms < sim.now_ms - 500)
-            return "a client has no answers";
+        if (sim.clients[i].completed_ms < sim.now_ms - 500)
+            return "a client gets no replies";
     if (!sim.sentinel_count)
         return NULL;
-    if (!sim_sentinels_are_whole())
-        return "a sentinel is no member";
-    return sim_sentinels_agree() ? NULL : "a sentinel does not name the primary";
+    if (!sim_sentinels_are_complete())
+        return "a sentinel is not a member";
+    return sim_sentinels_agree() ? NULL : "a sentinel does not report the primary";
 }
 
-/* A shard in which only a node of priority 0 has everything waits for a person, by design. So that priority ends. */
-static void run_calm(void)
+/* By design, a shard waits for the operator if only a node of priority 0 has all records. This phase therefore raises
+ * that priority. */
+static void run_recovery_phase(void)
 {
-    sim_say("all faults end");
-    sim.calm = true;
+    sim_trace("all faults end");
+    sim.faults_ended = true;
     sim.loss = sim.repeats = sim.slow = 0;
-    sim_sentinels_calm();
+    sim_sentinels_end_faults();
     memset(sim.latency_ms, 0, sizeof sim.latency_ms);
     for (struct node *node = sim.nodes; node < sim.nodes + NODES; node++)
         node->member.options.priority = node->priority = node->priority ? node->priority : 200;
-    while (!has_failed() && (sim.now_ms < STORM_MS + STEADY_MS || sim.now_ms % LOOK_MS || find_ailment())) {
-        if (sim.now_ms == STORM_MS + SETTLE_MS)
-            sim_fail("long after the last fault %s", find_ailment());
-        if (sim.now_ms % LOOK_MS == 0)
+    while (!has_failed() && (sim.now_ms < FAULT_PHASE_MS + STEADY_MS || sim.now_ms % POLL_MS || find_problem())) {
+        if (sim.now_ms == FAULT_PHASE_MS + RECOVERY_MS)
+            sim_fail("the shard does not recover: %s", find_problem());
+        if (sim.now_ms % POLL_MS == 0)
             sim_operator_repair();
-        sim_pass_a_millisecond();
+        sim_advance_1ms();
     }
 }
 
-void shard_world_run(uint64_t seed, enum shard_flaw flaw, bool tells, struct shard_result *ret_result)
+void shard_sim_run(uint64_t seed, enum shard_bug bug, bool traces, struct shard_result *ret_result)
 {
     *ret_result = (struct shard_result){0};
     sim_reset(seed);
-    sim.flaw = flaw;
-    sim.tells = tells;
+    sim.bug = bug;
+    sim.traces = traces;
     sim.result = ret_result;
-    unsigned theme = (unsigned)(seed % SHARD_THEMES);
-    bool are_default = sim_maybe(theme < SHARD_THEME_DISKS ? 400 : 700);
-    choose_settings(theme, are_default);
+    unsigned profile = (unsigned)(seed % SHARD_PROFILES);
+    bool are_default = sim_maybe(profile < SHARD_PROFILE_DISKS ? 400 : 700);
+    choose_settings(profile, are_default);
     choose_network();
-    sim_say("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, silent %" PRId64
-            " ms; per mille %u lost, %u late by up to %u ms",
-            sim.node_count, sim.sentinel_count, sim.settings.quorum, sim.settings.down_after_ms, sim.times.lease_ms,
-            sim.times.timeout_ms, sim.loss, sim.slow, sim.slowest_ms);
-    found_shard();
+    sim_trace("%d nodes, %d sentinels, quorum %u, down-after %u ms, lease %" PRId64 " ms, timeout %" PRId64
+              " ms; per mille %u lost, %u delayed by up to %u ms",
+              sim.node_count, sim.sentinel_count, sim.settings.quorum, sim.settings.down_after_ms, sim.times.lease_ms,
+              sim.times.timeout_ms, sim.loss, sim.slow, sim.slowest_ms);
+    bootstrap_shard();
     start_all();
-    run_storm(theme);
+    run_fault_phase(profile);
     if (!has_failed())
-        run_calm();
+        run_recovery_phase();
     if (!has_failed() && are_default)
-        sim_run_trial(theme);
+        sim_run_failover_check(profile);
     ret_result->counts.virtual_ms = (uint64_t)sim.now_ms;
     sim_sentinels_close();
 }

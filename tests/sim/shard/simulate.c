@@ -1,9 +1,8 @@
-/* Runs many shards with their sentinels under virtual time (shard_sim.h), on all cores, and says what that has
- * covered.
+/* Runs many shard simulations (shard_sim.h) on all cores, and prints statistics.
  *
- *     simulate [SEEDS [FIRST_SEED]]      a violation is printed with its seed, and makes the exit status 1
- *     simulate --seed SEED [FLAW]        the history of one, perhaps with a planted flaw
- *     simulate --flaws [SEEDS [FLAW]]    for each flaw, how often it is found, and the seed to note
+ *      simulate [SEEDS [FIRST_SEED]]    prints each violation with its seed; exits with 1 if there was any
+ *      simulate --seed SEED [BUG]       prints the history of one run, optionally with an injected bug
+ *      simulate --bugs [SEEDS [BUG]]    prints how often each bug is detected, and a seed for SHARD_BUG_LIST
  */
 #include "tests/sim/shard/shard_sim.h"
 
@@ -20,14 +19,14 @@ struct sums {
     uint64_t violations;
 };
 
-static char last_words[64];
+static char crash_message[64];
 
 static void add(struct shard_counts *sums, const struct shard_counts *counts)
 {
     sums->virtual_ms += counts->virtual_ms;
     sums->faults += counts->faults;
     sums->failovers += counts->failovers;
-    sums->salvages += counts->salvages;
+    sums->unclean_failovers += counts->unclean_failovers;
     sums->primaries += counts->primaries;
     sums->replacements += counts->replacements;
     sums->images += counts->images;
@@ -35,19 +34,19 @@ static void add(struct shard_counts *sums, const struct shard_counts *counts)
     sums->writes += counts->writes;
     sums->reads += counts->reads;
     sums->cached_reads += counts->cached_reads;
-    sums->trials += counts->trials;
-    if (counts->slowest_trial_ms > sums->slowest_trial_ms)
-        sums->slowest_trial_ms = counts->slowest_trial_ms;
+    sums->single_failures += counts->single_failures;
+    if (counts->slowest_recovery_ms > sums->slowest_recovery_ms)
+        sums->slowest_recovery_ms = counts->slowest_recovery_ms;
 }
 
 static void on_crash(int number)
 {
     (void)number;
-    (void)!write(STDOUT_FILENO, last_words, strlen(last_words));
+    (void)!write(STDOUT_FILENO, crash_message, strlen(crash_message));
     _exit(2);
 }
 
-/* Every nth seed, in a process of its own. */
+/* Runs every `step`th seed. Called in a child process. */
 static void work(uint64_t first, uint64_t end, uint64_t step, int out)
 {
     struct sums sums = {0};
@@ -55,8 +54,8 @@ static void work(uint64_t first, uint64_t end, uint64_t step, int out)
     signal(SIGABRT, on_crash);
     signal(SIGSEGV, on_crash);
     for (uint64_t seed = first; seed < end; seed += step) {
-        snprintf(last_words, sizeof last_words, "seed %" PRIu64 ": the process has crashed\n", seed);
-        shard_world_run(seed, SHARD_SOUND, false, &result);
+        snprintf(crash_message, sizeof crash_message, "seed %" PRIu64 ": the process has crashed\n", seed);
+        shard_sim_run(seed, SHARD_NO_BUG, false, &result);
         add(&sums.counts, &result.counts);
         if (!result.violation[0])
             continue;
@@ -72,15 +71,15 @@ static void report(uint64_t seeds, const struct sums *sums)
     const struct shard_counts *all = &sums->counts;
     printf("%" PRIu64 " shards, %" PRIu64 " s of virtual time, %" PRIu64 " faults\n", seeds, all->virtual_ms / 1000,
            all->faults);
-    printf("%" PRIu64 " failovers by sentinels (%" PRIu64 " salvaged), %" PRIu64 " changes of primary, %" PRIu64
+    printf("%" PRIu64 " failovers by sentinels (%" PRIu64 " unclean), %" PRIu64 " changes of primary, %" PRIu64
            " sentinels replaced\n",
-           all->failovers, all->salvages, all->primaries, all->replacements);
+           all->failovers, all->unclean_failovers, all->primaries, all->replacements);
     printf("%" PRIu64 " disks restored or cloned; %" PRIu64 " replicas kept committed records that a primary lacked\n",
            all->images, all->divergences);
-    printf("%" PRIu64 " changes, %" PRIu64 " reads and %" PRIu64 " cached reads answered and checked\n", all->writes,
-           all->reads, all->cached_reads);
-    printf("%" PRIu64 " single failures with default settings, the slowest healed in %" PRIu64 " ms\n", all->trials,
-           all->slowest_trial_ms);
+    printf("%" PRIu64 " writes, %" PRIu64 " reads and %" PRIu64 " cached reads checked\n", all->writes, all->reads,
+           all->cached_reads);
+    printf("%" PRIu64 " single failures with default settings, the slowest recovered in %" PRIu64 " ms\n",
+           all->single_failures, all->slowest_recovery_ms);
     printf("%" PRIu64 " violations\n", sums->violations);
 }
 
@@ -107,47 +106,47 @@ static int run_all(uint64_t seeds, uint64_t first)
     return all.violations != 0;
 }
 
-/* The seed to note is the first of the theme that finds the flaw most often. */
-static bool hunt(enum shard_flaw flaw, uint64_t seeds)
+/* Prints the first detecting seed of the profile that detects the bug most often. */
+static bool find_seed(enum shard_bug bug, uint64_t seeds)
 {
-    uint64_t finds[SHARD_THEMES] = {0}, firsts[SHARD_THEMES] = {0}, best = 0;
+    uint64_t finds[SHARD_PROFILES] = {0}, firsts[SHARD_PROFILES] = {0}, best = 0;
     struct shard_result result;
     for (uint64_t seed = 1; seed <= seeds; seed++) {
-        uint64_t theme = seed % SHARD_THEMES;
-        shard_world_run(seed, flaw, false, &result);
-        if (result.violation[0] && !finds[theme]++)
-            firsts[theme] = seed;
-        best = finds[theme] > finds[best] ? theme : best;
+        uint64_t profile = seed % SHARD_PROFILES;
+        shard_sim_run(seed, bug, false, &result);
+        if (result.violation[0] && !finds[profile]++)
+            firsts[profile] = seed;
+        best = finds[profile] > finds[best] ? profile : best;
     }
-    printf("%s: seed %" PRIu64 "; found in %" PRIu64 " of %" PRIu64 " worlds of its theme\n",
-           shard_flaw_info(flaw)->symbol, firsts[best], finds[best], seeds / SHARD_THEMES);
+    printf("%s: seed %" PRIu64 "; detected in %" PRIu64 " of %" PRIu64 " runs of its profile\n",
+           shard_bug_info(bug)->symbol, firsts[best], finds[best], seeds / SHARD_PROFILES);
     fflush(stdout);
     return finds[best];
 }
 
-static enum shard_flaw flaw_named(const char *symbol)
+static enum shard_bug bug_named(const char *symbol)
 {
-    for (enum shard_flaw flaw = SHARD_SOUND; flaw < SHARD_FLAWS; flaw++)
-        if (strcmp(shard_flaw_info(flaw)->symbol, symbol) == 0)
-            return flaw;
-    fprintf(stderr, "simulate: there is no flaw %s; tests/sim/shard/shard_sim.h lists them\n", symbol);
+    for (enum shard_bug bug = SHARD_NO_BUG; bug < SHARD_BUGS; bug++)
+        if (strcmp(shard_bug_info(bug)->symbol, symbol) == 0)
+            return bug;
+    fprintf(stderr, "simulate: unknown bug %s; tests/sim/shard/shard_sim.h lists the bugs\n", symbol);
     exit(2);
 }
 
 int main(int argc, char **argv)
 {
     struct shard_result result;
-    enum shard_flaw named = argc > 3 ? flaw_named(argv[3]) : SHARD_SOUND;
+    enum shard_bug named = argc > 3 ? bug_named(argv[3]) : SHARD_NO_BUG;
     if (argc > 2 && strcmp(argv[1], "--seed") == 0) {
         setvbuf(stdout, NULL, _IOLBF, 0);
-        shard_world_run(strtoull(argv[2], NULL, 0), named, true, &result);
+        shard_sim_run(strtoull(argv[2], NULL, 0), named, true, &result);
         return result.violation[0] != '\0';
     }
-    if (argc > 1 && strcmp(argv[1], "--flaws") == 0) {
+    if (argc > 1 && strcmp(argv[1], "--bugs") == 0) {
         bool finds_all = true;
-        for (enum shard_flaw flaw = SHARD_SOUND + 1; flaw < SHARD_FLAWS; flaw++)
-            if (!named || flaw == named)
-                finds_all &= hunt(flaw, argc > 2 ? strtoull(argv[2], NULL, 0) : 1000);
+        for (enum shard_bug bug = SHARD_NO_BUG + 1; bug < SHARD_BUGS; bug++)
+            if (!named || bug == named)
+                finds_all &= find_seed(bug, argc > 2 ? strtoull(argv[2], NULL, 0) : 1000);
         return !finds_all;
     }
     return run_all(argc > 1 ? strtoull(argv[1], NULL, 0) : 1000, argc > 2 ? strtoull(argv[2], NULL, 0) : 1);
