@@ -1,4 +1,4 @@
-/* Tests POSIX ACLs as bytes: which are valid, and how they relate to modes. */
+/* Tests the validation of binary POSIX ACLs and their mapping to file modes. */
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/acl.h"
 
@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-/* Entries: tag, permissions, id (which only matters to the kernel). */
+/* Each entry has a tag, permissions, and an id that only the kernel interprets. */
 static const char minimal[] = "\2\0\0\0"
                               "\1\0\7\0\377\377\377\377"
                               "\4\0\5\0\377\377\377\377"
@@ -26,7 +26,7 @@ static const char extended[] = "\2\0\0\0"
 static struct bytes all_of(const char *acl, size_t size) { return bytes_make(acl, size - 1); }
 #define ALL(acl) all_of(acl, sizeof(acl))
 
-static void list_says_what_mode_it_means(void **state)
+static void mode_is_derived_from_acl(void **state)
 {
     (void)state;
     assert_int_equal(acl_check(ALL(minimal)), 0);
@@ -37,14 +37,14 @@ static void list_says_what_mode_it_means(void **state)
     assert_true(acl_is_extended(ALL(extended)));
 }
 
-static void list_cut_short_or_out_of_order_is_refused(void **state)
+static void truncated_or_malformed_acl_is_rejected(void **state)
 {
     (void)state;
     for (size_t len = 0; len < sizeof extended - 1; len++)
         assert_int_equal(acl_check(bytes_make(extended, len)), -EINVAL);
     char broken[sizeof extended];
     for (size_t at = 0; at < sizeof extended - 1; at++) {
-        if (at >= 4 && (at - 4) % 8 >= 4) /* an id may be anything */
+        if (at >= 4 && (at - 4) % 8 >= 4) /* any id is valid */
             continue;
         memcpy(broken, extended, sizeof broken);
         broken[at] ^= 0x40;
@@ -60,10 +60,10 @@ static void chmod_sets_owner_mask_and_others(void **state)
     memcpy(acl, extended, sizeof acl);
     acl_chmod(acl, sizeof acl - 1, 0521);
     assert_int_equal(acl_mode(ALL(acl)), 0521);
-    assert_memory_equal(acl + 12, extended + 12, 32); /* the named ones and the group stay */
+    assert_memory_equal(acl + 12, extended + 12, 32); /* named entries and the owning group are unchanged */
 }
 
-static void new_node_gets_no_more_than_list_and_mode_both_allow(void **state)
+static void new_inode_gets_intersection_of_acl_and_mode(void **state)
 {
     (void)state;
     char acl[sizeof extended];
@@ -75,10 +75,10 @@ static void new_node_gets_no_more_than_list_and_mode_both_allow(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(list_says_what_mode_it_means),
-        cmocka_unit_test(list_cut_short_or_out_of_order_is_refused),
+        cmocka_unit_test(mode_is_derived_from_acl),
+        cmocka_unit_test(truncated_or_malformed_acl_is_rejected),
         cmocka_unit_test(chmod_sets_owner_mask_and_others),
-        cmocka_unit_test(new_node_gets_no_more_than_list_and_mode_both_allow),
+        cmocka_unit_test(new_inode_gets_intersection_of_acl_and_mode),
     };
     return cmocka_run_group_tests_name("acl", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests eviction: a tree used as a cache is compared with an exact cache that gets the same uses. */
+/* Tests the eviction policies on a tree used as a cache. LRU is compared with an exact LRU on the same accesses. */
 #include "kvcore/base/error.h"
 #include "kvcore/tree/evict.h"
 #include "kvcore/tree/mutate/apply.h"
@@ -14,17 +14,17 @@
 
 enum { KEYS = 4000, CAPACITY = 1000, USES = 60000 };
 
-static struct chance chance;
+static struct chance rng;
 
-/* What the tree holds, by key. */
+/* A tree used as a cache of numbered keys. */
 struct cache {
     struct tree *tree;
     struct evict evict;
-    uint64_t ids[KEYS]; /* 0: not there */
+    uint64_t ids[KEYS]; /* 0 if absent */
     unsigned count;
     unsigned hits;
     uint64_t steps;
-    const char *tag; /* the end of every name */
+    const char *tag; /* suffix of every name */
 };
 
 static struct bytes key_name(const struct cache *cache, int key)
@@ -41,42 +41,42 @@ static struct inode *create(struct tree *tree, struct bytes name, uint32_t mode,
     return effect.ret_inode;
 }
 
-static int key_of(const struct inode *node)
+static int key_of(const struct inode *inode)
 {
     char name[NAME_BYTES_MAX + 1] = "";
     struct dentry *dentry =
-        node->flags & INODE_LINKED ? &inode_ext(node)->links->dentry : (struct dentry *)&node->dentry;
+        inode->flags & INODE_LINKED ? &inode_ext(inode)->links->dentry : (struct dentry *)&inode->dentry;
     memcpy(name, dentry->name, dentry->name_len);
     return atoi(name + 1);
 }
 
-/* An owner that gives the files with even keys one priority. No client has cached anything. */
+/* An evict_owner that assigns a given priority to files with even keys, and reports no client caching. */
 struct owner {
-    struct evict_owner owner; /* first */
+    struct evict_owner owner; /* must be first */
     enum evict_priority even;
 };
 
-static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *node)
+static enum evict_priority priority_of(struct evict_owner *owner, const struct inode *inode)
 {
-    return !inode_is_file(node) || key_of(node) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
+    return !inode_is_file(inode) || key_of(inode) % 2 ? EVICT_NORMAL : ((struct owner *)owner)->even;
 }
 
-static bool probe(struct evict_owner *owner, struct inode *node)
+static bool probe(struct evict_owner *owner, struct inode *inode)
 {
     (void)owner;
-    (void)node;
+    (void)inode;
     return false;
 }
 
-static int give_up(struct cache *cache, enum evict_priority even)
+static int evict_one(struct cache *cache, enum evict_priority even)
 {
     struct owner owner = {{priority_of, probe, UINT64_MAX, INT64_MAX}, even};
     uint64_t steps = UINT64_MAX;
-    struct inode *node = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
+    struct inode *inode = evict_next(&cache->evict, cache->tree, &owner.owner, &steps);
     cache->steps += UINT64_MAX - steps;
-    if (!node)
+    if (!inode)
         return -1;
-    int key = key_of(node);
+    int key = key_of(inode);
     struct effect effect = {.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = key_name(cache, key)};
     assert_int_equal(tree_apply(cache->tree, &effect), 0);
     cache->ids[key] = 0;
@@ -84,8 +84,8 @@ static int give_up(struct cache *cache, enum evict_priority even)
     return key;
 }
 
-/* As a program uses a cache: what is not there is put there, and something else may have to go. */
-static void use(struct cache *cache, int key)
+/* Accesses a key. On a miss, inserts the key, first evicting another if the cache is full. */
+static void access_key(struct cache *cache, int key)
 {
     if (cache->ids[key]) {
         cache->hits++;
@@ -93,10 +93,10 @@ static void use(struct cache *cache, int key)
         return;
     }
     if (cache->count == CAPACITY)
-        assert_true(give_up(cache, EVICT_NORMAL) >= 0);
-    struct inode *node = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
-    evict_record_create(&cache->evict, cache->tree, node);
-    cache->ids[key] = node->id;
+        assert_true(evict_one(cache, EVICT_NORMAL) >= 0);
+    struct inode *inode = create(cache->tree, key_name(cache, key), S_IFREG | 0644, bytes_of("v"));
+    evict_record_create(&cache->evict, cache->tree, inode);
+    cache->ids[key] = inode->id;
     cache->count++;
 }
 
@@ -114,17 +114,17 @@ static void cache_free(struct cache *cache)
     tree_free(cache->tree);
 }
 
-/* Low keys often, high ones seldom: about as 1/x. */
+/* Returns a key with a frequency of roughly 1/key. */
 static int skewed_key(void)
 {
-    double x = (double)chance_below(&chance, 1 << 30) / (1 << 30);
+    double x = (double)chance_below(&rng, 1 << 30) / (1 << 30);
     int key = (int)(KEYS * x * x * x * x);
     return key < KEYS ? key : KEYS - 1;
 }
 
 static unsigned exact_lru_hits(const int *uses)
 {
-    static unsigned last[KEYS]; /* when used, plus one; 0: not there */
+    static unsigned last[KEYS]; /* time of last access plus one, or 0 if absent */
     unsigned hits = 0, count = 0;
     memset(last, 0, sizeof last);
     for (unsigned now = 0; now < USES; now++) {
@@ -150,7 +150,7 @@ static void lru_hits_nearly_as_often_as_an_exact_one(void **state)
     for (int i = 0; i < USES; i++)
         uses[i] = skewed_key();
     for (int i = 0; i < USES; i++)
-        use(&cache, uses[i]);
+        access_key(&cache, uses[i]);
     unsigned exact = exact_lru_hits(uses);
     print_message("hits: %u of %d, exact %u\n", cache.hits, USES, exact);
     assert_true(cache.hits > exact * 99 / 100);
@@ -158,50 +158,50 @@ static void lru_hits_nearly_as_often_as_an_exact_one(void **state)
     cache_free(&cache);
 }
 
-static void what_was_just_used_outlives_what_was_not(void **state)
+static void recently_used_files_outlive_idle_files(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LRU);
     for (int key = 0; key < CAPACITY; key++)
-        use(&cache, key);
+        access_key(&cache, key);
     for (int round = 0; round < 10; round++)
         for (int key = 0; key < CAPACITY; key += 2)
-            use(&cache, key);
+            access_key(&cache, key);
     unsigned warm_lost = 0;
-    for (int i = 0; i < CAPACITY * 4 / 10; i++) /* the last cold ones take the hand long to find */
-        warm_lost += give_up(&cache, EVICT_NORMAL) % 2 == 0;
+    for (int i = 0; i < CAPACITY * 4 / 10; i++) /* the scan takes long to find the last cold files */
+        warm_lost += evict_one(&cache, EVICT_NORMAL) % 2 == 0;
     assert_int_equal(warm_lost, 0);
     cache_free(&cache);
 }
 
-/* The hot files are the oldest of their slot, so the hand meets them all in a row. */
-static void a_long_run_of_hot_files_loses_none(void **state)
+/* The hot files are the oldest in their slot, so the eviction scan visits them consecutively. */
+static void long_run_of_hot_files_is_not_evicted(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LRU);
     cache.tag = "{one slot}";
     for (int key = 0; key < KEYS; key++) {
-        use(&cache, key);
+        access_key(&cache, key);
         for (int hot = 0; key % 50 == 0 && hot < CAPACITY / 2 && hot < key; hot++) {
             assert_int_not_equal(cache.ids[hot], 0);
-            use(&cache, hot);
+            access_key(&cache, hot);
         }
     }
     cache_free(&cache);
 }
 
-/* Seven bits of heat wrap around many times meanwhile. */
+/* The 7-bit LRU counter wraps many times during this test. */
 static void an_unused_file_stays_cold_through_any_number_of_reads(void **state)
 {
     (void)state;
     for (int rounds = 10; rounds < 30; rounds++) {
         struct cache cache = cache_new(EVICT_LRU);
         for (int key = 0; key < CAPACITY; key++)
-            use(&cache, key);
+            access_key(&cache, key);
         for (int i = 0; i < rounds * CAPACITY / 2; i++)
-            use(&cache, i * 2 % CAPACITY);
+            access_key(&cache, i * 2 % CAPACITY);
         for (int i = 0; i < CAPACITY * 4 / 10; i++)
-            assert_int_equal(give_up(&cache, EVICT_NORMAL) % 2, 1);
+            assert_int_equal(evict_one(&cache, EVICT_NORMAL) % 2, 1);
         cache_free(&cache);
     }
 }
@@ -211,10 +211,10 @@ static unsigned popular_kept_through_a_scan(enum evict_policy policy)
     struct cache cache = cache_new(policy);
     for (int round = 0; round < 50; round++)
         for (int key = 0; key < CAPACITY / 2; key++)
-            use(&cache, key);
-    for (int key = CAPACITY / 2; key < KEYS; key++) { /* each once */
-        use(&cache, key);
-        use(&cache, (int)chance_below(&chance, CAPACITY / 2));
+            access_key(&cache, key);
+    for (int key = CAPACITY / 2; key < KEYS; key++) { /* a scan: each key once */
+        access_key(&cache, key);
+        access_key(&cache, (int)chance_below(&rng, CAPACITY / 2));
     }
     unsigned kept = 0;
     for (int key = 0; key < CAPACITY / 2; key++)
@@ -223,7 +223,7 @@ static unsigned popular_kept_through_a_scan(enum evict_policy policy)
     return kept;
 }
 
-static void lfu_keeps_what_is_popular_through_a_scan(void **state)
+static void lfu_keeps_popular_files_through_a_scan(void **state)
 {
     (void)state;
     unsigned lfu = popular_kept_through_a_scan(EVICT_LFU), lru = popular_kept_through_a_scan(EVICT_LRU);
@@ -232,15 +232,15 @@ static void lfu_keeps_what_is_popular_through_a_scan(void **state)
     assert_true(lfu > lru);
 }
 
-static void lfu_gives_up_in_the_end_what_was_popular_once(void **state)
+static void lfu_eventually_evicts_formerly_popular_files(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LFU);
     for (int round = 0; round < 50; round++)
         for (int key = 0; key < CAPACITY; key++)
-            use(&cache, key);
+            access_key(&cache, key);
     for (int i = 0; i < USES; i++)
-        use(&cache, CAPACITY + (int)chance_below(&chance, CAPACITY / 2));
+        access_key(&cache, CAPACITY + (int)chance_below(&rng, CAPACITY / 2));
     unsigned kept = 0;
     for (int key = 0; key < CAPACITY; key++)
         kept += cache.ids[key] != 0;
@@ -248,74 +248,74 @@ static void lfu_gives_up_in_the_end_what_was_popular_once(void **state)
     cache_free(&cache);
 }
 
-static void ttl_gives_up_what_expires_next_and_nothing_else(void **state)
+static void ttl_policy_evicts_only_expiring_files_earliest_first(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_TTL);
     for (int key = 0; key < 10; key++) {
-        use(&cache, key);
+        access_key(&cache, key);
         struct effect effect = {.kind = EFFECT_EXPIRE, .id = cache.ids[key], .expires_ns = 1000 - key};
         if (key % 2)
             assert_int_equal(tree_apply(cache.tree, &effect), 0);
     }
     for (int key = 9; key > 0; key -= 2)
-        assert_int_equal(give_up(&cache, EVICT_NORMAL), key);
-    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
+        assert_int_equal(evict_one(&cache, EVICT_NORMAL), key);
+    assert_int_equal(evict_one(&cache, EVICT_NORMAL), -1);
     cache_free(&cache);
 }
 
-static void only_files_go_and_none_that_is_to_be_kept(void **state)
+static void only_unlocked_regular_files_are_evicted(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LRU);
-    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
+    assert_int_equal(evict_one(&cache, EVICT_NORMAL), -1);
     create(cache.tree, bytes_of("dir"), S_IFDIR | 0755, (struct bytes){0});
     create(cache.tree, bytes_of("link"), S_IFLNK | 0777, bytes_of("target"));
     create(cache.tree, bytes_of("fifo"), S_IFIFO | 0644, (struct bytes){0});
     for (int key = 0; key < 100; key++)
-        use(&cache, key);
+        access_key(&cache, key);
     for (int i = 0; i < 50; i++)
-        assert_int_equal(give_up(&cache, EVICT_LOCKED) % 2, 1);
-    assert_int_equal(give_up(&cache, EVICT_LOCKED), -1);
+        assert_int_equal(evict_one(&cache, EVICT_LOCKED) % 2, 1);
+    assert_int_equal(evict_one(&cache, EVICT_LOCKED), -1);
     assert_int_equal(cache.tree->inode_count, 1 + 3 + 50);
     cache_free(&cache);
 }
 
-static void what_is_to_go_last_goes_when_nothing_else_is_left(void **state)
+static void evict_last_files_are_evicted_after_all_others(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_LRU);
-    for (int key = 99; key >= 0; key--) /* the even ones are no warmer than the others */
-        use(&cache, key);
+    for (int key = 99; key >= 0; key--) /* so that the even keys are not more recent than the odd ones */
+        access_key(&cache, key);
     for (int i = 0; i < 100; i++)
-        assert_int_equal(give_up(&cache, EVICT_LAST) % 2, i < 50);
+        assert_int_equal(evict_one(&cache, EVICT_LAST) % 2, i < 50);
     cache_free(&cache);
 }
 
-static void without_a_policy_nothing_goes(void **state)
+static void nothing_is_evicted_without_a_policy(void **state)
 {
     (void)state;
     struct cache cache = cache_new(EVICT_NONE);
-    use(&cache, 1);
-    assert_int_equal(give_up(&cache, EVICT_NORMAL), -1);
+    access_key(&cache, 1);
+    assert_int_equal(evict_one(&cache, EVICT_NORMAL), -1);
     assert_null(evict_policy_names[EVICT_TTL + 1]);
     cache_free(&cache);
 }
 
 int main(void)
 {
-    chance = chance_start("evict");
+    rng = chance_start("evict");
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(lru_hits_nearly_as_often_as_an_exact_one),
-        cmocka_unit_test(what_was_just_used_outlives_what_was_not),
-        cmocka_unit_test(a_long_run_of_hot_files_loses_none),
+        cmocka_unit_test(recently_used_files_outlive_idle_files),
+        cmocka_unit_test(long_run_of_hot_files_is_not_evicted),
         cmocka_unit_test(an_unused_file_stays_cold_through_any_number_of_reads),
-        cmocka_unit_test(lfu_keeps_what_is_popular_through_a_scan),
-        cmocka_unit_test(lfu_gives_up_in_the_end_what_was_popular_once),
-        cmocka_unit_test(ttl_gives_up_what_expires_next_and_nothing_else),
-        cmocka_unit_test(what_is_to_go_last_goes_when_nothing_else_is_left),
-        cmocka_unit_test(only_files_go_and_none_that_is_to_be_kept),
-        cmocka_unit_test(without_a_policy_nothing_goes),
+        cmocka_unit_test(lfu_keeps_popular_files_through_a_scan),
+        cmocka_unit_test(lfu_eventually_evicts_formerly_popular_files),
+        cmocka_unit_test(ttl_policy_evicts_only_expiring_files_earliest_first),
+        cmocka_unit_test(evict_last_files_are_evicted_after_all_others),
+        cmocka_unit_test(only_unlocked_regular_files_are_evicted),
+        cmocka_unit_test(nothing_is_evicted_without_a_policy),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests expiry against a plain array with one time for each node. */
+/* Tests the expiry index against a plain array with one deadline per inode. */
 #include "kvcore/base/error.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "kvcore/tree/tree.h"
@@ -13,7 +13,7 @@
 enum { FILES = 300 };
 
 struct expiring {
-    uint64_t id; /* 0: not there */
+    uint64_t id; /* 0 if absent */
     int64_t expires_ns;
 };
 
@@ -59,36 +59,36 @@ static void the_earliest_is_due_first_under_random_changes(void **state)
 {
     (void)state;
     static struct expiring files[FILES];
-    struct chance chance = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&chance), 0, 0, 0755, 0);
+    struct chance rng = chance_start(__func__);
+    struct tree *tree = tree_new(chance_next(&rng), 0, 0, 0755, 0);
     assert_non_null(tree);
     for (int i = 0; i < 20000; i++) {
-        int k = (int)chance_below(&chance, FILES);
+        int k = (int)chance_below(&rng, FILES);
         struct expiring *file = &files[k];
         if (!file->id) {
             *file = (struct expiring){create(tree, file_name(k)), INT64_MAX};
-        } else if (chance_below(&chance, 10) == 0) {
+        } else if (chance_below(&rng, 10) == 0) {
             assert_int_equal(unlink_file(tree, file_name(k), 0), 0);
             file->id = 0;
         } else {
-            file->expires_ns = chance_below(&chance, 4) ? (int64_t)chance_below(&chance, 500) - 50 : INT64_MAX;
+            file->expires_ns = chance_below(&rng, 4) ? (int64_t)chance_below(&rng, 500) - 50 : INT64_MAX;
             assert_int_equal(expire(tree, file->id, file->expires_ns), 0);
         }
-        assert_due_is(tree, files, (int64_t)chance_below(&chance, 500) - 50);
+        assert_due_is(tree, files, (int64_t)chance_below(&rng, 500) - 50);
         if (i % 200 == 0)
             tree_verify(tree);
     }
     tree_free(tree);
 }
 
-static void nodes_come_due_in_the_order_of_their_times(void **state)
+static void inodes_expire_in_deadline_order(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
     assert_non_null(tree);
     for (int i = 0; i < FILES; i++)
-        assert_int_equal(expire(tree, create(tree, file_name(i)), (int64_t)chance_below(&chance, 1000)), 0);
+        assert_int_equal(expire(tree, create(tree, file_name(i)), (int64_t)chance_below(&rng, 1000)), 0);
     int64_t last = 0;
     for (int left = FILES; left; left--) {
         uint64_t due = expiry_due(tree, 1000);
@@ -103,7 +103,7 @@ static void nodes_come_due_in_the_order_of_their_times(void **state)
     tree_free(tree);
 }
 
-static void a_time_is_due_when_it_is_reached(void **state)
+static void inode_is_due_exactly_at_its_deadline(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -119,21 +119,21 @@ static void a_time_is_due_when_it_is_reached(void **state)
     tree_free(tree);
 }
 
-static void an_expiry_changes_the_version_and_no_times(void **state)
+static void setting_expiry_changes_the_version_but_no_timestamps(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
     assert_non_null(tree);
     uint64_t id = create(tree, bytes_of("a"));
     assert_int_equal(expire(tree, id, 100), 0);
-    const struct inode *node = tree_find(tree, id);
-    assert_int_equal(node->version, 5);
-    assert_int_equal(node->mtime_ns, 0);
-    assert_int_equal(inode_ctime_ns(node), 0);
+    const struct inode *inode = tree_find(tree, id);
+    assert_int_equal(inode->version, 5);
+    assert_int_equal(inode->mtime_ns, 0);
+    assert_int_equal(inode_ctime_ns(inode), 0);
     tree_free(tree);
 }
 
-static void directories_and_what_is_not_there_do_not_expire(void **state)
+static void root_and_missing_inodes_cannot_expire(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -144,8 +144,8 @@ static void directories_and_what_is_not_there_do_not_expire(void **state)
     tree_free(tree);
 }
 
-/* It would stay due for ever: there is no name to take away. */
-static void a_node_without_a_name_does_not_expire(void **state)
+/* An unlinked inode would stay due forever, because it has no name to remove. */
+static void unlinked_inode_does_not_expire(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -161,7 +161,7 @@ static void a_node_without_a_name_does_not_expire(void **state)
     tree_free(tree);
 }
 
-static void a_node_that_moves_in_memory_keeps_its_expiry(void **state)
+static void reallocated_inode_keeps_its_expiry(void **state)
 {
     (void)state;
     static const char value[INLINE_BYTES_MAX];
@@ -177,7 +177,7 @@ static void a_node_that_moves_in_memory_keeps_its_expiry(void **state)
     assert_int_equal(tree_apply(tree, &rename), 0);
     assert_int_equal(expiry_due(tree, 10), id);
     rename.name = rename.to_name;
-    rename.to_name = bytes_of("b"); /* replaces the other, whose expiry goes */
+    rename.to_name = bytes_of("b"); /* replaces the other file and drops its expiry */
     assert_int_equal(tree_apply(tree, &rename), 0);
     assert_int_equal(expire(tree, id, INT64_MAX), 0);
     assert_int_equal(expiry_due(tree, INT64_MAX), 0);
@@ -185,7 +185,7 @@ static void a_node_that_moves_in_memory_keeps_its_expiry(void **state)
     tree_free(tree);
 }
 
-static void setting_fails_without_memory_and_taking_away_does_not(void **state)
+static void setting_expiry_needs_memory_but_clearing_does_not(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -211,13 +211,13 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_earliest_is_due_first_under_random_changes),
-        cmocka_unit_test(nodes_come_due_in_the_order_of_their_times),
-        cmocka_unit_test(a_time_is_due_when_it_is_reached),
-        cmocka_unit_test(an_expiry_changes_the_version_and_no_times),
-        cmocka_unit_test(directories_and_what_is_not_there_do_not_expire),
-        cmocka_unit_test(a_node_without_a_name_does_not_expire),
-        cmocka_unit_test(a_node_that_moves_in_memory_keeps_its_expiry),
-        cmocka_unit_test(setting_fails_without_memory_and_taking_away_does_not),
+        cmocka_unit_test(inodes_expire_in_deadline_order),
+        cmocka_unit_test(inode_is_due_exactly_at_its_deadline),
+        cmocka_unit_test(setting_expiry_changes_the_version_but_no_timestamps),
+        cmocka_unit_test(root_and_missing_inodes_cannot_expire),
+        cmocka_unit_test(unlinked_inode_does_not_expire),
+        cmocka_unit_test(reallocated_inode_keeps_its_expiry),
+        cmocka_unit_test(setting_expiry_needs_memory_but_clearing_does_not),
     };
     return cmocka_run_group_tests_name("expiry", tests, NULL, NULL);
 }

@@ -19,13 +19,13 @@ static void plain_keys_are_accepted(void **state)
         assert_int_equal(check(keys[i]), 0);
 }
 
-static void malformed_keys_are_refused_with_the_reason(void **state)
+static void malformed_keys_are_rejected_with_a_reason(void **state)
 {
     (void)state;
     static const struct {
         const char *key;
         size_t len;
-        const char *why;
+        const char *reason;
     } cases[] = {
         {"/", 1, "begins with '/'"},
         {"/a", 2, "begins with '/'"},
@@ -39,20 +39,20 @@ static void malformed_keys_are_refused_with_the_reason(void **state)
         {"a/\0", 3, "contains a NUL byte"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        const char *why = NULL;
-        assert_int_equal(key_check(bytes_make(cases[i].key, cases[i].len), &why), -EINVAL);
-        assert_string_equal(why, cases[i].why);
+        const char *reason = NULL;
+        assert_int_equal(key_check(bytes_make(cases[i].key, cases[i].len), &reason), -EINVAL);
+        assert_string_equal(reason, cases[i].reason);
         assert_int_equal(key_check(bytes_make(cases[i].key, cases[i].len), NULL), -EINVAL);
     }
 }
 
-static void the_reason_is_untouched_when_the_key_is_good(void **state)
+static void reason_is_untouched_for_a_valid_key(void **state)
 {
     (void)state;
-    const char *why = "untouched";
-    assert_int_equal(key_check(bytes_of("a/b"), &why), 0);
-    assert_int_equal(name_check(bytes_of("a"), &why), 0);
-    assert_string_equal(why, "untouched");
+    const char *reason = "untouched";
+    assert_int_equal(key_check(bytes_of("a/b"), &reason), 0);
+    assert_int_equal(name_check(bytes_of("a"), &reason), 0);
+    assert_string_equal(reason, "untouched");
 }
 
 static void a_name_is_one_component(void **state)
@@ -83,7 +83,7 @@ static void lengths_are_bounded_exactly(void **state)
     assert_int_equal(key_check(bytes_make(key, KEY_BYTES_MAX + 1), NULL), -ENAMETOOLONG);
 }
 
-static void components_come_in_order(void **state)
+static void components_are_returned_in_order(void **state)
 {
     (void)state;
     const char *expected[] = {"one", "2", "three"};
@@ -98,7 +98,7 @@ static void components_come_in_order(void **state)
 
 static unsigned slot(const char *key) { return key_slot(bytes_of(key)); }
 
-static void slots_are_those_of_redis(void **state)
+static void slots_match_redis(void **state)
 {
     (void)state;
     assert_int_equal(slot(""), 0);
@@ -129,7 +129,7 @@ static void hash_tags_follow_the_rule_of_redis(void **state)
     assert_int_equal(slot("a}b{foo}"), slot("foo"));
 }
 
-/* The definition of CRC-16/XMODEM, bit by bit. */
+/* Bitwise reference implementation of CRC-16/XMODEM. */
 static unsigned naive_slot(const char *data, size_t len)
 {
     unsigned crc = 0;
@@ -144,21 +144,21 @@ static unsigned naive_slot(const char *data, size_t len)
 static void slots_match_the_definition_for_random_names(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     for (int i = 0; i < 20000; i++) {
         char name[32];
-        size_t len = 1 + chance_below(&chance, sizeof name);
+        size_t len = 1 + chance_below(&rng, sizeof name);
         for (size_t at = 0; at < len; at++) {
             do {
-                name[at] = (char)chance_next(&chance);
+                name[at] = (char)chance_next(&rng);
             } while (name[at] == '{' || name[at] == '/');
         }
         assert_int_equal(key_slot(bytes_make(name, len)), naive_slot(name, len));
     }
 }
 
-/* Whether a key is good, from its parts: split at every '/', each part judged alone. */
-static bool naive_is_good(const char *key, size_t len)
+/* Reference validation: splits the key at every '/' and checks each component. */
+static bool naive_is_valid(const char *key, size_t len)
 {
     size_t start = 0;
     for (size_t i = 0; i <= len; i++) {
@@ -174,16 +174,16 @@ static bool naive_is_good(const char *key, size_t len)
     return true;
 }
 
-static void random_keys_are_judged_as_by_a_naive_check(void **state)
+static void validation_matches_a_naive_check_on_random_keys(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     for (int i = 0; i < 200000; i++) {
         char key[8];
-        size_t len = 1 + chance_below(&chance, sizeof key);
+        size_t len = 1 + chance_below(&rng, sizeof key);
         for (size_t at = 0; at < len; at++)
-            key[at] = "aab//..\0"[chance_below(&chance, 8)];
-        assert_int_equal(key_check(bytes_make(key, len), NULL), naive_is_good(key, len) ? 0 : -EINVAL);
+            key[at] = "aab//..\0"[chance_below(&rng, 8)];
+        assert_int_equal(key_check(bytes_make(key, len), NULL), naive_is_valid(key, len) ? 0 : -EINVAL);
     }
 }
 
@@ -191,16 +191,16 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(plain_keys_are_accepted),
-        cmocka_unit_test(malformed_keys_are_refused_with_the_reason),
-        cmocka_unit_test(the_reason_is_untouched_when_the_key_is_good),
+        cmocka_unit_test(malformed_keys_are_rejected_with_a_reason),
+        cmocka_unit_test(reason_is_untouched_for_a_valid_key),
         cmocka_unit_test(a_name_is_one_component),
         cmocka_unit_test(lengths_are_bounded_exactly),
-        cmocka_unit_test(components_come_in_order),
-        cmocka_unit_test(slots_are_those_of_redis),
+        cmocka_unit_test(components_are_returned_in_order),
+        cmocka_unit_test(slots_match_redis),
         cmocka_unit_test(only_the_first_component_chooses_the_slot),
         cmocka_unit_test(hash_tags_follow_the_rule_of_redis),
         cmocka_unit_test(slots_match_the_definition_for_random_names),
-        cmocka_unit_test(random_keys_are_judged_as_by_a_naive_check),
+        cmocka_unit_test(validation_matches_a_naive_check_on_random_keys),
     };
     return cmocka_run_group_tests_name("key", tests, NULL, NULL);
 }

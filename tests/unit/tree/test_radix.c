@@ -12,7 +12,7 @@
 
 enum { POOL = 1500 };
 
-/* The keys that a test may use, in order, and what each has now (NULL: absent). */
+/* A sorted pool of keys, and the current value of each (NULL if absent). */
 struct model {
     struct mem mem;
     struct radix radix;
@@ -27,29 +27,29 @@ static int compare_keys(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
-/* Runs, ids of slot and sequence, powers of two and what is next to them, and anything else. */
-static uint64_t chosen_key(struct chance *chance)
+/* Returns a key from a dense run, an inode id, a number near a power of two, or an arbitrary number. */
+static uint64_t random_key(struct chance *rng)
 {
-    switch (chance_below(chance, 5)) {
+    switch (chance_below(rng, 5)) {
     case 0:
-        return chance_below(chance, 300);
+        return chance_below(rng, 300);
     case 1:
-        return id_make((unsigned)chance_below(chance, 16384), chance_below(chance, 70));
+        return id_make((unsigned)chance_below(rng, 16384), chance_below(rng, 70));
     case 2:
-        return id_make(3, 4000 + chance_below(chance, 200));
+        return id_make(3, 4000 + chance_below(rng, 200));
     case 3:
-        return ((uint64_t)1 << chance_below(chance, 64)) - 1 + chance_below(chance, 3);
+        return ((uint64_t)1 << chance_below(rng, 64)) - 1 + chance_below(rng, 3);
     default:
-        return chance_next(chance) >> chance_below(chance, 64);
+        return chance_next(rng) >> chance_below(rng, 64);
     }
 }
 
-static void model_init(struct model *model, struct chance *chance)
+static void model_init(struct model *model, struct chance *rng)
 {
     *model = (struct model){0};
     model->keys[0] = UINT64_MAX;
     for (size_t i = 1; i < POOL; i++)
-        model->keys[i] = chosen_key(chance);
+        model->keys[i] = random_key(rng);
     qsort(model->keys, POOL, sizeof(uint64_t), compare_keys);
     for (size_t i = 0; i < POOL; i++) {
         if (i == 0 || model->keys[i] != model->keys[i - 1])
@@ -57,7 +57,7 @@ static void model_init(struct model *model, struct chance *chance)
     }
 }
 
-/* Every key is found or not, and the walk in order meets just those that are there. */
+/* Checks every lookup, and that iteration visits exactly the present keys in order. */
 static void expect_same(const struct model *model)
 {
     size_t present = 0;
@@ -92,9 +92,9 @@ static void expect_next(const struct model *model, uint64_t from)
         assert_int_equal(key, model->keys[i]);
 }
 
-static void *some_value(struct chance *chance) { return (void *)(uintptr_t)(chance_next(chance) | 1); }
+static void *random_value(struct chance *rng) { return (void *)(uintptr_t)(chance_next(rng) | 1); }
 
-static void an_empty_map_holds_nothing(void **state)
+static void empty_map_has_no_entries(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -112,21 +112,21 @@ static void an_empty_map_holds_nothing(void **state)
 static void behaves_as_a_sorted_list_under_random_operations(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     static struct model model;
-    model_init(&model, &chance);
+    model_init(&model, &rng);
     for (int step = 0; step < 300000; step++) {
-        size_t i = chance_below(&chance, model.count);
-        /* Waves, so that the map is nearly full and nearly empty in turn. */
-        bool removes = chance_below(&chance, 100) < (step / 20000 % 2 ? 80 : 20);
+        size_t i = chance_below(&rng, model.count);
+        /* Alternate between phases in which the map is nearly full and nearly empty. */
+        bool removes = chance_below(&rng, 100) < (step / 20000 % 2 ? 80 : 20);
         if (removes) {
             assert_ptr_equal(radix_remove(&model.radix, &model.mem, model.keys[i]), model.values[i]);
             model.values[i] = NULL;
         } else {
-            model.values[i] = some_value(&chance);
+            model.values[i] = random_value(&rng);
             assert_int_equal(radix_set(&model.radix, &model.mem, model.keys[i], model.values[i]), 0);
         }
-        expect_next(&model, step % 2 ? chosen_key(&chance) : model.keys[i]);
+        expect_next(&model, step % 2 ? random_key(&rng) : model.keys[i]);
         if (step % 2000 == 0)
             expect_same(&model);
     }
@@ -139,9 +139,9 @@ static void behaves_as_a_sorted_list_under_random_operations(void **state)
 static void close_frees_everything(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     static struct model model;
-    model_init(&model, &chance);
+    model_init(&model, &rng);
     for (size_t i = 0; i < model.count; i++)
         assert_int_equal(radix_set(&model.radix, &model.mem, model.keys[i], &model), 0);
     radix_close(&model.radix, &model.mem);
@@ -149,7 +149,7 @@ static void close_frees_everything(void **state)
     assert_null(radix_find(&model.radix, model.keys[0]));
 }
 
-static void a_full_branch_opens_and_fills_again_in_any_order(void **state)
+static void any_key_of_a_full_branch_can_be_removed_and_reinserted(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -158,11 +158,11 @@ static void a_full_branch_opens_and_fills_again_in_any_order(void **state)
     for (uint64_t key = 0; key < 64; key++)
         assert_int_equal(radix_set(&radix, &mem, key, &values[key]), 0);
     size_t full = mem.used;
-    for (uint64_t gone = 0; gone < 64; gone++) {
-        assert_ptr_equal(radix_remove(&radix, &mem, gone), &values[gone]);
+    for (uint64_t removed = 0; removed < 64; removed++) {
+        assert_ptr_equal(radix_remove(&radix, &mem, removed), &values[removed]);
         for (uint64_t key = 0; key < 64; key++)
-            assert_ptr_equal(radix_find(&radix, key), key == gone ? NULL : &values[key]);
-        assert_int_equal(radix_set(&radix, &mem, gone, &values[gone]), 0);
+            assert_ptr_equal(radix_find(&radix, key), key == removed ? NULL : &values[key]);
+        assert_int_equal(radix_set(&radix, &mem, removed, &values[removed]), 0);
         for (uint64_t key = 0; key < 64; key++)
             assert_ptr_equal(radix_find(&radix, key), &values[key]);
     }
@@ -170,16 +170,16 @@ static void a_full_branch_opens_and_fills_again_in_any_order(void **state)
     radix_close(&radix, &mem);
 }
 
-static void a_failed_allocation_leaves_the_map_as_it_was(void **state)
+static void failed_allocation_leaves_the_map_unchanged(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     static struct model model;
-    model_init(&model, &chance);
+    model_init(&model, &rng);
     size_t failures = 0;
     for (size_t step = 0; step < model.count; step++) {
-        size_t i = chance_below(&chance, model.count);
-        void *value = some_value(&chance);
+        size_t i = chance_below(&rng, model.count);
+        void *value = random_value(&rng);
         for (int64_t nth = 1;; nth++) {
             size_t used = model.mem.used;
             model.mem.fail_after = nth;
@@ -205,24 +205,24 @@ static void a_failed_allocation_leaves_the_map_as_it_was(void **state)
 static void replacing_and_removing_need_no_memory(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     static struct model model;
-    model_init(&model, &chance);
+    model_init(&model, &rng);
     for (size_t i = 0; i < model.count; i++)
         assert_int_equal(radix_set(&model.radix, &model.mem, model.keys[i], &model), 0);
     model.mem.fail_after = 1;
     for (size_t i = 0; i < model.count; i++) {
-        model.values[i] = some_value(&chance);
+        model.values[i] = random_value(&rng);
         assert_int_equal(radix_set(&model.radix, &model.mem, model.keys[i], model.values[i]), 0);
     }
     for (size_t left = model.count; left > 0; left--) {
-        size_t i = chance_below(&chance, model.count);
+        size_t i = chance_below(&rng, model.count);
         assert_ptr_equal(radix_remove(&model.radix, &model.mem, model.keys[i]), model.values[i]);
         model.values[i] = NULL;
         if (left % 100 == 0)
             expect_same(&model);
     }
-    /* What could not shrink can still grow. */
+    /* Branches that failed to shrink can still grow. */
     model.mem.fail_after = 0;
     for (size_t i = 0; i < model.count; i++) {
         model.values[i] = &model;
@@ -242,7 +242,7 @@ static void sequential_ids_cost_little_more_than_a_pointer(void **state)
     for (uint64_t id = 0; id < 100000; id++)
         assert_int_equal(radix_set(&radix, &mem, slot | id, &mem), 0);
     assert_true(mem.used < 100000 * 85 / 10);
-    /* Survivors far apart keep small branches, not pages. */
+    /* The sparse remaining keys occupy small branches, not full-size ones. */
     for (uint64_t id = 0; id < 100000; id++) {
         if (id % 1000)
             assert_ptr_equal(radix_remove(&radix, &mem, slot | id), &mem);
@@ -264,7 +264,7 @@ static void zero_digits_between_slot_and_sequence_take_no_branches(void **state)
     radix_close(&radix, &mem);
 }
 
-static void a_branch_that_has_no_choice_left_goes_away(void **state)
+static void branch_with_one_child_is_collapsed(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -286,14 +286,14 @@ static void a_branch_that_has_no_choice_left_goes_away(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(an_empty_map_holds_nothing),
+        cmocka_unit_test(empty_map_has_no_entries),
         cmocka_unit_test(behaves_as_a_sorted_list_under_random_operations),
         cmocka_unit_test(close_frees_everything),
-        cmocka_unit_test(a_full_branch_opens_and_fills_again_in_any_order),
-        cmocka_unit_test(a_failed_allocation_leaves_the_map_as_it_was),
+        cmocka_unit_test(any_key_of_a_full_branch_can_be_removed_and_reinserted),
+        cmocka_unit_test(failed_allocation_leaves_the_map_unchanged),
         cmocka_unit_test(replacing_and_removing_need_no_memory),
         cmocka_unit_test(sequential_ids_cost_little_more_than_a_pointer),
-        cmocka_unit_test(a_branch_that_has_no_choice_left_goes_away),
+        cmocka_unit_test(branch_with_one_child_is_collapsed),
         cmocka_unit_test(zero_digits_between_slot_and_sequence_take_no_branches),
     };
     return cmocka_run_group_tests_name("radix", tests, NULL, NULL);

@@ -14,7 +14,7 @@
 
 enum { FLAT_BYTES = 5 * CHUNK_BYTES, COPIES = 4, PAGE_BYTES = 4096 };
 
-/* The naive value: all its bytes, behind its size always zeros. */
+/* The reference model. Bytes beyond `size` are always zero. */
 struct flat {
     uint64_t size;
     unsigned char bytes[FLAT_BYTES];
@@ -41,7 +41,7 @@ static void flat_punch(struct flat *flat, uint64_t offset, uint64_t length)
         flat->bytes[at] = 0;
 }
 
-/* Reads by a few pieces at a time, so that a read goes on where the last one was cut short. */
+/* Reads only a few pieces per call, to exercise resuming a short read. */
 static void rope_read(const struct rope *rope, uint64_t offset, uint64_t length, unsigned char *to)
 {
     while (length > 0) {
@@ -62,7 +62,7 @@ static void rope_read(const struct rope *rope, uint64_t offset, uint64_t length,
     }
 }
 
-/* What is said to be stored is what the chunks have. */
+/* Checks that rope_stored_bytes equals the total capacity of the chunks. */
 static void assert_stored(const struct rope *rope)
 {
     const struct chunk *chunk;
@@ -92,7 +92,7 @@ static bool all_zero(const struct flat *flat, uint64_t from, uint64_t to)
     return true;
 }
 
-/* A range of one flat value to another, or within one, where the two do not overlap. */
+/* Copies a range between two flat values, or between non-overlapping ranges of one. */
 static void flat_copy(struct flat *flat, uint64_t offset, const struct flat *source, uint64_t from, uint64_t length)
 {
     memmove(flat->bytes + offset, source->bytes + from, length);
@@ -100,7 +100,7 @@ static void flat_copy(struct flat *flat, uint64_t offset, const struct flat *sou
         flat->size = offset + length;
 }
 
-/* Data and holes take turns and cover the value; holes are zeros. */
+/* Checks that data and holes alternate and cover the value, and that holes read as zeros. */
 static void assert_seek_covers(const struct rope *rope, const struct flat *flat)
 {
     uint64_t at = 0, data, hole;
@@ -115,7 +115,7 @@ static void assert_seek_covers(const struct rope *rope, const struct flat *flat)
         assert_true(hole == flat->size || hole % PAGE_BYTES == 0);
         for (at = hole; at < hole + 2 && at < flat->size; at++) {
             assert_int_equal(rope_seek(rope, at, true, &data), 0);
-            assert_int_equal(data, at); /* data begins with a chunk, and this is none's beginning, or a hole */
+            assert_int_equal(data, at); /* data starts only at a chunk boundary, so this offset is still in the hole */
         }
         at = hole;
     }
@@ -123,27 +123,27 @@ static void assert_seek_covers(const struct rope *rope, const struct flat *flat)
     assert_int_equal(rope_seek(rope, flat->size, true, &hole), -ENXIO);
 }
 
-static struct bytes noise(struct chance *chance, size_t len)
+static struct bytes random_data(struct chance *rng, size_t len)
 {
     static uint64_t bytes[FLAT_BYTES / sizeof(uint64_t) + 1];
     for (size_t i = 0; i <= len / sizeof(uint64_t); i++)
-        bytes[i] = chance_next(chance) | 0x0101010101010101; /* no zeros: a lost byte must show */
+        bytes[i] = chance_next(rng) | 0x0101010101010101; /* no zero bytes, so that a lost byte is detected */
     return bytes_make(bytes, len);
 }
 
-/* 0..FLAT_BYTES, often next to the end of a chunk. */
-static uint64_t some_offset(struct chance *chance)
+/* Returns an offset in [0, FLAT_BYTES], often near a chunk boundary. */
+static uint64_t random_offset(struct chance *rng)
 {
-    if (chance_below(chance, 2))
-        return chance_below(chance, FLAT_BYTES + 1);
-    uint64_t at = chance_below(chance, FLAT_BYTES / CHUNK_BYTES + 1) * CHUNK_BYTES + chance_below(chance, 9);
+    if (chance_below(rng, 2))
+        return chance_below(rng, FLAT_BYTES + 1);
+    uint64_t at = chance_below(rng, FLAT_BYTES / CHUNK_BYTES + 1) * CHUNK_BYTES + chance_below(rng, 9);
     return at < 4 ? 0 : at - 4 > FLAT_BYTES ? FLAT_BYTES : at - 4;
 }
 
-static uint64_t some_length(struct chance *chance, uint64_t offset)
+static uint64_t random_length(struct chance *rng, uint64_t offset)
 {
     static const uint64_t limits[] = {16, 4096, CHUNK_BYTES, FLAT_BYTES};
-    uint64_t length = chance_below(chance, limits[chance_below(chance, 4)] + 1);
+    uint64_t length = chance_below(rng, limits[chance_below(rng, 4)] + 1);
     return length > FLAT_BYTES - offset ? FLAT_BYTES - offset : length;
 }
 
@@ -151,22 +151,22 @@ enum change_kind { WRITE, PUNCH, TRUNCATE };
 
 struct change {
     enum change_kind kind;
-    uint64_t offset; /* of a truncate: the new size */
+    uint64_t offset; /* for a truncate, the new size */
     uint64_t length;
 };
 
-static struct change some_change(struct chance *chance)
+static struct change random_change(struct chance *rng)
 {
     static const enum change_kind kinds[] = {WRITE, WRITE, WRITE, PUNCH, PUNCH, TRUNCATE};
-    uint64_t offset = some_offset(chance);
-    return (struct change){kinds[chance_below(chance, 6)], offset, some_length(chance, offset)};
+    uint64_t offset = random_offset(rng);
+    return (struct change){kinds[chance_below(rng, 6)], offset, random_length(rng, offset)};
 }
 
-/* Changes the rope, and the model too if the rope took it. */
-static int change_both(const struct change *change, struct chance *chance, struct mem *mem, struct rope *rope,
+/* Applies the change to the rope and, if that succeeds, to the model. */
+static int change_both(const struct change *change, struct chance *rng, struct mem *mem, struct rope *rope,
                        struct flat *flat)
 {
-    struct bytes data = noise(chance, change->kind == WRITE ? change->length : 0);
+    struct bytes data = random_data(rng, change->kind == WRITE ? change->length : 0);
     int rc;
     switch (change->kind) {
     case WRITE:
@@ -191,12 +191,12 @@ static void equals_a_flat_array_under_random_changes(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0};
     for (int i = 0; i < 4000; i++) {
-        struct change change = some_change(&chance);
-        assert_int_equal(change_both(&change, &chance, &mem, &rope, &flat), 0);
+        struct change change = random_change(&rng);
+        assert_int_equal(change_both(&change, &rng, &mem, &rope, &flat), 0);
         assert_rope_is(&rope, &flat);
         if (i % 16 == 0)
             assert_seek_covers(&rope, &flat);
@@ -209,14 +209,14 @@ static void shared_copies_do_not_see_each_others_changes(void **state)
 {
     (void)state;
     static struct flat flats[COPIES];
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope ropes[COPIES] = {0};
     for (int i = 0; i < 2000; i++) {
-        size_t from = chance_below(&chance, COPIES), to = chance_below(&chance, COPIES);
-        struct change change = some_change(&chance);
-        if (chance_below(&chance, 4)) {
-            assert_int_equal(change_both(&change, &chance, &mem, &ropes[from], &flats[from]), 0);
+        size_t from = chance_below(&rng, COPIES), to = chance_below(&rng, COPIES);
+        struct change change = random_change(&rng);
+        if (chance_below(&rng, 4)) {
+            assert_int_equal(change_both(&change, &rng, &mem, &ropes[from], &flats[from]), 0);
         } else if (from != to) {
             rope_close(&ropes[to], &mem);
             assert_int_equal(rope_share(&ropes[from], &mem, &ropes[to]), 0);
@@ -230,16 +230,17 @@ static void shared_copies_do_not_see_each_others_changes(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-/* A range from one rope to another, or within one by way of a shared part. Copies in the models what was copied. */
-static int copy_both(struct chance *chance, struct mem *mem, struct rope *ropes, struct flat *flats)
+/* Copies a random range between two ropes, or within one through a shared part. On success, repeats the copy in the
+ * models. */
+static int copy_both(struct chance *rng, struct mem *mem, struct rope *ropes, struct flat *flats)
 {
-    size_t from = chance_below(chance, COPIES), to = chance_below(chance, COPIES);
-    uint64_t source = some_offset(chance), offset = some_offset(chance);
-    if (chance_below(chance, 2)) /* equally far into a chunk */
+    size_t from = chance_below(rng, COPIES), to = chance_below(rng, COPIES);
+    uint64_t source = random_offset(rng), offset = random_offset(rng);
+    if (chance_below(rng, 2)) /* same chunk alignment */
         offset = offset / CHUNK_BYTES * CHUNK_BYTES + source % CHUNK_BYTES;
     if (source > flats[from].size || offset > FLAT_BYTES)
         return 0;
-    uint64_t length = some_length(chance, offset), left = flats[from].size - source;
+    uint64_t length = random_length(rng, offset), left = flats[from].size - source;
     length = length < left ? length : left;
     if (from == to && source < offset + length && offset < source + length)
         return 0;
@@ -257,16 +258,16 @@ static void ranges_are_copied_from_rope_to_rope_and_within_one(void **state)
 {
     (void)state;
     static struct flat flats[COPIES];
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope ropes[COPIES] = {0};
     unsigned failed = 0;
     for (int i = 0; i < 4000; i++) {
-        size_t which = chance_below(&chance, COPIES);
-        struct change change = some_change(&chance);
-        mem.fail_after = (int64_t)chance_below(&chance, 12);
-        int rc = chance_below(&chance, 3) ? copy_both(&chance, &mem, ropes, flats)
-                                          : change_both(&change, &chance, &mem, &ropes[which], &flats[which]);
+        size_t which = chance_below(&rng, COPIES);
+        struct change change = random_change(&rng);
+        mem.fail_after = (int64_t)chance_below(&rng, 12);
+        int rc = chance_below(&rng, 3) ? copy_both(&rng, &mem, ropes, flats)
+                                       : change_both(&change, &rng, &mem, &ropes[which], &flats[which]);
         mem.fail_after = 0;
         assert_true(rc == 0 || rc == -ENOMEM);
         failed += rc < 0;
@@ -284,17 +285,17 @@ static void random_failing_allocations_leave_the_value_unchanged(void **state)
 {
     (void)state;
     static struct flat flats[2];
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope ropes[2] = {0};
     int failed = 0;
     for (int i = 0; i < 3000; i++) {
-        size_t which = chance_below(&chance, 2), other = 1 - which;
-        struct change change = some_change(&chance);
+        size_t which = chance_below(&rng, 2), other = 1 - which;
+        struct change change = random_change(&rng);
         int rc;
-        mem.fail_after = (int64_t)chance_below(&chance, 12);
-        if (chance_below(&chance, 4)) {
-            rc = change_both(&change, &chance, &mem, &ropes[which], &flats[which]);
+        mem.fail_after = (int64_t)chance_below(&rng, 12);
+        if (chance_below(&rng, 4)) {
+            rc = change_both(&change, &rng, &mem, &ropes[which], &flats[which]);
         } else {
             rope_close(&ropes[which], &mem);
             flat_truncate(&flats[which], 0);
@@ -315,52 +316,53 @@ static void random_failing_allocations_leave_the_value_unchanged(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-/* What the changes below start from: a value, shared or not, that has a hole. */
-struct before {
+/* The starting value for the tests below, optionally shared and with a hole. */
+struct initial_value {
     uint64_t size;
     uint64_t punched_from, punched_to;
     bool shared;
 };
 
-static void make_before(const struct before *before, struct chance *chance, struct mem *mem, struct rope *rope,
-                        struct rope *copy, struct flat *flat)
+static void make_initial_value(const struct initial_value *initial, struct chance *rng, struct mem *mem,
+                               struct rope *rope, struct rope *copy, struct flat *flat)
 {
-    struct bytes data = noise(chance, before->size);
+    struct bytes data = random_data(rng, initial->size);
     flat_truncate(flat, 0);
     flat_write(flat, 0, data);
-    flat_punch(flat, before->punched_from, before->punched_to - before->punched_from);
+    flat_punch(flat, initial->punched_from, initial->punched_to - initial->punched_from);
     assert_int_equal(rope_write(rope, mem, 0, data), 0);
-    assert_int_equal(rope_punch(rope, mem, before->punched_from, before->punched_to - before->punched_from), 0);
-    if (before->shared)
+    assert_int_equal(rope_punch(rope, mem, initial->punched_from, initial->punched_to - initial->punched_from), 0);
+    if (initial->shared)
         assert_int_equal(rope_share(rope, mem, copy), 0);
 }
 
 static uint64_t first_hole(const struct rope *rope)
 {
-    uint64_t hole = UINT64_MAX; /* what an empty value leaves it at */
+    uint64_t hole = UINT64_MAX; /* unchanged if the value is empty */
     rope_seek(rope, 0, true, &hole);
     return hole;
 }
 
-/* True when the change goes through although its `nth` allocation fails: it has fewer, or could do without. */
-static bool survives(const struct before *before, const struct change *change, int nth, struct chance *chance)
+/* Makes the `nth` allocation fail. Returns whether the change still succeeds, because it allocates less often or
+ * tolerates the failure. */
+static bool survives(const struct initial_value *initial, const struct change *change, int nth, struct chance *rng)
 {
     static struct flat flat, flat_copy;
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
-    make_before(before, chance, &mem, &rope, &copy, &flat);
+    make_initial_value(initial, rng, &mem, &rope, &copy, &flat);
     flat_copy = flat;
     uint64_t hole = first_hole(&rope);
 
     mem.fail_after = nth;
-    int rc = change_both(change, chance, &mem, &rope, &flat);
+    int rc = change_both(change, rng, &mem, &rope, &flat);
     mem.fail_after = 0;
     assert_true(rc == 0 || rc == -ENOMEM);
     assert_rope_is(&rope, &flat);
     assert_seek_covers(&rope, &flat);
     if (rc < 0)
         assert_int_equal(first_hole(&rope), hole);
-    if (before->shared)
+    if (initial->shared)
         assert_rope_is(&copy, &flat_copy);
     rope_close(&rope, &mem);
     rope_close(&copy, &mem);
@@ -371,7 +373,7 @@ static bool survives(const struct before *before, const struct change *change, i
 static void every_failing_allocation_leaves_the_value_unchanged(void **state)
 {
     (void)state;
-    static const struct before befores[] = {
+    static const struct initial_value initial_values[] = {
         {.size = 0},
         {.size = 300, .shared = true},
         {.size = 60000},
@@ -385,12 +387,12 @@ static void every_failing_allocation_leaves_the_value_unchanged(void **state)
         {TRUNCATE, FLAT_BYTES, 0},
         {TRUNCATE, 700, 0},
     };
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     int most = 0;
-    for (size_t b = 0; b < sizeof befores / sizeof befores[0]; b++) {
+    for (size_t b = 0; b < sizeof initial_values / sizeof initial_values[0]; b++) {
         for (size_t c = 0; c < sizeof changes / sizeof changes[0]; c++) {
             int nth = 1;
-            while (!survives(&befores[b], &changes[c], nth, &chance))
+            while (!survives(&initial_values[b], &changes[c], nth, &rng))
                 nth++;
             most = nth > most ? nth : most;
         }
@@ -398,15 +400,15 @@ static void every_failing_allocation_leaves_the_value_unchanged(void **state)
     assert_true(most > 2 * FLAT_BYTES / CHUNK_BYTES);
 }
 
-static void every_failing_allocation_of_a_share_gives_no_copy(void **state)
+static void failed_share_leaves_no_copy(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
-    static const struct before before = {.size = FLAT_BYTES};
-    make_before(&before, &chance, &mem, &rope, &copy, &flat);
+    static const struct initial_value initial = {.size = FLAT_BYTES};
+    make_initial_value(&initial, &rng, &mem, &rope, &copy, &flat);
     size_t used = mem.used;
     int nth = 0, rc;
     do {
@@ -426,18 +428,18 @@ static void every_failing_allocation_of_a_share_gives_no_copy(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-static void bytes_cut_off_never_come_back(void **state)
+static void truncated_bytes_never_reappear(void **state)
 {
     (void)state;
     static const uint64_t sizes[] = {5000, CHUNK_BYTES, 3 * CHUNK_BYTES + 77};
     static struct flat flat;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     for (size_t i = 0; i < 3; i++) {
         struct rope rope = {0}, copy = {0};
-        struct before before = {.size = sizes[i]};
-        make_before(&before, &chance, &mem, &rope, &copy, &flat);
-        uint64_t cut = sizes[i] - 1000; /* little enough that the chunk stays where it is */
+        struct initial_value initial = {.size = sizes[i]};
+        make_initial_value(&initial, &rng, &mem, &rope, &copy, &flat);
+        uint64_t cut = sizes[i] - 1000; /* small enough that the chunk is not reallocated */
         assert_int_equal(rope_truncate(&rope, &mem, cut), 0);
         flat_truncate(&flat, cut);
         assert_int_equal(rope_truncate(&rope, &mem, sizes[i]), 0);
@@ -457,13 +459,13 @@ static void a_write_into_a_hole_gives_zeros_around_it(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0};
     flat_truncate(&flat, 4 * CHUNK_BYTES);
     assert_int_equal(rope_truncate(&rope, &mem, 4 * CHUNK_BYTES), 0);
     assert_int_equal(mem.used, 0);
-    struct bytes data = noise(&chance, 4096);
+    struct bytes data = random_data(&rng, 4096);
     assert_int_equal(rope_write(&rope, &mem, 2 * CHUNK_BYTES + 8192, data), 0);
     flat_write(&flat, 2 * CHUNK_BYTES + 8192, data);
     assert_rope_is(&rope, &flat);
@@ -485,11 +487,11 @@ static void seek_finds_the_hole_between_data(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
-    static const struct before before = {4 * CHUNK_BYTES - 7, CHUNK_BYTES - 5, 2 * CHUNK_BYTES + 5, false};
-    make_before(&before, &chance, &mem, &rope, &copy, &flat);
+    static const struct initial_value initial = {4 * CHUNK_BYTES - 7, CHUNK_BYTES - 5, 2 * CHUNK_BYTES + 5, false};
+    make_initial_value(&initial, &rng, &mem, &rope, &copy, &flat);
     uint64_t at;
     assert_int_equal(rope_seek(&rope, 1, true, &at), 0);
     assert_int_equal(at, CHUNK_BYTES); /* the last page has data before its five zeros */
@@ -498,12 +500,12 @@ static void seek_finds_the_hole_between_data(void **state)
     assert_int_equal(rope_seek(&rope, at, false, &at), 0);
     assert_int_equal(at, 2 * CHUNK_BYTES);
     assert_int_equal(rope_seek(&rope, at, true, &at), 0);
-    assert_int_equal(at, 4 * CHUNK_BYTES - 7); /* the end is a hole */
+    assert_int_equal(at, 4 * CHUNK_BYTES - 7); /* the end of the value counts as a hole */
     rope_close(&rope, &mem);
     assert_int_equal(mem.used, 0);
 }
 
-static void nothing_written_grows_nothing(void **state)
+static void empty_write_does_not_extend_the_value(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -521,11 +523,11 @@ int main(void)
         cmocka_unit_test(ranges_are_copied_from_rope_to_rope_and_within_one),
         cmocka_unit_test(random_failing_allocations_leave_the_value_unchanged),
         cmocka_unit_test(every_failing_allocation_leaves_the_value_unchanged),
-        cmocka_unit_test(every_failing_allocation_of_a_share_gives_no_copy),
-        cmocka_unit_test(bytes_cut_off_never_come_back),
+        cmocka_unit_test(failed_share_leaves_no_copy),
+        cmocka_unit_test(truncated_bytes_never_reappear),
         cmocka_unit_test(a_write_into_a_hole_gives_zeros_around_it),
         cmocka_unit_test(seek_finds_the_hole_between_data),
-        cmocka_unit_test(nothing_written_grows_nothing),
+        cmocka_unit_test(empty_write_does_not_extend_the_value),
     };
     return cmocka_run_group_tests_name("rope", tests, NULL, NULL);
 }

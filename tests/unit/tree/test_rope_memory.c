@@ -1,5 +1,4 @@
-/* Tests how much memory values take, which their bytes do not show. Allocations are counted by requesting a failure
- * that never happens. */
+/* Tests the memory use of ropes. Allocations are counted with a failure countdown that never reaches zero. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/rope.h"
@@ -12,7 +11,7 @@
 
 enum { LONG_BYTES = 5 * CHUNK_BYTES, MANY = INT32_MAX };
 
-static void the_largest_value_may_be_all_hole_but_a_byte(void **state)
+static void largest_value_can_be_sparse(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -40,7 +39,7 @@ static void the_largest_value_may_be_all_hole_but_a_byte(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-/* The allocations that `appends` appends of `len` bytes take. */
+/* Appends `len` bytes `appends` times, and returns the number of allocations. */
 static int64_t allocations_of_appends(struct rope *rope, struct mem *mem, size_t len, size_t appends)
 {
     static char bytes[LONG_BYTES];
@@ -60,7 +59,8 @@ static void values_set_once_waste_no_memory(void **state)
     for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
         struct rope rope = {0};
         size_t chunks = sizes[i] / CHUNK_BYTES + 1;
-        /* each chunk and its bytes; the map's few branches; the allocator rounds up by less than an eighth here */
+        /* Allow two allocations per chunk and a few radix branches. The allocator rounds these sizes up by less than an
+         * eighth. */
         assert_in_range(allocations_of_appends(&rope, &mem, sizes[i], 1), 1, 2 * chunks + 8);
         assert_in_range(mem.used, sizes[i], sizes[i] + sizes[i] / 8 + 64 * chunks + (chunks > 1 ? 1024 : 0));
         assert_int_equal(rope_stored_bytes(&rope), sizes[i]);
@@ -91,7 +91,7 @@ static void appends_to_a_long_value_move_a_chunk_once_at_most(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-static void a_value_that_shrinks_gives_memory_back(void **state)
+static void shrinking_value_frees_memory(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -127,21 +127,22 @@ static void a_copy_takes_no_memory_until_it_changes(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-static void a_range_at_equal_places_in_chunks_is_copied_without_its_bytes(void **state)
+static void copy_with_equal_alignment_shares_chunks(void **state)
 {
     (void)state;
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
     allocations_of_appends(&rope, &mem, LONG_BYTES - 100, 1);
     size_t used = mem.used;
-    assert_int_equal(rope_copy(&copy, &mem, 0, &rope, 0, LONG_BYTES - 100), 0); /* also the last chunk, a shorter one */
+    /* also shares the shorter last chunk */
+    assert_int_equal(rope_copy(&copy, &mem, 0, &rope, 0, LONG_BYTES - 100), 0);
     assert_in_range(mem.used - used, 0, 1024);
     assert_int_equal(rope_stored_bytes(&copy), rope_stored_bytes(&rope));
     rope_close(&copy, &mem);
 
     used = mem.used;
     assert_int_equal(rope_copy(&copy, &mem, 9 * CHUNK_BYTES + 5, &rope, 5, 3 * CHUNK_BYTES), 0);
-    assert_in_range(mem.used - used, CHUNK_BYTES, CHUNK_BYTES + 2048); /* the two ends: together one chunk */
+    assert_in_range(mem.used - used, CHUNK_BYTES, CHUNK_BYTES + 2048); /* the two partial ends add up to one chunk */
     rope_close(&copy, &mem);
 
     used = mem.used;
@@ -152,7 +153,7 @@ static void a_range_at_equal_places_in_chunks_is_copied_without_its_bytes(void *
     assert_int_equal(mem.used, 0);
 }
 
-static void a_hole_that_is_copied_stays_one_and_frees_what_was_there(void **state)
+static void copied_hole_stays_sparse_and_frees_overwritten_data(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -173,14 +174,14 @@ static void a_hole_that_is_copied_stays_one_and_frees_what_was_there(void **stat
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_largest_value_may_be_all_hole_but_a_byte),
+        cmocka_unit_test(largest_value_can_be_sparse),
         cmocka_unit_test(values_set_once_waste_no_memory),
         cmocka_unit_test(appends_to_a_block_are_amortised),
         cmocka_unit_test(appends_to_a_long_value_move_a_chunk_once_at_most),
-        cmocka_unit_test(a_value_that_shrinks_gives_memory_back),
+        cmocka_unit_test(shrinking_value_frees_memory),
         cmocka_unit_test(a_copy_takes_no_memory_until_it_changes),
-        cmocka_unit_test(a_range_at_equal_places_in_chunks_is_copied_without_its_bytes),
-        cmocka_unit_test(a_hole_that_is_copied_stays_one_and_frees_what_was_there),
+        cmocka_unit_test(copy_with_equal_alignment_shares_chunks),
+        cmocka_unit_test(copied_hole_stays_sparse_and_frees_overwritten_data),
     };
     return cmocka_run_group_tests_name("rope_memory", tests, NULL, NULL);
 }

@@ -11,8 +11,8 @@
 
 enum { KINDS = EFFECT_DETACH + 1, CODES = 200 };
 
-/* Or the random effects are not worth much. */
-static void assert_all_was_tried(const unsigned done[KINDS], const bool seen[CODES])
+/* Checks that the random effects covered every kind of effect and every expected error. */
+static void assert_coverage(const unsigned done[KINDS], const bool seen[CODES])
 {
     static const int codes[] = {ENOENT, EEXIST, ENOTDIR, EISDIR, ENOTEMPTY, EINVAL, EPERM, EFBIG, ENODATA};
     for (unsigned kind = EFFECT_CREATE; kind < KINDS; kind++)
@@ -24,29 +24,29 @@ static void assert_all_was_tried(const unsigned done[KINDS], const bool seen[COD
 static void equals_a_naive_model_under_random_effects(void **state)
 {
     (void)state;
-    enum { EFFECTS = 20000, EFFECTS_A_LOOK = 50 };
-    const struct model_taste taste = {.names_max = 200, .long_ones = 20};
+    enum { EFFECTS = 20000, EFFECTS_PER_CHECK = 50 };
+    const struct model_taste params = {.names_max = 200, .long_ones = 20};
     static struct model model;
     unsigned done[KINDS] = {0};
     bool seen[CODES] = {0};
-    struct chance chance = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
+    struct chance rng = chance_start(__func__);
+    struct tree *tree = tree_new(chance_next(&rng), 10, 20, 0755, 1000);
     assert_non_null(tree);
-    tree_set_base_sequence(tree, chance_below(&chance, 1ull << 39));
+    tree_set_base_sequence(tree, chance_below(&rng, 1ull << 39));
     model_init(&model, tree);
     for (unsigned i = 1; i <= EFFECTS; i++) {
         struct effect effect;
-        model_random_effect(&model, tree, &chance, &taste, &effect);
-        if (chance_below(&chance, 2))
+        model_random_effect(&model, tree, &rng, &params, &effect);
+        if (chance_below(&rng, 2))
             effect.cached_inode = tree_find(tree, effect.id);
         int rc = tree_apply(tree, &effect);
         model_follow(&model, tree, &effect, rc);
         done[effect.kind] += rc == 0;
         seen[-rc] = true;
-        if (i % EFFECTS_A_LOOK == 0)
+        if (i % EFFECTS_PER_CHECK == 0)
             model_expect_equal(&model, tree);
     }
-    assert_all_was_tried(done, seen);
+    assert_coverage(done, seen);
     model_close(&model);
     tree_free(tree);
 }
@@ -54,22 +54,22 @@ static void equals_a_naive_model_under_random_effects(void **state)
 static void a_tree_that_was_loaded_in_bulk_equals_the_model(void **state)
 {
     (void)state;
-    enum { ROUNDS = 60, EFFECTS_A_ROUND = 150 };
-    const struct model_taste taste = {.names_max = 300, .long_ones = 40};
+    enum { ROUNDS = 60, EFFECTS_PER_ROUND = 150 };
+    const struct model_taste params = {.names_max = 300, .long_ones = 40};
     static struct model model;
-    struct chance chance = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
+    struct chance rng = chance_start(__func__);
+    struct tree *tree = tree_new(chance_next(&rng), 10, 20, 0755, 1000);
     assert_non_null(tree);
     model_init(&model, tree);
-    for (unsigned i = 0; i < ROUNDS * EFFECTS_A_ROUND; i++) {
+    for (unsigned i = 0; i < ROUNDS * EFFECTS_PER_ROUND; i++) {
         struct effect effect;
-        if (i % EFFECTS_A_ROUND == 0)
+        if (i % EFFECTS_PER_ROUND == 0)
             assert_int_equal(tree_bulk_begin(tree), 0);
-        model_random_effect(&model, tree, &chance, &taste, &effect);
+        model_random_effect(&model, tree, &rng, &params, &effect);
         model_follow(&model, tree, &effect, tree_apply(tree, &effect));
-        if (i % EFFECTS_A_ROUND < EFFECTS_A_ROUND - 1)
+        if (i % EFFECTS_PER_ROUND < EFFECTS_PER_ROUND - 1)
             continue;
-        for (int64_t nth = 1 + (int64_t)chance_below(&chance, 5);; nth++) {
+        for (int64_t nth = 1 + (int64_t)chance_below(&rng, 5);; nth++) {
             tree->mem.fail_after = nth;
             int rc = tree_bulk_end(tree);
             tree->mem.fail_after = 0;
@@ -84,7 +84,7 @@ static void a_tree_that_was_loaded_in_bulk_equals_the_model(void **state)
     tree_free(tree);
 }
 
-static void links_are_bounded(void **state)
+static void link_count_is_bounded(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -95,7 +95,7 @@ static void links_are_bounded(void **state)
     struct effect link = {.kind = EFFECT_LINK, .id = effect.id, .dir = ROOT_ID, .name = bytes_of("b")};
     assert_int_equal(tree_apply(tree, &link), 0);
 
-    inode_ext(link.ret_inode)->nlink = LINKS_MAX; /* nobody has so many in memory */
+    inode_ext(link.ret_inode)->nlink = LINKS_MAX; /* faked, because that many links would not fit in memory */
     link.name = bytes_of("c");
     assert_int_equal(tree_apply(tree, &link), -EMLINK);
     inode_ext(tree_find(tree, link.id))->nlink = 2;
@@ -108,7 +108,7 @@ static void links_are_bounded(void **state)
     tree_free(tree);
 }
 
-static void an_effect_of_unknown_kind_is_refused(void **state)
+static void effect_of_unknown_kind_is_rejected(void **state)
 {
     (void)state;
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -126,8 +126,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(equals_a_naive_model_under_random_effects),
         cmocka_unit_test(a_tree_that_was_loaded_in_bulk_equals_the_model),
-        cmocka_unit_test(links_are_bounded),
-        cmocka_unit_test(an_effect_of_unknown_kind_is_refused),
+        cmocka_unit_test(link_count_is_bounded),
+        cmocka_unit_test(effect_of_unknown_kind_is_rejected),
     };
     return cmocka_run_group_tests_name("tree", tests, NULL, NULL);
 }

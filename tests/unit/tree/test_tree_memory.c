@@ -1,4 +1,4 @@
-/* Tests the tree when memory runs out, and how much memory a key takes. */
+/* Tests the tree under allocation failure, and the memory used per key. */
 #include "kvcore/base/error.h"
 #include "kvcore/tree/mutate/apply.h"
 #include "tests/support/tree_model.h"
@@ -11,7 +11,7 @@
 
 enum { KINDS = EFFECT_DETACH + 1 };
 
-/* Deletes work when nothing else does, or nobody could make room. */
+/* Deletes must succeed without allocating, or a full store could never free memory. */
 static bool needs_no_memory(const struct effect *effect)
 {
     return effect->kind == EFFECT_RMDIR || effect->kind == EFFECT_DETACH || effect->kind == EFFECT_RELEASE ||
@@ -19,7 +19,7 @@ static bool needs_no_memory(const struct effect *effect)
            (effect->kind == EFFECT_EXPIRE && effect->expires_ns == INT64_MAX);
 }
 
-/* The Nth allocation fails, and all after it. */
+/* Applies the effect with the nth and all later allocations failing. */
 static int apply_failing(const struct model *model, struct tree *tree, struct effect *effect, int64_t nth)
 {
     tree->mem.fail_after = nth;
@@ -34,52 +34,52 @@ static int apply_failing(const struct model *model, struct tree *tree, struct ef
     return rc;
 }
 
-/* One allocation after the other fails. What an earlier try has prepared a later one finds done, so some effects are
- * tried in another order first. */
-static int apply_failing_everywhere(const struct model *model, struct tree *tree, struct chance *chance,
+/* Fails each allocation in turn. A retry reuses the allocations of earlier attempts, so some effects first get a few
+ * failures at random positions. */
+static int apply_failing_everywhere(const struct model *model, struct tree *tree, struct chance *rng,
                                     struct effect *effect, unsigned *failed)
 {
     int rc = -ENOMEM;
-    for (unsigned i = (unsigned)chance_below(chance, 3); rc == -ENOMEM && i; i--, ++*failed)
-        rc = apply_failing(model, tree, effect, 1 + (int64_t)chance_below(chance, 8));
+    for (unsigned i = (unsigned)chance_below(rng, 3); rc == -ENOMEM && i; i--, ++*failed)
+        rc = apply_failing(model, tree, effect, 1 + (int64_t)chance_below(rng, 8));
     for (int64_t nth = 1; rc == -ENOMEM; nth++, ++*failed)
         rc = apply_failing(model, tree, effect, nth);
-    --*failed; /* the last try did not */
+    --*failed; /* the last attempt did not fail */
     return rc;
 }
 
 static void every_failing_allocation_leaves_the_tree_unchanged(void **state)
 {
     (void)state;
-    const struct model_taste taste = {.names_max = 40, .long_ones = 20};
+    const struct model_taste params = {.names_max = 40, .long_ones = 20};
     static struct model model;
     unsigned failed[KINDS] = {0};
-    struct chance chance = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&chance), 0, 0, 0755, 0);
+    struct chance rng = chance_start(__func__);
+    struct tree *tree = tree_new(chance_next(&rng), 0, 0, 0755, 0);
     assert_non_null(tree);
     model_init(&model, tree);
     for (int i = 0; i < 10000; i++) {
         struct effect effect;
-        model_random_effect(&model, tree, &chance, &taste, &effect);
-        int rc = apply_failing_everywhere(&model, tree, &chance, &effect, &failed[effect.kind]);
+        model_random_effect(&model, tree, &rng, &params, &effect);
+        int rc = apply_failing_everywhere(&model, tree, &rng, &effect, &failed[effect.kind]);
         model_follow(&model, tree, &effect, rc);
     }
     model_expect_equal(&model, tree);
-    /* Those that allocate nothing, or so seldom that the tests below have to see to it. */
-    const unsigned seldom = 1u << EFFECT_RMDIR | 1u << EFFECT_RELEASE | 1u << EFFECT_REMOVE_XATTR |
-                            1u << EFFECT_EXPIRE | 1u << EFFECT_PUNCH | 1u << EFFECT_DETACH;
+    /* These effects allocate never or rarely; the tests below cover the rare cases. */
+    const unsigned rare = 1u << EFFECT_RMDIR | 1u << EFFECT_RELEASE | 1u << EFFECT_REMOVE_XATTR | 1u << EFFECT_EXPIRE |
+                          1u << EFFECT_PUNCH | 1u << EFFECT_DETACH;
     for (unsigned kind = EFFECT_CREATE; kind < KINDS; kind++)
-        if (!failed[kind] && !(seldom & 1u << kind))
+        if (!failed[kind] && !(rare & 1u << kind))
             fail_msg("no allocation of effect %u was made to fail", kind);
     model_close(&model);
     tree_free(tree);
 }
 
-/* A small tree of nodes as plain as can be, and its model. */
+/* A small tree of simple inodes, and its model. */
 struct pair {
     struct tree *tree;
     struct model model;
-    uint64_t dir, sub, plain, other, inside, long_one, sharing, doomed;
+    uint64_t dir, sub, plain, other, inside, long_file, sharing, empty_dir;
 };
 
 static char noise[3 * CHUNK_BYTES];
@@ -103,12 +103,12 @@ static void pair_init(struct pair *pair)
     pair->plain = add(pair, ROOT_ID, "plain", S_IFREG | 0644, 100);
     pair->other = add(pair, ROOT_ID, "other", S_IFREG | 0644, INLINE_BYTES_MAX);
     pair->inside = add(pair, pair->dir, "inside", S_IFREG | 0644, 0);
-    pair->long_one = add(pair, ROOT_ID, "long", S_IFREG | 0644, CHUNK_BYTES);
+    pair->long_file = add(pair, ROOT_ID, "long", S_IFREG | 0644, CHUNK_BYTES);
     pair->sharing = add(pair, ROOT_ID, "sharing", S_IFREG | 0644, 0);
-    struct effect copy = {.kind = EFFECT_COPY, .id = pair->sharing, .source = pair->long_one, .length = CHUNK_BYTES};
+    struct effect copy = {.kind = EFFECT_COPY, .id = pair->sharing, .source = pair->long_file, .length = CHUNK_BYTES};
     model_follow(&pair->model, pair->tree, &copy, tree_apply(pair->tree, &copy));
-    pair->doomed = add(pair, ROOT_ID, "doomed", S_IFDIR | 0755, 0);
-    for (int i = 0; i < 50; i++) { /* so that an index is full now and then */
+    pair->empty_dir = add(pair, ROOT_ID, "doomed", S_IFDIR | 0755, 0);
+    for (int i = 0; i < 50; i++) { /* so that some inserts hit a full index */
         char name[16];
         snprintf(name, sizeof name, "more%d", i);
         add(pair, pair->dir, name, S_IFREG | 0644, 1);
@@ -121,7 +121,8 @@ static void pair_close(struct pair *pair)
     tree_free(pair->tree);
 }
 
-/* From a fresh tree for every N, so that nothing has been prepared by the failures before. */
+/* Fails the Nth allocation for every N, each time on a fresh tree, so that no allocation of an earlier attempt is
+ * reused. */
 static void fail_every_allocation_of(struct effect effect)
 {
     int64_t nth = 0;
@@ -137,7 +138,7 @@ static void fail_every_allocation_of(struct effect effect)
         model_expect_equal(&pair.model, pair.tree);
         pair_close(&pair);
     }
-    assert_true(nth > 1); /* at least one failed */
+    assert_true(nth > 1); /* at least one attempt failed */
 }
 
 static struct effect on_name(enum effect_kind kind, uint64_t dir, const char *name)
@@ -145,7 +146,7 @@ static struct effect on_name(enum effect_kind kind, uint64_t dir, const char *na
     return (struct effect){.kind = kind, .dir = dir, .name = bytes_of(name), .version = 2, .time_ns = 3};
 }
 
-static void creations_leave_nothing_behind_wherever_they_fail(void **state)
+static void create_is_atomic_under_allocation_failure(void **state)
 {
     (void)state;
     static const struct {
@@ -166,7 +167,7 @@ static void creations_leave_nothing_behind_wherever_they_fail(void **state)
     pair_close(&pair);
 }
 
-static void changes_of_names_change_nothing_wherever_they_fail(void **state)
+static void namespace_changes_are_atomic_under_allocation_failure(void **state)
 {
     (void)state;
     struct pair pair;
@@ -198,7 +199,7 @@ static void changes_of_names_change_nothing_wherever_they_fail(void **state)
     pair_close(&pair);
 }
 
-static void changes_of_nodes_change_nothing_wherever_they_fail(void **state)
+static void inode_changes_are_atomic_under_allocation_failure(void **state)
 {
     (void)state;
     struct pair pair;
@@ -211,16 +212,16 @@ static void changes_of_nodes_change_nothing_wherever_they_fail(void **state)
         {EFFECT_SET, pair.plain, 0, INLINE_BYTES_MAX},
         {EFFECT_SET, pair.plain, 0, INLINE_BYTES_MAX + 1},
         {EFFECT_SET, pair.plain, 0, CHUNK_BYTES + 1},
-        {EFFECT_SET, pair.long_one, 0, INLINE_BYTES_MAX},
-        {EFFECT_SET, pair.long_one, 0, sizeof noise},
+        {EFFECT_SET, pair.long_file, 0, INLINE_BYTES_MAX},
+        {EFFECT_SET, pair.long_file, 0, sizeof noise},
         {EFFECT_WRITE, pair.plain, 90, 150},
         {EFFECT_WRITE, pair.plain, 90, 1000},
         {EFFECT_WRITE, pair.plain, CHUNK_BYTES + 1, 1},
-        {EFFECT_WRITE, pair.long_one, CHUNK_BYTES - 1, 2},
+        {EFFECT_WRITE, pair.long_file, CHUNK_BYTES - 1, 2},
         {EFFECT_TRUNCATE, pair.inside, INLINE_BYTES_MAX, 0},
         {EFFECT_TRUNCATE, pair.plain, INLINE_BYTES_MAX + 1, 0},
         {EFFECT_TRUNCATE, pair.plain, CHUNK_BYTES + 1, 0},
-        {EFFECT_TRUNCATE, pair.long_one, sizeof noise, 0},
+        {EFFECT_TRUNCATE, pair.long_file, sizeof noise, 0},
         {EFFECT_ATTR, pair.plain, 0, 0},
         {EFFECT_SET_XATTR, pair.plain, 0, 1000},
         {EFFECT_EXPIRE, pair.plain, 0, 0},
@@ -235,7 +236,7 @@ static void changes_of_nodes_change_nothing_wherever_they_fail(void **state)
     pair_close(&pair);
 }
 
-static void changes_of_ranges_change_nothing_wherever_they_fail(void **state)
+static void range_changes_are_atomic_under_allocation_failure(void **state)
 {
     (void)state;
     struct pair pair;
@@ -245,16 +246,16 @@ static void changes_of_ranges_change_nothing_wherever_they_fail(void **state)
         uint64_t id, offset, length, source, source_offset;
     } cases[] = {
         {EFFECT_PUNCH, pair.plain, 50, 10 * CHUNK_BYTES, 0, 0},
-        {EFFECT_PUNCH, pair.long_one, CHUNK_BYTES / 2, CHUNK_BYTES, 0, 0},
+        {EFFECT_PUNCH, pair.long_file, CHUNK_BYTES / 2, CHUNK_BYTES, 0, 0},
         {EFFECT_PUNCH, pair.sharing, CHUNK_BYTES / 2, CHUNK_BYTES, 0, 0},
-        {EFFECT_COPY, pair.plain, 0, CHUNK_BYTES, pair.long_one, 0},
-        {EFFECT_COPY, pair.plain, CHUNK_BYTES, CHUNK_BYTES, pair.long_one, 0},
-        {EFFECT_COPY, pair.plain, 200, CHUNK_BYTES, pair.long_one, 0},
-        {EFFECT_COPY, pair.inside, 0, 100, pair.long_one, 5},
-        {EFFECT_COPY, pair.long_one, CHUNK_BYTES - 1, 100, pair.plain, 0},
-        {EFFECT_COPY, pair.long_one, CHUNK_BYTES, CHUNK_BYTES, pair.long_one, 0},
-        {EFFECT_COPY, pair.long_one, CHUNK_BYTES - 100, CHUNK_BYTES / 2, pair.long_one, 5},
-        {EFFECT_COPY, pair.long_one, 3 * CHUNK_BYTES + 5, CHUNK_BYTES - 5, pair.long_one, 5},
+        {EFFECT_COPY, pair.plain, 0, CHUNK_BYTES, pair.long_file, 0},
+        {EFFECT_COPY, pair.plain, CHUNK_BYTES, CHUNK_BYTES, pair.long_file, 0},
+        {EFFECT_COPY, pair.plain, 200, CHUNK_BYTES, pair.long_file, 0},
+        {EFFECT_COPY, pair.inside, 0, 100, pair.long_file, 5},
+        {EFFECT_COPY, pair.long_file, CHUNK_BYTES - 1, 100, pair.plain, 0},
+        {EFFECT_COPY, pair.long_file, CHUNK_BYTES, CHUNK_BYTES, pair.long_file, 0},
+        {EFFECT_COPY, pair.long_file, CHUNK_BYTES - 100, CHUNK_BYTES / 2, pair.long_file, 5},
+        {EFFECT_COPY, pair.long_file, 3 * CHUNK_BYTES + 5, CHUNK_BYTES - 5, pair.long_file, 5},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct effect effect = {.kind = cases[i].kind, .id = cases[i].id, .flags = EFFECT_EXTEND};
@@ -303,10 +304,10 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_failing_allocation_leaves_the_tree_unchanged),
-        cmocka_unit_test(creations_leave_nothing_behind_wherever_they_fail),
-        cmocka_unit_test(changes_of_names_change_nothing_wherever_they_fail),
-        cmocka_unit_test(changes_of_nodes_change_nothing_wherever_they_fail),
-        cmocka_unit_test(changes_of_ranges_change_nothing_wherever_they_fail),
+        cmocka_unit_test(create_is_atomic_under_allocation_failure),
+        cmocka_unit_test(namespace_changes_are_atomic_under_allocation_failure),
+        cmocka_unit_test(inode_changes_are_atomic_under_allocation_failure),
+        cmocka_unit_test(range_changes_are_atomic_under_allocation_failure),
         cmocka_unit_test(a_small_key_takes_no_more_than_in_redis),
     };
     return cmocka_run_group_tests_name("tree_memory", tests, NULL, NULL);

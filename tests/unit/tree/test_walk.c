@@ -1,5 +1,4 @@
-/* Tests the way from keys to places and back: walks through directories and symlinks, the keys and slots of nodes, and
- * ids. */
+/* Tests key resolution through directories and symlinks, and the keys, slots and ids of inodes. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/containers/key.h"
@@ -13,15 +12,15 @@
 
 #include <cmocka.h>
 
-/* Makes the node that a key names; its parent is there. */
+/* Creates an inode at `key`, whose parent must exist. */
 static struct inode *make(struct tree *tree, const char *key, uint32_t type, struct bytes value)
 {
-    struct lookup_result place;
-    assert_int_equal(tree_walk(tree, bytes_of(key), false, INT64_MIN, &place), 0);
-    assert_null(place.inode);
-    assert_int_equal(place.rest.len, 0);
-    struct effect effect = {.kind = EFFECT_CREATE, .dir = place.dir->id, .name = place.name, .mode = type | 0644};
-    effect.id = tree_next_id(tree, place.dir, place.name);
+    struct lookup_result found;
+    assert_int_equal(tree_walk(tree, bytes_of(key), false, INT64_MIN, &found), 0);
+    assert_null(found.inode);
+    assert_int_equal(found.rest.len, 0);
+    struct effect effect = {.kind = EFFECT_CREATE, .dir = found.dir->id, .name = found.name, .mode = type | 0644};
+    effect.id = tree_next_id(tree, found.dir, found.name);
     effect.value = value;
     assert_int_equal(tree_apply(tree, &effect), 0);
     return effect.ret_inode;
@@ -34,7 +33,7 @@ static void make_symlink(struct tree *tree, const char *key, const char *target)
     make(tree, key, S_IFLNK, bytes_of(target));
 }
 
-/* d/e/f is a file, as is top. */
+/* Creates the files d/e/f and top. */
 static int make_tree(void **state)
 {
     struct tree *tree = tree_new(7, 0, 0, 0755, 0);
@@ -54,45 +53,45 @@ static int free_tree(void **state)
     return 0;
 }
 
-static void assert_leads_to(const struct tree *tree, const char *key, const char *wanted)
+static void assert_resolves_to(const struct tree *tree, const char *key, const char *wanted)
 {
-    struct lookup_result place, direct;
+    struct lookup_result found, direct;
     char got[KEY_BYTES_MAX];
-    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_non_null(place.inode);
-    int len = tree_key_of(place.inode, got);
+    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &found), 0);
+    assert_non_null(found.inode);
+    int len = tree_key_of(found.inode, got);
     assert_true(len >= 0);
     assert_true(bytes_equal(bytes_make(got, (size_t)len), bytes_of(wanted)));
     assert_int_equal(tree_walk(tree, bytes_of(wanted), false, INT64_MIN, &direct), 0);
-    assert_ptr_equal(place.inode, direct.inode);
-    assert_ptr_equal(place.dir, direct.dir);
-    assert_true(bytes_equal(place.name, direct.name));
-    assert_int_equal(place.rest.len, 0);
+    assert_ptr_equal(found.inode, direct.inode);
+    assert_ptr_equal(found.dir, direct.dir);
+    assert_true(bytes_equal(found.name, direct.name));
+    assert_int_equal(found.rest.len, 0);
 }
 
 static void assert_fails(const struct tree *tree, const char *key, int expected)
 {
-    struct lookup_result place;
-    assert_string_equal(error_name(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place)), error_name(expected));
+    struct lookup_result found;
+    assert_string_equal(error_name(tree_walk(tree, bytes_of(key), true, INT64_MIN, &found)), error_name(expected));
 }
 
 static void assert_missing(const struct tree *tree, const char *key, const char *dir, const char *name,
                            const char *rest)
 {
-    struct lookup_result place, above;
-    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_null(place.inode);
+    struct lookup_result found, above;
+    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &found), 0);
+    assert_null(found.inode);
     assert_int_equal(tree_walk(tree, bytes_of(dir), true, INT64_MIN, &above), 0);
-    assert_ptr_equal(place.dir, above.inode);
-    assert_true(bytes_equal(place.name, bytes_of(name)));
-    assert_true(bytes_equal(place.rest, bytes_of(rest)));
+    assert_ptr_equal(found.dir, above.inode);
+    assert_true(bytes_equal(found.name, bytes_of(name)));
+    assert_true(bytes_equal(found.rest, bytes_of(rest)));
 }
 
-static void a_key_leads_to_its_node(void **state)
+static void key_resolves_to_its_inode(void **state)
 {
     struct tree *tree = *state;
-    assert_leads_to(tree, "d", "d");
-    assert_leads_to(tree, "d/e/f", "d/e/f");
+    assert_resolves_to(tree, "d", "d");
+    assert_resolves_to(tree, "d/e/f", "d/e/f");
     assert_fails(tree, "top/x", -ENOTDIR);
     assert_fails(tree, "d/e/f/x/y", -ENOTDIR);
 }
@@ -100,14 +99,14 @@ static void a_key_leads_to_its_node(void **state)
 static void the_empty_key_is_the_root(void **state)
 {
     struct tree *tree = *state;
-    struct lookup_result place;
-    assert_int_equal(tree_walk(tree, (struct bytes){0}, false, INT64_MIN, &place), 0);
-    assert_ptr_equal(place.inode, tree->root);
-    assert_null(place.dir);
-    assert_int_equal(place.name.len + place.rest.len, 0);
+    struct lookup_result found;
+    assert_int_equal(tree_walk(tree, (struct bytes){0}, false, INT64_MIN, &found), 0);
+    assert_ptr_equal(found.inode, tree->root);
+    assert_null(found.dir);
+    assert_int_equal(found.name.len + found.rest.len, 0);
 }
 
-static void a_missing_place_says_where_it_would_be_and_what_lies_below(void **state)
+static void missing_key_reports_parent_name_and_remainder(void **state)
 {
     struct tree *tree = *state;
     assert_missing(tree, "new", "", "new", "");
@@ -118,17 +117,17 @@ static void a_missing_place_says_where_it_would_be_and_what_lies_below(void **st
     assert_missing(tree, "l/c", "d", "absent", "b/c");
 }
 
-static void symlinks_on_the_way_are_followed_and_one_at_the_end_only_on_demand(void **state)
+static void only_a_final_symlink_can_be_left_unfollowed(void **state)
 {
     struct tree *tree = *state;
-    struct lookup_result place;
+    struct lookup_result found;
     make_symlink(tree, "l", "d/e");
-    assert_leads_to(tree, "l/f", "d/e/f");
-    assert_leads_to(tree, "l", "d/e");
-    assert_int_equal(tree_walk(tree, bytes_of("l"), false, INT64_MIN, &place), 0);
-    assert_true(S_ISLNK(place.inode->mode));
-    assert_ptr_equal(place.dir, tree->root);
-    assert_true(bytes_equal(place.name, bytes_of("l")));
+    assert_resolves_to(tree, "l/f", "d/e/f");
+    assert_resolves_to(tree, "l", "d/e");
+    assert_int_equal(tree_walk(tree, bytes_of("l"), false, INT64_MIN, &found), 0);
+    assert_true(S_ISLNK(found.inode->mode));
+    assert_ptr_equal(found.dir, tree->root);
+    assert_true(bytes_equal(found.name, bytes_of("l")));
 }
 
 static void a_target_is_relative_to_the_directory_of_the_symlink(void **state)
@@ -138,52 +137,52 @@ static void a_target_is_relative_to_the_directory_of_the_symlink(void **state)
     make_symlink(tree, "d/e/up", "../../top");
     make_symlink(tree, "d/e/around", "../.././d//e/./../e/f");
     make_symlink(tree, "chain", "d/sibling");
-    assert_leads_to(tree, "d/sibling", "d/e/f");
-    assert_leads_to(tree, "d/e/up", "top");
-    assert_leads_to(tree, "d/e/around", "d/e/f");
-    assert_leads_to(tree, "chain", "d/e/f");
+    assert_resolves_to(tree, "d/sibling", "d/e/f");
+    assert_resolves_to(tree, "d/e/up", "top");
+    assert_resolves_to(tree, "d/e/around", "d/e/f");
+    assert_resolves_to(tree, "chain", "d/e/f");
 }
 
-static void dots_can_end_at_a_directory_without_naming_it(void **state)
+static void symlink_target_may_end_in_dot_or_dotdot(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "d/e/here", ".");
     make_symlink(tree, "d/e/above", "..");
     make_symlink(tree, "d/root", "..");
     make_symlink(tree, "self", "./");
-    assert_leads_to(tree, "d/e/here", "d/e");
-    assert_leads_to(tree, "d/e/here/here/f", "d/e/f");
-    assert_leads_to(tree, "d/e/above", "d");
-    assert_leads_to(tree, "d/e/above/e/f", "d/e/f");
-    assert_leads_to(tree, "d/root", "");
-    assert_leads_to(tree, "self", "");
-    assert_leads_to(tree, "self/self/top", "top");
+    assert_resolves_to(tree, "d/e/here", "d/e");
+    assert_resolves_to(tree, "d/e/here/here/f", "d/e/f");
+    assert_resolves_to(tree, "d/e/above", "d");
+    assert_resolves_to(tree, "d/e/above/e/f", "d/e/f");
+    assert_resolves_to(tree, "d/root", "");
+    assert_resolves_to(tree, "self", "");
+    assert_resolves_to(tree, "self/self/top", "top");
 }
 
-static void dots_go_up_from_where_a_symlink_led(void **state)
+static void dotdot_after_a_symlink_is_the_parent_of_its_target(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "short", "d/e");
     make_symlink(tree, "next", "short/../e/f");
-    assert_leads_to(tree, "next", "d/e/f");
+    assert_resolves_to(tree, "next", "d/e/f");
 }
 
-static void a_trailing_slash_asks_for_a_directory(void **state)
+static void trailing_slash_requires_a_directory(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "dir", "d/e/");
     make_symlink(tree, "dirs", "d/e///");
     make_symlink(tree, "file", "top/");
     make_symlink(tree, "twice", "dir/");
-    assert_leads_to(tree, "dir", "d/e");
-    assert_leads_to(tree, "dir/f", "d/e/f");
-    assert_leads_to(tree, "dirs", "d/e");
-    assert_leads_to(tree, "twice", "d/e");
+    assert_resolves_to(tree, "dir", "d/e");
+    assert_resolves_to(tree, "dir/f", "d/e/f");
+    assert_resolves_to(tree, "dirs", "d/e");
+    assert_resolves_to(tree, "twice", "d/e");
     assert_fails(tree, "file", -ENOTDIR);
     assert_fails(tree, "file/x", -ENOTDIR);
 }
 
-static void loops_end(void **state)
+static void symlink_loops_fail_with_eloop(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "me", "me");
@@ -196,7 +195,7 @@ static void loops_end(void **state)
     assert_fails(tree, "longer", -ELOOP);
 }
 
-static void as_many_symlinks_are_followed_as_linux_does_and_not_one_more(void **state)
+static void symlink_depth_limit_matches_linux(void **state)
 {
     struct tree *tree = *state;
     char name[16], target[16] = "top";
@@ -206,12 +205,12 @@ static void as_many_symlinks_are_followed_as_linux_does_and_not_one_more(void **
         memcpy(target, name, sizeof target);
     }
     snprintf(name, sizeof name, "link%d", SYMLINK_DEPTH_MAX);
-    assert_leads_to(tree, name, "top");
+    assert_resolves_to(tree, name, "top");
     assert_fails(tree, target, -ELOOP);
 }
 
-/* On a mount such a target is outside: the store knows nothing about it. */
-static void a_way_out_of_the_store_is_refused(void **state)
+/* On a mount, these targets point outside the store, which cannot resolve them. */
+static void symlink_out_of_the_store_is_rejected(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "absolute", "/etc/passwd");
@@ -222,10 +221,10 @@ static void a_way_out_of_the_store_is_refused(void **state)
     assert_fails(tree, "absolute/x", -EXDEV);
     assert_fails(tree, "outside", -EXDEV);
     assert_fails(tree, "d/outside", -EXDEV);
-    assert_leads_to(tree, "d/e/inside", "top");
+    assert_resolves_to(tree, "d/e/inside", "top");
 }
 
-static void nothing_but_names_follows_a_missing_directory(void **state)
+static void only_plain_names_may_follow_a_missing_directory(void **state)
 {
     struct tree *tree = *state;
     make_symlink(tree, "up", "absent/../top");
@@ -238,7 +237,7 @@ static void nothing_but_names_follows_a_missing_directory(void **state)
     assert_fails(tree, "slash", -ENOENT);
 }
 
-static void long_names_in_a_target_are_refused(void **state)
+static void overlong_names_in_a_target_are_rejected(void **state)
 {
     struct tree *tree = *state;
     char text[2 * NAME_BYTES_MAX] = "";
@@ -253,7 +252,7 @@ static void long_names_in_a_target_are_refused(void **state)
     assert_fails(tree, "longer", -ENAMETOOLONG);
 }
 
-static void paths_that_symlinks_make_too_long_are_refused(void **state)
+static void overlong_symlink_expansion_is_rejected(void **state)
 {
     struct tree *tree = *state;
     char text[SYMLINK_BYTES_MAX + 1], key[KEY_BYTES_MAX + 1] = "hop";
@@ -267,8 +266,8 @@ static void paths_that_symlinks_make_too_long_are_refused(void **state)
     make_symlink(tree, "far", text);
     memcpy(text, "far/", 4);
     make_symlink(tree, "fur", text);
-    assert_leads_to(tree, "hop/e/f", "d/e/f");
-    assert_leads_to(tree, "far/e/f", "d/e/f");
+    assert_resolves_to(tree, "hop/e/f", "d/e/f");
+    assert_resolves_to(tree, "far/e/f", "d/e/f");
 
     for (size_t len = 3; len + 2 <= KEY_BYTES_MAX; len += 2)
         memcpy(key + len, "/x", 3);
@@ -277,7 +276,7 @@ static void paths_that_symlinks_make_too_long_are_refused(void **state)
     assert_fails(tree, key, -ENAMETOOLONG);
 }
 
-static void the_longest_key_comes_back(void **state)
+static void longest_key_round_trips(void **state)
 {
     struct tree *tree = *state;
     char key[KEY_BYTES_MAX + 1], got[KEY_BYTES_MAX];
@@ -289,14 +288,14 @@ static void the_longest_key_comes_back(void **state)
         key[at] = '/';
     }
     make_file(tree, key);
-    struct lookup_result place;
-    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &place), 0);
-    assert_int_equal(tree_key_of(place.inode, got), KEY_BYTES_MAX);
+    struct lookup_result found;
+    assert_int_equal(tree_walk(tree, bytes_of(key), true, INT64_MIN, &found), 0);
+    assert_int_equal(tree_key_of(found.inode, got), KEY_BYTES_MAX);
     assert_memory_equal(got, key, KEY_BYTES_MAX);
     struct effect effect = {
         .kind = EFFECT_RENAME, .dir = ROOT_ID, .to_dir = tree_lookup(tree->root, bytes_of("d"))->id};
     effect.name = effect.to_name = bytes_make(key, NAME_BYTES_MAX);
-    uint64_t id = place.inode->id;
+    uint64_t id = found.inode->id;
     assert_int_equal(tree_apply(tree, &effect), 0);
     assert_int_equal(tree_key_of(tree_find(tree, id), got), -ENAMETOOLONG);
 }
@@ -314,7 +313,7 @@ static void the_slot_is_that_of_the_first_component(void **state)
     assert_int_equal(id_slot(e->id), slot);
 }
 
-static void what_was_removed_keeps_the_slot_of_its_birth_and_has_no_key(void **state)
+static void unlinked_inode_keeps_its_origin_slot_and_has_no_key(void **state)
 {
     struct tree *tree = *state;
     char key[KEY_BYTES_MAX];
@@ -327,7 +326,7 @@ static void what_was_removed_keeps_the_slot_of_its_birth_and_has_no_key(void **s
     assert_int_equal(tree_key_of(effect.ret_inode, key), -ENOENT);
 }
 
-static void a_rename_takes_the_id_along_and_changes_the_slot(void **state)
+static void rename_keeps_the_id_and_changes_the_slot(void **state)
 {
     struct tree *tree = *state;
     uint64_t id = tree_lookup(tree->root, bytes_of("top"))->id;
@@ -339,7 +338,7 @@ static void a_rename_takes_the_id_along_and_changes_the_slot(void **state)
     assert_int_equal(tree_slot_of(tree, effect.ret_inode), key_slot(bytes_of("bottom")));
 }
 
-static void ids_are_never_used_again(void **state)
+static void ids_are_never_reused(void **state)
 {
     struct tree *tree = *state;
     uint64_t last = 0;
@@ -357,25 +356,25 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, make_tree, free_tree)
     const struct CMUnitTest tests[] = {
-        TEST(a_key_leads_to_its_node),
+        TEST(key_resolves_to_its_inode),
         TEST(the_empty_key_is_the_root),
-        TEST(a_missing_place_says_where_it_would_be_and_what_lies_below),
-        TEST(symlinks_on_the_way_are_followed_and_one_at_the_end_only_on_demand),
+        TEST(missing_key_reports_parent_name_and_remainder),
+        TEST(only_a_final_symlink_can_be_left_unfollowed),
         TEST(a_target_is_relative_to_the_directory_of_the_symlink),
-        TEST(dots_can_end_at_a_directory_without_naming_it),
-        TEST(dots_go_up_from_where_a_symlink_led),
-        TEST(a_trailing_slash_asks_for_a_directory),
-        TEST(loops_end),
-        TEST(as_many_symlinks_are_followed_as_linux_does_and_not_one_more),
-        TEST(a_way_out_of_the_store_is_refused),
-        TEST(nothing_but_names_follows_a_missing_directory),
-        TEST(long_names_in_a_target_are_refused),
-        TEST(paths_that_symlinks_make_too_long_are_refused),
-        TEST(the_longest_key_comes_back),
+        TEST(symlink_target_may_end_in_dot_or_dotdot),
+        TEST(dotdot_after_a_symlink_is_the_parent_of_its_target),
+        TEST(trailing_slash_requires_a_directory),
+        TEST(symlink_loops_fail_with_eloop),
+        TEST(symlink_depth_limit_matches_linux),
+        TEST(symlink_out_of_the_store_is_rejected),
+        TEST(only_plain_names_may_follow_a_missing_directory),
+        TEST(overlong_names_in_a_target_are_rejected),
+        TEST(overlong_symlink_expansion_is_rejected),
+        TEST(longest_key_round_trips),
         TEST(the_slot_is_that_of_the_first_component),
-        TEST(what_was_removed_keeps_the_slot_of_its_birth_and_has_no_key),
-        TEST(a_rename_takes_the_id_along_and_changes_the_slot),
-        TEST(ids_are_never_used_again),
+        TEST(unlinked_inode_keeps_its_origin_slot_and_has_no_key),
+        TEST(rename_keeps_the_id_and_changes_the_slot),
+        TEST(ids_are_never_reused),
     };
     return cmocka_run_group_tests_name("walk", tests, NULL, NULL);
 }

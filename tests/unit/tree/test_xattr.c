@@ -10,9 +10,9 @@
 
 #include <cmocka.h>
 
-enum { NAMES = 200 /* half of them need several lists */ };
+enum { NAMES = 200 /* half of them already span several lists */ };
 
-/* The naive list: one place per name that the test knows. */
+/* The reference model, with one entry per name that the test uses. */
 struct naive {
     struct {
         char name[16];
@@ -25,7 +25,7 @@ struct naive {
 static void naive_init(struct naive *naive)
 {
     memset(naive, 0, sizeof *naive);
-    for (int i = 0; i < NAMES; i++) /* of several lengths, some a prefix of others */
+    for (int i = 0; i < NAMES; i++) /* names of different lengths, some prefixes of others */
         snprintf(naive->at[i].name, sizeof naive->at[i].name, i % 2 ? "user.%d" : "user.%03d", i / 2);
 }
 
@@ -39,11 +39,11 @@ static void assert_list_is(const struct xattrs *list, const struct naive *naive)
     size_t count = 0, walked = 0, at = 0;
     struct bytes name, value, last = {0};
     for (int i = 0; i < NAMES; i++) {
-        bool there = xattrs_get(list, bytes_of(naive->at[i].name), &value);
-        assert_int_equal(there, naive->at[i].present);
-        if (there)
+        bool found = xattrs_get(list, bytes_of(naive->at[i].name), &value);
+        assert_int_equal(found, naive->at[i].present);
+        if (found)
             assert_true(bytes_equal(value, naive_value(naive, i)));
-        count += there;
+        count += found;
     }
     for (; xattrs_next(list, &at, &name, &value); walked++) {
         struct bytes got;
@@ -55,21 +55,21 @@ static void assert_list_is(const struct xattrs *list, const struct naive *naive)
     assert_int_equal(list == NULL, count == 0);
 }
 
-/* Sets or removes one at random, in both if the list takes it. */
-static int change_both(struct chance *chance, struct mem *mem, struct xattrs **list, struct naive *naive)
+/* Sets or removes a random attribute in the list and, if that succeeds, in the model. */
+static int change_both(struct chance *rng, struct mem *mem, struct xattrs **list, struct naive *naive)
 {
-    int i = (int)chance_below(chance, NAMES);
+    int i = (int)chance_below(rng, NAMES);
     struct bytes name = bytes_of(naive->at[i].name);
-    if (chance_below(chance, 2)) {
+    if (chance_below(rng, 2)) {
         int rc = xattrs_remove(list, mem, name);
         assert_int_equal(rc, naive->at[i].present ? 0 : -ENODATA);
         naive->at[i].present = false;
         return 0;
     }
     char value[sizeof naive->at[i].value];
-    size_t len = chance_below(chance, sizeof value + 1);
+    size_t len = chance_below(rng, sizeof value + 1);
     for (size_t k = 0; k < len; k++)
-        value[k] = (char)chance_next(chance);
+        value[k] = (char)chance_next(rng);
     int rc = xattrs_set(list, mem, name, bytes_make(value, len));
     if (rc < 0)
         return rc;
@@ -82,13 +82,13 @@ static int change_both(struct chance *chance, struct mem *mem, struct xattrs **l
 static void equals_a_naive_list_under_random_changes(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct xattrs *list = NULL;
     struct naive naive;
     naive_init(&naive);
     for (int i = 0; i < 4000; i++) {
-        assert_int_equal(change_both(&chance, &mem, &list, &naive), 0);
+        assert_int_equal(change_both(&rng, &mem, &list, &naive), 0);
         assert_list_is(list, &naive);
         for (int k = 0; i % 1000 == 999 && k < NAMES; k++) { /* empties the lists one after the other */
             assert_int_equal(xattrs_remove(&list, &mem, bytes_of(naive.at[k].name)),
@@ -104,15 +104,15 @@ static void equals_a_naive_list_under_random_changes(void **state)
 static void failing_allocations_leave_the_list_unchanged_and_removals_succeed(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     struct mem mem = {0};
     struct xattrs *list = NULL;
     struct naive naive;
     naive_init(&naive);
     int failed = 0;
     for (int i = 0; i < 1500; i++) {
-        mem.fail_after = (int64_t)chance_below(&chance, 5);
-        int rc = change_both(&chance, &mem, &list, &naive);
+        mem.fail_after = (int64_t)chance_below(&rng, 5);
+        int rc = change_both(&rng, &mem, &list, &naive);
         assert_true(rc == 0 || rc == -ENOMEM);
         failed += rc < 0;
         assert_list_is(list, &naive);
@@ -122,7 +122,7 @@ static void failing_allocations_leave_the_list_unchanged_and_removals_succeed(vo
     assert_int_equal(mem.used, 0);
 }
 
-static void a_change_among_the_most_attributes_copies_only_its_neighbors(void **state)
+static void change_in_a_full_list_copies_only_its_neighbors(void **state)
 {
     (void)state;
     enum { NAME_BYTES = 8, COUNT = XATTR_TOTAL_BYTES_MAX / NAME_BYTES };
@@ -142,7 +142,7 @@ static void a_change_among_the_most_attributes_copies_only_its_neighbors(void **
     assert_int_equal(mem.used, 0);
 }
 
-static void an_empty_list_has_nothing(void **state)
+static void empty_list_has_no_attributes(void **state)
 {
     (void)state;
     struct mem mem = {0};
@@ -172,7 +172,7 @@ static void an_empty_value_is_not_an_absent_one(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-static void the_longest_names_and_values_come_back(void **state)
+static void longest_names_and_values_round_trip(void **state)
 {
     (void)state;
     static char name[XATTR_NAME_BYTES_MAX], long_value[XATTR_VALUE_BYTES_MAX];
@@ -190,7 +190,7 @@ static void the_longest_names_and_values_come_back(void **state)
     assert_int_equal(mem.used, 0);
 }
 
-static void a_list_takes_names_and_values_up_to_the_limit_and_not_a_byte_more(void **state)
+static void total_size_limit_is_exact(void **state)
 {
     (void)state;
     static char filler[XATTR_VALUE_BYTES_MAX];
@@ -200,7 +200,7 @@ static void a_list_takes_names_and_values_up_to_the_limit_and_not_a_byte_more(vo
     static const char *const names[] = {"a", "b", "c", "d"};
     for (int i = 0; i < 4; i++)
         assert_int_equal(xattrs_set(&list, &mem, bytes_of(names[i]), bytes_make(filler, sizeof filler - 1)), 0);
-    size_t used = mem.used; /* exactly XATTR_TOTAL_BYTES_MAX are in */
+    size_t used = mem.used; /* the list holds exactly XATTR_TOTAL_BYTES_MAX */
     assert_int_equal(xattrs_set(&list, &mem, bytes_of("e"), (struct bytes){0}), -ENOSPC);
     assert_int_equal(xattrs_set(&list, &mem, bytes_of("b"), bytes_make(filler, sizeof filler)), -ENOSPC);
     assert_int_equal(mem.used, used);
@@ -233,11 +233,11 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(equals_a_naive_list_under_random_changes),
         cmocka_unit_test(failing_allocations_leave_the_list_unchanged_and_removals_succeed),
-        cmocka_unit_test(a_change_among_the_most_attributes_copies_only_its_neighbors),
-        cmocka_unit_test(an_empty_list_has_nothing),
+        cmocka_unit_test(change_in_a_full_list_copies_only_its_neighbors),
+        cmocka_unit_test(empty_list_has_no_attributes),
         cmocka_unit_test(an_empty_value_is_not_an_absent_one),
-        cmocka_unit_test(the_longest_names_and_values_come_back),
-        cmocka_unit_test(a_list_takes_names_and_values_up_to_the_limit_and_not_a_byte_more),
+        cmocka_unit_test(longest_names_and_values_round_trip),
+        cmocka_unit_test(total_size_limit_is_exact),
         cmocka_unit_test(a_value_may_be_borrowed_from_the_list_itself),
     };
     return cmocka_run_group_tests_name("xattr", tests, NULL, NULL);
