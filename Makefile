@@ -137,7 +137,7 @@ differ: SECONDS ?= 60
 differ: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_DIFFER_SECONDS='$(SECONDS)' KV_TEST_SEED='$(SEED)' \
 		KV_TEST_TIMEOUT_S=$$((2 * $(SECONDS) + 300)) tests/run tests/mount/workloads/random_calls.bats \
-		tests/mount/workloads/random_calls_by_two_over_unix.bats && \
+		tests/mount/workloads/random_calls_two_mounts_over_unix.bats && \
 		grep '^# .*rounds' '$(BUILD)'/test-logs/*random_calls*.tap
 
 # Faults to inject (tests/coherence/faults.py): FAULTS="stop cut link server mount" on one node,
