@@ -1,4 +1,5 @@
-"""Directories: what readdir(3), telldir(3) and seekdir(3) show, while others create and remove; deep trees; locks."""
+"""Conformance cases for directories: readdir(3), telldir(3) and seekdir(3) under concurrent writes, deep trees,
+locks."""
 import ctypes
 import fcntl
 import os
@@ -43,7 +44,7 @@ class Listing:
 
 
 def shapes():
-    """Dots, inode numbers, kinds; an empty directory; a removed one."""
+    """Dot entries, inode numbers and file types; an empty directory; a removed directory."""
     os.mkdir("d")
     os.mkdir("d/dir")
     touch("d/file")
@@ -52,7 +53,7 @@ def shapes():
     os.mknod("d/char", 0o020600, 259)
     for path in ("d", "d/dir"):
         for name, ino, kind in sorted(Listing(path).rest()):
-            # (The inode number of ".." is not the parent's: kvfs(8), LIMITS.)
+            # The inode number of ".." is not the parent's: see LIMITS in kvfs(8).
             print(path, name, kind, name == ".." or ino == os.lstat(f"{path}/{name}").st_ino)
     listing = Listing("d/dir")
     print([name for name, _, _ in listing.rest()], listing.next(), listing.next())
@@ -66,21 +67,21 @@ def shapes():
 
 
 def positions():
-    """A position leads to the same entry again, whatever came and went meanwhile."""
+    """A telldir(3) position leads to the same entry after other entries were created and removed."""
     os.mkdir("d")
     for i in range(1000):
         touch(f"d/stay-{i}")
     listing = Listing("d")
-    order, places = [], []
+    order, offsets = [], []
     while True:
-        places.append(listing.tell())
+        offsets.append(listing.tell())
         entry = listing.next()
         if not entry:
             break
         order.append(entry[0])
-    print(len(order), len(set(order)), len(set(places)))
+    print(len(order), len(set(order)), len(set(offsets)))
     for at in (0, 1, 2, 3, 500, 999, 1001, 17):
-        listing.seek(places[at])
+        listing.seek(offsets[at])
         assert listing.next()[0] == order[at], at
     for i in range(0, 1000):
         touch(f"d/new-{i}")
@@ -88,7 +89,7 @@ def positions():
         os.unlink(f"d/new-{i}")
     for at in (0, 1, 2, 3, 500, 999, 1001, 17):
         fresh = Listing("d")
-        fresh.seek(places[at])
+        fresh.seek(offsets[at])
         rest = [name for name, _, _ in fresh.rest() if name.startswith("stay")]
         expected = [name for name in order[at:] if name.startswith("stay")]
         assert sorted(rest) == sorted(expected), (at, len(rest), len(expected))
@@ -97,7 +98,7 @@ def positions():
 
 
 def busy():
-    """An entry that stays is shown exactly once, while others come and go in another process."""
+    """An unchanged entry is listed exactly once while another process creates and removes others."""
     os.mkdir("d")
     stay = {f"stay-{i}" for i in range(3000)}
     for name in stay:
@@ -119,7 +120,7 @@ def busy():
 
 
 def emptied():
-    """What is removed while it is listed leaves nothing behind; what is renamed is there under one name."""
+    """Removing every listed entry leaves the directory empty."""
     os.mkdir("d")
     for i in range(2500):
         touch(f"d/{i}")
@@ -130,7 +131,7 @@ def emptied():
 
 
 def deep():
-    """Trees as deep as a path may be long, made step by step and looked at from the top."""
+    """A tree nearly PATH_MAX deep, created level by level and accessed from the top."""
     name = "deep" * 30
     top = os.open(".", os.O_RDONLY)
     depth = 30
@@ -155,7 +156,7 @@ def deep():
 
 
 def longest():
-    """A path as long as open(2) takes it, from a directory that has a long one itself."""
+    """The longest path that open(2) accepts, relative to a directory whose own path is long."""
     os.makedirs("/".join(["above" * 40] * 12))
     os.chdir("/".join(["above" * 40] * 12))
     folder = "/".join(["f" * 127] * 31)
@@ -168,11 +169,11 @@ def longest():
 
 
 def locks():
-    """flock(2), fcntl(2) locks of processes and of open files."""
+    """flock(2) locks, POSIX record locks and open file description locks."""
     touch("file", b"content")
 
     def other(function):
-        """What another process gets."""
+        """Runs the function in another process, on a new descriptor."""
         as_user(0, 0, lambda: function(os.open("file", os.O_RDWR)))
     mine = os.open("file", os.O_RDWR)
     tries = lambda label: other(lambda fd: (

@@ -1,4 +1,4 @@
-"""Open files: flags of open(2) and of what reads and writes, limits, programs that run, mappings past the end."""
+"""Conformance cases for open files: flags of open(2) and of I/O calls, resource limits, executables, mappings."""
 import contextlib
 import ctypes
 import fcntl
@@ -21,7 +21,7 @@ CHUNK = 65536
 
 
 def flags():
-    """Each way to open, at each kind of path, as the owner and as others."""
+    """Each combination of open flags on each type of path, as the owner and as another user."""
     os.chmod(".", 0o777)
     touch("file", b"content")
     os.chmod("file", 0o666)
@@ -75,7 +75,7 @@ def flags():
 
 
 def programs():
-    """What runs from here cannot be written, and what is written cannot run; scripts; what has no name any more."""
+    """ETXTBSY in both directions, scripts, and a running program that has been unlinked."""
     shutil.copy("/bin/sleep", "sleep")
     child = os.spawnl(os.P_NOWAIT, "./sleep", "sleep", "60")
     while not os.readlink(f"/proc/{child}/exe").endswith("/sleep"):
@@ -112,7 +112,7 @@ def programs():
 
 
 def run(path):
-    """The exit status, or the error of execve(2)."""
+    """Executes the file. Returns its exit status, or raises the error of execve(2)."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
@@ -130,16 +130,16 @@ def run(path):
     return os.waitstatus_to_exitcode(status)
 
 
-def limited():
-    """RLIMIT_FSIZE: as much as fits, then a signal and EFBIG."""
-    said = io.StringIO()  # the limit is one for what is printed, too
+def size_limit():
+    """RLIMIT_FSIZE: a short write up to the limit, then SIGXFSZ and EFBIG."""
+    captured = io.StringIO()  # the limit also applies to standard output
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, resource.RLIM_INFINITY))
     try:
-        with contextlib.redirect_stdout(said):
+        with contextlib.redirect_stdout(captured):
             at_the_limit()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-    print(said.getvalue())
+    print(captured.getvalue())
 
 
 def at_the_limit():
@@ -170,7 +170,7 @@ def at_the_limit():
 
 
 def vectors():
-    """Positions and flags of readv(2) and its kin."""
+    """Offsets and flags of readv(2) and related calls."""
     touch("file", bytes(range(200)))
     descriptor = os.open("file", os.O_RDWR)
     call("readv", lambda: [bytes(part) for part in (lambda parts: os.readv(descriptor, parts) and parts)(
@@ -221,7 +221,7 @@ def vectors():
 
 
 def bad_pointers():
-    """EFAULT."""
+    """Invalid pointers fail with EFAULT."""
     touch("file", b"content" * 1000)
     os.symlink("file", "link")
     descriptor = os.open("file", os.O_RDWR)
@@ -242,7 +242,7 @@ def bad_pointers():
 
 
 def pipes():
-    """splice(2), sendfile(2), vmsplice(2) from and to files."""
+    """splice(2) and sendfile(2) from and to files."""
     touch("file", bytes(range(256)) * 400)
     source, target = os.open("file", os.O_RDWR), os.open("target", os.O_RDWR | os.O_CREAT)
     reader, writer = os.pipe()
@@ -252,7 +252,7 @@ def pipes():
     call("position", os.lseek, target, 0, 1)
     call("splice in elsewhere", os.splice, reader, target, 5000, None, 10000)
     call("position", os.lseek, target, 0, 1)
-    print(os.fstat(target).st_size, zlib_of(target))
+    print(os.fstat(target).st_size, crc_of(target))
     call("splice out from", os.splice, source, writer, 100, 102350)
     call("splice at the end", os.splice, source, writer, 100, 102400)
     call("got", lambda: len(os.read(reader, 1000)))
@@ -265,19 +265,19 @@ def pipes():
     call("sendfile", os.sendfile, target, source, 0, 1 << 20)
     call("sendfile from", os.sendfile, target, source, 102300, 1 << 20)
     call("sendfile to an appender", os.sendfile, appender, source, 0, 100)
-    print(os.fstat(target).st_size, zlib_of(target))
+    print(os.fstat(target).st_size, crc_of(target))
     one, other = socket.socketpair()
     call("sendfile to a socket", os.sendfile, one.fileno(), source, 5, 20)
     call("got", other.recv, 100)
 
 
-def zlib_of(descriptor):
+def crc_of(descriptor):
     import zlib
     return zlib.crc32(os.pread(descriptor, 1 << 22, 0))
 
 
 def mappings():
-    """Shared and private mappings: what is seen where, past the end, after a cut; which times move."""
+    """Shared and private mappings: visibility of writes, access past the end of the file, truncation, timestamps."""
     page = mmap.PAGESIZE
     touch("file", b"a" * (3 * page + 100))
     descriptor = os.open("file", os.O_RDWR)
@@ -295,7 +295,7 @@ def mappings():
     os.ftruncate(descriptor, page)
     for label, at in (("within", 10), ("behind a cut", 2 * page)):
         for act in ("read", "write"):
-            call(f"{act} {label}", lambda: signalled(lambda: shared[at] if act == "read" else shared.__setitem__(at, 1)))
+            call(f"{act} {label}", lambda: fatal_signal_of(lambda: shared[at] if act == "read" else shared.__setitem__(at, 1)))
     os.ftruncate(descriptor, 3 * page)
     call("grown again", lambda: shared[2 * page])
     reader = os.open("file", os.O_RDONLY)
@@ -319,14 +319,14 @@ def mappings():
 
 
 def mapped(descriptor, length):
-    """Shared, also where the file is shorter."""
+    """Returns a shared mapping, which may extend past the end of the file."""
     libc.mmap.restype = ctypes.c_void_p
     address = libc.mmap(None, ctypes.c_size_t(length), 3, mmap.MAP_SHARED, descriptor, ctypes.c_long(0))
     return memoryview((ctypes.c_char * length).from_address(address)).cast("B")
 
 
-def signalled(function):
-    """The signal that it ends a process with, or 0."""
+def fatal_signal_of(function):
+    """Runs the function in a child. Returns the signal that killed the child, or 0."""
     child = os.fork()
     if child == 0:
         function()
@@ -334,8 +334,8 @@ def signalled(function):
     return os.waitpid(child, 0)[1] & 127
 
 
-def watched():
-    """inotify(7) tells what is done here."""
+def inotify():
+    """inotify(7) reports local operations."""
     libc.inotify_add_watch.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_uint32]
     os.mkdir("d")
     os.mkdir("e")
@@ -370,10 +370,10 @@ def watched():
 
 
 def capabilities():
-    """security.capability goes when somebody writes or changes the owner."""
+    """A write or a change of owner removes security.capability."""
     value = struct.pack("<IIIII", 0x02000001, 1 << 10, 0, 0, 0)
 
-    def look(path):
+    def show_capability(path):
         call("  left", lambda: len(os.getxattr(path, "security.capability")))
     for label, function in {"write": lambda path: appended(path, b"x"), "truncate": lambda path: os.truncate(path, 1),
                             "chown": lambda path: os.chown(path, ALICE, -1), "chmod": lambda path: os.chmod(path, 0o700),
@@ -383,11 +383,11 @@ def capabilities():
         for who in (0, ALICE):
             path = f"{label}-{who}"
             touch(path, b"content")
-            os.chmod(path, 0o6777 if who else 0o777)  # see kvfs(8), LIMITS
+            os.chmod(path, 0o6777 if who else 0o777)  # see LIMITS in kvfs(8)
             call("set", os.setxattr, path, "security.capability", value)
             os.stat(path)
             as_user(who, who, lambda: call(f"{label} by {who}", quiet, function, path))
-            look(path)
+            show_capability(path)
             show(path)
 
 
@@ -403,8 +403,8 @@ def appended(path, data):
     os.close(descriptor)
 
 
-def places():
-    """Working directories that move and go; what pathconf(3) and statvfs(3) say."""
+def working_directory():
+    """Working directories that are renamed or removed; the results of pathconf(3) and statvfs(3)."""
     os.makedirs("a/b/c")
     os.mkdir("other")
     home = os.open(".", os.O_RDONLY)
@@ -435,7 +435,7 @@ def places():
 
 
 def sockets():
-    """Unix sockets: who may connect; datagrams; names that are taken, long, gone."""
+    """Unix sockets of each type: permission to connect, and renamed or removed socket files."""
     os.chmod(".", 0o777)
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_SEQPACKET):
         server = socket.socket(socket.AF_UNIX, kind)
@@ -463,20 +463,21 @@ def sockets():
 
 
 def no_flags():
-    """ioctl(2) as lsattr(1) and chattr(1) use it, where no flag is set."""
+    """The ioctl(2) calls of lsattr(1) and chattr(1), on files without flags."""
     touch("file")
     os.mkdir("dir")
     for path in ("file", "dir"):
-        def ask(command, size):
+        def ioctl(command, size):
             return fcntl.ioctl(os.open(path, os.O_RDONLY), command, bytes(size))
         for who in (0, ALICE):
-            as_user(who, who, lambda: [call(f"{name} {path} {who}", ask, command, size) for name, command, size in (
+            as_user(who, who, lambda: [call(f"{name} {path} {who}", ioctl, command, size) for name, command, size in (
                 ("get flags", 0x80086601, 8), ("get attributes", 0x801c581f, 28), ("set no flags", 0x40086602, 8),
                 ("set no attributes", 0x401c5820, 28), ("unknown", 0x40086699, 8), ("terminal", termios.TCGETS, 60))])
 
 
 def protected():
-    """Other people's names in directories that all may write: fs.protected_*; ".." of a directory that is moved."""
+    """The fs.protected_* rules for other users' files in world-writable directories, and permission to move a
+    directory."""
     os.mkdir("tmp")
     os.chmod("tmp", 0o1777)
     os.mkdir("open")

@@ -1,4 +1,4 @@
-"""Who may do what, and what becomes of modes and owners: umask, sticky, set-user-id, set-group-id, chown."""
+"""Conformance cases for permissions, modes and owners: umask, sticky bit, set-user-ID, set-group-ID, chown."""
 import os
 import stat
 import struct
@@ -12,7 +12,7 @@ KINDS = {"file": lambda path: touch(path), "dir": os.mkdir, "fifo": os.mkfifo,
 
 
 def masks():
-    """umask and the modes that calls ask for."""
+    """The umask is applied to the requested mode."""
     for mask in (0, 0o022, 0o077, 0o777, 0o137):
         os.umask(mask)
         for mode in (0, 0o644, 0o777, 0o1777, 0o4755, 0o2755, 0o6777, 0o7777):
@@ -30,7 +30,7 @@ def masks():
 
 
 def setgid_directories():
-    """What is made in a set-group-id directory, by root, by a member of its group, by a stranger."""
+    """Files created in a set-group-ID directory by root, by a member of its group and by a non-member."""
     os.mkdir("plain", 0o777)
     os.chmod("plain", 0o777)
     os.mkdir("team")
@@ -60,7 +60,7 @@ def setgid_directories():
 
 
 def setid():
-    """Set-user-id and set-group-id go when somebody writes, truncates or changes the owner."""
+    """A write, a truncate or a change of owner clears set-user-ID and set-group-ID."""
     modes = (0o6777, 0o6711, 0o4777, 0o2777, 0o2767, 0o6766, 0o7777)
 
     def write(path):
@@ -96,7 +96,7 @@ def setid():
         for whose, (uid, gid) in owners.items():
             for action, function in actions.items():
                 if action == "chown nothing" and who == "alice" and uid != ALICE:
-                    continue  # kvfs(8), LIMITS
+                    continue  # see LIMITS in kvfs(8)
                 paths = {mode: f"d/{who}-{whose}-{action}-{mode:o}" for mode in modes}
                 for mode, path in paths.items():
                     touch(path, b"content")
@@ -118,14 +118,14 @@ def setid():
             show(f"{kind}-{mode:o}")
 
 
-def only_capable(capabilities):
-    """Keeps no others of capabilities(7) than these, as numbers."""
+def limit_capabilities(capabilities):
+    """Drops all capabilities(7) except these, which are given as numbers."""
     bits = sum(1 << one for one in capabilities)
     checked(libc.capset(struct.pack("Ii", 0x20080522, 0), struct.pack("6I", bits, bits, 0, 0, 0, 0)))
 
 
 def capable():
-    """Root may be without capabilities, and others have some: those count."""
+    """Capabilities decide, not the uid: root may lack them, and another user may have them."""
     CAP_DAC_OVERRIDE, CAP_FSETID, CAP_SYS_ADMIN = 1, 4, 21
     entries = ((1, 7, -1), (2, 7, BOB), (4, 7, -1), (16, 7, -1), (32, 5, -1))
     acl = struct.pack("I", 2) + b"".join(struct.pack("HHi", *entry) for entry in entries)
@@ -145,7 +145,7 @@ def capable():
                     os.stat(action)
 
                 def attempts():
-                    only_capable(capabilities)
+                    limit_capabilities(capabilities)
                     for action, function in actions.items():
                         call(f"{action} by {uid} with {capabilities}, {gid} {mode:o}", quiet, function, action)
                     call("  sees", os.listxattr, "write")
@@ -156,7 +156,8 @@ def capable():
 
 
 def as_root_of_namespace(first, count, function):
-    """Runs the function as root of a user namespace that has these ids, from 0 on, as a container has."""
+    """Runs the function as root of a user namespace that maps `count` ids from `first` to 0 and up, like a
+    container."""
     sys.stdout.flush()
     alone, mapped = os.pipe(), os.pipe()
     child = os.fork()
@@ -178,8 +179,8 @@ def as_root_of_namespace(first, count, function):
     assert os.waitpid(child, 0)[1] == 0, "the child failed"
 
 
-def contained():
-    """Root of a container may do as root with what belongs to its users, and with nothing else."""
+def user_namespace():
+    """Root in a container is privileged only for files that belong to the container's users."""
     acl = struct.pack("I", 2) + b"".join(struct.pack("HHi", *entry) for entry in
                                          ((1, 7, -1), (2, 7, 5), (4, 7, -1), (16, 7, -1), (32, 5, -1)))
     name = "system.posix_acl_access"
@@ -194,7 +195,7 @@ def contained():
                 touch(action, b"content")
                 os.setxattr(action, "trusted.x", b"v")
                 os.chown(action, uid, gid)
-                os.chmod(action, 0o4767 if action == "drop the ACL" else 0o6767)  # tmpfs takes S_ISGID off there, too
+                os.chmod(action, 0o4767 if action == "drop the ACL" else 0o6767)  # tmpfs would clear S_ISGID here
 
             def attempts():
                 for action, function in actions.items():
@@ -207,7 +208,7 @@ def contained():
 
 
 def owners():
-    """The rules of chown(2) and chmod(2) for those who are not root."""
+    """The rules of chown(2) and chmod(2) for unprivileged users."""
     for kind, maker in KINDS.items():
         maker(kind)
         os.chown(kind, ALICE, ALICE)
@@ -238,7 +239,7 @@ def owners():
 
 
 def many_groups():
-    """S_ISGID stays with who belongs to the file's group, be it the last of very many."""
+    """S_ISGID is preserved for a member of the file's group, even if it is the last of 500 supplementary groups."""
     groups = list(range(70000, 70500))
     acl = struct.pack("I", 2) + b"".join(struct.pack("HHi", *entry) for entry in
                                          ((1, 7, -1), (2, 7, BOB), (4, 7, -1), (16, 7, -1), (32, 5, -1)))
@@ -258,7 +259,7 @@ def many_groups():
 
 
 def sticky():
-    """In a sticky directory only the owner of a name, of the directory, or root takes it away."""
+    """In a sticky directory, only the file's owner, the directory's owner or root may remove or rename an entry."""
     for mode in (0o777, 0o1777):
         for whose in (0, ALICE, BOB):
             for owner in (ALICE, BOB):
@@ -285,7 +286,7 @@ def sticky():
 
 
 def access():
-    """EACCES and EPERM: each class of user, each set of bits, each call."""
+    """EACCES and EPERM for each user class, each combination of permission bits and each call."""
     os.chmod(".", 0o777)
     for bits in range(8):
         for shift, (uid, gid, groups) in ((6, (ALICE, ALICE, [])), (3, (BOB, TEAM, [])), (3, (BOB, BOB, [TEAM])),

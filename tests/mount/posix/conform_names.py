@@ -1,4 +1,4 @@
-"""Names: what the calls that look up, make, link, rename and remove them do, and the errors they give."""
+"""Conformance cases for names: results and errors of the calls that look up, create, link, rename and remove them."""
 import os
 import socket
 import stat
@@ -11,7 +11,7 @@ TOO_LONG = "n" * 256
 
 
 def make_kinds(folder="."):
-    """One of each kind; returns their names."""
+    """Creates a file of each type and returns the names."""
     at = lambda name: os.path.join(folder, name)
     touch(at("file"), b"content")
     os.mkdir(at("dir"))
@@ -25,7 +25,7 @@ def make_kinds(folder="."):
 
 
 def every_call(label, path):
-    """Each call that takes a path, at this one, as a source and as a target."""
+    """Makes each call that takes a path on this path, as source and as target."""
     touch("spare")
     os.mkdir("spare-dir")
     say = lambda what, *rest, **more: call(f"{label} {what}", *rest, **more)
@@ -74,7 +74,7 @@ def fresh(index, function):
 
 
 def wrong_paths():
-    """ENAMETOOLONG, ENOENT, ENOTDIR, ELOOP: each call, each kind of wrong path."""
+    """ENAMETOOLONG, ENOENT, ENOTDIR and ELOOP for each call and each kind of invalid path."""
     def at(label, path):
         touch("file")
         os.symlink("loop-b", "loop-a")
@@ -94,7 +94,7 @@ def wrong_paths():
 
 
 def wrong_kinds():
-    """EISDIR, ENOTDIR, EEXIST, EPERM: each call on each kind of node."""
+    """EISDIR, ENOTDIR, EEXIST and EPERM for each call on each file type."""
     kinds = ["file", "dir", "link", "dangling", "fifo", "socket", "char", "block"]
     for index, kind in enumerate(kinds):
         fresh(index, lambda: (make_kinds(), every_call(kind, kind)))
@@ -108,7 +108,7 @@ def wrong_kinds():
 
 
 def chains():
-    """As many symlinks in a row as Linux follows, and one more; a target of every length."""
+    """Symlink chains up to and past Linux's limit, and targets up to and past the maximum length."""
     touch("end")
     os.symlink("end", "link-0")
     for i in range(1, 42):
@@ -127,7 +127,7 @@ def chains():
 
 
 def links():
-    """link(2) to everything; nlink of files and directories."""
+    """link(2) to each file type; link counts of files and directories."""
     for kind in make_kinds():
         call(f"link to {kind}", os.link, kind, f"{kind}-2", follow_symlinks=False)
         show(kind)
@@ -176,10 +176,10 @@ def links():
 
 
 def renames():
-    """rename(2): what may replace what, and with which flags."""
+    """rename(2) of each file type over each other type, with each flag."""
     kinds = ["file", "dir", "link", "fifo", "full", "missing"]
 
-    def lay(folder):
+    def populate(folder):
         os.mkdir(folder)
         make_kinds(folder)
         os.mkdir(f"{folder}/full")
@@ -188,8 +188,8 @@ def renames():
     for source in kinds:
         for target in kinds:
             for label, flag in flags:
-                lay("a")
-                lay("b")
+                populate("a")
+                populate("b")
                 call(f"{source} over {target}{label}", renameat2, f"a/{source}", f"b/{target}", flag)
                 show(f"a/{source}", "  source")
                 show(f"b/{target}", "  target")
@@ -210,7 +210,7 @@ def remove_tree(folder):
 
 
 def renames_odd():
-    """Into one's own subtree, onto one's own other name, dots, mount points, hard links."""
+    """Renames into the source's own subtree, onto a hard link of the source, of dot entries and across file systems."""
     os.makedirs("top/middle/low")
     touch("top/file", b"x")
     call("into itself", os.rename, "top", "top/below")
@@ -252,8 +252,8 @@ def renames_odd():
     call("rmdir a file", os.rmdir, "top2/file")
 
 
-def nodes():
-    """mknod(2) of every kind, with every mode and number."""
+def special_files():
+    """mknod(2) of each file type, with various modes and device numbers."""
     for kind in ("REG", "IFO", "CHR", "BLK", "SOCK", "DIR", "LNK"):
         bits = getattr(stat, "S_IF" + kind, None) or stat.S_IFIFO
         for mode in (0, 0o777, 0o7777):
@@ -281,10 +281,10 @@ def nodes():
     call("the null device", try_open, "dev-1-256", os.O_RDONLY)
 
 
-def unnamed():
-    """O_TMPFILE, and the names that such a file may get."""
+def tmpfiles():
+    """O_TMPFILE, and linking such a file into a directory."""
     os.mkdir("dir")
-    made = call_moves_nothing("dir", lambda: os.open("dir", os.O_TMPFILE | os.O_RDWR, 0o640))
+    made = call_and_compare_times("dir", lambda: os.open("dir", os.O_TMPFILE | os.O_RDWR, 0o640))
     call("made", lambda: format_stat(os.fstat(made)))
     call("listed", os.listdir, "dir")
     call("written", os.write, made, b"content")
@@ -320,7 +320,7 @@ def unnamed():
     call("named", link_open, of_team, "team/file")
     show("team/file")
     as_user(BOB, BOB, lambda: call("elsewhere", try_open, "team", os.O_TMPFILE | os.O_RDWR))
-    as_user(ALICE, ALICE, of_alice)
+    as_user(ALICE, ALICE, tmpfile_as_alice)
     many = [os.open("dir", os.O_TMPFILE | os.O_RDWR) for _ in range(50)]
     for number, one in enumerate(many):
         os.write(one, b"%d" % number)
@@ -328,7 +328,7 @@ def unnamed():
     call("removed directory", os.rmdir, "dir")
 
 
-def of_alice():
+def tmpfile_as_alice():
     mine = os.open("team", os.O_TMPFILE | os.O_RDWR, 0o600)
     call("of a user", lambda: format_stat(os.fstat(mine)))
     call("named by her", link_open, mine, "team/hers")
@@ -339,7 +339,7 @@ def link_open(descriptor, path):
     os.link(f"/proc/self/fd/{descriptor}", path, follow_symlinks=True)
 
 
-def call_moves_nothing(folder, function):
+def call_and_compare_times(folder, function):
     before = times(folder)
     result = function()
     print(f"{folder} {'stays as it was' if times(folder) == before else 'has moved'}")

@@ -1,4 +1,4 @@
-"""Times: which call moves which of them, of the node and of the directories; what utimensat(2) keeps."""
+"""Conformance cases for timestamps: which call updates which time of a file and its directories, and utimensat(2)."""
 import ctypes
 import os
 import stat
@@ -19,8 +19,8 @@ def utimensat(path, atime, mtime, flags=0):
     checked(libc.utimensat(AT_FDCWD, os.fsencode(path), both, flags))
 
 
-def moved():
-    """Each call: exactly the times that must move, do."""
+def updates():
+    """Each call updates exactly the timestamps that it should."""
     os.mkdir("d")
     os.mkdir("e")
     d = lambda label, function, *rest, also=(): show_times(label, ["d", *also], function, *rest)
@@ -91,8 +91,8 @@ def moved():
     show_times("utime of a directory", ["d"], utimensat, "d", (7, 7), (8, 8))
 
 
-def kept():
-    """Times are kept to the nanosecond, before 1970 and after 2038; what is no time is refused."""
+def precision():
+    """Timestamps keep nanoseconds, before 1970 and after 2038. Invalid values are rejected."""
     touch("file")
     for s in (0, 1, -1, -2, -86400 * 365 * 100, 2**31 - 1, 2**31, 2**32 - 1, 2**32, 2**32 + 5, 2**33, -2**31,
               -2**31 - 1, 9 * 10**9):
@@ -105,7 +105,7 @@ def kept():
 
 
 def permitted():
-    """Who may set which times."""
+    """Permission to set timestamps."""
     for mode in (0o600, 0o622, 0o666):
         touch(f"file-{mode:o}")
         os.chmod(f"file-{mode:o}", mode)
@@ -123,8 +123,8 @@ def permitted():
             as_user(uid, uid, attempts)
 
 
-def born():
-    """The time of birth (statx(2)) is there, in order, and never moves."""
+def creation_time():
+    """statx(2) reports a creation time that is consistent with the other times and never changes."""
     def btime(path):
         data = ctypes.create_string_buffer(256)
         checked(libc.statx(AT_FDCWD, os.fsencode(path), AT_SYMLINK_NOFOLLOW, 0xfff, data))

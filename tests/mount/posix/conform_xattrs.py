@@ -1,4 +1,4 @@
-"""Extended attributes (xattr(7)) and POSIX ACLs (acl(5))."""
+"""Conformance cases for extended attributes (xattr(7)) and POSIX ACLs (acl(5))."""
 import ctypes
 import os
 import stat
@@ -14,7 +14,7 @@ def listed(path):
 
 
 def plain():
-    """Setting, replacing, removing; flags; namespaces; kinds of nodes; users."""
+    """Set, replace and remove, with each flag, in each namespace, on each file type and as different users."""
     for kind, maker in KINDS.items():
         maker(kind)
         for name in ("user.x", "trusted.x", "security.x", "system.x", "other.x", "user.", "user", "trusted.", ".x", "",
@@ -41,35 +41,35 @@ def plain():
     for name in ("user.a", "trusted.b", "security.c"):
         os.setxattr("file", name, b"v")
 
-    def stranger():
+    def as_other_user():
         call("names that others see", listed, "file")
         for name in ("user.a", "trusted.b", "security.c", "user.none"):
             call(f"{name} read", os.getxattr, "file", name)
             call(f"{name} set", os.setxattr, "file", name, b"w")
             call(f"{name} removed", os.removexattr, "file", name)
-    as_user(ALICE, ALICE, stranger)
+    as_user(ALICE, ALICE, as_other_user)
 
 
 def sizes():
-    """Values of all sizes; buffers too small; the list."""
+    """Values of various sizes, buffers that are too small, and listxattr(2)."""
     touch("file")
     sized = libc.getxattr
     for size in (0, 1, 255, 256, 4095, 4096, 4097, 65535, 65536, 65537):
         value = os.urandom(size)
         call(f"set {size}", os.setxattr, "file", "user.x", value)
         call("  back", lambda: os.getxattr("file", "user.x") == value)
-        for room in (0, 1, size - 1, size, size + 1):
-            if room < 0 or size > 65536:
+        for buffer_size in (0, 1, size - 1, size, size + 1):
+            if buffer_size < 0 or size > 65536:
                 continue
-            buffer = ctypes.create_string_buffer(room + 1)
-            call(f"  into {room}", lambda: checked(sized(b"file", b"user.x", buffer, ctypes.c_size_t(room))))
+            buffer = ctypes.create_string_buffer(buffer_size + 1)
+            call(f"  into {buffer_size}", lambda: checked(sized(b"file", b"user.x", buffer, ctypes.c_size_t(buffer_size))))
         call("  remove", os.removexattr, "file", "user.x")
     for i in range(100):
         os.setxattr("file", f"user.{i:03}", b"%d" % i)
     call("a hundred", listed, "file")
-    for room in (0, 1, 899, 900, 901, 65536):
-        buffer = ctypes.create_string_buffer(room + 1)
-        call(f"list into {room}", lambda: checked(libc.listxattr(b"file", buffer, ctypes.c_size_t(room))))
+    for buffer_size in (0, 1, 899, 900, 901, 65536):
+        buffer = ctypes.create_string_buffer(buffer_size + 1)
+        call(f"list into {buffer_size}", lambda: checked(libc.listxattr(b"file", buffer, ctypes.c_size_t(buffer_size))))
     for i in range(0, 100, 3):
         os.removexattr("file", f"user.{i:03}")
     call("some removed", lambda: [(name, os.getxattr("file", name)) for name in listed("file")])
@@ -107,13 +107,13 @@ def setfacl(*arguments):
 
 
 def acl_binary(*entries):
-    """(tag, permissions, id) ..., as the xattr has them."""
+    """Encodes (tag, permissions, id) entries as the value of an ACL attribute."""
     return b"\2\0\0\0" + b"".join(tag.to_bytes(2, "little") + bits.to_bytes(2, "little") +
                                   (who & 0xffffffff).to_bytes(4, "little") for tag, bits, who in entries)
 
 
 def acls():
-    """Mode and access ACL are two views of one thing."""
+    """The mode and the access ACL stay consistent."""
     for kind in ("file", "dir", "fifo"):
         KINDS[kind](kind)
         os.chmod(kind, 0o640)
@@ -163,7 +163,7 @@ def acls():
 
 
 def inherited():
-    """What is made in a directory with a default ACL has it, and no umask then."""
+    """A new file inherits its directory's default ACL, and the umask is then ignored."""
     for label, default in (("none", None), ("plain", "u::rwx,g::rx,o::-"), ("named", "u::rwx,u:60001:rw,g::r,o::r"),
                            ("masked", "u::rwx,g::rwx,g:60100:rwx,m::rx,o::x"), ("closed", "u::-,g::-,o::-")):
         os.mkdir(label)
@@ -188,7 +188,7 @@ def inherited():
 
 
 def enforced():
-    """The kernel goes by them."""
+    """The kernel enforces ACLs."""
     os.chmod(".", 0o755)
     for who, (uid, gid, groups) in {"u:60001": (ALICE, ALICE, []), "g:60100": (BOB, BOB, [TEAM])}.items():
         paths = [f"{who}:{bits} mask {mask}" for bits in ("r", "w", "x", "rw", "rx", "-") for mask in ("rwx", "r", "-")]

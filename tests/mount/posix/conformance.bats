@@ -1,19 +1,19 @@
 #!/usr/bin/env bats
-# The mount held against a local file system: each conform_*.py makes the same system calls on both and prints what came
-# of them, and the two must print the same. What is left out there on purpose is in kvfs(8), LIMITS. (shared_mount.bash: over
-# which mounts.)
+# Compares the mount with a local file system. Each conform_*.py makes the compare_case system calls on both and prints the
+# results, which must be identical. Known differences are skipped; LIMITS in kvfs(8) lists them. kind.bash selects the
+# type of mount.
 
 load ../../lib/common
 load ../../lib/shared_mount
 
 setup_file() { start_shared_mount_and_tmpfs; }
 
-# same PROGRAM CASE...: on both at once.
-same() {
+# compare_case PROGRAM CASE...: runs the cases on both file systems in parallel and compares the output.
+compare_case() {
     run_case "$LOCAL" "$@" >"$T/last.out.local" 2>&1 &
     run_case "$M" "$@" >"$T/last.out.mnt" 2>&1 || true
     wait $! || true
-    # The local one is what is right, so long as it ran to its end.
+    # The local output is the reference, provided that the program ran to completion.
     ! grep -A 20 '^Traceback' "$T/last.out.local"
     diff "$T/last.out.local" "$T/last.out.mnt"
 }
@@ -22,33 +22,33 @@ run_case() {
     PYTHONDONTWRITEBYTECODE=1 timeout 100 /usr/bin/python3 -S "$BATS_TEST_DIRNAME/conform_$2.py" "$1" "${@:3}" 3>&-
 }
 
-@test "each call gives its error for each wrong path" { same names wrong_paths; }
+@test "each call returns the correct error for each invalid path" { compare_case names wrong_paths; }
 
-@test "each call gives its error for each kind of node" { same names wrong_kinds; }
+@test "each call returns the correct error for each file type" { compare_case names wrong_kinds; }
 
-@test "symbolic links are followed 40 deep, and hold 4095 bytes" { same names chains; }
+@test "symbolic links are followed 40 levels deep and hold 4095 bytes" { compare_case names chains; }
 
-@test "link counts are right for files, directories and what has no name left" { same names links; }
+@test "link counts are correct for files, directories and unlinked inodes" { compare_case names links; }
 
-@test "a rename of each kind over each kind, with each flag" { same names renames; }
+@test "rename behaves correctly for each pair of file types and each flag" { compare_case names renames; }
 
-@test "renames into one's own subtree, of dots, over other names of the same file" { same names renames_odd; }
+@test "rename handles its own subtree, dot entries and hard links of the compare_case file" { compare_case names renames_odd; }
 
-@test "fifos, sockets and devices of every number are made and carry data" { same names nodes; }
+@test "fifos, sockets and devices can be created and used" { compare_case names special_files; }
 
-@test "a file made without a name can be given one" { same names unnamed; }
+@test "an O_TMPFILE file can be linked into a directory" { compare_case names tmpfiles; }
 
-@test "the umask is taken off what is made, of each kind" { same modes masks; }
+@test "the umask applies to new files of each type" { compare_case modes masks; }
 
-@test "what is made in a set-group-id directory belongs to its group" { same modes setgid_directories; }
+@test "a new file in a set-group-ID directory inherits the directory's group" { compare_case modes setgid_directories; }
 
-@test "set-user-id and set-group-id go at write, truncate and chown" { same modes setid; }
+@test "write, truncate and chown clear set-user-ID and set-group-ID" { compare_case modes setid; }
 
-@test "only who writes a file, or owns it, takes its set-id bits off" {
+@test "another user clears set-ID bits by writing, but not by a chown that changes nothing" {
     local change group left mode
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to be another"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
     cd "$M"
-    # Group and mode, what is left, and what another user has done, who belongs to the group 60100.
+    # Columns: group, initial mode, expected mode, and the call made by another user, who is in group 60100.
     while read -r group mode left change; do
         rm -f file
         echo content >file
@@ -69,74 +69,74 @@ $([ "$change" = write ] && echo 'os.write(5, b"x")' || echo 'os.chown("file", -1
 CASES
 }
 
-@test "capabilities count, not who is root" { same modes capable; }
+@test "capabilities decide privileges, not uid 0" { compare_case modes capable; }
 
-@test "root of a container is root for what belongs to the container's users" { same modes contained; }
+@test "root in a container is privileged for the files of the container's users" { compare_case modes user_namespace; }
 
-@test "who is not root may change owners and modes only as chown(2) and chmod(2) say" { same modes owners; }
+@test "unprivileged users change owners and modes only as chown(2) and chmod(2) allow" { compare_case modes owners; }
 
-@test "who belongs to hundreds of groups belongs to each of them" { same modes many_groups; }
+@test "group membership is recognized for a user with hundreds of groups" { compare_case modes many_groups; }
 
-@test "in a sticky directory only owners take names away" { same modes sticky; }
+@test "only owners can remove entries from a sticky directory" { compare_case modes sticky; }
 
-@test "permission bits allow and refuse each call" { same modes access; }
+@test "permission bits allow or deny each call" { compare_case modes access; }
 
-@test "each call moves exactly the times that it must" { same times moved; }
+@test "each call updates exactly the timestamps that it should" { compare_case times updates; }
 
-@test "times are kept to the nanosecond, before 1970 and after 2038" { same times kept; }
+@test "timestamps keep nanoseconds, before 1970 and after 2038" { compare_case times precision; }
 
-@test "who may set which times" { same times permitted; }
+@test "setting timestamps requires the correct permissions" { compare_case times permitted; }
 
-@test "the time of birth is shown and stays" { same times born; }
+@test "the creation time is reported and never changes" { compare_case times creation_time; }
 
-@test "extended attributes of each namespace, on each kind of node, for each user" { same xattrs plain; }
+@test "extended attributes behave correctly for each namespace, file type and user" { compare_case xattrs plain; }
 
-@test "extended attributes of all sizes, into buffers of all sizes" { same xattrs sizes; }
+@test "extended attributes behave correctly for all value and buffer sizes" { compare_case xattrs sizes; }
 
-@test "mode and access ACL are two views of one thing" { same xattrs acls; }
+@test "the mode and the access ACL stay consistent" { compare_case xattrs acls; }
 
-@test "what is made in a directory with a default ACL inherits it, and no umask" { same xattrs inherited; }
+@test "a new file inherits the default ACL and ignores the umask" { compare_case xattrs inherited; }
 
-@test "access is as the ACLs say" { same xattrs enforced; }
+@test "ACLs are enforced" { compare_case xattrs enforced; }
 
-@test "a listing has dots, inode numbers and kinds" { same dirs shapes; }
+@test "a listing includes dot entries, inode numbers and file types" { compare_case dirs shapes; }
 
-@test "a position in a listing stays good while entries come and go" { same dirs positions; }
+@test "a directory position stays valid while entries are created and removed" { compare_case dirs positions; }
 
-@test "an entry that stays is listed exactly once while another process makes and removes others" { same dirs busy; }
+@test "an unchanged entry is listed exactly once while another process creates and removes others" { compare_case dirs busy; }
 
-@test "a directory is emptied while it is listed" { same dirs emptied; }
+@test "removing every listed entry empties the directory" { compare_case dirs emptied; }
 
-@test "trees as deep as a path may be long" { same dirs deep; }
+@test "paths work up to PATH_MAX" { compare_case dirs deep; }
 
-@test "locks of processes and of open files hold on this host" { same dirs locks; }
+@test "flock, POSIX and OFD locks exclude processes on the compare_case host" { compare_case dirs locks; }
 
-@test "each flag of open(2) at each kind of path, and what each descriptor is good for" { same files flags; }
+@test "each flag of open(2) behaves correctly on each type of path" { compare_case files flags; }
 
-@test "what runs cannot be written, and what is written cannot run" { same files programs; }
+@test "a running program cannot be written, and a file open for writing cannot be executed" { compare_case files programs; }
 
-@test "reads and writes at every position, with every flag, past limits, from nowhere, and to pipes" {
-    same files vectors limited bad_pointers pipes
+@test "reads and writes handle all offsets, flags, size limits, invalid pointers and pipes" {
+    compare_case files vectors size_limit bad_pointers pipes
 }
 
-@test "mappings show what is written, end where the file ends, and outlive its name" { same files mappings; }
+@test "mappings see writes, end at the end of the file and survive an unlink" { compare_case files mappings; }
 
-@test "capabilities, set-user-id and set-group-id go with each kind of change" { same files capabilities; }
+@test "modifying a file clears its capabilities, set-user-ID and set-group-ID" { compare_case files capabilities; }
 
-@test "lsattr(1) finds no flags, chattr(1) may take away what is not there" { same files no_flags; }
+@test "lsattr(1) finds no flags, and chattr(1) can clear flags that are not set" { compare_case files no_flags; }
 
-@test "inotify(7) tells of each change, and a working directory may move and go" { same files watched places; }
+@test "inotify(7) reports each operation, and a working directory can be renamed or removed" { compare_case files inotify working_directory; }
 
-@test "sockets, and other people's names in directories that all may write" { same files sockets protected; }
+@test "socket permissions and the fs.protected rules are enforced" { compare_case files sockets protected; }
 
-@test ".kvfs tells about the mount, is not listed, and cannot be changed" {
+@test ".kvfs describes the mount, is not listed and cannot be modified" {
     local i lines
     [ -z "$(ls -A "$M")" ]
     grep -q '^calls.lookup: [0-9]*$' "$M/.kvfs/stats"
     grep -q '^requests.total: [1-9][0-9]*$' "$M/.kvfs/stats"
     grep -q "^mountpoint: $M\$" "$M/.kvfs/config"
     [ "$(ls "$M/.kvfs")" = $'config\nstats\nwatch' ]
-    # What is read is fresh, and as long as stat(2) says.
+    # Each read returns current values, and the length matches stat(2).
     [ "$(sed -n 's/^calls.total: //p' "$M/.kvfs/stats")" -lt "$(sed -n 's/^calls.total: //p' "$M/.kvfs/stats")" ]
     for i in {1..300}; do mapfile -t lines <"$M/.kvfs/config"; done
     cat "$M/.kvfs/config" >"$T/read"

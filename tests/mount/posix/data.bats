@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# File contents beyond plain bytes: holes, ranges that are allocated, zeroed and copied, and the far end of a file.
-# (shared_mount.bash: over which mounts.)
+# File contents: holes, fallocate(2), copy_file_range(2), O_DIRECT and the maximum file size. kind.bash selects the type
+# of mount.
 
 load ../../lib/common
 load ../../lib/expect
@@ -11,20 +11,20 @@ setup() {
     CHUNK=65536
 }
 
-# python ARGUMENT...: the program on stdin, with what most of them need.
+# python ARGUMENT...: runs the program on standard input, with data.py prepended.
 python() {
     { cat "$BATS_TEST_DIRNAME/data.py" - >"$T/program.py"; } && /usr/bin/python3 "$T/program.py" "$@"
 }
 
-# takes PATH FROM TO: what the file takes, in bytes.
-takes() {
+# expect_allocated PATH MIN MAX: the file's allocated size in bytes is within this range.
+expect_allocated() {
     local bytes=$(($(stat -c %b "$1") * 512))
     [ "$bytes" -ge "$2" ] && [ "$bytes" -le "$3" ] && return 0
-    echo "$1 takes $bytes bytes, not $2 to $3"
+    echo "$1 expect_allocated $bytes bytes, not $2 to $3"
     return 1
 }
 
-# memory: what the store takes, in bytes.
+# memory: prints the store's memory usage in bytes.
 memory() { kv --json info memory | /usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["memory"]["used_bytes"])'; }
 
 @test "SEEK_DATA and SEEK_HOLE find data and holes" {
@@ -53,7 +53,7 @@ assert os.lseek(file, -10, os.SEEK_END) == 90
 PYTHON
 }
 
-@test "what is changed through a mapping is data before it is written back, and cp copies it" {
+@test "dirty pages of a mapping count as data before writeback, and cp copies them" {
     python "$M/file" <<'PYTHON'
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 os.ftruncate(file, 10 * CHUNK)
@@ -68,7 +68,7 @@ with open(f"{sys.argv[1]}.copy", "rb") as copy:
 PYTHON
 }
 
-@test "fallocate grows a file by zeros, or leaves its size alone" {
+@test "fallocate extends a file with zeros, or keeps its size" {
     echo hello >"$M/file"
     fallocate -l 1000000 "$M/file"
     is 1000000 stat -c %s "$M/file"
@@ -89,13 +89,13 @@ fails(errno.EFBIG, os.posix_fallocate, file, (1 << 44) - 1, 2)
 fails(errno.EINVAL, os.posix_fallocate, file, 0, 0)
 assert os.fstat(file).st_size == 30
 PYTHON
-    # Modes that the man page leaves to the file system to have.
+    # These modes are optional for a file system.
     exits 1 'not supported' fallocate -c -o 0 -l 65536 "$M/file"
     exits 1 'not supported' fallocate -i -o 0 -l 65536 "$M/file"
 }
 
-@test "fallocate asks for no more than there is" {
-    # An embedded store takes its limit from the machine: here it is a server's each time.
+@test "fallocate fails if the store lacks the memory" {
+    # An embedded store derives its limit from the machine's memory, so this test always uses a server.
     M=$T/small
     start_server --maxmemory 64M
     mount_kvfs "$KV_STORE" "$M"
@@ -105,10 +105,10 @@ PYTHON
     fallocate -l 20M "$M/file"
 }
 
-@test "a punched hole reads as zeros and gives its memory back" {
+@test "a punched hole reads as zeros and frees its memory" {
     random_file "$T/local" 1000000
     cp "$T/local" "$M/file"
-    takes "$M/file" 1000000 1100000
+    expect_allocated "$M/file" 1000000 1100000
     for file in "$T/local" "$M/file"; do
         fallocate -p -o 70000 -l 600000 "$file"
         fallocate -p -o 999000 -l 600000 "$file"
@@ -117,8 +117,8 @@ PYTHON
     cmp "$T/local" "$M/file"
     kv get file | cmp - "$T/local"
     is 1000000 stat -c %s "$M/file"
-    takes "$M/file" 400000 540000
-    # A zeroed range does the same, and may lie behind the end.
+    expect_allocated "$M/file" 400000 540000
+    # Zeroing a range has the same effect, and the range may extend past the end of the file.
     for file in "$T/local" "$M/file"; do
         fallocate -z -o 700000 -l 100000 "$file"
         fallocate -z -n -o 900000 -l 200000 "$file"
@@ -128,7 +128,7 @@ PYTHON
     cmp "$T/local" "$M/file"
 }
 
-@test "what is punched in a file is gone for who has it open, and who has it mapped" {
+@test "a punched hole is visible through open descriptors and mappings" {
     python "$M/file" <<'PYTHON'
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 os.pwrite(file, b"x" * 4 * CHUNK, 0)
@@ -140,32 +140,32 @@ assert os.pread(file, 2 * CHUNK, 100) == bytes(2 * CHUNK)
 PYTHON
 }
 
-@test "fallocate -d digs holes where there are zeros" {
+@test "fallocate -d turns zeros into holes" {
     random_file "$T/block" 65536
     head -c 1000000 /dev/zero | cat "$T/block" - "$T/block" >"$T/local"
     cp --sparse=never "$T/local" "$M/file"
-    takes "$M/file" 1100000 1300000
+    expect_allocated "$M/file" 1100000 1300000
     fallocate -d "$M/file"
-    takes "$M/file" 131072 262144
+    expect_allocated "$M/file" 131072 262144
     cmp "$T/local" "$M/file"
 }
 
-@test "cp --sparse=always makes holes, and cp keeps those that are there" {
+@test "cp --sparse=always creates holes, and cp preserves existing holes" {
     random_file "$T/block" 65536
     head -c 3000000 /dev/zero | cat "$T/block" - "$T/block" >"$T/local"
     cp --sparse=always "$T/local" "$M/file"
     cmp "$T/local" "$M/file"
-    takes "$M/file" 65536 262144
+    expect_allocated "$M/file" 65536 262144
     [ "$(du -k "$M/file" | cut -f1)" -lt 256 ]
     [ "$(du -k --apparent-size "$M/file" | cut -f1)" -gt 2900 ]
     cp "$M/file" "$M/copy"
     cmp "$T/local" "$M/copy"
-    takes "$M/copy" 65536 262144
+    expect_allocated "$M/copy" 65536 262144
     cp --sparse=always "$M/file" "$T/back"
     cmp "$T/local" "$T/back"
 }
 
-@test "cp on the mount copies in the store, which shares the memory" {
+@test "cp within the mount copies on the server, and the copy shares memory" {
     local before after
     random_file "$T/local" 20000000
     cp "$T/local" "$M/file"
@@ -174,7 +174,7 @@ PYTHON
     after=$(memory)
     cmp "$T/local" "$M/copy"
     [ $((after - before)) -lt 1000000 ]
-    # They are two files from then on.
+    # The two files are independent.
     printf XYZ | dd of="$M/copy" bs=1 seek=12345678 conv=notrunc status=none
     printf XYZ | dd of="$T/local" bs=1 seek=12345678 conv=notrunc status=none
     cmp "$T/local" "$M/copy"
@@ -184,7 +184,7 @@ PYTHON
     kv --timeout 60s get copy | cmp - "$T/local"
 }
 
-@test "copy_file_range goes by its man page" {
+@test "copy_file_range behaves as its man page specifies" {
     python "$M" <<'PYTHON'
 os.chdir(sys.argv[1])
 one, two = (os.open(name, os.O_RDWR | os.O_CREAT) for name in ("one", "two"))
@@ -196,17 +196,17 @@ assert os.copy_file_range(one, two, 100, len(data), 0) == 0
 assert os.copy_file_range(one, two, 100, len(data) - 7, 5) == 7
 data2 = data[:5] + data[-7:] + data[12:]
 assert os.pread(two, 1 << 20, 0) == data2
-# Somewhere else, and behind the end.
+# To a different offset, past the end of the target.
 assert os.copy_file_range(one, two, CHUNK, 33, 5 * CHUNK) == CHUNK
 assert os.fstat(two).st_size == 6 * CHUNK
 assert os.pread(two, 1 << 20, 0) == data2 + bytes(5 * CHUNK - len(data2)) + data[33 : 33 + CHUNK]
-# The times of the target move, those of the source stay.
+# The target's timestamps are updated, and the source's are not.
 before = os.fstat(one), os.fstat(two)
 os.copy_file_range(one, two, 10, 0, 0)
 after = os.fstat(one), os.fstat(two)
 assert after[0].st_mtime_ns == before[0].st_mtime_ns and after[0].st_ctime_ns == before[0].st_ctime_ns
 assert after[1].st_mtime_ns > before[1].st_mtime_ns and after[1].st_ctime_ns > before[1].st_ctime_ns
-# Within one file: not onto itself.
+# Within one file, the ranges must not overlap.
 fails(errno.EINVAL, os.copy_file_range, one, one, 100, 0, 99)
 fails(errno.EINVAL, os.copy_file_range, one, one, 100, 99, 0)
 assert os.copy_file_range(one, one, 100, 0, 100) == 100
@@ -215,12 +215,12 @@ data = bytearray(data)
 data[100:200] = data[:100]
 data[2 * CHUNK : 3 * CHUNK] = data[:CHUNK]
 assert os.pread(one, 1 << 20, 0) == data
-# Past the longest that a file may be.
+# Past the maximum file size.
 os.ftruncate(two, (1 << 44) - 5)
 fails(errno.EFBIG, os.copy_file_range, one, two, 10, 0, (1 << 44) - 5)
 reader = os.open("one", os.O_RDONLY)
 fails(errno.EBADF, os.copy_file_range, two, reader, 10, 0, 0)
-# Not to a directory, nor from one.
+# The source cannot be a directory, and the target cannot be open with O_APPEND.
 dir = os.open(".", os.O_RDONLY)
 fails(errno.EISDIR, os.copy_file_range, dir, two, 10, 0, 0)
 appender = os.open("two", os.O_WRONLY | os.O_APPEND)
@@ -228,7 +228,7 @@ fails(errno.EBADF, os.copy_file_range, one, appender, 10, 0, 0)
 PYTHON
 }
 
-@test "a file may be 16 TiB long, and no longer" {
+@test "the maximum file size is 16 TiB" {
     python "$M/file" <<'PYTHON'
 END = 1 << 44
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
@@ -241,7 +241,7 @@ fails(errno.EFBIG, os.pwrite, file, b"x", END)
 fails(errno.EFBIG, os.pwrite, file, b"x", 1 << 60)
 fails(errno.EFBIG, os.ftruncate, file, END + 1)
 fails(errno.EFBIG, fallocate, file, 0, END, 1)
-# As much as there is room for.
+# A short write up to the limit.
 assert os.pwrite(file, b"abc", END - 2) == 2
 assert os.pread(file, 100, END - 3) == b"\0ab"
 assert os.fstat(file).st_size == END
@@ -254,7 +254,7 @@ assert os.fstat(file).st_blocks == 0
 PYTHON
 }
 
-@test "ftruncate cuts and grows, and what was cut off does not come back" {
+@test "ftruncate shrinks and extends a file, and truncated data does not reappear" {
     python "$M/file" <<'PYTHON'
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 data = random.Random(2).randbytes(5 * CHUNK)
@@ -272,7 +272,7 @@ fails(errno.EINVAL, os.ftruncate, reader, 0)
 PYTHON
 }
 
-@test "O_DIRECT reads and writes go past the kernel's cache" {
+@test "O_DIRECT reads and writes bypass the page cache" {
     python "$M/file" <<'PYTHON'
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_DIRECT)
 cached = os.open(sys.argv[1], os.O_RDWR)
@@ -291,7 +291,7 @@ PYTHON
     dd if="$M/dd" bs=64k iflag=direct status=none | cmp - "$T/local"
 }
 
-@test "many processes append to one file, by lines and by pages, and lose nothing" {
+@test "concurrent appends of short and long lines lose no data" {
     python "$M/log" <<'PYTHON'
 writers, lines = 6, 150
 for writer in range(writers):
@@ -311,21 +311,21 @@ PYTHON
     [ "$(kv get log | wc -l)" -eq 900 ]
 }
 
-@test "dd writes behind the end and into holes, and st_blocks follows" {
+@test "dd writes past the end and into holes, and st_blocks is updated" {
     random_file "$T/block" 65536
     dd if="$T/block" of="$M/file" bs=64k seek=100 conv=notrunc status=none
     is $((101 * CHUNK)) stat -c %s "$M/file"
-    takes "$M/file" "$CHUNK" "$CHUNK"
+    expect_allocated "$M/file" "$CHUNK" "$CHUNK"
     dd if="$T/block" of="$M/file" bs=64k seek=10 conv=notrunc status=none
-    takes "$M/file" $((2 * CHUNK)) $((2 * CHUNK))
+    expect_allocated "$M/file" $((2 * CHUNK)) $((2 * CHUNK))
     dd if="$T/block" of="$M/file" bs=64k seek=10 conv=notrunc status=none
-    takes "$M/file" $((2 * CHUNK)) $((2 * CHUNK))
+    expect_allocated "$M/file" $((2 * CHUNK)) $((2 * CHUNK))
     dd if="$T/block" of="$M/file" bs=1000 count=1 seek=50 conv=notrunc status=none
-    # Of a chunk only as much is stored as reaches to its last byte.
-    takes "$M/file" $((2 * CHUNK + 50000)) $((2 * CHUNK + 53000))
+    # A chunk is stored only up to its last written byte.
+    expect_allocated "$M/file" $((2 * CHUNK + 50000)) $((2 * CHUNK + 53000))
     is 0 stat -c %b "$M/$(: >"$M/empty" && echo empty)"
 }
 
-@test "what is written past the page cache without waiting is what is read, and the attributes are the store's" {
+@test "asynchronous O_DIRECT writes leave no stale pages or attributes" {
     timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/direct_aio.py" "$M/file" 2
 }

@@ -1,4 +1,4 @@
-# What the programs in data.bats begin with.
+# Common preamble of the Python programs in data.bats.
 import ctypes
 import errno
 import mmap

@@ -1,6 +1,9 @@
-"""python3 direct_aio.py FILE SECONDS: one process writes past the page cache and does not wait for each write (O_DIRECT by
-AIO, io_submit(2)), while another reads through the cache, or only looks at the attributes. When all is quiet, what is
-read must be what was written last, and the attributes those that the store has.
+"""Checks that asynchronous direct writes leave nothing stale in the kernel's caches.
+
+    direct_aio.py FILE SECONDS
+
+One process writes with O_DIRECT and io_submit(2), while another reads through the page cache or only calls fstat(2).
+After each round, a cached read must return the last write, and the cached mtime must match the store's.
 """
 import ctypes
 import mmap
@@ -32,7 +35,7 @@ def block(file, buffer, offset, length):
         struct.pack("QIIHhIQQqQII", 0, 0, 0, CMD_PWRITE, 0, file, start, length, offset, 0, 0, 0))
 
 
-def read_on(path, reads):
+def read_forever(path, reads):
     with open(path, "rb", buffering=0) as file:
         while True:
             os.fstat(file.fileno())
@@ -50,13 +53,13 @@ def main(path, seconds):
     rounds = 0
     while time.monotonic() < end:
         rounds += 1
-        count = 1 if rounds & 2 else 128  # more than the kernel sends at once
+        count = 1 if rounds & 2 else 128  # more requests than the kernel keeps in flight
         length = SIZE // count
         blocks = [block(file, buffer, i * length, length) for i in range(count)]
         pointers = (ctypes.c_void_p * count)(*map(ctypes.addressof, blocks))
         reader = os.fork()
         if not reader:
-            read_on(path, rounds & 1)
+            read_forever(path, rounds & 1)
         for i in range(20):
             buffer[:] = bytes([65 + (rounds + i) % 26]) * SIZE
             call(IO_SUBMIT, context, count, pointers)

@@ -1,4 +1,4 @@
-"""Takes handles of paths below a mount, makes the kernel drop what it has cached, and opens them again by handle.
+"""Gets file handles for paths in a mount, drops the kernel's caches, and reopens each file by its handle.
 
     handles.py MOUNT PATH...
 """
@@ -29,11 +29,11 @@ def main():
     top = os.open(mount, os.O_RDONLY)
     for path, handle, number in zip(paths, handles, numbers):
         drop_caches()
-        found = opened(top, handle)
+        found = open_by_handle(top, handle)
         status = os.fstat(found)
         assert status.st_ino == number, f"{path}: inode {status.st_ino} instead of {number}"
         if stat.S_ISDIR(status.st_mode):
-            # The kernel has found the way up, so the directory has a path.
+            # The kernel has reconnected the directory to its ancestors, so the directory has a path.
             assert os.readlink(f"/proc/self/fd/{found}") == os.path.join(mount, path), path
             assert os.listdir(found), path
         os.close(found)
@@ -42,22 +42,22 @@ def main():
     handle = handle_of(removed)
     os.rmdir(removed)
     drop_caches()
-    refused(top, handle)
+    expect_stale(top, handle)
     file = os.open(removed, os.O_CREAT | os.O_RDWR)
     handle = handle_of(removed)
     os.unlink(removed)
-    os.close(opened(top, handle))
+    os.close(open_by_handle(top, handle))
     os.close(file)
-    refused(top, handle)
+    expect_stale(top, handle)
 
 
-def refused(top, handle):
+def expect_stale(top, handle):
     try:
-        opened(top, handle)
+        open_by_handle(top, handle)
     except OSError as error:
         assert error.strerror == os.strerror(116), error  # ESTALE
     else:
-        raise AssertionError("what is removed could be opened")
+        raise AssertionError("what is removed could be open_by_handle")
 
 
 def handle_of(path):
@@ -66,7 +66,7 @@ def handle_of(path):
     return handle
 
 
-def opened(top, handle):
+def open_by_handle(top, handle):
     return checked(libc.open_by_handle_at(top, ctypes.byref(handle), os.O_RDONLY))
 
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# The key is the path and the value is the file, in both directions: programs read from the mount what kv writes, and kv
-# reads what programs write. (shared_mount.bash: over which mounts.)
+# The mapping between keys and files: a key is a path, and its value is the file's contents. Programs read through the
+# mount what kv writes, and vice versa. kind.bash selects the type of mount.
 
 load ../../lib/common
 load ../../lib/expect
 load ../../lib/shared_mount
 
-# names: one a line, as bash's $'...' strings without their quotes; what a file system must bear.
+# names: prints awkward file names that must work, one per line, with backslash escapes.
 names() {
     cat <<'NAMES'
 plain
@@ -26,31 +26,31 @@ Grüße, 世界, 🗝
 NAMES
 }
 
-# for_each_name FUNCTION: with each name as its argument.
+# for_each_name FUNCTION: calls the function once with each name.
 for_each_name() {
     local line name
     while IFS= read -r line; do
-        # A $(...) would take the newlines at the end away.
+        # Command substitution would strip trailing newlines.
         printf -v name '%b' "$line"
         echo "with the name '$line'"
         "$1" "$name"
     done < <(names)
 }
 
-@test "what is set by key is read as a file" {
+@test "a value set by key can be read as a file" {
     kv set greeting hello
     is hello cat "$M/greeting"
     [ "$(stat -c %s "$M/greeting")" -eq 5 ]
 }
 
-@test "what is written as a file is read by key" {
+@test "a written file can be read by key" {
     echo hello >"$M/greeting"
     is hello kv get greeting
     printf 'no newline' >"$M/greeting"
     is 'no newline' kv get greeting
 }
 
-@test "what is appended either way is appended for both" {
+@test "appends by key and through the mount are visible to both" {
     kv set log one,
     printf two, >>"$M/log"
     kv append log three
@@ -58,7 +58,7 @@ for_each_name() {
     is one,two,three kv get log
 }
 
-@test "a directory is a prefix, whoever makes it" {
+@test "a key prefix is a directory, whether kv or the mount creates it" {
     kv set a/b/c/d deep
     is deep cat "$M/a/b/c/d"
     is directory stat -c %F "$M/a/b"
@@ -71,7 +71,7 @@ for_each_name() {
     [ -d "$M/m/n" ]
 }
 
-@test "a directory stays until it is removed, also when it is empty" {
+@test "an empty directory remains until it is removed" {
     kv set a/b/c v
     kv del a/b/c
     [ -d "$M/a/b" ]
@@ -81,7 +81,7 @@ for_each_name() {
     [ ! -e "$M/a" ]
 }
 
-@test "what is removed by key is gone as a file, and the other way round" {
+@test "deleting a key removes the file, and vice versa" {
     kv set one 1
     kv set two 2
     cat "$M/one" "$M/two"
@@ -94,7 +94,7 @@ for_each_name() {
     is '' kv ls
 }
 
-@test "what kv changes shows on the mount at once, however warm its caches are" {
+@test "writes by kv are visible on the mount immediately, even with warm caches" {
     local i
     for i in {1..25}; do
         kv set dir/file "$i"
@@ -113,7 +113,7 @@ for_each_name() {
     done
 }
 
-@test "what is moved by key has moved as a file, and the other way round" {
+@test "renaming a key renames the file, and vice versa" {
     kv set a/from v
     cat "$M/a/from"
     kv mv a/from a/to
@@ -124,7 +124,7 @@ for_each_name() {
     exits 1 ENOENT kv get a/to
 }
 
-@test "a binary value comes through unchanged, both ways" {
+@test "a binary value is preserved in both directions" {
     random_file "$T/random" 100003
     printf '\0\1\377\n\0' >>"$T/random"
     kv set from-kv <"$T/random"
@@ -133,7 +133,7 @@ for_each_name() {
     kv get from-mount | cmp "$T/random"
 }
 
-@test "an empty value is an empty file, and no missing one" {
+@test "an empty value is an empty file, not a missing file" {
     kv set empty ''
     [ -f "$M/empty" ]
     [ ! -s "$M/empty" ]
@@ -142,7 +142,7 @@ for_each_name() {
     is 1 kv exists touched
 }
 
-@test "values around the sizes where their storage changes come through unchanged" {
+@test "values are preserved at the sizes where their representation changes" {
     local size
     for size in 1 254 255 256 257 4095 4096 65535 65536 65537 131071 131072 131073 1048575 1048577; do
         random_file "$T/random" $size
@@ -154,9 +154,9 @@ for_each_name() {
     done
 }
 
-@test "a value of 64 MiB comes through unchanged, both ways" {
+@test "a value of 64 MiB is preserved in both directions" {
     random_file "$T/random" $((64 << 20))
-    # Under a sanitizer this takes a while.
+    # This is slow under a sanitizer.
     kv --timeout 60s set from-kv <"$T/random"
     cmp "$T/random" "$M/from-kv"
     cp "$T/random" "$M/from-mount"
@@ -177,16 +177,16 @@ write_and_get() {
 
 make_local() { : >"$T/local/$1"; }
 
-@test "a key of any bytes that a name may have is the file of that name" {
+@test "a key with unusual bytes is the file of the same name" {
     for_each_name set_and_cat
 }
 
-@test "a file of any name is the key of the same bytes" {
+@test "a file with an unusual name is the key with the same bytes" {
     mkdir "$M/dir"
     for_each_name write_and_get
 }
 
-@test "both list the same names, byte by byte, in their order" {
+@test "kv and the mount list the same names, and kv sorts them bytewise" {
     mkdir "$M/dir" "$T/local"
     for_each_name write_and_get
     for_each_name make_local
@@ -195,7 +195,7 @@ make_local() { : >"$T/local/$1"; }
     find "$M/dir" -type f -printf '%P\0' | LC_ALL=C sort -z | cmp "$T/expected"
 }
 
-@test "a name has at most 255 bytes, on the mount and as part of a key" {
+@test "a name is limited to 255 bytes, on the mount and in a key" {
     local longest
     longest=$(printf 'n%.0s' {1..255})
     kv set "dir/$longest" v
@@ -206,7 +206,7 @@ make_local() { : >"$T/local/$1"; }
     exits 4 ENAMETOOLONG kv set "${longest}n" v
 }
 
-@test "a key of 8191 bytes is a path that can be reached from directory to directory" {
+@test "a key of 8191 bytes can be reached through relative paths" {
     local part key i
     part=$(printf 'p%.0s' {1..255})
     key=$part
@@ -215,7 +215,7 @@ make_local() { : >"$T/local/$1"; }
     done
     [ ${#key} -eq 8191 ]
     kv set "$key" deep
-    # The path of the mount comes in front, and open(2) takes 4095 bytes at most: so in three steps.
+    # open(2) accepts at most 4095 bytes, including the mount point, so the path is resolved in three steps.
     cd "$M/${key:0:2047}"
     cd "${key:2048:2047}"
     is deep cat "${key:4096}"
@@ -223,7 +223,7 @@ make_local() { : >"$T/local/$1"; }
     exits 4 ENAMETOOLONG kv get "${key}p"
 }
 
-@test "a value below a file, or a file in place of a directory, is refused on both sides" {
+@test "kv and the mount both reject a value below a file or in place of a directory" {
     kv set file v
     kv mkdir dir
     exits 4 ENOTDIR kv set file/below v
@@ -233,7 +233,7 @@ make_local() { : >"$T/local/$1"; }
     is v kv get file
 }
 
-@test "a value that expires is gone from the mount at that moment" {
+@test "an expired value disappears from the mount" {
     kv set --ttl 1h short v
     is v cat "$M/short"
     kv expire short 200ms
@@ -242,7 +242,7 @@ make_local() { : >"$T/local/$1"; }
     is '' ls -A "$M"
 }
 
-@test "the type, mode and size that kv shows are those of the mount" {
+@test "kv and the mount report the same type, mode and size" {
     printf 12345 >"$M/file"
     chmod 640 "$M/file"
     kv --json stat file | is_json 'v["size"] == 5 and v["mode"] == "0640" and v["type"] == "regular file"'

@@ -1,19 +1,18 @@
 #!/usr/bin/env bats
-# What programs expect of any file system: links, attributes, names that change while files are open. (shared_mount.bash: over
-# which mounts.)
+# Basic POSIX behaviour: links, attributes, and renaming or unlinking open files. kind.bash selects the type of mount.
 
 load ../../lib/common
 load ../../lib/expect
 load ../../lib/shared_mount
 
-@test "a handle opens its directory or file, however deep, after the kernel has dropped all that it knew" {
+@test "a file handle opens a nested file or directory after the kernel has dropped its caches" {
     [ "$(id -u)" -eq 0 ] || skip "open_by_handle_at(2) needs root"
     mkdir -p "$M/a/b/c/d"
     echo content >"$M/a/b/c/d/file"
     timeout 60 /usr/bin/python3 "$KV_TOP/tests/mount/posix/handles.py" "$M" a a/b/c a/b/c/d a/b/c/d/file
 }
 
-@test "a symbolic link leads where it says, and may dangle" {
+@test "a symbolic link resolves to its target, and may dangle" {
     kv set dir/file v
     ln -s dir/file "$M/link"
     ln -s nowhere "$M/dangling"
@@ -47,7 +46,7 @@ load ../../lib/shared_mount
     exits 1 'hard link not allowed' ln "$M/dir" "$M/dir2"
 }
 
-@test "a directory has a link from itself, one from its name, and one from each directory in it" {
+@test "a directory's link count is two plus the number of its subdirectories" {
     mkdir -p "$M/dir/a" "$M/dir/b"
     : >"$M/dir/file"
     is 4 stat -c %h "$M/dir"
@@ -55,7 +54,7 @@ load ../../lib/shared_mount
     is 3 stat -c %h "$M/dir"
 }
 
-@test "mode, owner and group are kept" {
+@test "mode, owner and group are stored" {
     : >"$M/file"
     chmod 4751 "$M/file"
     is 4751 stat -c %a "$M/file"
@@ -72,7 +71,7 @@ load ../../lib/shared_mount
     fi
 }
 
-@test "times are kept to the nanosecond, and change when they should" {
+@test "timestamps keep nanoseconds and are updated when they should be" {
     local before
     : >"$M/file"
     touch -d '1969-12-31 23:59:59.999999999 UTC' "$M/file"
@@ -87,7 +86,7 @@ load ../../lib/shared_mount
     [ "$(stat -c %.9Z "$M/file")" != "$before" ]
     echo v >"$M/file"
     [ "$(stat -c %Y "$M/file")" -lt 1980000000 ]
-    # Reading leaves the time of access alone.
+    # Reading does not update atime.
     before=$(stat -c %.9X "$M/file")
     cat "$M/file"
     is "$before" stat -c %.9X "$M/file"
@@ -116,11 +115,11 @@ for flags, name, error in (os.XATTR_CREATE, "user.big", FileExistsError), (os.XA
     except error:
         pass
     else:
-        raise SystemExit("setxattr minded no flags")
+        raise SystemExit("setxattr ignored its flags")
 PYTHON
 }
 
-@test "the extended attributes user.kv.* tell what the store knows of a file" {
+@test "the user.kv.* extended attributes expose a file's version, slot and time to live" {
     local version ttl slot
     kv set one/file v
     kv set one/other v
@@ -142,12 +141,12 @@ PYTHON
     [ "$(getfattr --only-values -n user.kv.ttl "$M/one/file")" -gt 3500 ]
     exits 1 'not permitted|Operation not' setfattr -n user.kv.version -v 1 "$M/one/file"
     exits 1 'Invalid argument' setfattr -n user.kv.ttl -v soon "$M/one/file"
-    # They are not listed, so that cp -a leaves them alone.
+    # These attributes are not listed, so cp -a does not copy them.
     is '' getfattr "$M/one/file"
 }
 
-@test "a rename replaces what was there, in one step" {
-    # Somebody who looks all the time must always find the file, with a whole value.
+@test "a rename replaces its target atomically" {
+    # A concurrent reader must always find the file, with a complete value.
     /usr/bin/python3 - "$M" <<'PYTHON'
 import os, sys
 os.chdir(sys.argv[1])
@@ -173,7 +172,7 @@ PYTHON
     [ ! -e "$M/other" ]
 }
 
-@test "a rename goes by the rules of rename(2)" {
+@test "a rename follows the rules of rename(2)" {
     mkdir -p "$M/dir/sub" "$M/empty" "$M/full"
     : >"$M/full/file"
     : >"$M/file"
@@ -198,7 +197,7 @@ PYTHON
     is 1 cat "$M/two"
 }
 
-@test "what a program appends comes behind what kv has appended meanwhile" {
+@test "appends by a program and by kv are stored in order" {
     local i
     exec 5>>"$M/log"
     for i in {1..20}; do
@@ -213,7 +212,7 @@ PYTHON
     cmp "$M/log" "$T/expected"
 }
 
-@test "an open file that has lost its name can still be read and written" {
+@test "an unlinked open file can still be read and written" {
     echo content >"$M/file"
     exec 5<>"$M/file"
     rm "$M/file"
@@ -225,11 +224,11 @@ PYTHON
     is $'content\nmore' cat /proc/self/fd/5 5<&5
     is another cat "$M/file"
     exec 5>&-
-    # What was held is given back: one file and the root remain.
-    wait_until nodes_are 2
+    # The unlinked inode is freed: one file and the root remain.
+    wait_until inode_count_is 2
 }
 
-nodes_are() { kv --json info keyspace | is_json "v['keyspace']['nodes'] == $1" 2>/dev/null; }
+inode_count_is() { kv --json info keyspace | is_json "v['keyspace']['nodes'] == $1" 2>/dev/null; }
 
 @test "an open file that a rename has replaced can still be read" {
     echo old >"$M/file"
@@ -253,7 +252,7 @@ nodes_are() { kv --json info keyspace | is_json "v['keyspace']['nodes'] == $1" 2
     is '' kv ls
 }
 
-@test "an entry that stays is listed exactly once while others come and go" {
+@test "an unchanged entry is listed exactly once while others are created and removed" {
     /usr/bin/python3 - "$M" <<'PYTHON'
 import os, sys
 os.chdir(sys.argv[1])
@@ -273,7 +272,7 @@ assert len(seen) == len(set(seen))
 PYTHON
 }
 
-@test "a directory that is not empty cannot be removed, a file not as a directory" {
+@test "rmdir rejects a non-empty directory and a file, and rm rejects a directory" {
     kv set dir/file v
     exits 1 'Directory not empty' rmdir "$M/dir"
     exits 4 ENOTEMPTY kv rmdir dir
@@ -282,7 +281,7 @@ PYTHON
     is v kv get dir/file
 }
 
-@test "fifos, sockets and devices are names like others" {
+@test "fifos and devices can be created on the mount" {
     local reader
     mkfifo "$M/fifo"
     cat "$M/fifo" >"$T/out" 3>&- &
@@ -298,7 +297,7 @@ PYTHON
     fi
 }
 
-@test "df shows the store's memory, and statfs the longest name" {
+@test "df reports the store's memory, and statfs the maximum name length" {
     df -B1 --output=size,used,avail "$M" | tail -1 >"$T/df"
     read -r size used available <"$T/df"
     [ "$size" -gt $((64 << 20)) ]
@@ -310,7 +309,7 @@ PYTHON
     [ "$(df -B1 --output=used "$M" | tail -1)" -gt $((used + (7 << 20))) ]
 }
 
-@test "what a file takes in memory shows in its blocks" {
+@test "a file's block count reflects its memory usage" {
     head -c 1000000 /dev/zero | tr '\0' x >"$M/full"
     truncate -s 1000000000 "$M/sparse"
     [ "$(stat -c %b "$M/full")" -ge 1950 ]
@@ -320,14 +319,14 @@ PYTHON
 }
 
 @test "the permissions of a file are enforced" {
-    [ "$(id -u)" -eq 0 ] || skip "only root can become somebody else"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
     command -v setpriv >/dev/null || skip "there is no setpriv"
     mount_empty_store -o allow_other
     echo secret >"$M/secret"
     chmod 600 "$M/secret"
     echo open >"$M/open"
     mkdir -m 755 "$M/dir"
-    # From the inside, where nobody has to pass the folders above.
+    # Use relative paths, because the other user cannot traverse the parent directories.
     cd "$M"
     exits 1 'Permission denied' setpriv --reuid 65534 --regid 65534 --clear-groups cat secret
     is open setpriv --reuid 65534 --regid 65534 --clear-groups cat open

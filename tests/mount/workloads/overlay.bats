@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# A mount of a server as the lower layer of an overlay, while the mount has to invalidate all that its kernel has cached.
+# A mount of a server as the lower layer of an overlay, in situations where the mount must invalidate its kernel's
+# entire cache.
 
 load ../../lib/common
 load ../../lib/expect
@@ -24,7 +25,7 @@ teardown() {
     teardown_kvfs
 }
 
-# mount_image [ARGUMENT...]: the arguments are the server's.
+# mount_image [ARGUMENT...]: the arguments are passed to the server.
 mount_image() {
     start_server --dir "$T/data" "$@"
     mount_kvfs "$KV_STORE" "$M"
@@ -52,7 +53,7 @@ expect_usable_overlay() {
     is $'lower\nupper' cat "$MERGED/etc/file"
 }
 
-# The kernel caches a name and a negative dentry, which expect_fresh_names changes when their leases are lost.
+# Makes the kernel cache a name and a negative dentry. expect_fresh_names changes both after their leases are lost.
 cache_names() {
     echo old >"$M/name"
     for _ in 1 2 3; do [ ! -e "$M/image/missing" ]; done
@@ -81,7 +82,7 @@ expect_fresh_names() {
     cache_names
     daemon=$(daemon_of "$M")
     kill -STOP "$daemon"
-    kv set name new # returns when the lease has ended
+    kv set name new # returns when the lease has expired
     kill -CONT "$daemon"
     expect_usable_overlay
 }
@@ -165,7 +166,7 @@ finally:
     fails grep nanosleep "$T/trace"
 }
 
-@test "df and a bind mount leave the kernel's cache of names alone" {
+@test "df and a bind mount do not disable the kernel's dentry cache" {
     mount_image
     local before
     before=$(grep cache.timeout "$M/.kvfs/stats")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Real programs on the mount. (shared_mount.bash: over which mounts.)
+# Real programs on the mount. kind.bash selects the type of mount.
 
 load ../../lib/common
 load ../../lib/expect
@@ -7,12 +7,12 @@ load ../../lib/shared_mount
 
 setup() {
     setup_shared
-    # What git and its like find in the home of whoever runs the tests is none of their business.
+    # Keep git and other tools from reading the configuration of the user who runs the tests.
     export HOME=$T/home GIT_CONFIG_NOSYSTEM=1
     mkdir "$HOME"
 }
 
-# sample_tree DIR: a bit of everything a tree of files can hold, with times and modes that are not of today.
+# sample_tree DIR: creates a tree with files, directories and links, with unusual modes and old timestamps.
 sample_tree() {
     mkdir -p "$1"/{bin,doc/deep/er,empty}
     random_file "$1/bin/random" 300000
@@ -29,7 +29,7 @@ sample_tree() {
     find "$1" -depth -exec touch -h -d '2019-05-04 03:02:01.123456789' {} +
 }
 
-# inventory DIR: all that is in it: type, mode, links, size of files, times, where links lead, content.
+# inventory DIR: prints each entry's type, mode, owner, mtime, symlink target, link count, size and checksum.
 inventory() {
     (
         cd "$1" || exit
@@ -44,7 +44,7 @@ same_trees() {
     diff "$T/inventory.1" "$T/inventory.2"
 }
 
-@test "tar puts a tree on the mount and takes it off again, unchanged" {
+@test "tar extracts a tree onto the mount and archives it again unchanged" {
     sample_tree "$T/tree"
     mkdir "$M/tree" "$T/back"
     tar -C "$T/tree" -H posix -cf - . | tar -C "$M/tree" -xpf -
@@ -54,7 +54,7 @@ same_trees() {
     same_trees "$T/tree" "$T/back"
 }
 
-@test "cp -a makes a copy on the mount, and one from mount to mount" {
+@test "cp -a copies a tree to the mount and within the mount" {
     sample_tree "$T/tree"
     cp -a "$T/tree" "$M/one"
     cp -a "$M/one" "$M/two"
@@ -62,7 +62,7 @@ same_trees() {
     same_trees "$T/tree" "$M/two"
 }
 
-@test "rsync -a makes a copy, brings it up to date, and then has nothing to do" {
+@test "rsync -a copies a tree, updates it, and then finds no difference" {
     sample_tree "$T/tree"
     rsync -aH "$T/tree/" "$M/tree/"
     same_trees "$T/tree" "$M/tree"
@@ -73,7 +73,7 @@ same_trees() {
     is '' rsync -aHi --delete "$T/tree/" "$M/tree/"
 }
 
-@test "git initializes, adds, commits, branches, merges, packs, clones and finds nothing wrong" {
+@test "git can init, add, commit, branch, merge, gc and clone, and fsck finds no error" {
     local i
     mkdir "$M/repository"
     cd "$M/repository"
@@ -119,17 +119,17 @@ sqlite_works() {
 3334" sqlite3 "$1" 'PRAGMA integrity_check; SELECT count(*) FROM t;'
 }
 
-@test "sqlite3 keeps a database, with a journal that it deletes, truncates or overwrites" {
+@test "sqlite3 works in the journal modes delete, truncate and persist" {
     sqlite_works "$M/delete.db" delete
     sqlite_works "$M/truncate.db" truncate
     sqlite_works "$M/persist.db" persist
 }
 
-@test "sqlite3 keeps a database with a write-ahead log, which it maps into memory" {
+@test "sqlite3 works in WAL mode, which uses a shared mapping" {
     sqlite_works "$M/wal.db" wal
 }
 
-@test "a C program is built with make, and runs" {
+@test "make builds a C program that runs" {
     mkdir "$M/src"
     cd "$M/src"
     printf '#include "subdir.h"\nint main(void) { return part() - 42; }\n' >main.c
@@ -138,7 +138,7 @@ sqlite_works() {
     printf 'prog: main.o part.o\n\t$(CC) -o $@ $^\nmain.o part.o: part.h\n' >Makefile
     env -u MAKEFLAGS -u MAKELEVEL make -s
     ./prog
-    # Nothing has changed: the times are such that make sees it.
+    # Nothing has changed, and make can tell from the timestamps.
     env -u MAKEFLAGS -u MAKELEVEL make -q
     printf '#include "subdir.h"\nint part(void) { return 43; }\n' >subdir.c
     exits 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
@@ -147,7 +147,7 @@ sqlite_works() {
     cd /
 }
 
-@test "sed -i and other programs that write a new file and rename it over the old one" {
+@test "sed -i and sort -o replace a file's contents" {
     printf 'one\ntwo\n' >"$M/file"
     chmod 640 "$M/file"
     sed -i s/one/three/ "$M/file"
@@ -171,7 +171,7 @@ sqlite_works() {
     is "$M/tree/2/file-42" grep -rl 'line 42' "$M"
 }
 
-@test "dd writes in the middle, leaves holes, and cuts" {
+@test "dd overwrites ranges and leaves holes, and truncate resizes the file" {
     random_file "$T/block" 4096
     cp "$T/block" "$T/local"
     cp "$T/block" "$M/file"
@@ -181,7 +181,7 @@ sqlite_works() {
         dd if="$T/block" of="$file" bs=512 seek=4000 count=1 conv=notrunc status=none
     done
     cmp "$T/local" "$M/file"
-    # A hole takes no room: 2 MB long, a few chunks of 64 KiB stored.
+    # A hole uses no memory: the file is 2 MB long, but only a few chunks of 64 KiB are stored.
     [ "$(stat -c '%s' "$M/file")" -eq $((4000 * 512 + 512)) ]
     [ $(($(stat -c '%b' "$M/file") * 512)) -lt 300000 ]
     truncate -s 65000 "$T/local" "$M/file"
@@ -190,7 +190,7 @@ sqlite_works() {
     dd if="$M/file" bs=777 skip=3 count=50 status=none | cmp - <(dd if="$T/local" bs=777 skip=3 count=50 status=none)
 }
 
-@test "programs map files into memory, shared and private, and lock them" {
+@test "programs can map files, shared or private, and lock them" {
     /usr/bin/python3 - "$M/file" <<'PYTHON'
 import fcntl, mmap, os, sys
 path = sys.argv[1]
@@ -217,7 +217,7 @@ PYTHON
     is hello kv getrange file 70000 70004
 }
 
-@test "many writers to one file in append mode lose nothing" {
+@test "concurrent writers in append mode lose no data" {
     local i writers=()
     for i in {1..4}; do
         (for line in {1..100}; do echo "writer $i line $line" >>"$M/log"; done) 3>&- &
@@ -227,13 +227,13 @@ PYTHON
     [ "$(kv get log | sort -u | wc -l)" -eq 400 ]
 }
 
-@test "random makings, moves and removals of names do to a tree on the mount what they do to a local one" {
+@test "random creates, renames and removals give the same tree as on a local file system" {
     mkdir "$M/tree" "$T/tree"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/random_names.py" "$M/tree" "$T/tree" 3000
     diff -r --no-dereference "$M/tree" "$T/tree"
 }
 
-@test "programs that keep inode numbers in a double tell every file from another" {
+@test "inode numbers remain distinct when converted to a double" {
     mkdir "$M"/{one,two,three}
     touch "$M"/{one,two,three}/{a,b,c} "$M"/file{1..200}
     python3 - "$M" <<'END'
@@ -245,7 +245,7 @@ assert all(float(number) == number for number in numbers), max(numbers)
 END
 }
 
-@test "node finds out which files are one" {
+@test "Node.js identifies hard links by inode number" {
     command -v node >/dev/null || skip "there is no node"
     mkdir "$M/package"
     touch "$M/package"/{a,b,c}

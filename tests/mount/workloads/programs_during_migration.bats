@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Real programs on a mount of a cluster whose slots move and whose primaries fail: they notice pauses, and nothing else.
-# KV_MOVING_ROUNDS=n makes it longer.
+# Real programs on a mount of a cluster during slot migrations and failovers. They may pause, but must not fail.
+# KV_MOVING_ROUNDS=n sets the number of rounds.
 
 load ../../lib/common
 load ../../lib/expect
@@ -19,7 +19,7 @@ teardown() {
     teardown_nodes && return $status
 }
 
-# Into the root, where rsync's temporary names and their files mostly lie on different shards.
+# Copies into the root, where rsync's temporary name and the final name usually belong to different shards.
 mirror() {
     mkdir -p "$T/source/copied"
     seq "$1" >"$T/source/copy-$(($1 % 9))"
@@ -27,22 +27,22 @@ mirror() {
     rsync -rc "$T/source/" "$M/"
 }
 
-# A database in the root, whose journal is another shard's.
+# Writes to a database in the root, whose journal belongs to another shard.
 tally() {
     sqlite3 -bail "$M/tally.db" "CREATE TABLE IF NOT EXISTS t(step INTEGER); INSERT INTO t VALUES ($1);"
 }
 
 is_healthy() { [ "$(cluster_status '[.shards[].state, .sentinels[].state] | unique | join(" ")')" = 'ok up' ]; }
 
-# move_all ROUND: every name that the workers use goes to the next shard.
+# move_all ROUND: migrates every name that the workers use to the next shard.
 move_all() {
     local slots
     mapfile -t slots < <(kv cluster locate commit insert compile copied tally.db copy-{0..4} | cut -d ' ' -f 2)
     kv cluster move --quiet --to $(($1 % 3 + 1)) "${slots[@]}"
 }
 
-@test "git, rsync, sqlite3 and a compiler work while their slots move and primaries fail, and their results are right" {
-    local name round primary mover
+@test "git, rsync, sqlite3 and a compiler produce correct results during slot migrations and failovers" {
+    local name round primary migration
     command -v rsync >/dev/null || skip "there is no rsync: run scripts/install"
     start_cluster 3 1
     mount_kvfs "$KV_STORE" "$M"
@@ -52,12 +52,12 @@ move_all() {
         wait_until is_healthy
         primary=$(primary_of $((RANDOM % 3 + 1)))
         move_all $round 3>&- &
-        mover=$!
+        migration=$!
         case $((round % 4)) in
         0) kill -STOP "${NODE_PID[$primary]}" ;;
         2 | 3) kill_node "$primary" ;;
         esac
-        wait $mover
+        wait $migration
         workers_make_progress
         case $((round % 4)) in
         0) kill -CONT "${NODE_PID[$primary]}" ;;

@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
-# Two processes that use the same name at once, on one mount and on two mounts of one server: see race.py.
+# Races between two processes on the same name, on one mount and on two mounts of one server. See race.py.
 
 load ../../lib/common
 
-# race CASE: on one embedded mount, then on two mounts of a server.
+# race CASE: runs the case on one embedded mount, then on two mounts of a server.
 race() {
     mount_kvfs "$T/data" "$T/mnt"
     run_race "$T/mnt" "$T/mnt" "$1"
@@ -18,16 +18,16 @@ run_race() {
         "$KV_TOP/tests/mount/workloads/race.py" "$@"
 }
 
-@test "of two that make a name exclusively one wins" { race exclusive; }
+@test "exactly one of two exclusive creates succeeds" { race exclusive; }
 
-@test "of two that move to one name without replacing one wins, and nothing is lost" { race noreplace; }
+@test "exactly one of two RENAME_NOREPLACE calls succeeds, and no file is lost" { race noreplace; }
 
-@test "a name that is replaced again and again is always there, and whole" { race replacing; }
+@test "a repeatedly replaced file always exists and is complete" { race replacing; }
 
-@test "directories that change places are always both there, with what is in them" { race moving; }
+@test "a directory's contents stay reachable during RENAME_EXCHANGE" { race exchanging; }
 
-@test "rmdir against create never loses the file" { race emptied; }
+@test "a race between rmdir and create never loses the file" { race emptied; }
 
-@test "a name can be removed, or moved away, once" { race removed_once; }
+@test "exactly one of two unlinks or renames of a name succeeds" { race removed_once; }
 
-@test "what two append is all there" { race appended; }
+@test "appends by two processes lose no data" { race appended; }

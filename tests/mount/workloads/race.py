@@ -1,10 +1,9 @@
-"""Two or more processes use the same name at once, each in one of the two given directories. These show the same tree: one
-mount given twice, or two mounts of one server.
+"""Two processes race on the same name, one in each of the given directories. Both directories show the same tree: they
+are the same mount, or two mounts of one server.
 
     race.py DIRECTORY OTHER CASE
 
-Every case runs rounds until RACE_SECONDS (default 2) are over, at least ten, and ends with an error where the promise is
-broken.
+A case repeats for RACE_SECONDS (default 2) and at least ten rounds, and fails if its guarantee is violated.
 """
 import errno
 import os
@@ -24,7 +23,7 @@ def rounds():
 
 
 def attempt(function, *arguments):
-    """The errno, or 0."""
+    """Calls the function. Returns its errno, or 0."""
     try:
         function(*arguments)
         return 0
@@ -33,32 +32,33 @@ def attempt(function, *arguments):
 
 
 class Rival:
-    """A child that does `act(directory, round)` when told to, at the same time as we do, and says what came of it."""
+    """A child process that runs `act(directory, round)` on request, in parallel with the parent, and reports the
+    result."""
 
     def __init__(self, directory, act):
-        self.orders, orders_out = os.pipe()
+        self.requests, requests_out = os.pipe()
         results_in, self.results = os.pipe()
         self.pid = os.fork()
         if self.pid == 0:
-            os.close(orders_out)
+            os.close(requests_out)
             os.close(results_in)
-            while order := os.read(self.orders, 8):
-                os.write(self.results, act(directory, int.from_bytes(order, "little")).to_bytes(8, "little"))
+            while request := os.read(self.requests, 8):
+                os.write(self.results, act(directory, int.from_bytes(request, "little")).to_bytes(8, "little"))
             os._exit(0)
-        os.close(self.orders)
+        os.close(self.requests)
         os.close(self.results)
-        self.orders, self.results = orders_out, results_in
+        self.requests, self.results = requests_out, results_in
 
     def go(self, number):
-        os.write(self.orders, number.to_bytes(8, "little"))
+        os.write(self.requests, number.to_bytes(8, "little"))
 
     def result(self):
-        answer = os.read(self.results, 8)
-        assert answer, "the other process has failed"
-        return int.from_bytes(answer, "little")
+        reply = os.read(self.results, 8)
+        assert reply, "the other process has failed"
+        return int.from_bytes(reply, "little")
 
     def end(self):
-        os.close(self.orders)
+        os.close(self.requests)
         assert os.waitpid(self.pid, 0)[1] == 0, "the other process has failed"
 
 
@@ -69,7 +69,7 @@ def both(rival, act, directory, number):
 
 
 def exclusive(here, there):
-    """Of two that create a name with O_EXCL, or make a directory, a link, a symlink, one wins."""
+    """Of two processes that create the same file (O_EXCL), directory, hard link or symlink, exactly one succeeds."""
 
     def act(directory, number):
         path = f"{directory}/x{number}"
@@ -85,7 +85,7 @@ def exclusive(here, there):
 
 
 def noreplace(here, there):
-    """Of two that move a file to one name without replacing, one wins, and the loser's file is still there."""
+    """Of two RENAME_NOREPLACE calls with the same target, exactly one succeeds, and the other's source remains."""
     from differential import RENAME_NOREPLACE, renameat2
 
     def act_from(own):
@@ -108,7 +108,7 @@ def noreplace(here, there):
 
 
 def replacing(here, there):
-    """A name that is replaced by rename, again and again, is there for every observer at every time, whole."""
+    """A file that is repeatedly replaced by rename always exists and is always complete."""
 
     def act(directory, number):
         for _ in range(50):
@@ -116,7 +116,7 @@ def replacing(here, there):
                 with open(f"{directory}/name", "rb") as file:
                     content = file.read()
             except OSError as error:
-                # kvfs(8), LIMITS: an open file that another mount takes the name of.
+                # An open file that another mount unlinks can become stale: see LIMITS in kvfs(8).
                 if error.errno == errno.ESTALE and here != there:
                     continue
                 raise
@@ -139,9 +139,8 @@ def replacing(here, there):
     rival.end()
 
 
-def moving(here, there):
-    """A file that is moved to and fro between two directories, or changes places with another, is never seen in both
-    nor, looked for in the order in which it moves, in none; a directory moved with what is in it brings it along."""
+def exchanging(here, there):
+    """While two directories are repeatedly exchanged, a path through them always leads to one of their files."""
     from differential import RENAME_EXCHANGE, renameat2
 
     def act(directory, number):
@@ -166,7 +165,7 @@ def moving(here, there):
 
 
 def emptied(here, there):
-    """rmdir against create: either the directory is gone and the file was never made, or both are there."""
+    """rmdir races with create: either the directory is removed and the create fails, or both exist."""
 
     def create(directory, number):
         return attempt(lambda: os.close(os.open(f"{directory}/d{number}/file", os.O_CREAT | os.O_WRONLY)))
@@ -185,7 +184,7 @@ def emptied(here, there):
 
 
 def removed_once(here, there):
-    """Of two that remove a name one succeeds, of two that move it too."""
+    """Of two processes that unlink or rename the same name, exactly one succeeds."""
 
     def act(directory, number):
         name = f"{directory}/x{number}"
@@ -202,8 +201,8 @@ def removed_once(here, there):
 
 
 def appended(here, there):
-    """What two append, each with the file held open, is all there. On one mount in whole writes; by way of two, the
-    kernel parts a write where it crosses a page (kvfs(8), LIMITS)."""
+    """Appends through two open descriptors lose no data. On one mount, each write is atomic. Across two mounts, the
+    kernel splits a write at page boundaries (LIMITS in kvfs(8))."""
 
     def act_with(letter):
         def act(directory, number):

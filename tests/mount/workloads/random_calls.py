@@ -1,17 +1,16 @@
-"""Makes the same random system calls in two directories, as root and as two users, and compares what comes of each call
+"""Makes the same random system calls in two directories, as root and as two users. Compares the result of each call
 and, at the end of each round, the two trees.
 
     random_calls.py DIRECTORY OTHER [--by MOUNT] [--seconds N | --rounds N] [--steps N]
-                                                                               KV_TEST_SEED=N begins with that round
 
-The first DIRECTORY is what is tested, OTHER lies in a tmpfs mounted with noatime. A round begins with empty directories
-and has a seed of its own, which is printed when it fails: with it the round, and no other, can be run again. Each user's
-calls are made by this process in turn, so that a descriptor which one has opened the next may use.
+DIRECTORY is under test, and OTHER is on a tmpfs mounted with noatime. Each round starts with empty directories and has
+its own seed, which is printed on failure; KV_TEST_SEED=N starts with that round. One process makes all calls and
+switches users, so a descriptor opened by one user can be used by the next.
 
-With --by, another mount of the store whose mount DIRECTORY is, each call goes by one of the two.
+--by names a second mount of DIRECTORY's store. Each call then goes through one of the two mounts at random.
 
-Times are compared where a call has set them (before 2001); else it is compared whether they have moved since they were
-noted. What differs between any two file systems (inode numbers, blocks, a directory's size) is left out.
+Timestamps that a call has set (before 2001) are compared by value. For the others, only whether they changed since they
+were recorded is compared. Inode numbers, block counts and directory sizes differ between file systems and are ignored.
 """
 import argparse
 import os
@@ -23,12 +22,12 @@ import time
 import calls
 from calls import Tree, User
 
-HISTORY = int(os.environ.get("KV_DIFFER_HISTORY", 25))  # calls to show where one differs
+HISTORY = int(os.environ.get("KV_DIFFER_HISTORY", 25))  # number of calls to print after a mismatch
 
 
 def main():
     options = argparse.ArgumentParser()
-    options.add_argument("places", nargs=2)
+    options.add_argument("directories", nargs=2)
     options.add_argument("--by")
     options.add_argument("--seconds", type=float)
     options.add_argument("--rounds", type=int, default=0)
@@ -39,41 +38,41 @@ def main():
     end = time.monotonic() + options.seconds if options.seconds else None
     rounds = 0
     while not rounds or rounds < options.rounds or (end and time.monotonic() < end):
-        run_round(seed + rounds, options.places, options.by, options.steps)
+        run_round(seed + rounds, options.directories, options.by, options.steps)
         rounds += 1
     print(f"{rounds} rounds of {options.steps} calls, KV_TEST_SEED={seed} and on: no difference", flush=True)
 
 
-def run_round(seed, places, by, steps):
-    chance = random.Random(seed)
-    trees = [Tree(os.path.join(place, "round")) for place in places]
+def run_round(seed, directories, by, steps):
+    rng = random.Random(seed)
+    trees = [Tree(os.path.join(directory, "round")) for directory in directories]
     users = [User(0, 0, ()), User(calls.ALICE, calls.ALICE, (calls.TEAM,)), User(calls.BOB, calls.BOB, ())]
     user, history = users[0], []
-    ways = [(tree.top, tree.root) for tree in [trees[0]] + ([Tree(os.path.join(by, "round"))] if by else [])]
+    mounts = [(tree.top, tree.root) for tree in [trees[0]] + ([Tree(os.path.join(by, "round"))] if by else [])]
     for tree in trees:
         tree.begin()
     for step in range(steps):
-        if chance.random() < 0.2:
-            user = chance.choice(users + users[:2])
-        name, arguments = calls.random_call(chance)
+        if rng.random() < 0.2:
+            user = rng.choice(users + users[:2])
+        name, arguments = calls.random_call(rng)
         if by:
-            trees[0].top, trees[0].root = chance.choice(ways)
-            if not calls.goes_by_two_mounts(trees[0], name):
+            trees[0].top, trees[0].root = rng.choice(mounts)
+            if not calls.prepare_for_two_mounts(trees[0], name):
                 continue
         user.enter()
         results = [trees[0].call(name, arguments)]
-        if by and results[0] == "ESTALE":  # a directory that is open here was moved there: kvfs(8), LIMITS
+        if by and results[0] == "ESTALE":  # the other mount renamed an open directory: see LIMITS in kvfs(8)
             users[0].enter()
             trees[0].walk()
             user.enter()
             results = [trees[0].call(name, arguments)]
-        if not by or results[0] != "EXDEV":  # from a directory that is open on one mount to the other
+        if not by or results[0] != "EXDEV":  # from a directory open on one mount to a path on the other
             results.append(trees[1].call(name, arguments))
         users[0].enter()
         history.append(f"{step} as {user.uid} by {trees[0].top}: {name}{arguments} = {shorten(results[0])}")
         if results[0] != results[-1]:
             fail(seed, trees, history, f"on {trees[0].root}: {results[0]}\non {trees[1].root}: {results[1]}")
-    for trees[0].top, trees[0].root in ways:
+    for trees[0].top, trees[0].root in mounts:
         compare(seed, trees, history)
     for tree in trees:
         tree.end()

@@ -1,13 +1,14 @@
 #!/usr/bin/env bats
-# Random calls of three users on a tmpfs and on two mounts of a server, each call by one of the two: every change by one
-# mount must show on the other at once. See random_calls.py. (shared_mount.bash: the first mount is of a server.)
+# Compares two mounts of a server with a tmpfs under random calls by three users. Each call goes through either mount,
+# so every write must be visible on the other mount immediately. See random_calls.py. The suffix of this file's name
+# makes kind.bash mount a server.
 
 load ../../lib/common
 load ../../lib/shared_mount
 
 setup_file() { start_shared_mount_and_tmpfs; }
 
-@test "random calls by two mounts in turn give the same as on a local file system" {
+@test "random calls spread over two mounts give the same results as on a local file system" {
     mount_kvfs "$KV_STORE" "$T/other" -o allow_other,suid,dev
     make_traversable "$T/other"
     PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 "$KV_TOP/tests/mount/workloads/random_calls.py" "$M" "$LOCAL" --by "$T/other" \

@@ -1,10 +1,10 @@
-"""Does the same random things to two files, and compares what comes of each.
+"""Applies the same random operations to two files and compares the results.
 
     random_file.py FILE OTHER STEPS [SECONDS]     KV_TEST_SEED=N repeats a run
 
-Each file is open in four ways at once, and what is done by one must show by all: as usual, with O_DIRECT (of the first
-file only: OTHER says what is right, however it gets there), with O_APPEND, and mapped. A mapping lives on while others
-write, cut and grow the file. With SECONDS it goes on for so long; every STEPS steps it begins anew with the next seed.
+Each file is open in four ways, and a write through any of them must be visible through all: buffered, with O_DIRECT
+(only FILE, since OTHER is just the reference), with O_APPEND, and mapped. A mapping stays in place while the file is
+written, truncated and extended. With SECONDS, the test runs that long and switches to the next seed every STEPS steps.
 """
 import ctypes
 import errno
@@ -21,7 +21,7 @@ CHUNK = 65536
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
 SYNC_FILE_RANGE_WRITE = 2
 libc = ctypes.CDLL(None, use_errno=True)
-direct_buffer = mmap.mmap(-1, 50 * BLOCK)  # O_DIRECT wants it aligned
+direct_buffer = mmap.mmap(-1, 50 * BLOCK)  # O_DIRECT needs an aligned buffer
 
 
 class File:
@@ -30,45 +30,46 @@ class File:
         self.open()
 
     def open(self):
-        self.usual = os.open(self.path, os.O_RDWR | os.O_CREAT)
+        self.buffered = os.open(self.path, os.O_RDWR | os.O_CREAT)
         self.direct = os.open(self.path, os.O_RDWR | self.direct_flag)
         self.appender = os.open(self.path, os.O_WRONLY | os.O_APPEND)
         self.mapping = None
 
     def close(self):
         self.unmap()
-        for descriptor in (self.usual, self.direct, self.appender):
+        for descriptor in (self.buffered, self.direct, self.appender):
             os.close(descriptor)
 
     def size(self):
-        return os.fstat(self.usual).st_size
+        return os.fstat(self.buffered).st_size
 
     def unmap(self):
         if self.mapping:
             self.mapping.close()
         self.mapping = None
 
-    def settle(self, end):
-        """Before a write that ends at `end`: has what was changed in the mapping written back, if the write grows the file.
+    def flush_if_extending(self, end):
+        """Flushes the mapping if a write that ends at `end` would extend the file.
 
-        A fault of FUSE in Linux 6.18 (kvfs(8), "LIMITS"): if the file's last page, changed through a mapping, is written
-        back while a write adds to it, the kernel puts zeros in the place of what is added.
+        This avoids a FUSE bug in Linux 6.18 (LIMITS in kvfs(8)): if the last page is dirty through a mapping and is
+        written back while a write extends it, the kernel replaces the new bytes with zeros.
         """
         if self.mapping and end > self.size():
             self.mapping.flush()
 
     def mapped(self):
-        """The mapping, of the whole file: an old one so long as all of it is backed by the file."""
+        """Returns a mapping of the file. Reuses the previous mapping if it covers at least half of the file and no more
+        than all of it."""
         size = self.size()
         if self.mapping and not size // 2 <= len(self.mapping) <= size:
             self.unmap()
         if not self.mapping and size:
-            self.mapping = mmap.mmap(self.usual, size)
+            self.mapping = mmap.mmap(self.buffered, size)
         return self.mapping
 
 
 def write_back(path):
-    """Begins to write back what is changed in the page cache, again and again, until the caller's process ends."""
+    """Repeatedly starts writeback of the file's dirty pages, until the process exits."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
     while True:
         libc.sync_file_range(descriptor, ctypes.c_long(0), ctypes.c_long(0), SYNC_FILE_RANGE_WRITE)
@@ -88,19 +89,19 @@ def main():
     print(f"{rounds} rounds of {steps} steps: no difference")
 
 
-def run_round(chance, paths, steps):
+def run_round(rng, paths, steps):
     files = [File(path, number == 0) for number, path in enumerate(paths)]
     last = []
     for step in range(steps):
-        name, act = chance.choice(ACTIONS)
-        arguments = chance.randrange(SIZE_MAX), chance.choice((1, 50, 4096, 5000, 70_000, 200_000))
-        data = chance.randbytes(arguments[1])
+        name, act = rng.choice(ACTIONS)
+        arguments = rng.randrange(SIZE_MAX), rng.choice((1, 50, 4096, 5000, 70_000, 200_000))
+        data = rng.randbytes(arguments[1])
         results = [act(file, *arguments, data) for file in files]
         last = last[-20:] + [f"{step}: {name}{arguments}, size {files[1].size()}"]
         if results[0] != results[1]:
             print("\n".join(last))
-            sys.exit(f"step {step}: {name}{arguments} differs{where(*results)}")
-        if chance.random() < 0.02:
+            sys.exit(f"step {step}: {name}{arguments} differs{describe_mismatch(*results)}")
+        if rng.random() < 0.02:
             for file in files:
                 file.close()
                 file.open()
@@ -108,7 +109,7 @@ def run_round(chance, paths, steps):
         file.close()
 
 
-def where(one, other):
+def describe_mismatch(one, other):
     if not isinstance(one, bytes) or len(one) != len(other):
         return f": {str(one)[:60]}, not {str(other)[:60]}"
     at = next(i for i in range(len(one)) if one[i] != other[i])
@@ -116,19 +117,19 @@ def where(one, other):
 
 
 def write(file, offset, _, data):
-    file.settle(offset + len(data))
-    return os.pwrite(file.usual, data, offset)
+    file.flush_if_extending(offset + len(data))
+    return os.pwrite(file.buffered, data, offset)
 
 
 def append(file, _, length, data):
     if file.size() >= 2 * SIZE_MAX:
         return length
-    file.settle(file.size() + length)
+    file.flush_if_extending(file.size() + length)
     return os.write(file.appender, data)
 
 
 def read(file, offset, length, _):
-    return os.pread(file.usual, length, offset)
+    return os.pread(file.buffered, length, offset)
 
 
 def write_direct(file, offset, length, data):
@@ -143,8 +144,8 @@ def read_direct(file, offset, length, _):
     return direct_buffer[:got]
 
 
-def cut(file, offset, length, _):
-    os.ftruncate(file.usual, (offset + length) // 2)
+def truncate(file, offset, length, _):
+    os.ftruncate(file.buffered, (offset + length) // 2)
 
 
 def size(file, *_):
@@ -152,7 +153,7 @@ def size(file, *_):
 
 
 def sync(file, *_):
-    os.fsync(file.usual)
+    os.fsync(file.buffered)
 
 
 def map_write(file, offset, _, data):
@@ -180,27 +181,27 @@ def reserve(file, offset, length, data):
 
 
 def fallocate(file, mode, offset, length):
-    """In bytes, where the local file system cannot do it: what must come of it, not how."""
+    """Calls fallocate(2). If the file system does not support the mode, emulates its effect with ordinary writes."""
     end = file.size()
-    if libc.fallocate(file.usual, mode, ctypes.c_long(offset), ctypes.c_long(length)) == 0:
+    if libc.fallocate(file.buffered, mode, ctypes.c_long(offset), ctypes.c_long(length)) == 0:
         return
     assert ctypes.get_errno() == errno.EOPNOTSUPP, os.strerror(ctypes.get_errno())
     if not mode & KEEP_SIZE and offset + length > end:
-        os.ftruncate(file.usual, offset + length)
+        os.ftruncate(file.buffered, offset + length)
     elif offset + length > end:
         length = max(0, end - offset)
     if mode & (PUNCH_HOLE | ZERO_RANGE):
-        os.pwrite(file.usual, bytes(length), offset)
+        os.pwrite(file.buffered, bytes(length), offset)
 
 
 def copy(file, offset, length, data):
-    """Within the file, half of the time to an equal place in a chunk; the two local file systems may copy in parts."""
+    """Copies within the file, half of the time to the same offset within a chunk. Retries after a short copy."""
     target = int.from_bytes(data[:4], "little") % SIZE_MAX
     if len(data) > 4 and data[4] % 2:
         target = target // CHUNK * CHUNK + offset % CHUNK
     try:
         done = 0
-        while part := os.copy_file_range(file.usual, file.usual, length - done, offset + done, target + done):
+        while part := os.copy_file_range(file.buffered, file.buffered, length - done, offset + done, target + done):
             done += part
         return done
     except OSError as error:
@@ -209,7 +210,7 @@ def copy(file, offset, length, data):
 
 ACTIONS = [
     (act.__name__, act)
-    for act in (write, write, append, read, read, write_direct, read_direct, cut, size, sync)
+    for act in (write, write, append, read, read, write_direct, read_direct, truncate, size, sync)
     + (map_write, map_write, map_read, map_read, punch, zero, reserve, copy, copy)
 ]
 

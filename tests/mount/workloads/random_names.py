@@ -1,4 +1,4 @@
-"""Does the same random things to the names in two trees, and compares what comes of each.
+"""Applies the same random namespace operations to two trees and compares the results.
 
     random_names.py TREE OTHER STEPS     KV_TEST_SEED=N repeats a run
 """
@@ -8,7 +8,7 @@ import random
 import stat
 import sys
 
-# Where Linux file systems differ among themselves, either answer is right.
+# Linux file systems differ here, so either error is accepted.
 SAME = {errno.EEXIST: errno.ENOTEMPTY}
 
 
@@ -16,16 +16,16 @@ def main():
     trees, steps = sys.argv[1:3], int(sys.argv[3])
     seed = int(os.environ.get("KV_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
     print(f"KV_TEST_SEED={seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for step in range(steps):
-        act = chance.choice(ACTIONS)
-        paths = path_of(chance), path_of(chance)
+        act = rng.choice(ACTIONS)
+        paths = path_of(rng), path_of(rng)
         results = [attempt(act, *(os.path.join(tree, path) for path in paths)) for tree in trees]
         assert results[0] == results[1], f"step {step}: {act.__name__}{paths}: {results[0]} and {results[1]}"
 
 
-def path_of(chance):
-    return "/".join(chance.choice("abcde") for _ in range(chance.choice((1, 1, 2, 2, 3))))
+def path_of(rng):
+    return "/".join(rng.choice("abcde") for _ in range(rng.choice((1, 1, 2, 2, 3))))
 
 
 def attempt(act, one, two):
@@ -72,7 +72,7 @@ def listing(one, _):
     return sorted(os.listdir(one))
 
 
-def look(one, _):
+def stat_path(one, _):
     status = os.lstat(one)
     size = None if stat.S_ISDIR(status.st_mode) else status.st_size
     return stat.filemode(status.st_mode), status.st_nlink if size is not None else None, size
@@ -84,6 +84,6 @@ def read(one, _):
 
 
 ACTIONS = [make_file, append, append, make_directory, make_directory, make_link, make_symlink, rename, rename, remove,
-           remove_directory, listing, look, read]
+           remove_directory, listing, stat_path, read]
 
 main()

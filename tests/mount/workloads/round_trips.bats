@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# What a call on the mount costs a server: one request for each change, and nothing else.
+# Counts the requests that system calls on a mount cause: one for each write, and no others.
 
 load ../../lib/common
 
-# requests OPERATION: how many the server has had.
+# requests OPERATION: prints how many such requests the server has received.
 requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
 
-@test "to create, write, rename and unlink a file costs the server one request each" {
+@test "create, write, rename and unlink each cost one request" {
     local i operation
     start_server
     M=$T/mnt
@@ -27,7 +27,7 @@ PY
     for operation in create write rename unlink; do
         [ "$(requests $operation)" -eq 50 ]
     done
-    # A few for the way there.
+    # Resolving the directory's path takes a few requests.
     [ "$(requests stat)" -le 10 ]
     [ "$(requests getxattr)" -eq 0 ]
 }

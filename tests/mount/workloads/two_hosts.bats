@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Programs on two mounts of one server, as on two hosts: each continues at once with the files that the other has
-# written. All tests share the mounts.
+# Programs on two mounts of one server, as if on two hosts. Each immediately uses the files that the other has written.
+# All tests share the mounts.
 
 load ../../lib/common
 load ../../lib/expect
@@ -24,7 +24,7 @@ setup() { :; }
 
 teardown() { cd /; }
 
-@test "what one writes the other reads, in turns, thousands of times without a pause" {
+@test "each mount immediately reads the other's writes, over a thousand alternations" {
     /usr/bin/python3 - "$A" "$B" "${EXCHANGES:-1000}" <<'EOF'
 import os, sys
 
@@ -36,8 +36,8 @@ for number in range(count):
     with open(f"{here}/said", "w") as file:
         file.write(said)
     with open(f"{there}/said") as file:
-        heard = file.read()
-    assert heard == said, f"{heard} instead of {said}"
+        found = file.read()
+    assert found == said, f"{found} instead of {said}"
 EOF
     local i
     for i in {1..100}; do
@@ -46,7 +46,7 @@ EOF
     done
 }
 
-@test "git works on one tree from two hosts in turns" {
+@test "git works on one tree alternately from two mounts" {
     local here=$A there=$B next i
     git init -q -b main "$A/work"
     for i in {1..4}; do
@@ -70,7 +70,7 @@ EOF
     git -C "$A/work" fsck --strict --full
 }
 
-@test "tail -f on one shows what the other appends" {
+@test "tail -f on one mount shows appends on the other" {
     local i follower
     echo "line 0" >"$A/log"
     tail -f -n +1 -s 0.05 "$B/log" >"$T/followed" 3>&- &
@@ -78,13 +78,13 @@ EOF
     for i in {1..50}; do
         echo "line $i" >>"$A/log"
     done
-    shown() { cmp -s "$A/log" "$T/followed"; }
-    wait_until shown || { kill "$follower" && diff "$A/log" "$T/followed"; }
+    has_caught_up() { cmp -s "$A/log" "$T/followed"; }
+    wait_until has_caught_up || { kill "$follower" && diff "$A/log" "$T/followed"; }
     kill "$follower"
     [ "$(wc -l <"$T/followed")" -eq 51 ]
 }
 
-@test "make builds on one what has been edited on the other" {
+@test "make on one mount rebuilds after an edit on the other" {
     local i
     mkdir "$A/program"
     printf 'program: main.c said.h\n\t$(CC) -o $@ main.c\n' >"$A/program/Makefile"
@@ -97,11 +97,11 @@ EOF
     done
 }
 
-@test "rsync brings a copy on the other up to date, and then has nothing to do" {
+@test "rsync updates a copy on the other mount, and then finds no difference" {
     mkdir -p "$A/tree/deep"
     seq 1000 >"$A/tree/numbers"
     seq 50 | while read -r i; do echo "$i" >"$A/tree/deep/$i"; done
-    find "$A/tree" -exec touch -d 2001-02-03 {} + # so that what is changed now differs by more than a second
+    find "$A/tree" -exec touch -d 2001-02-03 {} + # so that later writes differ by more than a second
     rsync -a "$A/tree/" "$B/copy/"
     diff -r "$B/tree" "$A/copy"
     echo more >>"$B/tree/numbers"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Reading what has not changed costs no request, on every topology.
+# Reading unchanged data costs no request, on every topology.
 
 load ../../lib/common
 load ../../lib/expect
@@ -43,8 +43,9 @@ reads_are_free() {
 # The first passes fill the caches; on a cluster the mount may also have to read a new slot map.
 reads_become_free() { WAIT_S=10 wait_until reads_are_free; }
 
-# free_around COMMAND...: reads are free before and after the command. If the kernel reclaims a page of a listing that it
-# is still caching, it may not cache that listing again; so a failed try is repeated once, on a new mount.
+# free_around COMMAND...: expects that reads cost no request before and after the command. If the kernel reclaims a page
+# of a listing that it is still caching, it may not cache that listing again, so a failed attempt is repeated once on a
+# new mount.
 free_around() {
     reads_become_free && "$@" && reads_become_free && return
     fusermount3 -u "$M" && mount_kvfs "$MOUNTED" "$M" && reads_become_free && "$@" && reads_become_free
