@@ -602,7 +602,7 @@ c.recv(1)' >"$T/port" 3>&- &
     local pid
     need_root
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
-    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/held.so" "$KV_TOP/tests/mount/setup/held_notice.c" -ldl
+    "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/held.so" "$KV_TOP/tests/mount/setup/block_notify.c" -ldl
     start_server
     export KV_STORE=kv+unix://$T/s.sock
     kv set file bytes

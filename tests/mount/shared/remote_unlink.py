@@ -1,6 +1,6 @@
 """Opens files by one mount, has their names taken away by others, and goes on using them.
 
-    open_elsewhere.py THEIRS OURS
+    remote_unlink.py THEIRS OURS
 
 KV_STORE names the server of both mounts.
 """

@@ -61,11 +61,11 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
 
 @test "open files and locks last while a rename or a move takes them to another shard" {
     mount_twice
-    python3 "$BATS_TEST_DIRNAME/partitions.py" saves "$M" "$OTHER" "$K1" "$K3"
+    python3 "$BATS_TEST_DIRNAME/cluster_mounts.py" saves "$M" "$OTHER" "$K1" "$K3"
     mkdir "$M/$K2"
     mv "$M/$K3" "$M/$K2/f"
     file_is "$OTHER/$K2/f" 'text 4!'
-    python3 "$BATS_TEST_DIRNAME/partitions.py" moves "$M" "$OTHER" "$K1"
+    python3 "$BATS_TEST_DIRNAME/cluster_mounts.py" moves "$M" "$OTHER" "$K1"
     rm -r "${M:?}/$K1"
     wait_until holds_none
 }

@@ -25,7 +25,7 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
 
 @test "an open file outlives its name, whoever takes it, and goes when it is closed" {
     two_mounts
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/open_elsewhere.py" "$A" "$B"
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/remote_unlink.py" "$A" "$B"
 }
 
 @test "a removed directory in which somebody stands is empty" {

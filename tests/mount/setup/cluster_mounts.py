@@ -1,4 +1,4 @@
-"""What tests/mount/setup/partitions.bats does on mounts of a cluster: partitions.py CASE ARGUMENT..."""
+"""What tests/mount/setup/cluster_mounts.bats does on mounts of a cluster: cluster_mounts.py CASE ARGUMENT..."""
 
 import errno
 import fcntl
