@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# What mounts show when the machine has slept.
+# Mounts after the machine has been suspended.
 
 load ../../lib/common
 load ../../lib/clocks
@@ -10,7 +10,7 @@ setup() {
     make_clock
 }
 
-# Who was stopped goes on, else it could not be ended.
+# Stopped processes must be resumed before they can be terminated.
 teardown() {
     [ -z "${STOPPED:-}" ] || kill -CONT $STOPPED 2>/dev/null || true
     cd / && umount_all || true
@@ -18,7 +18,7 @@ teardown() {
     teardown_kvfs
 }
 
-# start_network: a socket $T/network that leads to the server, as long as the process NETWORK is not stopped.
+# start_network: forwards the socket $T/network to the server. Stopping the process NETWORK interrupts the link.
 start_network() {
     /usr/bin/python3 - "$T/network" "$T/s.sock" 3>&- <<'EOF' &
 import select, socket, sys
@@ -48,10 +48,10 @@ EOF
     wait_until test -S "$T/network"
 }
 
-# It has to ask the server, which it cannot.
+# Succeeds if a read blocks, because it needs the unreachable server.
 shows_nothing() { [ -z "$(timeout 0.5 cat "$T/mnt/file")" ]; }
 
-@test "a mount that has slept through its lease shows nothing old after waking" {
+@test "a mount whose lease expired during suspend shows no stale data after resume" {
     local began
     start_server --lease 4s
     start_network
@@ -62,10 +62,10 @@ shows_nothing() { [ -z "$(timeout 0.5 cat "$T/mnt/file")" ]; }
     STOPPED="$KVFS $(pgrep -P "$KVFS" -x kvguard) $NETWORK"
     kill -STOP $STOPPED
     began=$SECONDS
-    kv set file new # has its answer when the lease is over
+    kv set file new # returns when the lease has expired
     move_clock 0 $((SECONDS - began))
 
-    kill -CONT "$KVFS" # the network is not there yet, and the guard is kept from helping
+    kill -CONT "$KVFS" # the network and the watchdog stay stopped
     WAIT_S=2 wait_until shows_nothing
     kill -CONT $STOPPED
     is new cat "$T/mnt/file"

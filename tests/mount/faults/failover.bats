@@ -1,21 +1,21 @@
 #!/usr/bin/env bats
-# A mount of a store whose address names several nodes. The second node takes over the first one's log, as a replica
-# that has everything: programs notice only a pause, and each change happens exactly once.
+# A mount of a store whose address lists several nodes. The second node takes over the first node's log, like a replica
+# that is caught up. Programs only see a pause, and each write is applied exactly once.
 
 load ../../lib/common
 load ../../lib/expect
 
-# begin_at NUMBER: the store is served at 127.0.0.NUMBER, each time at the same port.
-begin_at() {
+# start_server_at NUMBER: serves the store at 127.0.0.NUMBER, always on the same port.
+start_server_at() {
     start_server --listen "127.0.0.$1:${PORT:-0}" --dir "$T/data"
     PORT=$(tcp_address)
     PORT=${PORT##*:}
     STORE=kv://127.0.0.1:$PORT,127.0.0.2:$PORT
 }
 
-@test "another node takes over under programs that append, make, move and remove: a pause, and each change once" {
+@test "appends, mkdirs and renames are applied exactly once when another node takes over" {
     local writer i node=1 made
-    begin_at 1
+    start_server_at 1
     M=$T/mnt
     mount_kvfs "$STORE" "$M"
     python3 - "$M" 2>"$T/writer.log" 3>&- <<'PYTHON' &
@@ -25,7 +25,7 @@ mount = sys.argv[1]
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 for number in range(1000):
     assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
-    if number % 10 == 0:  # each of these fails if it is done twice
+    if number % 10 == 0:  # each of these calls fails if it is applied twice
         os.mkdir(f"{mount}/d{number}")
         os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
 PYTHON
@@ -35,15 +35,15 @@ PYTHON
         WAIT_S=60 wait_until made
         kill_server
         node=$((3 - node))
-        begin_at $node
+        start_server_at $node
     done
     wait "$writer" || { cat "$T/writer.log" && return 1; }
     cmp <(seq 0 999) "$M/log"
     is 101 bash -c "ls '$M' | wc -l"
 }
 
-@test "a mount comes up though the first node is gone, and shows all of them" {
-    begin_at 2
+@test "a mount starts although the first node is down, and its source lists all nodes" {
+    start_server_at 2
     M=$T/mnt
     mount_kvfs "$STORE/" "$M"
     kv set key v
@@ -53,8 +53,8 @@ PYTHON
     grep -q "is already mounted at $M" "$T/kvfs.log"
 }
 
-@test "a mount of a replica is read-only, and shows what others change a moment later" {
-    begin_at 1
+@test "a mount of a replica is read-only, and shows other clients' writes after a short delay" {
+    start_server_at 1
     M=$T/mnt
     kv set dir/key v
     mount_kvfs "$STORE" "$M" -o replica,rw

@@ -65,7 +65,8 @@ def repeat(step, kind, fd, path):
         try:
             step(kind, fd, path)
         except OSError as error:
-            if error.errno != errno.EDEADLK:  # the threads of a process are one owner, so Linux reports these too
+            # the threads of a process are one owner, so Linux also reports EDEADLK here
+            if error.errno != errno.EDEADLK:
                 print(f"{path}: {error}", file=sys.stderr)
                 failures.value = 1
                 lock(kind, fd, fcntl.LOCK_UN)
@@ -81,7 +82,8 @@ def run_all(workers):
 
 
 def share_descriptor(step, kind, path):
-    """Three workers use one lock owner. The last write fails if the mount has kept a lock that the store has not."""
+    """Runs three workers with one lock owner. The last write fails if the mount has kept a lock that the store has
+    released."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
     worker = threading.Thread if kind == "posix" else processes.Process
     run_all([worker(target=repeat, args=(step, kind, fd, path)) for _ in range(3)])

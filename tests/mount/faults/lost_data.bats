@@ -1,12 +1,11 @@
 #!/usr/bin/env bats
-# A server that comes back with less data than it had. Files that programs on a mount still have open are gone, and
-# never turn into somebody else's new file.
+# A server restarts with less data than it had. Descriptors of lost files become stale, and never refer to a new file.
 
 load ../../lib/common
 load ../../lib/expect
 
-# loses SIGNAL ARGUMENT...: a server with these arguments ends by the signal, and starts again.
-loses() {
+# expect_stale_after SIGNAL ARGUMENT...: starts a server with these arguments, stops it with the signal and restarts it.
+expect_stale_after() {
     local signal=$1 mount=$T/mnt
     shift
     start_server "$@"
@@ -26,13 +25,13 @@ loses() {
     is "and another" cat "$mount/dir/b"
 }
 
-@test "a store in memory gives its ids to nobody after it" { loses TERM; }
+@test "an in-memory store does not reuse inode ids after a restart" { expect_stale_after TERM; }
 
-@test "a store of snapshots gives no id again that it had given since the last one" {
-    loses KILL --dir "$T/data" --persistence=snapshots
+@test "a snapshot-only store does not reuse inode ids assigned since the last snapshot" {
+    expect_stale_after KILL --dir "$T/data" --persistence=snapshots
 }
 
-@test "a backup that is put back gives no id again that the store had given since" {
+@test "a restored backup does not reuse inode ids assigned since the backup" {
     start_server --dir "$T/data"
     mount_kvfs "$KV_STORE" "$T/mnt"
     mkdir "$T/mnt/dir"

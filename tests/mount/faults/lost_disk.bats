@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A mount of a shard, and a member that comes back with an empty disk.
+# A mount of a shard in which one member restarts with an empty disk.
 
 load ../../lib/common
 load ../../lib/expect
@@ -9,7 +9,7 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-@test "a mount leaves nothing at the emptied node that it refuses, which can join again" {
+@test "a mount leaves no state on an emptied node that it rejects, so the node can rejoin" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -18,7 +18,7 @@ teardown() { teardown_nodes; }
     kill_node a
     rm -r "$T/a"
     start_node a
-    # After its first second the mount tries one node at a time, and each at least once a second.
+    # After the first second, the mount tries one node at a time, and each node at least once a second.
     sleep 2.5
     on b promote --force
     is kept cat "$T/mnt/file"

@@ -46,7 +46,7 @@ two_nodes() {
     export KV_STORE
 }
 
-# mount_as_user: A is mounted by a user who may write DIR. $T/reads and $T/writes are users files for her.
+# mount_as_user: mounts A as a user who may write DIR. $T/reads and $T/writes are alternative users files for that user.
 mount_as_user() {
     echo secret >"$T/password"
     echo "alice $(openssl passwd -6 secret) write=$DIR" | tee "$T/writes" >"$T/users"
@@ -62,7 +62,7 @@ check() { timeout 120 /usr/bin/python3 "$BATS_TEST_DIRNAME/lost_locks.py" "$1" "
 KILL='kv clients --kill $(kv --json locks | jq ".[0].session")'
 FAILOVER='until kv failover; do sleep 0.1; done'
 
-# restart_command: kills the node `a`, and starts it again. teardown finds its process id by adopt_node.
+# restart_command: prints a command that kills and restarts node `a`. adopt_node passes the new pid to teardown.
 restart_command() {
     echo "kill -KILL ${NODE_PID[a]}; flock $T/a/LOCK true
         kvcored --dir $T/a --listen $(address_of a) --lease 1s >/dev/null 2>>$T/a.log & echo \$! >$T/a.pid"
@@ -95,7 +95,7 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     grep -qF '(d/two?lines) is lost' "$T/one.log"
 }
 
-@test "a lock is lost if another client has held it meanwhile, and is kept otherwise" {
+@test "a lock is lost if another client has held it in between, and is kept otherwise" {
     single_node
     mount_both "$KV_STORE"
     check released "$STOP" "$CONT"
@@ -113,13 +113,13 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     check lose "$KILL" : "$FAILOVER"
 }
 
-@test "locks that end with a permission stay lost when the permission returns" {
+@test "locks revoked with a permission stay lost when the permission is restored" {
     mount_as_user
     check lose "mv $T/reads $T/users" : \
         "mv $T/writes $T/users; until touch $A/$DIR/probe; do sleep 0.05; done"
 }
 
-@test "locks on files that are renamed out of the user's reach stay lost when the files return" {
+@test "locks on files renamed to a hidden prefix stay lost when the files are renamed back" {
     is_long
     mount_as_user
     check lose "kv mv $DIR hidden" : "kv mv hidden $DIR"
@@ -140,14 +140,14 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     adopt_node
 }
 
-@test "a mount that returns to a new primary does not take its lost locks back" {
+@test "a mount that reconnects to a new primary does not reclaim its lost locks" {
     is_long
     two_nodes 2s
     mount_both "$KV_STORE"
     check lose "$STOP" "$FAILOVER; $CONT" "$FAILOVER"
 }
 
-@test "a lock is lost through kvproxy, too" {
+@test "a mount through kvproxy detects a lost lock" {
     is_long
     single_node
     start_proxy p "$KV_STORE"
@@ -155,7 +155,7 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     check lose "kill -STOP ${NODE_PID[p]}" "kill -CONT ${NODE_PID[p]}"
 }
 
-@test "a write that follows its file to another shard is rejected there" {
+@test "a write under a lost lock is rejected after its file has migrated to another shard" {
     is_long
     start_cluster 2 0 --lease 2s
     DIR=$(key_of 1)
@@ -163,7 +163,7 @@ adopt_node() { NODE_PID[a]=$(cat "$T/a.pid"); }
     check lose "$STOP" "kv cluster move --quiet --to 2 --key $DIR; $CONT" "kv cluster move --quiet --to 1 --key $DIR"
 }
 
-@test "failovers and slot migrations cause no loss" {
+@test "failovers and slot migrations lose no lock" {
     is_long
     start_cluster 2 1
     DIR=$(key_of 1)

@@ -83,7 +83,8 @@ def assert_fenced(kind, fd, scratch):
 
 
 def lose(interrupt, resume, afterwards=":"):
-    """B gets the locks after `interrupt`. A learns of that after `resume`. B keeps the locks through `afterwards`."""
+    """B acquires the locks after `interrupt`. A detects the loss after `resume`. B keeps the locks through
+    `afterwards`."""
     scratch = os.open(f"{A}/scratch", os.O_RDWR | os.O_CREAT)
     os.write(scratch, OLD)
     files = {kind: hold(kind, kind) for kind in KINDS}
@@ -109,7 +110,7 @@ def lose(interrupt, resume, afterwards=":"):
 
 
 def released(interrupt, resume):
-    """A lock is lost although B has only held it for a moment, and changed nothing. The other locks survive."""
+    """A lock is lost even if B held it only briefly and wrote nothing. The other locks survive."""
     files = {kind: hold(kind, kind) for kind in KINDS}
     kept = {kind: hold(kind, f"kept-{kind}") for kind in KINDS}
     shell(interrupt)
@@ -142,7 +143,7 @@ def removed(interrupt, resume):
 
 
 def mapped(interrupt, resume):
-    """What the former holder has changed through a mapping never reaches the store, not even after its unlock."""
+    """The former holder's writes through a mapping never reach the store, not even after it unlocks."""
     fd, other = hold("flock", "mapped")
     mapping = mmap.mmap(fd, len(OLD))
     mapping[:3] = b"OLD"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# A mount whose connection breaks, or whose server is killed and restarted from its log: programs notice only a pause,
-# and each change happens exactly once.
+# A mount whose connection breaks, or whose server is killed and restarts from its log. Programs only see a pause, and
+# each write is applied exactly once.
 
 load ../../lib/common
 load ../../lib/expect
@@ -10,12 +10,12 @@ teardown() {
     teardown_kvfs
 }
 
-start_again() {
+kill_and_restart() {
     kill_server
     start_server "$@"
 }
 
-@test "kill -9 of the server under programs that append, make, move and remove: a pause, and each change once" {
+@test "appends, creates, renames and unlinks are applied exactly once across kill -9 of the server" {
     local writer i made
     start_server --dir "$T/data"
     M=$T/mnt
@@ -27,7 +27,7 @@ mount = sys.argv[1]
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 for number in range(1500):
     assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
-    if number % 10 == 0:  # each of these fails if it is done twice
+    if number % 10 == 0:  # each of these calls fails if it is applied twice
         os.mkdir(f"{mount}/d{number}")
         os.rename(f"{mount}/d{number}", f"{mount}/e{number}")
         os.close(os.open(f"{mount}/f{number}", os.O_CREAT | os.O_EXCL))
@@ -37,21 +37,21 @@ PYTHON
     for i in 100 500 900; do
         made() { [ -d "$M/e$i" ]; }
         WAIT_S=60 wait_until made
-        start_again --dir "$T/data"
+        kill_and_restart --dir "$T/data"
     done
     wait "$writer" || { cat "$T/writer.log" && return 1; }
     cmp <(seq 0 1499) "$M/log"
     is 151 bash -c "ls '$M' | wc -l"
 }
 
-@test "a file that was removed while it was open is written and read on after a restart, and goes when it is closed" {
+@test "an unlinked open file stays usable after a restart, and is freed when it is closed" {
     start_server --dir "$T/data"
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     exec 5<>"$M/file"
     echo before >&5
     rm "$M/file"
-    start_again --dir "$T/data" 5>&- # or the server would have it open, too
+    kill_and_restart --dir "$T/data" 5>&- # otherwise the server would inherit the descriptor
     echo behind >&5
     is $'before\nbehind' cat "/proc/$BASHPID/fd/5"
     held() { [ "$(kv clients --json | jq -r '.[] | select(.client == "kvfs") | .held')" = "$1" ]; }
@@ -60,7 +60,7 @@ PYTHON
     wait_until held 0
 }
 
-@test "kv clients shows the mount, away while its connection is gone; --kill ends a session" {
+@test "kv clients lists the mount, and --kill ends its session" {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
@@ -75,13 +75,13 @@ PYTHON
     first=$(client session)
     kv clients --kill "$first"
     exits 1 'no session 999' kv clients --kill 999
-    # The mount has a new one, and goes on.
+    # The mount opens a new session and continues.
     is v cat "$M/file"
-    another() { [ -n "$(client session)" ] && [ "$(client session)" != "$first" ]; }
-    wait_until another
+    has_new_session() { [ -n "$(client session)" ] && [ "$(client session)" != "$first" ]; }
+    wait_until has_new_session
 }
 
-# A network namespace with one link to here; its addresses are 10.214.x.1 (here) and .2.
+# Creates a network namespace with a veth link to this one. The addresses are 10.214.x.1 (here) and 10.214.x.2.
 link_namespace() {
     local number=$((BASHPID % 250))
     NAMESPACE=kvfs-test-$BASHPID LINK=kvl$BASHPID HERE=10.214.$number.1
@@ -93,7 +93,7 @@ link_namespace() {
     ip -n "$NAMESPACE" link set there up
 }
 
-@test "the link of a mount is cut: a writer elsewhere waits for one lease at most, and then nobody sees the old" {
+@test "when a mount's link is down, a writer waits at most one lease, and no client then sees stale data" {
     local began took
     link_namespace
     export KV_PASSWORD=sesame
@@ -111,14 +111,14 @@ link_namespace() {
     took=$((($(date +%s%N) - began) / 1000000))
     echo "the writer waited $took ms"
     [ "$took" -ge 500 ] && [ "$took" -le 15000 ]
-    # It cannot ask the server, so it waits rather than say what was.
+    # The mount cannot reach the server, so the read blocks instead of returning stale data.
     [ "$(timeout -s INT 1 cat "$B/file")" != old ]
     ip link set "$LINK" up
     shows_new() { [ "$(timeout 5 cat "$B/file")" = new ]; }
     WAIT_S=60 wait_until shows_new
 }
 
-@test "a listing that goes on across a restart names every file once" {
+@test "a listing that spans a server restart returns every file once" {
     start_server --dir "$T/data"
     mount_kvfs "$KV_STORE" "$T/mnt"
     mkdir "$T/mnt/dir"
@@ -127,7 +127,7 @@ link_namespace() {
     python3 - "$T/mnt/dir" "$T/go" >"$T/listed" 3>&- <<'PYTHON' &
 import os, sys
 
-entries = os.scandir(sys.argv[1])  # reads on when it has given what it has read
+entries = os.scandir(sys.argv[1])  # fetches more entries only when its buffer is exhausted
 print(next(entries).name, flush=True)
 open(sys.argv[2]).close()
 for entry in entries:

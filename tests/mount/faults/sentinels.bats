@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Real programs on a mount of a shard that sentinels fail over: they notice pauses, and nothing else.
+# Real programs on a mount of a shard during failovers by sentinels. They may pause, but must not fail.
 
 load ../../lib/common
 load ../../lib/expect
@@ -18,7 +18,7 @@ teardown() {
     teardown_sentinels && return $status
 }
 
-# find_primary: sets PRIMARY, if all are in sync.
+# find_primary: sets PRIMARY. Fails unless all members are in sync.
 find_primary() {
     local address
     address=$(sentinel_request s1 shards cache | jq -r '.[0] | select(.state == "ok" and .in_sync == 3) | .primary')
@@ -28,7 +28,7 @@ find_primary() {
     return 1
 }
 
-@test "git, sqlite3 and a compiler work through five failovers in a row, and their results are right" {
+@test "git, sqlite3 and a compiler produce correct results through five consecutive failovers" {
     local name signal
     start_monitored_shard
     mount_kvfs "$SENTINEL_STORE" "$M"

@@ -1,17 +1,17 @@
 #!/usr/bin/env bats
-# The server is out of reach: stopped, killed, or not there yet. A mount then waits (hard) or fails (soft,timeo=), never
-# shows an empty directory, can always be interrupted, and can always be unmounted.
+# The server is unreachable: stopped, killed or not yet started. A mount then waits (hard) or fails (soft,timeo=). It
+# never shows an empty directory instead, and can always be interrupted and unmounted.
 
 load ../../lib/common
 load ../../lib/expect
 
-# A server that a test has stopped goes on first, else it could not be ended.
+# A stopped server must be resumed before it can be terminated.
 teardown() {
     [ -z "${SERVER_PID:-}" ] || kill -CONT "$SERVER_PID" 2>/dev/null || true
     teardown_kvfs
 }
 
-# The mount knows dir/file, and may show it without the server for a while; of dir/unseen it has not heard.
+# The mount has cached dir/file and may serve it for a while without the server. It has not cached dir/unseen.
 mount_and_stop_server() {
     start_server
     M=$T/mnt
@@ -21,9 +21,9 @@ mount_and_stop_server() {
     kill -STOP "$SERVER_PID"
 }
 
-# waiting COMMAND...: in the background, and until it sits in a request to the mount. Sets WAITER. Jobs of a shell that
-# is not interactive ignore SIGINT; this one shall not.
-waiting() {
+# start_blocked COMMAND...: runs the command in the background and waits until it blocks in a FUSE request. Sets WAITER.
+# SIGINT is reset, because a non-interactive shell makes its jobs ignore it.
+start_blocked() {
     env --default-signal=INT "$@" >"$T/out" 2>"$T/err" </dev/null 3>&- &
     WAITER=$!
     wait_until waits_for_mount "$WAITER"
@@ -31,7 +31,7 @@ waiting() {
 
 waits_for_mount() { grep -qs fuse "/proc/$1/wchan" || grep -qs fuse "/proc/$1/stack"; }
 
-ended_by() {
+expect_exit_status() {
     local status=0
     WAIT_S=5 wait_until process_ended "$WAITER"
     wait "$WAITER" || status=$?
@@ -42,36 +42,36 @@ ended_by() {
     }
 }
 
-@test "a program waits while the server is stopped, and goes on with it" {
+@test "a program blocks while the server is stopped, and continues when it resumes" {
     mount_and_stop_server
-    waiting cat "$M/dir/unseen"
+    start_blocked cat "$M/dir/unseen"
     kill -CONT "$SERVER_PID"
-    ended_by 0
+    expect_exit_status 0
     is v cat "$T/out"
 }
 
-@test "a listing waits while the server is stopped: it does not come out empty" {
+@test "a listing blocks while the server is stopped, instead of being empty" {
     mount_and_stop_server
-    waiting ls -A "$M"
+    start_blocked ls -A "$M"
     kill -CONT "$SERVER_PID"
-    ended_by 0
+    expect_exit_status 0
     is dir cat "$T/out"
 }
 
-@test "Ctrl-C ends a program that waits for a stopped server" {
+@test "Ctrl-C interrupts a program that waits for a stopped server" {
     local command
     mount_and_stop_server
     echo other >"$T/other"
     for command in "cat $M/dir/unseen" "ls -l $M/dir" "cp $T/other $M/dir/new" "stat $M/x"; do
         # shellcheck disable=SC2086 # a command and its arguments
-        waiting $command
+        start_blocked $command
         kill -INT "$WAITER"
-        ended_by 130
+        expect_exit_status 130
         [ ! -s "$T/out" ]
     done
 }
 
-@test "a signal that a program handles ends its wait too, in the middle of a write and of a sync" {
+@test "a handled signal interrupts a blocked write or fsync" {
     local call
     for call in 'os.write(fd, b"x")' 'os.fsync(fd)'; do
         start_server
@@ -80,15 +80,15 @@ ended_by() {
         kv set file v
         exec 9<>"$M/file"
         kill -STOP "$SERVER_PID"
-        # Python turns the signal into an exception, and the call must come back for it.
-        waiting /usr/bin/python3 -c "import os, sys
+        # Python raises the exception only after the system call has returned.
+        start_blocked /usr/bin/python3 -c "import os, sys
 fd = 9
 try:
     $call
 except KeyboardInterrupt:
     sys.exit(42)"
         kill -INT "$WAITER"
-        ended_by 42
+        expect_exit_status 42
         exec 9>&-
         fusermount3 -u "$M"
         kill -CONT "$SERVER_PID"
@@ -96,40 +96,40 @@ except KeyboardInterrupt:
     done
 }
 
-@test "a timer's signal ends no wait, be the server stopped or killed; Ctrl-C ends it after one, too" {
-    # Perl does not ask again.
+@test "a timer signal does not interrupt a wait for a stopped or killed server, but a later Ctrl-C does" {
+    # Perl does not retry after EINTR.
     local ticking='use Time::HiRes "setitimer"; $SIG{ALRM} = sub {}; setitimer(0, 0.1, 0.1); mkdir shift or die "$!\n"'
     mount_and_stop_server
-    waiting perl -e "$ticking" "$M/one"
-    sleep 1.5 # longer than an interrupted call is given
+    start_blocked perl -e "$ticking" "$M/one"
+    sleep 1.5 # longer than the grace period of an interrupted call
     kill -CONT "$SERVER_PID"
-    ended_by 0
+    expect_exit_status 0
     kill_server
-    waiting perl -e "$ticking" "$M/two"
+    start_blocked perl -e "$ticking" "$M/two"
     sleep 0.5
     start_server
-    ended_by 0
+    expect_exit_status 0
     kill_server
-    waiting perl -e "$ticking" "$M/three"
+    start_blocked perl -e "$ticking" "$M/three"
     sleep 0.5
     kill -INT "$WAITER"
-    ended_by 130
+    expect_exit_status 130
 }
 
-@test "signals that a program ignores end no wait, though they are pending while it is traced" {
+@test "ignored signals do not interrupt a wait, although they stay pending under strace" {
     mount_and_stop_server
-    # Its child sends one and ends, which is another (SIGCHLD).
+    # The child sends SIGUSR1 and exits, which also raises SIGCHLD.
     strace -f -qq -o "$T/calls" perl -e '$SIG{USR1} = "IGNORE"; my $parent = $$;
         if (!fork) { select undef, undef, undef, 0.3; kill USR1 => $parent; exit }
         mkdir shift or die "$!\n"' "$M/dir/new" >"$T/out" 2>"$T/err" </dev/null 3>&- &
     WAITER=$!
-    sleep 2 # longer than an interrupted call is given
+    sleep 2 # longer than the grace period of an interrupted call
     kill -CONT "$SERVER_PID"
-    ended_by 0
+    expect_exit_status 0
     grep -q SIGUSR1 "$T/calls"
 }
 
-@test "a read that waits for bytes of a file that the kernel knows ends with the program" {
+@test "Ctrl-C interrupts a read that waits for the pages of a cached inode" {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
@@ -141,18 +141,18 @@ except KeyboardInterrupt:
     waits_for_page() { waits_for_mount "$WAITER" || grep -qsE 'folio|page' "/proc/$WAITER/wchan" "/proc/$WAITER/stack"; }
     wait_until waits_for_page
     kill -INT "$WAITER"
-    ended_by 130
+    expect_exit_status 130
     fusermount3 -u "$M"
     kill -CONT "$SERVER_PID"
 }
 
-@test "the mount works again after requests have been given up" {
+@test "the mount works again after requests have been interrupted" {
     local i
     mount_and_stop_server
     for i in 1 2 3; do
-        waiting cat "$M/dir/unseen"
+        start_blocked cat "$M/dir/unseen"
         kill -INT "$WAITER"
-        ended_by 130
+        expect_exit_status 130
     done
     kill -CONT "$SERVER_PID"
     is v cat "$M/dir/file"
@@ -160,13 +160,13 @@ except KeyboardInterrupt:
     is w kv get dir/file
 }
 
-@test "a mount is unmounted at once while the server is stopped" {
+@test "a mount can be unmounted immediately while the server is stopped" {
     mount_and_stop_server
     timeout 5 fusermount3 -u "$M"
     wait_until no_kvfs_runs
 }
 
-@test "umount(8) works while the server is stopped, and so do stat and df of the mount point" {
+@test "umount(8) and stat of the mount point work while the server is stopped, and statfs times out" {
     [ "$(id -u)" -eq 0 ] || skip "only root may call umount"
     mount_and_stop_server
     timeout 5 stat "$M"
@@ -175,18 +175,18 @@ except KeyboardInterrupt:
     wait_until no_kvfs_runs
 }
 
-@test "SIGTERM to kvfs unmounts while the server is stopped and programs wait" {
+@test "SIGTERM to kvfs unmounts while the server is stopped and programs are blocked" {
     local daemon
     mount_and_stop_server
-    waiting cat "$M/dir/unseen"
+    start_blocked cat "$M/dir/unseen"
     daemon=$(kvfs_pid)
     kill -TERM "$daemon"
     wait_until process_ended "$daemon"
     [ -z "$(mounts_below "$M")" ]
-    ended_by 1
+    expect_exit_status 1
 }
 
-# kvfs_pid: of the one kvfs of this test.
+# kvfs_pid: prints the pid of this test's only kvfs process.
 kvfs_pid() {
     local pid
     for pid in $(processes_of "$T"); do
@@ -194,53 +194,53 @@ kvfs_pid() {
     done
 }
 
-@test "after kill -9 of the server programs wait for the next one" {
+@test "after kill -9 of the server, programs wait for its restart" {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     echo v >"$M/file"
     kill_server
-    waiting stat -c %F "$M/name"
+    start_blocked stat -c %F "$M/name"
     kill -INT "$WAITER"
-    ended_by 130
-    waiting touch "$M/other"
+    expect_exit_status 130
+    start_blocked touch "$M/other"
     start_server
-    ended_by 0
+    expect_exit_status 0
     wait_until kv exists other
     echo again >"$M/file"
     is again kv get file
 }
 
-@test "a listing never comes out empty because the server was killed" {
+@test "a listing blocks after the server was killed, instead of being empty" {
     start_server
     M=$T/mnt
     mount_kvfs "$KV_STORE" "$M"
     kv set dir/file v
     ls "$M/dir"
     kill_server
-    waiting ls -A "$M"
+    start_blocked ls -A "$M"
     kill -INT "$WAITER"
-    ended_by 130
-    waiting ls -A "$M/dir"
+    expect_exit_status 130
+    start_blocked ls -A "$M/dir"
     kill -INT "$WAITER"
-    ended_by 130
+    expect_exit_status 130
     timeout 5 fusermount3 -u "$M"
 }
 
-@test "the mount comes up before the server does, and waits for it" {
+@test "a mount can start before its server, and waits for it" {
     local store=kv+unix://$T/s.sock
     M=$T/mnt
     mount_kvfs "$store" "$M"
-    waiting ls "$M"
+    start_blocked ls "$M"
     kill -INT "$WAITER"
-    ended_by 130
-    waiting mkdir "$M/dir"
+    expect_exit_status 130
+    start_blocked mkdir "$M/dir"
     start_server
-    ended_by 0
+    expect_exit_status 0
     is dir kv ls
 }
 
-@test "a mount whose server never came is unmounted at once" {
+@test "a mount whose server never started can be unmounted immediately" {
     mount_kvfs "kv+unix://$T/s.sock" "$T/mnt"
     timeout 5 fusermount3 -u "$T/mnt"
     wait_until no_kvfs_runs
@@ -248,7 +248,7 @@ kvfs_pid() {
     timeout 5 fusermount3 -u "$T/mnt"
 }
 
-@test "soft,timeo= fails in its time when the server is stopped, and says no lies" {
+@test "with soft,timeo= calls time out while the server is stopped, and return no wrong result" {
     local before=$SECONDS
     mount_and_stop_server -o soft,timeo=1
     exits 1 'timed out' cat "$M/dir/unseen"
@@ -261,7 +261,7 @@ kvfs_pid() {
     is $'file\nunseen' ls -A "$M/dir"
 }
 
-@test "soft,timeo= fails in its time when the server is not there, and works when it is" {
+@test "with soft,timeo= calls fail while there is no server, and succeed once it starts" {
     M=$T/mnt
     mount_kvfs "kv+unix://$T/s.sock" "$M" -o soft,timeo=1
     exits 2 'timed out|refused' ls -A "$M"
@@ -271,7 +271,7 @@ kvfs_pid() {
     is file kv ls
 }
 
-@test "what was written before the server stopped and what was written after are both there" {
+@test "no write is lost when the server is repeatedly stopped and resumed" {
     local i writer
     mount_and_stop_server
     kill -CONT "$SERVER_PID"
@@ -287,7 +287,7 @@ kvfs_pid() {
     is 'line 200' kv get dir/line-200
 }
 
-@test "kv says that the server is not there, and that it does not answer, and exits with 3" {
+@test "kv reports a missing or unresponsive server, and exits with status 3" {
     exits 3 "$T/s.sock" kv -s "kv+unix://$T/s.sock" get key
     exits 3 '127.0.0.1:1' kv -s kv://127.0.0.1:1 ping
     start_server
@@ -297,10 +297,10 @@ kvfs_pid() {
     WAITER=$!
     wait_until grep -q epoll "/proc/$WAITER/wchan"
     kill -INT "$WAITER"
-    ended_by 130
+    expect_exit_status 130
 }
 
-@test "a mount ends cleanly while files that were open without a name are still to be let go" {
+@test "a mount exits cleanly while releases of unlinked files are pending" {
     local i daemon
     M=$T/mnt
     start_server
@@ -312,9 +312,9 @@ kvfs_pid() {
     exec 5<"$M/file1" 6<"$M/file2" 7<"$M/file3"
     rm "$M"/file*
     kill -STOP "$SERVER_PID"
-    # One by one, so that the first is under way while the others are queued.
+    # Close one file first, so that its release is in flight while the others are queued.
     local before
-    before=$(read_by "$daemon")
+    before=$(bytes_read_by "$daemon")
     exec 5<&-
     wait_until has_read_more "$daemon" "$before"
     exec 6<&- 7<&-
@@ -323,7 +323,7 @@ kvfs_pid() {
     kill -CONT "$SERVER_PID"
 }
 
-# How much a process has read so far.
-read_by() { sed -n 's/^rchar: //p' "/proc/$1/io"; }
+# Prints the number of bytes that a process has read.
+bytes_read_by() { sed -n 's/^rchar: //p' "/proc/$1/io"; }
 
-has_read_more() { [ "$(read_by "$1")" -gt "$2" ]; }
+has_read_more() { [ "$(bytes_read_by "$1")" -gt "$2" ]; }

@@ -1,11 +1,11 @@
 #!/usr/bin/env bats
-# Mounts and key clients of a store with a replica, while the one hands over to the other, or has to be replaced:
-# programs notice only a pause, and each change happens exactly once.
+# Mounts and key-value clients of a primary with one replica, during switchovers and failovers. Programs only see a
+# pause, and each write is applied exactly once.
 
 load ../../lib/common
 load ../../lib/expect
 
-# Two nodes: the primary at $FIRST, with the process FIRST_PID, and a replica at $SECOND.
+# Starts two nodes: the primary at $FIRST (pid FIRST_PID) and a replica at $SECOND.
 setup() {
     setup_kvfs
     start_server --listen 127.0.0.1:0 --dir "$T/first"
@@ -27,19 +27,19 @@ teardown() {
 
 in_sync() { [ "$(kv -s "$STORE" --timeout 5s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 2 ]; }
 
-# hand_over TIMES: each time as soon as the other node has everything.
-hand_over() {
+# switch_over TIMES: each switchover starts as soon as the replica is in sync.
+switch_over() {
     local i
     for ((i = 0; i < $1; i++)); do
         wait_until in_sync
         kv -s "$STORE" failover
-        sleep 0.3 # the programs go on there for a while
+        sleep 0.3 # let the programs work on the new primary
     done
 }
 
-@test "a mount follows the primary, and a program that writes there notices nothing" {
+@test "a mount follows switchovers, and a writing program sees no error" {
     local writer
-    mount_kvfs "$FIRST" "$M" # the other node is learnt
+    mount_kvfs "$FIRST" "$M" # the mount discovers the other node
     python3 - "$M" "$T/end" 2>"$T/writer.log" 3>&- <<'PYTHON' &
 import os, sys
 
@@ -48,18 +48,18 @@ log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 number = 0
 while not os.path.exists(end):
     assert os.write(log, b"%d\n" % number) == len(b"%d\n" % number)
-    os.mkdir(f"{mount}/d{number % 2}")  # each of these fails if it is done twice
+    os.mkdir(f"{mount}/d{number % 2}")  # each of these calls fails if it is applied twice
     os.rmdir(f"{mount}/d{number % 2}")
     number += 1
 PYTHON
     writer=$!
-    hand_over 5
+    switch_over 5
     touch "$T/end"
     wait "$writer" || { cat "$T/writer.log" && return 1; }
     cmp <(seq 0 $(($(wc -l <"$M/log") - 1))) "$M/log"
 }
 
-@test "kv follows the primary: no error, and each change counts once" {
+@test "kv follows switchovers without errors, and each write is applied once" {
     local adder
     add() {
         local count=0
@@ -71,12 +71,12 @@ PYTHON
     }
     add 2>"$T/add.log" 3>&- &
     adder=$!
-    hand_over 5
+    switch_over 5
     touch "$T/end"
     wait "$adder" || { cat "$T/add.log" && return 1; }
 }
 
-@test "a mount leaves a primary that is stopped for the one that was promoted, and shows what that has" {
+@test "a mount switches from a stopped primary to the promoted replica, and shows its data" {
     mount_kvfs "$STORE" "$M"
     echo before >"$M/file"
     kill -STOP "$FIRST_PID"
@@ -87,14 +87,14 @@ PYTHON
     is new kv -s "$SECOND" get file
 }
 
-@test "a mount of the replica goes on while the primary is away, and changes nothing" {
+@test "a mount of the replica keeps serving reads while the primary is down, and rejects writes" {
     mount_kvfs "$STORE" "$M" -o replica
     kv -s "$STORE" set dir/key v
     shows() { [ "$(cat "$M/dir/key" 2>/dev/null)" = "$1" ]; }
     WAIT_S=5 wait_until shows v
     grep -qE '^replica\.behind_ms: [0-9]+$' "$M/.kvfs/stats"
     kill -STOP "$FIRST_PID"
-    sleep 1.1 # the kernel's cache ends
+    sleep 1.1 # the kernel's cache times out
     is v cat "$M/dir/key"
     exits 1 'Read-only file system' touch "$M/new"
     exits 4 READONLY kv -s "$STORE" --replica del dir/key

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A server that takes more than a second to answer, as over a bad link or on a machine that has too much to do.
+# A server that takes more than a second to reply, as over a bad link or on an overloaded machine.
 
 load ../../lib/common
 load ../../lib/expect
@@ -9,14 +9,14 @@ teardown() {
     teardown_kvfs
 }
 
-keep_changing() {
+keep_writing() {
     while :; do
         kv set file value
         sleep 0.02
     done
 }
 
-@test "a file is read while others keep changing it" {
+@test "a read over a slow link completes while other clients keep writing the file" {
     local i port
     start_server --listen 127.0.0.1:0
     port=$(tcp_address)
@@ -26,7 +26,7 @@ keep_changing() {
     wait_until test -s "$T/port"
     mount_kvfs "kv://127.0.0.1:$(cat "$T/port")" "$T/mnt"
     for i in {1..8}; do
-        keep_changing >/dev/null 2>&1 3>&- &
+        keep_writing >/dev/null 2>&1 3>&- &
         HELPERS+=" $!"
     done
     exec 4<"$T/mnt/file"

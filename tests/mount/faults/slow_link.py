@@ -1,6 +1,6 @@
-"""A link to a server on this host that takes its time with what is sent to the server.
+"""A TCP proxy for a server on this host, which delays the data sent to the server.
 
-    slow_link.py PORT SECONDS      prints the port at which it listens
+    slow_link.py PORT SECONDS      prints the port on which it listens
 """
 import asyncio
 import sys
@@ -8,8 +8,8 @@ import sys
 PORT, SECONDS = int(sys.argv[1]), float(sys.argv[2])
 
 
-async def pass_on(reader, writer, delay):
-    """Each piece arrives that much later, but no later for those before it."""
+async def forward(reader, writer, delay):
+    """Forwards each chunk after the delay. Delays do not accumulate."""
     loop = asyncio.get_running_loop()
     while data := await reader.read(1 << 16):
         loop.call_later(delay, writer.write, data)
@@ -18,7 +18,7 @@ async def pass_on(reader, writer, delay):
 
 async def serve(reader, writer):
     server_reader, server_writer = await asyncio.open_connection("127.0.0.1", PORT)
-    await asyncio.gather(pass_on(reader, server_writer, SECONDS), pass_on(server_reader, writer, 0))
+    await asyncio.gather(forward(reader, server_writer, SECONDS), forward(server_reader, writer, 0))
 
 
 async def main():

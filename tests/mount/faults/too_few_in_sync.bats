@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A mount of a shard that refuses changes, since fewer members are in sync than min-in-sync says.
+# A mount of a shard that rejects writes because fewer than min-in-sync members are in sync.
 
 load ../../lib/common
 load ../../lib/expect
@@ -13,10 +13,11 @@ teardown() {
     teardown_nodes
 }
 
-# Asks without a change, which would wait in the log if it came too early. The record of its session does wait.
-refuses_changes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
+# Probes with a request that modifies nothing, because a real write that came too early would wait in the log. The
+# record of the probe's session does wait there.
+rejects_writes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
 
-@test "a reader gets its first lock below a name while changes are refused" {
+@test "a reader gets its first lock under a top-level name while writes are rejected" {
     local missing
     missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"
     start_node a --min-in-sync 2
@@ -30,7 +31,7 @@ refuses_changes() { on a --timeout 1s del missing 2>&1 | grep -q min-in-sync; }
     wait_until is_mounted "$T/m"
     ls "$T/m"
     kill_node b
-    wait_until refuses_changes
+    wait_until rejects_writes
     is old timeout 5 flock -s "$T/m/d/f" cat "$T/m/d/f"
     is f timeout 5 ls "$T/m/d"
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Mounts of a cluster: one tree, whatever shard has a name, and whichever has it next.
+# Mounts of a cluster show one tree, regardless of which shard owns a name and of slot migrations.
 
 load ../../lib/common
 load ../../lib/expect
@@ -28,14 +28,14 @@ mount_twice() {
     K1=$(key_of 1) K2=$(key_of 2) K3=$(key_of 3)
 }
 
-# held NODE: how many files without a name it holds for mounts.
+# held NODE: prints the number of unlinked inodes that the node holds for mounts.
 held() { on "$1" --json clients | jq '[.[].held] | add'; }
 
 holds_some() { [ "$(held "$1")" -gt 0 ]; }
 
 holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
 
-@test "the shards are one tree" {
+@test "the shards form one tree" {
     local names=(d{001..150})
     mount_twice --maxmemory 100m
     mkdir "${names[@]/#/$M/}"
@@ -59,7 +59,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     is 600 sh -c "awk '{ sum += \$1 } END { print sum }' '$M'/counter:*"
 }
 
-@test "open files and locks last while a rename or a move takes them to another shard" {
+@test "open files and locks survive a cross-shard rename and a slot migration" {
     mount_twice
     python3 "$BATS_TEST_DIRNAME/cluster_mounts.py" saves "$M" "$OTHER" "$K1" "$K3"
     mkdir "$M/$K2"
@@ -70,7 +70,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     wait_until holds_none
 }
 
-@test "the owner of slot 0 costs its own names only when it is down" {
+@test "when the owner of slot 0 is down, only its own names are affected" {
     local reader near far
     TIMEO=1 mount_twice --lease 1s
     kv set "$K1/f" one
@@ -81,7 +81,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     reader=$!
     exits 2 'Connection timed out' ls "$M"
     exits 1 'Connection timed out' cat "$M/$K1/f"
-    # A request waits for shard 1, and shard 2 still learns which of its files are open.
+    # While a request waits for shard 1, the mount still replies to shard 2's in-use query.
     waits_for_mount "$reader"
     kv del "$K2"
     wait_until holds_some n2a
@@ -94,7 +94,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     start_node n1a
     wait "$reader"
     is "$(printf '%s\n' "$K1" "$K3" | sort)" ls "$M"
-    # A shard that is started anew gets the claim for the file that it has held.
+    # After shard 2 restarts, the mount reclaims its unlinked file.
     stop_node n2a
     start_node n2a
     wait_until holds_some n2a
@@ -127,7 +127,7 @@ holds_none() { [ "$(held n1a)$(held n2a)$(held n3a)" = 000 ]; }
     is last kv get f50
 }
 
-@test "the directory of one shard is not mounted as a store, nor is a copy of it" {
+@test "a shard's data directory, or a copy of it, cannot be mounted as an embedded store" {
     start_cluster 2
     stop_node n1a
     mkdir "$T/alone"

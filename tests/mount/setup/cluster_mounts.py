@@ -1,4 +1,4 @@
-"""What tests/mount/setup/cluster_mounts.bats does on mounts of a cluster: cluster_mounts.py CASE ARGUMENT..."""
+"""Test cases that cluster_mounts.bats runs on mounts of a cluster: cluster_mounts.py CASE ARGUMENT..."""
 
 import errno
 import fcntl
@@ -31,7 +31,7 @@ def is_locked(path):
 
 
 def saves(mount, other, temporary, name):
-    """An editor's way to save, with the two names on different shards."""
+    """Saves a file as an editor does, with the temporary and the final name on different shards."""
     before = None
     for number in range(5):
         with open(f"{mount}/{temporary}", "w") as file:
@@ -56,7 +56,7 @@ def saves(mount, other, temporary, name):
 
 
 def moves(mount, other, key):
-    """Open files, locks and files without a name, while their slot goes round."""
+    """Uses open, locked and unlinked files while their slot migrates from shard to shard."""
     top = f"{mount}/{key}"
     os.mkdir(top)
     files = {name: os.open(f"{top}/{name}", os.O_RDWR | os.O_CREAT | os.O_APPEND) for name in ("named", "removed", "deleted")}

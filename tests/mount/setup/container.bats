@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# A store in a container, or in a unit with MemoryMax=: data that do not fit are refused, and no process is killed for
-# lack of memory.
+# A store in a container, or in a systemd unit with MemoryMax=. Writes that do not fit are rejected, and the OOM killer
+# never runs.
 
 load ../../lib/common
 load ../../lib/expect
@@ -12,7 +12,7 @@ teardown() {
     return $status
 }
 
-# make_group MIB: a control group below our own with so much memory, in GROUP.
+# make_group MIB: creates a cgroup with this memory limit. Sets GROUP and LIMIT.
 make_group() {
     local own limit
     own=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
@@ -30,15 +30,15 @@ make_group() {
     LIMIT=$GROUP/$limit
 }
 
-# inside COMMAND...: in the group, in the place of the shell that calls this.
+# inside COMMAND...: moves the calling shell into the cgroup and replaces it with the command.
 inside() { echo "$BASHPID" >"$GROUP/cgroup.procs" && exec "$@"; }
 
 memory() { kv info memory | sed -n "s/^$1://p"; }
 
-# The data may take so many MiB.
-may_take() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
+# limit_is_at_least MIB: checks the store's memory limit.
+limit_is_at_least() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
 
-@test "in a container of 150 MiB files are refused, and the mount lives" {
+@test "in a container of 150 MiB, writes fail with ENOSPC and the mount survives" {
     local i said
     [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
     make_group 150
@@ -51,7 +51,7 @@ may_take() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
         said=$(head -c 25M /dev/urandom 2>&1 >"$T/mnt/$i") || break
     done
     [[ $said == *'No space left'* ]]
-    # Others of another length in their place, and a snapshot meanwhile.
+    # Replace the files with files of other sizes, during a snapshot.
     rm "$T/mnt"/*
     kv snapshot
     /usr/bin/python3 - "$T/mnt" <<'EOF'
@@ -65,13 +65,13 @@ for i in range(6000):
             raise
 EOF
     ls "$T/mnt" >"$T/names"
-    # An administrator gives it more.
+    # The store follows when the cgroup's limit is raised.
     [ "$(memory max_bytes)" -lt $((150 << 20)) ]
     echo 300M >"$LIMIT"
-    wait_until may_take 150
+    wait_until limit_is_at_least 150
 }
 
-@test "a maxmemory that the container does not allow is warned of" {
+@test "a maxmemory above the container's limit causes a warning" {
     make_group 64
     inside "$KV_BIN/kvcored" --unix "$T/s.sock" --maxmemory 1gb >"$T/server.out" 2>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!

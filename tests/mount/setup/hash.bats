@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A mount of kv+hash://: one tree over nodes that know nothing of each other.
+# A mount of kv+hash://, which combines independent nodes into one tree.
 
 load ../../lib/common
 load ../../lib/expect
@@ -25,7 +25,7 @@ teardown() {
     teardown_nodes
 }
 
-@test "the nodes are one tree, which shows what others change" {
+@test "the nodes form one tree, which shows other clients' writes" {
     local name
     for name in "${NAMES[@]}"; do echo "$name" >"$M/$name/f"; done
     is "$(printf '%s\n' "${NAMES[@]}")" ls "$M"
@@ -46,7 +46,7 @@ teardown() {
     is 0 sh -c "for n in a b c; do on \$n --json stat '' | jq -r .mode; done | uniq | tail -n +2 | wc -l"
 }
 
-@test "mv copies between nodes, and a file that is open outlives its name on each" {
+@test "mv copies between nodes, and an open file survives an unlink on each node" {
     local fd name
     echo one >"$M/$A/f"
     exits 1 'Invalid cross-device link' python3 -c "import os; os.rename('$M/$A/f', '$M/$B/f')"
@@ -62,7 +62,7 @@ teardown() {
     done
 }
 
-@test "a directory of it can be mounted, and it can be mounted through a proxy" {
+@test "a kv+hash store can be mounted by subdirectory and through a proxy" {
     start_proxy p "$KV_STORE"
     mount_kvfs "$KV_STORE/$B" "$T/part"
     mount_kvfs "kv://$(address_of p)" "$T/proxied"
@@ -74,11 +74,11 @@ teardown() {
     is "$(printf '%s\n' "${NAMES[@]}")" ls "$T/proxied"
 }
 
-@test "a node that is stopped or down costs its own names only" {
+@test "a node that is stopped or down affects only its own names" {
     local node name lister
     local -A tag_of=([a]=$A [b]=$B [c]=$C)
     for node in a b c; do
-        kv set "{${tag_of[$node]}}$node" 1 # the mount no longer knows this node's part of the root
+        kv set "{${tag_of[$node]}}$node" 1 # invalidates the mount's cache of this node's root
         kill -STOP "${NODE_PID[$node]}"
         for name in "$A" "$B" "$C"; do
             [ "$name" = "${tag_of[$node]}" ] || timeout 5 sh -c "for i in \$(seq 30); do echo x >'$M/{$name}'\$i; done"

@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
-# make cluster and make stop, in a copy of their scripts.
+# Tests `make cluster` and `make stop`, using a copy of their scripts.
 
 load ../../lib/common
 load ../../lib/expect
 
-@test "what make cluster suggests works, and make stop leaves nothing" {
+@test "the commands that make cluster suggests work, and make stop cleans up" {
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     cp -r "$KV_TOP/scripts" "$T"
     cd "$T"
@@ -23,7 +23,7 @@ load ../../lib/expect
     wait_until is '' bash -c ". '$KV_TOP/tests/lib/cleanup.bash'; processes_of '$T' | xargs -r ps -o comm= -p | grep ^kv || true"
 }
 
-@test "what make cluster SHARDS=n suggests works, and the cluster grows" {
+@test "the commands that make cluster SHARDS=n suggests work, and the cluster can grow" {
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     cp -r "$KV_TOP/scripts" "$T"
     cd "$T"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Mounting and unmounting: the command line, what it refuses and how it says so, the usual options, mount(8) and fstab.
+# Mounting and unmounting: the command line and its error messages, mount options, mount(8) and fstab.
 
 load ../../lib/common
 load ../../lib/expect
@@ -12,15 +12,15 @@ setup() {
     export KV_STORE=$T/data
 }
 
-# To be put before a command: as another user than the one who mounted.
+# A command prefix that switches to a user other than the one who mounted.
 as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
 
-need_root() { [ "$(id -u)" -eq 0 ] || skip "this takes root"; }
+need_root() { [ "$(id -u)" -eq 0 ] || skip "needs root"; }
 
-# Others may reach the test's folder.
-let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"; }
+# Lets other users traverse the test's directory.
+allow_other_users() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMPDIR" "$T/.." "$T"; }
 
-@test "when the command returns the mount can be used, and the daemon is on its own" {
+@test "the mount is usable when the command returns, and the daemon has detached" {
     "$KV_BIN/kvfs" "$T/data" "$M" </dev/null >"$T/out" 2>&1 3>&-
     echo v >"$M/file"
     is v cat "$M/file"
@@ -29,7 +29,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     [ ! -s "$T/out" ]
 }
 
-@test "in the background it holds neither the terminal nor a folder, and says nothing" {
+@test "in the background, kvfs holds neither the terminal nor a directory, and prints nothing" {
     local pid
     mount_kvfs "$T/data" "$M"
     pid=$(processes_of "$T")
@@ -37,19 +37,19 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     for fd in 0 1 2; do
         is /dev/null readlink "/proc/$pid/fd/$fd"
     done
-    # A session of its own.
+    # The daemon runs in its own session.
     [ "$(ps -o sid= -p "$pid" | tr -d ' ')" != "$(ps -o sid= -p $$ | tr -d ' ')" ]
-    # Nor about the data that it finds.
+    # Loading existing data prints nothing either.
     echo v >"$M/file"
     umount_kvfs "$M"
     mount_kvfs "$T/data" "$M"
     is '' cat "$T/kvfs.log"
 }
 
-# An automount lets only the process group that it has started reach the mount point until then.
-@test "it stays in the process group of who asked for the mount until that is up" {
+# Until the mount is up, an automounter lets only the process group that it started access the mount point.
+@test "kvfs stays in its caller's process group until the mount is up" {
     local tracer pid
-    # Halted at its last step, which is to open a file there. (Who is traced cannot be searched for leaks.)
+    # Stop kvfs at its last step, which opens a file on the mount. LeakSanitizer does not work under strace.
     ASAN_OPTIONS=${ASAN_OPTIONS:-}:detect_leaks=0 strace -f -q -o "$T/calls" -P "$M/.kvfs/config" -e inject=openat:signal=SIGSTOP \
         "$KV_BIN/kvfs" "$T/data" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&- &
     tracer=$!
@@ -62,7 +62,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     wait "$tracer"
 }
 
-@test "it and a server start without standard descriptors, too" {
+@test "kvfs and kvcored start with closed standard descriptors" {
     "$KV_BIN/kvfs" "$T/data" "$M" <&- >&- 2>&- 3>&-
     echo v >"$M/file"
     is v cat "$M/file"
@@ -76,7 +76,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     wait "$SERVER_PID"
 }
 
-@test "-f stays in the foreground and ends with status 0 when it is unmounted" {
+@test "-f stays in the foreground and exits with status 0 on unmount" {
     local pid
     "$KV_BIN/kvfs" -f "$T/data" "$M" >"$T/kvfs.log" 2>&1 </dev/null 3>&- &
     pid=$!
@@ -87,28 +87,28 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     wait "$pid"
 }
 
-@test "fusermount3 -u unmounts, and the daemon ends" {
+@test "fusermount3 -u unmounts, and the daemon exits" {
     mount_kvfs "$T/data" "$M"
     fusermount3 -u "$M"
     wait_until no_kvfs_runs
     is '' ls -A "$M"
 }
 
-@test "umount(8) unmounts, and the daemon ends" {
+@test "umount(8) unmounts, and the daemon exits" {
     need_root
     mount_kvfs "$T/data" "$M"
     umount "$M"
     wait_until no_kvfs_runs
 }
 
-@test "what is unmounted can be mounted again at once" {
+@test "a store can be mounted again immediately after an unmount" {
     local i
     mounts() { "$KV_BIN/kvfs" "$T/data" "$M" </dev/null >"$T/out" 2>&1 3>&-; }
     mount_kvfs "$T/data" "$M"
     for i in {1..20}; do
         echo "$i" >>"$M/file"
         fusermount3 -u "$M"
-        wait_until mounts # on a busy machine the last daemon may not notice in time that it has to go
+        wait_until mounts # on a busy machine, the previous daemon may be slow to notice the unmount
     done
     is "$(seq 20)" cat "$M/file"
 }
@@ -127,7 +127,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     done
 }
 
-@test "a signal that was ignored at the start, as by nohup, stays ignored: by its guard, too" {
+@test "a signal ignored at startup, as by nohup, stays ignored in kvfs and its watchdog" {
     local pid
     start_server
     mkdir -p "$M"
@@ -141,7 +141,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     ! ignores_signal "$pid" TERM
 }
 
-@test "a mount in use is not unmounted by accident" {
+@test "unmounting a busy mount fails" {
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
     exec 5<"$M/file"
@@ -151,7 +151,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     fusermount3 -u "$M"
 }
 
-@test "told to end, kvfs unmounts what is its own: where it has been moved to, and nothing that came in its place" {
+@test "on SIGTERM, kvfs unmounts its own mount even if it has moved, and never a mount that replaced it" {
     local pid
     mkdir "$T/above" "$T/above/mnt"
     mount_kvfs "$T/data" "$T/above/mnt"
@@ -159,7 +159,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     kill "$(processes_of "$T")"
     wait_until no_kvfs_runs
     [ -z "$(mounts_below "$T")" ]
-    # Taken away while it was in use; another has its place now.
+    # Lazily unmount a busy mount, and mount another store in its place.
     mount_kvfs "$T/data" "$M"
     pid=$(processes_of "$T")
     exec 5>"$M/file"
@@ -172,7 +172,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     echo v >"$M/file"
 }
 
-@test "who reads what the command prints sees its end when the mount is there" {
+@test "kvfs closes its output once the mount is up" {
     [ -z "$(timeout 20 kvfs "$T/data" "$M" 2>&1 3>&- | timeout 10 cat || echo "it never ended")" ]
     is_mounted "$M"
 }
@@ -185,14 +185,14 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     pid=$(processes_of "$T")
     kill -KILL "$pid"
     wait_until process_ended "$pid"
-    wait_until fails cat "$M/cached" # the kernel would show it for ever
+    wait_until fails cat "$M/cached" # otherwise the kernel would serve the cached file forever
     exits 1 'whose daemon has exited.*umount' kvfs "$T/data" "$M"
     fusermount3 -u "$M"
     mount_kvfs "$T/data" "$M"
     echo v >"$M/file"
 }
 
-@test "a mount point that does not exist, is a file, or is not empty is refused with the reason" {
+@test "a mount point that is missing, a file or not empty is rejected with the reason" {
     exits 1 'mnt2.*does not exist' kvfs "$T/data" "$T/mnt2"
     : >"$T/file"
     exits 1 'file.*not a directory' kvfs "$T/data" "$T/file"
@@ -205,13 +205,13 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     [ -e "$M/inside" ]
 }
 
-@test "a second mount at the same place is refused" {
+@test "a second mount on the same mount point is rejected" {
     mount_kvfs "$T/data" "$M"
     exits 1 'already mounted' kvfs "$T/other" "$M"
     echo v >"$M/file"
 }
 
-@test "a second embedded mount of the same directory is refused, and names the first" {
+@test "a second embedded mount of a data directory is rejected with the pid of the first" {
     local pid
     mount_kvfs "$T/data" "$M"
     pid=$(processes_of "$T")
@@ -222,23 +222,23 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     is v kv get file
 }
 
-@test "a store that a copy of its mount in another namespace keeps is refused, with who that is and what helps" {
-    local keeper
+@test "if a copy of the mount in another namespace holds the store, the error names the process and the fix" {
+    local holder
     need_root
     mount_kvfs "$T/data" "$M"
     mkdir "$T/second"
     exits 1 "in use by process .*; it is mounted at $M" kvfs "$T/data" "$T/second"
     unshare -m --propagation private sleep 60 3>&- &
-    keeper=$!
-    wait_until grep -qx sleep "/proc/$keeper/comm"
+    holder=$!
+    wait_until grep -qx sleep "/proc/$holder/comm"
     umount "$M"
-    exits 1 "process $keeper \(sleep\) has a copy .* run: nsenter -t $keeper -m umount $M\$" kvfs "$T/data" "$M"
+    exits 1 "process $holder \(sleep\) has a copy .* run: nsenter -t $holder -m umount $M\$" kvfs "$T/data" "$M"
     bash -c "$(grep -o 'nsenter.*' "$T/last.out")"
     wait_until kvfs "$T/data" "$M"
-    kill "$keeper"
+    kill "$holder"
 }
 
-@test "a folder with files of one's own is not taken for a store's, nor changed" {
+@test "a directory with unrelated files is rejected as a data directory and left unchanged" {
     mkdir "$T/docs"
     echo mine >"$T/docs/letter.txt"
     exits 1 "letter.txt.*use an empty or new directory" kvfs "$T/docs" "$M"
@@ -247,7 +247,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     mount_kvfs "$T/disk" "$M"
 }
 
-@test "a copy of a store is one, also without the file that locks it" {
+@test "a copy of a data directory can be mounted without its lock file" {
     mount_kvfs "$T/data" "$M"
     echo v >"$M/key"
     umount_kvfs "$M"
@@ -257,7 +257,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     is v cat "$M/key"
 }
 
-@test "a data directory that a server uses is refused to an embedded mount, and the other way round" {
+@test "a server and an embedded mount cannot share a data directory" {
     start_server --dir "$T/data"
     exits 1 "in use by process $SERVER_PID" kvfs "$T/data" "$M"
     stop_server
@@ -265,7 +265,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     exits 1 'in use by process' kvcored --unix "$T/s.sock" --dir "$T/data"
 }
 
-@test "kv finds an embedded store by its directory, and says so when nobody serves it" {
+@test "kv finds an embedded store by its directory, and reports when it is not mounted" {
     exits 3 "$T/data" kv get key
     mount_kvfs "$T/data" "$M"
     echo v >"$M/key"
@@ -275,7 +275,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     exits 3 'kvfs .*data|mount it' kv get key
 }
 
-@test "without a store it is the one that kv uses, or the user's own, below XDG_DATA_HOME or HOME" {
+@test "the default store is KV_STORE, or else a directory below XDG_DATA_HOME or HOME" {
     timeout 20 "$KV_BIN/kvfs" "$M" </dev/null >"$T/out" 2>&1 3>&-
     [ -d "$KV_STORE" ]
     fusermount3 -u "$M"
@@ -293,7 +293,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     [ -d "$T/home/.local/share/kvfs" ]
 }
 
-@test "names relative to the working directory are understood" {
+@test "relative paths are accepted" {
     cd "$T"
     timeout 20 "$KV_BIN/kvfs" data mnt </dev/null >"$T/out" 2>&1 3>&-
     is_mounted "$M"
@@ -301,14 +301,14 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     cd /
 }
 
-@test "a mount point with a space in its name" {
+@test "a mount point may contain a space" {
     mkdir "$T/two words"
     mount_kvfs "$T/data" "$T/two words"
     echo v >"$T/two words/file"
     is v kv get file
 }
 
-@test "a command line that makes no sense is refused with status 2 and the reason" {
+@test "an invalid command line is rejected with status 2 and the reason" {
     exits 2 'missing mount point' kvfs
     exits 2 'unknown option.*bogus' kvfs "$T/data" "$M" -o ro,bogus
     exits 2 'unknown option.*--bogus' kvfs --bogus "$T/data" "$M"
@@ -325,13 +325,13 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     [ -z "$(mounts_below "$T")" ]
 }
 
-@test "--help and --version answer on stdout" {
+@test "--help and --version print to stdout" {
     exits 0 'Usage: kvfs' kvfs --help
     exits 0 'Usage: kvfs' kvfs -h
     exits 0 '^kvfs [0-9]' kvfs --version
 }
 
-@test "-o ro refuses every change" {
+@test "-o ro rejects every write" {
     start_server
     kv set file v
     mount_kvfs "$KV_STORE" "$M" -o ro
@@ -342,7 +342,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     findmnt -no OPTIONS --mountpoint "$M" | grep -qw ro
 }
 
-@test "of two options that contradict each other the last wins" {
+@test "the last of two contradictory options wins" {
     mount_kvfs "$T/data" "$M" -o ro,rw,exec,noexec
     findmnt -no OPTIONS --mountpoint "$M" | grep '^rw,.*noexec'
     echo v >"$M/file"
@@ -351,7 +351,7 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     exits 1 'Read-only' touch "$M/file"
 }
 
-@test "-o uid=, gid= and umask= show every file so" {
+@test "-o uid=, gid= and umask= override the attributes of every file" {
     start_server
     kv set dir/file v
     mount_kvfs "$KV_STORE" "$M" -o uid=1234,gid=5678,umask=027
@@ -361,22 +361,22 @@ let_others_in() { chmod a+x "${KV_TEST_FOLDER:-$BATS_RUN_TMPDIR}" "$BATS_RUN_TMP
     kv --json stat dir/file | is_json "v['uid'] != 1234 and v['mode'] == '0644'"
 }
 
-@test "-o uid= makes the files the user's own to write" {
+@test "-o uid= lets that user write the files" {
     need_root
     start_server
-    let_others_in
+    allow_other_users
     mount_kvfs "$KV_STORE" "$M" -o allow_other,uid=65534,gid=65534,umask=077
     "${as_nobody[@]}" bash -c "echo v >'$M/file' && cat '$M/file'"
     is v kv get file
 }
 
-@test "a user who mounts what belongs to others is told that uid= helps, and it does" {
+@test "a user who mounts another user's files gets a hint to use uid=, which works" {
     need_root
     start_server --listen 127.0.0.1:0
-    let_others_in
+    allow_other_users
     chown 65534 "$M"
-    cp "$KV_BIN/kvfs" "$T/kvfs" # the build may lie where the other user may not go
-    # In a mount namespace of its own, where others may use FUSE.
+    cp "$KV_BIN/kvfs" "$T/kvfs" # the other user may be unable to access the build directory
+    # Use a private mount namespace in which other users may open /dev/fuse.
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
 mknod -m 666 "$T/fuse" c 10 229
@@ -395,7 +395,7 @@ SCRIPT
     kv stat file
 }
 
-@test "a second mount of a store on one host is warned of" {
+@test "a second mount of a store on one host causes a warning" {
     start_server
     mount_kvfs "$KV_STORE" "$M"
     [ ! -s "$T/kvfs.log" ]
@@ -403,7 +403,7 @@ SCRIPT
     grep -q "already mounted at $M:.*mount --bind $M $T/second" "$T/kvfs.log"
 }
 
-@test "a second mount of a part of a store, or beside one of a part, is warned of with what can be said instead" {
+@test "a second mount that overlaps a subdirectory mount causes a warning with an alternative" {
     local address
     start_server --listen 127.0.0.1:0
     address=$(tcp_address)
@@ -416,9 +416,9 @@ SCRIPT
     grep -q "mount --bind $T/second/part $T/third" "$T/kvfs.log"
 }
 
-@test "who mounts as root lets others in, unless told not to" {
+@test "a mount by root allows other users unless noallow_other is given" {
     need_root
-    let_others_in
+    allow_other_users
     mount_kvfs "$T/data" "$M" -o noallow_other
     echo v >"$M/file"
     exits 1 'Permission denied' "${as_nobody[@]}" cat "$M/file"
@@ -438,7 +438,7 @@ SCRIPT
     exits 126 'Permission denied' "$M/script"
 }
 
-@test "mount.kvfs takes what mount(8) gives it" {
+@test "mount.kvfs accepts the arguments that mount(8) passes" {
     timeout 20 "$KV_BIN/mount.kvfs" "$T/data" "$M" -o rw,nodev,noauto,user=me,_netdev,x-systemd.automount,nofail \
         </dev/null >"$T/out" 2>&1 3>&-
     is_mounted "$M"
@@ -449,14 +449,14 @@ SCRIPT
     is_mounted "$M"
     fusermount3 -u "$M"
     wait_until no_kvfs_runs
-    # -f of mount(8): everything but the mounting.
+    # mount(8)'s -f does everything except the mount itself.
     timeout 20 "$KV_BIN/mount.kvfs" "$T/data" "$M" -f -o rw </dev/null >"$T/out" 2>&1 3>&-
     [ -z "$(mounts_below "$M")" ]
 }
 
-@test "mount -t kvfs and a line in fstab mount it, umount takes it away" {
+@test "mount -t kvfs and an fstab entry both mount the store, and umount unmounts it" {
     need_root
-    # In a mount namespace of its own, where /sbin has the helper.
+    # Use a private mount namespace in which /sbin contains the mount helper.
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
 mkdir "$T/sbin"
@@ -478,7 +478,7 @@ SCRIPT
     [ -z "$(mounts_below "$M")" ]
 }
 
-@test "mount -o remount changes what is mounted, named by its place or by a line in fstab" {
+@test "mount -o remount changes the flags, with or without an fstab entry" {
     need_root
     cat >"$T/in-namespace" <<'SCRIPT'
 set -eu
@@ -489,7 +489,7 @@ ln -s "$KV_BIN/kvfs" "$T/sbin"
 mount --bind "$T/sbin" "$(readlink -f /sbin)"
 echo "$T/data $M kvfs noauto,soft,umask=027 0 0" >"$T/fstab"
 mount -T "$T/fstab" "$M"
-# has FLAGS: these and no others.
+# has FLAGS: the mount has exactly these flags.
 has() { findmnt -no OPTIONS --mountpoint "$M" | grep "^$1,user_id="; }
 : >"$T/no-line"
 for fstab in "$T/fstab" "$T/no-line"; do
@@ -514,13 +514,13 @@ SCRIPT
     exits 1 'cannot remount: no kvfs is mounted there' kvfs "$T/data" "$M" -o remount
 }
 
-@test "a password in the address lets the mount in, a wrong or missing one is an error at once" {
+@test "a password in the address authenticates the mount, and a wrong or missing one fails immediately" {
     echo secret >"$T/password"
     start_server --listen 127.0.0.1:0 --password-file "$T/password"
     address=$(grep -oE 'kv://[^ ]+' "$T/server.out")
     mount_kvfs "kv://:secret@${address#kv://}" "$M"
     echo v >"$M/file"
-    # What others can see does not have it.
+    # The password must not be visible to other users.
     fails grep -rs secret /proc/mounts
     umount_kvfs "$M"
     exits 1 'the password is wrong' kvfs "kv://:wrong@${address#kv://}" "$M"
@@ -529,7 +529,7 @@ SCRIPT
     KV_PASSWORD=secret kvfs "$address" "$M"
     umount "$M"
     exits 1 'the password is wrong' kvfs -f "kv://:wrong@${address#kv://}" "$M"
-    # From a file neither ps(1) nor fstab show it.
+    # A password file keeps the password out of ps(1) and fstab.
     exits 2 'nowhere: No such file' kvfs "$address" "$M" -o "password-file=$T/nowhere"
     exits 2 'an embedded store has no password' kvfs "$T/data" "$M" -o "password-file=$T/password"
     KV_PASSWORD=wrong kvfs "$address" "$M" -o "password-file=$T/password"
@@ -538,8 +538,8 @@ SCRIPT
     [ -z "$(mounts_below "$T")" ]
 }
 
-# out_of_reach PATTERN STORE [ARGUMENT...]: one warning that PATTERN describes, and the mount comes up.
-out_of_reach() {
+# expect_unreachable PATTERN STORE [ARGUMENT...]: the mount succeeds with exactly one warning, which matches PATTERN.
+expect_unreachable() {
     local pattern=$1
     shift
     mount_kvfs "$1" "$M" "${@:2}"
@@ -549,19 +549,19 @@ out_of_reach() {
     wait_until no_kvfs_runs
 }
 
-@test "a server out of reach is a warning on the terminal, and the mount comes up" {
-    out_of_reach 'cannot reach kv://127.0.0.1:1: connection refused; requests wait for it' kv://127.0.0.1:1
-    out_of_reach 'cannot reach kv\+unix://.*nowhere.sock: no such file' "kv+unix://$T/nowhere.sock"
-    out_of_reach 'cannot reach kv://host.invalid: .*cannot be resolved|cannot reach.*within 1 s' kv://host.invalid
-    out_of_reach 'cannot reach .*; requests fail until it is reachable' kv://127.0.0.1:1 -o soft
+@test "an unreachable server causes a warning on the terminal, and the mount succeeds" {
+    expect_unreachable 'cannot reach kv://127.0.0.1:1: connection refused; requests wait for it' kv://127.0.0.1:1
+    expect_unreachable 'cannot reach kv\+unix://.*nowhere.sock: no such file' "kv+unix://$T/nowhere.sock"
+    expect_unreachable 'cannot reach kv://host.invalid: .*cannot be resolved|cannot reach.*within 1 s' kv://host.invalid
+    expect_unreachable 'cannot reach .*; requests fail until it is reachable' kv://127.0.0.1:1 -o soft
 }
 
-@test "a store that belongs to another user is an error, and nothing is mounted" {
+@test "mounting a store that belongs to another user fails" {
     need_root
     start_server
-    let_others_in
+    allow_other_users
     chown 65534 "$M"
-    # The build may lie where the other user may not go.
+    # The other user may be unable to access the build directory.
     cp "$KV_BIN/kvfs" "$T/kvfs"
     exits 1 'you may not use this store' "${as_nobody[@]}" "$T/kvfs" "$KV_STORE" "$M"
     mkdir -m 700 "$T/closed"
@@ -569,23 +569,23 @@ out_of_reach() {
     [ -z "$(mounts_below "$T")" ]
 }
 
-@test "a server that says nothing is a warning after a second, one that answers is none" {
+@test "an unresponsive server causes a warning after a second, and a responsive one does not" {
     start_server
     kill -STOP "$SERVER_PID"
-    out_of_reach 'cannot reach .*: no reply within 1 s' "$KV_STORE"
+    expect_unreachable 'cannot reach .*: no reply within 1 s' "$KV_STORE"
     kill -CONT "$SERVER_PID"
     mount_kvfs "$KV_STORE" "$M"
     [ ! -s "$T/kvfs.log" ]
 }
 
-@test "a mount over the data directory of its own store is refused" {
+@test "mounting over the store's own data directory is rejected" {
     mkdir "$T/both"
     exits 1 "is the data directory" kvfs "$T/both" "$T/both"
     ln -s both "$T/link"
     exits 1 "is the data directory" kvfs "$T/link" "$T/both"
 }
 
-@test "what is no store is refused" {
+@test "a server that speaks another protocol is rejected" {
     /usr/bin/python3 -c 'import socket, sys
 s = socket.create_server(("127.0.0.1", 0))
 print(s.getsockname()[1], flush=True)
@@ -598,7 +598,7 @@ c.recv(1)' >"$T/port" 3>&- &
     [ -z "$(mounts_below "$T")" ]
 }
 
-@test "the FUSE session outlives a thread that brings an inode up to date while the mount ends" {
+@test "the FUSE session outlives a thread that refreshes an inode during the unmount" {
     local pid
     need_root
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
@@ -606,8 +606,8 @@ c.recv(1)' >"$T/port" 3>&- &
     start_server
     export KV_STORE=kv+unix://$T/s.sock
     kv set file bytes
-    HELD_NOTICE=$T LD_PRELOAD=$T/held.so mount_kvfs "$KV_STORE" "$M"
-    # A page fault behind a recall reads without a lease, so the thread drops the pages at the next stat.
+    BLOCK_NOTIFY_DIR=$T LD_PRELOAD=$T/held.so mount_kvfs "$KV_STORE" "$M"
+    # A page fault after a recall reads without a lease, so the thread drops the pages at the next stat.
     python3 - "$M/file" <<'PYTHON'
 import mmap, os, subprocess, sys
 

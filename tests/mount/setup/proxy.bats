@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Mounts through kvproxy keep their promises, also when a proxy dies or the primary behind it is replaced.
+# Mounts through kvproxy keep their guarantees, even when a proxy dies or the primary is replaced.
 
 load ../../lib/common
 load ../../lib/expect
@@ -17,8 +17,8 @@ teardown() {
     teardown_nodes
 }
 
-# keep_busy DIR: until $T/end exists a program holds a lock and a file without a name there, and appends numbers to a
-# log. Sets BUSY.
+# keep_busy DIR: starts a program that holds a lock and an unlinked file in DIR, and appends numbers to a log until
+# $T/end exists. Sets BUSY.
 keep_busy() {
     python3 - "$1" "$T/end" 3>&- <<'PYTHON' &
 import fcntl, os, sys
@@ -26,39 +26,39 @@ import fcntl, os, sys
 mount, end = sys.argv[1:]
 locked = open(mount + "/locked", "w")
 fcntl.flock(locked, fcntl.LOCK_EX)
-nameless = os.open(mount + "/nameless", os.O_RDWR | os.O_CREAT)
-os.unlink(mount + "/nameless")
+unlinked = os.open(mount + "/unlinked", os.O_RDWR | os.O_CREAT)
+os.unlink(mount + "/unlinked")
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 number = 0
 while not os.path.exists(end):
     os.write(log, b"%d\n" % number)
-    os.pwrite(nameless, b"x", number)
-    os.mkdir(mount + "/d")  # each of these fails if it is done twice
+    os.pwrite(unlinked, b"x", number)
+    os.mkdir(mount + "/d")  # each of these calls fails if it is applied twice
     os.rmdir(mount + "/d")
     number += 1
-assert os.pread(nameless, number + 1, 0) == b"x" * number
+assert os.pread(unlinked, number + 1, 0) == b"x" * number
 PYTHON
     BUSY=$!
 }
 
 has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
 
-# goes_on DIR: the busy program does, and still has its lock, as this other mount sees it.
-goes_on() {
+# expect_progress DIR: seen from this mount, the busy program makes progress and still holds its lock.
+expect_progress() {
     wait_until has_lines "$1/log" 1
     wait_until has_lines "$1/log" $(($(wc -l <"$1/log") + 20))
     exits 1 '' flock -n "$1/locked" true
 }
 
-# ends_well DIR
-ends_well() {
+# expect_clean_finish DIR: stops the busy program, and checks its log and the release of its lock.
+expect_clean_finish() {
     touch "$T/end"
     wait "$BUSY"
     cmp <(seq 0 $(($(wc -l <"$1/log") - 1))) "$1/log"
     flock -w 10 "$1/locked" true
 }
 
-# are_coherent DIR DIR: each sees at once what the other writes over what it has cached.
+# are_coherent DIR DIR: each mount immediately sees the other's writes to a cached file.
 are_coherent() {
     local i
     for i in 1 2 3; do
@@ -67,7 +67,7 @@ are_coherent() {
     done
 }
 
-@test "behind haproxy one of two proxies is killed: mounts keep locks, open files and coherence, and lose no change" {
+@test "when one of two proxies behind haproxy is killed, mounts keep locks, open files, coherence and all writes" {
     start_node a
     start_node b
     start_proxy p1 "$(hash_of a b)"
@@ -76,21 +76,21 @@ are_coherent() {
     mount_kvfs "kv://$(address_of front)" "$M"
     mount_kvfs "$(hash_of a b)" "$T/direct"
     keep_busy "$M"
-    goes_on "$T/direct"
+    expect_progress "$T/direct"
     are_coherent "$M" "$T/direct"
     info_field_is p1 proxy tunnels 2
     info_field_is p2 proxy tunnels 0
     kill_node p1
     echo meanwhile >"$T/direct/shared"
     file_is "$M/shared" meanwhile
-    goes_on "$T/direct"
+    expect_progress "$T/direct"
     wait_until info_field_is p2 proxy tunnels 2
     are_coherent "$M" "$T/direct"
     is 'two 3' on front get shared
-    ends_well "$T/direct"
+    expect_clean_finish "$T/direct"
 }
 
-@test "a mount follows the primary through a proxy, after a hand-over and when the primary is stopped" {
+@test "a mount through a proxy follows a switchover and the failover of a stopped primary" {
     start_node a --lease 2s
     start_node b --lease 2s --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -98,21 +98,21 @@ are_coherent() {
     mount_kvfs "kv://$(address_of p)" "$M"
     mount_kvfs "kv://$(address_of p)" "$T/second"
     keep_busy "$M"
-    goes_on "$T/second"
+    expect_progress "$T/second"
     on a failover
-    goes_on "$T/second"
+    expect_progress "$T/second"
     wait_until in_sync b a
     kill -STOP "${NODE_PID[b]}"
     on a promote --force
-    goes_on "$T/second"
+    expect_progress "$T/second"
     grep -q 'closed . tunnels to shard 1: unresponsive' "$T/p.log"
     are_coherent "$M" "$T/second"
-    ends_well "$T/second"
+    expect_clean_finish "$T/second"
     umount_all
     kill_node b
 }
 
-@test "a mount through a proxy goes on while its node grows into a cluster and its files move" {
+@test "a mount through a proxy keeps working while its node becomes a cluster and its files migrate" {
     start_shard 1
     start_shard 2
     start_proxy p "kv://$(address_of n1a)"
@@ -120,19 +120,19 @@ are_coherent() {
     mount_kvfs "kv://$(address_of p)" "$T/second"
     mkdir "$M/work"
     keep_busy "$M/work"
-    goes_on "$T/second/work"
+    expect_progress "$T/second/work"
     kv cluster create --quiet --empty "$(members_of 1)" "$(members_of 2)"
     KV_STORE=kv://$(address_of n1a) move_key work 2
-    goes_on "$T/second/work"
+    expect_progress "$T/second/work"
     wait_until info_field_is p proxy tunnels 4
     kill_node p
     start_proxy p "kv://$(address_of n2a)"
-    goes_on "$T/second/work"
+    expect_progress "$T/second/work"
     are_coherent "$M/work" "$T/second/work"
-    ends_well "$T/second/work"
+    expect_clean_finish "$T/second/work"
 }
 
-@test "a proxy with --eject refuses a mount, and says why" {
+@test "a proxy with --eject rejects a mount with the reason" {
     start_node a
     start_proxy p --eject "$(hash_of a)"
     "$KV_TOP/scripts/fuse-check" || skip "this machine cannot mount"

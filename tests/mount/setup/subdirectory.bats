@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# A mounted part of a server's store, kv://HOST/DIRECTORY: its programs see only that part, and other mounts and key
-# clients see the changes made in it.
+# Subdirectory mounts, kv://HOST/DIRECTORY. Programs on such a mount see only that subtree, and other mounts and
+# key-value clients see their writes.
 
 load ../../lib/common
 load ../../lib/expect
@@ -14,16 +14,16 @@ setup() {
     kv set other/secret v
 }
 
-# mount_both: the directory jobs at $M, and the whole store at $W.
+# mount_both: mounts the directory `jobs` at $M, and the whole store at $W.
 mount_both() {
     mount_kvfs "$ADDRESS/jobs" "$M"
     mount_kvfs "$KV_STORE" "$W"
 }
 
-# The size has the room on the disk in it, which others use, too.
+# The size depends on free disk space, which other processes change too.
 same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
 
-@test "what is below the directory is all there is, under the same keys" {
+@test "a subdirectory mount shows only its subtree, and keys keep their full paths" {
     mount_both
     is new ls "$M"
     is "$ADDRESS/jobs" findmnt -no SOURCE --mountpoint "$M"
@@ -46,7 +46,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     is $'jobs\nother' kv ls
 }
 
-@test "what others change in it is seen at once, in its root, too" {
+@test "other clients' writes are visible immediately, including those to the mount's root" {
     mount_both
     for i in {1..30}; do
         echo "$i" >"$W/jobs/file"
@@ -62,7 +62,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     done
 }
 
-@test "locks of its files exclude those by other mounts" {
+@test "locks on a subdirectory mount exclude locks on other mounts" {
     mount_both
     touch "$M/file"
     flock "$M/file" "$KV_BIN/kv" locks | grep -q jobs/file || skip "this system does not let us see who has a file open"
@@ -73,7 +73,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     timeout 20 flock "$W/jobs/file" true
 }
 
-@test ".kvfs/watch tells of what is below it, by the names that it has there" {
+@test ".kvfs/watch reports only changes in the subtree, with paths relative to the mount" {
     mount_both
     exec 8<"$M/.kvfs/watch/%2F" 7<"$M/.kvfs/watch/new"
     kv set jobs/a v
@@ -88,7 +88,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     exec 8<&- 7<&-
 }
 
-@test "it stays mounted when the directory is renamed, and when the server is started anew" {
+@test "the mount survives a rename of its directory and a server restart" {
     mount_both
     echo v >"$M/file"
     mv "$W/jobs" "$W/other/jobs"
@@ -99,7 +99,7 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     is w kv get other/jobs/file
 }
 
-@test "a directory that is not there is refused with how to make it, and so is a file" {
+@test "mounting a file fails, and mounting a missing directory fails with the command that creates it" {
     mkdir "$M"
     exits 1 "no directory 'no such'; to create it, run: kv -s $ADDRESS mkdir -p 'no such'" kvfs "$ADDRESS/no%20such" "$M"
     bash -c "$(grep -o 'kv -s .*' "$T/last.out")"
@@ -109,15 +109,15 @@ same_size() { [ "$(df --output=size "$1")" = "$(df --output=size "$2")" ]; }
     [ -z "$(mounts_below "$T")" ]
 }
 
-@test "when the directory is removed its files are gone, and it can be unmounted" {
+@test "after its directory is removed, the mount rejects creates and can be unmounted" {
     mount_both
     rmdir "$W/jobs/new" "$W/jobs"
     fails touch "$M/file"
     fusermount3 -u "$M"
 }
 
-@test "a file handle from outside does not open there" {
-    [ "$(id -u)" -eq 0 ] || skip "this takes root"
+@test "a file handle from outside the subtree cannot be opened" {
+    [ "$(id -u)" -eq 0 ] || skip "needs root"
     mount_both
     /usr/bin/python3 - "$W/other/secret" "$W" "$M" <<'PYTHON'
 import ctypes, os, sys
@@ -133,7 +133,7 @@ for place, opens in (whole, True), (part, False):
 PYTHON
 }
 
-@test "it waits for a server that is away, since only that knows the directory" {
+@test "mounting waits for an unreachable server, because only the server can resolve the directory" {
     local mounting
     stop_server
     mkdir "$M"

@@ -13,7 +13,7 @@ teardown() {
     teardown_sentinels
 }
 
-@test "a directory is mounted through sentinels, and outlasts the primary" {
+@test "a subdirectory mount through sentinels survives a failover" {
     start_monitored_shard
     kv -s "$SENTINEL_STORE" mkdir jobs
     mount_kvfs "$SENTINEL_STORE/jobs" "$T/mnt"
@@ -24,7 +24,7 @@ teardown() {
     is $'one\ntwo' kv -s "$SENTINEL_STORE" get jobs/log
 }
 
-@test "a wrong name or directory is refused at once" {
+@test "a wrong shard name or directory is rejected immediately" {
     start_monitored_shard
     mount_kvfs "$SENTINEL_STORE" "$T/mnt"
     mkdir "$T/other"

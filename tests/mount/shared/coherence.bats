@@ -1,11 +1,11 @@
 #!/usr/bin/env bats
-# Two mounts of one server whose kernels cache without a limit. A change by one mount or by kv shows on the other at
-# once. While nothing changes, the kernels ask neither daemon.
+# Two mounts of one server, whose kernels cache without a timeout. A write by one mount or by kv is visible on the other
+# immediately. While nothing changes, the kernels send no requests to the daemons.
 
 load ../../lib/common
 load ../../lib/expect
 
-# Two mounts, with leases of TERM.
+# two_mounts [LEASE]: starts a server with this lease duration and mounts it twice.
 two_mounts() {
     setup_kvfs
     start_server --lease "${1:-10s}"
@@ -17,10 +17,11 @@ two_mounts() {
 
 setup() { :; }
 
-# Calls of the kernel to the daemon so far.
+# Prints the number of FUSE read-side requests that the daemon has received.
 calls() { awk '/^calls\.(lookup|getattr|read|readdir|readdirplus|statx|open|opendir):/ { sum += $2 } END { print sum }' "$1/.kvfs/stats"; }
 
-# cost_of MOUNT COMMAND...: how many calls; looking costs what it cost just before.
+# cost_of MOUNT COMMAND...: prints the number of FUSE requests that the command causes, minus the cost of reading the
+# counters.
 cost_of() {
     local mount=$1 first second third
     shift
@@ -31,21 +32,21 @@ cost_of() {
     echo $((third - second - (second - first)))
 }
 
-@test "what has been shown once costs no call again: stat, cat, ls, a name that is not there" {
+@test "repeated stat, cat, ls and negative lookups cause no FUSE request" {
     two_mounts
     mkdir -p "$A/d"
     echo value >"$A/d/file"
     touch "$A/d/other"
     all() { stat "$B/d/file" && cat "$B/d/file" && ls "$B/d" && ! stat "$B/d/none" 2>/dev/null; }
     warm() { all >/dev/null && [ "$(cost_of "$B" all)" -eq 0 ]; }
-    # What was just changed under the caches' eyes may be damped for a moment.
+    # Leases on recently modified inodes may be throttled for a moment.
     wait_until warm
 }
 
-@test "one writes and the other reads, hundreds of times: never a stale answer" {
+@test "alternating writes and reads on two mounts never return stale data" {
     two_mounts
     local i
-    # Twice by each before they change places: who has written itself has nothing old to show.
+    # Each mount writes twice in a row, because a reader that has just written has no stale data cached.
     for i in {1..150}; do
         write_and_read "$A/file" "$B/file" "$i"
         write_and_read "$A/file" "$B/file" "again $i"
@@ -61,7 +62,7 @@ write_and_read() {
     [ "$got" = "$3" ] || { echo "read $got instead of $3" && return 1; }
 }
 
-@test "entries, attributes, listings and missing names are as the last change left them" {
+@test "entries, attributes, listings and negative lookups reflect the latest write" {
     two_mounts
     local i
     mkdir "$A/d"
@@ -88,7 +89,7 @@ write_and_read() {
     is 1 stat -c %h "$A/d/new-2"
 }
 
-@test "what kv changes is seen at once" {
+@test "writes by kv are visible immediately" {
     two_mounts
     local i
     for i in {1..50}; do
@@ -104,10 +105,10 @@ write_and_read() {
     [ -z "$(ls "$B/dir")" ]
 }
 
-@test "a change of mode, owner or times does not make old bytes look new" {
+@test "changing mode, owner or times does not revalidate stale pages" {
     two_mounts
     echo 1000 >"$A/file"
-    # So often that the file is leased no more for a while: then nobody tells the reader's kernel of a write.
+    # Write so often that leases on the file are throttled. The reader's kernel then receives no invalidations.
     python3 - "$A/file" "$B/file" <<'PY'
 import os, sys
 there, here = sys.argv[1:]
@@ -121,7 +122,7 @@ with open(there, "r+b", buffering=0) as file:
 PY
 }
 
-@test "a mapping shows what another mount has written" {
+@test "a mapping shows another mount's writes" {
     two_mounts
     printf '%8192s' old >"$A/file"
     python3 - "$A/file" "$B/file" <<'PY'
@@ -139,7 +140,7 @@ while shown[8189:8192] != b"new":
 PY
 }
 
-@test "a mount that is stopped delays a writer by one lease at most, and then shows the new" {
+@test "a stopped mount delays a writer by at most one lease, and then shows the new data" {
     two_mounts 2s
     local daemon began took shown size
     echo old >"$A/file"
@@ -150,23 +151,23 @@ PY
     began=$(date +%s%N)
     timeout 60 bash -c 'echo new >"$1"' _ "$A/file" || { kill -CONT "$daemon" && return 1; }
     took=$((($(date +%s%N) - began) / 1000000))
-    # Its kernel has been told by the guard: who reads here now waits, and is not shown the old.
+    # The watchdog has invalidated B's kernel cache, so readers now block instead of getting stale data.
     shown=$(timeout 1 cat "$B/file" || true) size=$(timeout 1 stat -c %s "$B/file" || true)
     kill -CONT "$daemon"
-    is new cat "$B/file" # at once: nothing old is in the daemon's memory either
+    is new cat "$B/file" # immediately: the daemon has no stale data either
     echo "the writer waited $took ms; then B showed '$shown' and the size '$size'"
     [ -z "$shown$size" ]
-    # It did wait: the other could still show the old. 2 s, and what a slow machine takes.
+    # The writer had to wait for B's lease: up to 2 s, plus a margin for a slow machine.
     [ "$took" -ge 500 ]
     [ "$took" -le 15000 ]
-    # And leases are given again.
+    # Leases are granted again.
     lost_once() { [ "$(sed -n 's/^leases.lost: //p' "$B/.kvfs/stats")" -ge 1 ] && grep -q '^cache.timeout: leased$' "$B/.kvfs/stats"; }
     wait_until lost_once
     echo newer >"$A/file"
     is newer cat "$B/file"
 }
 
-@test "a name that is moved here while another replaces it leads to what the server has moved" {
+@test "a rename that races with a remote replacement shows the file that the server renamed" {
     two_mounts 60s
     local daemon mover replacer
     echo old >"$A/file"
@@ -189,9 +190,9 @@ PY
     is new cat "$B/moved"
 }
 
-# The kernel takes back a name from a directory only when nobody changes another there. Who does waits for the server,
-# that for B, and B is stopped; then the server is, too. Sets PROGRAM.
-hold_up_a_notice() {
+# Blocks an invalidation in A's kernel. Invalidating a dentry needs the directory's lock. A program holds that lock
+# while it waits for the server, which waits for the stopped mount B. Then the server is stopped too. Sets PROGRAM.
+block_invalidation() {
     two_mounts 60s
     mkdir "$A/dir"
     echo old >"$A/dir/file"
@@ -202,23 +203,23 @@ hold_up_a_notice() {
     PROGRAM=$!
     wait_until waits_for_mount "$PROGRAM"
     kv del dir/file >/dev/null 2>&1 3>&- &
-    notice_waits() { grep -q ') D ' "/proc/$1"/task/*/stat; }
-    wait_until notice_waits "$(daemon_of "$A")"
+    invalidation_is_blocked() { grep -q ') D ' "/proc/$1"/task/*/stat; }
+    wait_until invalidation_is_blocked "$(daemon_of "$A")"
     kill -STOP "$SERVER_PID"
 }
 
-# ends_by SIGNAL: the daemon of A, and the program that waited for it.
-ends_by() {
+# expect_exit_on SIGNAL: sends the signal to A's daemon. The daemon and the blocked program must both exit.
+expect_exit_on() {
     local daemon status=0
     daemon=$(daemon_of "$A")
     kill -"$1" "$daemon"
-    gone() { [ ! -e "/proc/$daemon" ] && process_ended "$PROGRAM"; }
-    wait_until gone || status=1
+    have_exited() { [ ! -e "/proc/$daemon" ] && process_ended "$PROGRAM"; }
+    wait_until have_exited || status=1
     kill -CONT "$(daemon_of "$B")" "$SERVER_PID"
     return $status
 }
 
-@test "what is mounted in the mount stays there when leases are lost, with the option submounts" {
+@test "with the option submounts, a nested mount survives the loss of leases" {
     [ "$(id -u)" -eq 0 ] || skip "needs root, to mount"
     setup_kvfs
     start_server --lease 1s
@@ -236,17 +237,17 @@ ends_by() {
     is inside cat "$T/listed"
 }
 
-@test "a mount ends though the kernel is holding up what it was told" {
-    hold_up_a_notice
-    ends_by TERM
+@test "SIGTERM stops a mount whose invalidation is blocked in the kernel" {
+    block_invalidation
+    expect_exit_on TERM
 }
 
-@test "a mount that is killed while the kernel is holding up what it was told lets go of everybody" {
-    hold_up_a_notice
-    ends_by KILL
+@test "killing a mount whose invalidation is blocked in the kernel releases the waiting programs" {
+    block_invalidation
+    expect_exit_on KILL
 }
 
-@test "who creates a file is not given the one that another user has made elsewhere at that moment" {
+@test "O_CREAT never opens a private file that another user creates concurrently on another mount" {
     [ "$(id -u)" -eq 0 ] || skip "only root can be two users"
     setup_kvfs
     start_server
@@ -256,13 +257,13 @@ ends_by() {
     /usr/bin/python3 "$KV_TOP/tests/mount/shared/two_users.py" "$T/a/file" "$T/b/file"
 }
 
-# The mount B has the file cached: a second look costs nothing.
+# Succeeds if mount B has the file cached, so that a second read causes no request.
 leased() {
     cat "$B/file" >/dev/null
     [ "$(cost_of "$B" cat "$B/file")" -eq 0 ]
 }
 
-@test "both make, move and remove the same names at once, and neither waits for ever" {
+@test "two mounts create, rename and remove the same names concurrently without deadlock" {
     two_mounts 60s
     local pids=() mount pid
     for mount in "$A" "$A" "$B" "$B"; do
@@ -272,43 +273,43 @@ leased() {
     for pid in "${pids[@]}"; do
         wait "$pid" || { cat "$T/hammer.log" && return 1; }
     done
-    # A deadlock would have lasted a lease, and ended with a session lost.
-    [ "$(lapsed)" -eq 0 ]
+    # A deadlock would have lasted until a session expired.
+    [ "$(expired_sessions)" -eq 0 ]
     diff <(ls "$A") <(ls "$B")
     diff <(ls "$A") <(kv ls)
 }
 
-lapsed() { kv info leases | sed -n 's/^lapsed://p'; }
+expired_sessions() { kv info leases | sed -n 's/^lapsed://p'; }
 
-@test "who lists or creates waits for nobody while a directory's mode changes here and its names elsewhere" {
+@test "readdir and create do not stall while a directory is modified on both mounts" {
     two_mounts
     mkdir "$A/d"
     touch "$A/d/file"
-    # Each wait would take a second. The lock that the kernel holds meanwhile is the directory's own.
+    # Each stall would take a second, during which the kernel holds the directory's own lock.
     python3 - "$A/d" "$B/d" <<'EOF'
 import ctypes, os, sys, threading, time
 
 here, elsewhere = sys.argv[1:]
-libc, room = ctypes.CDLL(None), ctypes.create_string_buffer(4096)
-folder = os.open(here, os.O_RDONLY)
+libc, buffer = ctypes.CDLL(None), ctypes.create_string_buffer(4096)
+directory = os.open(here, os.O_RDONLY)
 
 
 def listing():
-    os.lseek(folder, 0, os.SEEK_SET)
-    while libc.getdents64(folder, room, len(room)) > 0:
+    os.lseek(directory, 0, os.SEEK_SET)
+    while libc.getdents64(directory, buffer, len(buffer)) > 0:
         pass
 
 
 def change_until(event):
     while not event.is_set():
-        os.fchmod(folder, 0o700)
-        os.fchmod(folder, 0o755)
+        os.fchmod(directory, 0o700)
+        os.fchmod(directory, 0o755)
 
 
 start = time.monotonic()
 listing()
 for number in range(10):
-    os.fchmod(folder, 0o700 + number)
+    os.fchmod(directory, 0o700 + number)
     os.mkdir(f"{elsewhere}/{number}")
     listing()
 assert time.monotonic() - start < 5, "listing"
@@ -318,8 +319,8 @@ changes = threading.Thread(target=change_until, args=(end,))
 changes.start()
 for number in range(20):
     os.rmdir(f"{elsewhere}/{number}") if number < 10 else os.mkdir(f"{elsewhere}/{number}")
-    os.close(os.open("new", os.O_CREAT | os.O_WRONLY, dir_fd=folder))
-    os.unlink("new", dir_fd=folder)
+    os.close(os.open("new", os.O_CREAT | os.O_WRONLY, dir_fd=directory))
+    os.unlink("new", dir_fd=directory)
 end.set()
 changes.join()
 assert time.monotonic() - start < 10, "creating"

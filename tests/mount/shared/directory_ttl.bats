@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Directories that expire with all their contents, seen by two mounts that cache them.
+# Expiry of a directory with all its contents, on two mounts that have cached it.
 
 load ../../lib/common
 load ../../lib/expect
@@ -9,11 +9,11 @@ setup() {
     start_server --dir "$T/data"
 }
 
-nodes() { kv --json info keyspace | /usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["keyspace"]["nodes"])'; }
+inode_count() { kv --json info keyspace | /usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["keyspace"]["nodes"])'; }
 
-only_the_root_is_left() { [ "$(nodes)" -eq 1 ]; }
+only_the_root_is_left() { [ "$(inode_count)" -eq 1 ]; }
 
-@test "a directory's time to live covers all that is below it, for every mount at once" {
+@test "a directory's time to live applies to its whole subtree, on all mounts at the same time" {
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B"
@@ -27,7 +27,7 @@ only_the_root_is_left() { [ "$(nodes)" -eq 1 ]; }
     setfattr -n user.kv.ttl -v 1 "$A/dir"
     [ "$(getfattr --only-values -n user.kv.ttl "$B/dir/sub/1")" -le 1 ]
     wait_until fails_quietly stat "$A/dir"
-    # From the instant at which one sees it gone, nobody finds anything of it.
+    # Once one client sees that the directory has expired, no client can find its contents.
     fails stat "$B/dir/sub/deeper/file"
     fails stat 7
     is "" ls
@@ -43,7 +43,7 @@ only_the_root_is_left() { [ "$(nodes)" -eq 1 ]; }
 
 fails_quietly() { ! "$@" 2>/dev/null; }
 
-@test "what a killed server has not yet taken apart goes after its start" {
+@test "a killed server finishes freeing an expired tree after its restart" {
     mkdir "$T/tree"
     (cd "$T/tree" && seq 20000 | xargs touch)
     kv import "$T/tree" big

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# An embedded store that `kv` changes while it is mounted: the kernel caches without a limit, and must drop what has
-# changed in time.
+# `kv` writes to an embedded store while it is mounted. The kernel caches without a timeout, so the mount must
+# invalidate the affected entries in time.
 
 load ../../lib/common
 load ../../lib/expect
@@ -12,17 +12,17 @@ setup() {
     export KV_STORE=$T/data
 }
 
-@test "a file that is open outlives its name, whoever takes it" {
+@test "an open file survives kv del" {
     echo value >"$M/file"
     exec 5<"$M/file"
     kv del file
     is value cat <&5
     exec 5<&-
     [ ! -e "$M/file" ]
-    wait_until only_the_root
+    wait_until only_root_remains
 }
 
-@test "a file that is open outlives a rename over it by kv" {
+@test "an open file survives being replaced by kv mv" {
     echo old >"$M/file"
     exec 5<"$M/file"
     kv set other new
@@ -32,7 +32,7 @@ setup() {
     exec 5<&-
 }
 
-@test "a file that is open outlives its expiry, and can be written" {
+@test "an open file survives its expiry and can still be written" {
     echo value >"$M/file"
     exec 5<>"$M/file"
     kv expire file 1ms
@@ -42,7 +42,7 @@ setup() {
     exec 5<&-
 }
 
-@test "a link that is left behind by a rename over the other shows its true count" {
+@test "the link count is updated when kv mv replaces one of two hard links" {
     echo one >"$M/a"
     ln "$M/a" "$M/b"
     [ "$(stat -c %h "$M/b")" = 2 ]
@@ -52,9 +52,9 @@ setup() {
     is two cat "$M/a"
 }
 
-@test "the mount ends when it is told to, though it is in use and kv goes on changing what it shows" {
+@test "SIGTERM stops the mount while programs use it and kv keeps writing" {
     mkdir "$M/d"
-    # Users who stay in the directory, and clients who change it.
+    # Start programs that work in the directory, and clients that modify it.
     local users=() i
     for i in 1 2 3; do
         (cd "$M/d" && while :; do : >"f$i" && ls >/dev/null && rm "f$i" || exit; done) >/dev/null 2>&1 3>&- &
@@ -66,14 +66,14 @@ setup() {
     local daemon
     daemon=$(tr -d '\n' <"$T/data/LOCK")
     kill -TERM "$daemon"
-    WAIT_S=20 wait_until gone "$daemon"
+    WAIT_S=20 wait_until has_exited "$daemon"
     kill "${users[@]}" 2>/dev/null || true
     wait "${users[@]}" || true
 }
 
 fails_to_stat() { ! stat "$1" >/dev/null 2>&1; }
 
-gone() { [ ! -d "/proc/$1" ] || grep -q '^State:.*Z' "/proc/$1/status"; }
+has_exited() { [ ! -d "/proc/$1" ] || grep -q '^State:.*Z' "/proc/$1/status"; }
 
-# Of what was held nothing is left.
-only_the_root() { kv info keyspace | grep -q '^nodes:1$'; }
+# Succeeds once all unlinked inodes have been freed.
+only_root_remains() { kv info keyspace | grep -q '^nodes:1$'; }

@@ -6,7 +6,7 @@ load ../../lib/expect
 
 setup() { :; }
 
-# two_mounts [ARGUMENT...]: of a server with so little memory and these arguments.
+# two_mounts [ARGUMENT...]: starts a server with 8 MB and these arguments, and mounts it twice.
 two_mounts() {
     setup_kvfs
     start_server --maxmemory 8M "$@"
@@ -16,7 +16,7 @@ two_mounts() {
     head -c 100000 /dev/zero >"$T/big"
 }
 
-@test "a full store refuses what is new, and rm makes room at once" {
+@test "a full store rejects new data, and rm frees memory immediately" {
     two_mounts
     mkdir "$A/dir" "$A/dir/empty"
     for i in {1..100}; do cp "$T/big" "$A/dir/$i" 2>/dev/null || break; done
@@ -67,7 +67,7 @@ write_file() { cat >"$A/$1"; }
     [ "$(kv -s "$T/data" ls cold | wc -l)" -gt 60 ]
 }
 
-@test "a file that cannot fit fails, and leaves more than half of the cache" {
+@test "a file that cannot fit fails, and evicts less than half of the cache" {
     two_mounts --maxmemory-policy allkeys-lru
     for i in {1..100}; do cp "$T/big" "$A/$i"; done
     before=$(kv ls | wc -l)
@@ -112,7 +112,7 @@ write_file() { cat >"$A/$1"; }
     is null jq -r .evict < <(kv policy --json config)
 }
 
-@test "a store in kvfs itself has a limit of its own, which df and .kvfs/config show" {
+@test "an embedded store has its own memory limit, which df and .kvfs/config show" {
     setup_kvfs
     M=$T/mnt
     head -c 100000 /dev/zero >"$T/big"
@@ -129,7 +129,7 @@ write_file() { cat >"$A/$1"; }
     exits 1 "maxmemory-policy takes noeviction, " kvfs "$T/data" "$M" -o maxmemory-policy=some
 }
 
-@test "with a policy a store in kvfs itself gives files up, and the mount shows none of them" {
+@test "an embedded store with an eviction policy evicts files, and they disappear from the mount" {
     setup_kvfs
     M=$T/mnt
     head -c 100000 /dev/zero >"$T/big"
@@ -137,7 +137,7 @@ write_file() { cat >"$A/$1"; }
     export KV_STORE=$T/data
     for i in {1..200}; do
         cp "$T/big" "$M/$i"
-        stat "$M/$i" >"$T/last.out" # the kernel knows it
+        stat "$M/$i" >"$T/last.out" # make the kernel cache the file
     done
     is "$(kv ls | sort)" ls "$M"
     for i in {1..200}; do

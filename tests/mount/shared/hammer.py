@@ -1,15 +1,18 @@
-"""hammer.py FOLDER SECONDS: makes, moves, reads, lists and removes a few names for so long, whatever others do to them.
+"""Creates, renames, reads, lists and removes a few names at random, racing with other processes.
 
-Fails when a call takes longer than 15 s, or fails with what no such race explains."""
+    hammer.py DIRECTORY SECONDS
+
+Fails if a call takes longer than 15 s, or returns an error that a race cannot explain.
+"""
 import errno
 import os
 import random
 import sys
 import time
 
-folder, seconds = sys.argv[1], float(sys.argv[2])
+directory, seconds = sys.argv[1], float(sys.argv[2])
 seed = random.randrange(1 << 32)
-print(f"hammer.py {folder}: seed {seed}")
+print(f"hammer.py {directory}: seed {seed}")
 choose = random.Random(seed)
 expected = {errno.EPERM, errno.ENOENT, errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.ESTALE}
 
@@ -25,17 +28,17 @@ def read(name):
 
 
 def name():
-    return f"{folder}/n{choose.randrange(3)}"
+    return f"{directory}/n{choose.randrange(3)}"
 
 
-moves = [lambda: write(name()), lambda: os.rename(name(), name()), lambda: os.mkdir(name()), lambda: read(name()),
-         lambda: os.unlink(name()), lambda: os.rmdir(name()), lambda: os.listdir(folder), lambda: os.stat(name()),
+operations = [lambda: write(name()), lambda: os.rename(name(), name()), lambda: os.mkdir(name()), lambda: read(name()),
+         lambda: os.unlink(name()), lambda: os.rmdir(name()), lambda: os.listdir(directory), lambda: os.stat(name()),
          lambda: os.link(name(), name())]
 end = time.monotonic() + seconds
 while time.monotonic() < end:
     began = time.monotonic()
     try:
-        choose.choice(moves)()
+        choose.choice(operations)()
     except OSError as error:
         assert error.errno in expected, error
     assert time.monotonic() - began < 15, "stuck"

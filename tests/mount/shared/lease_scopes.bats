@@ -1,6 +1,7 @@
 #!/usr/bin/env bats
-# Whom a mount holds up when the primary fails: only those who change or lock what it may have cached or locked, and
-# only until it is at the new primary. Three nodes; a term is 10 s unless a test says otherwise.
+# Lease scopes after a failover. A mount delays only the clients that write or lock something it may have cached or
+# locked, and only until it has reconnected to the new primary. The shard has three nodes, and leases last 10 s unless a
+# test overrides that.
 
 load ../../lib/common
 load ../../lib/expect
@@ -17,7 +18,7 @@ teardown() {
     teardown_nodes
 }
 
-# start_shard [ARGUMENT...]: and the mounts $T/near and $T/far. `near` has cached and locked `ours/file`.
+# start_shard [ARGUMENT...]: also mounts $T/near and $T/far. `near` has cached and locked `ours/file`.
 start_shard() {
     start_node a --min-in-sync 2 "$@"
     start_node b --min-in-sync 2 --replica-of "$(address_of a)" "$@"
@@ -43,45 +44,45 @@ start_mount() {
 
 promote() { on b promote && wait_until is_primary b; }
 
-# takes_ms COMMAND...: sets TOOK_MS.
-takes_ms() {
+# time_ms COMMAND...: runs the command and sets TOOK_MS.
+time_ms() {
     local start=${EPOCHREALTIME/[.,]/}
     "$@"
     TOOK_MS=$(((${EPOCHREALTIME/[.,]/} - start) / 1000))
     echo "# $TOOK_MS ms: ${*//$T/}" >&3
 }
 
-work_elsewhere() {
+write_outside_scope() {
     echo new >"$T/far/theirs/work/next"
     flock "$T/far/theirs/work/file" mv "$T/far/theirs/work/next" "$T/far/theirs/work/file"
 }
 
-@test "a mount that dies with the primary holds up no change and no lock below another top-level name" {
+@test "a mount that dies with the primary delays no write or lock under another top-level name" {
     start_shard
-    kill_node b # it knows the covers from its log then
+    kill_node b # after the restart, b has only its log as the source of lease scopes
     start_node b --min-in-sync 2
     wait_until in_sync a b c
     kill -STOP "${NODE_PID[a]}"
     kill -KILL "${MOUNT_PID[near]}"
     kill_node a
     promote
-    takes_ms work_elsewhere
+    time_ms write_outside_scope
     ((TOOK_MS < 900))
     is new on b get theirs/work/file
-    on b info sessions | grep -E 'expected\W+1$' # the dead mount is still waited for
+    on b info sessions | grep -E 'expected\W+1$' # the dead mount is still awaiting reclaim
 }
 
-@test "a stopped mount holds up the writer of a file that it has cached, and shows nothing old afterwards" {
+@test "a stopped mount delays a write to a file that it has cached, and shows no stale data afterwards" {
     start_shard --lease 4s
     exec 7<"$T/near/ours/file"
     kill -STOP "${MOUNT_PID[near]}"
     kill_node a 7<&-
     promote
-    takes_ms work_elsewhere
+    time_ms write_outside_scope
     ((TOOK_MS < 900))
-    takes_ms on b --timeout 20s set ours/file new
+    time_ms on b --timeout 20s set ours/file new
     ((TOOK_MS > 2000))
-    # The kernel has to ask by now, which waits for the daemon.
+    # The kernel's cache has been invalidated, so this read waits for the daemon.
     cat <&7 >"$T/shown" 3>&- &
     exec 7<&-
     kill -CONT "${MOUNT_PID[near]}"
@@ -89,11 +90,11 @@ work_elsewhere() {
     is new cat "$T/shown"
 }
 
-@test "an idle mount leaves a stopped primary for the new one at once" {
-    start_shard --lease 60s # renewals of the lease are too rare to show that the primary is silent
+@test "an idle mount switches from a stopped primary to the new primary immediately" {
+    start_shard --lease 60s # lease renewals are too rare to detect the unresponsive primary
     kill -STOP "${NODE_PID[a]}"
     promote
-    takes_ms on b --timeout 20s set ours/file new
+    time_ms on b --timeout 20s set ours/file new
     ((TOOK_MS < 900))
     is new cat "$T/near/ours/file"
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Locks across hosts: several mounts of one server, as each host has one. What is said is in locks.py.
+# Locks across hosts, simulated by several mounts of one server. The checks are in locks.py.
 
 load ../../lib/common
 load ../../lib/expect
@@ -16,12 +16,12 @@ setup() {
 
 check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
 
-@test "flock, fcntl and OFD locks exclude hosts from each other, and end when they should" {
+@test "flock, fcntl and OFD locks exclude other hosts, and are released when they should be" {
     check "$A" "$B" closes
-    check "$A" "$B" successors
+    check "$A" "$B" reused_owner
     check "$A" "$B" copies
     check "$A" "$B" records
-    check "$A" "$B" asked
+    check "$A" "$B" getlk
     check "$A" "$B" threads
     check "$A" "$B" mappings
     check "$A" "$B" waits
@@ -31,7 +31,7 @@ check() { timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$@"; }
 
 no_locks() { [ -z "$(kv locks)" ]; }
 
-@test "under a lock four mounts count without losing one, and two sqlite3 writers keep their database" {
+@test "locks protect a counter on four mounts and a database with two sqlite3 writers" {
     mount_kvfs "$KV_STORE" "$T/c"
     mount_kvfs "$KV_STORE" "$T/d"
     echo 0 >"$A/number"
@@ -50,7 +50,7 @@ no_locks() { [ -z "$(kv locks)" ]; }
     [ "$(sqlite3 "$B/base" 'PRAGMA integrity_check; SELECT count(DISTINCT who || i) FROM t;')" = $'ok\n30' ]
 }
 
-@test "a lock outlives a restart of the server, and nobody gets it meanwhile" {
+@test "a lock survives a server restart, and no other client acquires it in between" {
     local holder
     flock -F "$A/probe" sleep 30 3>&- &
     holder=$!
@@ -65,7 +65,7 @@ no_locks() { [ -z "$(kv locks)" ]; }
     timeout 20 flock "$B/probe" true
 }
 
-@test "who has given up a shared lock for an exclusive one does not get it back by a restart" {
+@test "a shared lock that was released for an upgrade is not reclaimed after a restart" {
     local holder other
     exec 9<"$A/probe"
     flock -s 9
@@ -75,18 +75,18 @@ no_locks() { [ -z "$(kv locks)" ]; }
     flock -x 9 3>&- &
     other=$!
     exec 9<&-
-    wait_until holds $holder
+    wait_until holds_lock $holder
     kill_server
     start_server --dir "$T/data"
-    wait_until holds $holder
+    wait_until holds_lock $holder
     kill $holder
     wait $other
 }
 
-# holds PROCESS: it has the only lock that is held.
-holds() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
+# holds_lock PID: succeeds if this process holds the only granted lock.
+holds_lock() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
 
-@test "a lock that the server gave when nobody waited for it any more is given back" {
+@test "a lock granted after its request was interrupted is released" {
     (
         flock -s 9
         kill -STOP "$SERVER_PID"
@@ -96,7 +96,7 @@ holds() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
     timeout 20 flock "$B/probe" true
 }
 
-@test "who wants a lock while the server is away waits for it, or can be killed" {
+@test "a lock request waits while the server is down, and its process can be killed" {
     local locker
     touch "$A/first" "$A/second"
     kill -STOP "$SERVER_PID"
@@ -117,7 +117,7 @@ holds() { [ "$(kv locks | awk '$2 == "held" { print $9 }')" = "$1" ]; }
     fusermount3 -u "$A"
 }
 
-@test "a mount that is killed, or told to end, leaves its locks to the next" {
+@test "the locks of a killed or terminated mount are released" {
     local holder signal
     for signal in KILL TERM; do
         flock -F "$A/probe" sleep 30 3>&- &

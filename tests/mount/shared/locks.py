@@ -1,8 +1,8 @@
-"""Locks from two mounts of one server, A and B.
+"""Checks locks across two mounts, A and B, of one server.
 
     locks.py A B CHECK
 
-Each function below is one check.
+CHECK is the name of a function below.
 """
 import ctypes
 import errno
@@ -17,12 +17,12 @@ import threading
 import time
 
 A, B, check = sys.argv[1:4]
-WHOLE, NOW = fcntl.LOCK_EX, fcntl.LOCK_EX | fcntl.LOCK_NB
+EXCLUSIVE, TRY_EXCLUSIVE = fcntl.LOCK_EX, fcntl.LOCK_EX | fcntl.LOCK_NB
 F_OFD_GETLK, F_OFD_SETLK = 36, 37
 FLOCK = "hhqqi4x"  # struct flock
 
 
-def refused(lock, *arguments):
+def would_block(lock, *arguments):
     try:
         lock(*arguments)
     except BlockingIOError:
@@ -30,10 +30,10 @@ def refused(lock, *arguments):
     return False
 
 
-def soon(lock, *arguments):
-    """What was let go on another host is free within moments."""
+def lock_eventually(lock, *arguments):
+    """Retries until the lock is acquired. A release on another host takes a moment to arrive."""
     deadline = time.time() + 20
-    while refused(lock, *arguments):
+    while would_block(lock, *arguments):
         assert time.time() < deadline, "still locked"
         time.sleep(0.01)
 
@@ -45,97 +45,98 @@ def make(name, text="0123456789"):
 
 
 def run(code, *arguments, **options):
-    """Another process; `say` there is read() here."""
+    """Runs the code in another process, in which `say` prints a line for the parent."""
     head = "import fcntl, os, sys, time\ndef say(text): print(text, flush=True)\n"
     return subprocess.Popen([sys.executable, "-c", head + code, *arguments], stdin=subprocess.PIPE,
                             stdout=subprocess.PIPE, text=True, **options)
 
 
 def closes():
-    """flock(2) ends with the last descriptor of an open file, whoever has it; nothing else ends it."""
+    """A flock(2) lock is released only when the last descriptor of its open file is closed, in any process."""
     a, b = make("f")
-    for _ in range(10):  # each time a new one, never unlocked
+    for _ in range(10):  # a new open file each time, never explicitly unlocked
         with open(f"{A}/f") as file:
-            fcntl.flock(file, WHOLE)
-            assert refused(fcntl.flock, b, NOW)
-    soon(fcntl.flock, b, NOW)
+            fcntl.flock(file, EXCLUSIVE)
+            assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
+    lock_eventually(fcntl.flock, b, TRY_EXCLUSIVE)
     fcntl.flock(b, fcntl.LOCK_UN)
 
-    fcntl.flock(a, WHOLE)
+    fcntl.flock(a, EXCLUSIVE)
     child = run("sys.stdin.read()", pass_fds=[a.fileno()])
     a.close()
-    open(f"{A}/f").close()  # another one of the same file
-    assert refused(fcntl.flock, b, NOW)
+    open(f"{A}/f").close()  # a different open file
+    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
     time.sleep(0.1)
-    assert refused(fcntl.flock, b, NOW)
+    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
     child.communicate()
-    soon(fcntl.flock, b, NOW)
+    lock_eventually(fcntl.flock, b, TRY_EXCLUSIVE)
     fcntl.flock(b, fcntl.LOCK_UN)
 
     here, there = socket.socketpair()
     with open(f"{A}/f") as sent:
-        fcntl.flock(sent, WHOLE)
+        fcntl.flock(sent, EXCLUSIVE)
         socket.send_fds(here, [b"a file"], [sent.fileno()])
     time.sleep(0.1)
-    assert refused(fcntl.flock, b, NOW)
+    assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
     there.close()
-    soon(fcntl.flock, b, NOW)
+    lock_eventually(fcntl.flock, b, TRY_EXCLUSIVE)
 
 
-def successors():
-    """Who opens the file next often gets the address that the kernel had for the last, but not its lock."""
+def reused_owner():
+    """The kernel often reuses the address of a closed file. The new open file must not inherit the old one's lock."""
     make("s")
     os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
     for _ in range(100):
         with open(f"{A}/s") as holder:
-            fcntl.flock(holder, WHOLE)
+            fcntl.flock(holder, EXCLUSIVE)
         with open(f"{A}/s"), open(f"{A}/s") as other:
-            fcntl.flock(other, NOW)
+            fcntl.flock(other, TRY_EXCLUSIVE)
 
 
 def copies():
-    """fcntl(2) locks of a process end when it closes the file or ends, though a copy of the descriptor stays open."""
+    """POSIX locks are released when their process closes the file or exits, even if a duplicate descriptor stays
+    open."""
     a, b = make("c")
     copy = os.dup(a.fileno())
-    fcntl.lockf(a, WHOLE)
+    fcntl.lockf(a, EXCLUSIVE)
     a.close()
     lock_and_fork = "f = open(sys.argv[1], 'r+'); fcntl.lockf(f, fcntl.LOCK_EX | fcntl.LOCK_NB); os.fork() or input()"
     child = run(lock_and_fork, f"{A}/c")
     assert child.wait() == 0, "still locked by a process that has closed the file"
     with open(f"{A}/c", "r+") as other:
-        fcntl.lockf(other, NOW)
-        assert refused(fcntl.lockf, b, NOW)
-    soon(fcntl.lockf, b, NOW)
+        fcntl.lockf(other, TRY_EXCLUSIVE)
+        assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE)
+    lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE)
     os.close(copy)
     child.communicate("\n")
 
 
 def records():
-    """fcntl(2): ranges, who is in the way, and that any close by the process ends them; not so those of OFD."""
+    """POSIX locks: ranges, F_GETLK, and release on any close by the process. OFD locks survive such a close."""
     a, b = make("r")
-    fcntl.lockf(a, WHOLE, 4, 2)
-    assert refused(fcntl.lockf, b, NOW, 1, 5)
-    fcntl.lockf(b, NOW, 4, 6)
+    fcntl.lockf(a, EXCLUSIVE, 4, 2)
+    assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE, 1, 5)
+    fcntl.lockf(b, TRY_EXCLUSIVE, 4, 6)
     found = fcntl.fcntl(b, fcntl.F_GETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0))
     assert struct.unpack(FLOCK, found) == (fcntl.F_WRLCK, 0, 2, 4, os.getpid()), struct.unpack(FLOCK, found)
     open(f"{A}/r").close()
-    soon(fcntl.lockf, b, NOW, 10, 0)
+    lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
     fcntl.lockf(b, fcntl.LOCK_UN)
 
     fcntl.fcntl(a, F_OFD_SETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 5, 0))
     open(f"{A}/r").close()
     time.sleep(0.1)
-    assert refused(fcntl.lockf, b, NOW, 10, 0)
+    assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
     a.close()
-    soon(fcntl.lockf, b, NOW, 10, 0)
+    lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE, 10, 0)
 
 
-def asked():
-    """F_GETLK names nobody who has ended, or has closed the file, at once; and goes on to the next who is there."""
+def getlk():
+    """F_GETLK never reports a process that has exited or closed the file, and finds the next live holder."""
     a, _ = make("g")
     lock = "f = os.fdopen(%d, 'r+'); fcntl.lockf(f, fcntl.LOCK_EX, 5, 0)"
     for _ in range(5):
-        assert run(lock % a.fileno(), pass_fds=[a.fileno()]).wait() == 0  # our copy of the descriptor stays
+        assert run(lock % a.fileno(), pass_fds=[a.fileno()]).wait() == 0  # the parent's descriptor stays open
         found = fcntl.fcntl(a, fcntl.F_GETLK, struct.pack(FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0))
         assert struct.unpack(FLOCK, found)[0] == fcntl.F_UNLCK, struct.unpack(FLOCK, found)
     assert run(lock % a.fileno(), pass_fds=[a.fileno()]).wait() == 0
@@ -147,14 +148,14 @@ def asked():
 
 
 def threads():
-    """Two threads lock an open file for the first time, at once."""
-    gate = threading.Barrier(2)
+    """Two threads take the first lock on an open file concurrently."""
+    barrier = threading.Barrier(2)
     failed = []
 
     def lock(file):
-        gate.wait()
+        barrier.wait()
         try:
-            fcntl.flock(file, WHOLE)
+            fcntl.flock(file, EXCLUSIVE)
         except OSError as error:
             failed.append(error)
 
@@ -166,26 +167,26 @@ def threads():
         for thread in both:
             thread.join()
         assert not failed, failed
-        assert refused(fcntl.flock, b, NOW)
+        assert would_block(fcntl.flock, b, TRY_EXCLUSIVE)
 
 
 def mappings():
-    """munmap(2) ends no locks, even of a file whose descriptor was closed since."""
+    """munmap(2) releases no locks, even if the mapped descriptor has been closed."""
     libc = ctypes.CDLL(None)
     libc.mmap.restype = ctypes.c_void_p
     a, b = make("m")
     address = libc.mmap(None, ctypes.c_size_t(4096), 1, 1, a.fileno(), ctypes.c_long(0))
     a.close()
     with open(f"{A}/m", "r+") as locked:
-        fcntl.lockf(locked, WHOLE)
+        fcntl.lockf(locked, EXCLUSIVE)
         libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(4096))
         time.sleep(0.1)
-        assert refused(fcntl.lockf, b, NOW)
-    soon(fcntl.lockf, b, NOW)
+        assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE)
+    lock_eventually(fcntl.lockf, b, TRY_EXCLUSIVE)
 
 
 def waits():
-    """Who waits can be interrupted, and is next when the holder is killed."""
+    """A waiting request can be interrupted, and is granted when the holder is killed."""
     a, b = make("w")
 
     class Alarm(Exception):
@@ -195,27 +196,27 @@ def waits():
         raise Alarm
 
     signal.signal(signal.SIGALRM, on_alarm)
-    fcntl.flock(a, WHOLE)
+    fcntl.flock(a, EXCLUSIVE)
     signal.setitimer(signal.ITIMER_REAL, 0.1)
     try:
-        fcntl.flock(b, WHOLE)
+        fcntl.flock(b, EXCLUSIVE)
         raise AssertionError("both have it")
     except Alarm:
         pass
     fcntl.flock(a, fcntl.LOCK_UN)
-    fcntl.flock(b, NOW)  # the one that was interrupted has left nothing behind
+    fcntl.flock(b, TRY_EXCLUSIVE)  # the interrupted request has left no lock
     fcntl.flock(b, fcntl.LOCK_UN)
 
     holder = run("f = open(sys.argv[1], 'r+'); fcntl.lockf(f, fcntl.LOCK_EX); say('has'); sys.stdin.read()", f"{A}/w")
     holder.stdout.readline()
-    assert refused(fcntl.lockf, b, NOW)
+    assert would_block(fcntl.lockf, b, TRY_EXCLUSIVE)
     holder.kill()
-    fcntl.lockf(b, WHOLE)
+    fcntl.lockf(b, EXCLUSIVE)
     holder.wait()
 
 
 def deadlock():
-    """Each has a byte and wants the other's: one is told so, and the other gets it."""
+    """Two processes each hold a byte and request the other's. One gets EDEADLK, and the other gets the lock."""
     make("d")
     code = """
 file, mine, other = open(sys.argv[1], "r+"), int(sys.argv[2]), int(sys.argv[3])
@@ -234,15 +235,15 @@ except OSError as error:
     for process in both:
         process.stdin.write("\n")
         process.stdin.flush()
-    said = sorted(process.stdout.readline().strip() for process in both)
-    assert said == [str(errno.EDEADLK), "got it"], said
+    results = sorted(process.stdout.readline().strip() for process in both)
+    assert results == [str(errno.EDEADLK), "got it"], results
 
 
 def count():
-    """Adds one to a number fifty times, under a lock; started on several mounts at once."""
+    """Increments a counter fifty times under a lock. Runs on several mounts in parallel."""
     with open(f"{A}/lock", "a") as lock:
         for _ in range(50):
-            fcntl.flock(lock, WHOLE)
+            fcntl.flock(lock, EXCLUSIVE)
             with open(f"{A}/number") as file:
                 number = int(file.read())
             with open(f"{A}/number", "w") as file:
@@ -251,7 +252,7 @@ def count():
 
 
 def rows():
-    """Adds rows to a table, each in a transaction of its own; B says whose they are."""
+    """Inserts rows, one per transaction. The argument B identifies the writer."""
     import sqlite3
     base = sqlite3.connect(f"{A}/base", timeout=60, isolation_level=None)
     for i in range(15):

@@ -7,7 +7,8 @@ load ../../lib/shard
 load ../../lib/cluster
 load ../../lib/proxy
 
-# A store with this policy queries at each write that does not fit, and evicts nothing, since no file has a time to live.
+# With this policy, the store sends an open-inodes query at each write that does not fit. It evicts nothing, since no
+# file has a time to live.
 SMALL=(--maxmemory 2M --maxmemory-policy volatile-ttl)
 SMALL_EMBEDDED=maxmemory=2mb,maxmemory-policy=volatile-ttl
 
@@ -46,7 +47,8 @@ fill() {
 
 is_in_use() { [ "$(kv -s "$1" --json info keyspace | jq .keyspace.in_use)" = "$2" ]; }
 
-# reports STORE COUNT [KEY]: after a write below KEY that the full store rejects, so many inodes are in use.
+# reports STORE COUNT [KEY]: makes a write below KEY that the full store rejects, and checks that COUNT inodes are in
+# use.
 reports() {
     kv -s "$1" set "${3:-fill}/rejected" <"$T/big" &>/dev/null || true
     is_in_use "$1" "$2"
@@ -69,13 +71,13 @@ uses_three() {
     uses_three "$KV_STORE"
 }
 
-@test "so does a mount with an embedded store" {
+@test "a mount with an embedded store reports its open inodes" {
     is_long
     mount_kvfs "$T/data" "$M" -o "$SMALL_EMBEDDED"
     uses_three "$T/data"
 }
 
-@test "so does a mount through a proxy" {
+@test "a mount through a proxy reports its open inodes" {
     is_long
     start_node a "${SMALL[@]}"
     start_proxy p "kv://$(address_of a)"
@@ -165,13 +167,13 @@ second_node_queries() {
     wait_until reports "$KV_STORE" 0 "$1"
 }
 
-@test "a full shard of a cluster queries for itself" {
+@test "a full shard of a cluster sends its own open-inodes query" {
     is_long
     start_cluster 2 0 "${SMALL[@]}"
     second_node_queries "$(key_of 2)"
 }
 
-@test "so does a full node of a kv+hash store" {
+@test "a full node of a kv+hash store sends its own open-inodes query" {
     is_long
     start_node n1a "${SMALL[@]}"
     start_node n2a "${SMALL[@]}"
@@ -181,15 +183,16 @@ second_node_queries() {
     second_node_queries "$(on n2a ls | head -n 1 | tr -d /)"
 }
 
-# --- what eviction spares ---
+# --- inodes that eviction must skip ---
 
 # write_megabytes COUNT: writes new files through the mount, 64 KB each.
 write_megabytes() { head -c "$1M" /dev/zero | split -b 64K -a 3 - "$(mktemp -d "$M/cache/XXXXXX")/"; }
 
 has_reports() { ! is_in_use "$KV_STORE" 0; }
 
-# spares_what_is_in_use: KV_STORE is an LRU cache of 4 MB. Each thing in use has an unused twin, which must be evicted.
-spares_what_is_in_use() {
+# expect_open_inodes_survive: KV_STORE is an LRU cache of 4 MB. Each inode in use has an unused counterpart, which must be
+# evicted.
+expect_open_inodes_survive() {
     mkdir -p "$M"/cache/{cwd,unused} "$M"/units/{cwd,unused}/sub
     kv policy --evict unit units
     for file in cache/{cwd/f,unused/f,written,closed} units/{cwd,unused}/f; do echo first >"$M/$file"; done
@@ -213,14 +216,14 @@ spares_what_is_in_use() {
 @test "a file open for writing and an emptied working directory survive while the cache is overwritten twice" {
     start_server --maxmemory 4M --maxmemory-policy allkeys-lru
     mount_kvfs "$KV_STORE" "$M"
-    spares_what_is_in_use
+    expect_open_inodes_survive
 }
 
-@test "they survive in an embedded store, and are evicted once their programs have ended" {
+@test "inodes in use survive in an embedded store, and are evicted once their programs have exited" {
     is_long
     export KV_STORE=$T/data
     mount_kvfs "$KV_STORE" "$M" -o maxmemory=4mb,maxmemory-policy=allkeys-lru
-    spares_what_is_in_use
+    expect_open_inodes_survive
     end_programs
     wait_until is_in_use "$KV_STORE" 0
     write_megabytes 16

@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# Files that are open on one mount of a server while another mount, kv or an expiry removes their names.
+# Files that are open on one mount while another mount, kv or an expiry unlinks them.
 
 load ../../lib/common
 load ../../lib/expect
 
 setup() { :; }
 
-# two_mounts [ARGUMENT...]: of a server with these arguments.
+# two_mounts [ARGUMENT...]: starts a server with these arguments and mounts it twice.
 two_mounts() {
     setup_kvfs
     start_server "$@"
@@ -15,7 +15,7 @@ two_mounts() {
     mount_kvfs "$KV_STORE" "$B"
 }
 
-# held N: so many nodes without a name are kept, and nobody is being asked about any.
+# held N: succeeds if the store holds N unlinked inodes and no in-use query is pending.
 held() {
     [ "$(kv --json info | /usr/bin/python3 -c '
 import json, sys
@@ -23,12 +23,12 @@ info = json.load(sys.stdin)
 print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
 }
 
-@test "an open file outlives its name, whoever takes it, and goes when it is closed" {
+@test "an open file survives any kind of remote unlink, and is freed when it is closed" {
     two_mounts
     /usr/bin/python3 "$BATS_TEST_DIRNAME/remote_unlink.py" "$A" "$B"
 }
 
-@test "a removed directory in which somebody stands is empty" {
+@test "a working directory that another mount removes is empty" {
     two_mounts
     mkdir "$A/dir"
     cd "$B/dir"
@@ -40,7 +40,7 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
     exits 1 "No such file or directory" mkdir dir
 }
 
-@test "what a killed mount had open goes when its term is over" {
+@test "the unlinked files of a killed mount are freed when its lease expires" {
     two_mounts --lease 3s
     echo open >"$A/file"
     exec 5<"$B/file"
@@ -53,7 +53,7 @@ print(info["keyspace"]["held"], info["leases"]["farewell_bytes"])')" = "$1 0" ]
     fusermount3 -uz "$B"
 }
 
-# kvfs_of MOUNT: the process behind it.
+# kvfs_of MOUNT: prints the pid of the mount's daemon.
 kvfs_of() {
     local pid
     for pid in $(processes_of "$T"); do

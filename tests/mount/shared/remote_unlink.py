@@ -1,4 +1,4 @@
-"""Opens files by one mount, has their names taken away by others, and goes on using them.
+"""Opens files on one mount, unlinks them through other clients, and keeps using them.
 
     remote_unlink.py THEIRS OURS
 
@@ -25,7 +25,7 @@ def info(section, field):
 def wait_until(condition, what):
     deadline = time.monotonic() + 10
     while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(0.01)
 
 
@@ -37,10 +37,10 @@ def replace(name):
 
 def expire(name):
     kv("expire", name, "0.05")
-    wait_until(lambda: not os.path.exists(f"{theirs}/{name}"), "it has expired")
+    wait_until(lambda: not os.path.exists(f"{theirs}/{name}"), "the file has expired")
 
 
-WAYS = {
+METHODS = {
     "unlink": lambda name: os.unlink(f"{theirs}/{name}"),
     "kv del": lambda name: kv("del", name),
     "rename over it": replace,
@@ -48,41 +48,41 @@ WAYS = {
 }
 
 
-def use(file, mapped, size, way):
+def use(file, mapped, size, method):
     status = os.fstat(file)
-    assert (status.st_nlink, status.st_size) == (0, size), f"{way}: {status}"
-    assert os.pread(file, 5, size - 5) == b"xxxxx", way
-    assert os.pwrite(file, b"new", 10) == 3, way
-    assert os.pread(file, 5, 9) == b"xnewx", way
-    assert mapped[size - 1] == ord("x"), way
+    assert (status.st_nlink, status.st_size) == (0, size), f"{method}: {status}"
+    assert os.pread(file, 5, size - 5) == b"xxxxx", method
+    assert os.pwrite(file, b"new", 10) == 3, method
+    assert os.pread(file, 5, 9) == b"xnewx", method
+    assert mapped[size - 1] == ord("x"), method
     mapped[size - 1] = ord("y")
     mapped.flush()
     os.ftruncate(file, 2 * size)
-    assert os.fstat(file).st_size == 2 * size, way
-    assert os.pread(file, 3, size - 2) == b"xy\0", way
+    assert os.fstat(file).st_size == 2 * size, method
+    assert os.pread(file, 3, size - 2) == b"xy\0", method
     os.fsync(file)
 
 
 used = info("memory", "used_bytes")
-for way, remove in WAYS.items():
+for method, remove in METHODS.items():
     for size in 100, 300000:
         with open(f"{theirs}/file", "wb") as made:
             made.write(b"x" * size)
         file = os.open(f"{ours}/file", os.O_RDWR)
         mapped = mmap.mmap(file, size)
         remove("file")
-        # The server has asked who still uses it.
-        wait_until(lambda: info("leases", "farewell_bytes") == 0, "nobody is asked any more")
-        use(file, mapped, size, way)
-        assert info("keyspace", "held") == 1, way
+        # Wait until the server's in-use query has completed.
+        wait_until(lambda: info("leases", "farewell_bytes") == 0, "no in-use query is pending")
+        use(file, mapped, size, method)
+        assert info("keyspace", "held") == 1, method
         mapped.close()
         os.close(file)
-        wait_until(lambda: info("keyspace", "held") == 0, f"the file goes with the last that has it open ({way})")
+        wait_until(lambda: info("keyspace", "held") == 0, f"the last close frees the file ({method})")
         if os.path.exists(f"{theirs}/file"):
             os.unlink(f"{theirs}/file")
-wait_until(lambda: info("memory", "used_bytes") < used + 50000, "all memory is given back")
+wait_until(lambda: info("memory", "used_bytes") < used + 50000, "all memory is freed")
 
-# Who moved it does not matter to who has it open.
+# A rename on another mount does not affect an open file.
 os.mkdir(f"{theirs}/dir")
 with open(f"{theirs}/file", "wb") as made:
     made.write(b"x" * 100)

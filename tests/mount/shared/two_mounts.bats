@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Two mounts and kv on one server show one tree: a change by one of them shows on the others at once. These tests never
-# wait, so an old answer is a failure.
+# Two mounts and kv share one server, and a write by any of them is visible to the others immediately. These tests never
+# wait, so a stale result is a failure.
 
 load ../../lib/common
 load ../../lib/expect
@@ -9,12 +9,12 @@ setup() {
     setup_kvfs
     start_server --listen 127.0.0.1:0
     A=$T/a B=$T/b
-    # The two come by different ways.
+    # One mount uses the Unix socket, and the other uses TCP.
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$(tcp_address)" "$B"
 }
 
-@test "a file that one writes the other reads" {
+@test "a file written on one mount can be read on the other" {
     echo one >"$A/file"
     is one cat "$B/file"
     is one kv get file
@@ -25,7 +25,7 @@ setup() {
     is three cat "$B/file"
 }
 
-@test "a file that has been read, and is kept in the caches, changes when another writes it" {
+@test "a cached file is updated when another client writes it" {
     local i
     for i in {1..30}; do
         echo "value $i" >"$A/file"
@@ -39,7 +39,7 @@ setup() {
     done
 }
 
-@test "a change of the same length within one clock tick is seen too" {
+@test "a write of the same length within one clock tick is visible" {
     local i
     kv set file 0000
     for i in {1000..1050}; do
@@ -49,7 +49,7 @@ setup() {
     done
 }
 
-@test "a file that was looked for in vain is found when another has made it" {
+@test "a negative lookup is invalidated when another client creates the file" {
     exits 1 'No such file' cat "$B/dir/file"
     mkdir "$A/dir"
     exits 1 'No such file' cat "$B/dir/file"
@@ -60,7 +60,7 @@ setup() {
     is v cat "$A/by-kv"
 }
 
-@test "a name that one removes or moves is gone on the other" {
+@test "a name removed or renamed on one mount disappears from the other" {
     echo v >"$A/file"
     cat "$B/file"
     rm "$A/file"
@@ -77,7 +77,7 @@ setup() {
     [ ! -e "$B/moved" ]
 }
 
-@test "all list the same names" {
+@test "both mounts and kv list the same names" {
     local i
     for i in {1..20}; do
         : >"$A/a-$i"
@@ -92,7 +92,7 @@ setup() {
     is 40 bash -c "ls '$A' | wc -l"
 }
 
-@test "attributes and extended attributes that one sets the other shows" {
+@test "attributes and extended attributes set on one mount are visible on the other" {
     : >"$A/file"
     stat "$B/file"
     chmod 4711 "$A/file"
@@ -107,9 +107,9 @@ setup() {
     is B getfattr --only-values -n user.who "$A/file"
 }
 
-@test "set-user-id that one gives goes when the other changes the owner, or a user what is in the file" {
+@test "set-user-ID set on one mount is cleared by a chown or a user's write on the other" {
     local change
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners and to be another"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     for change in "os.write(5, b'x')" "os.ftruncate(5, 3)" "os.posix_fallocate(5, 0, 9)" "os.copy_file_range(5, 5, 2, 0, 4)" \
@@ -129,9 +129,9 @@ setup() {
     done
 }
 
-@test "who was the owner before the other changed that can change nothing any more by a file that is still open" {
+@test "after a chown on the other mount, the former owner cannot change attributes through an open descriptor" {
     local change
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners and to be another"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     echo content >"$A/file"
@@ -156,9 +156,9 @@ setup() {
     is 755 stat -c %a "$A/file"
 }
 
-@test "whose a file is since the other changed that counts at once: for chmod, setfacl, link, and rm in a sticky directory" {
+@test "a chown on the other mount applies immediately to chmod, setfacl, link and sticky directories" {
     local owner try
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners and to be another"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to change owners and switch users"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
     mkdir -m 1777 "$A/tmp"
@@ -179,7 +179,7 @@ setup() {
     done
 }
 
-@test "a chown on one mount leaves the mode that the other sets" {
+@test "a chown on one mount preserves a mode set concurrently on the other" {
     [ "$(id -u)" -eq 0 ] || skip "needs root, to change owners"
     touch "$A/file"
     chmod 4755 "$A/file"
@@ -198,8 +198,8 @@ CODE
     wait $chowner
 }
 
-@test "what the other has made set-user-id nobody else can keep by a link of their own" {
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to be another"
+@test "another user cannot hard-link a file that the other mount has made set-user-ID" {
+    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
     [ "$(cat /proc/sys/fs/protected_hardlinks)" = 1 ] || skip "fs.protected_hardlinks is off"
     A=$T/for-all
     mount_kvfs "$KV_STORE" "$A" -o allow_other
@@ -212,18 +212,18 @@ CODE
     exits 1 'not permitted' setpriv --reuid=60001 --clear-groups ln -L file link
 }
 
-@test "a file that is open on one is read there as the other has written it" {
+@test "an open descriptor sees the other mount's writes" {
     echo first >"$A/file"
     exec 5<"$B/file"
     is first head -c 100 <&5
     echo second-and-longer >>"$A/file"
     is $'first\nsecond-and-longer' cat /proc/self/fd/5 5<&5
-    # And from where the descriptor stands.
+    # The new data is also visible from the descriptor's current offset.
     is second-and-longer cat <&5
     exec 5<&-
 }
 
-@test "lines that both append, each with the file held open, all stay" {
+@test "appends through open descriptors on both mounts lose no lines" {
     local i
     exec 5>>"$A/log" 6>>"$B/log"
     for i in {1..50}; do
@@ -236,7 +236,7 @@ CODE
     is 150 bash -c "kv get log | sort -u | wc -l"
 }
 
-@test "an id is the same on both, and nobody else's after the file has gone" {
+@test "an inode number is the same on both mounts, and is not reused" {
     local id
     echo v >"$A/file"
     id=$(stat -c %i "$A/file")
@@ -246,7 +246,7 @@ CODE
     [ "$(stat -c %i "$A/file")" != "$id" ]
 }
 
-@test "a file that is open on one mount can be read there when the other has renamed or replaced it" {
+@test "an open file stays readable after the other mount renames it" {
     echo content >"$A/file"
     exec 5<"$B/file"
     mv "$A/file" "$A/renamed"
@@ -254,7 +254,7 @@ CODE
     exec 5<&-
 }
 
-@test "a file that is held open on one mount and removed there outlives its name" {
+@test "an open file survives an unlink on the same mount" {
     echo content >"$A/file"
     exec 5<"$A/file"
     rm "$A/file"
@@ -263,7 +263,7 @@ CODE
     exec 5<&-
 }
 
-@test "an exclusive creation succeeds on one of the two only" {
+@test "an exclusive create succeeds on exactly one mount" {
     local i a b
     for i in {1..20}; do
         (set -C && : >"$A/lock-$i") 2>/dev/null 3>&- &
@@ -277,7 +277,7 @@ CODE
     done
 }
 
-@test "git on one mount, and its clone on the other" {
+@test "a git repository created on one mount can be cloned on the other" {
     export HOME=$T/home GIT_CONFIG_NOSYSTEM=1
     mkdir "$HOME" "$A/repository"
     git -C "$A/repository" init -q -b main

@@ -1,5 +1,5 @@
-"""Root makes a file of its own and removes it, again and again, on one mount; another user opens the same name with O_CREAT
-on another mount. What the user gets is its own, or an error."""
+"""Root repeatedly creates and removes a private file on one mount, while another user opens the same name with O_CREAT
+on another mount. The user must get either a file of their own or an error."""
 
 import collections
 import errno
@@ -19,11 +19,11 @@ def root(path, until):
             time.sleep(0.0005)
             os.unlink(path)
         except (FileExistsError, FileNotFoundError):
-            pass  # the other's
+            pass  # the other user has created or removed the file
 
 
 def user(path, until):
-    os.chdir(os.path.dirname(path))  # the folders above may be root's alone
+    os.chdir(os.path.dirname(path))  # the parent directories may be accessible only to root
     path = os.path.basename(path)
     os.setgroups([])
     os.setgid(NOBODY)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# An unlinked inode that no program uses is freed, although the kernel of another mount (B) has dentries of it that no
-# recall reaches. With the option submounts a mount caches names as it does on a kernel without epochs.
+# An unlinked inode that no program uses is freed, even if the kernel of another mount (B) has dentries for it that no
+# recall reaches. With the option submounts, a mount caches names as it does on a kernel without FUSE epochs.
 
 load ../../lib/common
 load ../../lib/expect
@@ -11,14 +11,14 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-# two_mounts [ARGUMENT...]: the arguments are B's.
+# two_mounts [ARGUMENT...]: the arguments are passed to mount B.
 two_mounts() {
     A=$T/a B=$T/b
     mount_kvfs "$KV_STORE" "$A"
     mount_kvfs "$KV_STORE" "$B" "$@"
 }
 
-# held N: the store holds N unlinked inodes, and waits for no mount's reply about any.
+# held N: succeeds if the store holds N unlinked inodes and no in-use query is pending.
 held() { [ "$(kv --json info | jq 'select(.leases.farewell_bytes == 0).keyspace.held')" = "$1" ]; }
 
 expect_held() { WAIT_S=10 wait_until held "$1"; }
@@ -73,7 +73,7 @@ remove_tree() {
     remove_tree
 }
 
-@test "without cached names, files are freed that the mount has created, linked, renamed or exchanged itself" {
+@test "without cached names, files that the mount itself created, linked, renamed or exchanged are freed" {
     start_server
     two_mounts -o submounts
     cache_tree

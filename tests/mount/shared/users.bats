@@ -1,11 +1,11 @@
 #!/usr/bin/env bats
-# What the mount of a user with rights for some prefixes shows and allows (docs/operating/users.md).
+# Mounts by a user whose permissions are limited to some prefixes (docs/operating/users.md).
 
 load ../../lib/common
 load ../../lib/expect
 
-# rights RIGHT...: alice's, from now on.
-rights() {
+# set_permissions PERMISSION...: replaces alice's permissions.
+set_permissions() {
     echo "alice $HASH $*" >"$T/users.new"
     mv "$T/users.new" "$T/users"
 }
@@ -14,7 +14,7 @@ setup() {
     setup_kvfs
     HASH=$(openssl passwd -6 secret)
     echo secret >"$T/password"
-    rights read=config write=jobs write=teams/blue 'write=session:*'
+    set_permissions read=config write=jobs write=teams/blue 'write=session:*'
     start_server --listen 127.0.0.1:0 --dir "$T/data" --password-file "$T/password" --users-file "$T/users"
     export KV_PASSWORD=secret
     M=$T/alice
@@ -24,14 +24,14 @@ setup() {
 
 denied() { exits 1 'Permission denied' "$@"; }
 
-# begins FD TEXT: an open file has this text.
-begins() { is "$2" /usr/bin/python3 -Sc 'import os, sys; print(os.pread(int(sys.argv[1]), 99, 0).decode())' "$1"; }
+# expect_contents FD TEXT: the open file contains this text.
+expect_contents() { is "$2" /usr/bin/python3 -Sc 'import os, sys; print(os.pread(int(sys.argv[1]), 99, 0).decode())' "$1"; }
 
 stats_so_far() { kv --json info calls | jq .calls.stat; }
 
 held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
 
-@test "a user reads and writes what is theirs, and the rest is denied whether or not it exists" {
+@test "a user can access the permitted prefixes, and other paths are denied whether or not they exist" {
     is $'config\njobs' ls "$M"
     is old cat "$M/config/a"
     denied cat "$M/hidden/key"
@@ -53,7 +53,7 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     ls -lR "$M" >/dev/null
 }
 
-@test "the root shows visible names as they come and go, and stays cached while hidden ones do" {
+@test "the root tracks visible names, and stays cached when hidden names change" {
     ls "$M" >/dev/null
     before=$(stat -c '%y %z %h' "$M") stats=$(stats_so_far)
     kv set hidden2/key v
@@ -65,34 +65,34 @@ held_are() { [ "$(kv --json clients | jq 'map(.held) | add')" = "$1" ]; }
     is $'config\njobs' ls "$M"
 }
 
-@test "a rename out of reach, and a new users file, count for what is open and cached" {
+@test "a rename to a hidden prefix and a new users file apply to open and cached files" {
     exec 5<"$M/jobs/d/1" 6<"$M/config/a"
-    begins 5 one
-    begins 6 old
+    expect_contents 5 one
+    expect_contents 6 old
     kv mv jobs/d hidden/d
     denied bash -c 'cat <&5'
-    rights read=hidden
+    set_permissions read=hidden
     wait_until fails test -e "$M/config/a"
     denied bash -c 'cat <&6'
     is hidden ls "$M"
-    begins 5 one
+    expect_contents 5 one
     exec 5<&- 6<&-
 }
 
-@test "an open file that has lost its name keeps its right through a restart" {
+@test "an unlinked open file keeps its permission across a restart" {
     exec 5<>"$M/jobs/d/1" 6<>"$M/config/a"
     kv del jobs/d/1 config/a
     wait_until held_are 2
     stop_server
     start_server --dir "$T/data" --password-file "$T/password" --users-file "$T/users" 5<&- 6<&-
     printf two >&5
-    begins 5 two
-    begins 6 old
+    expect_contents 5 two
+    expect_contents 6 old
     denied bash -c 'printf new >&6'
     exec 5<&- 6<&-
 }
 
-@test "a part can be mounted if it is visible" {
+@test "a subdirectory can be mounted only if it is visible" {
     mount_kvfs "$(tcp_address)/jobs" "$T/part" -o "user=alice,password-file=$T/password"
     is one cat "$T/part/d/1"
     mkdir "$T/none"

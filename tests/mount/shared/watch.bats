@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
-# .kvfs/watch: a file that grows by a line for each change, for tail -f.
+# .kvfs/watch: files that grow by one line for each change, for use with tail -f.
 
 load ../../lib/common
 load ../../lib/expect
 
-# One mount of a server, one with the store embedded: their kernels keep pages by different rules.
+# Mounts both a server and an embedded store, because the kernel caches pages differently for each.
 setup() {
     setup_kvfs
     start_server
@@ -13,7 +13,7 @@ setup() {
     mount_kvfs "$T/data" "$T/embedded"
 }
 
-# follow MOUNT NAME OUTPUT: tail -f as a script would use it, once it is there. Sets TAIL.
+# follow MOUNT NAME OUTPUT: starts tail -f and waits until its watch is registered. Sets TAIL.
 follow() {
     tail -n +1 -s 0.05 -f "$1/.kvfs/watch/$2" >"$3" 2>"$3.log" 3>&- &
     TAIL=$!
@@ -22,7 +22,7 @@ follow() {
 
 watchers_are() { kv info watch | grep -qx "waiting:$1"; }
 
-@test "tail -f prints what changes below a key, as kv watch does" {
+@test "tail -f prints the same changes below a key as kv watch" {
     local mnt store now first
     for mnt in shared embedded; do
         [ $mnt = shared ] || export KV_STORE=$T/data
@@ -40,7 +40,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
         kv watch --since "$now" --count "$(wc -l <"$T/out")" jobs | cmp - "$T/out"
         grep -q " rename jobs/2 -> 'jobs/two words'$" "$T/out"
 
-        # Nobody has it open any more, so nobody asks.
+        # The watch is cancelled when the file is closed.
         wait_until watchers_are 0
         (wait_until watchers_are 1 && kv set a%b/c/d x) >/dev/null 3>&- &
         first=$(timeout 20 head -n 1 <(exec tail -n +1 -s 0.05 -f "$T/$mnt/.kvfs/watch/a%25b%2fc" 3>&-))
@@ -49,9 +49,9 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     done
 }
 
-@test "what changes in a directory is no news for who may not list it" {
+@test "another user cannot watch a directory that they may not list" {
     local mnt what
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to be another"
+    [ "$(id -u)" -eq 0 ] || skip "needs root to switch users"
     for mnt in shared embedded; do
         cd "$T/$mnt"
         mkdir -m 700 private
@@ -65,7 +65,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     done
 }
 
-@test "a reader that is left behind is told so, and the file stays bounded" {
+@test "a reader that falls behind is notified, and the file's size stays bounded" {
     local name
     name=$(printf '%0200d' 1)
     follow "$T/shared" %2F "$T/out"
@@ -83,7 +83,7 @@ watch' ls "$T/shared/.kvfs"
     fails cat "$T/shared/.kvfs/watch/a%2F%2Fb"
     fails touch "$T/shared/.kvfs/watch/dir"
 
-    # Without the server there is nothing to follow, and nobody hangs.
+    # Without a server, opening a watch file fails instead of hanging.
     stop_server
     wait_until grep -q '^connected: no$' "$T/shared/.kvfs/stats"
     exits 1 'timed out' cat "$T/shared/.kvfs/watch/dir"
