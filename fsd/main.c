@@ -290,12 +290,12 @@ static int connect_store(struct kvfs *kvfs, struct backend **ret_backend)
     else
         rc = await_server(options, client);
     if (rc < 0)
-        goto err_feed;
+        goto err_events;
     kvfs->client = client;
     *ret_backend = client_backend(client);
     return 0;
 
-err_feed:
+err_events:
     store_events_close(&kvfs->events);
     if (client)
         client_free(client, NULL, NULL);

@@ -81,7 +81,7 @@ static void step_down(struct member_host *host)
     /* first: only the new primary may log the end of the sessions closed below */
     engine_demote(replication->engine, primary);
     replication->server.close_clients(replication->server.server);
-    aof_writer_set_replicated(replication_journal(replication), false);
+    aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.server, NULL, NULL);
 }
 
@@ -94,7 +94,7 @@ static int become_primary(struct member_host *host, bool lost, uint64_t *ret_ind
     int rc = engine_promote(replication->engine, replication->member.shard.epoch, lost, ret_index);
     if (rc < 0)
         return rc;
-    aof_writer_set_replicated(replication_journal(replication), true);
+    aof_writer_set_replicated(replication_aof_writer(replication), true);
     replication->server.set_lease_check(replication->server.server, has_lease, replication);
     for (uint32_t i = 0; i < config->count; i++)
         senders_retain_log(&replication->senders, config->members[i].node, before.index, clock_now_ms());
@@ -208,7 +208,7 @@ static void release_replies(struct replication *replication)
     if (!committed || (member->rejects_writes && committed <= store->committed))
         return;
     uint64_t synced = member_synced_by_all(member, engine_log_synced(replication->engine));
-    aof_writer_set_committed(replication_journal(replication), committed, synced < committed ? synced : committed);
+    aof_writer_set_committed(replication_aof_writer(replication), committed, synced < committed ? synced : committed);
 }
 
 void replication_finish_step(struct replication *replication)
@@ -243,7 +243,7 @@ void replication_push(struct replication *replication, bool with_heartbeat)
                           .time_ns = engine_time_ns(replication->engine),
                           .committed = shard->committed,
                           .end = shard->tail.index,
-                          .to_sync = aof_writer_sync_wanted(replication_journal(replication))};
+                          .to_sync = aof_writer_sync_wanted(replication_aof_writer(replication))};
     if (!member_is_primary(&replication->member)) { /* sub-replicas receive only committed records */
         uint64_t committed = replication->primary_committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
@@ -272,18 +272,18 @@ static void on_log(void *user)
 
 static void retain_log(struct replication *replication)
 {
-    if (replication_journal(replication))
-        aof_retain_from(replication_journal(replication)->aof,
+    if (replication_aof_writer(replication))
+        aof_retain_from(replication_aof_writer(replication)->aof,
                         senders_oldest_needed(&replication->senders, clock_now_ms()));
 }
 
 /* Returns whether the log has rejected a write since the last call, or is in an error state. */
 static bool is_log_failing(struct replication *replication)
 {
-    const struct aof_writer *journal = replication_journal(replication);
+    const struct aof_writer *writer = replication_aof_writer(replication);
     bool has_rejected = replication->engine->disk_rejections > replication->rejected_writes;
     replication->rejected_writes = replication->engine->disk_rejections;
-    return has_rejected || (journal && aof_writer_error(journal) < 0);
+    return has_rejected || (writer && aof_writer_error(writer) < 0);
 }
 
 static void on_tick(uv_timer_t *timer)

@@ -47,7 +47,7 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         conn_close(conn, -EPROTO);
         return;
     }
-    if (!replication_journal(replication)) {
+    if (!replication_aof_writer(replication)) {
         replication_reject(conn, message->id, -ENOTSUP,
                            "this node keeps no log (dir, persistence), so it cannot have replicas");
         return;
@@ -99,10 +99,10 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
         return;
     }
     replication_push(replication, false);
-    const struct aof_writer *journal = replication_journal(replication);
+    const struct aof_writer *writer = replication_aof_writer(replication);
     if (rc == 0)
         rc = senders_add(&replication->senders, conn, message->id, &replica,
-                         journal ? aof_offset_index(journal->aof) : NULL, clock_now_ms());
+                         writer ? aof_offset_index(writer->aof) : NULL, clock_now_ms());
     if (rc < 0)
         replication_reject(conn, message->id, rc, "cannot accept the replica: %s", error_text(rc));
 }

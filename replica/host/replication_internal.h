@@ -12,7 +12,7 @@ static inline struct replication *replication_of(const struct member_host *host)
     return container_of(host, struct replication, host);
 }
 
-static inline struct aof_writer *replication_journal(struct replication *replication)
+static inline struct aof_writer *replication_aof_writer(struct replication *replication)
 {
     return engine_aof_writer(replication->engine);
 }

@@ -253,7 +253,7 @@ int replication_leave(struct replication *replication)
     member_leave(&replication->member);
     replication->is_joining = false;
     engine->store.members = engine->store.readonly_reason = engine->store.blocked_reason = NULL;
-    aof_writer_set_replicated(replication_journal(replication), false);
+    aof_writer_set_replicated(replication_aof_writer(replication), false);
     replication->server.set_lease_check(replication->server.server, NULL, NULL);
     return 0;
 }

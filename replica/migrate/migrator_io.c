@@ -241,12 +241,12 @@ static void on_synced(struct commit_wait *wait, int error)
 static bool is_durable(void *user, uint64_t index)
 {
     struct migrator_io *io = user;
-    struct aof_writer *journal = engine_aof_writer(io->replication->engine);
+    struct aof_writer *writer = engine_aof_writer(io->replication->engine);
     const struct durability_wait target = {index, DURABILITY_SYNCED, false};
-    if (!journal || aof_writer_check_reply(journal, &target) == REPLY_READY)
-        return journal;
-    if (aof_writer_error(journal) == 0)
-        aof_writer_wait(journal, &target, &io->synced);
+    if (!writer || aof_writer_check_reply(writer, &target) == REPLY_READY)
+        return writer;
+    if (aof_writer_error(writer) == 0)
+        aof_writer_wait(writer, &target, &io->synced);
     return false;
 }
 

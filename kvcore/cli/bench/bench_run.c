@@ -40,7 +40,7 @@ struct bench_client {
 struct bench {
     struct bench_options options;
     uv_loop_t loop;
-    struct conn_group hub;
+    struct conn_group group;
     uv_timer_t timer;             /* shows progress and detects timeouts */
     union socket_address address; /* the address that the first connection reached */
     struct bench_client *clients;
@@ -158,7 +158,7 @@ static void on_reply(struct bench_client *client, const struct message *message)
     struct bench *bench = client->bench;
     struct kv_reply reply;
     if (client->outstanding == 0 || message->type != MESSAGE_RESPONSE || message->id >= bench->batch->count ||
-        decode_result(bench->hub.decoder, bench->batch->op, 0, &reply) < 0) {
+        decode_result(bench->group.decoder, bench->batch->op, 0, &reply) < 0) {
         abort_run(bench, -EPROTO, "%s: invalid reply", bench->options.address.text);
         return;
     }
@@ -191,7 +191,7 @@ static void on_hello_reply(struct bench_client *client, const struct message *me
 {
     struct bench *bench = client->bench;
     struct kv_reply reply;
-    if (message->type != MESSAGE_RESPONSE || decode_result(bench->hub.decoder, KV_OP_HELLO, 0, &reply) < 0) {
+    if (message->type != MESSAGE_RESPONSE || decode_result(bench->group.decoder, KV_OP_HELLO, 0, &reply) < 0) {
         abort_run(bench, -EPROTO, "%s: the server is not a kvfs store", bench->options.address.text);
         return;
     }
@@ -290,7 +290,7 @@ static int client_start(struct bench *bench, struct bench_client *client)
                                        .tls = address->login.tls};
     client->bench = bench;
     client->conn.never_pauses = true;
-    int rc = conn_init(&client->conn, &bench->hub, target.path, &handler, client);
+    int rc = conn_init(&client->conn, &bench->group, target.path, &handler, client);
     if (rc < 0)
         return rc;
     client->state = CLIENT_CONNECTING;
@@ -410,7 +410,7 @@ static void on_tick(uv_timer_t *timer)
 {
     struct bench *bench = timer->data;
     uint64_t now_ns = uv_hrtime(),
-             activity = bench->has_shards && bench->result ? bench->result->replied : bench->hub.bytes_in;
+             activity = bench->has_shards && bench->result ? bench->result->replied : bench->group.bytes_in;
     if (bench->options.progress && bench->result)
         progress_show(bench, now_ns);
     if (bench->tracker && bench->result && !bench->has_shards && bench->primary_changed)
@@ -451,7 +451,7 @@ int bench_open(const struct bench_options *options, struct bench **ret_bench, st
     bench->clients = calloc(options->clients, sizeof *bench->clients);
     CHECK(bench->clients);
     CHECK(uv_loop_init(&bench->loop) == 0);
-    CHECK(conn_group_init(&bench->hub, &bench->loop) == 0);
+    CHECK(conn_group_init(&bench->group, &bench->loop) == 0);
     uv_timer_init(&bench->loop, &bench->timer);
     bench->timer.data = bench;
     bench->has_shards = options->address.by_hash;
@@ -519,7 +519,7 @@ void bench_close(struct bench *bench)
     /* Each closing connection stops the loop, so run it again until nothing is left in it. */
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
         ;
-    conn_group_close(&bench->hub);
+    conn_group_close(&bench->group);
     while (uv_run(&bench->loop, UV_RUN_DEFAULT))
         ;
     CHECK(uv_loop_close(&bench->loop) == 0);
