@@ -200,11 +200,11 @@ int notifier_start(struct notifier *notifier, uv_loop_t *loop, struct fuse_sessi
         goto err_work;
     notifier->wakeup.data = notifier;
     if ((rc = uv_thread_create(&notifier->thread, run, notifier)) < 0)
-        goto err_notified;
+        goto err_wakeup;
     notifier->started = true;
     return 0;
 
-err_notified:
+err_wakeup:
     uv_close((uv_handle_t *)&notifier->wakeup, NULL);
 err_work:
     uv_cond_destroy(&notifier->work);

@@ -443,7 +443,7 @@ static void promote(struct replication *replication, struct conn *conn, const st
     } else if (op == KV_OP_PROMOTE && member_is_serving(&replication->member, clock_now_ms())) {
         reply_text(conn, message->id, "this node is the primary already");
     } else if (op == KV_OP_UNMONITOR && !member_is_monitored(&replication->member)) {
-        reply_text(conn, message->id, "no sentinels watch this shard");
+        reply_text(conn, message->id, "no sentinels monitor this shard");
     } else if (reason) {
         replication_reject(conn, message->id, -EBUSY, "%s: %s", name, reason);
     } else if (replication->pending.conn || replication->member.promotion.is_swapping) {

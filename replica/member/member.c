@@ -299,7 +299,7 @@ static void log_sentinel_group(struct member *member)
     if (group->registers_id)
         member_log(member, LOG_LEVEL_INFO, "the sentinels %s watch this shard, under the name %s", all, group->name);
     else
-        member_log(member, LOG_LEVEL_INFO, "no sentinels watch this shard any more");
+        member_log(member, LOG_LEVEL_INFO, "no sentinels monitor this shard any more");
 }
 
 /* Passes a new membership on to the host and the shard. */

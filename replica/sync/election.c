@@ -222,7 +222,7 @@ void election_unmonitor(const struct member_status *members, size_t count, bool 
                   forced ? "this node is the primary, without sentinels; not notified: "
                          : "in sync, but not replying: ");
     if (!list_unresponsive(ret_result, latest, members, count)) {
-        errmsg_set(&ret_result->errmsg, 0, "no sentinels watch this shard any more");
+        errmsg_set(&ret_result->errmsg, 0, "no sentinels monitor this shard any more");
     } else {
         errmsg_append(&ret_result->errmsg,
                       ". Writes that only those have are lost, and the old sentinels could still make one of them a "

@@ -88,7 +88,7 @@ static void free_link(struct replica_link *link)
     *link->pprev = link->next;
     if (link->next)
         link->next->pprev = link->pprev;
-    log_reader_close(link->feed);
+    log_reader_close(link->reader);
     full_sync_source_close(&link->copy);
     buf_close(&link->chunk);
     free(link);
@@ -100,8 +100,8 @@ static void work_locate(uv_work_t *work)
 {
     struct replica_link *link = work->data;
     struct log_end theirs = {link->replica.tail.epoch, link->replica.tail.index};
-    link->rc =
-        log_reader_open(link->senders->disk, theirs, link->ours, &link->hint, &link->feed, &link->start, &link->common);
+    link->rc = log_reader_open(link->senders->disk, theirs, link->ours, &link->hint, &link->reader, &link->start,
+                               &link->common);
 }
 
 /* Reads the next piece of the log into `chunk`. */
@@ -109,9 +109,9 @@ static int read_log(struct replica_link *link, uint64_t until)
 {
     uint64_t index;
     if (link->replica.accepts_parts)
-        return log_reader_read_parts(link->feed, until, link->piece_bytes, &link->chunk, &link->chunk_offset);
+        return log_reader_read_parts(link->reader, until, link->piece_bytes, &link->chunk, &link->chunk_offset);
     link->chunk_offset = LOG_READER_WHOLE;
-    return log_reader_read(link->feed, until, link->piece_bytes, &link->chunk, &index);
+    return log_reader_read(link->reader, until, link->piece_bytes, &link->chunk, &index);
 }
 
 static void work_read(uv_work_t *work)
@@ -144,15 +144,16 @@ static void push(struct replica_link *link, bool with_heartbeat)
 {
     uint64_t end = link->senders->header.end;
     bool is_full_sync = link->state == REPLICA_LINK_FULL_SYNC && link->copied < link->snapshot_bytes;
-    bool has_backlog = link->state == REPLICA_LINK_STREAMING && !link->is_working && log_reader_index(link->feed) < end;
-    bool is_near = has_backlog && end - log_reader_index(link->feed) <= FRESH_RECORDS;
+    bool has_backlog =
+        link->state == REPLICA_LINK_STREAMING && !link->is_working && log_reader_index(link->reader) < end;
+    bool is_near = has_backlog && end - log_reader_index(link->reader) <= FRESH_RECORDS;
     if (!link->is_working)
         link->piece_bytes = send_window_piece_bytes(&link->window);
     if (is_near && can_send(link)) {
         int rc;
         while ((rc = read_log(link, end)) == 0 && link->chunk.len) {
             send_chunk(link);
-            if (log_reader_index(link->feed) >= end || !can_send(link))
+            if (log_reader_index(link->reader) >= end || !can_send(link))
                 break;
         }
         if (rc < 0)

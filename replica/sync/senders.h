@@ -57,7 +57,7 @@ struct replica_link {
     /* The fields below are private. */
     struct send_window window;
     uint32_t id; /* id of the `follow` request, until it has a reply */
-    struct log_reader *feed;
+    struct log_reader *reader;
     struct full_sync_source copy;
     uint64_t copied;
     uv_work_t work;

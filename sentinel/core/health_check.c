@@ -143,10 +143,11 @@ static void check_quorum(struct health_report *report, const struct monitor *mon
     uint32_t quorum = monitor_quorum(monitor);
     for (uint32_t i = 0; !all_monitor && i < peers->count; i++)
         if (!peers->entries[i].last_error[0] && !vote_reply_has_name(&peers->entries[i].reply, report->name))
-            add_finding(report, LEVEL_WARNING,
-                        "the sentinel %s does not watch this shard: add a `monitor` section for it to that sentinel's "
-                        "configuration",
-                        peers->entries[i].address);
+            add_finding(
+                report, LEVEL_WARNING,
+                "the sentinel %s does not monitor this shard: add a `monitor` section for it to that sentinel's "
+                "configuration",
+                peers->entries[i].address);
     const char *subject = available.count == 1 ? "sentinel monitors" : "sentinels monitor";
     if (available.count < quorum)
         add_finding(

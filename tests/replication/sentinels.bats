@@ -213,7 +213,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
 @test "a shard whose sentinels are lost for good is released, and new ones take it" {
     start_monitored_shard
     store set key v
-    exits 4 'still watch this shard' kv -s "kv://$(address_of a)" sentinel release
+    exits 4 'still monitor this shard' kv -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do
         kill_node $name
         rm -r "${T:?}/$name"
