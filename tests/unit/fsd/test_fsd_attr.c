@@ -1,4 +1,4 @@
-/* Tests the attributes that the kernel gets for a node, and the requests that its setattr becomes. */
+/* Tests the conversion of an inode's attributes for the kernel, and of a FUSE setattr into a store request. */
 #define FUSE_USE_VERSION 312
 #include "fsd/cache/attr.h"
 #include "fsd/ops/setattr.h"
@@ -24,7 +24,7 @@ static const struct kv_attr file = {.id = 77,
                                     .mtime_ns = -1,
                                     .ctime_ns = -NS_PER_S};
 
-static void attributes_are_shown_as_they_are(void **state)
+static void attributes_are_converted_unchanged(void **state)
 {
     (void)state;
     struct stat stat = attr_to_stat(&file, &(struct attr_view){0});
@@ -40,7 +40,7 @@ static void attributes_are_shown_as_they_are(void **state)
     assert_int_equal(stat.st_atim.tv_nsec, 4);
 }
 
-static void times_before_1970_have_nanoseconds_that_count_forward(void **state)
+static void times_before_1970_have_positive_nanoseconds(void **state)
 {
     (void)state;
     struct stat stat = attr_to_stat(&file, &(struct attr_view){0});
@@ -60,14 +60,14 @@ static void options_replace_owner_group_and_permissions_but_not_the_type(void **
     assert_int_equal(stat.st_mode, S_IFREG | 0750);
 }
 
-static void kernel_may_keep_nothing_that_others_can_change(void **state)
+static void attributes_have_no_timeout_unless_they_are_cacheable(void **state)
 {
     (void)state;
     assert_true(attr_timeout(&file, false, 0) == 0);
     assert_true(attr_timeout(&file, true, 0) >= 1e9);
 }
 
-static void kernel_may_keep_a_node_that_expires_until_then(void **state)
+static void expiring_inode_is_cached_until_its_expiry(void **state)
 {
     (void)state;
     struct kv_attr attr = file;
@@ -77,7 +77,7 @@ static void kernel_may_keep_a_node_that_expires_until_then(void **state)
     assert_true(attr_timeout(&attr, true, 11 * NS_PER_S) == 0);
 }
 
-static void setgid_without_group_execute_is_not_taken_off(void **state)
+static void setgid_without_group_execute_is_not_cleared(void **state)
 {
     (void)state;
     assert_int_equal(kv_mode_without_setid(06755), 0755);
@@ -85,7 +85,7 @@ static void setgid_without_group_execute_is_not_taken_off(void **state)
     assert_int_equal(kv_mode_without_setid(01777), 01777);
 }
 
-static void setattr_asks_for_what_is_valid_only(void **state)
+static void setattr_sends_only_the_valid_fields(void **state)
 {
     (void)state;
     struct stat attr = {.st_mode = S_IFREG | 0600,
@@ -110,7 +110,7 @@ static void setattr_asks_for_what_is_valid_only(void **state)
     assert_int_equal(setattr_request(9, &attr, FUSE_SET_ATTR_CTIME, false).options, 0);
 }
 
-static void setattr_to_now_leaves_the_time_to_the_store(void **state)
+static void setattr_to_now_uses_the_clock_of_the_store(void **state)
 {
     (void)state;
     struct stat attr = {0};
@@ -120,17 +120,18 @@ static void setattr_to_now_leaves_the_time_to_the_store(void **state)
     assert_int_equal(request.options, KV_OPT_ATIME_NOW | KV_OPT_MTIME_NOW);
 }
 
-static void setuid_goes_where_the_kernel_says_so_unless_the_mode_is_set(void **state)
+static void setid_bits_are_cleared_on_request_unless_the_mode_is_set(void **state)
 {
     (void)state;
     const struct stat attr = {0};
     assert_true(setattr_request(9, &attr, FUSE_SET_ATTR_UID, true).options & KV_OPT_DROP_SETID);
-    assert_false(setattr_request(9, &attr, 0, false).options & KV_OPT_DROP_SETID); /* chown(2) to nobody, by anybody */
+    /* chown(2) with -1 for both ids, which any user may call */
+    assert_false(setattr_request(9, &attr, 0, false).options & KV_OPT_DROP_SETID);
     assert_false(setattr_request(9, &attr, FUSE_SET_ATTR_SIZE, false).options & KV_OPT_DROP_SETID);
     assert_false(setattr_request(9, &attr, FUSE_SET_ATTR_MODE | FUSE_SET_ATTR_UID, true).options & KV_OPT_DROP_SETID);
 }
 
-static void only_the_owner_changes_mode_owner_and_times_other_than_to_now(void **state)
+static void mode_owner_and_explicit_times_require_ownership(void **state)
 {
     (void)state;
     const int both = FUSE_SET_ATTR_ATIME | FUSE_SET_ATTR_MTIME;
@@ -145,16 +146,16 @@ static void only_the_owner_changes_mode_owner_and_times_other_than_to_now(void *
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(attributes_are_shown_as_they_are),
-        cmocka_unit_test(times_before_1970_have_nanoseconds_that_count_forward),
+        cmocka_unit_test(attributes_are_converted_unchanged),
+        cmocka_unit_test(times_before_1970_have_positive_nanoseconds),
         cmocka_unit_test(options_replace_owner_group_and_permissions_but_not_the_type),
-        cmocka_unit_test(kernel_may_keep_nothing_that_others_can_change),
-        cmocka_unit_test(kernel_may_keep_a_node_that_expires_until_then),
-        cmocka_unit_test(setgid_without_group_execute_is_not_taken_off),
-        cmocka_unit_test(setattr_asks_for_what_is_valid_only),
-        cmocka_unit_test(setattr_to_now_leaves_the_time_to_the_store),
-        cmocka_unit_test(setuid_goes_where_the_kernel_says_so_unless_the_mode_is_set),
-        cmocka_unit_test(only_the_owner_changes_mode_owner_and_times_other_than_to_now),
+        cmocka_unit_test(attributes_have_no_timeout_unless_they_are_cacheable),
+        cmocka_unit_test(expiring_inode_is_cached_until_its_expiry),
+        cmocka_unit_test(setgid_without_group_execute_is_not_cleared),
+        cmocka_unit_test(setattr_sends_only_the_valid_fields),
+        cmocka_unit_test(setattr_to_now_uses_the_clock_of_the_store),
+        cmocka_unit_test(setid_bits_are_cleared_on_request_unless_the_mode_is_set),
+        cmocka_unit_test(mode_owner_and_explicit_times_require_ownership),
     };
     return cmocka_run_group_tests_name("fsd_attr", tests, NULL, NULL);
 }

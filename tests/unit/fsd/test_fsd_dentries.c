@@ -16,7 +16,7 @@ enum { DIRS = 20, NAMES = 50, IDS = 300, STEPS = 60000, UNRECORDED = -1 };
 
 struct model {
     int ids[DIRS + 1][NAMES];
-    int wanted_dir, wanted_id; /* of the visit in progress; 0: any */
+    int wanted_dir, wanted_id; /* the filter of the current visit; 0 matches any */
     size_t visited;
 };
 

@@ -1,4 +1,4 @@
-/* Tests the inode table against a naive model with random operations, and what it reports about held nodes. */
+/* Tests the table of lookup counts against a naive model, and the release of held inodes. */
 #include "fsd/cache/lookup_counts.h"
 #include "tests/support/seed.h"
 
@@ -19,7 +19,7 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
     bool held[IDS] = {false};
     struct chance chance = chance_start("inodes");
     for (int step = 0; step < STEPS; step++) {
-        /* First it fills, then it empties. */
+        /* The table alternately fills and empties. */
         size_t i = chance_below(&chance, IDS);
         uint64_t id = (uint64_t)i * 7919 + 2, count = 1 + chance_below(&chance, 3);
         bool filling = step % (STEPS / 4) < STEPS / 8;
@@ -44,14 +44,14 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
             assert_int_equal(lookup_counts_get(&inodes, id), lookups[i]);
         }
     }
-    size_t known = 0;
+    size_t referenced = 0;
     for (size_t i = 0; i < IDS; i++)
-        known += lookups[i] > 0;
-    assert_int_equal(inodes.count, known);
+        referenced += lookups[i] > 0;
+    assert_int_equal(inodes.count, referenced);
     lookup_counts_close(&inodes);
 }
 
-/* The longest stretch of the table without a gap: what a search may have to walk. */
+/* Returns the longest run of occupied entries, which bounds the length of a probe. */
 static size_t longest_run(const struct lookup_counts *inodes)
 {
     size_t run = 0, longest = 0;
@@ -62,13 +62,13 @@ static size_t longest_run(const struct lookup_counts *inodes)
     return longest;
 }
 
-static void ids_of_every_shape_spread_over_the_table(void **state)
+static void ids_of_any_pattern_spread_over_the_table(void **state)
 {
     (void)state;
-    for (int shape = 0; shape < 3; shape++) {
+    for (int pattern = 0; pattern < 3; pattern++) {
         struct lookup_counts inodes = {0};
         for (uint64_t i = 1; i <= 8000; i++) {
-            uint64_t slot = shape == 0 ? i : shape == 1 ? 7 : i % 100, sequence = shape == 0 ? 1 : i;
+            uint64_t slot = pattern == 0 ? i : pattern == 1 ? 7 : i % 100, sequence = pattern == 0 ? 1 : i;
             assert_int_equal(lookup_counts_add(&inodes, id_make((unsigned)slot, sequence)), 0);
         }
         assert_true(longest_run(&inodes) < 500);
@@ -76,7 +76,7 @@ static void ids_of_every_shape_spread_over_the_table(void **state)
     }
 }
 
-static void kernels_number_of_a_node_is_another_ids_never(void **state)
+static void kernel_inode_numbers_map_back_to_their_ids(void **state)
 {
     (void)state;
     struct chance chance = chance_start("inodes");
@@ -88,21 +88,21 @@ static void kernels_number_of_a_node_is_another_ids_never(void **state)
     }
 }
 
-static void held_node_is_to_be_released_by_the_last_forget_only(void **state)
+static void held_inode_is_released_only_by_the_last_forget(void **state)
 {
     (void)state;
     struct lookup_counts inodes = {0};
     assert_int_equal(lookup_counts_add(&inodes, 42), 0);
     assert_int_equal(lookup_counts_add(&inodes, 42), 0);
     assert_true(lookup_counts_hold(&inodes, 42));
-    assert_false(lookup_counts_hold(&inodes, 42)); /* once is enough */
+    assert_false(lookup_counts_hold(&inodes, 42)); /* already held */
     assert_false(lookup_counts_forget(&inodes, 42, 1));
     assert_true(lookup_counts_forget(&inodes, 42, 1));
     assert_false(lookup_counts_forget(&inodes, 42, 1));
     lookup_counts_close(&inodes);
 }
 
-static void node_that_the_kernel_does_not_know_cannot_be_held(void **state)
+static void inode_without_lookups_cannot_be_held(void **state)
 {
     (void)state;
     struct lookup_counts inodes = {0};
@@ -126,11 +126,11 @@ static void table_shrinks_when_the_kernel_forgets(void **state)
     lookup_counts_close(&inodes);
 }
 
-static void minute_of_the_page_cache_moves_with_its_inode_and_goes_with_it(void **state)
+static void paged_minute_survives_a_resize_and_is_reset_by_forget(void **state)
 {
     (void)state;
     struct lookup_counts inodes = {0};
-    lookup_counts_set_paged(&inodes, 42, 7); /* the kernel does not know it */
+    lookup_counts_set_paged(&inodes, 42, 7); /* ignored: the inode has no lookups */
     assert_int_equal(lookup_counts_paged(&inodes, 42), 0);
     assert_int_equal(lookup_counts_add(&inodes, 42), 0);
     lookup_counts_set_paged(&inodes, 42, 7);
@@ -148,12 +148,12 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(agrees_with_a_naive_model_under_random_operations),
-        cmocka_unit_test(ids_of_every_shape_spread_over_the_table),
-        cmocka_unit_test(kernels_number_of_a_node_is_another_ids_never),
-        cmocka_unit_test(held_node_is_to_be_released_by_the_last_forget_only),
-        cmocka_unit_test(node_that_the_kernel_does_not_know_cannot_be_held),
+        cmocka_unit_test(ids_of_any_pattern_spread_over_the_table),
+        cmocka_unit_test(kernel_inode_numbers_map_back_to_their_ids),
+        cmocka_unit_test(held_inode_is_released_only_by_the_last_forget),
+        cmocka_unit_test(inode_without_lookups_cannot_be_held),
         cmocka_unit_test(table_shrinks_when_the_kernel_forgets),
-        cmocka_unit_test(minute_of_the_page_cache_moves_with_its_inode_and_goes_with_it),
+        cmocka_unit_test(paged_minute_survives_a_resize_and_is_reset_by_forget),
     };
-    return cmocka_run_group_tests_name("fsd_inodes", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("fsd_lookup_counts", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests notices to the kernel: their bytes, their order, and when the loop learns that all have been delivered. */
+/* Tests FUSE notifications: their encoding, their order, and when the event loop learns that the queue has drained. */
 #define FUSE_USE_VERSION 312
 #include "fsd/cache/lookup_counts.h"
 #include "fsd/cache/notifier.h"
@@ -15,23 +15,23 @@
 
 #include <cmocka.h>
 
-enum { NOTICES = 1000, FORGOTTEN = 77 /* an inode */ };
+enum { NOTIFICATIONS = 1000, FORGOTTEN = 77 /* an inode that the kernel has forgotten */ };
 
 static uv_loop_t loop;
 static struct notifier notifier;
 static struct fuse_session *session;
 static bool stopped;
-static uv_sem_t gate; /* the kernel lets a notice pass */
-static int told_times;
-static int misses_left; /* so often the kernel does not know what it is told of */
+static uv_sem_t permits; /* each post lets one notification complete */
+static int drain_count;
+static int misses_left; /* how many more notifications fail with ENOENT */
 
-/* What the kernel was told; written by the notifier's thread, read when it has said that it is done. */
+/* The notifications that the kernel received. Written by the notifier's thread, and read after on_drained. */
 static struct {
     int code;
     uint64_t id;
     int64_t offset;
     char name[16];
-} seen[NOTICES + 8];
+} seen[NOTIFICATIONS + 8];
 static int seen_count;
 
 static ssize_t on_read(int fd, void *data, size_t len, void *user)
@@ -45,14 +45,14 @@ static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
     (void)fd, (void)user;
     const struct fuse_out_header *header = iov[0].iov_base;
     if (header->unique == 0) {
-        uv_sem_wait(&gate);
+        uv_sem_wait(&permits);
         seen[seen_count].code = header->error;
         memcpy(&seen[seen_count].id, iov[1].iov_base, sizeof seen[0].id);
         seen[seen_count].id = id_of_ino(seen[seen_count].id);
         if (header->error == FUSE_NOTIFY_INVAL_INODE)
             seen[seen_count].offset = ((struct fuse_notify_inval_inode_out *)iov[1].iov_base)->off;
         else
-            memcpy(seen[seen_count].name, iov[2].iov_base, iov[2].iov_len); /* with its terminator */
+            memcpy(seen[seen_count].name, iov[2].iov_base, iov[2].iov_len); /* including the NUL */
         seen_count++;
         if (misses_left) {
             misses_left--;
@@ -66,21 +66,21 @@ static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
     return len;
 }
 
-static bool is_known(void *user, uint64_t id)
+static bool has_inode(void *user, uint64_t id)
 {
     (void)user;
     return id != FORGOTTEN;
 }
 
-static void on_told(void *user)
+static void on_drained(void *user)
 {
     (void)user;
-    told_times++;
+    drain_count++;
 }
 
 static void on_stopped(void *user) { (void)user; }
 
-static int begin(void **state)
+static int setup(void **state)
 {
     (void)state;
     static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
@@ -95,11 +95,11 @@ static int begin(void **state)
         struct fuse_init_in init;
     } message = {{.len = sizeof message, .opcode = FUSE_INIT, .unique = 1}, {.major = 7, .minor = 31}};
     fuse_session_process_buf(session, &(struct fuse_buf){.mem = &message, .size = sizeof message});
-    seen_count = told_times = misses_left = 0;
+    seen_count = drain_count = misses_left = 0;
     stopped = false;
-    assert_int_equal(uv_sem_init(&gate, 0), 0);
+    assert_int_equal(uv_sem_init(&permits, 0), 0);
     assert_int_equal(uv_loop_init(&loop), 0);
-    return notifier_start(&notifier, &loop, session, is_known, on_told, NULL);
+    return notifier_start(&notifier, &loop, session, has_inode, on_drained, NULL);
 }
 
 static void stop(void)
@@ -108,26 +108,26 @@ static void stop(void)
     stopped = true;
 }
 
-static int end(void **state)
+static int teardown(void **state)
 {
     (void)state;
     if (!stopped)
         stop();
     uv_run(&loop, UV_RUN_DEFAULT);
     fuse_session_destroy(session);
-    uv_sem_destroy(&gate);
+    uv_sem_destroy(&permits);
     return uv_loop_close(&loop);
 }
 
-static void notices_reach_the_kernel_in_order_with_all_they_name(void **state)
+static void notifications_reach_the_kernel_complete_and_in_order(void **state)
 {
     (void)state;
     assert_true(notifier_inode(&notifier, 5, true));
     assert_true(notifier_inode(&notifier, 6, false));
     assert_true(notifier_entry(&notifier, 7, bytes_make("name and more", 4)));
     for (int i = 0; i < 3; i++)
-        uv_sem_post(&gate);
-    while (!told_times)
+        uv_sem_post(&permits);
+    while (!drain_count)
         uv_run(&loop, UV_RUN_ONCE);
     assert_int_equal(seen_count, 3);
     assert_int_equal(seen[0].code, FUSE_NOTIFY_INVAL_INODE);
@@ -140,69 +140,69 @@ static void notices_reach_the_kernel_in_order_with_all_they_name(void **state)
     assert_string_equal(seen[2].name, "name");
 }
 
-static void loop_hears_that_all_is_told_only_when_it_is(void **state)
+static void drain_is_reported_only_after_all_notifications_are_sent(void **state)
 {
     (void)state;
-    for (uint64_t i = 0; i < NOTICES; i++)
+    for (uint64_t i = 0; i < NOTIFICATIONS; i++)
         assert_true(notifier_inode(&notifier, i + 1, true));
     uv_run(&loop, UV_RUN_NOWAIT);
-    assert_int_equal(told_times, 0);
-    for (int i = 0; i < NOTICES; i++)
-        uv_sem_post(&gate);
-    while (!told_times)
+    assert_int_equal(drain_count, 0);
+    for (int i = 0; i < NOTIFICATIONS; i++)
+        uv_sem_post(&permits);
+    while (!drain_count)
         uv_run(&loop, UV_RUN_ONCE);
-    assert_int_equal(seen_count, NOTICES);
-    for (uint64_t i = 0; i < NOTICES; i++)
+    assert_int_equal(seen_count, NOTIFICATIONS);
+    for (uint64_t i = 0; i < NOTIFICATIONS; i++)
         assert_int_equal(seen[i].id, i + 1);
 }
 
-/* The kernel holds one notice up: giving others takes no time, and stopping drops those behind it. */
-static void notice_that_the_kernel_holds_up_holds_up_nobody_else(void **state)
+/* While the kernel blocks one notification, queueing more does not block, and stopping drops the queued ones. */
+static void blocked_notification_does_not_block_the_loop(void **state)
 {
     (void)state;
     assert_true(notifier_inode(&notifier, 1, true));
     for (int i = 0; i < 100; i++)
         assert_true(notifier_entry(&notifier, 1, bytes_of("x")));
     uv_run(&loop, UV_RUN_NOWAIT);
-    assert_int_equal(told_times, 0);
+    assert_int_equal(drain_count, 0);
     stop();
     for (int i = 0; i < 101; i++)
-        uv_sem_post(&gate);
+        uv_sem_post(&permits);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_in_range(seen_count, 0, 1);
-    assert_int_equal(told_times, 0);
+    assert_int_equal(drain_count, 0);
 }
 
-/* From an answer that was given before the change. */
-static void inode_that_the_kernel_is_just_making_is_told_again_until_it_knows_it(void **state)
+/* The kernel is creating the inode from a reply that predates the write. */
+static void notification_is_retried_until_the_kernel_has_created_the_inode(void **state)
 {
     (void)state;
     misses_left = 4;
     for (int i = 0; i < 8; i++)
-        uv_sem_post(&gate);
+        uv_sem_post(&permits);
     assert_true(notifier_inode(&notifier, FORGOTTEN, true));
     assert_true(notifier_inode(&notifier, 5, true));
-    while (!told_times)
+    while (!drain_count)
         uv_run(&loop, UV_RUN_ONCE);
-    assert_int_equal(seen_count, 5); /* both, and the one of them three times more */
+    assert_int_equal(seen_count, 5); /* both inodes, then three retries for inode 5 */
     assert_int_equal(seen[0].id, FORGOTTEN);
     for (int i = 1; i < seen_count; i++)
         assert_int_equal(seen[i].id, 5);
-    assert_int_equal(told_times, 1);
+    assert_int_equal(drain_count, 1);
 }
 
-/* Tells of an inode that the kernel is making for longer than anybody waits. Returns how often names became invalid. */
-static int epochs_at_the_last_try(void)
+/* Invalidates an inode that is still missing at the last retry. Returns how often the FUSE epoch was incremented. */
+static int count_epochs_after_last_retry(void)
 {
     struct fuse_out_header header;
-    int device[2], epochs = 0, told_before = told_times;
+    int device[2], epochs = 0, drains_before = drain_count;
     assert_int_equal(pipe2(device, O_NONBLOCK), 0);
     assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
     misses_left = 1;
     notifier.retries = NOTIFIER_RETRIES_MAX;
-    uv_sem_post(&gate);
+    uv_sem_post(&permits);
     assert_true(notifier_inode(&notifier, 5, true));
-    while (told_times == told_before)
+    while (drain_count == drains_before)
         uv_run(&loop, UV_RUN_ONCE);
     while (read(device[0], &header, sizeof header) == sizeof header)
         epochs++;
@@ -211,31 +211,31 @@ static int epochs_at_the_last_try(void)
     return epochs;
 }
 
-static void names_that_are_kept_become_invalid_when_an_inode_is_never_made(void **state)
+static void epoch_is_incremented_if_the_inode_is_never_created(void **state)
 {
     (void)state;
-    assert_int_equal(epochs_at_the_last_try(), 1);
+    assert_int_equal(count_epochs_after_last_retry(), 1);
     notifier.no_epochs = true;
-    assert_int_equal(epochs_at_the_last_try(), 0);
+    assert_int_equal(count_epochs_after_last_retry(), 0);
 }
 
-/* The thread was done with the first, but when the loop gets to hear of it there is a second. */
-static void loop_does_not_hear_of_an_end_that_is_none_any_more(void **state)
+/* The thread has sent the first notification, but a second is queued before the loop handles the wakeup. */
+static void stale_drain_is_not_reported(void **state)
 {
     (void)state;
     assert_true(notifier_inode(&notifier, 1, true));
-    uv_sem_post(&gate);
-    uv_sleep(50); /* if that is too short the test proves less, but does not fail */
+    uv_sem_post(&permits);
+    uv_sleep(50); /* too short a sleep weakens the test, but cannot fail it */
     assert_true(notifier_inode(&notifier, 2, true));
     uv_run(&loop, UV_RUN_NOWAIT);
-    assert_int_equal(told_times, 0);
-    uv_sem_post(&gate);
-    while (!told_times)
+    assert_int_equal(drain_count, 0);
+    uv_sem_post(&permits);
+    while (!drain_count)
         uv_run(&loop, UV_RUN_ONCE);
     assert_int_equal(seen_count, 2);
 }
 
-static void notifier_that_was_never_started_tells_nothing(void **state)
+static void notifier_that_was_never_started_sends_nothing(void **state)
 {
     (void)state;
     struct notifier idle = {0};
@@ -247,14 +247,14 @@ static void notifier_that_was_never_started_tells_nothing(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(notices_reach_the_kernel_in_order_with_all_they_name, begin, end),
-        cmocka_unit_test_setup_teardown(loop_hears_that_all_is_told_only_when_it_is, begin, end),
-        cmocka_unit_test_setup_teardown(loop_does_not_hear_of_an_end_that_is_none_any_more, begin, end),
-        cmocka_unit_test_setup_teardown(notice_that_the_kernel_holds_up_holds_up_nobody_else, begin, end),
-        cmocka_unit_test_setup_teardown(inode_that_the_kernel_is_just_making_is_told_again_until_it_knows_it, begin,
-                                        end),
-        cmocka_unit_test_setup_teardown(names_that_are_kept_become_invalid_when_an_inode_is_never_made, begin, end),
-        cmocka_unit_test(notifier_that_was_never_started_tells_nothing),
+        cmocka_unit_test_setup_teardown(notifications_reach_the_kernel_complete_and_in_order, setup, teardown),
+        cmocka_unit_test_setup_teardown(drain_is_reported_only_after_all_notifications_are_sent, setup, teardown),
+        cmocka_unit_test_setup_teardown(stale_drain_is_not_reported, setup, teardown),
+        cmocka_unit_test_setup_teardown(blocked_notification_does_not_block_the_loop, setup, teardown),
+        cmocka_unit_test_setup_teardown(notification_is_retried_until_the_kernel_has_created_the_inode, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(epoch_is_incremented_if_the_inode_is_never_created, setup, teardown),
+        cmocka_unit_test(notifier_that_was_never_started_sends_nothing),
     };
     return cmocka_run_group_tests_name("fsd_notifier", tests, NULL, NULL);
 }

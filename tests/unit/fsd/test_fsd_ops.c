@@ -1,11 +1,11 @@
-/* The operations, from the kernel's message to the kernel's answer (fsd_fixture.h). */
+/* Tests the FUSE operations from the kernel's request to the daemon's reply, against a fake store (fsd_fixture.h). */
 #include "tests/support/fsd_fixture.h"
 
 #include <linux/falloc.h>
 
 /* --- names --- */
 
-static void lookup_asks_by_directory_and_name_and_answers_with_the_nodes_id(void **state)
+static void lookup_sends_directory_and_name_and_replies_with_the_inode_id(void **state)
 {
     (void)state;
     look_up(42, "name");
@@ -19,7 +19,7 @@ static void lookup_asks_by_directory_and_name_and_answers_with_the_nodes_id(void
     assert_true(entry->attr_valid > 1000000 && entry->entry_valid > 1000000);
 }
 
-static void kernel_keeps_that_a_name_is_not_there_where_nobody_else_can_make_it(void **state)
+static void missing_name_is_cached_as_a_negative_dentry_unless_disabled(void **state)
 {
     (void)state;
     store.replies[0] = failure(-ENOENT);
@@ -34,7 +34,7 @@ static void kernel_keeps_that_a_name_is_not_there_where_nobody_else_can_make_it(
     assert_int_equal(answered_error(), ENOENT);
 }
 
-static void too_long_name_is_refused_without_asking(void **state)
+static void overlong_name_is_rejected_locally(void **state)
 {
     (void)state;
     char name[257];
@@ -47,7 +47,7 @@ static void too_long_name_is_refused_without_asking(void **state)
     assert_int_equal(store.count, 0);
 }
 
-static void new_node_belongs_to_who_asks(void **state)
+static void new_inode_is_owned_by_the_caller(void **state)
 {
     (void)state;
     store.replies[0] = attr_of(43, S_IFDIR | 0750);
@@ -61,7 +61,7 @@ static void new_node_belongs_to_who_asks(void **state)
     assert_int_equal(lookup_counts_get(&fs.inodes, 43), 1);
 }
 
-static void exclusive_create_says_so_and_truncating_create_empties_what_was_there(void **state)
+static void create_honors_o_excl_and_o_trunc(void **state)
 {
     (void)state;
     struct fuse_create_in create = {.flags = O_WRONLY | O_CREAT | O_EXCL, .mode = 0600};
@@ -83,8 +83,8 @@ static void exclusive_create_says_so_and_truncating_create_empties_what_was_ther
     assert_int_equal(((const struct fuse_entry_out *)answered())->attr.size, 0);
 }
 
-/* The kernel has looked before it was made, and does not ask whether who creates a file may open it. */
-static void create_does_not_open_what_another_user_has_made(void **state)
+/* The file was created after the kernel's lookup, and the kernel does not check open permissions on a create. */
+static void create_does_not_open_a_file_of_another_user(void **state)
 {
     (void)state;
     struct fuse_create_in create = {.flags = O_RDWR | O_CREAT | O_TRUNC, .mode = 0600};
@@ -92,14 +92,14 @@ static void create_does_not_open_what_another_user_has_made(void **state)
     store.replies[0].attr.uid = 0;
     store.replies[0].attr.size = 10;
     send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
-    assert_int_equal(answered_error(), ESTALE); /* so that it looks again */
+    assert_int_equal(answered_error(), ESTALE); /* makes the kernel repeat the lookup */
     assert_int_equal(store.count, 1);
-    store.replies[1] = failure(-EEXIST); /* a symbolic link, say */
+    store.replies[1] = failure(-EEXIST); /* for example, a symbolic link */
     send_message(FUSE_CREATE, 1, &create, sizeof create, "link");
     assert_int_equal(answered_error(), ESTALE);
 }
 
-static void node_that_is_not_there_by_id_is_stale(void **state)
+static void missing_inode_is_stale(void **state)
 {
     (void)state;
     store.replies[0] = failure(-ENOENT);
@@ -107,7 +107,7 @@ static void node_that_is_not_there_by_id_is_stale(void **state)
     assert_int_equal(answered_error(), ESTALE);
 }
 
-static void rename_passes_its_flags_on_and_refuses_others(void **state)
+static void rename_forwards_supported_flags_and_rejects_others(void **state)
 {
     (void)state;
     char body[sizeof(struct fuse_rename2_in) + 4];
@@ -126,9 +126,9 @@ static void rename_passes_its_flags_on_and_refuses_others(void **state)
     assert_int_equal(store.count, 1);
 }
 
-/* --- held nodes --- */
+/* --- held inodes --- */
 
-static void unlinked_node_is_released_when_the_kernel_has_forgotten_it(void **state)
+static void unlinked_inode_is_released_when_the_kernel_forgets_it(void **state)
 {
     (void)state;
     look_up(42, "name");
@@ -144,8 +144,8 @@ static void unlinked_node_is_released_when_the_kernel_has_forgotten_it(void **st
     assert_int_equal(store.released[0], 42);
 }
 
-/* As the device hands it on. */
-static void make_unnamed(uint64_t id)
+/* Sends a FUSE_TMPFILE in the form to which device.c converts it. */
+static void create_tmpfile(uint64_t id)
 {
     struct kv_reply made = attr_of(id, S_IFREG | 0600);
     made.attr.nlink = 0;
@@ -156,10 +156,10 @@ static void make_unnamed(uint64_t id)
     fs.is_tmpfile = false;
 }
 
-static void file_made_without_a_name_is_released_when_the_kernel_has_forgotten_it(void **state)
+static void tmpfile_is_released_when_the_kernel_forgets_it(void **state)
 {
     (void)state;
-    make_unnamed(42);
+    create_tmpfile(42);
     assert_int_equal(answered_error(), 0);
     assert_int_equal(store.asked[0].op, KV_OP_TMPFILE);
     assert_int_equal(store.asked[0].inode.kind, KV_REF_ID);
@@ -170,10 +170,10 @@ static void file_made_without_a_name_is_released_when_the_kernel_has_forgotten_i
     assert_int_equal(store.released[0], 42);
 }
 
-static void file_made_without_a_name_is_released_once_it_has_one(void **state)
+static void tmpfile_is_released_when_it_is_linked(void **state)
 {
     (void)state;
-    make_unnamed(42);
+    create_tmpfile(42);
     store.replies[1] = attr_of(42, S_IFREG | 0600);
     struct fuse_link_in link = {.oldnodeid = ino_of_id(42)};
     send_message(FUSE_LINK, 1, &link, sizeof link, "name");
@@ -184,7 +184,7 @@ static void file_made_without_a_name_is_released_once_it_has_one(void **state)
     assert_int_equal(store.released_count, 1);
 }
 
-static void unlinked_node_that_the_kernel_does_not_know_is_released_at_once(void **state)
+static void unlinked_inode_without_lookups_is_released_immediately(void **state)
 {
     (void)state;
     store.replies[0] = number(42);
@@ -194,7 +194,7 @@ static void unlinked_node_that_the_kernel_does_not_know_is_released_at_once(void
     assert_int_equal(store.released[0], 42);
 }
 
-static void forgetting_what_is_not_held_asks_the_store_nothing(void **state)
+static void forget_of_an_inode_that_is_not_held_sends_no_request(void **state)
 {
     (void)state;
     look_up(42, "name");
@@ -203,7 +203,7 @@ static void forgetting_what_is_not_held_asks_the_store_nothing(void **state)
     assert_int_equal(store.count, 1);
 }
 
-static void releases_go_together_and_one_batch_at_a_time(void **state)
+static void releases_are_sent_one_batch_at_a_time(void **state)
 {
     (void)state;
     for (uint64_t id = 40; id < 44; id++) {
@@ -224,19 +224,20 @@ static void releases_go_together_and_one_batch_at_a_time(void **state)
     assert_int_equal(store.released[4], 50);
 }
 
-/* --- waiting --- */
+/* --- deferred replies and interrupts --- */
 
 static void getattr(uint64_t id)
 {
     send_message(FUSE_GETATTR, id, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
 }
 
-static void interrupt(uint64_t of)
+static void interrupt(uint64_t request_id)
 {
-    send_message(FUSE_INTERRUPT, 0, &(struct fuse_interrupt_in){.unique = of}, sizeof(struct fuse_interrupt_in), NULL);
+    send_message(FUSE_INTERRUPT, 0, &(struct fuse_interrupt_in){.unique = request_id}, sizeof(struct fuse_interrupt_in),
+                 NULL);
 }
 
-static void answer_that_comes_later_goes_to_its_request(void **state)
+static void deferred_reply_matches_its_request(void **state)
 {
     (void)state;
     store.later = true;
@@ -249,7 +250,7 @@ static void answer_that_comes_later_goes_to_its_request(void **state)
     assert_int_equal(((struct fuse_out_header *)answer)->unique, asked);
 }
 
-static void interrupted_request_has_time_to_finish_while_the_server_is_there(void **state)
+static void interrupted_request_gets_a_grace_period_while_connected(void **state)
 {
     (void)state;
     store.later = true;
@@ -263,14 +264,14 @@ static void interrupted_request_has_time_to_finish_while_the_server_is_there(voi
     assert_null(fs.first);
 }
 
-static void interrupted_request_ends_when_its_time_is_over(void **state)
+static void interrupted_request_fails_after_the_grace_period(void **state)
 {
     (void)state;
     store.later = true;
     getattr(42);
     interrupt(unique);
     uint64_t start = uv_now(&loop);
-    uv_run(&loop, UV_RUN_ONCE); /* the timer */
+    uv_run(&loop, UV_RUN_ONCE); /* runs the grace timer */
     assert_true(uv_now(&loop) - start >= FS_GRACE_MS - 100);
     assert_int_equal(store.cancelled, -EINTR);
     struct kv_reply reply = failure(-EINTR);
@@ -278,7 +279,7 @@ static void interrupted_request_ends_when_its_time_is_over(void **state)
     assert_int_equal(answered_error(), EINTR);
 }
 
-static void interrupted_request_ends_at_once_while_the_server_is_away(void **state)
+static void interrupted_request_fails_immediately_while_disconnected(void **state)
 {
     (void)state;
     store.later = store.away = true;
@@ -290,7 +291,7 @@ static void interrupted_request_ends_at_once_while_the_server_is_away(void **sta
     assert_int_equal(answered_error(), EINTR);
 }
 
-static void root_has_attributes_even_if_no_server_was_ever_there(void **state)
+static void root_has_attributes_before_the_first_connection(void **state)
 {
     (void)state;
     store.later = store.away = true;
@@ -303,7 +304,7 @@ static void root_has_attributes_even_if_no_server_was_ever_there(void **state)
     assert_int_equal(store.count, 0);
 }
 
-static void root_is_shown_as_last_known_when_the_server_fails(void **state)
+static void root_has_its_last_attributes_when_the_server_fails(void **state)
 {
     (void)state;
     store.replies[0] = attr_of(FUSE_ROOT_ID, S_IFDIR | 01777);
@@ -318,7 +319,7 @@ static void root_is_shown_as_last_known_when_the_server_fails(void **state)
 
 /* --- data, listings, xattrs --- */
 
-static void read_joins_the_stores_pieces(void **state)
+static void read_joins_the_chunks_of_the_reply(void **state)
 {
     (void)state;
     struct bytes pieces[] = {bytes_of("one "), bytes_of("two "), bytes_of("three")};
@@ -331,7 +332,7 @@ static void read_joins_the_stores_pieces(void **state)
     assert_memory_equal(answered(), "one two three", 13);
 }
 
-static void write_goes_to_its_offset_and_append_to_the_end(void **state)
+static void write_uses_its_offset_and_append_does_not(void **state)
 {
     (void)state;
     struct fuse_write_in out = {.offset = 7, .size = 3, .flags = O_WRONLY};
@@ -351,7 +352,7 @@ static void write_goes_to_its_offset_and_append_to_the_end(void **state)
     assert_int_equal(store.asked[2].op, KV_OP_WRITE);
 }
 
-static void write_at_the_far_end_takes_as_much_as_there_is_room_for(void **state)
+static void write_at_the_size_limit_is_shortened(void **state)
 {
     (void)state;
     struct fuse_write_in out = {.offset = VALUE_BYTES_MAX - 1, .size = 3, .flags = O_WRONLY};
@@ -360,10 +361,10 @@ static void write_at_the_far_end_takes_as_much_as_there_is_room_for(void **state
     assert_int_equal(store.asked[0].value.len, 1);
     out.offset = VALUE_BYTES_MAX;
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(store.asked[1].value.len, 3); /* the store refuses it */
+    assert_int_equal(store.asked[1].value.len, 3); /* unshortened, for the store to reject */
 }
 
-static void fallocate_has_the_modes_that_keep_every_byte_in_its_place(void **state)
+static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
 {
     (void)state;
     static const struct {
@@ -381,7 +382,7 @@ static void fallocate_has_the_modes_that_keep_every_byte_in_its_place(void **sta
         assert_int_equal(answered_error(), 0);
         assert_int_equal(store.asked[i].op, KV_OP_FALLOCATE);
         assert_int_equal(store.asked[i].options,
-                         cases[i].options | KV_OPT_DROP_SETID | KV_OPT_GROUPS); /* root did not ask */
+                         cases[i].options | KV_OPT_DROP_SETID | KV_OPT_GROUPS); /* the caller is not root */
         assert_int_equal(store.asked[i].offset, 7);
         assert_int_equal(store.asked[i].length, 9);
     }
@@ -396,7 +397,7 @@ static void fallocate_has_the_modes_that_keep_every_byte_in_its_place(void **sta
     assert_int_equal(store.count, asked);
 }
 
-static void seeks_for_data_and_holes_go_to_the_store(void **state)
+static void seek_data_and_seek_hole_are_forwarded(void **state)
 {
     (void)state;
     struct fuse_lseek_in in = {.offset = 5, .whence = SEEK_HOLE};
@@ -417,7 +418,7 @@ static void seeks_for_data_and_holes_go_to_the_store(void **state)
     assert_int_equal(store.count, 2);
 }
 
-static void copy_of_a_range_is_left_to_the_store(void **state)
+static void copy_file_range_runs_in_the_store(void **state)
 {
     (void)state;
     struct fuse_copy_file_range_in in = {.off_in = 1, .nodeid_out = ino_of_id(43), .off_out = 2, .len = 100};
@@ -435,9 +436,9 @@ static void copy_of_a_range_is_left_to_the_store(void **state)
     assert_int_equal(answered_error(), EINVAL);
 }
 
-/* Lists a directory of `count` entries whose cookies are given into a buffer of `size`. Returns the offset of the last
- * one that was shown, and how many were. */
-static uint64_t list(const uint64_t *cookies, size_t count, uint32_t size, uint64_t after, size_t *ret_shown)
+/* Sends a readdir with a buffer of `size` bytes, for a directory of `count` entries with the given cookies. Returns the
+ * offset of the last entry in the reply, and stores the number of entries in `ret_returned`. */
+static uint64_t list(const uint64_t *cookies, size_t count, uint32_t size, uint64_t after, size_t *ret_returned)
 {
     static struct kv_entry entries[300];
     static char names[300][64];
@@ -450,49 +451,49 @@ static uint64_t list(const uint64_t *cookies, size_t count, uint32_t size, uint6
     send_message(FUSE_READDIR, 1, &read_in, sizeof read_in, NULL);
     assert_int_equal(answered_error(), 0);
     uint64_t last = 0;
-    *ret_shown = 0;
+    *ret_returned = 0;
     for (size_t at = sizeof(struct fuse_out_header); at < answer_len;) {
         const struct fuse_dirent *entry = (const struct fuse_dirent *)(answer + at);
         last = entry->off;
         at += FUSE_DIRENT_SIZE(entry);
-        ++*ret_shown;
+        ++*ret_returned;
     }
     return last;
 }
 
-static void listing_begins_with_the_dots_and_goes_on_behind_the_last_that_fitted(void **state)
+static void readdir_starts_with_dot_entries_and_resumes_after_the_last_entry(void **state)
 {
     (void)state;
     uint64_t cookies[200];
-    size_t shown;
+    size_t returned;
     for (size_t i = 0; i < 200; i++)
         cookies[i] = 10 + i;
-    uint64_t last = list(cookies, 200, 4096, 0, &shown);
-    assert_in_range(shown, 40, 199);
-    assert_int_equal(last, 10 + shown - 2 - 1); /* two of them are the dots */
+    uint64_t last = list(cookies, 200, 4096, 0, &returned);
+    assert_in_range(returned, 40, 199);
+    assert_int_equal(last, 10 + returned - 2 - 1); /* "." and ".." are two of the entries */
     assert_true(store.asked[0].limit >= 4096 / 32);
     assert_true(store.asked[0].options & KV_OPT_SHORT);
-    list(cookies, 3, 4096, 2, &shown);
-    assert_int_equal(shown, 3);
-    assert_int_equal(list(cookies, 0, 4096, 300, &shown), 0);
-    assert_int_equal(shown, 0);
+    list(cookies, 3, 4096, 2, &returned);
+    assert_int_equal(returned, 3);
+    assert_int_equal(list(cookies, 0, 4096, 300, &returned), 0);
+    assert_int_equal(returned, 0);
 }
 
-static void entries_of_equal_cookie_are_not_parted(void **state)
+static void entries_with_equal_cookies_are_not_split(void **state)
 {
     (void)state;
     uint64_t cookies[200];
-    size_t all, shown;
+    size_t all, returned;
     for (size_t i = 0; i < 200; i++)
         cookies[i] = 10 + i;
     list(cookies, 200, 4096, 2, &all);
     cookies[all] = cookies[all - 1] = cookies[all - 2]; /* the last two that fit and the first that does not */
-    uint64_t last = list(cookies, 200, 4096, 2, &shown);
-    assert_int_equal(shown, all - 2);
+    uint64_t last = list(cookies, 200, 4096, 2, &returned);
+    assert_int_equal(returned, all - 2);
     assert_int_equal(last, cookies[all - 3]);
 }
 
-/* Lists 60 entries with attributes into a page of 4096 bytes. Returns how many were shown. */
+/* Sends a readdirplus of 4096 bytes for a directory of 60 entries. Returns the number of entries in the reply. */
 static size_t list_plus(struct kv_entry *entries)
 {
     store.replies[store.count] = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = 60};
@@ -502,24 +503,24 @@ static size_t list_plus(struct kv_entry *entries)
            FUSE_DIRENT_ALIGN(FUSE_NAME_OFFSET_DIRENTPLUS + strlen("name"));
 }
 
-static void listing_with_attributes_counts_only_what_was_shown(void **state)
+static void readdirplus_counts_lookups_only_for_returned_entries(void **state)
 {
     (void)state;
     struct kv_entry entries[60];
     for (uint64_t i = 0; i < 60; i++)
         entries[i] = (struct kv_entry){bytes_of("name"), true, 10 + i, {.id = 100 + i, .mode = S_IFREG}};
-    size_t shown = list_plus(entries);
-    assert_in_range(shown, 10, 59);
-    assert_int_equal(fs.inodes.count, shown);
+    size_t returned = list_plus(entries);
+    assert_in_range(returned, 10, 59);
+    assert_int_equal(fs.inodes.count, returned);
     assert_int_equal(lookup_counts_get(&fs.inodes, 100), 1);
-    entries[shown].cookie = entries[shown - 1].cookie; /* so that neither is shown */
-    assert_int_equal(list_plus(entries), shown - 1);
-    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown - 2), 2);
-    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown - 1), 1);
-    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + shown), 0);
+    entries[returned].cookie = entries[returned - 1].cookie; /* so that neither is returned */
+    assert_int_equal(list_plus(entries), returned - 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + returned - 2), 2);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + returned - 1), 1);
+    assert_int_equal(lookup_counts_get(&fs.inodes, 100 + returned), 0);
 }
 
-static void xattr_that_does_not_fit_is_erange(void **state)
+static void xattr_larger_than_the_buffer_fails_with_erange(void **state)
 {
     (void)state;
     struct bytes value = bytes_of("12345");
@@ -539,8 +540,8 @@ static void xattr_that_does_not_fit_is_erange(void **state)
     assert_int_equal(store.count, 3);
 }
 
-/* By somebody who has no part in anything: no process has this number. */
-static void store_hears_who_changes_owner_or_group(void **state)
+/* The caller has no capabilities or supplementary groups, because no process has its pid. */
+static void chown_sends_the_credentials_of_the_caller(void **state)
 {
     (void)state;
     struct fuse_setattr_in set = {.valid = FATTR_GID | FATTR_KILL_SUIDGID, .gid = 5};
@@ -553,7 +554,7 @@ static void store_hears_who_changes_owner_or_group(void **state)
     assert_int_equal(store.asked[0].groups.len, 4);
 }
 
-static void own_files_are_not_changed_and_no_store_is_asked(void **state)
+static void setattr_on_control_files_is_rejected_locally(void **state)
 {
     (void)state;
     const uint32_t changes[] = {0, FATTR_MODE, FATTR_GID, FATTR_SIZE};
@@ -565,13 +566,13 @@ static void own_files_are_not_changed_and_no_store_is_asked(void **state)
     assert_int_equal(store.count, 0);
 }
 
-/* Which a truncate does not say, since it is slow to find out. */
-static void setgid_that_a_truncate_has_left_goes_unless_the_group_is_theirs(void **state)
+/* A truncate does not send the caller's groups, because reading them is slow. */
+static void truncate_clears_setgid_unless_the_caller_is_in_the_group(void **state)
 {
     (void)state;
     struct fuse_setattr_in set = {.valid = FATTR_SIZE | FATTR_KILL_SUIDGID};
     store.replies[0] = attr_of(42, S_IFREG | S_ISGID | 0644);
-    store.replies[0].attr.gid = 1001; /* who asks */
+    store.replies[0].attr.gid = 1001; /* the caller's group */
     store.replies[1] = store.replies[2] = attr_of(42, S_IFREG | S_ISGID | 0644);
     fs.drops_setid = true;
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);
@@ -582,8 +583,8 @@ static void setgid_that_a_truncate_has_left_goes_unless_the_group_is_theirs(void
     assert_int_equal(store.asked[2].groups.len, 0);
 }
 
-/* It is chown(2) to nobody as well, which the kernel lets anybody do. */
-static void setattr_of_nothing_leaves_setid_bits_of_anothers_file_to_the_write(void **state)
+/* The kernel sends the same request for a chown(2) that changes neither id, which any user may call. */
+static void empty_setattr_by_a_non_owner_defers_clearing_setid_to_the_write(void **state)
 {
     (void)state;
     store.replies[0] = failure(-EPERM);
@@ -602,40 +603,40 @@ static void setattr_of_nothing_leaves_setid_bits_of_anothers_file_to_the_write(v
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(lookup_asks_by_directory_and_name_and_answers_with_the_nodes_id),
-        TEST(kernel_keeps_that_a_name_is_not_there_where_nobody_else_can_make_it),
-        TEST(too_long_name_is_refused_without_asking),
-        TEST(new_node_belongs_to_who_asks),
-        TEST(exclusive_create_says_so_and_truncating_create_empties_what_was_there),
-        TEST(create_does_not_open_what_another_user_has_made),
-        TEST(node_that_is_not_there_by_id_is_stale),
-        TEST(rename_passes_its_flags_on_and_refuses_others),
-        TEST(unlinked_node_is_released_when_the_kernel_has_forgotten_it),
-        TEST(file_made_without_a_name_is_released_when_the_kernel_has_forgotten_it),
-        TEST(file_made_without_a_name_is_released_once_it_has_one),
-        TEST(unlinked_node_that_the_kernel_does_not_know_is_released_at_once),
-        TEST(forgetting_what_is_not_held_asks_the_store_nothing),
-        TEST(releases_go_together_and_one_batch_at_a_time),
-        TEST(answer_that_comes_later_goes_to_its_request),
-        TEST(interrupted_request_has_time_to_finish_while_the_server_is_there),
-        TEST(interrupted_request_ends_when_its_time_is_over),
-        TEST(interrupted_request_ends_at_once_while_the_server_is_away),
-        TEST(root_has_attributes_even_if_no_server_was_ever_there),
-        TEST(root_is_shown_as_last_known_when_the_server_fails),
-        TEST(read_joins_the_stores_pieces),
-        TEST(write_goes_to_its_offset_and_append_to_the_end),
-        TEST(write_at_the_far_end_takes_as_much_as_there_is_room_for),
-        TEST(fallocate_has_the_modes_that_keep_every_byte_in_its_place),
-        TEST(seeks_for_data_and_holes_go_to_the_store),
-        TEST(copy_of_a_range_is_left_to_the_store),
-        TEST(listing_begins_with_the_dots_and_goes_on_behind_the_last_that_fitted),
-        TEST(entries_of_equal_cookie_are_not_parted),
-        TEST(listing_with_attributes_counts_only_what_was_shown),
-        TEST(xattr_that_does_not_fit_is_erange),
-        TEST(store_hears_who_changes_owner_or_group),
-        TEST(own_files_are_not_changed_and_no_store_is_asked),
-        TEST(setgid_that_a_truncate_has_left_goes_unless_the_group_is_theirs),
-        TEST(setattr_of_nothing_leaves_setid_bits_of_anothers_file_to_the_write),
+        TEST(lookup_sends_directory_and_name_and_replies_with_the_inode_id),
+        TEST(missing_name_is_cached_as_a_negative_dentry_unless_disabled),
+        TEST(overlong_name_is_rejected_locally),
+        TEST(new_inode_is_owned_by_the_caller),
+        TEST(create_honors_o_excl_and_o_trunc),
+        TEST(create_does_not_open_a_file_of_another_user),
+        TEST(missing_inode_is_stale),
+        TEST(rename_forwards_supported_flags_and_rejects_others),
+        TEST(unlinked_inode_is_released_when_the_kernel_forgets_it),
+        TEST(tmpfile_is_released_when_the_kernel_forgets_it),
+        TEST(tmpfile_is_released_when_it_is_linked),
+        TEST(unlinked_inode_without_lookups_is_released_immediately),
+        TEST(forget_of_an_inode_that_is_not_held_sends_no_request),
+        TEST(releases_are_sent_one_batch_at_a_time),
+        TEST(deferred_reply_matches_its_request),
+        TEST(interrupted_request_gets_a_grace_period_while_connected),
+        TEST(interrupted_request_fails_after_the_grace_period),
+        TEST(interrupted_request_fails_immediately_while_disconnected),
+        TEST(root_has_attributes_before_the_first_connection),
+        TEST(root_has_its_last_attributes_when_the_server_fails),
+        TEST(read_joins_the_chunks_of_the_reply),
+        TEST(write_uses_its_offset_and_append_does_not),
+        TEST(write_at_the_size_limit_is_shortened),
+        TEST(fallocate_supports_only_modes_that_do_not_shift_data),
+        TEST(seek_data_and_seek_hole_are_forwarded),
+        TEST(copy_file_range_runs_in_the_store),
+        TEST(readdir_starts_with_dot_entries_and_resumes_after_the_last_entry),
+        TEST(entries_with_equal_cookies_are_not_split),
+        TEST(readdirplus_counts_lookups_only_for_returned_entries),
+        TEST(xattr_larger_than_the_buffer_fails_with_erange),
+        TEST(chown_sends_the_credentials_of_the_caller),
+        TEST(setattr_on_control_files_is_rejected_locally),
+        TEST(truncate_clears_setgid_unless_the_caller_is_in_the_group),
+        TEST(empty_setattr_by_a_non_owner_defers_clearing_setid_to_the_write),
     };
     return cmocka_run_group_tests_name("fsd_ops", tests, NULL, NULL);
 }

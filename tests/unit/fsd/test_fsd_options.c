@@ -20,7 +20,7 @@ static struct options options;
 static struct errmsg errmsg;
 static bool is_root;
 
-/* Parses a command line whose words are separated by single spaces. */
+/* Parses a command line whose arguments are separated by single spaces. */
 static int parse(const char *line)
 {
     static char words[1024];
@@ -43,9 +43,9 @@ static int close_options(void **state)
     return 0;
 }
 
-static const char *to_fuse(void) { return options.mount_options.data ? options.mount_options.data : ""; }
+static const char *fuse_options(void) { return options.mount_options.data ? options.mount_options.data : ""; }
 
-static void two_names_are_store_and_mount_point(void **state)
+static void two_operands_are_store_and_mount_point(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://host:1234 /mnt"), 0);
@@ -56,7 +56,7 @@ static void two_names_are_store_and_mount_point(void **state)
     assert_false(options.foreground);
 }
 
-static void one_name_is_the_mount_point_of_the_users_own_store(void **state)
+static void single_operand_mounts_the_default_store(void **state)
 {
     (void)state;
     setenv("XDG_DATA_HOME", "/data", 1);
@@ -78,7 +78,7 @@ static void one_name_is_the_mount_point_of_the_users_own_store(void **state)
     assert_non_null(strstr(errmsg.text, "no store given"));
 }
 
-static void relative_names_become_absolute(void **state)
+static void relative_paths_become_absolute(void **state)
 {
     (void)state;
     assert_int_equal(chdir("/usr"), 0);
@@ -90,7 +90,7 @@ static void relative_names_become_absolute(void **state)
     assert_string_equal(options.store.path, "/usr/s.sock");
 }
 
-static void password_is_not_in_the_text_that_mount_shows(void **state)
+static void password_is_omitted_from_the_mount_source(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://:geheim@host /mnt"), 0);
@@ -98,11 +98,11 @@ static void password_is_not_in_the_text_that_mount_shows(void **state)
     assert_null(strstr(options.store.text, "geheim"));
 }
 
-static void options_come_in_any_place_and_any_form(void **state)
+static void options_are_accepted_in_any_position_and_form(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs -o ro,uid=5 /s -f /mnt -oallow_other,gid=6 -o umask=027"), 0);
-    assert_string_equal(to_fuse(), ",ro,allow_other");
+    assert_string_equal(fuse_options(), ",ro,allow_other");
     assert_true(options.view.has_uid && options.view.has_gid && options.view.has_umask);
     assert_int_equal(options.view.uid, 5);
     assert_int_equal(options.view.gid, 6);
@@ -112,7 +112,7 @@ static void options_come_in_any_place_and_any_form(void **state)
     assert_non_null(strstr(options.mountpoint, "/-m"));
 }
 
-/* mount(8) says rw where the user says neither. */
+/* mount(8) passes rw by default. */
 static void mount_of_a_replica_is_read_only(void **state)
 {
     (void)state;
@@ -126,7 +126,7 @@ static void mount_of_a_replica_is_read_only(void **state)
     assert_non_null(strstr(errmsg.text, "an embedded store has no replicas"));
 }
 
-static void soft_fails_after_timeo_and_hard_never(void **state)
+static void soft_enables_the_timeout_and_hard_disables_it(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs /s /mnt -o soft"), 0);
@@ -139,7 +139,7 @@ static void soft_fails_after_timeo_and_hard_never(void **state)
     assert_int_equal(options.timeout_ms, 0);
 }
 
-static void submounts_of_a_server_are_refused_with_soft(void **state)
+static void submounts_with_soft_is_rejected_for_a_server(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://h /mnt -o submounts,soft"), -EINVAL);
@@ -148,7 +148,7 @@ static void submounts_of_a_server_are_refused_with_soft(void **state)
     assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
 }
 
-static void unknown_option_is_refused_by_name(void **state)
+static void unknown_option_is_rejected_by_name(void **state)
 {
     (void)state;
     static const char *const lines[] = {"kvfs /s /mnt -o ro,frobnicate", "kvfs /s /mnt --frobnicate",
@@ -161,7 +161,7 @@ static void unknown_option_is_refused_by_name(void **state)
     assert_int_equal(parse("kvfs /s /mnt -o uid"), -EINVAL);
 }
 
-static void bad_numbers_are_refused_with_the_option(void **state)
+static void invalid_numbers_are_rejected(void **state)
 {
     (void)state;
     static const char *const bad[] = {"uid=x",      "uid=",    "uid=-1",   "gid=4294967295",    "umask=8",
@@ -174,7 +174,7 @@ static void bad_numbers_are_refused_with_the_option(void **state)
     }
 }
 
-static void wrong_count_of_names_is_refused(void **state)
+static void wrong_number_of_operands_is_rejected(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs"), -EINVAL);
@@ -183,7 +183,7 @@ static void wrong_count_of_names_is_refused(void **state)
     assert_int_equal(parse("kvfs /s /mnt -o"), -EINVAL);
 }
 
-static void a_forgotten_empty_or_swapped_name_is_told_as_such(void **state)
+static void missing_empty_or_swapped_operand_is_diagnosed(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs kv://:geheim@host"), -EINVAL);
@@ -199,7 +199,7 @@ static void a_forgotten_empty_or_swapped_name_is_told_as_such(void **state)
     assert_non_null(strstr(errmsg.text, "store's name is empty"));
 }
 
-static void switches_and_mount_options_do_not_mix(void **state)
+static void flags_are_not_accepted_as_mount_options(void **state)
 {
     (void)state;
     static const char *const lines[] = {"kvfs /s /mnt -o -f",       "kvfs /s /mnt -o --help", "kvfs /s /mnt -o ro,-V",
@@ -210,31 +210,31 @@ static void switches_and_mount_options_do_not_mix(void **state)
     }
 }
 
-static void what_mount_passes_is_understood(void **state)
+static void arguments_from_mount_are_accepted(void **state)
 {
     (void)state;
     assert_int_equal(parse("/sbin/mount.kvfs kv://h /mnt -v -N /proc/1/ns/mnt -t kvfs -o "
                            "rw,nosuid,dev,noauto,user=joe,nofail,_netdev,x-systemd.automount,defaults,comment=a"),
                      0);
-    assert_string_equal(to_fuse(), ",rw,nosuid,dev");
+    assert_string_equal(fuse_options(), ",rw,nosuid,dev");
     assert_string_equal(options.mountpoint, "/mnt");
     assert_false(options.fake);
 }
 
-static void root_lets_others_in_unless_told_not_to(void **state)
+static void allow_other_is_the_default_for_root(void **state)
 {
     (void)state;
     is_root = true;
     assert_int_equal(parse("kvfs /s /mnt"), 0);
-    assert_string_equal(to_fuse(), ",allow_other");
+    assert_string_equal(fuse_options(), ",allow_other");
     assert_int_equal(parse("kvfs /s /mnt -o allow_other,noallow_other"), 0);
-    assert_string_equal(to_fuse(), "");
+    assert_string_equal(fuse_options(), "");
     is_root = false;
     assert_int_equal(parse("kvfs /s /mnt"), 0);
-    assert_string_equal(to_fuse(), "");
+    assert_string_equal(fuse_options(), "");
 }
 
-static void a_remount_knows_the_flags_of_mount(void **state)
+static void remount_accepts_the_options_that_mount_passes(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs /s /mnt -o ro,noatime,remount,user_id=0,group_id=0,default_permissions,allow_other,"
@@ -244,7 +244,7 @@ static void a_remount_knows_the_flags_of_mount(void **state)
     assert_int_equal(options.mount_flags, MS_RDONLY);
     assert_int_equal(parse("mount.kvfs /s /mnt -o rw,remount,noexec,sync,uid=5"), 0);
     assert_int_equal(options.mount_flags, MS_NOSUID | MS_NODEV | MS_NOEXEC | MS_SYNCHRONOUS);
-    setenv("KV_STORE", "", 1); /* which a remount has no use for */
+    setenv("KV_STORE", "", 1); /* a remount ignores the variable */
     assert_int_equal(parse("kvfs /mnt -o remount,ro"), 0);
     unsetenv("KV_STORE");
 }
@@ -258,7 +258,7 @@ static void the_last_option_wins(void **state)
     assert_int_equal(options.mount_flags, MS_RDONLY | MS_SYNCHRONOUS);
 }
 
-static void f_means_fake_to_mount_and_foreground_to_people(void **state)
+static void f_means_fake_for_the_mount_helper_and_foreground_otherwise(void **state)
 {
     (void)state;
     assert_int_equal(parse("/sbin/mount.kvfs kv://h /mnt -f"), 0);
@@ -269,14 +269,14 @@ static void f_means_fake_to_mount_and_foreground_to_people(void **state)
     assert_true(options.foreground && options.debug);
 }
 
-static void sloppy_mount_passes_over_what_nobody_knows(void **state)
+static void sloppy_mount_ignores_unknown_options(void **state)
 {
     (void)state;
     assert_int_equal(parse("mount.kvfs kv://h /mnt -s -o frobnicate,ro"), 0);
-    assert_string_equal(to_fuse(), ",ro");
+    assert_string_equal(fuse_options(), ",ro");
 }
 
-static void help_needs_nothing_else(void **state)
+static void help_and_version_need_no_operands(void **state)
 {
     (void)state;
     assert_int_equal(parse("kvfs -h"), 0);
@@ -301,7 +301,7 @@ static void store_is_found_among_the_mounts(void **state)
     assert_string_equal(path, "/mnt/with space");
     assert_false(mountinfo_find_store("kv://", mountinfo, path, sizeof path));
     assert_false(mountinfo_find_store("h:", mountinfo, path, sizeof path));
-    assert_true(mountinfo_find_store("kv://h/jobs", mountinfo, path, sizeof path)); /* a part of it */
+    assert_true(mountinfo_find_store("kv://h/jobs", mountinfo, path, sizeof path)); /* a subdirectory of the store */
     assert_false(mountinfo_find_store("kv://host", mountinfo, path, sizeof path));
     assert_false(mountinfo_find_store("/data/below", mountinfo, path, sizeof path));
     assert_true(mountinfo_find_store("kv://h:7400", mountinfo, path, sizeof path));
@@ -325,8 +325,8 @@ static void bind_mount_sources_and_mount_points_are_found(void **state)
     buf_close(&paths);
 }
 
-/* Two lists of a shard's nodes need not be the same. */
-static void a_shard_is_found_by_any_node_that_both_name(void **state)
+/* Two addresses of the same shard may list different nodes. */
+static void shard_is_found_by_any_node_in_common(void **state)
 {
     (void)state;
     static const char shard[] = "40 22 0:41 / /mnt/shard rw - fuse.kvfs kv://a,b:7401,c/jobs rw\n";
@@ -343,15 +343,15 @@ static void a_shard_is_found_by_any_node_that_both_name(void **state)
 static void root_of_a_store_is_found_below_a_mount(void **state)
 {
     (void)state;
-    static const char part[] = "40 22 0:41 / /mnt/part rw - fuse.kvfs kv://h/a%20b rw\n";
+    static const char subdir[] = "40 22 0:41 / /mnt/part rw - fuse.kvfs kv://h/a%20b rw\n";
     char path[64] = "";
     assert_true(mountinfo_find_root("kv://h", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/with space");
     assert_true(mountinfo_find_root("kv://h/a%20b/c", mountinfo, path, sizeof path));
     assert_string_equal(path, "/mnt/with space/a b/c");
-    assert_true(mountinfo_find_root("kv://h/a%20b/c", part, path, sizeof path));
+    assert_true(mountinfo_find_root("kv://h/a%20b/c", subdir, path, sizeof path));
     assert_string_equal(path, "/mnt/part/c");
-    assert_false(mountinfo_find_root("kv://h", part, path, sizeof path));
+    assert_false(mountinfo_find_root("kv://h", subdir, path, sizeof path));
     assert_false(mountinfo_find_root("kv://other", mountinfo, path, sizeof path));
 }
 
@@ -368,7 +368,7 @@ static void kvfs_is_found_among_the_mounts(void **state)
     assert_false(mountinfo_find_device("/mnt", "", device, sizeof device));
 }
 
-static void a_mount_is_found_where_it_is_now(void **state)
+static void mount_is_found_at_its_current_path(void **state)
 {
     (void)state;
     static const char covered[] =
@@ -391,7 +391,7 @@ static int check(const char *path, bool nonempty)
     return mountpoint_check(path, nonempty, real, sizeof real, &errmsg);
 }
 
-static void unfit_mount_points_are_refused_with_the_reason(void **state)
+static void unsuitable_mount_points_are_rejected_with_a_reason(void **state)
 {
     (void)state;
     char dir[] = "/tmp/test_fsd_XXXXXX", path[64];
@@ -414,33 +414,33 @@ static void unfit_mount_points_are_refused_with_the_reason(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(two_names_are_store_and_mount_point),
-        cmocka_unit_test(one_name_is_the_mount_point_of_the_users_own_store),
-        cmocka_unit_test(relative_names_become_absolute),
-        cmocka_unit_test(password_is_not_in_the_text_that_mount_shows),
-        cmocka_unit_test(options_come_in_any_place_and_any_form),
+        cmocka_unit_test(two_operands_are_store_and_mount_point),
+        cmocka_unit_test(single_operand_mounts_the_default_store),
+        cmocka_unit_test(relative_paths_become_absolute),
+        cmocka_unit_test(password_is_omitted_from_the_mount_source),
+        cmocka_unit_test(options_are_accepted_in_any_position_and_form),
         cmocka_unit_test(mount_of_a_replica_is_read_only),
-        cmocka_unit_test(soft_fails_after_timeo_and_hard_never),
-        cmocka_unit_test(submounts_of_a_server_are_refused_with_soft),
-        cmocka_unit_test(unknown_option_is_refused_by_name),
-        cmocka_unit_test(bad_numbers_are_refused_with_the_option),
-        cmocka_unit_test(wrong_count_of_names_is_refused),
-        cmocka_unit_test(a_forgotten_empty_or_swapped_name_is_told_as_such),
-        cmocka_unit_test(switches_and_mount_options_do_not_mix),
-        cmocka_unit_test(what_mount_passes_is_understood),
-        cmocka_unit_test(root_lets_others_in_unless_told_not_to),
-        cmocka_unit_test(a_remount_knows_the_flags_of_mount),
+        cmocka_unit_test(soft_enables_the_timeout_and_hard_disables_it),
+        cmocka_unit_test(submounts_with_soft_is_rejected_for_a_server),
+        cmocka_unit_test(unknown_option_is_rejected_by_name),
+        cmocka_unit_test(invalid_numbers_are_rejected),
+        cmocka_unit_test(wrong_number_of_operands_is_rejected),
+        cmocka_unit_test(missing_empty_or_swapped_operand_is_diagnosed),
+        cmocka_unit_test(flags_are_not_accepted_as_mount_options),
+        cmocka_unit_test(arguments_from_mount_are_accepted),
+        cmocka_unit_test(allow_other_is_the_default_for_root),
+        cmocka_unit_test(remount_accepts_the_options_that_mount_passes),
         cmocka_unit_test(the_last_option_wins),
-        cmocka_unit_test(f_means_fake_to_mount_and_foreground_to_people),
-        cmocka_unit_test(sloppy_mount_passes_over_what_nobody_knows),
-        cmocka_unit_test(help_needs_nothing_else),
+        cmocka_unit_test(f_means_fake_for_the_mount_helper_and_foreground_otherwise),
+        cmocka_unit_test(sloppy_mount_ignores_unknown_options),
+        cmocka_unit_test(help_and_version_need_no_operands),
         cmocka_unit_test(store_is_found_among_the_mounts),
         cmocka_unit_test(bind_mount_sources_and_mount_points_are_found),
-        cmocka_unit_test(a_shard_is_found_by_any_node_that_both_name),
+        cmocka_unit_test(shard_is_found_by_any_node_in_common),
         cmocka_unit_test(root_of_a_store_is_found_below_a_mount),
         cmocka_unit_test(kvfs_is_found_among_the_mounts),
-        cmocka_unit_test(a_mount_is_found_where_it_is_now),
-        cmocka_unit_test(unfit_mount_points_are_refused_with_the_reason),
+        cmocka_unit_test(mount_is_found_at_its_current_path),
+        cmocka_unit_test(unsuitable_mount_points_are_rejected_with_a_reason),
     };
     return cmocka_run_group_tests_name("fsd_options", tests, NULL, close_options);
 }

@@ -14,8 +14,8 @@
 
 #include <cmocka.h>
 
-/* A child that waits in read(2) for a pipe, or in pause(2). */
-static int child(int pipe_end)
+/* Forks a child that blocks in read(2) on the pipe, or in pause(2) if `pipe_end` is negative. */
+static int fork_blocked(int pipe_end)
 {
     int pid = fork();
     char byte;
@@ -28,8 +28,8 @@ static int child(int pipe_end)
     _exit(0);
 }
 
-/* The child may still be on its way into the call. */
-static bool becomes(int pid, bool expected)
+/* Polls, because the child may not have entered the system call yet. */
+static bool wait_for_may_lock(int pid, bool expected)
 {
     for (int tries = 0; tries < 5000; tries++) {
         if (proc_syscall_may_lock(pid) == expected)
@@ -39,25 +39,25 @@ static bool becomes(int pid, bool expected)
     return false;
 }
 
-static void who_reads_has_no_lock_and_who_does_something_else_may_have_one(void **state)
+static void thread_in_read_holds_no_lock_but_other_calls_may(void **state)
 {
     (void)state;
     int ends[2];
     assert_int_equal(pipe(ends), 0);
-    int reader = child(ends[0]), sleeper = child(-1);
-    assert_true(becomes(reader, false));
-    assert_true(becomes(sleeper, true));
+    int reader = fork_blocked(ends[0]), sleeper = fork_blocked(-1);
+    assert_true(wait_for_may_lock(reader, false));
+    assert_true(wait_for_may_lock(sleeper, true));
     kill(reader, SIGKILL);
     kill(sleeper, SIGKILL);
     waitpid(reader, NULL, 0);
     waitpid(sleeper, NULL, 0);
-    assert_true(proc_syscall_may_lock(reader)); /* nobody knows */
+    assert_true(proc_syscall_may_lock(reader)); /* the system call cannot be determined */
     close(ends[0]);
     close(ends[1]);
 }
 
-/* Opening a FIFO waits for its other end. */
-static int opener(const char *path, int flags)
+/* Forks a child that opens a FIFO, which blocks until the other end is opened. */
+static int fork_opener(const char *path, int flags)
 {
     int pid = fork();
     if (pid != 0)
@@ -66,15 +66,15 @@ static int opener(const char *path, int flags)
     _exit(0);
 }
 
-static void who_opens_a_file_has_a_lock_only_if_that_may_create_it(void **state)
+static void thread_in_open_may_hold_a_lock_only_with_o_creat(void **state)
 {
     (void)state;
     char path[] = "/tmp/kvtest-fifo.XXXXXX";
     assert_non_null(mkdtemp(path));
     assert_int_equal(chdir(path), 0);
     assert_int_equal(mkfifo("fifo", 0600), 0);
-    int reader = opener("fifo", O_RDONLY), creator = opener("fifo", O_RDONLY | O_CREAT);
-    assert_true(becomes(reader, false));
+    int reader = fork_opener("fifo", O_RDONLY), creator = fork_opener("fifo", O_RDONLY | O_CREAT);
+    assert_true(wait_for_may_lock(reader, false));
     for (int tries = 0; tries < 100; tries++) {
         assert_true(proc_syscall_may_lock(creator));
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
@@ -90,8 +90,8 @@ static void who_opens_a_file_has_a_lock_only_if_that_may_create_it(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(who_reads_has_no_lock_and_who_does_something_else_may_have_one),
-        cmocka_unit_test(who_opens_a_file_has_a_lock_only_if_that_may_create_it),
+        cmocka_unit_test(thread_in_read_holds_no_lock_but_other_calls_may),
+        cmocka_unit_test(thread_in_open_may_hold_a_lock_only_with_o_creat),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

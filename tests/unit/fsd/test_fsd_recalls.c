@@ -1,5 +1,4 @@
-/* Tests recalls: the kernel is told, and a recall is acknowledged only when no program can see the old state any
- * more. */
+/* Tests that a recall invalidates the kernel's caches, and is acknowledged only when no program can see stale data. */
 #include "tests/support/fsd_fixture.h"
 
 #include "fsd/request/recalls.h"
@@ -8,33 +7,33 @@
 static struct recalls recalls;
 static struct notifier notifier;
 static uint64_t acknowledged;
-static uv_sem_t gate; /* the kernel lets a notice pass */
+static uv_sem_t permits; /* each post lets one notification complete */
 static struct fuse_session *notified;
 
-static ssize_t on_notice(int fd, struct iovec *iov, int count, void *user)
+static ssize_t on_notification(int fd, struct iovec *iov, int count, void *user)
 {
     (void)fd, (void)user;
     ssize_t len = 0;
     for (int i = 0; i < count; i++)
         len += (ssize_t)iov[i].iov_len;
     if (((struct fuse_out_header *)iov[0].iov_base)->unique == 0)
-        uv_sem_wait(&gate);
+        uv_sem_wait(&permits);
     return len;
 }
 
-static void acknowledge(void *user, uint64_t ticket)
+static void acknowledge(void *user, uint64_t recall_seq)
 {
     (void)user;
-    acknowledged = ticket;
+    acknowledged = recall_seq;
 }
 
-static bool is_known(void *user, uint64_t id)
+static bool has_inode(void *user, uint64_t id)
 {
     (void)user;
     return fs_kernel_has_inode(&fs, id);
 }
 
-static void on_told(void *user)
+static void on_drained(void *user)
 {
     (void)user;
     recalls_on_notified(&recalls);
@@ -42,9 +41,9 @@ static void on_told(void *user)
 
 static void on_stopped(void *user) { (void)user; }
 
-static int begin_recalls(void **state)
+static int setup_recalls(void **state)
 {
-    static const struct fuse_custom_io io = {.writev = on_notice, .read = on_read};
+    static const struct fuse_custom_io io = {.writev = on_notification, .read = on_read};
     static const struct fuse_lowlevel_ops no_ops;
     struct {
         struct fuse_in_header header;
@@ -57,36 +56,36 @@ static int begin_recalls(void **state)
     fuse_opt_free_args(&args);
     assert_int_equal(fuse_session_custom_io(notified, &io, open("/dev/null", O_RDWR)), 0);
     fuse_session_process_buf(notified, &(struct fuse_buf){.mem = &message, .size = sizeof message});
-    assert_int_equal(uv_sem_init(&gate, 0), 0);
+    assert_int_equal(uv_sem_init(&permits, 0), 0);
     acknowledged = 0;
     store.backend.shared = true;
     recalls_init(&recalls, &loop, &fs, &notifier, acknowledge, NULL);
-    assert_int_equal(notifier_start(&notifier, &loop, notified, is_known, on_told, NULL), 0);
+    assert_int_equal(notifier_start(&notifier, &loop, notified, has_inode, on_drained, NULL), 0);
     recalls_start(&recalls, true);
     recalls_set_leased(&recalls, true);
     fs.lease_end_ms = INT64_MAX;
     return rc;
 }
 
-static int end_recalls(void **state)
+static int teardown_recalls(void **state)
 {
     for (int i = 0; i < 8; i++)
-        uv_sem_post(&gate);
+        uv_sem_post(&permits);
     recalls_close(&recalls);
     assert_true(notifier_stop(&notifier, on_stopped));
     uv_run(&loop, UV_RUN_DEFAULT);
     fuse_session_destroy(notified);
-    uv_sem_destroy(&gate);
+    uv_sem_destroy(&permits);
     return end(state);
 }
 
-static void recall(uint64_t ticket, enum kv_invalidation_kind kind, uint64_t id, const char *name)
+static void recall(uint64_t recall_seq, enum kv_invalidation_kind kind, uint64_t id, const char *name)
 {
-    struct kv_invalidation change = {.kind = kind, .id = id, .name = bytes_of(name)};
-    recalls_on_recall(&recalls, &(struct kv_recall){.ticket = ticket, .invalidations = &change, .count = 1});
+    struct kv_invalidation invalidation = {.kind = kind, .id = id, .name = bytes_of(name)};
+    recalls_on_recall(&recalls, &(struct kv_recall){.ticket = recall_seq, .invalidations = &invalidation, .count = 1});
 }
 
-/* A new epoch is written to the device itself. */
+/* Counts increments of the FUSE epoch, which are written directly to the device. */
 static int count_epochs(int device)
 {
     struct fuse_out_header header;
@@ -96,27 +95,28 @@ static int count_epochs(int device)
     return epochs;
 }
 
-static void recall_of_what_the_kernel_does_not_know_needs_no_notice(void **state)
+static void recall_of_an_uncached_inode_needs_no_notification(void **state)
 {
     (void)state;
     recall(5, KV_INVAL_DATA, 77, "");
     assert_int_equal(acknowledged, 5);
 }
 
-static void recall_is_acknowledged_when_the_kernel_has_been_told(void **state)
+static void recall_is_acknowledged_after_the_kernel_is_notified(void **state)
 {
     (void)state;
     look_up(7, "file");
     recall(5, KV_INVAL_DATA, 7, "");
     assert_int_equal(acknowledged, 0);
-    uv_timer_stop(&recalls.timer); /* the kernel may take its time here */
-    uv_sem_post(&gate);
+    uv_timer_stop(&recalls.timer); /* keeps the notification from counting as stuck */
+    uv_sem_post(&permits);
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
 }
 
-/* As it does while somebody changes that directory, who may wait for this very acknowledgement. */
-static void notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_shown(void **state)
+/* The kernel blocks a notification while a program modifies the directory, and that program may in turn be waiting for
+ * this acknowledgement. */
+static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void **state)
 {
     (void)state;
     int device[2];
@@ -127,17 +127,17 @@ static void notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_
     answers = 0;
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
-    assert_int_equal(count_epochs(device[0]), 1); /* the kernel may be making the inode from an older answer */
+    assert_int_equal(count_epochs(device[0]), 1); /* the kernel may be creating the inode from an older reply */
     assert_int_equal(answers, 2);
-    const struct fuse_notify_inval_inode_out *notice = answered();
-    assert_int_equal(id_of_ino(notice->ino), 7);
-    assert_true(notice->off < 0); /* bytes would have to wait for a lock */
+    const struct fuse_notify_inval_inode_out *notification = answered();
+    assert_int_equal(id_of_ino(notification->ino), 7);
+    assert_true(notification->off < 0); /* attributes only; invalidating pages could block */
     close(device[0]);
     close(device[1]);
 }
 
-/* It will read the file as that answer says, and the author of the change may have been told by then. */
-static void program_that_is_just_making_the_inode_is_waited_for(void **state)
+/* The program would read the file with the stale attributes from its reply, possibly after the write has completed. */
+static void acknowledgement_waits_for_an_inode_being_created(void **state)
 {
     (void)state;
     look_up(7, "file");
@@ -148,7 +148,7 @@ static void program_that_is_just_making_the_inode_is_waited_for(void **state)
     assert_int_equal(recalls.stuck, 1);
 }
 
-static void who_may_do_what_with_a_file_changes_no_name(void **state)
+static void permission_recall_keeps_cached_names(void **state)
 {
     (void)state;
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755);
@@ -163,7 +163,7 @@ static void who_may_do_what_with_a_file_changes_no_name(void **state)
     assert_int_equal(store.count, 1);
 }
 
-static void with_submounts_no_names_are_kept_and_no_epoch_begins(void **state)
+static void submounts_disable_dentry_caching_and_epochs(void **state)
 {
     (void)state;
     int device[2];
@@ -180,7 +180,7 @@ static void with_submounts_no_names_are_kept_and_no_epoch_begins(void **state)
     close(device[1]);
 }
 
-static void whole_directory_is_void_at_once(void **state)
+static void recall_of_a_whole_directory_is_acknowledged_immediately(void **state)
 {
     (void)state;
     look_up(7, "dir");
@@ -188,7 +188,7 @@ static void whole_directory_is_void_at_once(void **state)
     assert_int_equal(acknowledged, 5);
 }
 
-static void nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases(void **state)
+static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
 {
     (void)state;
     struct fs_call call = {.fs = &fs, .recall_count = fs.recall_count};
@@ -204,7 +204,7 @@ static void nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases(v
     assert_false(fs_may_cache(&call, true));
 }
 
-static void reasons_that_come_together_make_all_invalid_once(void **state)
+static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
     answers = 0;
@@ -214,20 +214,20 @@ static void reasons_that_come_together_make_all_invalid_once(void **state)
     assert_int_equal(answers, 1); /* the root */
 }
 
-#define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, begin_recalls, end_recalls)
+#define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, setup_recalls, teardown_recalls)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST_RECALL(recall_of_what_the_kernel_does_not_know_needs_no_notice),
-        TEST_RECALL(recall_is_acknowledged_when_the_kernel_has_been_told),
-        TEST_RECALL(notice_that_the_kernel_holds_up_is_acknowledged_when_nothing_old_is_shown),
-        TEST_RECALL(program_that_is_just_making_the_inode_is_waited_for),
-        TEST_RECALL(who_may_do_what_with_a_file_changes_no_name),
-        TEST_RECALL(whole_directory_is_void_at_once),
-        TEST_RECALL(with_submounts_no_names_are_kept_and_no_epoch_begins),
-        TEST_RECALL(reasons_that_come_together_make_all_invalid_once),
-        TEST_RECALL(nothing_is_kept_that_was_asked_before_a_recall_or_after_the_leases),
+        TEST_RECALL(recall_of_an_uncached_inode_needs_no_notification),
+        TEST_RECALL(recall_is_acknowledged_after_the_kernel_is_notified),
+        TEST_RECALL(stuck_notification_is_acknowledged_after_lock_free_invalidation),
+        TEST_RECALL(acknowledgement_waits_for_an_inode_being_created),
+        TEST_RECALL(permission_recall_keeps_cached_names),
+        TEST_RECALL(recall_of_a_whole_directory_is_acknowledged_immediately),
+        TEST_RECALL(submounts_disable_dentry_caching_and_epochs),
+        TEST_RECALL(repeated_expiry_requests_are_coalesced),
+        TEST_RECALL(reply_is_not_cached_after_a_recall_or_without_leases),
     };
     return cmocka_run_group_tests_name("fsd_recalls", tests, NULL, NULL);
 }

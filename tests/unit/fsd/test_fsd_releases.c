@@ -1,4 +1,4 @@
-/* Tests how nodes that the kernel has forgotten are released while the store fails or answers late. */
+/* Tests the release of inodes that the kernel has forgotten, when the store fails or replies late. */
 #include "fsd/cache/releases.h"
 #include "kvcore/base/error.h"
 
@@ -9,27 +9,27 @@
 
 #include <cmocka.h>
 
-/* A store that notes what it is asked, and answers when the test says so. */
-struct stand_in {
-    struct backend backend; /* first */
+/* A store that records requests, and replies when the test calls send_reply. */
+struct fake_store {
+    struct backend backend; /* must be first */
     struct kv_call *waiting;
-    int refusal; /* what it answers at once; 0: nothing, the answer comes later */
+    int submit_error; /* the error that submit returns synchronously; 0 defers the reply */
     struct kv_reply reply;
     uint64_t last;
-    size_t count; /* of the last request */
+    size_t count; /* the number of inodes in the last request */
     unsigned requests;
 };
 
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
-    struct stand_in *store = (struct stand_in *)backend;
+    struct fake_store *store = (struct fake_store *)backend;
     assert_int_equal(request->op, KV_OP_RELEASE);
     store->waiting = call;
     store->count = request->inode_count;
     store->last = request->inodes[request->inode_count - 1].id;
     store->requests++;
-    store->reply.error = store->refusal;
-    return store->refusal ? &store->reply : NULL;
+    store->reply.error = store->submit_error;
+    return store->submit_error ? &store->reply : NULL;
 }
 
 static bool connected(struct backend *backend)
@@ -38,20 +38,20 @@ static bool connected(struct backend *backend)
     return true;
 }
 
-static void answer(struct stand_in *store, int error)
+static void send_reply(struct fake_store *store, int error)
 {
     store->waiting->on_reply(store->waiting, &(struct kv_reply){.error = error});
 }
 
 static const struct backend_ops ops = {.submit = submit, .connected = connected};
-static struct stand_in store;
+static struct fake_store store;
 static struct releases releases;
 static uv_loop_t loop;
 
 static int setup(void **state)
 {
     (void)state;
-    store = (struct stand_in){.backend.ops = &ops};
+    store = (struct fake_store){.backend.ops = &ops};
     return uv_loop_init(&loop) || releases_init(&releases, &loop, &store.backend);
 }
 
@@ -63,7 +63,7 @@ static int teardown(void **state)
     return uv_loop_close(&loop);
 }
 
-static void what_was_not_carried_out_is_told_again_with_what_came_since(void **state)
+static void failed_release_is_retried_together_with_newer_releases(void **state)
 {
     static const int errors[] = {-ETIMEDOUT, KV_BUSY};
     (void)state;
@@ -73,31 +73,31 @@ static void what_was_not_carried_out_is_told_again_with_what_came_since(void **s
         releases_send(&releases);
         releases_add(&releases, 41);
         assert_int_equal(store.requests, 1);
-        answer(&store, errors[i]);
+        send_reply(&store, errors[i]);
         releases_send(&releases);
-        assert_int_equal(store.requests, 1); /* not at once */
+        assert_int_equal(store.requests, 1); /* the retry is delayed */
         uv_run(&loop, UV_RUN_DEFAULT);
         assert_int_equal(store.requests, 2);
         assert_int_equal(store.count, 2);
         assert_int_equal(store.last, 40);
-        answer(&store, KV_UNCERTAIN); /* the session has ended */
+        send_reply(&store, KV_UNCERTAIN); /* the session has ended */
         uv_run(&loop, UV_RUN_DEFAULT);
         assert_int_equal(store.requests, 2);
     }
 }
 
-static void what_is_refused_at_once_is_told_again_too(void **state)
+static void synchronously_rejected_release_is_retried(void **state)
 {
     (void)state;
-    store.refusal = KV_BUSY;
+    store.submit_error = KV_BUSY;
     releases_add(&releases, 40);
     releases_send(&releases);
     assert_int_equal(store.requests, 1);
-    store.refusal = 0;
+    store.submit_error = 0;
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(store.requests, 2);
     assert_int_equal(store.last, 40);
-    answer(&store, 0);
+    send_reply(&store, 0);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(store.requests, 2);
 }
@@ -105,8 +105,8 @@ static void what_is_refused_at_once_is_told_again_too(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(what_was_not_carried_out_is_told_again_with_what_came_since, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_is_refused_at_once_is_told_again_too, setup, teardown),
+        cmocka_unit_test_setup_teardown(failed_release_is_retried_together_with_newer_releases, setup, teardown),
+        cmocka_unit_test_setup_teardown(synchronously_rejected_release_is_retried, setup, teardown),
     };
-    return cmocka_run_group_tests_name("fsd release", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("fsd_releases", tests, NULL, NULL);
 }

@@ -1,9 +1,11 @@
-/* Tests what the kernel may cache of a server that others change too, and which requests the server does not get. */
+/* Tests what the kernel may cache of a store that other clients also modify, and which requests the mount serves
+ * without the server.
+ */
 #include "tests/support/fsd_fixture.h"
 
 #include "tests/support/loop_until.h"
 
-static void kernel_keeps_nothing_of_a_shared_store(void **state)
+static void shared_store_is_not_cached_without_leases(void **state)
 {
     (void)state;
     store.backend.shared = true;
@@ -15,7 +17,7 @@ static void kernel_keeps_nothing_of_a_shared_store(void **state)
     assert_int_equal(answered_error(), ENOENT);
 }
 
-static void kernel_keeps_what_a_replica_says_for_a_moment(void **state)
+static void replica_replies_are_cached_for_one_second(void **state)
 {
     (void)state;
     store.backend.shared = fs.from_replica = true;
@@ -25,7 +27,7 @@ static void kernel_keeps_what_a_replica_says_for_a_moment(void **state)
     assert_int_equal(entry->entry_valid, 1);
 }
 
-static void lock_on_a_replica_is_refused_at_once(void **state)
+static void lock_on_a_replica_is_rejected_locally(void **state)
 {
     (void)state;
     const struct fuse_lk_in lock = {.owner = 3, .lk = {.type = F_RDLCK, .pid = 7}};
@@ -35,7 +37,7 @@ static void lock_on_a_replica_is_refused_at_once(void **state)
     assert_int_equal(store.count, 0);
 }
 
-/* The text of .kvfs/stats. */
+/* Returns the contents of .kvfs/stats. */
 static const char *stats(void)
 {
     send_message(FUSE_LOOKUP, id_of_ino(2), NULL, 0, "stats");
@@ -47,7 +49,7 @@ static const char *stats(void)
     return answered();
 }
 
-static void stats_say_how_far_a_replica_is_behind(void **state)
+static void stats_report_the_replication_lag(void **state)
 {
     (void)state;
     struct kv_field behind = {.name = "replication.behind_ms", .number = 12};
@@ -62,7 +64,7 @@ static void stats_say_how_far_a_replica_is_behind(void **state)
     assert_null(strstr(stats(), "behind_ms"));
 }
 
-static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(void **state)
+static void write_reply_is_not_cached_and_has_a_different_mtime(void **state)
 {
     (void)state;
     struct kv_reply file = attr_of(8, S_IFREG | 0600);
@@ -71,7 +73,7 @@ static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(vo
     meta_cache_set_enabled(&fs.meta_cache, true);
     file.attr.leased = file.has_post_op = true;
     file.attr.mtime_ns = 5000000000;
-    file.attr.uid = 1000; /* who asks */
+    file.attr.uid = 1000; /* the caller's uid */
     file.post_op_attrs = &file.attr;
     store.replies[0] = store.replies[1] = file;
     send_message(FUSE_MKNOD, 1, &(struct fuse_mknod_in){.mode = S_IFREG}, sizeof(struct fuse_mknod_in), "file");
@@ -89,7 +91,7 @@ static void kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs(vo
     assert_int_equal(store.count, 2);
 }
 
-static void what_a_change_has_told_is_not_asked_for(void **state)
+static void post_op_attributes_save_requests(void **state)
 {
     (void)state;
     struct kv_reply dir = attr_of(7, S_IFDIR | 0755), file = attr_of(8, S_IFREG | 0600);
@@ -123,8 +125,8 @@ static void what_a_change_has_told_is_not_asked_for(void **state)
     assert_int_equal(store.count, 6);
 }
 
-/* Here there is no inode to be looked at, which must not keep the program waiting for ever. */
-static void answer_about_an_open_file_that_others_have_changed_waits_for_the_inode(void **state)
+/* The mount point does not exist, so the barrier cannot stat the inode. The reply must still be sent eventually. */
+static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
 {
     (void)state;
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
@@ -146,8 +148,9 @@ static void answer_about_an_open_file_that_others_have_changed_waits_for_the_ino
     assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
 }
 
-/* The kernel has no pid for a program of another pid namespace, and a thread that has yet to start has none either. */
-static void a_program_without_a_pid_is_not_taken_for_a_thread_of_ours(void **state)
+/* The kernel reports pid 0 for a process in another pid namespace, which is also the thread id of a worker that has not
+ * started yet. */
+static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
 {
     (void)state;
     store.backend.shared = true;
@@ -160,7 +163,7 @@ static void a_program_without_a_pid_is_not_taken_for_a_thread_of_ours(void **sta
     assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
 }
 
-static void answer_waits_no_longer_than_it_may_while_all_threads_are_held_up(void **state)
+static void barrier_times_out_when_all_workers_are_busy(void **state)
 {
     (void)state;
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
@@ -181,15 +184,15 @@ static void answer_waits_no_longer_than_it_may_while_all_threads_are_held_up(voi
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(kernel_keeps_nothing_of_a_shared_store),
-        TEST(kernel_keeps_what_a_replica_says_for_a_moment),
-        TEST(lock_on_a_replica_is_refused_at_once),
-        TEST(stats_say_how_far_a_replica_is_behind),
-        TEST(kernel_asks_again_for_what_it_changed_and_sees_that_mtime_differs),
-        TEST(what_a_change_has_told_is_not_asked_for),
-        TEST(answer_about_an_open_file_that_others_have_changed_waits_for_the_inode),
-        TEST(a_program_without_a_pid_is_not_taken_for_a_thread_of_ours),
-        TEST(answer_waits_no_longer_than_it_may_while_all_threads_are_held_up),
+        TEST(shared_store_is_not_cached_without_leases),
+        TEST(replica_replies_are_cached_for_one_second),
+        TEST(lock_on_a_replica_is_rejected_locally),
+        TEST(stats_report_the_replication_lag),
+        TEST(write_reply_is_not_cached_and_has_a_different_mtime),
+        TEST(post_op_attributes_save_requests),
+        TEST(getattr_of_a_recalled_open_file_waits_for_the_barrier),
+        TEST(caller_without_a_pid_is_not_mistaken_for_a_worker),
+        TEST(barrier_times_out_when_all_workers_are_busy),
     };
     return cmocka_run_group_tests_name("fsd_shared", tests, NULL, NULL);
 }

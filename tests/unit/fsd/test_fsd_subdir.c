@@ -1,4 +1,4 @@
-/* A directory of a store that is mounted as if it were the whole store: its ids, and the events that a watcher gets. */
+/* Tests how a subdirectory mount translates inode ids and watch events. */
 #include "fsd/request/subdir.h"
 #include "kvcore/client/route/subtree_root.h"
 
@@ -10,50 +10,52 @@
 
 #include <cmocka.h>
 
-enum { PART = 77 };
+enum { SUBDIR = 77 };
 
-static void root_and_directory_change_places_and_nothing_else_does(void **state)
+static void only_the_root_and_subdirectory_ids_are_swapped(void **state)
 {
     (void)state;
-    assert_int_equal(subtree_root_swap(PART, 1), PART);
-    assert_int_equal(subtree_root_swap(PART, PART), 1);
-    assert_int_equal(subtree_root_swap(PART, 5), 5);
+    assert_int_equal(subtree_root_swap(SUBDIR, 1), SUBDIR);
+    assert_int_equal(subtree_root_swap(SUBDIR, SUBDIR), 1);
+    assert_int_equal(subtree_root_swap(SUBDIR, 5), 5);
     assert_int_equal(subtree_root_swap(0, 1), 1);
     assert_int_equal(subtree_root_swap(0, 0), 0);
 }
 
-static void ids_are_swapped_on_the_way_to_the_server_and_back(void **state)
+static void ids_are_swapped_in_requests_replies_and_recalls(void **state)
 {
     (void)state;
     struct kv_request rename = {
         .op = KV_OP_RENAME, .inode = kv_ref_name(1, bytes_of("a")), .target = kv_ref_name(5, bytes_of("b"))};
-    struct kv_request sent = subtree_root_request(PART, &rename);
-    assert_int_equal(sent.inode.id, PART);
+    struct kv_request sent = subtree_root_request(SUBDIR, &rename);
+    assert_int_equal(sent.inode.id, SUBDIR);
     assert_int_equal(sent.target.id, 5);
     struct kv_request statfs = {.op = KV_OP_STATFS};
-    assert_int_equal(subtree_root_request(PART, &statfs).inode.id, 0);
+    assert_int_equal(subtree_root_request(SUBDIR, &statfs).inode.id, 0);
 
-    struct kv_attr touched[] = {{.id = PART}, {.id = 5}};
-    struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr.id = PART, .post_op_attrs = touched, .post_op_count = 2};
-    subtree_root_reply(PART, &reply);
+    struct kv_attr post_op_attrs[] = {{.id = SUBDIR}, {.id = 5}};
+    struct kv_reply reply = {
+        .kind = KV_REPLY_ATTR, .attr.id = SUBDIR, .post_op_attrs = post_op_attrs, .post_op_count = 2};
+    subtree_root_reply(SUBDIR, &reply);
     assert_int_equal(reply.attr.id, 1);
-    assert_int_equal(touched[0].id, 1);
-    assert_int_equal(touched[1].id, 5);
-    struct kv_reply count = {.kind = KV_REPLY_UINT, .uint = PART};
-    subtree_root_reply(PART, &count);
-    assert_int_equal(count.uint, PART);
+    assert_int_equal(post_op_attrs[0].id, 1);
+    assert_int_equal(post_op_attrs[1].id, 5);
+    struct kv_reply count = {.kind = KV_REPLY_UINT, .uint = SUBDIR};
+    subtree_root_reply(SUBDIR, &count);
+    assert_int_equal(count.uint, SUBDIR);
 
-    struct kv_invalidation changes[] = {{.id = PART}, {.id = 5}};
-    subtree_root_recall(PART, &(struct kv_recall){.invalidations = changes, .count = 2});
-    assert_int_equal(changes[0].id, 1);
-    assert_int_equal(changes[1].id, 5);
+    struct kv_invalidation invalidations[] = {{.id = SUBDIR}, {.id = 5}};
+    subtree_root_recall(SUBDIR, &(struct kv_recall){.invalidations = invalidations, .count = 2});
+    assert_int_equal(invalidations[0].id, 1);
+    assert_int_equal(invalidations[1].id, 5);
 }
 
-/* The event that a watcher of "jobs" gets for a change of `key` (and `to`): "WHAT KEY [TO]"; "": none. */
-static const char *told(const char *what, const char *key, const char *to)
+/* Translates an event for a mount of the directory "jobs". Returns "KIND KEY [TO]", or "" if the event is filtered
+ * out. */
+static const char *translate(const char *kind, const char *key, const char *to)
 {
     static char text[256];
-    struct event event = {.kind = bytes_of(what), .key = bytes_of(key)};
+    struct event event = {.kind = bytes_of(kind), .key = bytes_of(key)};
     if (to)
         event.to = bytes_of(to);
     if (!subdir_translate_event(bytes_of("jobs"), &event))
@@ -63,19 +65,19 @@ static const char *told(const char *what, const char *key, const char *to)
     return text;
 }
 
-static void watcher_hears_of_what_is_below_and_no_name_from_outside(void **state)
+static void watcher_sees_no_names_outside_the_subdirectory(void **state)
 {
     (void)state;
-    assert_string_equal(told("create", "jobs/a", NULL), "create a");
-    assert_string_equal(told("attr", "jobs", NULL), "attr ");
-    assert_string_equal(told("create", "jobsite/a", NULL), "");
-    assert_string_equal(told("remove", "other", NULL), "");
-    assert_string_equal(told("rename", "jobs/a", "jobs/b/c"), "rename a b/c");
-    assert_string_equal(told("rename", "jobs/a", "other/a"), "remove a");
-    assert_string_equal(told("rename", "other/a", "jobs/b"), "create b");
-    assert_string_equal(told("exchange", "jobs/a", "other/a"), "create a");
-    assert_string_equal(told("exchange", "other/a", "jobs/a"), "create a");
-    assert_string_equal(told("rename", "above", "elsewhere"), "");
+    assert_string_equal(translate("create", "jobs/a", NULL), "create a");
+    assert_string_equal(translate("attr", "jobs", NULL), "attr ");
+    assert_string_equal(translate("create", "jobsite/a", NULL), "");
+    assert_string_equal(translate("remove", "other", NULL), "");
+    assert_string_equal(translate("rename", "jobs/a", "jobs/b/c"), "rename a b/c");
+    assert_string_equal(translate("rename", "jobs/a", "other/a"), "remove a");
+    assert_string_equal(translate("rename", "other/a", "jobs/b"), "create b");
+    assert_string_equal(translate("exchange", "jobs/a", "other/a"), "create a");
+    assert_string_equal(translate("exchange", "other/a", "jobs/a"), "create a");
+    assert_string_equal(translate("rename", "above", "elsewhere"), "");
 }
 
 static void a_mount_of_the_whole_store_gets_events_unchanged(void **state)
@@ -89,10 +91,10 @@ static void a_mount_of_the_whole_store_gets_events_unchanged(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(root_and_directory_change_places_and_nothing_else_does),
-        cmocka_unit_test(ids_are_swapped_on_the_way_to_the_server_and_back),
-        cmocka_unit_test(watcher_hears_of_what_is_below_and_no_name_from_outside),
+        cmocka_unit_test(only_the_root_and_subdirectory_ids_are_swapped),
+        cmocka_unit_test(ids_are_swapped_in_requests_replies_and_recalls),
+        cmocka_unit_test(watcher_sees_no_names_outside_the_subdirectory),
         cmocka_unit_test(a_mount_of_the_whole_store_gets_events_unchanged),
     };
-    return cmocka_run_group_tests_name("fsd_part", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("fsd_subdir", tests, NULL, NULL);
 }
