@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv import and export of tables: keys and values as text. tests/unit/cli/test_table.c covers the formats.
+# kv import and export of tables: keys and values as text. tests/unit/cli/test_text_format.c covers the formats.
 
 load ../lib/common
 load ../lib/expect
