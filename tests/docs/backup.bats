@@ -24,7 +24,7 @@ ssh() {
     esac
 }
 
-# kv, with each host name replaced by that node's address.
+# Runs kv with each host name replaced by that node's address.
 kv_by_names() {
     local words=() word host hosts
     for word; do
@@ -38,7 +38,7 @@ kv_by_names() {
     kv "${words[@]}"
 }
 
-# follow_steps HEADING
+# follow_steps HEADING: runs the commands in that section of the page.
 follow_steps() {
     local commands command
     mapfile -t commands < <(awk -v heading="## $1" '/^## / { inside = $0 == heading } inside && /^       [a-z]/' \
@@ -50,12 +50,12 @@ follow_steps() {
     done
 }
 
-fill() {
+write_keys() {
     local key
     for key in one two/a three/a/b; do on "$1" set $key "old $key"; done
 }
 
-change() {
+modify_keys() {
     on "$1" set one new
     on "$1" set later new
 }
@@ -67,7 +67,7 @@ is_restored() {
     kv -s "$1" set writable yes
 }
 
-start_unwatched() {
+start_unmonitored_shard() {
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"
@@ -76,27 +76,27 @@ start_unwatched() {
 
 @test "a node is restored from a dump" {
     start_node a
-    fill a
+    write_keys a
     follow_steps 'Take a dump'
-    change a
+    modify_keys a
     follow_steps 'Restore a node from a dump'
     is_restored "kv://$(address_of a)"
 }
 
 @test "a node is restored from its directory" {
     start_node b
-    fill b
+    write_keys b
     follow_steps 'Copy a data directory'
-    change b
+    modify_keys b
     follow_steps 'Restore a node from its directory'
     is_restored "kv://$(address_of b)"
 }
 
 restore_shard_from_dump() {
     start_monitored_shard
-    fill a
+    write_keys a
     follow_steps 'Take a dump'
-    change a
+    modify_keys a
     follow_steps 'Restore a shard from a dump'
     wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
@@ -117,10 +117,10 @@ restore_shard_from_dump() {
 
 restore_shard_from_directory() {
     REPLICA_OF=([b]=a [c]=a)
-    fill a
+    write_keys a
     follow_steps 'Copy a data directory'
     wait_until in_sync a b c
-    change a
+    modify_keys a
     follow_steps "Restore a shard from one member's directory"
     wait_until in_sync b a c
     is_restored "kv://$(address_of a)"
@@ -128,7 +128,7 @@ restore_shard_from_directory() {
 
 @test "a shard without sentinels is restored from one member's directory" {
     is_long
-    start_unwatched
+    start_unmonitored_shard
     restore_shard_from_directory
 }
 
@@ -144,7 +144,7 @@ restore_shard_from_directory() {
 @test "a member is replaced" {
     is_long
     start_monitored_shard
-    fill a
+    write_keys a
     follow_steps 'Replace one member'
     wait_until node_has a one 'old one'
     wait_until shard_is_healthy 3 s1 s2 s3
@@ -154,9 +154,9 @@ restore_shard_from_directory() {
     is_long
     for host in a b c d e f; do start_node $host; done
     kv_by_names cluster create --quiet a,b c,d e,f
-    fill a
+    write_keys a
     follow_steps 'Take a dump'
-    change a
+    modify_keys a
     follow_steps 'Restore a cluster from a dump'
     is_restored "kv://$(address_of e)"
 }
@@ -165,7 +165,7 @@ restore_shard_from_directory() {
     is_long
     for host in a b c d e f; do start_node $host; done
     kv_by_names cluster create --quiet a,b c,d e,f
-    fill a
+    write_keys a
     SENTINEL_OF_A=$(on a cluster status --json | jq -r '.sentinels[0].address')
     follow_steps 'Replace one member of a cluster'
     wait_until in_sync b a

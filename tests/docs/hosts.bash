@@ -26,7 +26,7 @@ setup() {
     run_on server 'cp "$KV_TOP/scripts/kvcored.conf" /etc/kvfs && systemctl restart kvcored'
 }
 
-# The end of a PID namespace ends all its processes, and with them its mounts.
+# Killing the init process of a PID namespace kills all its processes, which also removes the host's mounts.
 teardown() {
     local host
     for host in "${!HOST_PID[@]}"; do
@@ -124,7 +124,7 @@ follow() {
     check_command "$host" "$command" "$expected"
 }
 
-# check_command HOST COMMAND EXPECTED
+# check_command HOST COMMAND EXPECTED: runs the command and compares its output.
 check_command() {
     local normalize='s/[[:space:]]+/ /g'
     [[ $2 != *'# '*varies ]] || normalize+='; s/[0-9]+/N/g'

@@ -1,4 +1,4 @@
-/* Tests which of the attributes that libarchive reports an archive's entry really has. */
+/* Tests the removal of the duplicate extended attributes that libarchive returns. */
 #include "kvcore/cli/copy/archive_xattrs.h"
 
 #include <setjmp.h>
@@ -7,8 +7,8 @@
 
 #include <cmocka.h>
 
-/* Names with a '|' between them; as many are left as stand before the "||". */
-static void expect(const char *names)
+/* Deduplicates the '|'-separated names, and expects exactly those before the "||" to remain. */
+static void expect_dedup(const char *names)
 {
     struct item_xattr xattrs[16];
     size_t count = 0, wanted = 0;
@@ -31,28 +31,28 @@ static void expect(const char *names)
     }
 }
 
-static void a_twin_with_an_encoded_name_goes(void **state)
+static void duplicate_with_an_encoded_name_is_removed(void **state)
 {
     (void)state;
-    expect("user.a||user.a");
-    expect("user.a b||user.a%20b");
-    expect("user.p=q|user.h\xc3\xbc||user.h%C3%BC|user.p%3Dq");
+    expect_dedup("user.a||user.a");
+    expect_dedup("user.a b||user.a%20b");
+    expect_dedup("user.p=q|user.h\xc3\xbc||user.h%C3%BC|user.p%3Dq");
 }
 
-static void a_name_that_looks_encoded_stays(void **state)
+static void name_that_only_looks_encoded_is_kept(void **state)
 {
     (void)state;
-    expect("user.a b|user.a%20b||user.a%20b|user.a%2520b");
-    expect("user.a%20b||user.a%2520b");
-    expect("user.a%20b|user.b||"); /* written by tar, once */
-    expect("user.a b|user.a%20b||user.a b|user.a%20b");
+    expect_dedup("user.a b|user.a%20b||user.a%20b|user.a%2520b");
+    expect_dedup("user.a%20b||user.a%2520b");
+    expect_dedup("user.a%20b|user.b||"); /* tar writes each attribute only once */
+    expect_dedup("user.a b|user.a%20b||user.a b|user.a%20b");
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_twin_with_an_encoded_name_goes),
-        cmocka_unit_test(a_name_that_looks_encoded_stays),
+        cmocka_unit_test(duplicate_with_an_encoded_name_is_removed),
+        cmocka_unit_test(name_that_only_looks_encoded_is_kept),
     };
     return cmocka_run_group_tests_name("archive_xattrs", tests, NULL, NULL);
 }

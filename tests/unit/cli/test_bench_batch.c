@@ -17,7 +17,7 @@ static struct bench_options options_make(unsigned pipeline, size_t value_bytes)
 
 static const struct bench_test *test_named(const char *name) { return bench_test_find(name, strlen(name)); }
 
-/* Decodes the messages in `bytes` one by one; returns how many there are. */
+/* Passes each request in `bytes` to `on_request`, and returns the number of requests. */
 static unsigned decode_all(struct bytes bytes, void (*on_request)(const struct message *message, void *user),
                            void *user)
 {
@@ -46,18 +46,18 @@ static void expect_set(const struct message *message, void *user)
     assert_int_equal(message->request.value.len, 1);
 }
 
-static void a_batch_is_whole_requests_and_may_be_cut_short(void **state)
+static void batch_consists_of_whole_requests_and_can_be_shortened(void **state)
 {
     (void)state;
     struct bench_options options = options_make(300, 1);
     struct bench_batch batch;
     struct buf out = {0};
-    uint64_t chance = 1;
+    uint64_t seed = 1;
     assert_int_equal(bench_batch_build(test_named("set"), &options, &batch), 0);
-    assert_int_equal(bench_batch_append(&batch, 300, 0, &chance, &out), 0);
+    assert_int_equal(bench_batch_append(&batch, 300, 0, &seed, &out), 0);
     assert_int_equal(decode_all(buf_bytes(&out), expect_set, NULL), 300);
     out.len = 0;
-    assert_int_equal(bench_batch_append(&batch, 7, 0, &chance, &out), 0);
+    assert_int_equal(bench_batch_append(&batch, 7, 0, &seed, &out), 0);
     assert_int_equal(decode_all(buf_bytes(&out), expect_set, NULL), 7);
     buf_close(&out);
     bench_batch_close(&batch);
@@ -65,7 +65,7 @@ static void a_batch_is_whole_requests_and_may_be_cut_short(void **state)
 
 enum { KEYSPACE = 20 };
 
-static void note_key(struct bytes key, bool *seen)
+static void record_key(struct bytes key, bool *seen)
 {
     char text[64], *end;
     assert_true(key.len < sizeof text);
@@ -78,18 +78,18 @@ static void note_key(struct bytes key, bool *seen)
     seen[number] = true;
 }
 
-static void note_keys(const struct message *message, void *user)
+static void record_keys(const struct message *message, void *user)
 {
     const struct kv_request *request = &message->request;
     if (request->op != KV_OP_MSET)
-        note_key(request->inode.name, user);
+        record_key(request->inode.name, user);
     for (size_t i = 0; i < request->inode_count; i++) {
-        note_key(request->inodes[i].name, user);
+        record_key(request->inodes[i].name, user);
         assert_int_equal(request->values[i].len, 12);
     }
 }
 
-/* The value has twelve bytes too, so that a digit written in the wrong place has somewhere to go. */
+/* The value is as long as the key's number, twelve bytes, so that the number could be written to it by mistake. */
 static void random_keys_cover_the_keyspace_and_stay_in_it(void **state)
 {
     (void)state;
@@ -98,11 +98,11 @@ static void random_keys_cover_the_keyspace_and_stay_in_it(void **state)
         struct bench_options options = options_make(200, 12);
         struct bench_batch batch;
         struct buf out = {0};
-        uint64_t chance = 42;
+        uint64_t seed = 42;
         bool seen[KEYSPACE] = {false};
         assert_int_equal(bench_batch_build(test_named(names[i]), &options, &batch), 0);
-        assert_int_equal(bench_batch_append(&batch, 200, KEYSPACE, &chance, &out), 0);
-        assert_int_equal(decode_all(buf_bytes(&out), note_keys, seen), 200);
+        assert_int_equal(bench_batch_append(&batch, 200, KEYSPACE, &seed, &out), 0);
+        assert_int_equal(decode_all(buf_bytes(&out), record_keys, seen), 200);
         for (int number = 0; number < KEYSPACE; number++)
             assert_true(seen[number]);
         buf_close(&out);
@@ -122,15 +122,15 @@ static void a_test_without_keys_ignores_the_keyspace(void **state)
     struct bench_options options = options_make(3, 12);
     struct bench_batch batch;
     struct buf out = {0};
-    uint64_t chance = 1;
+    uint64_t seed = 1;
     assert_int_equal(bench_batch_build(test_named("ping"), &options, &batch), 0);
-    assert_int_equal(bench_batch_append(&batch, 3, 1000, &chance, &out), 0);
+    assert_int_equal(bench_batch_append(&batch, 3, 1000, &seed, &out), 0);
     assert_int_equal(decode_all(buf_bytes(&out), expect_no_key, NULL), 3);
     buf_close(&out);
     bench_batch_close(&batch);
 }
 
-static void a_batch_past_its_bound_is_refused(void **state)
+static void oversized_batch_is_rejected(void **state)
 {
     (void)state;
     struct bench_options options = options_make(3, 100 << 20);
@@ -149,10 +149,10 @@ static void unknown_tests_are_not_found(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_batch_is_whole_requests_and_may_be_cut_short),
+        cmocka_unit_test(batch_consists_of_whole_requests_and_can_be_shortened),
         cmocka_unit_test(random_keys_cover_the_keyspace_and_stay_in_it),
         cmocka_unit_test(a_test_without_keys_ignores_the_keyspace),
-        cmocka_unit_test(a_batch_past_its_bound_is_refused),
+        cmocka_unit_test(oversized_batch_is_rejected),
         cmocka_unit_test(unknown_tests_are_not_found),
     };
     return cmocka_run_group_tests_name("bench_batch", tests, NULL, NULL);

@@ -1,4 +1,4 @@
-/* The plans of `kv cluster`, carried out on a map alone. */
+/* Tests the plans of `kv cluster` by applying them to a slot map, without any nodes. */
 #include "kvcore/cli/cluster/cluster_plan.h"
 #include "tests/support/seed.h"
 
@@ -9,14 +9,14 @@
 #include <cmocka.h>
 
 static struct slot_map *map;
-static struct link_groups ties;
+static struct link_groups groups;
 static struct plan plan;
 
 static int set_up(void **state)
 {
     (void)state;
     map = slot_map_new(1);
-    link_groups_init(&ties);
+    link_groups_init(&groups);
     return 0;
 }
 
@@ -52,27 +52,27 @@ static void assert_slots(uint32_t shard, const char *expected)
 }
 
 struct outcome {
-    unsigned moved, longest, most_at_once;
+    unsigned moved, batch_max, parallel_max;
 };
 
-/* No move may split a group. */
-static struct outcome carry_out(void)
+/* Executes the plan, and asserts that no migration splits a hard-link group. */
+static struct outcome execute_plan(void)
 {
     struct outcome outcome = {0};
-    struct map_migration move;
+    struct map_migration migration;
     while (plan_update(&plan, map)) {
-        while (plan_next(&plan, map, &ties, &move)) {
-            unsigned count = slot_set_count(&move.slots);
-            assert_int_equal(slot_map_begin_migration(map, move.from, move.to, &move.slots), 0);
+        while (plan_next(&plan, map, &groups, &migration)) {
+            unsigned count = slot_set_count(&migration.slots);
+            assert_int_equal(slot_map_begin_migration(map, migration.from, migration.to, &migration.slots), 0);
             for (unsigned slot = 0; slot < SLOTS; slot++)
-                assert_true(slot_set_has(&move.slots, slot) ==
-                            slot_set_has(&move.slots, link_groups_find(&ties, slot)));
+                assert_true(slot_set_has(&migration.slots, slot) ==
+                            slot_set_has(&migration.slots, link_groups_find(&groups, slot)));
             outcome.moved += count;
-            outcome.longest = count > outcome.longest ? count : outcome.longest;
+            outcome.batch_max = count > outcome.batch_max ? count : outcome.batch_max;
         }
         assert_true(map->migration_count);
-        outcome.most_at_once =
-            map->migration_count > outcome.most_at_once ? map->migration_count : outcome.most_at_once;
+        outcome.parallel_max =
+            map->migration_count > outcome.parallel_max ? map->migration_count : outcome.parallel_max;
         slot_map_end_migration(map, map->migrations[0].from, true);
     }
     return outcome;
@@ -80,22 +80,22 @@ static struct outcome carry_out(void)
 
 static struct outcome rebalance(void)
 {
-    plan_rebalance(map, &ties, &plan);
-    return carry_out();
+    plan_rebalance(map, &groups, &plan);
+    return execute_plan();
 }
 
-static void new_shards_get_one_range_each_in_pieces(void **state)
+static void new_shards_get_one_range_each_in_batches(void **state)
 {
     (void)state;
     add_shards(3);
-    assert_int_equal(rebalance().longest, PLAN_BATCH_SLOTS);
+    assert_int_equal(rebalance().batch_max, PLAN_BATCH_SLOTS);
     assert_slots(1, "0-5461");
     assert_slots(2, "5462-10922");
     assert_slots(3, "10923-16383");
     assert_int_equal(rebalance().moved, 0);
 }
 
-static void one_shard_more_moves_its_share_and_no_more(void **state)
+static void added_shard_receives_only_its_share(void **state)
 {
     (void)state;
     add_shards(1);
@@ -107,17 +107,17 @@ static void one_shard_more_moves_its_share_and_no_more(void **state)
     }
 }
 
-static void moves_between_distinct_pairs_run_side_by_side(void **state)
+static void migrations_between_distinct_pairs_run_in_parallel(void **state)
 {
     (void)state;
     add_shards(3);
     rebalance();
     add_shards(3);
-    assert_int_equal(rebalance().most_at_once, 3);
+    assert_int_equal(rebalance().parallel_max, 3);
 }
 
-/* A plan would choose other slots than these, so one that overlooked the move would bring them back. */
-static void a_move_under_way_counts_as_done(void **state)
+/* A fresh plan would choose different slots, so a plan that ignored the migration would move these back. */
+static void migration_in_progress_counts_as_done(void **state)
 {
     struct slot_set slots = {0};
     (void)state;
@@ -128,65 +128,65 @@ static void a_move_under_way_counts_as_done(void **state)
     assert_slots(2, "0-99,8292-16383");
 }
 
-static void a_shard_is_drained_of_what_is_still_on_its_way_to_it(void **state)
+static void drain_includes_slots_that_are_being_imported(void **state)
 {
     struct slot_set slots = {0};
     (void)state;
     add_shards(2);
     slot_set_add(&slots, 5);
     assert_int_equal(slot_map_begin_migration(map, 1, 2, &slots), 0);
-    plan_drain(map, &ties, 2, &plan);
-    assert_int_equal(carry_out().moved, 1);
+    plan_drain(map, &groups, 2, &plan);
+    assert_int_equal(execute_plan().moved, 1);
     assert_slots(2, "");
 }
 
-static void a_drain_fills_the_poorest_and_moves_nothing_else(void **state)
+static void drain_fills_the_smallest_shards_and_migrates_nothing_else(void **state)
 {
     (void)state;
     add_shards(4);
     for (unsigned slot = 0; slot < 4000; slot++)
         map->owners[slot] = slot < 1000 ? 2 : slot < 3000 ? 3 : 4;
-    plan_drain(map, &ties, 3, &plan);
-    assert_int_equal(carry_out().moved, 2000);
+    plan_drain(map, &groups, 3, &plan);
+    assert_int_equal(execute_plan().moved, 2000);
     assert_int_equal(count_of(2), 2000);
     assert_int_equal(count_of(4), 2000);
 }
 
-static void tied_slots_go_along(void **state)
+static void linked_slots_migrate_together(void **state)
 {
     struct slot_set slots = {0};
     (void)state;
     add_shards(2);
-    link_groups_union(&ties, 9000, 7);
-    link_groups_union(&ties, 9000, 12000);
+    link_groups_union(&groups, 9000, 7);
+    link_groups_union(&groups, 9000, 12000);
     slot_set_add(&slots, 12000);
-    plan_move(map, &ties, &slots, 2, &plan);
-    carry_out();
+    plan_move(map, &groups, &slots, 2, &plan);
+    execute_plan();
     assert_slots(2, "7,9000,12000");
 }
 
-static void shares_are_even_although_every_slot_is_tied(void **state)
+static void shares_are_even_when_every_slot_is_linked(void **state)
 {
     (void)state;
     add_shards(4);
     for (unsigned slot = 0; slot < SLOTS / 2; slot++)
-        link_groups_union(&ties, slot, SLOTS - 1 - slot);
+        link_groups_union(&groups, slot, SLOTS - 1 - slot);
     assert_int_equal(rebalance().moved, SLOTS / 4 * 3);
     assert_int_equal(count_of(4), SLOTS / 4);
 }
 
-static void a_group_beyond_any_share_stays_and_the_rest_is_even(void **state)
+static void oversized_link_group_stays_and_the_rest_is_balanced(void **state)
 {
     (void)state;
     add_shards(3);
     for (unsigned slot = 1; slot < 12384; slot++)
-        link_groups_union(&ties, 0, slot);
+        link_groups_union(&groups, 0, slot);
     assert_int_equal(rebalance().moved, 4000);
     assert_int_equal(count_of(2), 2000);
     assert_int_equal(count_of(3), 2000);
 }
 
-static void random_ties_are_never_split_and_a_second_plan_is_empty(void **state)
+static void random_link_groups_are_never_split_and_a_second_plan_is_empty(void **state)
 {
     (void)state;
     struct chance chance = chance_start("plans");
@@ -195,13 +195,13 @@ static void random_ties_are_never_split_and_a_second_plan_is_empty(void **state)
         for (uint64_t left = chance_below(&chance, 6000); left; left--) {
             unsigned a = (unsigned)chance_below(&chance, SLOTS), b = (unsigned)chance_below(&chance, SLOTS);
             if (map->owners[a] == map->owners[b])
-                link_groups_union(&ties, a, b);
+                link_groups_union(&groups, a, b);
         }
         if (map->shard_count > 1 && chance_below(&chance, 3) == 0) {
             uint32_t shard = map->shards[chance_below(&chance, map->shard_count)].number;
             unsigned count = count_of(shard);
-            plan_drain(map, &ties, shard, &plan);
-            assert_int_equal(carry_out().moved, count);
+            plan_drain(map, &groups, shard, &plan);
+            assert_int_equal(execute_plan().moved, count);
             assert_int_equal(slot_map_remove(map, shard), 0);
         } else {
             add_shards(1);
@@ -211,7 +211,8 @@ static void random_ties_are_never_split_and_a_second_plan_is_empty(void **state)
     }
 }
 
-/* A letter for each node's machine and a digit for its shard; a capital one runs a sentinel. Returns who is chosen. */
+/* Returns the nodes that are chosen to run a sentinel. A node is written as a letter for its machine and a digit for
+ * its shard. The letter is a capital if the node already runs a sentinel. */
 static const char *choose(const char *nodes, uint32_t others)
 {
     static char chosen[32];
@@ -247,7 +248,7 @@ static void sentinels_stay_unless_another_machine_is_free(void **state)
     assert_string_equal(choose("A1 A1 A2 b3 c3", 0), "A1 b3 c3");
 }
 
-static void slots_are_read_and_written_as_ranges(void **state)
+static void slot_ranges_are_parsed_and_formatted(void **state)
 {
     static const char *const wrong[] = {"", "a", "1,", ",1", "5-4", "1-", "-1", "16384", "0-16384", "1 2", "1-2-3"};
     struct slot_set slots = {0};
@@ -267,19 +268,19 @@ static void slots_are_read_and_written_as_ranges(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(new_shards_get_one_range_each_in_pieces),
-        TEST(one_shard_more_moves_its_share_and_no_more),
-        TEST(moves_between_distinct_pairs_run_side_by_side),
-        TEST(a_move_under_way_counts_as_done),
-        TEST(a_shard_is_drained_of_what_is_still_on_its_way_to_it),
-        TEST(a_drain_fills_the_poorest_and_moves_nothing_else),
-        TEST(tied_slots_go_along),
-        TEST(shares_are_even_although_every_slot_is_tied),
-        TEST(a_group_beyond_any_share_stays_and_the_rest_is_even),
-        TEST(random_ties_are_never_split_and_a_second_plan_is_empty),
+        TEST(new_shards_get_one_range_each_in_batches),
+        TEST(added_shard_receives_only_its_share),
+        TEST(migrations_between_distinct_pairs_run_in_parallel),
+        TEST(migration_in_progress_counts_as_done),
+        TEST(drain_includes_slots_that_are_being_imported),
+        TEST(drain_fills_the_smallest_shards_and_migrates_nothing_else),
+        TEST(linked_slots_migrate_together),
+        TEST(shares_are_even_when_every_slot_is_linked),
+        TEST(oversized_link_group_stays_and_the_rest_is_balanced),
+        TEST(random_link_groups_are_never_split_and_a_second_plan_is_empty),
         TEST(sentinels_are_spread_over_machines_then_shards),
         TEST(sentinels_stay_unless_another_machine_is_free),
-        TEST(slots_are_read_and_written_as_ranges),
+        TEST(slot_ranges_are_parsed_and_formatted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

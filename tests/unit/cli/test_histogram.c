@@ -19,7 +19,7 @@ static int setup(void **state)
     return 0;
 }
 
-static void an_empty_histogram_says_zero(void **state)
+static void empty_histogram_reports_zero(void **state)
 {
     (void)state;
     assert_int_equal(histogram_percentile(&histogram, 50), 0);
@@ -41,7 +41,7 @@ static void small_values_are_exact(void **state)
     assert_true(fabs(histogram_mean(&histogram) - 50.5) < 1e-9);
 }
 
-static void a_value_past_the_range_counts_in_the_last_bucket(void **state)
+static void value_beyond_the_range_counts_in_the_last_bucket(void **state)
 {
     (void)state;
     histogram_add(&histogram, UINT64_MAX);
@@ -57,33 +57,34 @@ static int compare(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
-/* Against the sorted list: never below the true value, and above it by less than the promised part. */
-static void percentiles_are_within_the_promised_error(void **state)
+/* Compared with a sorted list, a percentile is never too low, and too high by at most 2^-HISTOGRAM_BITS of its
+ * value. */
+static void percentiles_are_within_the_error_bound(void **state)
 {
     (void)state;
     enum { COUNT = 20000 };
     static uint64_t values[COUNT];
-    struct chance chance = chance_start("percentiles_are_within_the_promised_error");
+    struct chance chance = chance_start(__func__);
     for (int i = 0; i < COUNT; i++) {
-        values[i] = chance_next(&chance) >> (17 + chance_below(&chance, 47)); /* all magnitudes alike */
+        values[i] = chance_next(&chance) >> (17 + chance_below(&chance, 47)); /* evenly spread over magnitudes */
         histogram_add(&histogram, values[i]);
     }
     qsort(values, COUNT, sizeof values[0], compare);
     for (double percent = 0.01; percent <= 100; percent += 0.37) {
         uint64_t found = histogram_percentile(&histogram, percent);
-        uint64_t truth = values[(int)ceil(percent / 100 * COUNT) - 1];
-        assert_true(found >= truth);
-        assert_true(found - truth <= truth >> HISTOGRAM_BITS);
+        uint64_t exact = values[(int)ceil(percent / 100 * COUNT) - 1];
+        assert_true(found >= exact);
+        assert_true(found - exact <= exact >> HISTOGRAM_BITS);
     }
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(an_empty_histogram_says_zero, setup),
+        cmocka_unit_test_setup(empty_histogram_reports_zero, setup),
         cmocka_unit_test_setup(small_values_are_exact, setup),
-        cmocka_unit_test_setup(a_value_past_the_range_counts_in_the_last_bucket, setup),
-        cmocka_unit_test_setup(percentiles_are_within_the_promised_error, setup),
+        cmocka_unit_test_setup(value_beyond_the_range_counts_in_the_last_bucket, setup),
+        cmocka_unit_test_setup(percentiles_are_within_the_error_bound, setup),
     };
     return cmocka_run_group_tests_name("histogram", tests, NULL, NULL);
 }

@@ -19,14 +19,14 @@ static void expect_name(struct bytes name, bool quoted, const char *expected)
     free(text);
 }
 
-static void plain_names_stay_as_they_are(void **state)
+static void plain_names_are_unchanged(void **state)
 {
     (void)state;
     expect_name(bytes_of("session-42.txt"), true, "session-42.txt");
     expect_name(bytes_of("gr\xc3\xbc\xc3\x9f"), true, "gr\xc3\xbc\xc3\x9f");
 }
 
-static void what_a_shell_would_read_is_quoted(void **state)
+static void shell_metacharacters_are_quoted(void **state)
 {
     (void)state;
     expect_name(bytes_of("two words"), true, "'two words'");
@@ -35,7 +35,7 @@ static void what_a_shell_would_read_is_quoted(void **state)
     expect_name(bytes_of(""), true, "''");
 }
 
-static void control_bytes_and_broken_utf8_are_escaped(void **state)
+static void control_bytes_and_invalid_utf8_are_escaped(void **state)
 {
     (void)state;
     expect_name(bytes_of("a\nb"), true, "$'a\\nb'");
@@ -57,7 +57,7 @@ static void expect_quoted(struct bytes name, const char *expected)
     free(text);
 }
 
-static void within_a_sentence_every_name_is_in_quotes(void **state)
+static void names_in_messages_are_always_quoted(void **state)
 {
     (void)state;
     expect_quoted(bytes_of("plain"), "'plain'");
@@ -102,10 +102,10 @@ static void other_bytes_become_base64(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(plain_names_stay_as_they_are),
-        cmocka_unit_test(what_a_shell_would_read_is_quoted),
-        cmocka_unit_test(control_bytes_and_broken_utf8_are_escaped),
-        cmocka_unit_test(within_a_sentence_every_name_is_in_quotes),
+        cmocka_unit_test(plain_names_are_unchanged),
+        cmocka_unit_test(shell_metacharacters_are_quoted),
+        cmocka_unit_test(control_bytes_and_invalid_utf8_are_escaped),
+        cmocka_unit_test(names_in_messages_are_always_quoted),
         cmocka_unit_test(unquoted_names_are_raw),
         cmocka_unit_test(utf8_becomes_a_json_string),
         cmocka_unit_test(other_bytes_become_base64),

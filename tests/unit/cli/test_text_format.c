@@ -1,5 +1,6 @@
-/* Tests tables of keys and values as text: valid text is understood, invalid text is refused with its line, and writing
- * and reading a table gives the same table. */
+/* Tests the text formats for tables of keys and values: valid text is parsed, invalid text is rejected with its line
+ * number, and every table survives a round trip.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/text_format.h"
 #include "tests/support/seed.h"
@@ -21,8 +22,9 @@ static int read_text(struct text_table *table, enum text_format format, struct b
     return rc < 0 ? rc : text_table_prepare(table, bytes_of(""), &errmsg);
 }
 
-/* "key=value key=value", with the bytes that are no letters as in C. */
-static char *show(const struct text_table *table)
+/* Formats a table as "key=value key=value". Control bytes and backslashes in values are written as \XX in
+ * hexadecimal. */
+static char *format_table(const struct text_table *table)
 {
     static char text[4096];
     FILE *out = fmemopen(text, sizeof text, "w");
@@ -38,29 +40,29 @@ static char *show(const struct text_table *table)
     return text;
 }
 
-struct reading {
-    const char *text, *rows; /* ... or what the message has in it */
+struct parse_case {
+    const char *text, *expected; /* the formatted rows, or part of the error message */
 };
 
-static void expect(enum text_format format, const struct reading *cases, size_t count, bool taken)
+static void expect(enum text_format format, const struct parse_case *cases, size_t count, bool is_valid)
 {
     for (size_t i = 0; i < count; i++) {
         struct text_table table;
         int rc = read_text(&table, format, bytes_of(cases[i].text));
-        if (taken ? rc < 0 || strcmp(show(&table), cases[i].rows) != 0
-                  : rc != -EINVAL || !strstr(errmsg.text, cases[i].rows))
-            fail_msg("%d, \"%s\", \"%s\" of:\n%s", rc, rc < 0 ? errmsg.text : show(&table), cases[i].rows,
-                     cases[i].text);
+        if (is_valid ? rc < 0 || strcmp(format_table(&table), cases[i].expected) != 0
+                     : rc != -EINVAL || !strstr(errmsg.text, cases[i].expected))
+            fail_msg("returned %d and \"%s\", expected \"%s\", for:\n%s", rc,
+                     rc < 0 ? errmsg.text : format_table(&table), cases[i].expected, cases[i].text);
         text_table_close(&table);
     }
 }
 
 #define EXPECT(format, cases, taken) expect(format, cases, sizeof cases / sizeof cases[0], taken)
 
-static void lines_are_taken_as_people_write_them(void **state)
+static void hand_written_lines_are_accepted(void **state)
 {
     (void)state;
-    static const struct reading cases[] = {
+    static const struct parse_case cases[] = {
         {"a\t1\nb/c\ttwo words \n", "a=1 b/c=two words "},
         {"a 1\n \t \n  b   two words  \r\n", "a=1 b=two words"},
         {"\xef\xbb\xbf"
@@ -75,10 +77,10 @@ static void lines_are_taken_as_people_write_them(void **state)
     EXPECT(TEXT_FORMAT_LINES, cases, true);
 }
 
-static void a_wrong_line_is_named(void **state)
+static void invalid_line_is_reported_with_its_number(void **state)
 {
     (void)state;
-    static const struct reading cases[] = {
+    static const struct parse_case cases[] = {
         {"a 1\n\nb\n", "line 3: there is no value"},
         {"a\t1\nb\tx\ry\n", "line 2: the line contains a carriage return"},
         {"a\t1\ncaf\xe9\t2\n", "line 2: invalid UTF-8"},
@@ -96,10 +98,10 @@ static void a_wrong_line_is_named(void **state)
     EXPECT(TEXT_FORMAT_LINES, cases, false);
 }
 
-static void a_table_of_a_spreadsheet_is_taken(void **state)
+static void spreadsheet_csv_is_accepted(void **state)
 {
     (void)state;
-    static const struct reading cases[] = {
+    static const struct parse_case cases[] = {
         {"a,1\nb,\"x, \"\"y\"\"\nz\"\n", "a=1 b=x, \"y\"\\0az"},
         {"key,value\r\na,1\r\n", "a=1"},
         {"\"Key\";\"Value\"\na;1,5\n", "a=1,5"},
@@ -116,10 +118,10 @@ static void a_table_of_a_spreadsheet_is_taken(void **state)
     EXPECT(TEXT_FORMAT_CSV, cases, true);
 }
 
-static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
+static void invalid_csv_row_is_reported_with_its_line(void **state)
 {
     (void)state;
-    static const struct reading cases[] = {
+    static const struct parse_case cases[] = {
         {"key,value\na,\"x\ny\"\nb\n", "line 4: there is no value"},
         {"key,value\na,1,5\n", "line 2: there are more fields than columns"},
         {"a,1,5\n", "line 1: there are more fields than columns"},
@@ -136,7 +138,7 @@ static void a_wrong_row_of_a_spreadsheet_is_named(void **state)
 static void json_is_an_object_of_keys_and_values(void **state)
 {
     (void)state;
-    static const struct reading cases[] = {
+    static const struct parse_case cases[] = {
         {"{\"a\": \"1\", \"b/c\": 2,\n \"d\": true}", "a=1 b/c=2 d=true"},
         {"{\"a\": {\"base64\": \"AP8 K\"}, \"b\": \"\\u0000\\n\"}", "a=\\00\\ff\\0a b=\\00\\0a"},
         {"{\"$'a\\\\142'\": -5}\n{\"b\": \"\"}\n", "ab=-5 b="},
@@ -144,7 +146,7 @@ static void json_is_an_object_of_keys_and_values(void **state)
         {"", ""},
     };
     EXPECT(TEXT_FORMAT_JSON, cases, true);
-    static const struct reading wrong[] = {
+    static const struct parse_case invalid[] = {
         {"{\"a\": 1,\n\"b\": 1.5}", "line 2: a number with a fraction"},
         {"{\"a\": 1,\n\"b\": null}", "line 2: a value must be a string"},
         {"{\"a\": 1,\n\"b\": {\"base64\": \"?\"}}", "line 2: the value is not valid base64"},
@@ -155,21 +157,21 @@ static void json_is_an_object_of_keys_and_values(void **state)
         {"[\"a\"]", "line 1: expected an object of keys and values"},
         {"{\"a\": 1,\n\"a\": 2}", "line 2: 'a' already has a value in line 1"},
     };
-    EXPECT(TEXT_FORMAT_JSON, wrong, false);
+    EXPECT(TEXT_FORMAT_JSON, invalid, false);
 }
 
-/* Mostly signs that mean something to a format. */
+/* Returns random letters mixed with characters that are special in some format. */
 static struct bytes random_text(struct chance *chance, char *text, size_t max, bool key)
 {
-    static const char signs[] = "\0\n\r\t ,;\"'$\\{}:x0\xc3\xa9\xff\x7f";
+    static const char specials[] = "\0\n\r\t ,;\"'$\\{}:x0\xc3\xa9\xff\x7f";
     size_t len = chance_below(chance, max) + key;
     for (size_t i = 0; i < len; i++)
         text[i] = chance_below(chance, 3) ? (char)('a' + chance_below(chance, 26))
-                                          : signs[key + chance_below(chance, sizeof signs - 1 - key)];
+                                          : specials[key + chance_below(chance, sizeof specials - 1 - key)];
     return bytes_make(text, len);
 }
 
-static void what_is_written_is_read_back_as_it_was(void **state)
+static void tables_round_trip_in_every_format(void **state)
 {
     (void)state;
     enum { ROWS = 8, KEY_BYTES = 12, VALUE_BYTES = 24 };
@@ -182,7 +184,7 @@ static void what_is_written_is_read_back_as_it_was(void **state)
         FILE *out = open_memstream(&text, &len);
         text_format_write_begin(out, format);
         for (size_t i = 0; i < count; i++) {
-            keys[i][0] = (char)('a' + i); /* in order, each once */
+            keys[i][0] = (char)('a' + i); /* keeps the keys sorted and unique */
             rows[i].key = random_text(&chance, keys[i] + 1, KEY_BYTES, true);
             rows[i].key = bytes_make(keys[i], rows[i].key.len + 1);
             rows[i].value = random_text(&chance, values[i], VALUE_BYTES, false);
@@ -192,18 +194,18 @@ static void what_is_written_is_read_back_as_it_was(void **state)
         fclose(out);
         struct text_table table;
         if (read_text(&table, format, bytes_make(text, len)) < 0)
-            fail_msg("%s of:\n%s", errmsg.text, text);
+            fail_msg("%s, for:\n%s", errmsg.text, text);
         assert_int_equal(text_table_count(&table), count);
         for (size_t i = 0; i < count; i++)
             if (!bytes_equal(text_table_rows(&table)[i].key, rows[i].key) ||
                 !bytes_equal(text_table_rows(&table)[i].value, rows[i].value))
-                fail_msg("row %zu is another:\n%s", i, text);
+                fail_msg("row %zu differs:\n%s", i, text);
         text_table_close(&table);
         free(text);
     }
 }
 
-static void a_key_of_blanks_or_with_a_byte_order_mark_survives(void **state)
+static void key_with_only_spaces_or_a_byte_order_mark_round_trips(void **state)
 {
     (void)state;
     static const char *const keys[] = {" ", "\xc2\xa0", "\xef\xbb\xbfkey", "\xe3\x80\x80"};
@@ -219,14 +221,14 @@ static void a_key_of_blanks_or_with_a_byte_order_mark_survives(void **state)
         fclose(out);
         assert_int_equal(read_text(&table, format, bytes_make(text, len)), 0);
         if (text_table_count(&table) != 1 || !bytes_equal(text_table_rows(&table)[0].key, bytes_of(keys[i / 3])))
-            fail_msg("the key '%s' is lost, or another, in:\n%s", keys[i / 3], text);
+            fail_msg("the key '%s' is missing or changed in:\n%s", keys[i / 3], text);
         text_table_close(&table);
         free(text);
     }
 }
 
-/* Under the address sanitizer: nothing is read or written outside the text, whatever it is. */
-static void any_text_is_taken_or_refused(void **state)
+/* With the address sanitizer, this also checks that no input causes an access outside the text. */
+static void arbitrary_text_is_accepted_or_rejected_cleanly(void **state)
 {
     (void)state;
     static const char *const parts[] = {
@@ -247,14 +249,14 @@ static void any_text_is_taken_or_refused(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(lines_are_taken_as_people_write_them),
-        cmocka_unit_test(a_wrong_line_is_named),
-        cmocka_unit_test(a_table_of_a_spreadsheet_is_taken),
-        cmocka_unit_test(a_wrong_row_of_a_spreadsheet_is_named),
+        cmocka_unit_test(hand_written_lines_are_accepted),
+        cmocka_unit_test(invalid_line_is_reported_with_its_number),
+        cmocka_unit_test(spreadsheet_csv_is_accepted),
+        cmocka_unit_test(invalid_csv_row_is_reported_with_its_line),
         cmocka_unit_test(json_is_an_object_of_keys_and_values),
-        cmocka_unit_test(what_is_written_is_read_back_as_it_was),
-        cmocka_unit_test(a_key_of_blanks_or_with_a_byte_order_mark_survives),
-        cmocka_unit_test(any_text_is_taken_or_refused),
+        cmocka_unit_test(tables_round_trip_in_every_format),
+        cmocka_unit_test(key_with_only_spaces_or_a_byte_order_mark_round_trips),
+        cmocka_unit_test(arbitrary_text_is_accepted_or_rejected_cleanly),
     };
-    return cmocka_run_group_tests_name("table", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("text_format", tests, NULL, NULL);
 }

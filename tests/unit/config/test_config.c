@@ -1,4 +1,4 @@
-/* kvcored's configuration, its data directory, and where it listens. */
+/* Tests kvcored's configuration file, its listening sockets, and the lock on its data directory. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/datadir.h"
 #include "kvcore/kvcored/config.h"
@@ -19,7 +19,7 @@
 
 static struct errmsg errmsg;
 
-/* Reads these lines as a file. */
+/* Parses `text` as a configuration file. */
 static int read_text(struct config *config, const char *text)
 {
     char path[] = "/tmp/kvfs-test-config-XXXXXX";
@@ -34,7 +34,7 @@ static int read_text(struct config *config, const char *text)
     return rc;
 }
 
-static void every_word_is_understood(void **state)
+static void all_basic_settings_are_parsed(void **state)
 {
     (void)state;
     struct config config;
@@ -53,7 +53,7 @@ static void every_word_is_understood(void **state)
     assert_int_equal(config.log_level, LOG_LEVEL_DEBUG);
 }
 
-static void an_unknown_word_is_refused_with_its_line(void **state)
+static void unknown_setting_is_rejected_with_its_line(void **state)
 {
     (void)state;
     struct config config;
@@ -62,7 +62,7 @@ static void an_unknown_word_is_refused_with_its_line(void **state)
     assert_non_null(strstr(errmsg.text, ":2:"));
 }
 
-static void comments_leave_the_count_of_lines_alone(void **state)
+static void comments_do_not_affect_line_numbers(void **state)
 {
     (void)state;
     static const char *const comments[] = {
@@ -77,20 +77,20 @@ static void comments_leave_the_count_of_lines_alone(void **state)
         "dir = ${KVFS_TEST_UNSET:-#}\n/**/\n",
         "dir = \"${KVFS_TEST_UNSET:-\"}#\"\n#\n",
     };
-    static const char *const wrong[] = {"maxmemroy = 2gb\n", "maxmemory = lots\n", "listen = {\"[::1\"}\n",
-                                        "unix = \"\"\n",     "log-level = loud\n", "listen = {a, b, \"\"}\n"};
+    static const char *const invalid[] = {"maxmemroy = 2gb\n", "maxmemory = lots\n", "listen = {\"[::1\"}\n",
+                                          "unix = \"\"\n",     "log-level = loud\n", "listen = {a, b, \"\"}\n"};
     for (size_t i = 0; i < sizeof comments / sizeof comments[0]; i++)
-        for (size_t j = 0; j < sizeof wrong / sizeof wrong[0]; j++) {
+        for (size_t j = 0; j < sizeof invalid / sizeof invalid[0]; j++) {
             struct config config;
             char text[256];
-            snprintf(text, sizeof text, "%s%s# the end\n", comments[i], wrong[j]);
+            snprintf(text, sizeof text, "%s%s# the end\n", comments[i], invalid[j]);
             assert_true(read_text(&config, text) < 0);
             if (!strstr(errmsg.text, ":3: "))
-                fail_msg("\"%s\" of:\n%s", errmsg.text, text);
+                fail_msg("got \"%s\" for:\n%s", errmsg.text, text);
         }
 }
 
-static void each_value_of_a_list_has_its_own_line(void **state)
+static void each_list_element_has_its_own_line_number(void **state)
 {
     (void)state;
     struct config config;
@@ -102,7 +102,7 @@ static void each_value_of_a_list_has_its_own_line(void **state)
     assert_non_null(strstr(errmsg.text, ":2: "));
 }
 
-static void comment_signs_in_a_value_are_part_of_it(void **state)
+static void comment_characters_in_a_value_are_preserved(void **state)
 {
     (void)state;
     static const struct {
@@ -122,7 +122,7 @@ static void comment_signs_in_a_value_are_part_of_it(void **state)
     }
 }
 
-static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
+static void unquoted_value_is_taken_literally(void **state)
 {
     (void)state;
     setenv("KVFS_TEST_HOME", "/home/a", 1);
@@ -146,7 +146,7 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         if (read_text(&config, cases[i].text) < 0)
-            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
+            fail_msg("got \"%s\" for: %s", errmsg.text, cases[i].text);
         assert_string_equal(config.auth.password, cases[i].password);
     }
     struct config config;
@@ -156,7 +156,7 @@ static void a_value_without_quotes_is_taken_as_it_is_written(void **state)
     assert_int_equal(config.listen[2].port, 3);
 }
 
-static void escapes_and_variables_are_replaced(void **state)
+static void escapes_and_variables_are_expanded(void **state)
 {
     (void)state;
     setenv("KVFS_TEST_SET", "a\\n\"b", 1);
@@ -173,7 +173,7 @@ static void escapes_and_variables_are_replaced(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         if (read_text(&config, cases[i][0]) < 0)
-            fail_msg("\"%s\" of: %s", errmsg.text, cases[i][0]);
+            fail_msg("got \"%s\" for: %s", errmsg.text, cases[i][0]);
         assert_string_equal(config.auth.password, cases[i][1]);
     }
 }
@@ -188,12 +188,12 @@ static void only_the_last_assignment_counts(void **state)
     assert_string_equal(config.listen[0].host, "c");
 }
 
-static void a_value_that_would_be_misread_is_refused_with_the_reason(void **state)
+static void syntax_error_is_reported_with_a_reason(void **state)
 {
     (void)state;
     setenv("HOME", "/home/a", 1);
     static const struct {
-        const char *text, *why;
+        const char *text, *message;
     } cases[] = {
         {"\ndir = \"/srv/data\";\n", ":2: a value does not end with ';'"},
         {"\ndir = ~/data\n", ":2: '~/data': only a shell expands ~: write /home/a/data, or ./~/data"},
@@ -217,8 +217,8 @@ static void a_value_that_would_be_misread_is_refused_with_the_reason(void **stat
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct config config;
         assert_true(read_text(&config, cases[i].text) < 0);
-        if (!strstr(errmsg.text, cases[i].why))
-            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
+        if (!strstr(errmsg.text, cases[i].message))
+            fail_msg("got \"%s\" for: %s", errmsg.text, cases[i].text);
     }
 }
 
@@ -233,7 +233,7 @@ static void an_empty_file_changes_nothing(void **state)
     }
 }
 
-static void paths_and_addresses_are_neither_empty_nor_cut(void **state)
+static void paths_and_addresses_cannot_be_empty_or_truncated(void **state)
 {
     (void)state;
     struct config config;
@@ -253,9 +253,9 @@ static void paths_and_addresses_are_neither_empty_nor_cut(void **state)
     assert_non_null(strstr(errmsg.text, "empty"));
 }
 
-/* --- where a node listens --- */
+/* --- listening sockets --- */
 
-static void a_socket_whose_queue_is_full_is_alive(void **state)
+static void socket_with_a_full_backlog_counts_as_in_use(void **state)
 {
     (void)state;
     struct sockaddr_un address = {.sun_family = AF_UNIX};
@@ -269,7 +269,7 @@ static void a_socket_whose_queue_is_full_is_alive(void **state)
         if (connect(waiting[i], (struct sockaddr *)&address, sizeof address) < 0)
             assert_int_equal(errno, EAGAIN);
     }
-    alarm(3); /* it would hang */
+    alarm(3); /* aborts the test if the call blocks */
     assert_int_equal(endpoint_prepare_path(address.sun_path, &errmsg), -EADDRINUSE);
     alarm(0);
     close(waiting[0]);
@@ -279,7 +279,7 @@ static void a_socket_whose_queue_is_full_is_alive(void **state)
     assert_int_equal(access(address.sun_path, F_OK), -1);
 }
 
-static void a_relative_socket_is_named_from_the_root(void **state)
+static void relative_socket_path_becomes_absolute(void **state)
 {
     (void)state;
     char path[256];
@@ -295,22 +295,22 @@ static void a_relative_socket_is_named_from_the_root(void **state)
     assert_int_equal(endpoint_absolute("nowhere/s.sock", path, sizeof path), -ENOENT);
 }
 
-static void a_value_that_makes_no_sense_is_refused_with_the_reason(void **state)
+static void invalid_value_is_rejected_with_a_reason(void **state)
 {
     (void)state;
-    static const char *const wrong[] = {"maxmemory = 0",          "maxmemory = -1",
-                                        "maxmemory = 12parsecs",  "max-connections = 0",
-                                        "log-level = loud",       "listen = {\"host:99999\"}",
-                                        "maxmemory = 99999999tb", "password-file = /nowhere/at/all",
-                                        "maxmemory = 4"};
-    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
+    static const char *const invalid[] = {"maxmemory = 0",          "maxmemory = -1",
+                                          "maxmemory = 12parsecs",  "max-connections = 0",
+                                          "log-level = loud",       "listen = {\"host:99999\"}",
+                                          "maxmemory = 99999999tb", "password-file = /nowhere/at/all",
+                                          "maxmemory = 4"};
+    for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++) {
         struct config config;
-        assert_true(read_text(&config, wrong[i]) < 0);
+        assert_true(read_text(&config, invalid[i]) < 0);
         assert_true(strlen(errmsg.text) > 20);
     }
 }
 
-static void a_node_open_to_other_machines_needs_a_password(void **state)
+static void non_loopback_listener_requires_a_password(void **state)
 {
     (void)state;
     static const struct {
@@ -328,7 +328,7 @@ static void a_node_open_to_other_machines_needs_a_password(void **state)
     }
 }
 
-static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
+static void replication_settings_are_parsed_and_validated(void **state)
 {
     (void)state;
     struct config config;
@@ -348,33 +348,34 @@ static void a_node_of_a_shard_is_named_as_others_reach_it(void **state)
     assert_int_equal(settings_set(config_schema.table, &config, "replica-of", "none", &errmsg), 0);
     assert_string_equal(config.replica_of, "");
     static const struct {
-        const char *word, *value;
-    } wrong[] = {{"min-in-sync", "0"},
-                 {"min-in-sync", "17"},
-                 {"min-in-sync", "2x"},
-                 {"min-in-sync", ""},
-                 {"replica-of", ""},
-                 {"replica-of", "a:b"},
-                 {"replica-of", "kv+unix://a"},
-                 {"announce", ":7400"},
-                 {"announce", ""},
-                 {"announce", "0.0.0.0:7400"},
-                 {"announce", "a:0"},
-                 {"sentinel-port", "0"},
-                 {"sentinel-port", "65536"},
-                 {"announce-sentinel-port", "a:1"}};
-    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-        assert_int_equal(settings_set(config_schema.table, &config, wrong[i].word, wrong[i].value, &errmsg), -EINVAL);
-        if (strncmp(errmsg.text, wrong[i].word, strlen(wrong[i].word)) != 0)
-            fail_msg("\"%s\" of: %s = %s", errmsg.text, wrong[i].word, wrong[i].value);
+        const char *name, *value;
+    } invalid[] = {{"min-in-sync", "0"},
+                   {"min-in-sync", "17"},
+                   {"min-in-sync", "2x"},
+                   {"min-in-sync", ""},
+                   {"replica-of", ""},
+                   {"replica-of", "a:b"},
+                   {"replica-of", "kv+unix://a"},
+                   {"announce", ":7400"},
+                   {"announce", ""},
+                   {"announce", "0.0.0.0:7400"},
+                   {"announce", "a:0"},
+                   {"sentinel-port", "0"},
+                   {"sentinel-port", "65536"},
+                   {"announce-sentinel-port", "a:1"}};
+    for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++) {
+        assert_int_equal(settings_set(config_schema.table, &config, invalid[i].name, invalid[i].value, &errmsg),
+                         -EINVAL);
+        if (strncmp(errmsg.text, invalid[i].name, strlen(invalid[i].name)) != 0)
+            fail_msg("got \"%s\" for: %s = %s", errmsg.text, invalid[i].name, invalid[i].value);
     }
 }
 
-static void what_cannot_be_a_replica_is_refused_with_the_option(void **state)
+static void unusable_replica_configuration_is_rejected_with_the_option_name(void **state)
 {
     (void)state;
     static const struct {
-        const char *text, *why; /* NULL: the node may run */
+        const char *text, *message; /* NULL if the configuration is valid */
     } cases[] = {
         {"dir = d\nlisten = 127.0.0.1\nreplica-of = 127.0.0.1:1", NULL},
         {"dir = d\nlisten = 127.0.0.1\nreplica-of = a:1\nannounce = b:1", NULL},
@@ -397,8 +398,8 @@ static void what_cannot_be_a_replica_is_refused_with_the_option(void **state)
         struct config config;
         assert_int_equal(read_text(&config, cases[i].text), 0);
         int rc = config_check(&config, &errmsg);
-        if (rc != (cases[i].why ? -EINVAL : 0) || (rc < 0 && !strstr(errmsg.text, cases[i].why)))
-            fail_msg("%d, \"%s\" of: %s", rc, errmsg.text, cases[i].text);
+        if (rc != (cases[i].message ? -EINVAL : 0) || (rc < 0 && !strstr(errmsg.text, cases[i].message)))
+            fail_msg("got %d, \"%s\" for: %s", rc, errmsg.text, cases[i].text);
     }
 }
 
@@ -422,7 +423,7 @@ static void a_data_directory_has_one_owner(void **state)
     char pid[32];
     snprintf(pid, sizeof pid, "process %ld", (long)getpid());
     assert_non_null(strstr(errmsg.text, pid));
-    datadir_announce_close(&first); /* from now on it is waited for */
+    datadir_announce_close(&first); /* the next open waits for the close */
     signal(SIGALRM, close_first);
     alarm(1);
     assert_int_equal(datadir_open(&second, inner, &errmsg), 0);
@@ -435,8 +436,8 @@ static void a_data_directory_has_one_owner(void **state)
     rmdir(path);
 }
 
-/* As a kvfs that has been unmounted and is yet to notice. */
-static void an_owner_that_ends_without_having_said_so_is_waited_for_a_little(void **state)
+/* An example is a kvfs that has been unmounted but has not noticed yet. */
+static void open_waits_briefly_for_an_owner_that_exits_unannounced(void **state)
 {
     (void)state;
     const struct itimerval soon = {.it_value.tv_usec = DATADIR_LOCK_WAIT_MS * 1000 / 10};
@@ -456,25 +457,25 @@ static void an_owner_that_ends_without_having_said_so_is_waited_for_a_little(voi
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_word_is_understood),
-        cmocka_unit_test(an_unknown_word_is_refused_with_its_line),
-        cmocka_unit_test(comments_leave_the_count_of_lines_alone),
-        cmocka_unit_test(each_value_of_a_list_has_its_own_line),
-        cmocka_unit_test(comment_signs_in_a_value_are_part_of_it),
-        cmocka_unit_test(a_value_without_quotes_is_taken_as_it_is_written),
-        cmocka_unit_test(escapes_and_variables_are_replaced),
+        cmocka_unit_test(all_basic_settings_are_parsed),
+        cmocka_unit_test(unknown_setting_is_rejected_with_its_line),
+        cmocka_unit_test(comments_do_not_affect_line_numbers),
+        cmocka_unit_test(each_list_element_has_its_own_line_number),
+        cmocka_unit_test(comment_characters_in_a_value_are_preserved),
+        cmocka_unit_test(unquoted_value_is_taken_literally),
+        cmocka_unit_test(escapes_and_variables_are_expanded),
         cmocka_unit_test(only_the_last_assignment_counts),
-        cmocka_unit_test(a_value_that_would_be_misread_is_refused_with_the_reason),
+        cmocka_unit_test(syntax_error_is_reported_with_a_reason),
         cmocka_unit_test(an_empty_file_changes_nothing),
-        cmocka_unit_test(paths_and_addresses_are_neither_empty_nor_cut),
-        cmocka_unit_test(a_socket_whose_queue_is_full_is_alive),
-        cmocka_unit_test(a_relative_socket_is_named_from_the_root),
-        cmocka_unit_test(a_value_that_makes_no_sense_is_refused_with_the_reason),
-        cmocka_unit_test(a_node_open_to_other_machines_needs_a_password),
-        cmocka_unit_test(a_node_of_a_shard_is_named_as_others_reach_it),
-        cmocka_unit_test(what_cannot_be_a_replica_is_refused_with_the_option),
+        cmocka_unit_test(paths_and_addresses_cannot_be_empty_or_truncated),
+        cmocka_unit_test(socket_with_a_full_backlog_counts_as_in_use),
+        cmocka_unit_test(relative_socket_path_becomes_absolute),
+        cmocka_unit_test(invalid_value_is_rejected_with_a_reason),
+        cmocka_unit_test(non_loopback_listener_requires_a_password),
+        cmocka_unit_test(replication_settings_are_parsed_and_validated),
+        cmocka_unit_test(unusable_replica_configuration_is_rejected_with_the_option_name),
         cmocka_unit_test(a_data_directory_has_one_owner),
-        cmocka_unit_test(an_owner_that_ends_without_having_said_so_is_waited_for_a_little),
+        cmocka_unit_test(open_waits_briefly_for_an_owner_that_exits_unannounced),
     };
     return cmocka_run_group_tests_name("config", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* The spellings that each type of setting accepts, tried on every setting in the tables of the three daemons. */
+/* Tests the spellings that each type of setting accepts, on every setting of the three daemons. */
 #include "kvcore/kvcored/config.h"
 #include "kvcore/proxy/settings.h"
 #include "sentinel/core/settings.h"
@@ -172,7 +172,7 @@ static void help_lists_the_choices_and_the_default(void **state)
     }
 }
 
-static void options_override_the_file_wherever_it_is_named(void **state)
+static void options_override_the_file_in_any_order(void **state)
 {
     (void)state;
     static const char text[] = "listen = {a:1, b:2}\nlease = 2s\npriority = 7\n";
@@ -196,7 +196,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(all_settings_of_a_type_accept_the_same_spellings),
         cmocka_unit_test(help_lists_the_choices_and_the_default),
-        cmocka_unit_test(options_override_the_file_wherever_it_is_named),
+        cmocka_unit_test(options_override_the_file_in_any_order),
     };
     return cmocka_run_group_tests_name("settings", tests, NULL, NULL);
 }
