@@ -1,5 +1,6 @@
-/* The registers on a real etcd of one member: what is particular to etcd. tests/crash/registers.bats has what both
- * implementations promise. Skipped where etcd is not installed. */
+/* Tests the etcd-specific behaviour of the registers against a real single-member etcd. tests/crash/registers.bats
+ * tests the guarantees that both implementations share. Skipped if etcd is not installed.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/text/base64.h"
 #include "sentinel/etcd/etcd.h"
@@ -23,7 +24,7 @@
     for (uint64_t began_ms = now_ms(); !(condition); uv_run(&loop, UV_RUN_ONCE))                                       \
     assert_true(now_ms() - began_ms < 30000)
 
-struct answer {
+struct call_result {
     bool done;
     int rc;
     uint64_t version, request, took_ms;
@@ -31,16 +32,17 @@ struct answer {
 };
 
 static uv_loop_t loop;
-static uv_timer_t ticker; /* so that AWAIT looks at its clock */
+static uv_timer_t ticker; /* wakes the loop so that AWAIT can time out */
 static pid_t etcd_pid;
-static char folder[4096], etcd_url[SETTINGS_URL_BYTES], peer_url[SETTINGS_URL_BYTES];
+static char data_dir[4096], etcd_url[SETTINGS_URL_BYTES], peer_url[SETTINGS_URL_BYTES];
 static struct settings settings;
 static struct registers *one, *two;
 static unsigned hints;
 
 static uint64_t now_ms(void) { return uv_hrtime() / 1000000; }
 
-/* A socket on a port of the system's choice. It refuses connections; after listen(2) it takes them and is silent. */
+/* Binds a socket to an ephemeral port. It refuses connections; after listen(2), connections succeed but get no
+ * reply. */
 static int bind_port(char ret_url[SETTINGS_URL_BYTES])
 {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -60,11 +62,11 @@ static void start_etcd(void)
     if ((etcd_pid = fork()) != 0)
         return;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    int nowhere = open("/dev/null", O_WRONLY);
-    dup2(nowhere, STDOUT_FILENO);
-    dup2(nowhere, STDERR_FILENO);
+    int null_fd = open("/dev/null", O_WRONLY);
+    dup2(null_fd, STDOUT_FILENO);
+    dup2(null_fd, STDERR_FILENO);
     unsetenv("http_proxy");
-    execlp("etcd", "etcd", "--name=default", "--data-dir", folder, "--listen-client-urls", etcd_url,
+    execlp("etcd", "etcd", "--name=default", "--data-dir", data_dir, "--listen-client-urls", etcd_url,
            "--advertise-client-urls", etcd_url, "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls",
            peer_url, "--initial-cluster", cluster, "--heartbeat-interval=20", "--election-timeout=100",
            "--quota-backend-bytes=4000000", NULL);
@@ -77,20 +79,20 @@ static void kill_etcd(void)
     waitpid(etcd_pid, NULL, 0);
 }
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *message)
 {
-    struct answer *answer = user;
-    assert_false(answer->done);
-    *answer = (struct answer){.done = true, .rc = rc, .version = value->version, .request = value->request};
-    snprintf(answer->text, sizeof answer->text, "%s", why);
+    struct call_result *result = user;
+    assert_false(result->done);
+    *result = (struct call_result){.done = true, .rc = rc, .version = value->version, .request = value->request};
+    snprintf(result->text, sizeof result->text, "%s", message);
 }
 
 static void on_done(void *user, int rc, const char *text) { on_value(user, rc, &(struct register_value){0}, text); }
 
-static void on_posted(void *user, int status, struct bytes answer, const char *why)
+static void on_posted(void *user, int status, struct bytes result, const char *message)
 {
-    (void)answer;
-    on_done(user, status, why);
+    (void)result;
+    on_done(user, status, message);
 }
 
 static void on_hint(void *user) { ++*(unsigned *)user; }
@@ -99,42 +101,42 @@ static void on_closed(void *user) { *(struct registers **)user = NULL; }
 
 static void on_tick(uv_timer_t *timer) { (void)timer; }
 
-static struct answer await(int submitted, struct answer *answer)
+static struct call_result await(int submitted, struct call_result *result)
 {
     uint64_t start_ms = now_ms();
     assert_int_equal(submitted, 0);
-    assert_false(answer->done);
-    AWAIT(answer->done);
-    answer->took_ms = now_ms() - start_ms;
-    return *answer;
+    assert_false(result->done);
+    AWAIT(result->done);
+    result->took_ms = now_ms() - start_ms;
+    return *result;
 }
 
-static struct answer get(struct registers *registers)
+static struct call_result get(struct registers *registers)
 {
-    struct answer answer = {0};
-    return await(registers->ops->get(registers, "r", on_value, &answer), &answer);
+    struct call_result result = {0};
+    return await(registers->ops->get(registers, "r", on_value, &result), &result);
 }
 
-static struct answer swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
+static struct call_result swap(struct registers *registers, uint64_t expected, uint64_t version, size_t len)
 {
     static char bytes[REGISTER_VALUE_BYTES_MAX];
-    struct answer answer = {0};
+    struct call_result result = {0};
     struct register_value value = {version, version + 1000, {bytes, len}};
-    return await(registers->ops->swap(registers, "r", expected, &value, on_value, &answer), &answer);
+    return await(registers->ops->swap(registers, "r", expected, &value, on_value, &result), &result);
 }
 
-static struct answer change(struct registers *registers, bool add, const char *address)
+static struct call_result change_sentinels(struct registers *registers, bool add, const char *address)
 {
-    struct answer answer = {0};
-    return await((add ? registers->ops->add : registers->ops->remove)(registers, address, on_done, &answer), &answer);
+    struct call_result result = {0};
+    return await((add ? registers->ops->add : registers->ops->remove)(registers, address, on_done, &result), &result);
 }
 
-/* Writes the key of the id, or with NULL deletes it. The registers' loop stands still meanwhile. */
+/* Writes the id key, or deletes it if `text` is NULL. The registers' loop does not run during the call. */
 static void overwrite_id(const char *text)
 {
     static const struct tls_settings no_tls;
     struct etcd_layout layout = {0};
-    struct answer answer = {0};
+    struct call_result result = {0};
     struct http *http;
     struct http_request *request;
     uv_loop_t other;
@@ -145,13 +147,13 @@ static void overwrite_id(const char *text)
     snprintf(body, sizeof body, "{\"key\":\"%s\",\"value\":\"%s\"}", key, value);
     free(key);
     free(value);
-    struct http_post post = {url, bytes_of(body), .response_bytes_max = 4096, .on_done = on_posted, .user = &answer};
+    struct http_post post = {url, bytes_of(body), .response_bytes_max = 4096, .on_done = on_posted, .user = &result};
     uv_loop_init(&other);
     assert_int_equal(http_new(&other, &no_tls, &http), 0);
     assert_int_equal(http_post(http, &post, &request), 0);
-    while (!answer.done)
+    while (!result.done)
         uv_run(&other, UV_RUN_ONCE);
-    assert_int_equal(answer.rc, 200);
+    assert_int_equal(result.rc, 200);
     http_free(http);
     uv_run(&other, UV_RUN_DEFAULT);
     assert_int_equal(uv_loop_close(&other), 0);
@@ -165,16 +167,16 @@ static void open_registers(struct registers **ret_registers)
     assert_int_equal(etcd_registers_new(&loop, &settings, ret_registers, &errmsg), 0);
 }
 
-static bool is_well(const struct registers *registers) { return registers->id && !registers->last_error[0]; }
+static bool is_healthy(const struct registers *registers) { return registers->id && !registers->last_error[0]; }
 
 static void open_both(void)
 {
     open_registers(&one);
     open_registers(&two);
-    AWAIT(is_well(one) && is_well(two));
+    AWAIT(is_healthy(one) && is_healthy(two));
 }
 
-/* Returns when the watch of `two` is in place. The register has version 1 then. */
+/* Returns once the watch of `two` is established. The register then has version 1. */
 static void watch_with_two(void)
 {
     assert_int_equal(two->ops->watch(two, "r", on_hint, &hints), 0);
@@ -188,12 +190,12 @@ static void sentinels_that_start_together_agree_on_id_and_list(void **state)
     open_registers(&one);
     strcpy(settings.sentinels.addresses[0], "other:1");
     open_registers(&two);
-    AWAIT(is_well(one) && is_well(two));
+    AWAIT(is_healthy(one) && is_healthy(two));
     assert_true(one->id == two->id);
     assert_string_equal(one->sentinels.addresses[0], two->sentinels.addresses[0]);
 }
 
-static void swap_compares_the_version_of_the_caller(void **state)
+static void swap_compares_the_expected_version(void **state)
 {
     (void)state;
     open_both();
@@ -204,7 +206,7 @@ static void swap_compares_the_version_of_the_caller(void **state)
     assert_true(get(one).version == UINT64_MAX);
 }
 
-static void dead_and_stopped_endpoints_cost_a_moment_once(void **state)
+static void dead_and_stopped_endpoints_delay_only_the_first_requests(void **state)
 {
     (void)state;
     int dead = bind_port(settings.etcd[0]), stopped = bind_port(settings.etcd[1]);
@@ -216,34 +218,34 @@ static void dead_and_stopped_endpoints_cost_a_moment_once(void **state)
     watch_with_two();
     for (int fd; (fd = accept(stopped, NULL, NULL)) >= 0;)
         close(fd);
-    /* On a busy machine etcd itself may be slow enough now and then for the others to be asked. */
-    unsigned asked = 0;
+    /* On a busy machine, etcd may occasionally be slow enough that the other endpoints are tried. */
+    unsigned connections = 0;
     for (int i = 0; i < 40; i++) {
         assert_int_equal(get(one).version, 1);
-        for (int fd; (fd = accept(stopped, NULL, NULL)) >= 0; asked++)
+        for (int fd; (fd = accept(stopped, NULL, NULL)) >= 0; connections++)
             close(fd);
     }
-    assert_in_range(asked, 0, 10);
+    assert_in_range(connections, 0, 10);
     close(dead);
     close(stopped);
 }
 
-static void stopped_etcd_is_named_in_time(void **state)
+static void stopped_etcd_is_reported_within_the_timeout(void **state)
 {
     (void)state;
     open_both();
     kill(etcd_pid, SIGSTOP);
     waitpid(etcd_pid, NULL, WUNTRACED);
-    struct answer answer = get(one);
+    struct call_result result = get(one);
     kill(etcd_pid, SIGCONT);
-    assert_int_equal(answer.rc, -ETIMEDOUT);
-    assert_in_range(answer.took_ms, REGISTER_CALL_MS / 2, REGISTER_CALL_MS * 2);
-    assert_non_null(strstr(answer.text, etcd_url));
+    assert_int_equal(result.rc, -ETIMEDOUT);
+    assert_in_range(result.took_ms, REGISTER_CALL_MS / 2, REGISTER_CALL_MS * 2);
+    assert_non_null(strstr(result.text, etcd_url));
     assert_non_null(strstr(one->last_error, "start a majority"));
-    AWAIT(is_well(one));
+    AWAIT(is_healthy(one));
 }
 
-static void hints_go_on_after_a_restart_of_etcd(void **state)
+static void hints_resume_after_etcd_restarts(void **state)
 {
     (void)state;
     open_both();
@@ -254,14 +256,14 @@ static void hints_go_on_after_a_restart_of_etcd(void **state)
     assert_non_null(strstr(get(one).text, "connection refused"));
     hints = 0;
     start_etcd();
-    AWAIT(hints && is_well(one)); /* for what may have been missed */
+    AWAIT(hints && is_healthy(one)); /* a hint covers changes missed during the outage */
     hints = 0;
     assert_int_equal(swap(one, 1, 2, 0).version, 2);
     AWAIT(hints);
     assert_true(one->id == id);
 }
 
-static void lost_id_makes_new_and_empty_registers(void **state)
+static void lost_id_creates_new_empty_registers(void **state)
 {
     (void)state;
     open_both();
@@ -270,7 +272,7 @@ static void lost_id_makes_new_and_empty_registers(void **state)
     overwrite_id(NULL);
     hints = 0;
     assert_int_equal(swap(one, 1, 2, 0).rc, -ESTALE);
-    AWAIT(is_well(one) && one->id != old && two->id == one->id && hints);
+    AWAIT(is_healthy(one) && one->id != old && two->id == one->id && hints);
     assert_int_equal(get(two).version, 0);
 
     char text[ETCD_ID_BYTES];
@@ -280,7 +282,7 @@ static void lost_id_makes_new_and_empty_registers(void **state)
     assert_int_equal(get(two).version, 1);
 }
 
-static void foreign_id_is_left_alone_and_named(void **state)
+static void foreign_id_is_reported_and_not_overwritten(void **state)
 {
     (void)state;
     open_both();
@@ -289,57 +291,57 @@ static void foreign_id_is_left_alone_and_named(void **state)
     assert_true(one->id == 0);
     assert_int_equal(swap(one, 0, 1, 0).rc, -EPROTO);
     overwrite_id(NULL);
-    AWAIT(is_well(one));
+    AWAIT(is_healthy(one));
 }
 
-static void changes_of_the_list_reach_all_and_have_limits(void **state)
+static void sentinel_list_changes_propagate_and_are_validated(void **state)
 {
     (void)state;
     open_both();
-    assert_int_equal(change(one, false, "a:1").rc, -EINVAL);
-    assert_int_equal(change(one, false, "b:1").rc, -ENOENT);
-    assert_int_equal(change(one, true, "b:1,c:1").rc, -EINVAL);
-    struct answer answers[SENTINELS_MAX - 1] = {0};
+    assert_int_equal(change_sentinels(one, false, "a:1").rc, -EINVAL);
+    assert_int_equal(change_sentinels(one, false, "b:1").rc, -ENOENT);
+    assert_int_equal(change_sentinels(one, true, "b:1,c:1").rc, -EINVAL);
+    struct call_result results[SENTINELS_MAX - 1] = {0};
     for (int i = 0; i < SENTINELS_MAX - 1; i++)
-        assert_int_equal(one->ops->add(i % 2 ? one : two, (char[]){(char)('b' + i), ':', '1', 0}, on_done, &answers[i]),
+        assert_int_equal(one->ops->add(i % 2 ? one : two, (char[]){(char)('b' + i), ':', '1', 0}, on_done, &results[i]),
                          0);
     for (int i = 0; i < SENTINELS_MAX - 1; i++) {
-        AWAIT(answers[i].done);
-        assert_int_equal(answers[i].rc, 0);
+        AWAIT(results[i].done);
+        assert_int_equal(results[i].rc, 0);
     }
-    assert_int_equal(change(one, true, "b:1").rc, 0);
-    assert_int_equal(change(one, true, "z:1").rc, -ENOSPC);
-    assert_int_equal(change(one, false, "a:1").rc, 0);
+    assert_int_equal(change_sentinels(one, true, "b:1").rc, 0);
+    assert_int_equal(change_sentinels(one, true, "z:1").rc, -ENOSPC);
+    assert_int_equal(change_sentinels(one, false, "a:1").rc, 0);
     assert_int_equal(one->sentinels.count, SENTINELS_MAX - 1);
     AWAIT(memcmp(&one->sentinels, &two->sentinels, sizeof one->sentinels) == 0);
 }
 
-static void free_cancels_what_is_under_way(void **state)
+static void free_cancels_calls_in_flight(void **state)
 {
     (void)state;
-    struct answer answer = {0};
+    struct call_result result = {0};
     open_both();
-    assert_int_equal(one->ops->get(one, "r", on_value, &answer), 0);
+    assert_int_equal(one->ops->get(one, "r", on_value, &result), 0);
     one->ops->free(one, on_closed, &one);
     AWAIT(!one);
-    assert_int_equal(answer.rc, -ECANCELED);
+    assert_int_equal(result.rc, -ECANCELED);
 }
 
-/* The last test: etcd stays full. */
-static void full_etcd_says_what_to_do_and_is_still_read(void **state)
+/* This test must run last, because etcd stays full. */
+static void full_etcd_gives_advice_and_remains_readable(void **state)
 {
     (void)state;
-    struct answer answer = {0};
+    struct call_result result = {0};
     open_both();
-    for (int i = 0; i < 100 && answer.rc != -ENOSPC; i++) {
+    for (int i = 0; i < 100 && result.rc != -ENOSPC; i++) {
         uint64_t version = get(one).version;
-        answer = swap(one, version, version + 1, REGISTER_VALUE_BYTES_MAX / 2);
+        result = swap(one, version, version + 1, REGISTER_VALUE_BYTES_MAX / 2);
     }
-    assert_non_null(strstr(answer.text, "etcdctl compact"));
+    assert_non_null(strstr(result.text, "etcdctl compact"));
     assert_int_equal(get(two).rc, 0);
 }
 
-/* Each test has keys of its own. */
+/* Gives each test its own key prefix. */
 static int set_up(void **state)
 {
     static unsigned number;
@@ -373,16 +375,16 @@ static int set_up_etcd(void **state)
     (void)state;
     if (system("command -v etcd >/dev/null") != 0)
         return 0;
-    /* The sockets keep the ports from others, also while etcd restarts. They never listen, so etcd can. */
+    /* The sockets reserve the ports, even while etcd restarts. They never listen, so etcd can bind the same ports. */
     bind_port(etcd_url);
     bind_port(peer_url);
-    /* Whoever heeds this proxy reaches nothing. */
+    /* A client that wrongly honors http_proxy fails, because this port refuses connections. */
     bind_port(proxy);
     setenv("http_proxy", proxy, 1);
     unsetenv("no_proxy");
     unsetenv("NO_PROXY");
-    snprintf(folder, sizeof folder, "%s/etcd-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
-    assert_non_null(mkdtemp(folder));
+    snprintf(data_dir, sizeof data_dir, "%s/etcd-XXXXXX", getenv("TMPDIR") ? getenv("TMPDIR") : "/tmp");
+    assert_non_null(mkdtemp(data_dir));
     start_etcd();
     return etcd_pid > 0 ? 0 : -1;
 }
@@ -399,7 +401,7 @@ static int tear_down_etcd(void **state)
     if (etcd_pid <= 0)
         return 0;
     kill_etcd();
-    return nftw(folder, remove_entry, 8, FTW_DEPTH | FTW_PHYS);
+    return nftw(data_dir, remove_entry, 8, FTW_DEPTH | FTW_PHYS);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
@@ -408,15 +410,15 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(sentinels_that_start_together_agree_on_id_and_list),
-        TEST(swap_compares_the_version_of_the_caller),
-        TEST(dead_and_stopped_endpoints_cost_a_moment_once),
-        TEST(stopped_etcd_is_named_in_time),
-        TEST(hints_go_on_after_a_restart_of_etcd),
-        TEST(lost_id_makes_new_and_empty_registers),
-        TEST(foreign_id_is_left_alone_and_named),
-        TEST(changes_of_the_list_reach_all_and_have_limits),
-        TEST(free_cancels_what_is_under_way),
-        TEST(full_etcd_says_what_to_do_and_is_still_read),
+        TEST(swap_compares_the_expected_version),
+        TEST(dead_and_stopped_endpoints_delay_only_the_first_requests),
+        TEST(stopped_etcd_is_reported_within_the_timeout),
+        TEST(hints_resume_after_etcd_restarts),
+        TEST(lost_id_creates_new_empty_registers),
+        TEST(foreign_id_is_reported_and_not_overwritten),
+        TEST(sentinel_list_changes_propagate_and_are_validated),
+        TEST(free_cancels_calls_in_flight),
+        TEST(full_etcd_gives_advice_and_remains_readable),
     };
     return cmocka_run_group_tests_name("etcd", tests, set_up_etcd, tear_down_etcd);
 }

@@ -1,4 +1,4 @@
-/* What is said to etcd and what it answers, and how the registers lie in it; without an etcd. */
+/* Tests the JSON messages exchanged with etcd, and the layout of the registers in its keys. Needs no etcd. */
 #include "sentinel/etcd/etcd_json.h"
 #include "sentinel/etcd/etcd_layout.h"
 
@@ -21,7 +21,7 @@ static const char both_read[] =
     "{'response_range':{'kvs':[{'key':'YQ==','mod_revision':'3','value':'AGI='}],'count':'1'}},"
     "{'response_range':{'header':{}}}]}";
 
-/* The text with " for each '; valid until the next call. */
+/* Returns `text` with each ' replaced by ". The result is valid until the next call. */
 static struct bytes json(const char *text)
 {
     static char copy[1024];
@@ -34,15 +34,15 @@ static struct bytes json(const char *text)
 static void expect_json(struct buf *out, const char *expected)
 {
     struct bytes text = json(expected);
-    json_t *is = json_loadb(out->data, out->len, 0, NULL), *wanted = json_loadb(text.data, text.len, 0, NULL);
-    if (!json_equal(is, wanted))
+    json_t *actual = json_loadb(out->data, out->len, 0, NULL), *wanted = json_loadb(text.data, text.len, 0, NULL);
+    if (!json_equal(actual, wanted))
         fail_msg("%.*s", (int)out->len, out->data);
-    json_decref(is);
+    json_decref(actual);
     json_decref(wanted);
     buf_close(out);
 }
 
-static void requests_are_what_etcd_reads(void **state)
+static void requests_are_encoded_in_the_format_of_etcd(void **state)
 {
     (void)state;
     struct buf out = {0};
@@ -57,7 +57,7 @@ static void requests_are_what_etcd_reads(void **state)
     expect_json(&out, "{'create_request':{'key':'L2Ev','range_end':'L2Ew'}}");
 }
 
-static void failed_comparison_tells_what_is_there(void **state)
+static void failed_comparison_returns_the_current_values(void **state)
 {
     (void)state;
     struct etcd_result result;
@@ -70,7 +70,7 @@ static void failed_comparison_tells_what_is_there(void **state)
     etcd_json_close_result(&result);
 }
 
-static void answer_to_something_else_is_no_empty_key(void **state)
+static void mismatched_response_is_not_mistaken_for_an_absent_key(void **state)
 {
     (void)state;
     struct etcd_result result;
@@ -80,22 +80,22 @@ static void answer_to_something_else_is_no_empty_key(void **state)
     assert_int_equal(etcd_json_decode_txn(json("{}"), &reading, &result), -EPROTO);
 }
 
-static void cut_answers_are_refused_and_flipped_bits_do_no_harm(void **state)
+static void truncated_responses_are_rejected_and_bit_flips_are_harmless(void **state)
 {
     (void)state;
     struct etcd_result result;
     for (size_t len = 0; len < strlen(both_read); len++)
         assert_int_equal(etcd_json_decode_txn(bytes_make(json(both_read).data, len), &reading, &result), -EPROTO);
     for (size_t bit = 0; bit < 8 * strlen(both_read); bit++) {
-        char damaged[sizeof both_read];
-        memcpy(damaged, json(both_read).data, sizeof damaged - 1);
-        damaged[bit / 8] ^= (char)(1 << bit % 8);
-        if (etcd_json_decode_txn(bytes_make(damaged, sizeof damaged - 1), &reading, &result) == 0)
+        char corrupt[sizeof both_read];
+        memcpy(corrupt, json(both_read).data, sizeof corrupt - 1);
+        corrupt[bit / 8] ^= (char)(1 << bit % 8);
+        if (etcd_json_decode_txn(bytes_make(corrupt, sizeof corrupt - 1), &reading, &result) == 0)
             etcd_json_close_result(&result);
     }
 }
 
-static void errors_are_told_apart(void **state)
+static void errors_map_to_distinct_codes(void **state)
 {
     (void)state;
     char message[ETCD_MESSAGE_BYTES];
@@ -108,21 +108,23 @@ static void errors_are_told_apart(void **state)
     assert_int_equal(etcd_json_decode_error(json("404 page not found"), message), -EPROTO);
 }
 
-static void news_name_their_keys(void **state)
+static void watch_responses_list_their_keys(void **state)
 {
     (void)state;
-    struct etcd_watch_response news;
+    struct etcd_watch_response response;
     const char *events = "{'result':{'header':{'revision':'4'},'events':[{'kv':{'key':'YQ=='}},"
                          "{'type':'DELETE','kv':{'key':'Yg=='}}]}}";
-    assert_int_equal(etcd_json_decode_watch(json(events), &news), 0);
-    assert_true(!news.created && news.revision == 4 && bytes_equal(buf_bytes(&news.keys), bytes_make("a\0b", 4)));
-    buf_close(&news.keys);
-    assert_int_equal(etcd_json_decode_watch(json("{'result':{'created':true,'canceled':true}}"), &news), -ECANCELED);
-    assert_int_equal(etcd_json_decode_watch(json("{'error':{'grpc_code':14}}"), &news), -ECANCELED);
-    assert_int_equal(etcd_json_decode_watch(json("[]"), &news), -EPROTO);
+    assert_int_equal(etcd_json_decode_watch(json(events), &response), 0);
+    assert_true(!response.created && response.revision == 4 &&
+                bytes_equal(buf_bytes(&response.keys), bytes_make("a\0b", 4)));
+    buf_close(&response.keys);
+    assert_int_equal(etcd_json_decode_watch(json("{'result':{'created':true,'canceled':true}}"), &response),
+                     -ECANCELED);
+    assert_int_equal(etcd_json_decode_watch(json("{'error':{'grpc_code':14}}"), &response), -ECANCELED);
+    assert_int_equal(etcd_json_decode_watch(json("[]"), &response), -EPROTO);
 }
 
-static void foreign_values_are_no_id_and_no_list(void **state)
+static void foreign_values_are_rejected_as_id_or_sentinel_list(void **state)
 {
     (void)state;
     struct sentinel_list list;
@@ -132,21 +134,21 @@ static void foreign_values_are_no_id_and_no_list(void **state)
     assert_int_equal(etcd_layout_decode_sentinels(bytes_of("a:1,[::1]:2"), &list), 0);
     assert_int_equal(list.count, 2);
     assert_string_equal(list.addresses[1], "[::1]:2");
-    const char *wrong[] = {"", "a", "a:1,,b:1", "a:1\n", "a:1,a:2,a:3,a:4,a:5,a:6,a:7,a:8"};
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
-        assert_int_equal(etcd_layout_decode_sentinels(bytes_of(wrong[i]), &list), -EPROTO);
+    const char *invalid[] = {"", "a", "a:1,,b:1", "a:1\n", "a:1,a:2,a:3,a:4,a:5,a:6,a:7,a:8"};
+    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++)
+        assert_int_equal(etcd_layout_decode_sentinels(bytes_of(invalid[i]), &list), -EPROTO);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(requests_are_what_etcd_reads),
-        cmocka_unit_test(failed_comparison_tells_what_is_there),
-        cmocka_unit_test(answer_to_something_else_is_no_empty_key),
-        cmocka_unit_test(cut_answers_are_refused_and_flipped_bits_do_no_harm),
-        cmocka_unit_test(errors_are_told_apart),
-        cmocka_unit_test(news_name_their_keys),
-        cmocka_unit_test(foreign_values_are_no_id_and_no_list),
+        cmocka_unit_test(requests_are_encoded_in_the_format_of_etcd),
+        cmocka_unit_test(failed_comparison_returns_the_current_values),
+        cmocka_unit_test(mismatched_response_is_not_mistaken_for_an_absent_key),
+        cmocka_unit_test(truncated_responses_are_rejected_and_bit_flips_are_harmless),
+        cmocka_unit_test(errors_map_to_distinct_codes),
+        cmocka_unit_test(watch_responses_list_their_keys),
+        cmocka_unit_test(foreign_values_are_rejected_as_id_or_sentinel_list),
     };
     return cmocka_run_group_tests_name("etcd_json", tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
-/* One monitor, told by hand what nodes, sentinels and the register say; and the advice that follows from it. Whole
- * shards with sentinels are in tests/sim. */
+/* Tests one monitor with scripted replies from nodes, sentinels and the register, and the resulting health checks.
+ * tests/sim simulates whole shards with their sentinels.
+ */
 #include "sentinel/core/event_log.h"
 #include "sentinel/core/health_check.h"
 
@@ -18,352 +19,352 @@ static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
 
 static struct {
     struct monitor monitor;
-    struct monitor_actions todo;
-    struct membership roster;
+    struct monitor_actions actions;
+    struct membership membership;
     struct member_status nodes[NODES];
-    struct sentinel_peers all;
+    struct sentinel_peers peers;
     int64_t now_ms;
-} w;
+} f;
 
-static void step(void) { monitor_step(&w.monitor, REGISTERS, &sentinels, w.now_ms, &w.todo); }
+static void step(void) { monitor_step(&f.monitor, REGISTERS, &sentinels, f.now_ms, &f.actions); }
 
-static void hear(int node, uint64_t epoch)
+static void receive_status(int node, uint64_t epoch)
 {
-    w.nodes[node].granted = epoch;
-    monitor_on_status(&w.monitor, w.roster.addresses[node], epoch, &w.nodes[node], w.now_ms);
+    f.nodes[node].granted = epoch;
+    monitor_on_status(&f.monitor, f.membership.addresses[node], epoch, &f.nodes[node], f.now_ms);
     step();
 }
 
-/* Time passes, and nobody answers. It stops early for a swap. */
-static void pass(int64_t ms)
+/* Advances time without any replies. Stops early if the monitor requests a compare-and-swap. */
+static void advance(int64_t ms)
 {
-    for (int64_t end_ms = w.now_ms + ms; w.now_ms < end_ms && !w.todo.swap; step())
-        w.now_ms = w.todo.wake_ms < end_ms ? w.todo.wake_ms : end_ms;
+    for (int64_t end_ms = f.now_ms + ms; f.now_ms < end_ms && !f.actions.swap; step())
+        f.now_ms = f.actions.wake_ms < end_ms ? f.actions.wake_ms : end_ms;
 }
 
-/* A serves, and all are in sync, each node and each sentinel on a machine of its own. */
+/* A is the primary and all members are in sync. The nodes run on three machines, and so do the sentinels. */
 static int set_up(void **state)
 {
     (void)state;
-    memset(&w, 0, sizeof w);
-    w.now_ms = START_MS;
-    w.roster = (struct membership){.shard = SHARD,
-                                   .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
-                                   .addresses = {"a:1", "b:1", "c:1"},
-                                   .group = {REGISTERS, 1, "cache", sentinels}};
-    w.all = (struct sentinel_peers){.count = NODES, .are_acceptors = true};
+    memset(&f, 0, sizeof f);
+    f.now_ms = START_MS;
+    f.membership = (struct membership){.shard = SHARD,
+                                       .config = {.version = VERSION, .epoch = EPOCH, .primary = A + 1, .count = NODES},
+                                       .addresses = {"a:1", "b:1", "c:1"},
+                                       .group = {REGISTERS, 1, "cache", sentinels}};
+    f.peers = (struct sentinel_peers){.count = NODES, .are_acceptors = true};
     for (int i = 0; i < NODES; i++) {
-        w.roster.config.members[i] = (struct shard_member){(uint64_t)i + 1, 1, true};
-        strcpy(w.all.entries[i].address, sentinels.addresses[i]);
-        w.all.entries[i].reply.host = (uint64_t)i + 1;
-        vote_reply_add_name(&w.all.entries[i].reply, "cache");
+        f.membership.config.members[i] = (struct shard_member){(uint64_t)i + 1, 1, true};
+        strcpy(f.peers.entries[i].address, sentinels.addresses[i]);
+        f.peers.entries[i].reply.host = (uint64_t)i + 1;
+        vote_reply_add_name(&f.peers.entries[i].reply, "cache");
     }
-    monitor_init(&w.monitor, &settings, NULL, NULL, w.now_ms);
+    monitor_init(&f.monitor, &settings, NULL, NULL, f.now_ms);
     step();
-    monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
     for (int i = 0; i < NODES; i++) {
-        w.nodes[i] = (struct member_status){.node = (uint64_t)i + 1,
+        f.nodes[i] = (struct member_status){.node = (uint64_t)i + 1,
                                             .incarnation = 1,
                                             .is_serving = i == A,
                                             .promised = EPOCH,
                                             .tail = {EPOCH, 100},
-                                            .membership = w.roster,
+                                            .membership = f.membership,
                                             .priority = SHARD_PRIORITY_DEFAULT,
                                             .min_in_sync = 1,
                                             .host = (uint64_t)i + 1};
-        hear(i, 0);
+        receive_status(i, 0);
     }
     return 0;
 }
 
-/* The primary falls silent, until the members are asked to promise. */
+/* Makes the primary unresponsive, and runs the failover up to the prepare phase. */
 static void fail_primary(void)
 {
-    w.nodes[A].is_serving = false;
-    pass(settings.down_after_ms);
-    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    f.nodes[A].is_serving = false;
+    advance(settings.down_after_ms);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
     step();
-    assert_true(w.todo.get);
-    monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
+    assert_true(f.actions.get);
+    monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
     step();
-    assert_int_equal(w.monitor.phase, MONITOR_PREPARE);
+    assert_int_equal(f.monitor.phase, MONITOR_PREPARE);
 }
 
-static void assert_names(int node, enum epoch_cause cause)
+static void assert_promotes(int node, enum epoch_cause cause)
 {
-    assert_non_null(w.todo.swap);
-    assert_int_equal(w.todo.expected, VERSION);
-    assert_int_equal(w.todo.swap->config.primary, node + 1);
-    assert_int_equal(w.todo.swap->config.cause, cause);
+    assert_non_null(f.actions.swap);
+    assert_int_equal(f.actions.expected, VERSION);
+    assert_int_equal(f.actions.swap->config.primary, node + 1);
+    assert_int_equal(f.actions.swap->config.cause, cause);
 }
 
 /* --- shards of a cluster ------------------------------------------------------------------------------------------ */
 
-static void a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_monitor(void **state)
+static void discovered_shard_is_monitored_once_it_has_a_membership_without_sentinels(void **state)
 {
-    static const struct monitor_settings of_map = {"shard-1", {"a:1"}, 1, 0, 500, true};
-    const struct membership watched = w.roster;
+    static const struct monitor_settings discovered = {"shard-1", {"a:1"}, 1, 0, 500, true};
+    const struct membership monitored = f.membership;
     (void)state;
-    monitor_init(&w.monitor, &of_map, NULL, NULL, w.now_ms);
+    monitor_init(&f.monitor, &discovered, NULL, NULL, f.now_ms);
     step();
-    monitor_on_register_value(&w.monitor, &(struct membership){0}, w.now_ms);
-    for (int is_watched = 0; is_watched <= 1; is_watched++) {
-        w.nodes[A].membership = is_watched ? watched : (struct membership){0};
-        hear(A, 0);
-        pass(5000);
-        assert_true(monitor_is_inactive(&w.monitor));
-        assert_string_equal(w.monitor.blocked_reason, "");
-        assert_string_equal(monitor_client_address(&w.monitor), "a:1");
+    monitor_on_register_value(&f.monitor, &(struct membership){0}, f.now_ms);
+    for (int is_monitored = 0; is_monitored <= 1; is_monitored++) {
+        f.nodes[A].membership = is_monitored ? monitored : (struct membership){0};
+        receive_status(A, 0);
+        advance(5000);
+        assert_true(monitor_is_inactive(&f.monitor));
+        assert_string_equal(f.monitor.blocked_reason, "");
+        assert_string_equal(monitor_client_address(&f.monitor), "a:1");
     }
-    w.nodes[A].membership.group = (struct sentinel_group){0};
-    hear(A, 0);
-    struct status_request question;
-    monitor_build_request(&w.monitor, A, &question);
-    assert_false(monitor_is_inactive(&w.monitor));
-    assert_true(question.invitation.since);
-    assert_string_equal(w.monitor.blocked_reason, "");
+    f.nodes[A].membership.group = (struct sentinel_group){0};
+    receive_status(A, 0);
+    struct status_request request;
+    monitor_build_request(&f.monitor, A, &request);
+    assert_false(monitor_is_inactive(&f.monitor));
+    assert_true(request.invitation.since);
+    assert_string_equal(f.monitor.blocked_reason, "");
 }
 
-/* --- failing over ------------------------------------------------------------------------------------------------- */
+/* --- failover --- */
 
-static void a_primary_is_missed_after_down_after_and_no_sooner(void **state)
+static void primary_is_considered_down_exactly_after_down_after(void **state)
 {
     (void)state;
-    pass(settings.down_after_ms - 1);
-    assert_string_equal(monitor_primary(&w.monitor), "a:1");
-    pass(1);
-    assert_true(w.todo.request_votes && monitor_considers_down(&w.monitor, EPOCH));
-    assert_string_equal(monitor_primary(&w.monitor), "");
-    hear(A, 0);
-    assert_false(monitor_considers_down(&w.monitor, EPOCH));
+    advance(settings.down_after_ms - 1);
+    assert_string_equal(monitor_primary(&f.monitor), "a:1");
+    advance(1);
+    assert_true(f.actions.request_votes && monitor_considers_down(&f.monitor, EPOCH));
+    assert_string_equal(monitor_primary(&f.monitor), "");
+    receive_status(A, 0);
+    assert_false(monitor_considers_down(&f.monitor, EPOCH));
 }
 
-static void a_sentinel_that_stood_still_does_not_blame_the_primary(void **state)
+static void paused_sentinel_does_not_consider_the_primary_down(void **state)
 {
     (void)state;
-    w.now_ms += 60000;
+    f.now_ms += 60000;
     step();
-    assert_false(monitor_considers_down(&w.monitor, EPOCH));
+    assert_false(monitor_considers_down(&f.monitor, EPOCH));
 }
 
-static void a_primary_that_serves_another_epoch_is_missed(void **state)
+static void primary_of_another_epoch_is_considered_down(void **state)
 {
     (void)state;
-    w.nodes[A].membership.config.epoch--;
-    pass(settings.down_after_ms - 1);
-    hear(A, 0);
-    pass(1);
-    assert_true(monitor_considers_down(&w.monitor, EPOCH));
+    f.nodes[A].membership.config.epoch--;
+    advance(settings.down_after_ms - 1);
+    receive_status(A, 0);
+    advance(1);
+    assert_true(monitor_considers_down(&f.monitor, EPOCH));
 }
 
 static void members_that_have_swapped_addresses_are_corrected_in_one_swap(void **state)
 {
     (void)state;
-    w.nodes[A].is_serving = false;
-    monitor_on_status(&w.monitor, "a:1", 0, &w.nodes[B], w.now_ms);
-    monitor_on_status(&w.monitor, "b:1", 0, &w.nodes[A], w.now_ms);
-    pass(settings.down_after_ms);
-    assert_non_null(w.todo.swap);
-    assert_int_equal(w.todo.swap->config.epoch, EPOCH);
-    assert_string_equal(w.todo.swap->addresses[A], "b:1");
-    assert_string_equal(w.todo.swap->addresses[B], "a:1");
-    assert_string_equal(w.todo.swap->addresses[C], "c:1");
+    f.nodes[A].is_serving = false;
+    monitor_on_status(&f.monitor, "a:1", 0, &f.nodes[B], f.now_ms);
+    monitor_on_status(&f.monitor, "b:1", 0, &f.nodes[A], f.now_ms);
+    advance(settings.down_after_ms);
+    assert_non_null(f.actions.swap);
+    assert_int_equal(f.actions.swap->config.epoch, EPOCH);
+    assert_string_equal(f.actions.swap->addresses[A], "b:1");
+    assert_string_equal(f.actions.swap->addresses[B], "a:1");
+    assert_string_equal(f.actions.swap->addresses[C], "c:1");
 }
 
 static void a_reported_address_counts_only_if_the_member_replies_there(void **state)
 {
-    struct status_request question;
+    struct status_request request;
     (void)state;
-    w.nodes[A].is_serving = false;
-    monitor_on_node_error(&w.monitor, "a:1", "connection refused");
-    pass(settings.down_after_ms);
-    monitor_on_address(&w.monitor, A + 1, "wrong:1", w.now_ms);
-    monitor_on_address(&w.monitor, A + 1, "right:1", w.now_ms);
-    monitor_build_request(&w.monitor, NODES, &question);
-    assert_true(strcmp(question.target_address, "wrong:1") == 0 && !question.membership.shard);
-    for (int i = 0; i < 10 && !w.todo.swap; i++) {
-        monitor_on_status(&w.monitor, "wrong:1", 0, &(struct member_status){.node = A + 1}, w.now_ms);
-        monitor_on_status(&w.monitor, "right:1", 0, &w.nodes[A], w.now_ms);
-        if (w.monitor.call_pending)
-            monitor_on_register_value(&w.monitor, &w.roster, w.now_ms);
-        pass(200);
+    f.nodes[A].is_serving = false;
+    monitor_on_node_error(&f.monitor, "a:1", "connection refused");
+    advance(settings.down_after_ms);
+    monitor_on_address(&f.monitor, A + 1, "wrong:1", f.now_ms);
+    monitor_on_address(&f.monitor, A + 1, "right:1", f.now_ms);
+    monitor_build_request(&f.monitor, NODES, &request);
+    assert_true(strcmp(request.target_address, "wrong:1") == 0 && !request.membership.shard);
+    for (int i = 0; i < 10 && !f.actions.swap; i++) {
+        monitor_on_status(&f.monitor, "wrong:1", 0, &(struct member_status){.node = A + 1}, f.now_ms);
+        monitor_on_status(&f.monitor, "right:1", 0, &f.nodes[A], f.now_ms);
+        if (f.monitor.call_pending)
+            monitor_on_register_value(&f.monitor, &f.membership, f.now_ms);
+        advance(200);
     }
-    assert_non_null(w.todo.swap);
-    assert_string_equal(w.todo.swap->addresses[A], "right:1");
+    assert_non_null(f.actions.swap);
+    assert_string_equal(f.actions.swap->addresses[A], "right:1");
 }
 
-/* Containers that come back may have each other's addresses. */
-static void another_primary_at_the_same_address_is_not_named_to_clients(void **state)
+/* Restarted containers may get each other's addresses. */
+static void another_primary_at_the_same_address_is_not_returned_to_clients(void **state)
 {
     (void)state;
-    w.nodes[A].node = 99;
-    w.nodes[A].membership.shard = SHARD + 1;
-    hear(A, 0);
-    assert_string_equal(monitor_primary(&w.monitor), "");
-    w.nodes[A].node = B + 1; /* of this shard, and deposed */
-    w.nodes[A].membership.shard = SHARD;
-    w.nodes[A].membership.config.epoch--;
-    hear(A, 0);
-    assert_string_equal(monitor_primary(&w.monitor), "");
+    f.nodes[A].node = 99;
+    f.nodes[A].membership.shard = SHARD + 1;
+    receive_status(A, 0);
+    assert_string_equal(monitor_primary(&f.monitor), "");
+    f.nodes[A].node = B + 1; /* a deposed primary of this shard */
+    f.nodes[A].membership.shard = SHARD;
+    f.nodes[A].membership.config.epoch--;
+    receive_status(A, 0);
+    assert_string_equal(monitor_primary(&f.monitor), "");
 }
 
 static void only_fresh_votes_about_this_epoch_make_a_quorum(void **state)
 {
     (void)state;
-    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
-    pass(settings.down_after_ms);
-    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH - 1, w.now_ms);
-    pass(1500);
-    assert_int_equal(w.monitor.phase, MONITOR_SDOWN);
-    assert_non_null(strstr(w.monitor.blocked_reason, "1 of 3 sentinels"));
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+    advance(settings.down_after_ms);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH - 1, f.now_ms);
+    advance(1500);
+    assert_int_equal(f.monitor.phase, MONITOR_SDOWN);
+    assert_non_null(strstr(f.monitor.blocked_reason, "1 of 3 sentinels"));
 }
 
-static void nobody_is_asked_to_promise_without_the_register(void **state)
+static void no_promise_is_requested_without_the_register(void **state)
 {
-    struct status_request question;
+    struct status_request request;
     (void)state;
-    pass(settings.down_after_ms);
-    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    advance(settings.down_after_ms);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
     step();
-    monitor_on_register_error(&w.monitor, "start t:1", w.now_ms);
-    pass(1000);
-    monitor_build_request(&w.monitor, B, &question);
-    assert_int_equal(question.epoch, 0);
-    assert_string_equal(w.monitor.blocked_reason, "start t:1");
+    monitor_on_register_error(&f.monitor, "start t:1", f.now_ms);
+    advance(1000);
+    monitor_build_request(&f.monitor, B, &request);
+    assert_int_equal(request.epoch, 0);
+    assert_string_equal(f.monitor.blocked_reason, "start t:1");
 }
 
-static void the_longest_log_is_named_and_the_set_stays(void **state)
+static void longest_log_is_promoted_and_the_in_sync_set_is_kept(void **state)
 {
     (void)state;
     fail_primary();
-    w.nodes[C].tail.index++;
-    hear(B, EPOCH + 1);
-    assert_null(w.todo.swap);
-    hear(C, EPOCH + 1);
-    assert_names(C, CAUSE_FAILOVER);
-    assert_true(w.todo.swap->config.members[A].in_sync);
+    f.nodes[C].tail.index++;
+    receive_status(B, EPOCH + 1);
+    assert_null(f.actions.swap);
+    receive_status(C, EPOCH + 1);
+    assert_promotes(C, CAUSE_FAILOVER);
+    assert_true(f.actions.swap->config.members[A].in_sync);
 }
 
-static void one_promise_is_enough_after_a_moment(void **state)
+static void one_promise_suffices_after_a_delay(void **state)
 {
     (void)state;
     fail_primary();
-    hear(B, EPOCH + 1);
-    pass(150);
-    assert_names(B, CAUSE_FAILOVER);
+    receive_status(B, EPOCH + 1);
+    advance(150);
+    assert_promotes(B, CAUSE_FAILOVER);
 }
 
-static void a_slow_register_is_not_blamed_on_the_members(void **state)
+static void slow_register_is_reported_as_the_blocker(void **state)
 {
     (void)state;
     fail_primary();
-    w.nodes[B].promised = EPOCH + 1;
-    hear(B, EPOCH + 1);
-    pass(150);
-    assert_names(B, CAUSE_FAILOVER);
+    f.nodes[B].promised = EPOCH + 1;
+    receive_status(B, EPOCH + 1);
+    advance(150);
+    assert_promotes(B, CAUSE_FAILOVER);
     for (int i = 0; i < 12; i++) {
-        w.now_ms += 100;
-        monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
-        hear(B, 0);
+        f.now_ms += 100;
+        monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
+        receive_status(B, 0);
     }
-    assert_non_null(strstr(w.monitor.blocked_reason, "waits for the sentinels' register"));
+    assert_non_null(strstr(f.monitor.blocked_reason, "waits for the sentinels' register"));
 }
 
 static void the_old_primary_is_the_last_choice(void **state)
 {
     (void)state;
     fail_primary();
-    w.nodes[A].tail.index++;
-    hear(A, EPOCH + 1);
-    pass(400); /* the others are still bound by its lease */
-    hear(B, EPOCH + 1);
-    pass(1);
-    assert_names(B, CAUSE_FAILOVER);
+    f.nodes[A].tail.index++;
+    receive_status(A, EPOCH + 1);
+    advance(400); /* the replicas are still bound by the old primary's lease */
+    receive_status(B, EPOCH + 1);
+    advance(1);
+    assert_promotes(B, CAUSE_FAILOVER);
 }
 
-static void an_epoch_that_another_sentinel_gathers_is_joined(void **state)
+static void epoch_prepared_by_another_sentinel_is_reused(void **state)
 {
-    struct status_request question;
+    struct status_request request;
     (void)state;
-    w.nodes[B].promised = EPOCH + 3;
-    hear(B, 0);
+    f.nodes[B].promised = EPOCH + 3;
+    receive_status(B, 0);
     fail_primary();
-    monitor_build_request(&w.monitor, C, &question);
-    assert_int_equal(question.epoch, EPOCH + 3);
-    hear(C, EPOCH + 1);
-    pass(150);
-    assert_null(w.todo.swap);
+    monitor_build_request(&f.monitor, C, &request);
+    assert_int_equal(request.epoch, EPOCH + 3);
+    receive_status(C, EPOCH + 1);
+    advance(150);
+    assert_null(f.actions.swap);
 }
 
-static void restarted_machines_are_named_only_when_the_whole_set_is_back(void **state)
+static void restarted_member_is_promoted_only_when_all_in_sync_members_are_back(void **state)
 {
     (void)state;
     fail_primary();
     for (int i = 0; i < NODES; i++)
-        w.nodes[i].incarnation++;
-    w.nodes[B].tail.index++;
-    hear(B, EPOCH + 1);
-    hear(C, EPOCH + 1);
-    pass(1000);
-    assert_null(w.todo.swap);
-    hear(A, EPOCH + 1);
-    assert_names(B, CAUSE_UNCLEAN_FAILOVER);
-    assert_false(w.todo.swap->config.members[C].in_sync);
-    assert_int_equal(w.todo.swap->config.members[B].incarnation, 2);
+        f.nodes[i].incarnation++;
+    f.nodes[B].tail.index++;
+    receive_status(B, EPOCH + 1);
+    receive_status(C, EPOCH + 1);
+    advance(1000);
+    assert_null(f.actions.swap);
+    receive_status(A, EPOCH + 1);
+    assert_promotes(B, CAUSE_UNCLEAN_FAILOVER);
+    assert_false(f.actions.swap->config.members[C].in_sync);
+    assert_int_equal(f.actions.swap->config.members[B].incarnation, 2);
 }
 
-static void an_empty_log_is_never_named(void **state)
+static void empty_log_is_never_promoted(void **state)
 {
     (void)state;
     fail_primary();
     for (int i = 0; i < NODES; i++) {
-        w.nodes[i].incarnation++;
-        w.nodes[i].tail = (struct log_position){0};
-        hear(i, EPOCH + 1);
+        f.nodes[i].incarnation++;
+        f.nodes[i].tail = (struct log_position){0};
+        receive_status(i, EPOCH + 1);
     }
-    pass(1000);
-    assert_null(w.todo.swap);
+    advance(1000);
+    assert_null(f.actions.swap);
 }
 
-static void a_roster_of_other_sentinels_is_not_believed(void **state)
+static void membership_from_other_sentinels_is_ignored(void **state)
 {
     (void)state;
-    w.nodes[B].membership.config.version++;
-    w.nodes[B].membership.group.registers_id++;
-    hear(B, 0);
-    assert_int_equal(w.monitor.membership.config.version, VERSION);
-    w.nodes[B].membership.group.registers_id--;
-    hear(B, 0);
-    assert_int_equal(w.monitor.membership.config.version, VERSION + 1);
+    f.nodes[B].membership.config.version++;
+    f.nodes[B].membership.group.registers_id++;
+    receive_status(B, 0);
+    assert_int_equal(f.monitor.membership.config.version, VERSION);
+    f.nodes[B].membership.group.registers_id--;
+    receive_status(B, 0);
+    assert_int_equal(f.monitor.membership.config.version, VERSION + 1);
 }
 
-static void a_register_that_has_lost_the_roster_is_not_written(void **state)
+static void register_that_lost_the_membership_is_not_written(void **state)
 {
     (void)state;
-    pass(settings.down_after_ms);
-    monitor_on_vote(&w.monitor, OTHER_SENTINEL, EPOCH, w.now_ms);
+    advance(settings.down_after_ms);
+    monitor_on_vote(&f.monitor, OTHER_SENTINEL, EPOCH, f.now_ms);
     step();
-    monitor_on_register_value(&w.monitor, &(struct membership){0}, w.now_ms);
-    hear(B, EPOCH + 1);
-    pass(1000);
-    assert_null(w.todo.swap);
-    assert_non_null(strstr(w.monitor.blocked_reason, "kv sentinel release"));
+    monitor_on_register_value(&f.monitor, &(struct membership){0}, f.now_ms);
+    receive_status(B, EPOCH + 1);
+    advance(1000);
+    assert_null(f.actions.swap);
+    assert_non_null(strstr(f.monitor.blocked_reason, "kv sentinel release"));
 }
 
-/* --- words -------------------------------------------------------------------------------------------------------- */
+/* --- health checks and events --- */
 
-/* Is there a row of this level with these words? */
-static bool advises(const char *level, const char *words)
+/* Returns whether the health check has a row of this level that contains `substring`. */
+static bool health_check_reports(const char *level, const char *substring)
 {
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     bool found = false;
-    health_check_shard(&w.monitor, &w.all, health_check_sentinels(&w.all, &fields), w.now_ms, &fields);
+    health_check_shard(&f.monitor, &f.peers, health_check_sentinels(&f.peers, &fields), f.now_ms, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
     for (const struct kv_field *row = reply.fields; row < reply.fields + reply.count; row += 3)
         found |= bytes_equal(row[1].text, bytes_of(level)) &&
-                 memmem(row[2].text.data, row[2].text.len, words, strlen(words));
+                 memmem(row[2].text.data, row[2].text.len, substring, strlen(substring));
     buf_close(&rows);
     buf_close(&text);
     return found;
@@ -372,94 +373,98 @@ static bool advises(const char *level, const char *words)
 static void three_machines_survive_a_failure(void **state)
 {
     (void)state;
-    assert_true(advises("ok", "would be survived"));
-    assert_false(advises("danger", "") || advises("warning", ""));
+    assert_true(health_check_reports("ok", "would be survived"));
+    assert_false(health_check_reports("danger", "") || health_check_reports("warning", ""));
 }
 
-static void two_of_three_sentinels_on_one_machine_are_a_danger(void **state)
+static void two_of_three_sentinels_on_one_machine_is_critical(void **state)
 {
     (void)state;
-    w.all.entries[2].reply.host = w.all.entries[1].reply.host;
-    assert_true(advises("danger", "t:1, u:1 run on one machine"));
-    assert_false(advises("ok", ""));
+    f.peers.entries[2].reply.host = f.peers.entries[1].reply.host;
+    assert_true(health_check_reports("danger", "t:1, u:1 run on one machine"));
+    assert_false(health_check_reports("ok", ""));
 }
 
 static void a_missing_sentinel_leaves_none_to_spare(void **state)
 {
     (void)state;
-    w.all.entries[1].reply.names[0] = '\0';
-    assert_true(advises("danger", "none to spare") && advises("warning", "t:1 does not watch"));
-    strcpy(w.all.entries[1].last_error, "connection refused");
-    assert_true(advises("danger", "2 of 3 sentinels") && advises("warning", "t:1 does not reply"));
+    f.peers.entries[1].reply.names[0] = '\0';
+    assert_true(health_check_reports("danger", "none to spare") &&
+                health_check_reports("warning", "t:1 does not watch"));
+    strcpy(f.peers.entries[1].last_error, "connection refused");
+    assert_true(health_check_reports("danger", "2 of 3 sentinels") &&
+                health_check_reports("warning", "t:1 does not reply"));
 }
 
-static void replicas_that_cannot_take_over_are_named(void **state)
+static void replicas_that_cannot_take_over_are_reported(void **state)
 {
     (void)state;
-    w.nodes[B].membership.config.version++;
-    w.nodes[B].membership.config.members[B].in_sync = false;
-    w.nodes[B].tail.index = 40;
-    hear(B, 0);
-    assert_true(advises("warning", "b:1 is not in sync, 60 records behind") && advises("warning", "only one replica"));
-    w.nodes[C].min_in_sync = 2;
-    w.nodes[C].host = w.nodes[A].host;
-    hear(C, 0);
-    assert_true(advises("danger", "min-in-sync is 2") && advises("danger", "on the primary's machine"));
-    w.nodes[C].priority = 0;
-    hear(C, 0);
-    assert_true(advises("danger", "no replica could take over"));
-    w.monitor.nodes[C].clock_ahead_ms = -3600000;
-    assert_true(advises("warning", "c:1 is 3600 s behind"));
+    f.nodes[B].membership.config.version++;
+    f.nodes[B].membership.config.members[B].in_sync = false;
+    f.nodes[B].tail.index = 40;
+    receive_status(B, 0);
+    assert_true(health_check_reports("warning", "b:1 is not in sync, 60 records behind") &&
+                health_check_reports("warning", "only one replica"));
+    f.nodes[C].min_in_sync = 2;
+    f.nodes[C].host = f.nodes[A].host;
+    receive_status(C, 0);
+    assert_true(health_check_reports("danger", "min-in-sync is 2") &&
+                health_check_reports("danger", "on the primary's machine"));
+    f.nodes[C].priority = 0;
+    receive_status(C, 0);
+    assert_true(health_check_reports("danger", "no replica could take over"));
+    f.monitor.nodes[C].clock_ahead_ms = -3600000;
+    assert_true(health_check_reports("warning", "c:1 is 3600 s behind"));
 }
 
-static void the_chronicle_keeps_the_last_events_in_order(void **state)
+static void event_log_keeps_the_latest_events_in_order(void **state)
 {
-    struct event_log *chronicle = calloc(1, sizeof *chronicle);
+    struct event_log *events = calloc(1, sizeof *events);
     struct buf rows = {0}, text = {0};
     struct kv_fields fields = {.rows = &rows, .text = &text};
     struct kv_reply reply = {0};
     (void)state;
-    for (int i = 0; i < EVENT_LOG_ENTRIES + 10; i++) /* while the clock is set back */
-        event_log_add(chronicle, 5000000 - i * 1000, i % 2 ? "cache" : "other", "up", "text");
-    event_log_add_rows(chronicle, bytes_of("cache"), 0, &fields);
+    for (int i = 0; i < EVENT_LOG_ENTRIES + 10; i++) /* the clock runs backwards */
+        event_log_add(events, 5000000 - i * 1000, i % 2 ? "cache" : "other", "up", "text");
+    event_log_add_rows(events, bytes_of("cache"), 0, &fields);
     assert_int_equal(fields_finish_rows(&fields, &reply), 0);
     assert_int_equal(reply.count, 5 * EVENT_LOG_ENTRIES / 2);
     assert_int_equal(reply.fields[0].number, 5011);
     rows.len = 0;
-    event_log_add_rows(chronicle, bytes_of(""), 5000 + EVENT_LOG_ENTRIES + 7, &fields);
+    event_log_add_rows(events, bytes_of(""), 5000 + EVENT_LOG_ENTRIES + 7, &fields);
     assert_int_equal(rows.len, 2 * 5 * sizeof(struct kv_field));
     buf_close(&rows);
     buf_close(&text);
-    free(chronicle);
+    free(events);
 }
 
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup(name, set_up)
     const struct CMUnitTest tests[] = {
-        TEST(a_shard_of_the_map_is_left_alone_until_it_has_a_roster_of_no_other_monitor),
-        TEST(a_primary_is_missed_after_down_after_and_no_sooner),
-        TEST(a_sentinel_that_stood_still_does_not_blame_the_primary),
-        TEST(a_primary_that_serves_another_epoch_is_missed),
+        TEST(discovered_shard_is_monitored_once_it_has_a_membership_without_sentinels),
+        TEST(primary_is_considered_down_exactly_after_down_after),
+        TEST(paused_sentinel_does_not_consider_the_primary_down),
+        TEST(primary_of_another_epoch_is_considered_down),
         TEST(members_that_have_swapped_addresses_are_corrected_in_one_swap),
         TEST(a_reported_address_counts_only_if_the_member_replies_there),
-        TEST(another_primary_at_the_same_address_is_not_named_to_clients),
+        TEST(another_primary_at_the_same_address_is_not_returned_to_clients),
         TEST(only_fresh_votes_about_this_epoch_make_a_quorum),
-        TEST(nobody_is_asked_to_promise_without_the_register),
-        TEST(the_longest_log_is_named_and_the_set_stays),
-        TEST(one_promise_is_enough_after_a_moment),
-        TEST(a_slow_register_is_not_blamed_on_the_members),
+        TEST(no_promise_is_requested_without_the_register),
+        TEST(longest_log_is_promoted_and_the_in_sync_set_is_kept),
+        TEST(one_promise_suffices_after_a_delay),
+        TEST(slow_register_is_reported_as_the_blocker),
         TEST(the_old_primary_is_the_last_choice),
-        TEST(an_epoch_that_another_sentinel_gathers_is_joined),
-        TEST(restarted_machines_are_named_only_when_the_whole_set_is_back),
-        TEST(an_empty_log_is_never_named),
-        TEST(a_roster_of_other_sentinels_is_not_believed),
-        TEST(a_register_that_has_lost_the_roster_is_not_written),
+        TEST(epoch_prepared_by_another_sentinel_is_reused),
+        TEST(restarted_member_is_promoted_only_when_all_in_sync_members_are_back),
+        TEST(empty_log_is_never_promoted),
+        TEST(membership_from_other_sentinels_is_ignored),
+        TEST(register_that_lost_the_membership_is_not_written),
         TEST(three_machines_survive_a_failure),
-        TEST(two_of_three_sentinels_on_one_machine_are_a_danger),
+        TEST(two_of_three_sentinels_on_one_machine_is_critical),
         TEST(a_missing_sentinel_leaves_none_to_spare),
-        TEST(replicas_that_cannot_take_over_are_named),
-        TEST(the_chronicle_keeps_the_last_events_in_order),
+        TEST(replicas_that_cannot_take_over_are_reported),
+        TEST(event_log_keeps_the_latest_events_in_order),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
-/* What sentinel/paxos/paxos_uv.c adds to the core: the directory, the timer, and the end. Its one sentinel has the
- * address of a socket that does not listen, so the registers are never founded. */
+/* Tests what sentinel/paxos/paxos_uv.c adds to the Paxos core: the state directory, the timer and shutdown. The only
+ * sentinel has the address of a socket that does not listen, so the registers are never bootstrapped.
+ */
 #include "kvcore/base/check.h"
 #include "sentinel/paxos/paxos_uv.h"
 
@@ -18,10 +19,10 @@ static struct {
     int socket;
     struct registers *registers;
     int results[2];
-    unsigned answers, closes;
+    unsigned replies, closes;
 } test;
 
-static int begin(void **state)
+static int setup(void **state)
 {
     (void)state;
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -38,17 +39,17 @@ static int begin(void **state)
     return uv_loop_init(&test.loop);
 }
 
-static int on_file(const char *path, const struct stat *status, int kind, struct FTW *walk)
+static int remove_entry(const char *path, const struct stat *status, int kind, struct FTW *walk)
 {
     (void)status, (void)kind, (void)walk;
     return remove(path);
 }
 
-static int end(void **state)
+static int teardown(void **state)
 {
     (void)state;
     close(test.socket);
-    CHECK(nftw(test.top, on_file, 4, FTW_DEPTH | FTW_PHYS) == 0);
+    CHECK(nftw(test.top, remove_entry, 4, FTW_DEPTH | FTW_PHYS) == 0);
     return uv_loop_close(&test.loop);
 }
 
@@ -69,7 +70,7 @@ static void close_registers(void)
     uv_run(&test.loop, UV_RUN_DEFAULT);
 }
 
-static void the_directory_is_made_and_has_one_owner_at_a_time(void **state)
+static void directory_is_created_and_has_one_owner_at_a_time(void **state)
 {
     (void)state;
     struct registers *second;
@@ -82,7 +83,7 @@ static void the_directory_is_made_and_has_one_owner_at_a_time(void **state)
     assert_int_equal(test.closes, 2);
 }
 
-static void damage_is_told_with_the_directory(void **state)
+static void corruption_is_reported_with_the_directory(void **state)
 {
     (void)state;
     char path[sizeof test.settings.dir + 16];
@@ -96,19 +97,19 @@ static void damage_is_told_with_the_directory(void **state)
     assert_int_equal(open_registers(&test.registers), -ENOTDIR);
 }
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *message)
 {
     (void)user, (void)value;
     assert_int_equal(test.closes, 0);
-    test.results[test.answers++] = rc;
-    if (test.answers > 1)
+    test.results[test.replies++] = rc;
+    if (test.replies > 1)
         return;
-    assert_non_null(strstr(why, test.settings.sentinels.addresses[0]));
+    assert_non_null(strstr(message, test.settings.sentinels.addresses[0]));
     assert_int_equal(test.registers->ops->get(test.registers, "r", on_value, NULL), 0);
     test.registers->ops->free(test.registers, on_closed, NULL);
 }
 
-static void a_call_times_out_and_its_callback_may_free_the_registers(void **state)
+static void call_times_out_and_its_callback_can_free_the_registers(void **state)
 {
     (void)state;
     assert_int_equal(open_registers(&test.registers), 0);
@@ -122,9 +123,9 @@ static void a_call_times_out_and_its_callback_may_free_the_registers(void **stat
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(the_directory_is_made_and_has_one_owner_at_a_time, begin, end),
-        cmocka_unit_test_setup_teardown(damage_is_told_with_the_directory, begin, end),
-        cmocka_unit_test_setup_teardown(a_call_times_out_and_its_callback_may_free_the_registers, begin, end),
+        cmocka_unit_test_setup_teardown(directory_is_created_and_has_one_owner_at_a_time, setup, teardown),
+        cmocka_unit_test_setup_teardown(corruption_is_reported_with_the_directory, setup, teardown),
+        cmocka_unit_test_setup_teardown(call_times_out_and_its_callback_can_free_the_registers, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,6 @@
-/* The search for members that have moved, with the locator under it, and the choice of a node's own address. */
+/* Tests the search for members whose addresses have changed, the underlying locator, and a node's choice of its own
+ * address.
+ */
 #include "kvcore/net/resolver.h"
 #include "replica/host/listen_address.h"
 #include "replica/member/peer_search.h"
@@ -13,11 +15,12 @@
 enum { A, B, C, NODES };
 enum { SHARD = 77, TICK_MS = 20 };
 
-/* A node listens on "ipN:1", where N is `ip`. Its name, "a:1" and so on, always leads to it. */
+/* A node listens on "ipN:1", where N is `ip`. Its host name ("a:1" and so on) always resolves to its current
+ * address. */
 struct node {
     struct peer_search search;
-    struct membership roster;
-    int ip; /* 0: stopped */
+    struct membership membership;
+    int ip; /* 0 if the node is stopped */
     bool is_loading;
 };
 
@@ -45,7 +48,7 @@ static int set_up(void **state)
     now_ms = 10000;
     for (int i = 0; i < NODES; i++) {
         start(i, i + 1, "");
-        nodes[i].roster = (struct membership){
+        nodes[i].membership = (struct membership){
             .shard = SHARD,
             .config = {.version = 5, .primary = 1, .count = NODES, .members = {{.node = 1}, {.node = 2}, {.node = 3}}},
             .addresses = {"ip1:1", "ip2:1", "ip3:1"}};
@@ -61,14 +64,14 @@ static void probe(int from, const char *address)
         if (!nodes[to].ip || (strcmp(address, address_of(to)) != 0 && address[0] != 'a' + to))
             continue;
         reply = (struct member_status){.node = (uint64_t)to + 1,
-                                       .membership = nodes[to].roster,
+                                       .membership = nodes[to].membership,
                                        .process = (uint64_t)to + 100,
                                        .is_loading = nodes[to].is_loading};
         strcpy(reply.address, address_of(to));
-        if (nodes[from].roster.shard)
+        if (nodes[from].membership.shard)
             peer_search_hint(&nodes[to].search, address_of(from), now_ms);
     }
-    peer_search_report(&nodes[from].search, nodes[from].roster.shard, address, reply.node ? &reply : NULL, now_ms);
+    peer_search_report(&nodes[from].search, nodes[from].membership.shard, address, reply.node ? &reply : NULL, now_ms);
 }
 
 static void send_probes(int node)
@@ -83,9 +86,9 @@ static void run(int64_t ms, bool is_complete)
         for (int i = 0; i < NODES; i++) {
             if (!nodes[i].ip)
                 continue;
-            peer_search_tick(&nodes[i].search, &nodes[i].roster, is_complete, now_ms);
+            peer_search_tick(&nodes[i].search, &nodes[i].membership, is_complete, now_ms);
             for (uint32_t member = 0; member < NODES; member++)
-                peer_search_correct(&nodes[i].search, &nodes[i].roster, member, now_ms);
+                peer_search_correct(&nodes[i].search, &nodes[i].membership, member, now_ms);
             send_probes(i);
         }
 }
@@ -94,7 +97,7 @@ static void assert_all_found(void)
 {
     for (int i = 0; i < NODES; i++)
         for (int member = 0; member < NODES; member++)
-            assert_string_equal(nodes[i].roster.addresses[member], address_of(member));
+            assert_string_equal(nodes[i].membership.addresses[member], address_of(member));
 }
 
 /* --- members ------------------------------------------------------------------------------------------------------ */
@@ -117,13 +120,13 @@ static void one_name_connects_members_that_all_have_new_addresses(void **state)
     assert_all_found();
 }
 
-static void a_node_of_another_shard_is_not_taken_for_a_member(void **state)
+static void node_of_another_shard_is_not_mistaken_for_a_member(void **state)
 {
     (void)state;
-    nodes[B].roster.shard++;
+    nodes[B].membership.shard++;
     start(B, 12, "a:1");
     run(3000, false);
-    assert_string_equal(nodes[A].roster.addresses[B], "ip2:1");
+    assert_string_equal(nodes[A].membership.addresses[B], "ip2:1");
 }
 
 static void a_complete_shard_stops_probing(void **state)
@@ -194,7 +197,7 @@ static enum join_action join_for(int node, int64_t ms)
 static void start_empty(void)
 {
     for (int i = 0; i < NODES; i++) {
-        nodes[i].roster = (struct membership){0};
+        nodes[i].membership = (struct membership){0};
         start(i, i + 1, "a:1,b:1,c:1");
     }
 }
@@ -217,7 +220,7 @@ static void the_first_seed_waits_for_a_loading_seed_and_joins_its_shard(void **s
     start_empty();
     nodes[C].is_loading = true;
     assert_int_equal(join_for(A, 60000), JOIN_WAIT);
-    nodes[C].roster.shard = SHARD;
+    nodes[C].membership.shard = SHARD;
     assert_int_equal(join_for(A, LOCATOR_PROBE_MS + TICK_MS), JOIN_FOLLOW);
     assert_string_equal(seed, "c:1");
 }
@@ -231,7 +234,7 @@ static union socket_address numeric(const char *host, int port)
     return result.addresses[0];
 }
 
-static void a_node_is_known_by_an_address_on_which_it_listens(void **state)
+static void node_announces_an_address_on_which_it_listens(void **state)
 {
     static const struct {
         const char *first, *second, *source, *expected;
@@ -263,13 +266,13 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(members_that_rotate_their_addresses_are_found_without_seeds),
         TEST(one_name_connects_members_that_all_have_new_addresses),
-        TEST(a_node_of_another_shard_is_not_taken_for_a_member),
+        TEST(node_of_another_shard_is_not_mistaken_for_a_member),
         TEST(a_complete_shard_stops_probing),
         TEST(a_failure_counts_only_if_it_follows_the_reply_at_the_candidate),
         TEST(neither_a_seed_nor_loopback_replaces_an_address),
         TEST(only_the_first_seed_bootstraps_a_shard),
         TEST(the_first_seed_waits_for_a_loading_seed_and_joins_its_shard),
-        TEST(a_node_is_known_by_an_address_on_which_it_listens),
+        TEST(node_announces_an_address_on_which_it_listens),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

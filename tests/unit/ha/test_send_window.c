@@ -1,4 +1,4 @@
-/* The send window on a model of a link with a fixed bandwidth, a latency with jitter and an unlimited queue. */
+/* Tests the send window on a model link with a fixed bandwidth, a latency with jitter, and an unbounded queue. */
 #include "replica/sync/send_window.h"
 
 #include <setjmp.h>
@@ -10,10 +10,10 @@ enum { PIECES_MAX = 1024, DURATION_US = 20000000, LEASE_MS = 300, JITTER_PERIOD_
 
 struct result {
     int64_t queue_ms_max;
-    uint64_t percent; /* of the bandwidth that was used */
+    uint64_t percent; /* bandwidth utilization */
 };
 
-/* A pseudo-random delay of up to `jitter_ms`, which changes every JITTER_PERIOD_US. */
+/* Returns a pseudo-random delay of up to `jitter_ms`, which changes every JITTER_PERIOD_US. */
 static int64_t jitter_us(int64_t jitter_ms, int64_t now_us)
 {
     uint64_t hash = (uint64_t)(now_us / JITTER_PERIOD_US + 1) * 0x9e3779b97f4a7c15;
@@ -21,7 +21,8 @@ static int64_t jitter_us(int64_t jitter_ms, int64_t now_us)
     return (int64_t)(hash >> 32) % 1000 * jitter_ms;
 }
 
-/* Sends without end. The round trip of the idle link changes to `later_ms` after a tenth of the time. */
+/* Sends continuously for DURATION_US. After a tenth of that time, the idle link's round-trip time changes from
+ * `first_ms` to `later_ms`. */
 static struct result transfer(uint64_t bytes_per_ms, int64_t first_ms, int64_t later_ms, int64_t jitter_ms)
 {
     struct {
@@ -47,7 +48,7 @@ static struct result transfer(uint64_t bytes_per_ms, int64_t first_ms, int64_t l
             flight_bytes += bytes;
         }
         uint64_t bytes = pieces[head % PIECES_MAX].bytes;
-        if (pieces[head % PIECES_MAX].acked_us > now_us) /* TCP keeps the order */
+        if (pieces[head % PIECES_MAX].acked_us > now_us) /* TCP delivers in order */
             now_us = pieces[head % PIECES_MAX].acked_us;
         const struct send_window_sample sample = {flight_bytes, bytes,
                                                   (now_us - pieces[head % PIECES_MAX].sent_us) / 1000};
@@ -59,7 +60,7 @@ static struct result transfer(uint64_t bytes_per_ms, int64_t first_ms, int64_t l
     return result;
 }
 
-static void the_link_is_used_and_heartbeats_are_not_delayed_for_long(void **state)
+static void link_is_saturated_without_delaying_heartbeats_past_the_lease(void **state)
 {
     const uint64_t bandwidths[] = {150, 250, 1250, 12500, 100000};
     const int64_t round_trips[] = {0, 20, 100};
@@ -92,7 +93,7 @@ static void jitter_does_not_shrink_the_window(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_link_is_used_and_heartbeats_are_not_delayed_for_long),
+        cmocka_unit_test(link_is_saturated_without_delaying_heartbeats_past_the_lease),
         cmocka_unit_test(the_window_recovers_when_the_route_gets_longer),
         cmocka_unit_test(jitter_does_not_shrink_the_window),
     };

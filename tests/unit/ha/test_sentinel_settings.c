@@ -1,4 +1,4 @@
-/* The configuration file of a sentinel. */
+/* Tests the sentinel's configuration file. */
 #include "sentinel/core/settings.h"
 
 #include <setjmp.h>
@@ -13,7 +13,7 @@
 static struct settings settings;
 static struct errmsg errmsg;
 
-/* Reads these lines as a file, and checks the result. */
+/* Parses `text` as a configuration file, and validates the settings. */
 static int read_text(const char *text)
 {
     char path[] = "/tmp/kvfs-test-settings-XXXXXX";
@@ -28,22 +28,22 @@ static int read_text(const char *text)
     return rc < 0 ? rc : settings_check(&settings, &errmsg);
 }
 
-static void expect_read(const char *text)
+static void expect_accepted(const char *text)
 {
     if (read_text(text) < 0)
-        fail_msg("%s\nis refused: %s", text, errmsg.text);
+        fail_msg("%s\nis rejected: %s", text, errmsg.text);
 }
 
-static void expect_refused(const char *text, const char *line, const char *words)
+static void expect_rejected(const char *text, const char *line, const char *message)
 {
-    if (read_text(text) == 0 || !strstr(errmsg.text, line) || !strstr(errmsg.text, words))
-        fail_msg("%s\ngives '%s', not '%s' and '%s'", text, errmsg.text, line, words);
+    if (read_text(text) == 0 || !strstr(errmsg.text, line) || !strstr(errmsg.text, message))
+        fail_msg("%s\ngives '%s', not '%s' and '%s'", text, errmsg.text, line, message);
 }
 
-static void every_word_is_understood(void **state)
+static void all_basic_settings_are_parsed(void **state)
 {
     (void)state;
-    expect_read(
+    expect_accepted(
         "listen = {0.0.0.0, [::1]:5}\ndir = /d\npassword = 'p w'\nsentinels = {a, b:1, ::1}\n"
         "etcd = {e, http://f:1/}\netcd-prefix = /x/\nlog-level = debug\n"
         "monitor one {\n  nodes = {a, kv://b:2}\n  quorum = 3\n  down-after = 1.5s\n}\nmonitor two { nodes = c }\n");
@@ -68,15 +68,15 @@ static void every_word_is_understood(void **state)
 static void a_short_file_gets_the_defaults(void **state)
 {
     (void)state;
-    expect_read(BASE);
+    expect_accepted(BASE);
     assert_int_equal(settings.listen_count, 1);
     assert_string_equal(settings.listen[0].host, "127.0.0.1");
     assert_int_equal(settings.listen[0].port, 27400);
     assert_string_equal(settings.etcd_prefix, "/kvfs/");
-    expect_read("etcd = e\nsentinels = a\n");
+    expect_accepted("etcd = e\nsentinels = a\n");
 }
 
-static void a_monitor_is_read_however_it_is_laid_out(void **state)
+static void monitor_section_is_parsed_in_any_layout(void **state)
 {
     (void)state;
     static const char *const texts[] = {
@@ -87,7 +87,7 @@ static void a_monitor_is_read_however_it_is_laid_out(void **state)
         "{a, b}\r\n",
     };
     for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
-        expect_read(texts[i]);
+        expect_accepted(texts[i]);
         assert_string_equal(settings.dir, "/d");
         assert_string_equal(settings.monitors[0].name, "m.1");
         assert_int_equal(settings.monitors[0].node_count, 2);
@@ -96,52 +96,49 @@ static void a_monitor_is_read_however_it_is_laid_out(void **state)
     }
 }
 
-static void a_fault_is_told_with_its_line(void **state)
+static void error_is_reported_with_its_line(void **state)
 {
     (void)state;
-    expect_refused(BASE "monitor m {\n# x\nnodes = a\nquorum = 4\n}\n", ":6:", "only 3");
-    expect_refused(BASE "monitor m { nodes = a }\nmonitor n {\nnodes = a:x\n}\n", ":5:", "not a port");
-    expect_refused(BASE "monitor m {\ndown-after = 500\n}\n", ":4:", "500ms");
-    expect_refused(BASE "monitor m { down-after = 10ms }\n", ":3:", "from 200ms");
-    expect_refused(BASE "monitor m {\nnodes = a\n", ":3:", "has no matching '}'");
-    expect_refused(BASE "monitor m { nodes = {a}, quorum = 2 }\n", ":3:", "not separated by ','");
-    expect_refused(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is not a valid monitor name");
-    expect_refused(BASE "monitor m { nodes = a }\nmonitor m { nodes = b }\n", ":4:", "duplicate");
-    expect_refused(BASE "monitor { nodes = a }\n", ":3:", "monitor NAME {");
-    expect_refused(BASE "etcd = ftp://e\n", ":3:", "http://HOST:PORT");
-    expect_refused("sentinels = {a, A:27400}\n", ":1:", "twice");
-    expect_refused("sentinels = {a, b, c, d, e, f, g, h}\n", ":1:", "more than 7");
+    expect_rejected(BASE "monitor m {\n# x\nnodes = a\nquorum = 4\n}\n", ":6:", "only 3");
+    expect_rejected(BASE "monitor m { nodes = a }\nmonitor n {\nnodes = a:x\n}\n", ":5:", "not a port");
+    expect_rejected(BASE "monitor m {\ndown-after = 500\n}\n", ":4:", "500ms");
+    expect_rejected(BASE "monitor m { down-after = 10ms }\n", ":3:", "from 200ms");
+    expect_rejected(BASE "monitor m {\nnodes = a\n", ":3:", "has no matching '}'");
+    expect_rejected(BASE "monitor m { nodes = {a}, quorum = 2 }\n", ":3:", "not separated by ','");
+    expect_rejected(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is not a valid monitor name");
+    expect_rejected(BASE "monitor m { nodes = a }\nmonitor m { nodes = b }\n", ":4:", "duplicate");
+    expect_rejected(BASE "monitor { nodes = a }\n", ":3:", "monitor NAME {");
+    expect_rejected(BASE "etcd = ftp://e\n", ":3:", "http://HOST:PORT");
+    expect_rejected("sentinels = {a, A:27400}\n", ":1:", "twice");
+    expect_rejected("sentinels = {a, b, c, d, e, f, g, h}\n", ":1:", "more than 7");
 }
 
-static void who_knows_redis_sentinel_is_told_what_to_write(void **state)
+static void redis_sentinel_syntax_gets_a_hint(void **state)
 {
     (void)state;
-    expect_refused(BASE "sentinel monitor mymaster 127.0.0.1 6379 2\n", ":3:", "monitor NAME { nodes");
-    expect_refused(BASE "monitor mymaster 127.0.0.1 6379 2\n", ":3:", "monitor NAME { nodes");
-    expect_refused(BASE "monitor m {\ndown-after-milliseconds = 5000\n}\n", ":4:", "down-after = 500ms");
-    expect_refused("port 26379\n", ":1:", "listen = HOST:PORT");
-    expect_refused(BASE "monitor m { priority = 1 }\n", ":3:", "kvcored.conf");
-    expect_refused(BASE "quorum = 2\n", ":3:", "monitor NAME {");
+    expect_rejected(BASE "sentinel monitor mymaster 127.0.0.1 6379 2\n", ":3:", "monitor NAME { nodes");
+    expect_rejected(BASE "monitor mymaster 127.0.0.1 6379 2\n", ":3:", "monitor NAME { nodes");
+    expect_rejected(BASE "monitor m {\ndown-after-milliseconds = 5000\n}\n", ":4:", "down-after = 500ms");
+    expect_rejected("port 26379\n", ":1:", "listen = HOST:PORT");
+    expect_rejected(BASE "monitor m { priority = 1 }\n", ":3:", "kvcored.conf");
+    expect_rejected(BASE "quorum = 2\n", ":3:", "monitor NAME {");
 }
 
-static void what_is_missing_is_named(void **state)
+static void missing_setting_is_reported(void **state)
 {
     (void)state;
-    expect_refused("dir = /d\n", "", "write sentinels =");
-    expect_refused("sentinels = a\n", "", "write dir =");
-    expect_refused(BASE "listen = 0.0.0.0\n", "", "without a password");
-    expect_refused(BASE "monitor m { }\n", "", "write nodes =");
+    expect_rejected("dir = /d\n", "", "write sentinels =");
+    expect_rejected("sentinels = a\n", "", "write dir =");
+    expect_rejected(BASE "listen = 0.0.0.0\n", "", "without a password");
+    expect_rejected(BASE "monitor m { }\n", "", "write nodes =");
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_word_is_understood),
-        cmocka_unit_test(a_short_file_gets_the_defaults),
-        cmocka_unit_test(a_monitor_is_read_however_it_is_laid_out),
-        cmocka_unit_test(a_fault_is_told_with_its_line),
-        cmocka_unit_test(who_knows_redis_sentinel_is_told_what_to_write),
-        cmocka_unit_test(what_is_missing_is_named),
+        cmocka_unit_test(all_basic_settings_are_parsed),           cmocka_unit_test(a_short_file_gets_the_defaults),
+        cmocka_unit_test(monitor_section_is_parsed_in_any_layout), cmocka_unit_test(error_is_reported_with_its_line),
+        cmocka_unit_test(redis_sentinel_syntax_gets_a_hint),       cmocka_unit_test(missing_setting_is_reported),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
