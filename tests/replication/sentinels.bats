@@ -220,7 +220,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     done
     start_sentinel s1 s2 s3
     wait_until sentinel_reports s1 shards 'monitored by other sentinels'
-    wait_until exits 0 'no sentinels watch' kv -s "kv://$(address_of a)" sentinel release
+    wait_until exits 0 'no sentinels monitor' kv -s "kv://$(address_of a)" sentinel release
     wait_until shard_is_healthy 3 s1 s2 s3
     kill_node a
     is v store get key

@@ -390,7 +390,7 @@ static void a_missing_sentinel_leaves_none_to_spare(void **state)
     (void)state;
     f.peers.entries[1].reply.names[0] = '\0';
     assert_true(health_check_reports("danger", "none to spare") &&
-                health_check_reports("warning", "t:1 does not watch"));
+                health_check_reports("warning", "t:1 does not monitor"));
     strcpy(f.peers.entries[1].last_error, "connection refused");
     assert_true(health_check_reports("danger", "2 of 3 sentinels") &&
                 health_check_reports("warning", "t:1 does not reply"));
