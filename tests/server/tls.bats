@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # TLS and logins as people meet them, with the certificates and the clients of docs/operating/security.md. What each side says of
-# each kind of certificate is in tests/unit/net/test_tls.c, the guards are in tests/unit/net/test_door.c.
+# each kind of certificate is in tests/unit/net/test_tls.c, the guards are in tests/unit/net/test_auth.c.
 
 bats_require_minimum_version 1.5.0
 load ../lib/common
