@@ -11,7 +11,7 @@
 static struct address address;
 static struct errmsg errmsg;
 
-static void stores_are_told_apart_by_their_scheme(void **state)
+static void scheme_determines_the_kind_of_store(void **state)
 {
     (void)state;
     static const struct {
@@ -46,7 +46,7 @@ static void stores_are_told_apart_by_their_scheme(void **state)
     }
 }
 
-static void the_password_is_kept_out_of_the_text(void **state)
+static void password_is_omitted_from_the_text(void **state)
 {
     (void)state;
     assert_int_equal(address_parse("kv://:p@ss/:wo@host:1234", &address, &errmsg), 0);
@@ -56,13 +56,13 @@ static void the_password_is_kept_out_of_the_text(void **state)
     assert_string_equal(address.text, "kv://host:1234");
 }
 
-static void an_address_is_taken_as_other_urls_are(void **state)
+static void address_follows_url_conventions(void **state)
 {
     (void)state;
     static const struct {
         const char *text, *password, *host;
         int port;
-        const char *directory, *shown;
+        const char *directory, *display;
     } cases[] = {
         {"kv://host:7500/", "", "host", 7500, "", "kv://host:7500"},
         {"kv://host/", "", "host", 7400, "", "kv://host"},
@@ -83,7 +83,7 @@ static void an_address_is_taken_as_other_urls_are(void **state)
         assert_string_equal(address.host, cases[i].host);
         assert_int_equal(address.port, cases[i].port);
         assert_string_equal(address.path, cases[i].directory);
-        assert_string_equal(address.text, cases[i].shown);
+        assert_string_equal(address.text, cases[i].display);
     }
     assert_int_equal(address_parse("KV+Unix://Kv.sock", &address, &errmsg), 0);
     assert_string_equal(address.path, "Kv.sock");
@@ -118,12 +118,12 @@ static void a_user_and_tls_are_part_of_the_address(void **state)
     assert_int_equal(address_store_len(&address), strlen("kvs+sentinel://a,b/cache"));
 }
 
-static void a_wrong_store_is_refused_with_the_reason(void **state)
+static void invalid_address_is_rejected_with_a_reason(void **state)
 {
     (void)state;
     setenv("HOME", "/home/a", 1);
     static const struct {
-        const char *text, *why;
+        const char *text, *message;
     } cases[] = {
         {"", "the path is empty"},
         {"kv+unix://", "the path is empty"},
@@ -172,18 +172,18 @@ static void a_wrong_store_is_refused_with_the_reason(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         memset(&address, 'x', sizeof address);
         assert_int_equal(address_parse(cases[i].text, &address, &errmsg), -EINVAL);
-        assert_string_equal(errmsg.text, cases[i].why);
+        assert_string_equal(errmsg.text, cases[i].message);
         assert_int_equal(address.host[0], 'x');
     }
 }
 
-static void assert_node(int which, const char *host, int port)
+static void assert_node(int index, const char *host, int port)
 {
-    assert_string_equal(address.others[which].host, host);
-    assert_int_equal(address.others[which].port, port);
+    assert_string_equal(address.others[index].host, host);
+    assert_int_equal(address.others[index].port, port);
 }
 
-static void an_address_may_name_several_nodes(void **state)
+static void address_can_list_several_nodes(void **state)
 {
     (void)state;
     assert_int_equal(address_parse("kv://:a,b@w@a,b:7401,[::1]:7402,[fe80::1%25eth0]/x,y", &address, &errmsg), 0);
@@ -202,8 +202,8 @@ static void an_address_may_name_several_nodes(void **state)
     assert_node(0, "127.0.0.1", 7402);
 }
 
-/* A script may fill a list from variables that are equal. */
-static void a_node_that_is_named_twice_counts_once(void **state)
+/* A script may build the list from variables that have the same value. */
+static void duplicate_node_counts_once(void **state)
 {
     (void)state;
     assert_int_equal(address_parse("kv://a,b,A:7400,b:7401,b", &address, &errmsg), 0);
@@ -212,7 +212,7 @@ static void a_node_that_is_named_twice_counts_once(void **state)
     assert_node(1, "b", 7401);
 }
 
-static void what_does_not_fit_is_refused(void **state)
+static void overlong_address_is_rejected(void **state)
 {
     (void)state;
     char text[6000];
@@ -234,7 +234,7 @@ static void what_does_not_fit_is_refused(void **state)
     assert_int_equal(address_parse_host_port(text, &address, &errmsg), -EINVAL);
 }
 
-static void a_listener_names_a_host_a_port_or_both(void **state)
+static void listen_address_has_a_host_a_port_or_both(void **state)
 {
     (void)state;
     static const struct {
@@ -258,11 +258,11 @@ static void a_listener_names_a_host_a_port_or_both(void **state)
     assert_int_equal(address_parse_host_port("a:b:c", &address, &errmsg), -EINVAL);
 }
 
-static void a_member_is_named_by_host_and_port(void **state)
+static void member_address_is_normalized_to_host_and_port(void **state)
 {
     (void)state;
     static const struct {
-        const char *text, *member, *why;
+        const char *text, *member, *message;
     } cases[] = {
         {"a.example.org", "a.example.org:7400", NULL},
         {"a:1", "a:1", NULL},
@@ -290,25 +290,25 @@ static void a_member_is_named_by_host_and_port(void **state)
         int rc = member_address_parse(cases[i].text, member, &errmsg);
         assert_int_equal(rc, cases[i].member ? 0 : -EINVAL);
         assert_string_equal(member, cases[i].member ? cases[i].member : "untouched");
-        if (rc < 0 && !strstr(errmsg.text, cases[i].why))
-            fail_msg("\"%s\" of: %s", errmsg.text, cases[i].text);
+        if (rc < 0 && !strstr(errmsg.text, cases[i].message))
+            fail_msg("got \"%s\" for: %s", errmsg.text, cases[i].text);
     }
 }
 
-static void loopback_is_this_machine_only(void **state)
+static void only_local_addresses_are_loopback(void **state)
 {
     (void)state;
-    static const char *const here[] = {"127.0.0.1", "127.9.9.9", "::1", "localhost", "LOCALHOST", "::ffff:127.0.0.1"};
-    static const char *const elsewhere[] = {
+    static const char *const local[] = {"127.0.0.1", "127.9.9.9", "::1", "localhost", "LOCALHOST", "::ffff:127.0.0.1"};
+    static const char *const remote[] = {
         "0.0.0.0",         "::", "128.0.0.1", "10.0.0.1", "127.0.0.1.example.org", "", "localhost.example.org",
         "::ffff:10.0.0.1", "::2"};
-    for (size_t i = 0; i < sizeof here / sizeof *here; i++)
-        assert_true(address_is_loopback(here[i]));
-    for (size_t i = 0; i < sizeof elsewhere / sizeof *elsewhere; i++)
-        assert_false(address_is_loopback(elsewhere[i]));
+    for (size_t i = 0; i < sizeof local / sizeof *local; i++)
+        assert_true(address_is_loopback(local[i]));
+    for (size_t i = 0; i < sizeof remote / sizeof *remote; i++)
+        assert_false(address_is_loopback(remote[i]));
 }
 
-static void sentinels_are_named_with_a_shard(void **state)
+static void sentinel_address_includes_a_monitor_name(void **state)
 {
     (void)state;
     struct address other;
@@ -333,18 +333,18 @@ static void sentinels_are_named_with_a_shard(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(stores_are_told_apart_by_their_scheme),
-        cmocka_unit_test(sentinels_are_named_with_a_shard),
-        cmocka_unit_test(the_password_is_kept_out_of_the_text),
-        cmocka_unit_test(an_address_is_taken_as_other_urls_are),
+        cmocka_unit_test(scheme_determines_the_kind_of_store),
+        cmocka_unit_test(sentinel_address_includes_a_monitor_name),
+        cmocka_unit_test(password_is_omitted_from_the_text),
+        cmocka_unit_test(address_follows_url_conventions),
         cmocka_unit_test(a_user_and_tls_are_part_of_the_address),
-        cmocka_unit_test(a_wrong_store_is_refused_with_the_reason),
-        cmocka_unit_test(an_address_may_name_several_nodes),
-        cmocka_unit_test(a_node_that_is_named_twice_counts_once),
-        cmocka_unit_test(what_does_not_fit_is_refused),
-        cmocka_unit_test(a_listener_names_a_host_a_port_or_both),
-        cmocka_unit_test(a_member_is_named_by_host_and_port),
-        cmocka_unit_test(loopback_is_this_machine_only),
+        cmocka_unit_test(invalid_address_is_rejected_with_a_reason),
+        cmocka_unit_test(address_can_list_several_nodes),
+        cmocka_unit_test(duplicate_node_counts_once),
+        cmocka_unit_test(overlong_address_is_rejected),
+        cmocka_unit_test(listen_address_has_a_host_a_port_or_both),
+        cmocka_unit_test(member_address_is_normalized_to_host_and_port),
+        cmocka_unit_test(only_local_addresses_are_loopback),
     };
     return cmocka_run_group_tests_name("address", tests, NULL, NULL);
 }

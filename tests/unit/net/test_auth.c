@@ -1,5 +1,6 @@
-/* Tests the door before a server that answers everything with nil. Its clients come from several addresses of the
- * loopback network. */
+/* Tests authentication in front of a server that replies nil to every request. The clients connect from several
+ * loopback addresses.
+ */
 #include "kvcore/auth/auth_internal.h"
 #include "kvcore/base/error.h"
 #include "kvcore/net/listeners.h"
@@ -21,64 +22,65 @@ enum { CLIENTS = 80 };
 
 static const char long_password[] = "Zk3vQ8rT1mXc7LpW0yHn5BdJ9sGe2UaF";
 
-struct guest {
+struct server_conn {
     struct conn conn;
-    struct auth_conn visitor;
+    struct auth_conn auth;
 };
 
-struct caller {
+struct test_client {
     struct conn conn;
     uv_connect_t connect;
-    uint32_t asked, answered;
-    int error; /* of the last answer */
+    uint32_t sent, replies;
+    int error; /* the error of the last reply */
     char text[ERROR_TEXT_BYTES];
     bool is_closed;
 };
 
 static struct fixture {
     uv_loop_t loop;
-    struct conn_group hub, callers_hub;
+    struct conn_group group, client_group;
     struct listeners listeners;
-    struct auth *door;
+    struct auth *auth;
     int port;
-    struct guest guests[CLIENTS];
-    struct caller callers[CLIENTS];
-    unsigned guest_count, caller_count, open, served, tables;
+    struct server_conn accepted[CLIENTS];
+    struct test_client clients[CLIENTS];
+    unsigned accepted_count, client_count, open, served, reloads;
     unsigned open_max;
-    struct tls *tls; /* for the next callers */
+    struct tls *tls; /* used by clients that connect from now on */
 } f;
 
 static struct auth_config settings;
 
-/* --- the server --- */
+/* --- server --- */
 
 static void on_request(struct conn *conn, const struct message *message)
 {
-    if (!auth_filter(&((struct guest *)conn->owner)->visitor, message))
+    if (!auth_filter(&((struct server_conn *)conn->owner)->auth, message))
         return;
     f.served++;
     assert_int_equal(encode_reply(&conn->out, message->id, &(struct kv_reply){0}), 0);
 }
 
-static void on_guest_closed(struct conn *conn, int error)
+static void on_accepted_closed(struct conn *conn, int error)
 {
-    auth_conn_close(&((struct guest *)conn->owner)->visitor, error);
+    auth_conn_close(&((struct server_conn *)conn->owner)->auth, error);
     f.open--;
 }
 
 static int on_connection(struct listeners *listeners, uv_stream_t *listener, bool unix_socket)
 {
-    static const struct conn_handler handler = {.on_message = on_request, .on_close = on_guest_closed};
-    struct guest *guest = &f.guests[f.guest_count++];
+    static const struct conn_handler handler = {.on_message = on_request, .on_close = on_accepted_closed};
+    struct server_conn *accepted = &f.accepted[f.accepted_count++];
     (void)listeners;
-    assert_int_equal(conn_init(&guest->conn, &f.hub, unix_socket, &handler, guest), 0);
-    auth_accept(f.door, &guest->visitor, &guest->conn, listener, ++f.open, f.open_max);
+    assert_int_equal(conn_init(&accepted->conn, &f.group, unix_socket, &handler, accepted), 0);
+    auth_accept(f.auth, &accepted->auth, &accepted->conn, listener, ++f.open, f.open_max);
     return 0;
 }
 
-static void on_users(void *owner, const struct users *users) { (void)owner, (void)users, f.tables++; }
+static void on_users(void *owner, const struct users *users) { (void)owner, (void)users, f.reloads++; }
 
-/* In place, as an editor may do it. Each %s in the text is the hash of the next password. */
+/* Rewrites the users file in place, as some editors do. Each %s in `text` is replaced by the hash of the next
+ * password. */
 static void write_users(const char *text, const char *first, const char *second)
 {
     static struct crypt_data work[2];
@@ -90,12 +92,12 @@ static void write_users(const char *text, const char *first, const char *second)
     assert_int_equal(fclose(file), 0);
 }
 
-static void open_door(void)
+static void start_server(void)
 {
     static const struct auth_events events = {.on_users = on_users, .server_kind = "node"};
     struct errmsg errmsg;
-    assert_int_equal(auth_new(&f.loop, &events, NULL, &f.door), 0);
-    assert_int_equal(auth_configure(f.door, &settings, &errmsg), 0);
+    assert_int_equal(auth_new(&f.loop, &events, NULL, &f.auth), 0);
+    assert_int_equal(auth_configure(f.auth, &settings, &errmsg), 0);
     assert_int_equal(listeners_add_tcp(&f.listeners, &(struct address){.host = "127.0.0.1"}, 1, &errmsg), 0);
     f.port = socket_address_port(&f.listeners.bound[0]);
 }
@@ -109,42 +111,42 @@ static int setup(void **state)
     settings = (struct auth_config){.password = "sesame"};
     strcpy(settings.users_path, certificates_path("users"));
     write_users("alice %s read=a\nbob %s admin=/\n", "apple", "birch");
-    return uv_loop_init(&f.loop) || conn_group_init(&f.hub, &f.loop) || conn_group_init(&f.callers_hub, &f.loop);
+    return uv_loop_init(&f.loop) || conn_group_init(&f.group, &f.loop) || conn_group_init(&f.client_group, &f.loop);
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    for (unsigned i = 0; i < f.caller_count; i++)
-        conn_close(&f.callers[i].conn, -ECANCELED);
-    for (unsigned i = 0; i < f.guest_count; i++)
-        conn_close(&f.guests[i].conn, -ECANCELED);
+    for (unsigned i = 0; i < f.client_count; i++)
+        conn_close(&f.clients[i].conn, -ECANCELED);
+    for (unsigned i = 0; i < f.accepted_count; i++)
+        conn_close(&f.accepted[i].conn, -ECANCELED);
     listeners_close(&f.listeners);
     loop_until(&f.loop, f.open == 0);
-    auth_free(f.door);
-    conn_group_close(&f.hub);
-    conn_group_close(&f.callers_hub);
+    auth_free(f.auth);
+    conn_group_close(&f.group);
+    conn_group_close(&f.client_group);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     tls_free(f.tls);
     return uv_loop_close(&f.loop);
 }
 
-/* --- its clients --- */
+/* --- clients --- */
 
-static void on_answer(struct conn *conn, const struct message *message)
+static void on_reply(struct conn *conn, const struct message *message)
 {
-    struct caller *caller = conn->owner;
+    struct test_client *client = conn->owner;
     struct kv_reply reply;
-    assert_int_equal(message->id, ++caller->answered);
+    assert_int_equal(message->id, ++client->replies);
     assert_int_equal(decode_result(conn->group->decoder, KV_OP_BYE, 0, &reply), 0);
-    caller->error = reply.error;
-    snprintf(caller->text, sizeof caller->text, "%s", reply.error ? reply.text : "");
+    client->error = reply.error;
+    snprintf(client->text, sizeof client->text, "%s", reply.error ? reply.text : "");
 }
 
-static void on_caller_closed(struct conn *conn, int error)
+static void on_client_closed(struct conn *conn, int error)
 {
     (void)error;
-    ((struct caller *)conn->owner)->is_closed = true;
+    ((struct test_client *)conn->owner)->is_closed = true;
 }
 
 static void on_connect(uv_connect_t *connect, int status)
@@ -155,65 +157,65 @@ static void on_connect(uv_connect_t *connect, int status)
     assert_int_equal(conn_start(conn), 0);
 }
 
-/* From 127.0.0.`host`. Its guest has the same index. */
-static struct caller *call_from(int host)
+/* Connects a client from 127.0.0.`host`. The server's end has the same index in f.accepted. */
+static struct test_client *connect_from(int host)
 {
-    static const struct conn_handler handler = {.on_message = on_answer, .on_close = on_caller_closed};
-    struct caller *caller = &f.callers[f.caller_count++];
+    static const struct conn_handler handler = {.on_message = on_reply, .on_close = on_client_closed};
+    struct test_client *client = &f.clients[f.client_count++];
     struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr = {htonl(0x7f000000u + (uint32_t)host)}}, to;
     assert_int_equal(uv_ip4_addr("127.0.0.1", f.port, &to), 0);
-    assert_int_equal(conn_init(&caller->conn, &f.callers_hub, false, &handler, caller), 0);
-    assert_int_equal(uv_tcp_bind(&caller->conn.tcp, (struct sockaddr *)&from, 0), 0);
-    caller->connect.data = &caller->conn;
-    assert_int_equal(uv_tcp_connect(&caller->connect, &caller->conn.tcp, (struct sockaddr *)&to, on_connect), 0);
-    loop_until(&f.loop, f.guest_count == f.caller_count && caller->conn.started);
-    return caller;
+    assert_int_equal(conn_init(&client->conn, &f.client_group, false, &handler, client), 0);
+    assert_int_equal(uv_tcp_bind(&client->conn.tcp, (struct sockaddr *)&from, 0), 0);
+    client->connect.data = &client->conn;
+    assert_int_equal(uv_tcp_connect(&client->connect, &client->conn.tcp, (struct sockaddr *)&to, on_connect), 0);
+    loop_until(&f.loop, f.accepted_count == f.client_count && client->conn.started);
+    return client;
 }
 
-static struct auth_conn *visitor_of(const struct caller *caller) { return &f.guests[caller - f.callers].visitor; }
+static struct auth_conn *auth_conn_of(const struct test_client *client) { return &f.accepted[client - f.clients].auth; }
 
-static void send_request(struct caller *caller, struct kv_request request)
+static void send_request(struct test_client *client, struct kv_request request)
 {
-    assert_int_equal(encode_request(&caller->conn.out, ++caller->asked, &request), 0);
-    conn_flush_soon(&caller->conn);
+    assert_int_equal(encode_request(&client->conn.out, ++client->sent, &request), 0);
+    conn_flush_soon(&client->conn);
 }
 
-static void send_hello(struct caller *caller, const char *user, const char *password)
+static void send_hello(struct test_client *client, const char *user, const char *password)
 {
     struct kv_request hello = {.op = KV_OP_HELLO};
     struct login login = {0};
     strcpy(login.user, user);
     strcpy(login.password, password);
     login_fill_hello(&login, &hello);
-    send_request(caller, hello);
+    send_request(client, hello);
 }
 
-static void send_set(struct caller *caller, size_t len)
+static void send_set(struct test_client *client, size_t len)
 {
     static char value[100000];
-    send_request(caller,
+    send_request(client,
                  (struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("k")), .value = {value, len}});
 }
 
-static int last_answer(struct caller *caller)
+static int last_reply(struct test_client *client)
 {
-    loop_until(&f.loop, caller->answered == caller->asked || caller->is_closed);
-    return caller->answered == caller->asked ? caller->error : -ECONNRESET;
+    loop_until(&f.loop, client->replies == client->sent || client->is_closed);
+    return client->replies == client->sent ? client->error : -ECONNRESET;
 }
 
-static int log_in(struct caller *caller, const char *user, const char *password)
+static int log_in(struct test_client *client, const char *user, const char *password)
 {
-    send_hello(caller, user, password);
-    return last_answer(caller);
+    send_hello(client, user, password);
+    return last_reply(client);
 }
 
 /* --- tests --- */
 
-static void each_comes_in_by_the_own_password_only(void **state)
+static void each_user_authenticates_only_with_their_own_password(void **state)
 {
     (void)state;
     static const struct {
-        const char *user, *password, *says;
+        const char *user, *password, *message;
     } cases[] = {
         {"", "sesame", ""},
         {"alice", "apple", ""},
@@ -228,301 +230,306 @@ static void each_comes_in_by_the_own_password_only(void **state)
         {"carol", "birch", "hello: the user or the password is wrong"},
         {"carol", "sesame", "hello: the user or the password is wrong"},
     };
-    open_door();
+    start_server();
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        struct caller *caller = call_from(1);
-        const struct auth_conn *visitor = visitor_of(caller);
-        assert_int_equal(log_in(caller, cases[i].user, cases[i].password), cases[i].says[0] ? KV_NOAUTH : 0);
-        assert_string_equal(caller->text, cases[i].says);
-        send_set(caller, 1);
-        assert_int_equal(last_answer(caller), cases[i].says[0] ? KV_NOAUTH : 0);
-        assert_string_equal(visitor->user ? visitor->user->name : "", cases[i].says[0] ? "" : cases[i].user);
+        struct test_client *client = connect_from(1);
+        const struct auth_conn *auth_conn = auth_conn_of(client);
+        assert_int_equal(log_in(client, cases[i].user, cases[i].password), cases[i].message[0] ? KV_NOAUTH : 0);
+        assert_string_equal(client->text, cases[i].message);
+        send_set(client, 1);
+        assert_int_equal(last_reply(client), cases[i].message[0] ? KV_NOAUTH : 0);
+        assert_string_equal(auth_conn->user ? auth_conn->user->name : "", cases[i].message[0] ? "" : cases[i].user);
     }
-    assert_false(auth_is_admin(visitor_of(&f.callers[1])));
-    assert_true(auth_is_admin(visitor_of(&f.callers[3])));
-    assert_int_equal(log_in(&f.callers[1], "", "sesame"), 0);
-    assert_string_equal(visitor_of(&f.callers[1])->user->name, "alice");
-    assert_int_equal(log_in(&f.callers[1], "bob", "birch"), KV_NOAUTH);
+    assert_false(auth_is_admin(auth_conn_of(&f.clients[1])));
+    assert_true(auth_is_admin(auth_conn_of(&f.clients[3])));
+    assert_int_equal(log_in(&f.clients[1], "", "sesame"), 0);
+    assert_string_equal(auth_conn_of(&f.clients[1])->user->name, "alice");
+    assert_int_equal(log_in(&f.clients[1], "bob", "birch"), KV_NOAUTH);
 }
 
-static void who_names_a_user_at_an_open_door_is_not_served_as_nobody(void **state)
+static void login_as_a_user_fails_on_a_server_without_users(void **state)
 {
     (void)state;
     settings = (struct auth_config){0};
-    open_door();
-    struct caller *caller = call_from(1);
-    send_hello(caller, "alice", "apple");
-    send_set(caller, 1);
-    assert_int_equal(last_answer(caller), -ECONNRESET);
-    assert_non_null(strstr(caller->text, "has no users"));
+    start_server();
+    struct test_client *client = connect_from(1);
+    send_hello(client, "alice", "apple");
+    send_set(client, 1);
+    assert_int_equal(last_reply(client), -ECONNRESET);
+    assert_non_null(strstr(client->text, "has no users"));
     assert_int_equal(f.served, 0);
 }
 
-static void a_password_does_not_end_at_a_byte_0(void **state)
+static void password_with_a_nul_byte_is_not_truncated(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *caller = call_from(1);
+    start_server();
+    struct test_client *client = connect_from(1);
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_PASSWORD, .value = {"sesame\0x", 8}};
-    send_request(caller, hello);
-    assert_int_equal(last_answer(caller), KV_NOAUTH);
+    send_request(client, hello);
+    assert_int_equal(last_reply(client), KV_NOAUTH);
     hello = (struct kv_request){
         .op = KV_OP_HELLO, .options = KV_OPT_PASSWORD | KV_OPT_USER, .user = {"\0", 1}, .value = bytes_of("sesame")};
-    send_request(caller, hello);
-    assert_int_equal(last_answer(caller), KV_NOAUTH);
+    send_request(client, hello);
+    assert_int_equal(last_reply(client), KV_NOAUTH);
 }
 
-static void requests_behind_a_hello_wait_for_its_hash(void **state)
+static void requests_after_a_hello_wait_for_the_password_check(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *caller = call_from(1);
-    send_hello(caller, "alice", "apple");
+    start_server();
+    struct test_client *client = connect_from(1);
+    send_hello(client, "alice", "apple");
     for (int i = 0; i < 50; i++)
-        send_set(caller, 100000);
-    assert_int_equal(last_answer(caller), 0);
+        send_set(client, 100000);
+    assert_int_equal(last_reply(client), 0);
     assert_int_equal(f.served, 51);
 }
 
-static void a_stranger_has_little_memory_and_few_messages(void **state)
+static void unauthenticated_client_has_byte_and_message_limits(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *talker = call_from(1), *big = call_from(1);
+    start_server();
+    struct test_client *chatty = connect_from(1), *big = connect_from(1);
     for (int i = 0; i < 100; i++)
-        send_set(talker, 1);
-    assert_int_equal(last_answer(talker), -ECONNRESET);
-    assert_int_equal(talker->answered, UNAUTH_MESSAGES_MAX);
+        send_set(chatty, 1);
+    assert_int_equal(last_reply(chatty), -ECONNRESET);
+    assert_int_equal(chatty->replies, UNAUTH_MESSAGES_MAX);
     send_set(big, 2 * UNAUTH_BYTES_MAX);
-    assert_int_equal(last_answer(big), -ECONNRESET);
+    assert_int_equal(last_reply(big), -ECONNRESET);
     assert_int_equal(f.served, 0);
 }
 
-static void a_stranger_has_ten_seconds(void **state)
+static void unauthenticated_client_times_out_after_ten_seconds(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *silent = call_from(1), *known = call_from(1);
-    assert_int_equal(log_in(known, "", "sesame"), 0);
-    assert_in_range(visitor_of(silent)->deadline_ms - uv_now(&f.loop), 5000, 10000);
-    visitor_of(silent)->deadline_ms = visitor_of(known)->deadline_ms = uv_now(&f.loop) + 20;
-    auth_update_timer(f.door);
-    loop_until(&f.loop, silent->is_closed);
-    send_set(known, 1);
-    assert_int_equal(last_answer(known), 0);
+    start_server();
+    struct test_client *idle = connect_from(1), *authenticated = connect_from(1);
+    assert_int_equal(log_in(authenticated, "", "sesame"), 0);
+    assert_in_range(auth_conn_of(idle)->deadline_ms - uv_now(&f.loop), 5000, 10000);
+    auth_conn_of(idle)->deadline_ms = auth_conn_of(authenticated)->deadline_ms = uv_now(&f.loop) + 20;
+    auth_update_timer(f.auth);
+    loop_until(&f.loop, idle->is_closed);
+    send_set(authenticated, 1);
+    assert_int_equal(last_reply(authenticated), 0);
 }
 
-static void a_guesser_is_slow_even_when_right_and_holds_up_nobody_else(void **state)
+static void throttling_delays_even_a_correct_password_but_no_other_client(void **state)
 {
     (void)state;
-    open_door();
-    assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
-    struct caller *right = call_from(2), *elsewhere = call_from(3), *neighbour = call_from(2), *guessers[5];
+    start_server();
+    assert_int_equal(log_in(connect_from(1), "alice", "apple"), 0);
+    struct test_client *correct = connect_from(2), *other_address = connect_from(3), *other_user = connect_from(2),
+                       *guessers[5];
     for (int i = 0; i < 5; i++)
-        guessers[i] = call_from(2);
-    uint64_t begun_ms = uv_now(&f.loop);
+        guessers[i] = connect_from(2);
+    uint64_t start_ms = uv_now(&f.loop);
     for (int i = 0; i < 5; i++)
         send_hello(guessers[i], "alice", (char[]){(char)('0' + i), 0});
-    loop_until(&f.loop, f.door->wrong_passwords >= 4);
-    send_hello(right, "alice", "apple");
-    assert_int_equal(log_in(elsewhere, "alice", "apple"), 0);
-    assert_int_equal(log_in(neighbour, "bob", "birch"), 0);
-    assert_int_equal(last_answer(right), 0);
-    assert_true(uv_now(&f.loop) - begun_ms >= THROTTLE_FIRST_MS);
+    loop_until(&f.loop, f.auth->wrong_passwords >= 4);
+    send_hello(correct, "alice", "apple");
+    assert_int_equal(log_in(other_address, "alice", "apple"), 0);
+    assert_int_equal(log_in(other_user, "bob", "birch"), 0);
+    assert_int_equal(last_reply(correct), 0);
+    assert_true(uv_now(&f.loop) - start_ms >= THROTTLE_FIRST_MS);
     for (int i = 0; i < 5; i++)
-        assert_true(last_answer(guessers[i]) < 0);
-    assert_true(uv_now(&f.loop) - begun_ms >= 3 * THROTTLE_FIRST_MS);
+        assert_true(last_reply(guessers[i]) < 0);
+    assert_true(uv_now(&f.loop) - start_ms >= 3 * THROTTLE_FIRST_MS);
 }
 
-/* Each with a password and, if `name` is NULL, a name of its own. Returns the first. */
-static struct caller *guess_at_once(int host, const char *name, int count)
+/* Sends `count` wrong passwords from separate connections, each with a different user name if `name` is NULL. Returns
+ * the first client. */
+static struct test_client *guess_concurrently(int host, const char *name, int count)
 {
-    struct caller *first = &f.callers[f.caller_count];
+    struct test_client *first = &f.clients[f.client_count];
     for (int i = 0; i < count; i++)
-        call_from(host);
+        connect_from(host);
     for (int i = 0; i < count; i++) {
-        char word[16];
-        snprintf(word, sizeof word, "word%d", i);
-        send_hello(&first[i], name ? name : word, word);
+        char guess[16];
+        snprintf(guess, sizeof guess, "word%d", i);
+        send_hello(&first[i], name ? name : guess, guess);
     }
     return first;
 }
 
-static void a_burst_of_guesses_costs_a_later_client_one_turn(void **state)
+static void burst_of_guesses_delays_a_later_client_by_one_check(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *guessers = guess_at_once(2, "", 30);
-    unsigned put_off = 0;
-    loop_until(&f.loop, f.door->wrong_passwords > THROTTLE_FREE);
-    assert_int_equal(log_in(call_from(2), "", "sesame"), 0);
+    start_server();
+    struct test_client *guessers = guess_concurrently(2, "", 30);
+    unsigned busy = 0;
+    loop_until(&f.loop, f.auth->wrong_passwords > THROTTLE_FREE);
+    assert_int_equal(log_in(connect_from(2), "", "sesame"), 0);
     for (int i = 0; i < 30; i++)
-        put_off += last_answer(&guessers[i]) == KV_BUSY;
-    assert_true(put_off >= 20);
-    assert_int_equal(f.door->wrong_passwords, 30 - put_off);
+        busy += last_reply(&guessers[i]) == KV_BUSY;
+    assert_true(busy >= 20);
+    assert_int_equal(f.auth->wrong_passwords, 30 - busy);
 }
 
-/* Is the visitor let in by this hello without any wait? */
-static bool passes_at_once(struct caller *caller, const char *user, const char *password)
+/* Returns whether a hello with these credentials authenticates the client synchronously. */
+static bool is_admitted_immediately(struct test_client *client, const char *user, const char *password)
 {
     const struct message hello = {.request = {.op = KV_OP_HELLO,
                                               .options = KV_OPT_USER | KV_OPT_PASSWORD,
                                               .user = bytes_of(user),
                                               .value = bytes_of(password)}};
-    return auth_filter(visitor_of(caller), &hello);
+    return auth_filter(auth_conn_of(client), &hello);
 }
 
-static void a_long_password_does_not_wait_behind_guesses(void **state)
+static void long_password_is_not_queued_behind_guesses(void **state)
 {
     (void)state;
     strcpy(settings.password, long_password);
     write_users("alice %s\n", long_password, "");
-    open_door();
-    assert_int_equal(log_in(call_from(1), "alice", long_password), 0);
-    struct caller *daemon = call_from(2), *alice = call_from(2);
-    guess_at_once(2, "", 10);
-    guess_at_once(2, "alice", 10);
-    loop_until(&f.loop, f.door->wrong_passwords >= 10 + THROTTLE_FREE + 2);
-    assert_true(passes_at_once(daemon, "", long_password));
-    assert_true(passes_at_once(alice, "alice", long_password));
+    start_server();
+    assert_int_equal(log_in(connect_from(1), "alice", long_password), 0);
+    struct test_client *daemon = connect_from(2), *alice = connect_from(2);
+    guess_concurrently(2, "", 10);
+    guess_concurrently(2, "alice", 10);
+    loop_until(&f.loop, f.auth->wrong_passwords >= 10 + THROTTLE_FREE + 2);
+    assert_true(is_admitted_immediately(daemon, "", long_password));
+    assert_true(is_admitted_immediately(alice, "alice", long_password));
 }
 
-static void many_names_hold_up_neither_other_addresses_nor_the_servers_password(void **state)
+static void guessing_many_names_delays_neither_other_addresses_nor_the_server_password(void **state)
 {
     (void)state;
-    open_door();
-    assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
-    struct caller *alice = call_from(3), *daemon = call_from(2), *first = &f.callers[f.caller_count];
+    start_server();
+    assert_int_equal(log_in(connect_from(1), "alice", "apple"), 0);
+    struct test_client *alice = connect_from(3), *daemon = connect_from(2), *first = &f.clients[f.client_count];
     for (int i = 0; i < 70; i++)
-        call_from(2);
+        connect_from(2);
     for (int i = 0; i < 70; i++)
-        assert_false(passes_at_once(&first[i], (char[]){(char)('a' + i / 10), (char)('0' + i % 10), 0}, "guess"));
-    assert_true(passes_at_once(alice, "alice", "apple"));
-    assert_true(passes_at_once(daemon, "", "sesame"));
-    assert_int_equal(f.door->hashing_addresses->count, 1);
+        assert_false(
+            is_admitted_immediately(&first[i], (char[]){(char)('a' + i / 10), (char)('0' + i % 10), 0}, "guess"));
+    assert_true(is_admitted_immediately(alice, "alice", "apple"));
+    assert_true(is_admitted_immediately(daemon, "", "sesame"));
+    assert_int_equal(f.auth->hashing_addresses->count, 1);
 }
 
-static void a_known_password_does_not_overtake_a_guess_that_hashes(void **state)
+static void cached_password_does_not_overtake_a_running_check(void **state)
 {
     (void)state;
-    open_door();
-    assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
-    struct caller *first = call_from(2), *second = call_from(2), *other = call_from(3);
-    assert_false(passes_at_once(first, "alice", "guess"));
-    assert_false(passes_at_once(second, "alice", "apple"));
-    assert_true(passes_at_once(other, "alice", "apple"));
-    /* The teardown closes a door whose hash is still in the pool. */
+    start_server();
+    assert_int_equal(log_in(connect_from(1), "alice", "apple"), 0);
+    struct test_client *first = connect_from(2), *second = connect_from(2), *other = connect_from(3);
+    assert_false(is_admitted_immediately(first, "alice", "guess"));
+    assert_false(is_admitted_immediately(second, "alice", "apple"));
+    assert_true(is_admitted_immediately(other, "alice", "apple"));
+    /* The teardown frees the struct auth while a hash is still being computed in the thread pool. */
 }
 
-static void a_client_that_leaves_just_before_its_turn_does_not_keep_it(void **state)
+static void client_that_disconnects_just_before_its_check_does_not_block_the_queue(void **state)
 {
     (void)state;
     struct pollfd hashed = {.fd = uv_backend_fd(&f.loop), .events = POLLIN};
-    open_door();
-    struct caller *first = call_from(2), *leaving = call_from(2);
-    assert_false(passes_at_once(first, "alice", "apple"));
-    assert_false(passes_at_once(leaving, "bob", "birch"));
+    start_server();
+    struct test_client *first = connect_from(2), *leaving = connect_from(2);
+    assert_false(is_admitted_immediately(first, "alice", "apple"));
+    assert_false(is_admitted_immediately(leaving, "bob", "birch"));
     assert_int_equal(poll(&hashed, 1, PATIENCE_MS), 1);
-    conn_close(visitor_of(leaving)->conn, -ECONNRESET); /* the loop takes the verdict before it tells of that */
-    first->answered = UINT32_MAX;                       /* its answer has the id 0 */
-    loop_until(&f.loop, first->answered == 0);
-    assert_int_equal(log_in(call_from(2), "bob", "birch"), 0);
+    /* the loop handles the check's result before the close callback */
+    conn_close(auth_conn_of(leaving)->conn, -ECONNRESET);
+    first->replies = UINT32_MAX; /* so that on_reply expects id 0 */
+    loop_until(&f.loop, first->replies == 0);
+    assert_int_equal(log_in(connect_from(2), "bob", "birch"), 0);
 }
 
-static void a_full_server_drops_a_stranger_of_the_largest_crowd(void **state)
+static void full_server_drops_an_unauthenticated_client_of_the_busiest_address(void **state)
 {
     (void)state;
     f.open_max = 4;
-    open_door();
-    struct caller *lone = call_from(3), *crowd[3] = {call_from(2), call_from(2), call_from(2)}, *more = call_from(2);
-    loop_until(&f.loop, crowd[0]->is_closed);
+    start_server();
+    struct test_client *lone = connect_from(3), *same_address[3] = {connect_from(2), connect_from(2), connect_from(2)},
+                       *more = connect_from(2);
+    loop_until(&f.loop, same_address[0]->is_closed);
     assert_int_equal(log_in(more, "", "sesame"), 0);
-    assert_int_equal(log_in(call_from(4), "", "sesame"), 0);
-    loop_until(&f.loop, crowd[1]->is_closed);
-    struct caller *last = call_from(5);
+    assert_int_equal(log_in(connect_from(4), "", "sesame"), 0);
+    loop_until(&f.loop, same_address[1]->is_closed);
+    struct test_client *last = connect_from(5);
     loop_until(&f.loop, last->is_closed);
     assert_int_equal(log_in(lone, "", "sesame"), 0);
 }
 
-static void a_change_of_the_file_counts_for_connections_that_exist(void **state)
+static void users_file_reload_applies_to_existing_connections(void **state)
 {
     (void)state;
-    open_door();
-    struct caller *alice = call_from(1), *bob = call_from(1);
+    start_server();
+    struct test_client *alice = connect_from(1), *bob = connect_from(1);
     assert_int_equal(log_in(alice, "alice", "apple"), 0);
     assert_int_equal(log_in(bob, "bob", "birch"), 0);
     write_users("alice %s admin=/\nbob %s admin=/\n", "apple", "beech");
     send_set(bob, 1);
-    assert_int_equal(last_answer(bob), -ECONNRESET);
-    assert_true(auth_is_admin(visitor_of(alice)));
-    assert_int_equal(log_in(call_from(1), "bob", "birch"), KV_NOAUTH);
-    assert_int_equal(log_in(call_from(1), "bob", "beech"), 0);
+    assert_int_equal(last_reply(bob), -ECONNRESET);
+    assert_true(auth_is_admin(auth_conn_of(alice)));
+    assert_int_equal(log_in(connect_from(1), "bob", "birch"), KV_NOAUTH);
+    assert_int_equal(log_in(connect_from(1), "bob", "beech"), 0);
     write_users("carol %s\n", "cedar", "");
-    assert_int_equal(log_in(call_from(1), "carol", "cedar"), 0);
+    assert_int_equal(log_in(connect_from(1), "carol", "cedar"), 0);
     loop_until(&f.loop, alice->is_closed);
-    assert_int_equal(log_in(call_from(1), "alice", "apple"), KV_NOAUTH);
+    assert_int_equal(log_in(connect_from(1), "alice", "apple"), KV_NOAUTH);
 }
 
-static void a_file_that_is_wrong_missing_or_half_written_changes_nothing(void **state)
+static void invalid_missing_or_partial_users_file_is_ignored(void **state)
 {
     (void)state;
     static const char *const texts[] = {"alice apple read=a\n", "", "alice %s admin=/"};
-    open_door();
+    start_server();
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         write_users(texts[i], "apple", "");
-        users_file_check(f.door->users_file);
-        assert_int_equal(f.tables, 0);
+        users_file_check(f.auth->users_file);
+        assert_int_equal(f.reloads, 0);
     }
     assert_int_equal(unlink(settings.users_path), 0);
-    assert_int_equal(log_in(call_from(1), "bob", "birch"), 0);
+    assert_int_equal(log_in(connect_from(1), "bob", "birch"), 0);
     write_users("alice %s admin=/", "apple", "");
-    loop_until(&f.loop, f.tables == 1);
-    assert_int_equal(users_count(auth_users(f.door)), 1);
+    loop_until(&f.loop, f.reloads == 1);
+    assert_int_equal(users_count(auth_users(f.auth)), 1);
 }
 
-static void a_file_counts_when_its_writer_has_closed_it(void **state)
+static void users_file_is_reloaded_when_its_writer_closes_it(void **state)
 {
     (void)state;
-    open_door();
+    start_server();
     FILE *file = fopen(settings.users_path, "we");
     assert_true(file && fputs("# whole lines, but not all\n", file) >= 0 && fflush(file) == 0);
-    assert_int_equal(log_in(call_from(1), "bob", "birch"), 0);
+    assert_int_equal(log_in(connect_from(1), "bob", "birch"), 0);
     assert_int_equal(fclose(file), 0);
-    loop_until(&f.loop, f.callers[0].is_closed);
+    loop_until(&f.loop, f.clients[0].is_closed);
 }
 
-static void where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried(void **state)
+static void plaintext_is_rejected_before_the_password_check_if_tls_is_required(void **state)
 {
     (void)state;
     struct errmsg errmsg;
     settings.tls = certificates_settings("server", "ca");
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
-    open_door();
-    struct caller *plain = call_from(1);
+    start_server();
+    struct test_client *plain = connect_from(1);
     assert_int_equal(log_in(plain, "", "sesame"), KV_TLS);
     assert_non_null(strstr(plain->text, "use kvs://"));
     loop_until(&f.loop, plain->is_closed);
     struct tls_settings client = certificates_settings("client", "ca");
     assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
-    assert_int_equal(log_in(call_from(1), "alice", "apple"), 0);
+    assert_int_equal(log_in(connect_from(1), "alice", "apple"), 0);
     assert_int_equal(f.served, 1);
 }
 
-static void a_certificate_alone_lets_a_long_first_request_in(void **state)
+static void client_certificate_alone_permits_a_large_first_request(void **state)
 {
     (void)state;
     struct errmsg errmsg;
     struct tls_settings client = certificates_settings("client", "ca");
     settings = (struct auth_config){.tls = certificates_settings("server", "ca")};
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
-    open_door();
+    start_server();
     assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
-    struct caller *caller = call_from(1);
+    struct test_client *caller = connect_from(1);
     send_set(caller, 100000);
-    assert_int_equal(last_answer(caller), 0);
+    assert_int_equal(last_reply(caller), 0);
 }
 
-static void only_required_certificates_stand_in_for_a_password(void **state)
+static void only_required_certificates_replace_a_password(void **state)
 {
     (void)state;
     const struct address listen[] = {{.host = "::1"}, {.host = "0.0.0.0"}};
@@ -538,30 +545,30 @@ static void only_required_certificates_stand_in_for_a_password(void **state)
     assert_non_null(auth_config_find_exposed(&open, listen, 2));
 }
 
-#define DOOR_TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
+#define AUTH_TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        DOOR_TEST(each_comes_in_by_the_own_password_only),
-        DOOR_TEST(who_names_a_user_at_an_open_door_is_not_served_as_nobody),
-        DOOR_TEST(a_password_does_not_end_at_a_byte_0),
-        DOOR_TEST(requests_behind_a_hello_wait_for_its_hash),
-        DOOR_TEST(a_stranger_has_little_memory_and_few_messages),
-        DOOR_TEST(a_stranger_has_ten_seconds),
-        DOOR_TEST(a_guesser_is_slow_even_when_right_and_holds_up_nobody_else),
-        DOOR_TEST(a_burst_of_guesses_costs_a_later_client_one_turn),
-        DOOR_TEST(a_long_password_does_not_wait_behind_guesses),
-        DOOR_TEST(many_names_hold_up_neither_other_addresses_nor_the_servers_password),
-        DOOR_TEST(a_known_password_does_not_overtake_a_guess_that_hashes),
-        DOOR_TEST(a_client_that_leaves_just_before_its_turn_does_not_keep_it),
-        DOOR_TEST(a_full_server_drops_a_stranger_of_the_largest_crowd),
-        DOOR_TEST(a_change_of_the_file_counts_for_connections_that_exist),
-        DOOR_TEST(a_file_that_is_wrong_missing_or_half_written_changes_nothing),
-        DOOR_TEST(a_file_counts_when_its_writer_has_closed_it),
-        DOOR_TEST(where_tls_is_required_plaintext_is_told_so_and_no_password_is_tried),
-        DOOR_TEST(a_certificate_alone_lets_a_long_first_request_in),
-        cmocka_unit_test(only_required_certificates_stand_in_for_a_password),
+        AUTH_TEST(each_user_authenticates_only_with_their_own_password),
+        AUTH_TEST(login_as_a_user_fails_on_a_server_without_users),
+        AUTH_TEST(password_with_a_nul_byte_is_not_truncated),
+        AUTH_TEST(requests_after_a_hello_wait_for_the_password_check),
+        AUTH_TEST(unauthenticated_client_has_byte_and_message_limits),
+        AUTH_TEST(unauthenticated_client_times_out_after_ten_seconds),
+        AUTH_TEST(throttling_delays_even_a_correct_password_but_no_other_client),
+        AUTH_TEST(burst_of_guesses_delays_a_later_client_by_one_check),
+        AUTH_TEST(long_password_is_not_queued_behind_guesses),
+        AUTH_TEST(guessing_many_names_delays_neither_other_addresses_nor_the_server_password),
+        AUTH_TEST(cached_password_does_not_overtake_a_running_check),
+        AUTH_TEST(client_that_disconnects_just_before_its_check_does_not_block_the_queue),
+        AUTH_TEST(full_server_drops_an_unauthenticated_client_of_the_busiest_address),
+        AUTH_TEST(users_file_reload_applies_to_existing_connections),
+        AUTH_TEST(invalid_missing_or_partial_users_file_is_ignored),
+        AUTH_TEST(users_file_is_reloaded_when_its_writer_closes_it),
+        AUTH_TEST(plaintext_is_rejected_before_the_password_check_if_tls_is_required),
+        AUTH_TEST(client_certificate_alone_permits_a_large_first_request),
+        cmocka_unit_test(only_required_certificates_replace_a_password),
     };
     certificates_begin();
     int failed = cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,5 +1,6 @@
-/* Tests connections. One end is a struct conn, the other usually a bare socket of the test, which controls what arrives
- * and when. */
+/* Tests connections. One end is a struct conn. The other is a raw socket, so that the test controls which bytes arrive
+ * and when.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/net/conn.h"
 #include "tests/support/message_random.h"
@@ -13,26 +14,26 @@
 
 #include <cmocka.h>
 
-/* The conn under test, and what it saw. */
-struct end {
+/* The connection under test, and a record of its callbacks. */
+struct fixture {
     struct conn conn;
-    struct conn_group hub;
+    struct conn_group group;
     uv_loop_t loop;
-    int peer; /* the other end */
+    int peer; /* the raw socket at the other end */
     unsigned messages, batches, closes;
-    unsigned tells;   /* calls of on_ahead */
-    uint32_t told[4]; /* the ids it was called with for the next messages, by their number modulo 4 */
+    unsigned lookaheads;       /* calls of on_lookahead */
+    uint32_t lookahead_ids[4]; /* ids passed to on_lookahead, indexed by message number modulo 4 */
     int error;
-    size_t answer_bytes;  /* a get is answered with so many */
-    unsigned close_at;    /* at this message conn_close is called... */
-    int close_error;      /* ... with this */
-    uint64_t value_bytes; /* of all sets */
+    size_t reply_bytes;   /* the size of the value in a reply to get */
+    unsigned close_at;    /* the message number at which to call conn_close */
+    int close_error;      /* the error to pass to conn_close */
+    uint64_t value_bytes; /* the total over all set requests */
     uint64_t value_hash;
-    uint64_t most_waiting; /* bytes of output after a message */
-    char *answer;
+    uint64_t queued_max; /* the largest output queue after any message, in bytes */
+    char *reply_data;
 };
 
-/* Of a long value it looks at every so manieth byte. */
+/* Hashes a value. A long value is only sampled. */
 static uint64_t hash(uint64_t seed, struct bytes bytes)
 {
     for (size_t i = 0; i < bytes.len; i += 1 + bytes.len / 1000000)
@@ -40,121 +41,121 @@ static uint64_t hash(uint64_t seed, struct bytes bytes)
     return seed;
 }
 
-static uint64_t waiting(const struct conn *conn)
+static uint64_t queued_bytes(const struct conn *conn)
 {
     return conn->out.len + uv_stream_get_write_queue_size(&conn->stream);
 }
 
-static void answer(struct end *end, const struct message *message)
+static void send_reply(struct fixture *f, const struct message *message)
 {
-    struct kv_reply reply = {.kind = KV_REPLY_UINT, .uint = end->messages};
-    struct bytes piece = {end->answer, end->answer_bytes};
+    struct kv_reply reply = {.kind = KV_REPLY_UINT, .uint = f->messages};
+    struct bytes piece = {f->reply_data, f->reply_bytes};
     if (message->request.op == KV_OP_GET)
         reply = (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = piece.len};
-    assert_int_equal(encode_reply(&end->conn.out, message->id, &reply), 0);
+    assert_int_equal(encode_reply(&f->conn.out, message->id, &reply), 0);
 }
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct end *end = conn->owner;
-    assert_int_equal(end->closes, 0);
+    struct fixture *f = conn->owner;
+    assert_int_equal(f->closes, 0);
     assert_int_equal(message->error, 0);
-    if (end->tells && end->told[end->messages % 4])
-        assert_int_equal(message->id, end->told[end->messages % 4]);
-    end->told[end->messages % 4] = 0;
-    end->messages++;
+    if (f->lookaheads && f->lookahead_ids[f->messages % 4])
+        assert_int_equal(message->id, f->lookahead_ids[f->messages % 4]);
+    f->lookahead_ids[f->messages % 4] = 0;
+    f->messages++;
     if (message->request.op == KV_OP_SET) {
-        end->value_bytes += message->request.value.len;
-        end->value_hash = hash(end->value_hash, message->request.value);
+        f->value_bytes += message->request.value.len;
+        f->value_hash = hash(f->value_hash, message->request.value);
     }
-    answer(end, message);
-    if (end->most_waiting < waiting(conn))
-        end->most_waiting = waiting(conn);
-    if (end->messages == end->close_at)
-        conn_close(conn, end->close_error);
+    send_reply(f, message);
+    if (f->queued_max < queued_bytes(conn))
+        f->queued_max = queued_bytes(conn);
+    if (f->messages == f->close_at)
+        conn_close(conn, f->close_error);
 }
 
-static void on_batch_end(struct conn *conn) { ((struct end *)conn->owner)->batches++; }
+static void on_batch_end(struct conn *conn) { ((struct fixture *)conn->owner)->batches++; }
 
 static void on_close(struct conn *conn, int error)
 {
-    struct end *end = conn->owner;
-    end->closes++;
-    end->error = error;
+    struct fixture *f = conn->owner;
+    f->closes++;
+    f->error = error;
 }
 
-/* What will be handled is told of with the number of messages before it, and is the same then. */
-static void on_ahead(struct conn *conn, const struct message *message, unsigned steps_left)
+/* Records a message that will be handled after `steps_left` others. on_message checks that the id then matches. */
+static void on_lookahead(struct conn *conn, const struct message *message, unsigned steps_left)
 {
-    struct end *end = conn->owner;
-    assert_int_equal(end->closes, 0);
+    struct fixture *f = conn->owner;
+    assert_int_equal(f->closes, 0);
     assert_in_range(steps_left, 1, 3);
-    end->told[(end->messages + steps_left) % 4] = message->id;
-    end->tells++;
+    f->lookahead_ids[(f->messages + steps_left) % 4] = message->id;
+    f->lookaheads++;
 }
 
-/* All tests run twice. */
+/* All tests run twice: without and with on_lookahead. */
 static struct conn_handler handler = {.on_message = on_message, .on_batch_end = on_batch_end, .on_close = on_close};
 
-static void turn(struct end *end)
+static void run_loop(struct fixture *f)
 {
     for (int i = 0; i < 8; i++)
-        uv_run(&end->loop, UV_RUN_NOWAIT);
+        uv_run(&f->loop, UV_RUN_NOWAIT);
 }
 
-static void end_open(struct end *end)
+static void fixture_open(struct fixture *f)
 {
     int pair[2];
-    memset(end, 0, sizeof *end);
-    end->answer_bytes = 10;
-    end->answer = calloc(1, 2 << 20);
-    assert_non_null(end->answer);
+    memset(f, 0, sizeof *f);
+    f->reply_bytes = 10;
+    f->reply_data = calloc(1, 2 << 20);
+    assert_non_null(f->reply_data);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
-    end->peer = pair[1];
-    assert_int_equal(uv_loop_init(&end->loop), 0);
-    assert_int_equal(conn_group_init(&end->hub, &end->loop), 0);
-    assert_int_equal(conn_init(&end->conn, &end->hub, true, &handler, end), 0);
-    assert_int_equal(uv_pipe_open(&end->conn.pipe, pair[0]), 0);
-    assert_int_equal(conn_start(&end->conn), 0);
+    f->peer = pair[1];
+    assert_int_equal(uv_loop_init(&f->loop), 0);
+    assert_int_equal(conn_group_init(&f->group, &f->loop), 0);
+    assert_int_equal(conn_init(&f->conn, &f->group, true, &handler, f), 0);
+    assert_int_equal(uv_pipe_open(&f->conn.pipe, pair[0]), 0);
+    assert_int_equal(conn_start(&f->conn), 0);
 }
 
-static void end_shut(struct end *end)
+static void fixture_close(struct fixture *f)
 {
-    conn_close(&end->conn, -ECANCELED);
-    turn(end);
-    assert_int_equal(end->closes, 1);
-    assert_int_equal(end->hub.input_bytes, 0);
-    conn_group_close(&end->hub);
-    turn(end);
-    assert_int_equal(uv_loop_close(&end->loop), 0);
-    close(end->peer);
-    free(end->answer);
+    conn_close(&f->conn, -ECANCELED);
+    run_loop(f);
+    assert_int_equal(f->closes, 1);
+    assert_int_equal(f->group.input_bytes, 0);
+    conn_group_close(&f->group);
+    run_loop(f);
+    assert_int_equal(uv_loop_close(&f->loop), 0);
+    close(f->peer);
+    free(f->reply_data);
 }
 
-/* Sends all of it, turning the loop when the socket is full; stops when the other end is gone. */
-static void peer_send(struct end *end, const char *data, size_t len)
+/* Sends all the data, running the loop to drain the socket. Stops early if the connection closes. */
+static void peer_send(struct fixture *f, const char *data, size_t len)
 {
-    while (len > 0 && end->closes == 0) {
-        ssize_t sent = send(end->peer, data, len, MSG_NOSIGNAL);
+    while (len > 0 && f->closes == 0) {
+        ssize_t sent = send(f->peer, data, len, MSG_NOSIGNAL);
         if (sent > 0) {
             data += sent;
             len -= (size_t)sent;
         }
-        uv_run(&end->loop, UV_RUN_NOWAIT);
+        uv_run(&f->loop, UV_RUN_NOWAIT);
     }
 }
 
-/* Reads all that comes until nothing does. */
-static void peer_receive(struct end *end, struct buf *into)
+/* Receives until no more data arrives. */
+static void peer_receive(struct fixture *f, struct buf *into)
 {
-    static char room[1 << 20];
-    int quiet = 0;
-    while (quiet < 10) {
-        ssize_t got = recv(end->peer, room, sizeof room, 0);
-        quiet = got > 0 ? 0 : quiet + 1;
+    static char sndbuf_bytes[1 << 20];
+    int idle_rounds = 0;
+    while (idle_rounds < 10) {
+        ssize_t got = recv(f->peer, sndbuf_bytes, sizeof sndbuf_bytes, 0);
+        idle_rounds = got > 0 ? 0 : idle_rounds + 1;
         if (got > 0)
-            assert_int_equal(buf_append(into, room, (size_t)got), 0);
-        uv_run(&end->loop, UV_RUN_NOWAIT);
+            assert_int_equal(buf_append(into, sndbuf_bytes, (size_t)got), 0);
+        uv_run(&f->loop, UV_RUN_NOWAIT);
     }
 }
 
@@ -183,24 +184,24 @@ static void add_get(struct buf *out)
     assert_int_equal(encode_request(out, ++last_id, &request), 0);
 }
 
-static void messages_that_come_byte_by_byte_are_put_together(void **state)
+static void messages_received_byte_by_byte_are_reassembled(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
+    fixture_open(&f);
     for (int i = 0; i < 3; i++)
         add_set(&out, bytes_of("a value"));
     for (size_t i = 0; i < out.len; i++)
-        peer_send(&end, out.data + i, 1);
-    turn(&end);
-    assert_int_equal(end.messages, 3);
-    assert_int_equal(end.batches, 3);
-    assert_int_equal(end.hub.input_bytes, 0);
-    assert_null(end.conn.in.data);
-    peer_receive(&end, &in);
+        peer_send(&f, out.data + i, 1);
+    run_loop(&f);
+    assert_int_equal(f.messages, 3);
+    assert_int_equal(f.batches, 3);
+    assert_int_equal(f.group.input_bytes, 0);
+    assert_null(f.conn.in.data);
+    peer_receive(&f, &in);
     assert_int_equal(count_messages(&in), 3);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
@@ -208,22 +209,22 @@ static void messages_that_come_byte_by_byte_are_put_together(void **state)
 static void a_pipeline_costs_one_read_and_one_write(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
+    fixture_open(&f);
     for (int i = 0; i < 500; i++)
         add_set(&out, bytes_of("a value"));
-    assert_int_equal(send(end.peer, out.data, out.len, 0), out.len);
-    turn(&end);
-    assert_int_equal(end.messages, 500);
-    assert_int_equal(end.batches, 1);
-    assert_int_equal(end.hub.reads, 1);
-    assert_int_equal(end.hub.writes, 1);
-    assert_int_equal(end.hub.bytes_in, out.len);
-    peer_receive(&end, &in);
-    assert_int_equal(end.hub.bytes_out, in.len);
+    assert_int_equal(send(f.peer, out.data, out.len, 0), out.len);
+    run_loop(&f);
+    assert_int_equal(f.messages, 500);
+    assert_int_equal(f.batches, 1);
+    assert_int_equal(f.group.reads, 1);
+    assert_int_equal(f.group.writes, 1);
+    assert_int_equal(f.group.bytes_in, out.len);
+    peer_receive(&f, &in);
+    assert_int_equal(f.group.bytes_out, in.len);
     assert_int_equal(count_messages(&in), 500);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
@@ -231,29 +232,29 @@ static void a_pipeline_costs_one_read_and_one_write(void **state)
 static void an_idle_connection_holds_no_buffer(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0};
-    end_open(&end);
+    fixture_open(&f);
     add_get(&out);
-    peer_send(&end, out.data, out.len);
-    turn(&end);
-    assert_int_equal(end.messages, 1);
-    assert_null(end.conn.in.data);
-    assert_null(end.conn.out.data);
-    assert_null(end.conn.sending.data);
-    end_shut(&end);
+    peer_send(&f, out.data, out.len);
+    run_loop(&f);
+    assert_int_equal(f.messages, 1);
+    assert_null(f.conn.in.data);
+    assert_null(f.conn.out.data);
+    assert_null(f.conn.sending.data);
+    fixture_close(&f);
     buf_close(&out);
 }
 
-static void messages_of_any_size_in_pieces_of_any_size_arrive_whole(void **state)
+static void messages_of_any_size_are_reassembled_from_any_fragments(void **state)
 {
     (void)state;
     static char value[200000];
     struct chance chance = chance_start(__func__);
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
     uint64_t expected_hash = 0;
-    end_open(&end);
+    fixture_open(&f);
     for (size_t i = 0; i < sizeof value; i++)
         value[i] = (char)chance_next(&chance);
     for (int i = 0; i < 300; i++) {
@@ -265,15 +266,15 @@ static void messages_of_any_size_in_pieces_of_any_size_arrive_whole(void **state
     for (size_t at = 0; at < out.len;) {
         size_t step = 1 + chance_below(&chance, chance_below(&chance, 2) ? 100000 : 5000);
         step = step < out.len - at ? step : out.len - at;
-        peer_send(&end, out.data + at, step);
+        peer_send(&f, out.data + at, step);
         at += step;
     }
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 300);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 300);
     assert_int_equal(count_messages(&in), 300);
-    assert_true(end.value_hash == expected_hash);
-    assert_int_equal(end.hub.input_bytes, 0);
-    end_shut(&end);
+    assert_true(f.value_hash == expected_hash);
+    assert_int_equal(f.group.input_bytes, 0);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
@@ -281,57 +282,58 @@ static void messages_of_any_size_in_pieces_of_any_size_arrive_whole(void **state
 static void a_message_of_64_mib_arrives(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
     struct bytes value = {calloc(1, 64 << 20), 64 << 20};
     assert_non_null(value.data);
-    end_open(&end);
+    fixture_open(&f);
     add_set(&out, value);
-    peer_send(&end, out.data, out.len);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 1);
-    assert_int_equal(end.value_bytes, 64 << 20);
-    assert_int_equal(end.hub.input_bytes, 0);
-    assert_null(end.conn.in.data);
-    end_shut(&end);
+    peer_send(&f, out.data, out.len);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 1);
+    assert_int_equal(f.value_bytes, 64 << 20);
+    assert_int_equal(f.group.input_bytes, 0);
+    assert_null(f.conn.in.data);
+    fixture_close(&f);
     free((char *)value.data);
     buf_close(&out);
     buf_close(&in);
 }
 
-/* Room is made for what has come, not for what is claimed. */
-static void a_claim_takes_no_memory(void **state)
+/* The buffer grows with the bytes received, not with the size that the message declares. */
+static void large_declared_size_allocates_no_memory(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     static char sent[40000] = "\x94\x00\x01\xa3set\x92\xa1k\xc6\x07\x00\x00\x00";
-    end_open(&end);
-    peer_send(&end, sent, 15);
-    turn(&end);
-    assert_in_range(end.hub.input_bytes, 15, 1024);
-    peer_send(&end, sent + 15, sizeof sent - 15);
-    turn(&end);
-    assert_in_range(end.hub.input_bytes, sizeof sent, 2 * sizeof sent + 256);
-    end_shut(&end);
+    fixture_open(&f);
+    peer_send(&f, sent, 15);
+    run_loop(&f);
+    assert_in_range(f.group.input_bytes, 15, 1024);
+    peer_send(&f, sent + 15, sizeof sent - 15);
+    run_loop(&f);
+    assert_in_range(f.group.input_bytes, sizeof sent, 2 * sizeof sent + 256);
+    fixture_close(&f);
 }
 
-/* A mount's write of 1 MiB: its buffer does not move as it fills. Where memory is short, it is believed no more. */
-static void a_moderate_claim_gets_its_room_at_once(void **state)
+/* For a mount's 1 MiB write, the buffer is allocated once and never reallocated. When memory is short, the declared
+ * size is ignored. */
+static void moderate_declared_size_is_allocated_up_front(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     static char sent[40000] = "\x94\x00\x01\xa3set\x92\xa1k\xc6\x00\x10\x00\x00";
-    end_open(&end);
-    peer_send(&end, sent, sizeof sent);
-    turn(&end);
-    assert_in_range(end.hub.input_bytes, 1 << 20, (1 << 20) + 1024);
-    end_shut(&end);
-    end_open(&end);
-    end.hub.input_bytes_max = 1 << 20;
-    peer_send(&end, sent, sizeof sent);
-    turn(&end);
-    assert_in_range(end.hub.input_bytes, sizeof sent, 2 * sizeof sent + 256);
-    end_shut(&end);
+    fixture_open(&f);
+    peer_send(&f, sent, sizeof sent);
+    run_loop(&f);
+    assert_in_range(f.group.input_bytes, 1 << 20, (1 << 20) + 1024);
+    fixture_close(&f);
+    fixture_open(&f);
+    f.group.input_bytes_max = 1 << 20;
+    peer_send(&f, sent, sizeof sent);
+    run_loop(&f);
+    assert_in_range(f.group.input_bytes, sizeof sent, 2 * sizeof sent + 256);
+    fixture_close(&f);
 }
 
 static unsigned long reads_so_far(void)
@@ -346,12 +348,12 @@ static unsigned long reads_so_far(void)
     return reads;
 }
 
-/* Of which each tells only where it ends itself. */
-static void a_message_of_many_small_things_costs_few_reads(void **state)
+/* Each element's header gives only its own size, so the message's total size is not known in advance. */
+static void message_with_many_small_elements_needs_few_reads(void **state)
 {
     (void)state;
     enum { KEYS = 60000 };
-    struct end end;
+    struct fixture f;
     struct buf out = {0};
     struct kv_ref *keys = calloc(KEYS, sizeof *keys);
     assert_non_null(keys);
@@ -359,33 +361,34 @@ static void a_message_of_many_small_things_costs_few_reads(void **state)
         keys[i] = kv_ref_key(bytes_of("a key"));
     const struct kv_request request = {.op = KV_OP_EXISTS, .inodes = keys, .inode_count = KEYS};
     assert_int_equal(encode_request(&out, 1, &request), 0);
-    end_open(&end);
+    fixture_open(&f);
     unsigned long before = reads_so_far();
-    peer_send(&end, out.data, out.len);
-    turn(&end);
-    assert_int_equal(end.messages, 1);
-    assert_in_range(reads_so_far() - before, 0, 60); /* 64 KiB each, and where a full socket was waited for */
-    end_shut(&end);
+    peer_send(&f, out.data, out.len);
+    run_loop(&f);
+    assert_int_equal(f.messages, 1);
+    /* 64 KiB per read, plus short reads while the sender was blocked */
+    assert_in_range(reads_so_far() - before, 0, 60);
+    fixture_close(&f);
     buf_close(&out);
     free(keys);
 }
 
-static void input_past_the_hubs_limit_closes_the_connection(void **state)
+static void input_beyond_the_group_limit_closes_the_connection(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0};
     struct bytes value = {calloc(1, 8 << 20), 8 << 20};
     assert_non_null(value.data);
-    end_open(&end);
-    end.hub.input_bytes_max = 1 << 20;
+    fixture_open(&f);
+    f.group.input_bytes_max = 1 << 20;
     add_set(&out, value);
-    peer_send(&end, out.data, out.len);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, KV_BUSY);
-    assert_int_equal(end.messages, 0);
-    end_shut(&end);
+    peer_send(&f, out.data, out.len);
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, KV_BUSY);
+    assert_int_equal(f.messages, 0);
+    fixture_close(&f);
     free((char *)value.data);
     buf_close(&out);
 }
@@ -393,124 +396,124 @@ static void input_past_the_hubs_limit_closes_the_connection(void **state)
 static void a_peer_that_does_not_read_is_paused_until_it_does(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
-    end.answer_bytes = 300000;
+    fixture_open(&f);
+    f.reply_bytes = 300000;
     for (int i = 0; i < 200; i++)
         add_get(&out);
-    assert_int_equal(send(end.peer, out.data, out.len, 0), out.len);
-    turn(&end);
-    assert_in_range(end.messages, 4, 12); /* about 1 MiB and what the socket took */
-    unsigned before = end.messages;
-    assert_int_equal(send(end.peer, out.data, out.len, 0), out.len);
-    turn(&end);
-    assert_int_equal(end.messages, before); /* not even read */
+    assert_int_equal(send(f.peer, out.data, out.len, 0), out.len);
+    run_loop(&f);
+    assert_in_range(f.messages, 4, 12); /* about 1 MiB plus the socket buffer */
+    unsigned before = f.messages;
+    assert_int_equal(send(f.peer, out.data, out.len, 0), out.len);
+    run_loop(&f);
+    assert_int_equal(f.messages, before); /* the new requests are not read */
 
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 400);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 400);
     assert_int_equal(count_messages(&in), 400);
-    assert_true(end.most_waiting <= CONN_OUTPUT_PAUSE_BYTES + 300100);
-    assert_int_equal(end.hub.input_bytes, 0);
-    end_shut(&end);
+    assert_true(f.queued_max <= CONN_OUTPUT_PAUSE_BYTES + 300100);
+    assert_int_equal(f.group.input_bytes, 0);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-static void a_pause_before_half_a_message_forgets_nothing_of_it(void **state)
+static void pause_preserves_a_partial_message(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
-    end.answer_bytes = 2 * CONN_OUTPUT_PAUSE_BYTES;
+    fixture_open(&f);
+    f.reply_bytes = 2 * CONN_OUTPUT_PAUSE_BYTES;
     add_get(&out);
     add_set(&out, bytes_of("longer than what comes after it"));
     add_get(&out);
-    size_t half = out.len - 3; /* its arguments are being walked */
-    assert_int_equal(send(end.peer, out.data, half, 0), half);
-    turn(&end);
-    assert_int_equal(end.messages, 1);
-    assert_int_equal(send(end.peer, out.data + half, out.len - half, 0), out.len - half);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 3);
+    size_t half = out.len - 3; /* cuts the last request inside its arguments */
+    assert_int_equal(send(f.peer, out.data, half, 0), half);
+    run_loop(&f);
+    assert_int_equal(f.messages, 1);
+    assert_int_equal(send(f.peer, out.data + half, out.len - half, 0), out.len - half);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 3);
     assert_int_equal(count_messages(&in), 3);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-/* Pushes to a paused peer are bounded too: the connection pays, not the server. */
-static void output_past_the_bound_closes_the_connection(void **state)
+/* Notifications to a peer that does not read are bounded too, so they cannot exhaust the server's memory. */
+static void output_beyond_the_connection_limit_closes_the_connection(void **state)
 {
     (void)state;
-    struct end end;
-    end_open(&end);
-    assert_int_equal(buf_append(&end.conn.out, end.answer, 2 << 20), 0);
-    conn_flush(&end.conn);
-    assert_int_equal(end.closes, 0);
-    end.conn.out.len = CONN_OUTPUT_BYTES_MAX + 1u; /* as if; it is not looked at */
-    conn_flush(&end.conn);
-    end.conn.out.len = 0;
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, KV_BUSY);
-    end_shut(&end);
+    struct fixture f;
+    fixture_open(&f);
+    assert_int_equal(buf_append(&f.conn.out, f.reply_data, 2 << 20), 0);
+    conn_flush(&f.conn);
+    assert_int_equal(f.closes, 0);
+    f.conn.out.len = CONN_OUTPUT_BYTES_MAX + 1u; /* a fake length; the data is never read */
+    conn_flush(&f.conn);
+    f.conn.out.len = 0;
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, KV_BUSY);
+    fixture_close(&f);
 }
 
-static void closing_while_a_write_is_under_way_reports_once(void **state)
+static void close_during_a_write_is_reported_once(void **state)
 {
     (void)state;
-    struct end end;
-    end_open(&end);
-    assert_int_equal(buf_append(&end.conn.out, end.answer, 2 << 20), 0);
-    conn_flush(&end.conn);
-    assert_true(waiting(&end.conn) > 0);
-    conn_close(&end.conn, -ETIMEDOUT);
-    conn_close(&end.conn, -EIO);
-    assert_int_equal(end.closes, 0); /* not inside the call */
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, -ETIMEDOUT);
-    end_shut(&end);
+    struct fixture f;
+    fixture_open(&f);
+    assert_int_equal(buf_append(&f.conn.out, f.reply_data, 2 << 20), 0);
+    conn_flush(&f.conn);
+    assert_true(queued_bytes(&f.conn) > 0);
+    conn_close(&f.conn, -ETIMEDOUT);
+    conn_close(&f.conn, -EIO);
+    assert_int_equal(f.closes, 0); /* the callback is deferred */
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, -ETIMEDOUT);
+    fixture_close(&f);
 }
 
-static void a_friendly_close_flushes_first(void **state)
+static void graceful_close_flushes_first(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf in = {0};
-    end_open(&end);
-    assert_int_equal(buf_append(&end.conn.out, "bye", 3), 0);
-    conn_close(&end.conn, 0);
-    peer_receive(&end, &in);
+    fixture_open(&f);
+    assert_int_equal(buf_append(&f.conn.out, "bye", 3), 0);
+    conn_close(&f.conn, 0);
+    peer_receive(&f, &in);
     assert_true(bytes_equal(buf_bytes(&in), bytes_of("bye")));
-    assert_int_equal(end.error, 0);
-    end_shut(&end);
+    assert_int_equal(f.error, 0);
+    fixture_close(&f);
     buf_close(&in);
 }
 
-static void messages_behind_a_close_are_not_handled(void **state)
+static void messages_after_a_close_are_not_handled(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
-    end.close_at = 2;
+    fixture_open(&f);
+    f.close_at = 2;
     for (int i = 0; i < 5; i++)
         add_set(&out, bytes_of("v"));
-    peer_send(&end, out.data, out.len);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 2);
-    assert_int_equal(end.batches, 1); /* what the first two began is ended */
+    peer_send(&f, out.data, out.len);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 2);
+    assert_int_equal(f.batches, 1); /* on_batch_end still runs for the first two */
     assert_int_equal(count_messages(&in), 2);
-    assert_int_equal(end.closes, 1);
-    end_shut(&end);
+    assert_int_equal(f.closes, 1);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-static void garbage_ends_the_connection_after_the_answers_before_it(void **state)
+static void garbage_closes_the_connection_after_earlier_replies_are_sent(void **state)
 {
     (void)state;
     static const struct {
@@ -522,242 +525,243 @@ static void garbage_ends_the_connection_after_the_answers_before_it(void **state
         {{"\x94\x00\x01\xa3set\x92\xdd\xff\xff\xff\xff", 13}, -E2BIG},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        struct end end;
+        struct fixture f;
         struct buf out = {0}, in = {0};
-        end_open(&end);
+        fixture_open(&f);
         add_set(&out, bytes_of("v"));
         assert_int_equal(buf_append(&out, cases[i].garbage.data, cases[i].garbage.len), 0);
-        peer_send(&end, out.data, out.len);
-        peer_receive(&end, &in);
+        peer_send(&f, out.data, out.len);
+        peer_receive(&f, &in);
         assert_int_equal(count_messages(&in), 1);
-        assert_int_equal(end.closes, 1);
-        assert_int_equal(end.error, cases[i].error);
-        assert_int_equal(end.batches, 1);
-        end_shut(&end);
+        assert_int_equal(f.closes, 1);
+        assert_int_equal(f.error, cases[i].error);
+        assert_int_equal(f.batches, 1);
+        fixture_close(&f);
         buf_close(&out);
         buf_close(&in);
     }
 }
 
-static void a_peer_that_leaves_ends_the_connection(void **state)
+static void eof_from_the_peer_closes_the_connection(void **state)
 {
     (void)state;
-    struct end end;
-    end_open(&end);
-    peer_send(&end, "\x94\x00\x01", 3); /* in the middle of a message */
-    shutdown(end.peer, SHUT_WR);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, 0);
-    end_shut(&end);
+    struct fixture f;
+    fixture_open(&f);
+    peer_send(&f, "\x94\x00\x01", 3); /* in the middle of a message */
+    shutdown(f.peer, SHUT_WR);
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, 0);
+    fixture_close(&f);
 }
 
-static void writing_to_a_peer_that_has_gone_is_an_error_and_no_signal(void **state)
+static void write_to_a_closed_peer_fails_without_sigpipe(void **state)
 {
     (void)state;
-    struct end end;
-    end_open(&end);
-    close(end.peer);
-    end.peer = -1;
-    assert_int_equal(buf_append(&end.conn.out, "hello", 5), 0);
-    conn_flush(&end.conn);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, -EPIPE);
-    end_shut(&end);
+    struct fixture f;
+    fixture_open(&f);
+    close(f.peer);
+    f.peer = -1;
+    assert_int_equal(buf_append(&f.conn.out, "hello", 5), 0);
+    conn_flush(&f.conn);
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, -EPIPE);
+    fixture_close(&f);
 }
 
-static void flushes_that_can_wait_become_one_write(void **state)
+static void deferred_flushes_are_merged_into_one_write(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf in = {0};
-    end_open(&end);
+    fixture_open(&f);
     for (int i = 0; i < 100; i++) {
-        assert_int_equal(buf_append(&end.conn.out, "x", 1), 0);
-        conn_flush_soon(&end.conn);
+        assert_int_equal(buf_append(&f.conn.out, "x", 1), 0);
+        conn_flush_soon(&f.conn);
     }
-    assert_int_equal(end.hub.writes, 0);
-    uv_run(&end.loop, UV_RUN_NOWAIT);
-    assert_int_equal(end.hub.writes, 1);
-    assert_false(uv_is_active((uv_handle_t *)end.hub.flusher)); /* an active one would keep the loop busy */
-    peer_receive(&end, &in);
+    assert_int_equal(f.group.writes, 0);
+    uv_run(&f.loop, UV_RUN_NOWAIT);
+    assert_int_equal(f.group.writes, 1);
+    assert_false(uv_is_active((uv_handle_t *)f.group.flusher)); /* an active flusher would keep the loop busy */
+    peer_receive(&f, &in);
     assert_int_equal(in.len, 100);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&in);
 }
 
-static void a_connection_may_close_before_its_flush_comes(void **state)
+static void connection_can_close_before_a_deferred_flush(void **state)
 {
     (void)state;
-    struct end end;
-    end_open(&end);
-    assert_int_equal(buf_append(&end.conn.out, "x", 1), 0);
-    conn_flush_soon(&end.conn);
-    conn_close(&end.conn, -EIO);
-    conn_flush_soon(&end.conn);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.hub.writes, 0);
-    end_shut(&end);
+    struct fixture f;
+    fixture_open(&f);
+    assert_int_equal(buf_append(&f.conn.out, "x", 1), 0);
+    conn_flush_soon(&f.conn);
+    conn_close(&f.conn, -EIO);
+    conn_flush_soon(&f.conn);
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.group.writes, 0);
+    fixture_close(&f);
 }
 
-static void corked_answers_stay_and_nothing_more_is_read_until_uncorked(void **state)
+static void cork_holds_replies_and_stops_reading(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
+    fixture_open(&f);
     add_set(&out, bytes_of("v"));
-    conn_group_cork(&end.hub, true);
-    peer_send(&end, out.data, out.len);
-    peer_send(&end, out.data, out.len);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 1);
+    conn_group_cork(&f.group, true);
+    peer_send(&f, out.data, out.len);
+    peer_send(&f, out.data, out.len);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 1);
     assert_int_equal(in.len, 0);
-    conn_group_cork(&end.hub, false);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 2);
+    conn_group_cork(&f.group, false);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 2);
     assert_int_equal(count_messages(&in), 2);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-static void while_the_hub_rests_one_more_batch_is_answered(void **state)
+static void paused_group_handles_one_more_batch(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
+    fixture_open(&f);
     add_set(&out, bytes_of("v"));
-    end.hub.paused = true;
-    peer_send(&end, out.data, out.len);
-    peer_receive(&end, &in);
-    peer_send(&end, out.data, out.len);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 1);
+    f.group.paused = true;
+    peer_send(&f, out.data, out.len);
+    peer_receive(&f, &in);
+    peer_send(&f, out.data, out.len);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 1);
     assert_int_equal(count_messages(&in), 1);
-    assert_int_equal(buf_append(&end.conn.out, "\xc0", 1), 0); /* what is answered later leaves, too */
-    conn_flush_soon(&end.conn);
-    peer_receive(&end, &in);
+    assert_int_equal(buf_append(&f.conn.out, "\xc0", 1), 0); /* a deferred reply is still sent */
+    conn_flush_soon(&f.conn);
+    peer_receive(&f, &in);
     assert_int_equal(in.data[in.len - 1], (char)0xc0);
     in.len--;
-    assert_false(uv_is_active((uv_handle_t *)end.hub.flusher));
-    end.hub.paused = false;
-    conn_flush_soon(&end.conn);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 2);
+    assert_false(uv_is_active((uv_handle_t *)f.group.flusher));
+    f.group.paused = false;
+    conn_flush_soon(&f.conn);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 2);
     assert_int_equal(count_messages(&in), 2);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-/* The peer reads well, it is the cork that made so much wait. */
-static void a_connection_paused_by_the_cork_goes_on(void **state)
+/* The output accumulates because of the cork, not because the peer is slow. */
+static void connection_paused_by_the_cork_resumes(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0}, in = {0};
-    end_open(&end);
-    end.answer_bytes = 150000;
+    fixture_open(&f);
+    f.reply_bytes = 150000;
     for (int i = 0; i < 100; i++)
         add_get(&out);
-    conn_group_cork(&end.hub, true);
-    peer_send(&end, out.data, out.len);
-    turn(&end);
-    assert_in_range(end.messages, 7, 8);
-    /* A socket with room for all, if we may: then no uv_write is left to report. */
-    int room = 4 << 20;
-    (void)setsockopt(end.conn.pipe.io_watcher.fd, SOL_SOCKET, SO_SNDBUFFORCE, &room, sizeof room);
-    conn_group_cork(&end.hub, false);
-    peer_receive(&end, &in);
-    assert_int_equal(end.messages, 100);
+    conn_group_cork(&f.group, true);
+    peer_send(&f, out.data, out.len);
+    run_loop(&f);
+    assert_in_range(f.messages, 7, 8);
+    /* If permitted, enlarge the socket buffer to hold all output, so that no uv_write callback can resume the
+     * connection. */
+    int sndbuf_bytes = 4 << 20;
+    (void)setsockopt(f.conn.pipe.io_watcher.fd, SOL_SOCKET, SO_SNDBUFFORCE, &sndbuf_bytes, sizeof sndbuf_bytes);
+    conn_group_cork(&f.group, false);
+    peer_receive(&f, &in);
+    assert_int_equal(f.messages, 100);
     assert_int_equal(count_messages(&in), 100);
-    end_shut(&end);
+    fixture_close(&f);
     buf_close(&out);
     buf_close(&in);
 }
 
-/* Each connection alone is within its bound; it is all together that are too much. */
-static void output_past_the_hubs_limit_closes_the_connection(void **state)
+/* The connection is within its own limit, but the group's total is exceeded. */
+static void output_beyond_the_group_limit_closes_the_connection(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct buf out = {0};
-    end_open(&end);
-    end.answer_bytes = 100000;
-    end.hub.output_bytes_max = 350000;
+    fixture_open(&f);
+    f.reply_bytes = 100000;
+    f.group.output_bytes_max = 350000;
     for (int i = 0; i < 5; i++)
         add_get(&out);
-    conn_group_cork(&end.hub, true);
-    peer_send(&end, out.data, out.len);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    assert_int_equal(end.error, KV_BUSY);
-    assert_int_equal(end.hub.output_bytes, 0);
-    conn_group_cork(&end.hub, false);
-    end_shut(&end);
+    conn_group_cork(&f.group, true);
+    peer_send(&f, out.data, out.len);
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    assert_int_equal(f.error, KV_BUSY);
+    assert_int_equal(f.group.output_bytes, 0);
+    conn_group_cork(&f.group, false);
+    fixture_close(&f);
     buf_close(&out);
 }
 
-static void what_is_appended_before_the_start_is_sent_at_the_start(void **state)
+static void output_queued_before_the_start_is_sent_on_start(void **state)
 {
     (void)state;
-    struct end end;
+    struct fixture f;
     struct conn late = {0};
     int pair[2];
     char got[8];
-    end_open(&end);
+    fixture_open(&f);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
-    assert_int_equal(conn_init(&late, &end.hub, true, &handler, &end), 0);
+    assert_int_equal(conn_init(&late, &f.group, true, &handler, &f), 0);
     assert_int_equal(buf_append(&late.out, "early", 5), 0);
     conn_flush(&late);
     conn_flush_soon(&late);
-    turn(&end);
+    run_loop(&f);
     assert_int_equal(uv_pipe_open(&late.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&late), 0);
-    turn(&end);
+    run_loop(&f);
     assert_int_equal(recv(pair[1], got, sizeof got, 0), 5);
     conn_close(&late, 0);
-    turn(&end);
-    assert_int_equal(end.closes, 1);
-    end.closes = 0;
+    run_loop(&f);
+    assert_int_equal(f.closes, 1);
+    f.closes = 0;
     close(pair[1]);
-    end_shut(&end);
+    fixture_close(&f);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_that_come_byte_by_byte_are_put_together),
+        cmocka_unit_test(messages_received_byte_by_byte_are_reassembled),
         cmocka_unit_test(a_pipeline_costs_one_read_and_one_write),
         cmocka_unit_test(an_idle_connection_holds_no_buffer),
-        cmocka_unit_test(messages_of_any_size_in_pieces_of_any_size_arrive_whole),
+        cmocka_unit_test(messages_of_any_size_are_reassembled_from_any_fragments),
         cmocka_unit_test(a_message_of_64_mib_arrives),
-        cmocka_unit_test(a_claim_takes_no_memory),
-        cmocka_unit_test(a_moderate_claim_gets_its_room_at_once),
-        cmocka_unit_test(a_message_of_many_small_things_costs_few_reads),
-        cmocka_unit_test(input_past_the_hubs_limit_closes_the_connection),
+        cmocka_unit_test(large_declared_size_allocates_no_memory),
+        cmocka_unit_test(moderate_declared_size_is_allocated_up_front),
+        cmocka_unit_test(message_with_many_small_elements_needs_few_reads),
+        cmocka_unit_test(input_beyond_the_group_limit_closes_the_connection),
         cmocka_unit_test(a_peer_that_does_not_read_is_paused_until_it_does),
-        cmocka_unit_test(a_pause_before_half_a_message_forgets_nothing_of_it),
-        cmocka_unit_test(output_past_the_bound_closes_the_connection),
-        cmocka_unit_test(closing_while_a_write_is_under_way_reports_once),
-        cmocka_unit_test(a_friendly_close_flushes_first),
-        cmocka_unit_test(messages_behind_a_close_are_not_handled),
-        cmocka_unit_test(garbage_ends_the_connection_after_the_answers_before_it),
-        cmocka_unit_test(a_peer_that_leaves_ends_the_connection),
-        cmocka_unit_test(writing_to_a_peer_that_has_gone_is_an_error_and_no_signal),
-        cmocka_unit_test(flushes_that_can_wait_become_one_write),
-        cmocka_unit_test(a_connection_may_close_before_its_flush_comes),
-        cmocka_unit_test(corked_answers_stay_and_nothing_more_is_read_until_uncorked),
-        cmocka_unit_test(while_the_hub_rests_one_more_batch_is_answered),
-        cmocka_unit_test(a_connection_paused_by_the_cork_goes_on),
-        cmocka_unit_test(output_past_the_hubs_limit_closes_the_connection),
-        cmocka_unit_test(what_is_appended_before_the_start_is_sent_at_the_start),
+        cmocka_unit_test(pause_preserves_a_partial_message),
+        cmocka_unit_test(output_beyond_the_connection_limit_closes_the_connection),
+        cmocka_unit_test(close_during_a_write_is_reported_once),
+        cmocka_unit_test(graceful_close_flushes_first),
+        cmocka_unit_test(messages_after_a_close_are_not_handled),
+        cmocka_unit_test(garbage_closes_the_connection_after_earlier_replies_are_sent),
+        cmocka_unit_test(eof_from_the_peer_closes_the_connection),
+        cmocka_unit_test(write_to_a_closed_peer_fails_without_sigpipe),
+        cmocka_unit_test(deferred_flushes_are_merged_into_one_write),
+        cmocka_unit_test(connection_can_close_before_a_deferred_flush),
+        cmocka_unit_test(cork_holds_replies_and_stops_reading),
+        cmocka_unit_test(paused_group_handles_one_more_batch),
+        cmocka_unit_test(connection_paused_by_the_cork_resumes),
+        cmocka_unit_test(output_beyond_the_group_limit_closes_the_connection),
+        cmocka_unit_test(output_queued_before_the_start_is_sent_on_start),
     };
     int failed = cmocka_run_group_tests_name("conn", tests, NULL, NULL);
-    handler.on_lookahead = on_ahead;
-    return failed + cmocka_run_group_tests_name("conn that looks ahead", tests, NULL, NULL);
+    handler.on_lookahead = on_lookahead;
+    return failed + cmocka_run_group_tests_name("conn with lookahead", tests, NULL, NULL);
 }

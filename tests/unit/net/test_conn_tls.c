@@ -1,4 +1,4 @@
-/* Tests two connections with TLS between them, over a socket that takes little at a time. */
+/* Tests a TLS connection between two struct conn, over a socket with a small buffer. */
 #include "kvcore/base/error.h"
 #include "kvcore/net/conn.h"
 #include "tests/support/certificates.h"
@@ -16,11 +16,11 @@ enum { VALUE_BYTES = 3 << 20 };
 
 struct end {
     struct conn conn;
-    struct conn_group hub;
+    struct conn_group group;
     uint32_t messages;
     bool is_closed;
     int error;
-    char why[ERROR_TEXT_BYTES];
+    char error_text[ERROR_TEXT_BYTES];
 };
 
 static struct fixture {
@@ -28,7 +28,7 @@ static struct fixture {
     struct end client, server;
     struct chance chance;
     uint32_t sent;
-    uint32_t holds_one_in; /* the server holds its connection after so many messages; 0: never */
+    uint32_t pause_one_in; /* the server pauses after one message in this many, on average; 0 for never */
 } f;
 
 static struct tls *client_tls, *server_tls;
@@ -36,7 +36,7 @@ static char values[VALUE_BYTES + 256];
 
 static struct bytes value_of(uint32_t id, size_t len) { return bytes_make(values + id % 256, len); }
 
-/* The server sends each value back. */
+/* The server echoes each value. */
 static void on_request(struct conn *conn, const struct message *message)
 {
     struct bytes value = message->request.value;
@@ -44,11 +44,11 @@ static void on_request(struct conn *conn, const struct message *message)
     assert_int_equal(message->id, ++f.server.messages);
     assert_false(conn->paused_by_owner);
     assert_int_equal(encode_reply(&conn->out, message->id, &reply), 0);
-    if (f.holds_one_in && chance_below(&f.chance, f.holds_one_in) == 0)
+    if (f.pause_one_in && chance_below(&f.chance, f.pause_one_in) == 0)
         conn_pause(conn, true);
 }
 
-static void on_answer(struct conn *conn, const struct message *message)
+static void on_reply(struct conn *conn, const struct message *message)
 {
     struct kv_reply reply;
     assert_int_equal(message->id, ++f.client.messages);
@@ -61,27 +61,28 @@ static void on_close(struct conn *conn, int error)
     struct end *end = conn->owner;
     end->is_closed = true;
     end->error = error;
-    snprintf(end->why, sizeof end->why, "%s", conn_error_text(conn, error) ? conn_error_text(conn, error) : "");
+    snprintf(end->error_text, sizeof end->error_text, "%s",
+             conn_error_text(conn, error) ? conn_error_text(conn, error) : "");
 }
 
 static void end_open(struct end *end, const struct conn_handler *handler, int fd)
 {
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){20000}, sizeof(int)), 0);
-    assert_int_equal(conn_group_init(&end->hub, &f.loop), 0);
-    assert_int_equal(conn_init(&end->conn, &end->hub, true, handler, end), 0);
+    assert_int_equal(conn_group_init(&end->group, &f.loop), 0);
+    assert_int_equal(conn_init(&end->conn, &end->group, true, handler, end), 0);
     assert_int_equal(uv_pipe_open(&end->conn.pipe, fd), 0);
 }
 
 static void connect_with(struct tls *client, struct tls *server, const char *host)
 {
-    static const struct conn_handler asks = {.on_message = on_answer, .on_close = on_close};
-    static const struct conn_handler answers = {.on_message = on_request, .on_close = on_close};
+    static const struct conn_handler client_handler = {.on_message = on_reply, .on_close = on_close};
+    static const struct conn_handler server_handler = {.on_message = on_request, .on_close = on_close};
     int pair[2];
     f = (struct fixture){.chance = chance_start("conn_tls")};
     assert_int_equal(uv_loop_init(&f.loop), 0);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
-    end_open(&f.client, &asks, pair[0]);
-    end_open(&f.server, &answers, pair[1]);
+    end_open(&f.client, &client_handler, pair[0]);
+    end_open(&f.server, &server_handler, pair[1]);
     f.client.conn.never_pauses = true;
     assert_int_equal(conn_use_tls(&f.client.conn, client, host), 0);
     conn_offer_tls(&f.server.conn, server);
@@ -95,14 +96,14 @@ static int teardown(void **state)
     conn_close(&f.client.conn, -ECANCELED);
     conn_close(&f.server.conn, -ECANCELED);
     loop_until(&f.loop, f.client.is_closed && f.server.is_closed);
-    assert_int_equal(f.server.hub.input_bytes + f.server.hub.output_bytes + f.client.hub.output_bytes, 0);
-    conn_group_close(&f.client.hub);
-    conn_group_close(&f.server.hub);
+    assert_int_equal(f.server.group.input_bytes + f.server.group.output_bytes + f.client.group.output_bytes, 0);
+    conn_group_close(&f.client.group);
+    conn_group_close(&f.server.group);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     return uv_loop_close(&f.loop);
 }
 
-static void ask(size_t len)
+static void send_set(size_t len)
 {
     f.sent++;
     struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("k")), .value = value_of(f.sent, len)};
@@ -110,119 +111,119 @@ static void ask(size_t len)
     conn_flush_soon(&f.client.conn);
 }
 
-static void turn(int times)
+static void run_loop(int times)
 {
     while (times--)
         uv_run(&f.loop, UV_RUN_NOWAIT);
 }
 
-static bool go_on(void)
+static bool resume_server(void)
 {
     conn_pause(&f.server.conn, false);
     return true;
 }
 
-static void messages_of_all_lengths_arrive_whatever_holds_them_up(void **state)
+static void messages_of_any_size_arrive_despite_pauses_and_corks(void **state)
 {
     (void)state;
     static const size_t longest[] = {10, 100, 1000, 17000, 70000, 200000};
     connect_with(client_tls, server_tls, "localhost");
-    f.holds_one_in = 5;
-    ask(VALUE_BYTES);
+    f.pause_one_in = 5;
+    send_set(VALUE_BYTES);
     for (int i = 0; i < 3000; i++) {
-        uint64_t what = chance_below(&f.chance, 10);
-        if (what < 4)
-            ask(chance_below(&f.chance, longest[chance_below(&f.chance, 1 + chance_below(&f.chance, 6))]));
-        else if (what < 5)
-            conn_group_cork(&f.server.hub, chance_below(&f.chance, 3) == 0);
-        else if (what < 7)
-            go_on();
+        uint64_t action = chance_below(&f.chance, 10);
+        if (action < 4)
+            send_set(chance_below(&f.chance, longest[chance_below(&f.chance, 1 + chance_below(&f.chance, 6))]));
+        else if (action < 5)
+            conn_group_cork(&f.server.group, chance_below(&f.chance, 3) == 0);
+        else if (action < 7)
+            resume_server();
         else
-            turn(1 + (int)chance_below(&f.chance, 6));
+            run_loop(1 + (int)chance_below(&f.chance, 6));
     }
-    conn_group_cork(&f.server.hub, false);
-    loop_until(&f.loop, go_on() && f.client.messages == f.sent);
+    conn_group_cork(&f.server.group, false);
+    loop_until(&f.loop, resume_server() && f.client.messages == f.sent);
 }
 
-static void a_corked_server_shakes_hands_and_keeps_its_answers(void **state)
+static void corked_server_completes_the_handshake_and_holds_its_replies(void **state)
 {
     (void)state;
     connect_with(client_tls, server_tls, "localhost");
-    conn_group_cork(&f.server.hub, true);
-    f.server.hub.paused = true;
-    ask(10);
+    conn_group_cork(&f.server.group, true);
+    f.server.group.paused = true;
+    send_set(10);
     loop_until(&f.loop, f.server.messages == 1);
-    turn(10);
+    run_loop(10);
     assert_int_equal(f.client.messages, 0);
-    conn_group_cork(&f.server.hub, false);
+    conn_group_cork(&f.server.group, false);
     loop_until(&f.loop, f.client.messages == 1);
 }
 
-static void a_client_that_does_not_read_is_not_read_from(void **state)
+static void server_stops_reading_from_a_client_that_does_not_read(void **state)
 {
     (void)state;
     connect_with(client_tls, server_tls, "localhost");
     loop_until(&f.loop, conn_is_secure(&f.server.conn));
     conn_pause(&f.client.conn, true);
     for (int i = 0; i < 100; i++)
-        ask(100000);
+        send_set(100000);
     loop_until(&f.loop, f.server.conn.paused);
-    turn(500);
-    assert_in_range(f.server.hub.output_bytes, CONN_OUTPUT_PAUSE_BYTES, CONN_OUTPUT_PAUSE_BYTES + 200000);
+    run_loop(500);
+    assert_in_range(f.server.group.output_bytes, CONN_OUTPUT_PAUSE_BYTES, CONN_OUTPUT_PAUSE_BYTES + 200000);
     conn_pause(&f.client.conn, false);
     loop_until(&f.loop, f.client.messages == f.sent);
 }
 
-static void what_came_before_the_end_is_handled_after_a_hold(void **state)
+static void requests_received_before_eof_are_handled_after_a_pause(void **state)
 {
     (void)state;
     connect_with(client_tls, server_tls, "localhost");
     loop_until(&f.loop, conn_is_secure(&f.server.conn));
-    f.holds_one_in = 1;
+    f.pause_one_in = 1;
     for (int i = 0; i < 3; i++)
-        ask(10);
+        send_set(10);
     conn_flush(&f.client.conn);
-    conn_group_cork(&f.server.hub, true); /* an answer would find the socket closed */
+    conn_group_cork(&f.server.group, true); /* a reply would fail on the closed socket */
     f.server.conn.never_pauses = true;
     conn_close(&f.client.conn, 0);
     loop_until(&f.loop, f.server.messages == 1);
     assert_false(f.server.conn.closing);
     assert_true(f.server.conn.has_tls_eof);
-    f.holds_one_in = 0;
+    f.pause_one_in = 0;
     f.server.conn.out.len = 0;
-    conn_group_cork(&f.server.hub, false);
-    loop_until(&f.loop, go_on() && f.server.is_closed);
+    conn_group_cork(&f.server.group, false);
+    loop_until(&f.loop, resume_server() && f.server.is_closed);
     assert_int_equal(f.server.messages, 3);
 }
 
-static void nothing_leaves_for_a_server_with_the_wrong_name(void **state)
+static void nothing_is_sent_to_a_server_with_the_wrong_name(void **state)
 {
     (void)state;
     connect_with(client_tls, server_tls, "elsewhere");
-    ask(10);
+    send_set(10);
     loop_until(&f.loop, f.client.is_closed && f.server.is_closed);
     assert_int_equal(f.server.messages, 0);
     assert_int_equal(f.client.error, KV_TLS);
     assert_int_equal(f.server.error, KV_TLS);
-    assert_non_null(strstr(f.server.why, "the client refuses this server's certificate"));
+    assert_non_null(strstr(f.server.error_text, "the client refuses this server's certificate"));
 }
 
-static void a_server_without_tls_says_so(void **state)
+static void server_without_tls_is_reported_on_both_sides(void **state)
 {
     (void)state;
     connect_with(client_tls, NULL, "localhost");
     loop_until(&f.loop, f.client.is_closed && f.server.is_closed);
     assert_int_equal(f.client.error, KV_TLS);
-    assert_non_null(strstr(f.client.why, "the server does not speak TLS"));
-    assert_non_null(strstr(f.server.why, "the client uses TLS"));
+    assert_non_null(strstr(f.client.error_text, "the server does not speak TLS"));
+    assert_non_null(strstr(f.server.error_text, "the client uses TLS"));
 }
 
-static void a_client_without_tls_is_understood_on_the_same_socket(void **state)
+static void plaintext_client_is_served_on_the_same_socket(void **state)
 {
     (void)state;
     connect_with(NULL, server_tls, NULL);
-    ask(100000);
-    ask(10);
+    send_set(100000);
+    send_set(10);
     loop_until(&f.loop, f.client.messages == 2);
     assert_false(conn_is_secure(&f.server.conn));
 }
@@ -230,13 +231,13 @@ static void a_client_without_tls_is_understood_on_the_same_socket(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(messages_of_all_lengths_arrive_whatever_holds_them_up, teardown),
-        cmocka_unit_test_teardown(a_corked_server_shakes_hands_and_keeps_its_answers, teardown),
-        cmocka_unit_test_teardown(a_client_that_does_not_read_is_not_read_from, teardown),
-        cmocka_unit_test_teardown(what_came_before_the_end_is_handled_after_a_hold, teardown),
-        cmocka_unit_test_teardown(nothing_leaves_for_a_server_with_the_wrong_name, teardown),
-        cmocka_unit_test_teardown(a_server_without_tls_says_so, teardown),
-        cmocka_unit_test_teardown(a_client_without_tls_is_understood_on_the_same_socket, teardown),
+        cmocka_unit_test_teardown(messages_of_any_size_arrive_despite_pauses_and_corks, teardown),
+        cmocka_unit_test_teardown(corked_server_completes_the_handshake_and_holds_its_replies, teardown),
+        cmocka_unit_test_teardown(server_stops_reading_from_a_client_that_does_not_read, teardown),
+        cmocka_unit_test_teardown(requests_received_before_eof_are_handled_after_a_pause, teardown),
+        cmocka_unit_test_teardown(nothing_is_sent_to_a_server_with_the_wrong_name, teardown),
+        cmocka_unit_test_teardown(server_without_tls_is_reported_on_both_sides, teardown),
+        cmocka_unit_test_teardown(plaintext_client_is_served_on_the_same_socket, teardown),
     };
     struct errmsg errmsg;
     for (size_t i = 0; i < sizeof values; i++)

@@ -24,7 +24,7 @@ static void one_message_ends_where_the_next_begins(void **state)
     assert_int_equal(scan.at, 9);
 }
 
-static void every_kind_of_object_is_stepped_over(void **state)
+static void every_object_type_is_skipped_correctly(void **state)
 {
     (void)state;
     static const struct {
@@ -94,7 +94,7 @@ static void a_map_has_two_objects_for_each_pair(void **state)
     assert_int_equal(scan.at, 8);
 }
 
-/* However the bytes arrive the end is the same, and `need` never asks for more than the message has. */
+/* The end of a message is found however its bytes are split, and `need` never exceeds the message's size. */
 static void any_split_finds_the_same_end(void **state)
 {
     (void)state;
@@ -107,7 +107,7 @@ static void any_split_finds_the_same_end(void **state)
         random_request(&random, chance_below(&random.chance, KV_OP_COUNT), &request);
         assert_int_equal(encode_request(&out, (uint32_t)round, &request), 0);
         size_t whole = out.len;
-        assert_int_equal(buf_append(&out, "\x94\xc1", 2), 0); /* what follows is not looked at */
+        assert_int_equal(buf_append(&out, "\x94\xc1", 2), 0); /* trailing bytes are ignored */
 
         struct frame_scan scan = {0};
         size_t len = 0, step = 1 + random_len(&random);
@@ -123,7 +123,7 @@ static void any_split_finds_the_same_end(void **state)
     buf_close(&out);
 }
 
-static void need_is_what_a_long_string_claims(void **state)
+static void need_includes_the_declared_size_of_a_long_string(void **state)
 {
     (void)state;
     struct frame_scan scan = {0};
@@ -131,27 +131,27 @@ static void need_is_what_a_long_string_claims(void **state)
     assert_int_equal(scan.need, 6 + (64 << 20));
 }
 
-static void claims_past_a_limit_are_refused_when_they_are_made(void **state)
+static void declared_sizes_beyond_a_limit_are_rejected_immediately(void **state)
 {
     (void)state;
     assert_int_equal(scan_new("\xdd\xff\xff\xff\xff", 5), -E2BIG);     /* an array of 2^32-1 */
-    assert_int_equal(scan_new("\x91\xdd\xff\xff\xff\xff", 6), -E2BIG); /* one inside */
+    assert_int_equal(scan_new("\x91\xdd\xff\xff\xff\xff", 6), -E2BIG); /* a nested array */
     assert_int_equal(scan_new("\x91\xdf\xff\xff\xff\xff", 6), -E2BIG); /* a map */
     assert_int_equal(scan_new("\x91\xdf\x00\x0f\x42\x40", 6), -E2BIG); /* a map of a million pairs */
     assert_int_equal(scan_new("\x91\xc6\xff\xff\xff\xff", 6), -E2BIG); /* a bin of 4 GiB */
     assert_int_equal(scan_new("\x91\xdb\xff\xff\xff\xff", 6), -E2BIG); /* a str */
     assert_int_equal(scan_new("\x91\xc9\xff\xff\xff\xff", 6), -E2BIG); /* an ext */
-    assert_int_equal(scan_new("\x91\xc6\x07\xff\xff\xfb", 6), -E2BIG); /* with its header one too long */
-    assert_int_equal(scan_new("\x91\xc6\x07\xff\xff\xfa", 6), 0);      /* and just not */
-    assert_int_equal(scan_new("\x92\xdd\x00\x0f\xff\xff", 6), -E2BIG); /* a million and one in sum */
+    assert_int_equal(scan_new("\x91\xc6\x07\xff\xff\xfb", 6), -E2BIG); /* one byte too long, including the header */
+    assert_int_equal(scan_new("\x91\xc6\x07\xff\xff\xfa", 6), 0);      /* exactly at the limit */
+    assert_int_equal(scan_new("\x92\xdd\x00\x0f\xff\xff", 6), -E2BIG); /* one element beyond the limit in total */
     assert_int_equal(scan_new("\x92\xdd\x00\x0f\xff\xfe", 6), 0);
 }
 
-static void many_small_claims_are_summed(void **state)
+static void declared_element_counts_are_summed(void **state)
 {
     (void)state;
     struct buf message = {0};
-    assert_int_equal(buf_append(&message, "\xdd\x00\x00\x00\x20", 5), 0); /* 32 maps of 32768 */
+    assert_int_equal(buf_append(&message, "\xdd\x00\x00\x00\x20", 5), 0); /* 32 maps of 32768 pairs */
     int rc = 0;
     for (int i = 0; i < 32 && rc == 0; i++) {
         assert_int_equal(buf_append(&message, "\xdf\x00\x00\x80\x00", 5), 0);
@@ -176,7 +176,7 @@ static void depth_is_limited(void **state)
     assert_int_equal(scan_new(message, MESSAGE_DEPTH_MAX + 1), 1);
 }
 
-static void another_protocol_is_found_out_at_the_first_byte(void **state)
+static void foreign_protocol_is_detected_at_the_first_byte(void **state)
 {
     (void)state;
     for (int first = 0; first < 256; first++) {
@@ -186,7 +186,7 @@ static void another_protocol_is_found_out_at_the_first_byte(void **state)
     }
 }
 
-static void the_byte_that_begins_nothing_is_refused(void **state)
+static void reserved_type_byte_is_rejected(void **state)
 {
     (void)state;
     assert_int_equal(scan_new("\x91\xc1", 2), -EPROTO);
@@ -197,15 +197,15 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(one_message_ends_where_the_next_begins),
-        cmocka_unit_test(every_kind_of_object_is_stepped_over),
+        cmocka_unit_test(every_object_type_is_skipped_correctly),
         cmocka_unit_test(a_map_has_two_objects_for_each_pair),
         cmocka_unit_test(any_split_finds_the_same_end),
-        cmocka_unit_test(need_is_what_a_long_string_claims),
-        cmocka_unit_test(claims_past_a_limit_are_refused_when_they_are_made),
-        cmocka_unit_test(many_small_claims_are_summed),
+        cmocka_unit_test(need_includes_the_declared_size_of_a_long_string),
+        cmocka_unit_test(declared_sizes_beyond_a_limit_are_rejected_immediately),
+        cmocka_unit_test(declared_element_counts_are_summed),
         cmocka_unit_test(depth_is_limited),
-        cmocka_unit_test(another_protocol_is_found_out_at_the_first_byte),
-        cmocka_unit_test(the_byte_that_begins_nothing_is_refused),
+        cmocka_unit_test(foreign_protocol_is_detected_at_the_first_byte),
+        cmocka_unit_test(reserved_type_byte_is_rejected),
     };
     return cmocka_run_group_tests_name("frame", tests, NULL, NULL);
 }

@@ -13,7 +13,7 @@ static void only_mapped_addresses_are_rewritten(void **state)
 {
     (void)state;
     static const struct {
-        const char *text, *normalized; /* NULL: unchanged */
+        const char *text, *normalized; /* NULL if unchanged */
     } cases[] = {{"[::ffff:10.0.0.7]:7400", "10.0.0.7:7400"},
                  {"[::FFFF:6464:6464]:1", "100.100.100.100:1"},
                  {"[0000:0000:0000:0000:0000:ffff:255.255.255.255]:65535", "255.255.255.255:65535"},
@@ -37,7 +37,7 @@ static void only_mapped_addresses_are_rewritten(void **state)
     assert_false(member_address_equal("10.0.0.8:7400", "[::ffff:10.0.0.7]:7400"));
 }
 
-static void a_roster_stored_with_mapped_addresses_is_read_with_ipv4_addresses(void **state)
+static void stored_membership_with_mapped_addresses_is_decoded_as_ipv4(void **state)
 {
     (void)state;
     static struct membership stored = {.shard = 1}, read;
@@ -57,7 +57,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_mapped_addresses_are_rewritten),
-        cmocka_unit_test(a_roster_stored_with_mapped_addresses_is_read_with_ipv4_addresses),
+        cmocka_unit_test(stored_membership_with_mapped_addresses_is_decoded_as_ipv4),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

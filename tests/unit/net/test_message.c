@@ -12,8 +12,8 @@
 static struct decoder *decoder;
 static struct random_message random_state;
 
-/* The bytes in a block of their own, so that the sanitizer sees the end of them. */
-static struct bytes tight(const char *data, size_t len)
+/* Copies the bytes to an allocation of exactly their size, so that the sanitizer detects a read past the end. */
+static struct bytes exact_copy(const char *data, size_t len)
 {
     static char *block;
     free(block);
@@ -28,7 +28,7 @@ static int decode_literal(const char *data, size_t len, struct message *ret_mess
     struct frame_scan scan = {0};
     assert_int_equal(frame_scan(&scan, data, len), 1);
     assert_int_equal(scan.at, len);
-    return message_decode(decoder, tight(data, len), ret_message);
+    return message_decode(decoder, exact_copy(data, len), ret_message);
 }
 
 #define DECODE(literal, message) decode_literal(literal, sizeof(literal) - 1, message)
@@ -38,18 +38,18 @@ static void every_operation_is_found_by_its_name(void **state)
     (void)state;
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
         struct bytes name = bytes_of(kv_op_info(op)->name);
-        assert_int_equal(kv_op_from_name(tight(name.data, name.len)), op);
+        assert_int_equal(kv_op_from_name(exact_copy(name.data, name.len)), op);
         for (size_t len = 0; len < name.len; len++) {
-            enum kv_op found = kv_op_from_name(tight(name.data, len));
+            enum kv_op found = kv_op_from_name(exact_copy(name.data, len));
             assert_true(found == KV_OP_COUNT || strlen(kv_op_info(found)->name) == len);
         }
         char longer[32];
-        memcpy(longer, name.data, name.len + 1); /* with its NUL */
+        memcpy(longer, name.data, name.len + 1); /* including the NUL */
         assert_int_equal(kv_op_from_name(bytes_make(longer, name.len + 1)), KV_OP_COUNT);
     }
 }
 
-static void requests_of_every_operation_come_back_as_they_were(void **state)
+static void requests_of_every_operation_round_trip(void **state)
 {
     (void)state;
     random_message_start(&random_state, __func__);
@@ -72,7 +72,7 @@ static void requests_of_every_operation_come_back_as_they_were(void **state)
     buf_close(&out);
 }
 
-static void replies_of_every_operation_come_back_as_they_were(void **state)
+static void replies_of_every_operation_round_trip(void **state)
 {
     (void)state;
     random_message_start(&random_state, __func__);
@@ -94,7 +94,7 @@ static void replies_of_every_operation_come_back_as_they_were(void **state)
     buf_close(&out);
 }
 
-/* Reads every byte that a request points to, for the sanitizer. */
+/* Reads every byte, so that the sanitizer checks the range. */
 static unsigned touch(struct bytes bytes)
 {
     unsigned sum = 0;
@@ -124,14 +124,14 @@ static unsigned touch_reply(const struct kv_reply *reply)
     return sum;
 }
 
-/* Whatever the bytes are: they are refused, or all that the result points to can be read. */
-static void survive(const char *data, size_t len, enum kv_op op, uint64_t options)
+/* Decodes arbitrary bytes. They must either be rejected, or yield a result whose pointers are all valid. */
+static void decode_untrusted(const char *data, size_t len, enum kv_op op, uint64_t options)
 {
     static volatile unsigned sink;
     struct frame_scan scan = {0};
     struct message message;
     struct kv_reply reply;
-    struct bytes frame = tight(data, len);
+    struct bytes frame = exact_copy(data, len);
     if (frame_scan(&scan, frame.data, frame.len) != 1)
         return;
     if (message_decode(decoder, bytes_make(frame.data, scan.at), &message) < 0)
@@ -149,22 +149,22 @@ static void flip_every_bit(struct buf *out, enum kv_op op, uint64_t options)
 {
     for (size_t bit = 0; bit < out->len * 8; bit++) {
         out->data[bit / 8] ^= (char)(1 << bit % 8);
-        survive(out->data, out->len, op, options);
+        decode_untrusted(out->data, out->len, op, options);
         out->data[bit / 8] ^= (char)(1 << bit % 8);
     }
 }
 
-static void cut_at_every_length(const struct buf *out)
+static void truncate_at_every_length(const struct buf *out)
 {
     struct message message;
     for (size_t len = 0; len < out->len; len++) {
         struct frame_scan scan = {0};
-        assert_int_equal(frame_scan(&scan, tight(out->data, len).data, len), 0);
-        assert_int_equal(message_decode(decoder, tight(out->data, len), &message), -EPROTO);
+        assert_int_equal(frame_scan(&scan, exact_copy(out->data, len).data, len), 0);
+        assert_int_equal(message_decode(decoder, exact_copy(out->data, len), &message), -EPROTO);
     }
 }
 
-static void cut_and_flipped_messages_do_no_harm(void **state)
+static void truncated_and_corrupted_messages_are_harmless(void **state)
 {
     (void)state;
     random_message_start(&random_state, __func__);
@@ -172,21 +172,21 @@ static void cut_and_flipped_messages_do_no_harm(void **state)
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++)
         for (int reply = 0; reply < 2; reply++) {
             struct kv_request request;
-            struct kv_reply answer;
+            struct kv_reply result;
             do {
                 out.len = 0;
                 random_request(&random_state, op, &request);
-                random_reply(&random_state, op, request.options, &answer);
-                assert_int_equal(reply ? encode_reply(&out, 9, &answer) : encode_request(&out, 9, &request), 0);
+                random_reply(&random_state, op, request.options, &result);
+                assert_int_equal(reply ? encode_reply(&out, 9, &result) : encode_request(&out, 9, &request), 0);
             } while (out.len > 1500);
-            cut_at_every_length(&out);
+            truncate_at_every_length(&out);
             flip_every_bit(&out, op, request.options);
         }
     buf_close(&out);
 }
 
-/* A server that answers in another shape than the request's does not crash the client. */
-static void a_reply_of_another_shape_is_refused_or_read(void **state)
+/* A reply whose type does not match the request must not crash the client. */
+static void reply_of_the_wrong_type_is_rejected_or_decoded_safely(void **state)
 {
     (void)state;
     random_message_start(&random_state, __func__);
@@ -197,12 +197,12 @@ static void a_reply_of_another_shape_is_refused_or_read(void **state)
             random_reply(&random_state, sent, 0, &reply);
             out.len = 0;
             assert_int_equal(encode_reply(&out, 1, &reply), 0);
-            survive(out.data, out.len, op, kv_op_info(op)->options);
+            decode_untrusted(out.data, out.len, op, kv_op_info(op)->options);
         }
     buf_close(&out);
 }
 
-static void envelopes_that_are_not_messagepack_rpc_are_beyond_repair(void **state)
+static void invalid_envelopes_are_protocol_errors(void **state)
 {
     (void)state;
     struct message message;
@@ -220,7 +220,7 @@ static void envelopes_that_are_not_messagepack_rpc_are_beyond_repair(void **stat
     assert_int_equal(message.id, UINT32_MAX);
 }
 
-static void a_notification_is_a_request_without_an_answer(void **state)
+static void notification_is_a_request_without_a_reply(void **state)
 {
     (void)state;
     struct message message;
@@ -230,7 +230,7 @@ static void a_notification_is_a_request_without_an_answer(void **state)
     assert_int_equal(message.request.op, KV_OP_GET);
 }
 
-/* Requests behind [0, 1, ...], and what is to be answered to each. */
+/* Each case has the bytes of a request after its type and id, and the expected error. */
 #define CASE(bytes, code, text)                                                                                        \
     {                                                                                                                  \
         "\x94\x00\x01" bytes, sizeof("\x94\x00\x01" bytes) - 1, code, text                                             \
@@ -240,7 +240,7 @@ static const struct {
     size_t len;
     int error;
     const char *text;
-} mistakes[] = {
+} invalid_requests[] = {
     CASE("\xa3"
          "foo\x90",
          -ENOSYS, "unknown method 'foo'; see docs/reference/operations.md"),
@@ -332,13 +332,13 @@ static const struct {
 #undef CASE
 
 /* Libraries for languages without integers send whole numbers as floats. */
-static void a_whole_number_may_come_as_a_float(void **state)
+static void integer_can_be_sent_as_a_float(void **state)
 {
     (void)state;
     static const struct {
         const char float_bytes[9];
         size_t len;
-        bool taken;
+        bool is_valid;
         int64_t number;
     } cases[] = {
         {"\xcb\x00\x00\x00\x00\x00\x00\x00\x00", 9, true, 0},
@@ -347,7 +347,7 @@ static void a_whole_number_may_come_as_a_float(void **state)
         {"\xcb\xc1\xf3\x4f\xd9\x00\x00\x00\x00", 9, true, -5184000000},
         {"\xcb\x43\x3f\xff\xff\xff\xff\xff\xff", 9, true, (1ll << 53) - 1},
         {"\xcb\x43\x40\x00\x00\x00\x00\x00\x00", 9, false, 0}, /* 2^53, perhaps rounded */
-        {"\xcb\x7f\xf8\x00\x00\x00\x00\x00\x00", 9, false, 0}, /* no number */
+        {"\xcb\x7f\xf8\x00\x00\x00\x00\x00\x00", 9, false, 0}, /* NaN */
         {"\xcb\xff\xf0\x00\x00\x00\x00\x00\x00", 9, false, 0}, /* minus infinity */
         {"\xca\x42\xc8\x00\x00", 5, true, 100},
         {"\xca\x4b\x7f\xff\xff", 5, true, (1 << 24) - 1},
@@ -359,25 +359,25 @@ static void a_whole_number_may_come_as_a_float(void **state)
                         "incr\x92\xa1n";
         memcpy(data + 11, cases[i].float_bytes, cases[i].len);
         assert_int_equal(decode_literal(data, 11 + cases[i].len, &message), 0);
-        assert_int_equal(message.error, cases[i].taken ? 0 : -EINVAL);
-        if (cases[i].taken)
+        assert_int_equal(message.error, cases[i].is_valid ? 0 : -EINVAL);
+        if (cases[i].is_valid)
             assert_int_equal(message.request.delta, cases[i].number);
     }
 }
 
-static void mistakes_in_a_request_are_explained(void **state)
+static void invalid_requests_get_descriptive_errors(void **state)
 {
     (void)state;
-    for (size_t i = 0; i < sizeof mistakes / sizeof *mistakes; i++) {
+    for (size_t i = 0; i < sizeof invalid_requests / sizeof *invalid_requests; i++) {
         struct message message;
-        assert_int_equal(decode_literal(mistakes[i].data, mistakes[i].len, &message), 0);
-        assert_string_equal(message.text, mistakes[i].text);
-        assert_int_equal(message.error, mistakes[i].error);
+        assert_int_equal(decode_literal(invalid_requests[i].data, invalid_requests[i].len, &message), 0);
+        assert_string_equal(message.text, invalid_requests[i].text);
+        assert_int_equal(message.error, invalid_requests[i].error);
         assert_int_equal(message.id, 1);
     }
 }
 
-static void what_may_be_left_out_may_be_left_out(void **state)
+static void optional_arguments_have_defaults(void **state)
 {
     (void)state;
     struct message message;
@@ -399,7 +399,7 @@ static void what_may_be_left_out_may_be_left_out(void **state)
     assert_int_equal(message.error, 0);
 }
 
-static void a_false_option_is_as_if_absent(void **state)
+static void false_option_is_treated_as_absent(void **state)
 {
     (void)state;
     struct message message;
@@ -418,7 +418,7 @@ static void a_value_may_be_str_or_bin(void **state)
     assert_true(bytes_equal(message.request.value, bytes_of("v")));
 }
 
-static void too_many_nodes_are_refused(void **state)
+static void too_many_keys_are_rejected(void **state)
 {
     (void)state;
     struct buf out = {0};
@@ -437,7 +437,7 @@ static struct kv_reply names_reply(const struct kv_entry *entries, size_t count)
     return (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count};
 }
 
-static void names_are_str_only_where_they_are_utf8(void **state)
+static void names_are_str_only_if_they_are_utf8(void **state)
 {
     (void)state;
     static const struct {
@@ -457,7 +457,7 @@ static void names_are_str_only_where_they_are_utf8(void **state)
         {"\xc0\xaf", 0xc4},         /* overlong */
         {"\xe0\x80\xaf", 0xc4},     /* overlong */
         {"\xed\xa0\x80", 0xc4},     /* a surrogate */
-        {"\xf4\x90\x80\x80", 0xc4}, /* past U+10FFFF */
+        {"\xf4\x90\x80\x80", 0xc4}, /* above U+10FFFF */
         {"12345678\x80", 0xc4},
     };
     struct buf out = {0};
@@ -505,7 +505,7 @@ static void a_map_nests_its_sections(void **state)
     buf_close(&out);
 }
 
-static void an_empty_text_in_a_map_is_no_number(void **state)
+static void empty_string_in_a_map_is_not_decoded_as_a_number(void **state)
 {
     (void)state;
     static const char *const replies[] = {"\x94\x01\x01\xc0\x81\xa1k\xa0", "\x94\x01\x01\xc0\x81\xa1k\xc4\x00",
@@ -523,7 +523,7 @@ static void an_empty_text_in_a_map_is_no_number(void **state)
     }
 }
 
-static void small_replies_are_as_short_as_they_can_be(void **state)
+static void small_replies_use_the_shortest_encoding(void **state)
 {
     (void)state;
     struct kv_reply reply = {.kind = KV_REPLY_NIL};
@@ -537,7 +537,7 @@ static void small_replies_are_as_short_as_they_can_be(void **state)
     buf_close(&out);
 }
 
-static void messages_past_the_limit_are_not_encoded(void **state)
+static void oversized_messages_are_not_encoded(void **state)
 {
     (void)state;
     static char byte;
@@ -553,7 +553,7 @@ static void messages_past_the_limit_are_not_encoded(void **state)
     assert_null(out.data);
 }
 
-/* The longest read still fits a message. */
+/* The reply to the largest read fits in one message. */
 static void the_longest_value_is_encoded_and_accepted(void **state)
 {
     (void)state;
@@ -573,7 +573,7 @@ static void the_longest_value_is_encoded_and_accepted(void **state)
     free(value);
 }
 
-static void a_huge_message_leaves_no_memory_behind(void **state)
+static void memory_for_a_huge_message_is_released(void **state)
 {
     (void)state;
     struct buf out = {0};
@@ -601,54 +601,55 @@ static int tear_down(void **state)
 {
     (void)state;
     decoder_free(decoder);
-    tight("", 0);
+    exact_copy("", 0);
     return 0;
 }
 
-static void a_recall_comes_back_as_it_was_and_what_is_none_is_refused(void **state)
+static void recall_round_trips_and_malformed_recall_is_rejected(void **state)
 {
     (void)state;
-    const struct kv_invalidation changes[] = {{.id = 1, .kind = KV_INVAL_ATTR},
-                                              {.id = UINT64_MAX, .kind = KV_INVAL_DATA},
-                                              {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("name")},
-                                              {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("\xff")},
-                                              {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("name")},
-                                              {.id = 9, .kind = KV_INVAL_ALL}};
-    size_t count = sizeof changes / sizeof changes[0];
-    struct buf gathered = {0}, out = {0};
+    const struct kv_invalidation invalidations[] = {{.id = 1, .kind = KV_INVAL_ATTR},
+                                                    {.id = UINT64_MAX, .kind = KV_INVAL_DATA},
+                                                    {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("name")},
+                                                    {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("\xff")},
+                                                    {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("name")},
+                                                    {.id = 9, .kind = KV_INVAL_ALL}};
+    size_t count = sizeof invalidations / sizeof invalidations[0];
+    struct buf batch = {0}, out = {0};
     struct message message;
     struct decoder *fresh = decoder_new();
     for (size_t i = 0; i < count; i++)
-        assert_int_equal(recall_add(&gathered, &changes[i]), 0);
-    assert_int_equal(recall_encode(&out, 42, &gathered, count), 0);
+        assert_int_equal(recall_add(&batch, &invalidations[i]), 0);
+    assert_int_equal(recall_encode(&out, 42, &batch, count), 0);
     memset(&message, 0xff, sizeof message);
     assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
     assert_true(message.type == MESSAGE_NOTIFICATION && message.is_recall && !message_has_request(&message));
-    assert_null(message.request.inode.name.data); /* nothing of an earlier request is left to follow */
+    assert_null(message.request.inode.name.data); /* no stale pointer from an earlier request */
     assert_int_equal(message.recall.ticket, 42);
     assert_int_equal(message.recall.count, count);
     for (size_t i = 0; i < count; i++) {
-        assert_int_equal(message.recall.invalidations[i].id, changes[i].id);
-        assert_int_equal(message.recall.invalidations[i].kind, changes[i].kind);
-        assert_true(bytes_equal(message.recall.invalidations[i].name, changes[i].name));
+        assert_int_equal(message.recall.invalidations[i].id, invalidations[i].id);
+        assert_int_equal(message.recall.invalidations[i].kind, invalidations[i].kind);
+        assert_true(bytes_equal(message.recall.invalidations[i].name, invalidations[i].name));
     }
-    static const char no_ticket[] = "\x93\x02\xa6recall\x90", no_change[] = "\x93\x02\xa6recall\x92\x01\x05";
+    static const char no_ticket[] = "\x93\x02\xa6recall\x90", bad_invalidation[] = "\x93\x02\xa6recall\x92\x01\x05";
     assert_int_equal(message_decode(fresh, bytes_make(no_ticket, sizeof no_ticket - 1), &message), -EPROTO);
-    assert_int_equal(message_decode(fresh, bytes_make(no_change, sizeof no_change - 1), &message), -EPROTO);
+    assert_int_equal(message_decode(fresh, bytes_make(bad_invalidation, sizeof bad_invalidation - 1), &message),
+                     -EPROTO);
     decoder_free(fresh);
-    buf_close(&gathered);
+    buf_close(&batch);
     buf_close(&out);
 }
 
-static void a_question_about_nodes_comes_back_as_it_was_and_what_is_none_is_refused(void **state)
+static void inuse_query_round_trips_and_malformed_query_is_rejected(void **state)
 {
     (void)state;
     const uint64_t ids[] = {7, UINT64_MAX, 1};
-    struct buf gathered = {0}, out = {0};
+    struct buf batch = {0}, out = {0};
     struct message message;
     struct decoder *fresh = decoder_new();
-    assert_int_equal(buf_append(&gathered, ids, sizeof ids), 0);
-    assert_int_equal(inuse_query_encode(&out, 42, &gathered), 0);
+    assert_int_equal(buf_append(&batch, ids, sizeof ids), 0);
+    assert_int_equal(inuse_query_encode(&out, 42, &batch), 0);
     assert_int_equal(message_decode(fresh, buf_bytes(&out), &message), 0);
     assert_true(message.type == MESSAGE_NOTIFICATION && message.is_inuse_query && !message.is_recall);
     assert_int_equal(message.inuse_query.number, 42);
@@ -658,7 +659,7 @@ static void a_question_about_nodes_comes_back_as_it_was_and_what_is_none_is_refu
     assert_int_equal(message_decode(fresh, bytes_make(no_number, sizeof no_number - 1), &message), -EPROTO);
     assert_int_equal(message_decode(fresh, bytes_make(no_id, sizeof no_id - 1), &message), -EPROTO);
     decoder_free(fresh);
-    buf_close(&gathered);
+    buf_close(&batch);
     buf_close(&out);
 }
 
@@ -666,28 +667,28 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_operation_is_found_by_its_name),
-        cmocka_unit_test(requests_of_every_operation_come_back_as_they_were),
-        cmocka_unit_test(replies_of_every_operation_come_back_as_they_were),
-        cmocka_unit_test(a_recall_comes_back_as_it_was_and_what_is_none_is_refused),
-        cmocka_unit_test(a_question_about_nodes_comes_back_as_it_was_and_what_is_none_is_refused),
-        cmocka_unit_test(cut_and_flipped_messages_do_no_harm),
-        cmocka_unit_test(a_reply_of_another_shape_is_refused_or_read),
-        cmocka_unit_test(envelopes_that_are_not_messagepack_rpc_are_beyond_repair),
-        cmocka_unit_test(a_notification_is_a_request_without_an_answer),
-        cmocka_unit_test(a_whole_number_may_come_as_a_float),
-        cmocka_unit_test(mistakes_in_a_request_are_explained),
-        cmocka_unit_test(what_may_be_left_out_may_be_left_out),
-        cmocka_unit_test(a_false_option_is_as_if_absent),
+        cmocka_unit_test(requests_of_every_operation_round_trip),
+        cmocka_unit_test(replies_of_every_operation_round_trip),
+        cmocka_unit_test(recall_round_trips_and_malformed_recall_is_rejected),
+        cmocka_unit_test(inuse_query_round_trips_and_malformed_query_is_rejected),
+        cmocka_unit_test(truncated_and_corrupted_messages_are_harmless),
+        cmocka_unit_test(reply_of_the_wrong_type_is_rejected_or_decoded_safely),
+        cmocka_unit_test(invalid_envelopes_are_protocol_errors),
+        cmocka_unit_test(notification_is_a_request_without_a_reply),
+        cmocka_unit_test(integer_can_be_sent_as_a_float),
+        cmocka_unit_test(invalid_requests_get_descriptive_errors),
+        cmocka_unit_test(optional_arguments_have_defaults),
+        cmocka_unit_test(false_option_is_treated_as_absent),
         cmocka_unit_test(a_value_may_be_str_or_bin),
-        cmocka_unit_test(too_many_nodes_are_refused),
-        cmocka_unit_test(names_are_str_only_where_they_are_utf8),
+        cmocka_unit_test(too_many_keys_are_rejected),
+        cmocka_unit_test(names_are_str_only_if_they_are_utf8),
         cmocka_unit_test(an_error_text_is_always_utf8),
         cmocka_unit_test(a_map_nests_its_sections),
-        cmocka_unit_test(an_empty_text_in_a_map_is_no_number),
-        cmocka_unit_test(small_replies_are_as_short_as_they_can_be),
-        cmocka_unit_test(messages_past_the_limit_are_not_encoded),
+        cmocka_unit_test(empty_string_in_a_map_is_not_decoded_as_a_number),
+        cmocka_unit_test(small_replies_use_the_shortest_encoding),
+        cmocka_unit_test(oversized_messages_are_not_encoded),
         cmocka_unit_test(the_longest_value_is_encoded_and_accepted),
-        cmocka_unit_test(a_huge_message_leaves_no_memory_behind),
+        cmocka_unit_test(memory_for_a_huge_message_is_released),
     };
     return cmocka_run_group_tests_name("message", tests, set_up, tear_down);
 }

@@ -9,9 +9,9 @@
 
 #include <cmocka.h>
 
-/* The originals are overwritten after the copy, so that a pointer that still leads there shows. */
+/* The tests overwrite the original after copying, to expose any pointer that still refers to it. */
 
-static void pieces_become_one(void **state)
+static void pieces_are_joined(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
@@ -25,7 +25,7 @@ static void pieces_become_one(void **state)
     reply_copy_close(&copy);
 }
 
-static void entries_are_kept_with_names_and_attributes(void **state)
+static void entries_are_copied_with_names_and_attributes(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
@@ -44,7 +44,7 @@ static void entries_are_kept_with_names_and_attributes(void **state)
     reply_copy_close(&copy);
 }
 
-static void fields_are_kept_with_names_and_texts(void **state)
+static void fields_are_copied_with_names_and_texts(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
@@ -62,7 +62,7 @@ static void fields_are_kept_with_names_and_texts(void **state)
     reply_copy_close(&copy);
 }
 
-static void rows_are_kept_apart(void **state)
+static void row_boundaries_are_preserved(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
@@ -76,15 +76,15 @@ static void rows_are_kept_apart(void **state)
     reply_copy_close(&copy);
 }
 
-static void an_error_is_kept_and_replaces_what_was_there(void **state)
+static void error_replaces_the_previous_copy(void **state)
 {
     (void)state;
     struct reply_copy copy = {0};
     struct bytes piece = bytes_of("value");
-    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = 5}, no = {0};
-    kv_reply_fail(&no, -ENOENT, "nothing there");
+    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = 5}, failure = {0};
+    kv_reply_fail(&failure, -ENOENT, "nothing there");
     assert_int_equal(reply_copy_set(&copy, &reply), 0);
-    assert_int_equal(reply_copy_set(&copy, &no), 0);
+    assert_int_equal(reply_copy_set(&copy, &failure), 0);
     assert_int_equal(copy.reply.error, -ENOENT);
     assert_string_equal(copy.reply.text, "nothing there");
     reply_copy_close(&copy);
@@ -93,11 +93,11 @@ static void an_error_is_kept_and_replaces_what_was_there(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(pieces_become_one),
-        cmocka_unit_test(entries_are_kept_with_names_and_attributes),
-        cmocka_unit_test(fields_are_kept_with_names_and_texts),
-        cmocka_unit_test(rows_are_kept_apart),
-        cmocka_unit_test(an_error_is_kept_and_replaces_what_was_there),
+        cmocka_unit_test(pieces_are_joined),
+        cmocka_unit_test(entries_are_copied_with_names_and_attributes),
+        cmocka_unit_test(fields_are_copied_with_names_and_texts),
+        cmocka_unit_test(row_boundaries_are_preserved),
+        cmocka_unit_test(error_replaces_the_previous_copy),
     };
     return cmocka_run_group_tests_name("reply_copy", tests, NULL, NULL);
 }

@@ -1,4 +1,6 @@
-/* The resolver, against a mock of getaddrinfo(3). Names that begin with "slow" block until the test releases them. */
+/* Tests the resolver against a mock getaddrinfo(3). Lookups of names that start with "slow" block until the test
+ * releases them.
+ */
 #include "kvcore/net/resolver.h"
 
 #include <netdb.h>

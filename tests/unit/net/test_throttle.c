@@ -1,4 +1,4 @@
-/* Tests the throttle, also against a naive model: a list of all failures. */
+/* Tests the throttle for failed logins, with fixed cases and against a naive model that lists all failures. */
 #include "kvcore/auth/throttle.h"
 #include "tests/support/seed.h"
 
@@ -18,7 +18,7 @@ static void guess(struct throttle *throttle, struct throttle_key key, unsigned t
         throttle_fail(throttle, key, key.name * 1000 + i, NOW_MS);
 }
 
-static void the_wait_doubles_up_to_a_second(void **state)
+static void delay_doubles_up_to_one_second(void **state)
 {
     (void)state;
     static const uint32_t waits_ms[] = {0, 0, 0, 125, 250, 500, 1000, 1000};
@@ -33,7 +33,7 @@ static void the_wait_doubles_up_to_a_second(void **state)
     throttle_close(&throttle);
 }
 
-static void an_outdated_password_is_slow_for_itself_alone(void **state)
+static void repeated_wrong_password_delays_only_itself(void **state)
 {
     (void)state;
     struct throttle throttle = {0};
@@ -47,7 +47,7 @@ static void an_outdated_password_is_slow_for_itself_alone(void **state)
     throttle_close(&throttle);
 }
 
-static void many_names_neither_escape_nor_wipe_a_count(void **state)
+static void many_names_neither_evade_nor_reset_the_throttle(void **state)
 {
     (void)state;
     struct throttle throttle = {0};
@@ -59,7 +59,7 @@ static void many_names_neither_escape_nor_wipe_a_count(void **state)
     throttle_close(&throttle);
 }
 
-static void a_full_table_forgets_the_quiet_and_blames_nobody_else(void **state)
+static void full_table_evicts_idle_addresses_and_delays_no_others(void **state)
 {
     (void)state;
     struct throttle throttle = {0};
@@ -71,7 +71,7 @@ static void a_full_table_forgets_the_quiet_and_blames_nobody_else(void **state)
     throttle_close(&throttle);
 }
 
-static void it_does_what_the_list_of_all_failures_says(void **state)
+static void throttle_matches_a_naive_model(void **state)
 {
     (void)state;
     static struct failure {
@@ -101,11 +101,11 @@ static void it_does_what_the_list_of_all_failures_says(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_wait_doubles_up_to_a_second),
-        cmocka_unit_test(an_outdated_password_is_slow_for_itself_alone),
-        cmocka_unit_test(many_names_neither_escape_nor_wipe_a_count),
-        cmocka_unit_test(a_full_table_forgets_the_quiet_and_blames_nobody_else),
-        cmocka_unit_test(it_does_what_the_list_of_all_failures_says),
+        cmocka_unit_test(delay_doubles_up_to_one_second),
+        cmocka_unit_test(repeated_wrong_password_delays_only_itself),
+        cmocka_unit_test(many_names_neither_evade_nor_reset_the_throttle),
+        cmocka_unit_test(full_table_evicts_idle_addresses_and_delays_no_others),
+        cmocka_unit_test(throttle_matches_a_naive_model),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,6 @@
-/* Tests TLS without sockets: who is accepted, what each side says of a refusal, renewal, and the settings. */
+/* Tests TLS without sockets: certificate verification, the error messages on both sides, certificate renewal, and the
+ * settings.
+ */
 #include "kvcore/base/error.h"
 #include "tests/support/certificates.h"
 
@@ -19,7 +21,7 @@ static struct errmsg errmsg;
             fail_msg("'%s' lacks '%s'", text, part);                                                                   \
     } while (0)
 
-struct meeting {
+struct handshake {
     struct tls_link *client, *server;
     int client_rc, server_rc;
 };
@@ -32,91 +34,93 @@ static struct tls *tls_of(struct tls_settings settings, enum tls_side side)
     return tls;
 }
 
-static struct meeting meet(struct tls *client, struct tls *server, const char *host, size_t step)
+static struct handshake run_handshake(struct tls *client, struct tls *server, const char *host, size_t step)
 {
-    struct meeting meeting = {0};
+    struct handshake handshake = {0};
     struct buf plain = {0};
-    assert_int_equal(client->link_new(client, host, &meeting.client), 0);
-    assert_int_equal(server->link_new(server, NULL, &meeting.server), 0);
+    assert_int_equal(client->link_new(client, host, &handshake.client), 0);
+    assert_int_equal(server->link_new(server, NULL, &handshake.server), 0);
     for (int i = 0; i < 4; i++) {
-        if (!meeting.client_rc)
-            meeting.client_rc = links_pass(meeting.server, meeting.client, step, &plain);
-        if (!meeting.server_rc)
-            meeting.server_rc = links_pass(meeting.client, meeting.server, step, &plain);
+        if (!handshake.client_rc)
+            handshake.client_rc = links_pass(handshake.server, handshake.client, step, &plain);
+        if (!handshake.server_rc)
+            handshake.server_rc = links_pass(handshake.client, handshake.server, step, &plain);
     }
     assert_int_equal(plain.len, 0);
-    return meeting;
+    return handshake;
 }
 
-static struct meeting meet_once(struct tls_settings client, struct tls_settings server, const char *host, size_t step)
+static struct handshake handshake_with(struct tls_settings client, struct tls_settings server, const char *host,
+                                       size_t step)
 {
-    struct tls *caller = tls_of(client, TLS_CLIENT), *callee = tls_of(server, TLS_SERVER);
-    struct meeting meeting = meet(caller, callee, host, step);
-    tls_free(caller);
-    tls_free(callee);
-    return meeting;
+    struct tls *client_tls = tls_of(client, TLS_CLIENT), *server_tls = tls_of(server, TLS_SERVER);
+    struct handshake handshake = run_handshake(client_tls, server_tls, host, step);
+    tls_free(client_tls);
+    tls_free(server_tls);
+    return handshake;
 }
 
-static struct meeting meet_usual(size_t step)
+static struct handshake default_handshake(size_t step)
 {
-    return meet_once(certificates_settings("client", "ca"), certificates_settings("server", "ca"), "localhost", step);
+    return handshake_with(certificates_settings("client", "ca"), certificates_settings("server", "ca"), "localhost",
+                          step);
 }
 
-static void part(struct meeting *meeting)
+static void handshake_close(struct handshake *handshake)
 {
-    meeting->client->ops->free(meeting->client);
-    meeting->server->ops->free(meeting->server);
+    handshake->client->ops->free(handshake->client);
+    handshake->server->ops->free(handshake->server);
 }
 
-/* NULL for both: they get together. */
-static void expect(struct meeting meeting, const char *client_says, const char *server_says)
+/* Checks each side's error message, and frees the links. Pass NULL for both messages if the handshake must succeed. */
+static void expect_handshake(struct handshake handshake, const char *client_error, const char *server_error)
 {
-    assert_int_equal(meeting.client_rc, client_says ? KV_TLS : 0);
-    assert_int_equal(meeting.server_rc, server_says ? KV_TLS : 0);
-    assert_int_equal(meeting.server->established, !server_says);
-    assert_has(meeting.client->error, client_says ? client_says : "");
-    assert_has(meeting.server->error, server_says ? server_says : "");
-    part(&meeting);
+    assert_int_equal(handshake.client_rc, client_error ? KV_TLS : 0);
+    assert_int_equal(handshake.server_rc, server_error ? KV_TLS : 0);
+    assert_int_equal(handshake.server->established, !server_error);
+    assert_has(handshake.client->error, client_error ? client_error : "");
+    assert_has(handshake.server->error, server_error ? server_error : "");
+    handshake_close(&handshake);
 }
 
-static void plaintext_arrives_whole_however_the_wire_is_cut(void **state)
+static void plaintext_arrives_intact_however_the_stream_is_split(void **state)
 {
     (void)state;
     static char sent[40000];
     for (size_t i = 0; i < sizeof sent; i++)
         sent[i] = (char)('a' + i % 23);
     for (size_t step = 1; step < 100000; step = step * 7 + 1) {
-        struct meeting meeting = meet_usual(step);
+        struct handshake handshake = default_handshake(step);
         struct buf plain = {0};
-        assert_int_equal(meeting.client->ops->write(meeting.client, bytes_make(sent, sizeof sent)), 0);
-        assert_null(memmem(meeting.client->wire.data, meeting.client->wire.len, sent, 8));
-        meeting.client->ops->shutdown(meeting.client);
-        assert_int_equal(links_pass(meeting.client, meeting.server, step, &plain), -EPIPE);
+        assert_int_equal(handshake.client->ops->write(handshake.client, bytes_make(sent, sizeof sent)), 0);
+        assert_null(memmem(handshake.client->wire.data, handshake.client->wire.len, sent, 8));
+        handshake.client->ops->shutdown(handshake.client);
+        assert_int_equal(links_pass(handshake.client, handshake.server, step, &plain), -EPIPE);
         assert_true(bytes_equal(buf_bytes(&plain), bytes_make(sent, sizeof sent)));
         buf_close(&plain);
-        part(&meeting);
+        handshake_close(&handshake);
     }
 }
 
-static void a_changed_byte_ends_the_link(void **state)
+static void corrupted_byte_fails_the_link(void **state)
 {
     (void)state;
-    struct meeting meeting = meet_usual(SIZE_MAX);
+    struct handshake handshake = default_handshake(SIZE_MAX);
     struct buf plain = {0};
-    assert_int_equal(meeting.client->ops->write(meeting.client, bytes_of("set a 1")), 0);
-    meeting.client->wire.data[8] ^= 1;
-    assert_int_equal(links_pass(meeting.client, meeting.server, SIZE_MAX, &plain), KV_TLS);
+    assert_int_equal(handshake.client->ops->write(handshake.client, bytes_of("set a 1")), 0);
+    handshake.client->wire.data[8] ^= 1;
+    assert_int_equal(links_pass(handshake.client, handshake.server, SIZE_MAX, &plain), KV_TLS);
     assert_int_equal(plain.len, 0);
-    assert_has(meeting.server->error, "TLS has failed: decryption failed");
-    part(&meeting);
+    assert_has(handshake.server->error, "TLS has failed: decryption failed");
+    handshake_close(&handshake);
 }
 
-static void both_sides_say_why_the_servers_certificate_is_refused(void **state)
+static void both_sides_report_why_the_server_certificate_is_rejected(void **state)
 {
     (void)state;
     static const struct {
         struct certificate certificate;
-        const char *host, *client_says, *server_says;
+        const char *host, *client_error, *server_error;
     } cases[] = {
         {{"a", "ca", .hosts = "DNS:a,IP:::1"}, "A.", NULL, NULL},
         {{"a", "ca", .hosts = "DNS:a,IP:::1"}, "::1%lo", NULL, NULL},
@@ -137,18 +141,19 @@ static void both_sides_say_why_the_servers_certificate_is_refused(void **state)
         struct certificate certificate = cases[i].certificate;
         certificate.file_name = "case";
         certificates_make(&certificate);
-        expect(meet_once(certificates_settings(NULL, "ca"), certificates_settings("case", NULL), cases[i].host, 999),
-               cases[i].client_says, cases[i].server_says);
+        expect_handshake(
+            handshake_with(certificates_settings(NULL, "ca"), certificates_settings("case", NULL), cases[i].host, 999),
+            cases[i].client_error, cases[i].server_error);
     }
 }
 
-static void clients_certificates_count_as_the_server_says(void **state)
+static void client_certificates_follow_the_server_policy(void **state)
 {
     (void)state;
     static const char missing[] = "refuses a client without a certificate";
     static const struct {
         enum tls_auth auth;
-        const char *own, *client_says, *server_says;
+        const char *client_cert, *client_error, *server_error;
     } cases[] = {
         {TLS_AUTH_DEFAULT, NULL, missing, missing},
         {TLS_AUTH_REQUIRED, "client", NULL, NULL},
@@ -165,59 +170,60 @@ static void clients_certificates_count_as_the_server_says(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct tls_settings server = certificates_settings("server", "ca");
         server.auth = cases[i].auth;
-        expect(meet_once(certificates_settings(cases[i].own, "ca"), server, "localhost", 999), cases[i].client_says,
-               cases[i].server_says);
+        expect_handshake(handshake_with(certificates_settings(cases[i].client_cert, "ca"), server, "localhost", 999),
+                         cases[i].client_error, cases[i].server_error);
     }
     struct tls_settings both = certificates_settings("web", "ca");
     strcpy(both.client_cert, certificates_path("client"));
-    expect(meet_once(both, certificates_settings("server", "ca"), "localhost", 999), NULL, NULL);
+    expect_handshake(handshake_with(both, certificates_settings("server", "ca"), "localhost", 999), NULL, NULL);
 }
 
-static void version_1_2_needs_to_be_allowed(void **state)
+static void tls_1_2_must_be_enabled_explicitly(void **state)
 {
     (void)state;
     struct tls_settings client = certificates_settings("client", "ca"), server = certificates_settings("server", "ca");
     assert_int_equal(settings_set(&tls_client_table, &client, "tls-protocols", "TLSv1.2", &errmsg), 0);
-    expect(meet_once(client, server, "localhost", 999), "no version of TLS in common", "no version of TLS in common");
+    expect_handshake(handshake_with(client, server, "localhost", 999), "no version of TLS in common",
+                     "no version of TLS in common");
     assert_int_equal(settings_set(&tls_client_table, &server, "tls-protocols", "TLSv1.2 TLSv1.3", &errmsg), 0);
-    expect(meet_once(client, server, "localhost", 999), NULL, NULL);
+    expect_handshake(handshake_with(client, server, "localhost", 999), NULL, NULL);
     assert_int_equal(settings_set(&tls_client_table, &server, "tls-protocols", "TLSv1.1+TLSv1.3", &errmsg), -EINVAL);
 }
 
-static void a_renewed_certificate_serves_new_links_and_a_broken_one_does_not(void **state)
+static void renewed_certificate_is_used_for_new_links_unless_it_is_invalid(void **state)
 {
     (void)state;
     struct buf plain = {0};
     certificates_make(&(struct certificate){.name = "renewed", .signer = "ca", .hosts = "DNS:first"});
     struct tls *client = tls_of(certificates_settings(NULL, "ca"), TLS_CLIENT);
     struct tls *server = tls_of(certificates_settings("renewed", NULL), TLS_SERVER);
-    struct meeting before = meet(client, server, "first", 999);
+    struct handshake before = run_handshake(client, server, "first", 999);
     certificates_make(&(struct certificate){.name = "renewed", .signer = "ca", .hosts = "DNS:second"});
-    expect(meet(client, server, "second", 999), NULL, NULL);
-    expect(meet(client, server, "first", 999), "wrong name", "wrong name");
+    expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
+    expect_handshake(run_handshake(client, server, "first", 999), "wrong name", "wrong name");
     certificates_make(&(struct certificate){"renewed", "ca", "DNS:second", .from_day = -9, .to_day = -2});
-    expect(meet(client, server, "second", 999), NULL, NULL);
+    expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
     assert_in_range(server->expires_s - time(NULL), 6 * 86400, 7 * 86400);
     assert_int_equal(truncate(certificates_path("renewed"), 100), 0);
-    expect(meet(client, server, "second", 999), NULL, NULL);
+    expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
     assert_int_equal(unlink(certificates_path("renewed")), 0);
-    expect(meet(client, server, "second", 999), NULL, NULL);
+    expect_handshake(run_handshake(client, server, "second", 999), NULL, NULL);
     certificates_make(&(struct certificate){.name = "renewed", .signer = "ca", .hosts = "DNS:third"});
-    expect(meet(client, server, "third", 999), NULL, NULL);
+    expect_handshake(run_handshake(client, server, "third", 999), NULL, NULL);
     tls_free(client);
     tls_free(server);
     assert_int_equal(before.server->ops->write(before.server, bytes_of("still")), 0);
     assert_int_equal(links_pass(before.server, before.client, 999, &plain), 0);
     assert_true(bytes_equal(buf_bytes(&plain), bytes_of("still")));
     buf_close(&plain);
-    part(&before);
+    handshake_close(&before);
 }
 
-static void a_file_that_does_not_fit_is_named(void **state)
+static void unusable_file_is_named_in_the_error(void **state)
 {
     (void)state;
     static const struct {
-        const char *cert, *key, *ca, *says;
+        const char *cert, *key, *ca, *message;
     } cases[] = {
         {"none", NULL, NULL, "none.pem: No such file"},
         {"server", "none", NULL, "none.pem: No such file"},
@@ -234,18 +240,18 @@ static void a_file_that_does_not_fit_is_named(void **state)
         struct tls *tls = NULL;
         strcpy(settings.key, cases[i].key ? certificates_path(cases[i].key) : "");
         assert_int_equal(tls_new(&settings, TLS_SERVER, &tls, &errmsg), -EINVAL);
-        assert_has(errmsg.text, cases[i].says);
+        assert_has(errmsg.text, cases[i].message);
         assert_null(tls);
     }
 }
 
-static void a_setting_that_would_do_nothing_is_refused(void **state)
+static void ineffective_setting_is_rejected(void **state)
 {
     (void)state;
     static const struct {
-        const char *word, *text;
-        bool has_certificate, calls;
-        const char *says; /* NULL: it is fine */
+        const char *name, *text;
+        bool has_certificate, is_client;
+        const char *message; /* NULL if the setting is valid */
     } cases[] = {
         {"tls-ca-cert-file", "ca.pem", false, true, NULL},
         {"tls-ca-cert-file", "ca.pem", false, false, "tls-ca-cert-file needs a certificate"},
@@ -257,9 +263,9 @@ static void a_setting_that_would_do_nothing_is_refused(void **state)
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct tls_settings settings = certificates_settings(cases[i].has_certificate ? "server" : NULL, NULL);
-        assert_int_equal(settings_set(&tls_member_table, &settings, cases[i].word, cases[i].text, &errmsg), 0);
-        assert_int_equal(tls_settings_check(&settings, cases[i].calls, &errmsg), cases[i].says ? -EINVAL : 0);
-        assert_has(errmsg.text, cases[i].says ? cases[i].says : "");
+        assert_int_equal(settings_set(&tls_member_table, &settings, cases[i].name, cases[i].text, &errmsg), 0);
+        assert_int_equal(tls_settings_check(&settings, cases[i].is_client, &errmsg), cases[i].message ? -EINVAL : 0);
+        assert_has(errmsg.text, cases[i].message ? cases[i].message : "");
     }
     assert_null(settings_find(&tls_client_table, "tls-auth-clients"));
 }
@@ -267,14 +273,14 @@ static void a_setting_that_would_do_nothing_is_refused(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(plaintext_arrives_whole_however_the_wire_is_cut),
-        cmocka_unit_test(a_changed_byte_ends_the_link),
-        cmocka_unit_test(both_sides_say_why_the_servers_certificate_is_refused),
-        cmocka_unit_test(clients_certificates_count_as_the_server_says),
-        cmocka_unit_test(version_1_2_needs_to_be_allowed),
-        cmocka_unit_test(a_renewed_certificate_serves_new_links_and_a_broken_one_does_not),
-        cmocka_unit_test(a_file_that_does_not_fit_is_named),
-        cmocka_unit_test(a_setting_that_would_do_nothing_is_refused),
+        cmocka_unit_test(plaintext_arrives_intact_however_the_stream_is_split),
+        cmocka_unit_test(corrupted_byte_fails_the_link),
+        cmocka_unit_test(both_sides_report_why_the_server_certificate_is_rejected),
+        cmocka_unit_test(client_certificates_follow_the_server_policy),
+        cmocka_unit_test(tls_1_2_must_be_enabled_explicitly),
+        cmocka_unit_test(renewed_certificate_is_used_for_new_links_unless_it_is_invalid),
+        cmocka_unit_test(unusable_file_is_named_in_the_error),
+        cmocka_unit_test(ineffective_setting_is_rejected),
     };
     certificates_begin();
     certificates_make(&(struct certificate){.name = "other"});

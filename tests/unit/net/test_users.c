@@ -1,4 +1,4 @@
-/* Tests the text of a users file, and the rights that it gives for keys. */
+/* Tests the parser of the users file, and the permissions that its prefixes grant on keys. */
 #include "tests/support/rights_fixture.h"
 
 static struct users *parse(const char *text)
@@ -10,7 +10,7 @@ static struct users *parse(const char *text)
     return users;
 }
 
-static void a_file_is_read_as_editors_save_it(void **state)
+static void file_with_bom_crlf_and_comments_is_parsed(void **state)
 {
     (void)state;
     struct users *users = parse("\xef\xbb\xbf# who may what\r\n\r\nzoe\t" ANY_HASH "\tread=a#b  write=/x%20y/ # why\r\n"
@@ -33,7 +33,7 @@ static void a_file_is_read_as_editors_save_it(void **state)
     users_free(users);
 }
 
-static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
+static void error_names_the_line_and_omits_the_password(void **state)
 {
     static const char *const cases[][2] = {
         {"al hunter2 read=a", "not a password hash"},
@@ -66,7 +66,7 @@ static void a_slip_is_named_with_its_line_and_without_the_password(void **state)
     }
 }
 
-static void a_prefix_has_a_greatest_length(void **state)
+static void prefix_length_is_limited(void **state)
 {
     char text[2 * PREFIX_BYTES_MAX];
     struct errmsg errmsg;
@@ -79,11 +79,11 @@ static void a_prefix_has_a_greatest_length(void **state)
     assert_non_null(strstr(errmsg.text, "longer than 512 bytes"));
 }
 
-static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state)
+static void prefix_matches_whole_components_unless_it_ends_with_a_star(void **state)
 {
     static const struct {
         const char *key;
-        enum permission right;
+        enum permission permission;
     } cases[] = {
         {"", PERM_TRAVERSE}, {"jobs", PERM_READ},      {"jobs/1", PERM_READ},  {"jobs2", PERM_NONE},
         {"job", PERM_NONE},  {"jobs/new", PERM_WRITE}, {"s:", PERM_WRITE},     {"s:1/x", PERM_WRITE},
@@ -94,7 +94,7 @@ static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state
     struct users *users = parse("u " ANY_HASH " write=jobs/new read=jobs write=s:* admin=a/b/* read=star%2A\n"
                                 "v " ANY_HASH " admin=*");
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
-        if (permissions_for_key(&users_at(users, 0)->permissions, bytes_of(cases[i].key)) != cases[i].right)
+        if (permissions_for_key(&users_at(users, 0)->permissions, bytes_of(cases[i].key)) != cases[i].permission)
             fail_msg("'%s'", cases[i].key);
     assert_int_equal(permissions_for_key(&users_at(users, 1)->permissions, bytes_of("x")), PERM_ADMIN);
     assert_false(permissions_is_admin(&users_at(users, 1)->permissions));
@@ -104,10 +104,10 @@ static void a_prefix_is_whole_components_unless_it_ends_with_a_star(void **state
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_file_is_read_as_editors_save_it),
-        cmocka_unit_test(a_slip_is_named_with_its_line_and_without_the_password),
-        cmocka_unit_test(a_prefix_is_whole_components_unless_it_ends_with_a_star),
-        cmocka_unit_test(a_prefix_has_a_greatest_length),
+        cmocka_unit_test(file_with_bom_crlf_and_comments_is_parsed),
+        cmocka_unit_test(error_names_the_line_and_omits_the_password),
+        cmocka_unit_test(prefix_matches_whole_components_unless_it_ends_with_a_star),
+        cmocka_unit_test(prefix_length_is_limited),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
