@@ -1,10 +1,10 @@
-# Takes away what a test leaves behind: mounts below a folder, and processes that name that folder in their environment.
-# Used by tests/run-one for a whole file and by tests/lib/common.bash for one test.
+# Removes a test's leftovers: mounts below a directory, and processes that have that directory in their environment.
+# tests/run-one uses this after each file, and tests/lib/common.bash after each test.
 
-# Every test ends here, and a new process costs more than what most do: so bash reads /proc by itself.
+# This code runs after every test, and starting a process costs more than most tests do, so bash reads /proc directly.
 
-# mounts_below FOLDER: the mount points, last mounted first. Reads the kernel's table, where a space is written \040: asking
-# the mount itself could hang.
+# mounts_below DIR: prints the mount points below DIR, newest first. Reads the kernel's mount table, which writes a
+# space as \040, because accessing the mount itself could hang.
 mounts_below() {
     local at i lines
     mapfile -t lines </proc/self/mounts
@@ -16,16 +16,16 @@ mounts_below() {
     done
 }
 
-# unmount POINT: now if it can be, else as soon as nobody uses it.
+# unmount POINT: unmounts immediately if possible, otherwise lazily.
 unmount() {
     fusermount3 -u "$1" 2>/dev/null || fusermount3 -uz "$1" 2>/dev/null || umount -l "$1" 2>/dev/null
 }
 
-# processes_of FOLDER: the processes that were started with KV_TEST_FOLDER=FOLDER, or KV_TEST_ONE=FOLDER. (The shells that
-# ask set these variables after they were started, and are not among them.)
+# processes_of DIR: prints the processes that were started with KV_TEST_FOLDER=DIR or KV_TEST_ONE=DIR. The calling
+# shells are not listed, because they set these variables after they started.
 processes_of() {
     local found pid
-    # Not among them: grep itself.
+    # Clearing the variables keeps grep from finding itself.
     KV_TEST_FOLDER='' KV_TEST_ONE='' grep -lzxF -e "KV_TEST_FOLDER=$1" -e "KV_TEST_ONE=$1" /proc/[0-9]*/environ 2>/dev/null |
         while IFS= read -r found; do
             pid=${found//[!0-9]/}
@@ -33,7 +33,7 @@ processes_of() {
         done
 }
 
-# process_ended PID: a zombie has.
+# process_ended PID: succeeds if the process is gone or is a zombie.
 process_ended() {
     local word state=
     while read -r word state _; do
@@ -42,13 +42,13 @@ process_ended() {
     [[ $state == [ZX]* || -z $state ]]
 }
 
-# remove_leftovers FOLDER: leaves nothing of it mounted or running; prints what there was that should not have been.
+# remove_leftovers DIR: removes all mounts and kills all processes of DIR, and prints each of them.
 remove_leftovers() {
     local point pid pids deadline
     while IFS= read -r point; do
         [ -n "$point" ] && unmount "$point" && echo -n "a mount at $point; "
     done <<<"$(mounts_below "$1")"
-    # A daemon whose mount has gone ends by itself; it is given a moment.
+    # A daemon exits by itself after its file system is unmounted, so wait briefly before killing it.
     deadline=$((SECONDS + 3))
     while pids=$(processes_of "$1") && [ -n "$pids" ] && [ $SECONDS -lt $deadline ]; do
         sleep 0.1
@@ -59,8 +59,8 @@ remove_leftovers() {
     done
 }
 
-# sanitizer_reports FILE...: prints those that exist. The leak checker also warns if it cannot suspend or inspect a thread
-# that is just ending or being killed; that is no report.
+# sanitizer_reports FILE...: prints the reports in those files that exist. Omits the leak checker's warnings that it
+# cannot suspend or inspect a thread that is exiting or being killed.
 sanitizer_reports() {
     cat "$@" 2>/dev/null </dev/null | grep -v -e 'was not suspended. False leaks' -e 'Unable to get registers from thread'
 }

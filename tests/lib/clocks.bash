@@ -1,14 +1,14 @@
-# Clocks that a test moves: `load ../clocks`, after lib. Processes that are started with_clock go by them.
+# Fake clocks: `load ../lib/clocks`, after common. They apply to processes that are started through with_clock.
 
-# make_clock: the clocks of $T, not moved yet.
+# make_clock: builds the preload library in $T and sets both offsets to zero.
 make_clock() {
     [ -z "${SAN:-}" ] || skip "the sanitizers' library has to be loaded first"
     "${KV_TEST_CC:-cc}" -shared -fPIC -o "$T/clock.so" "$KV_TOP/tests/lib/moved_clock.c" -ldl
     move_clock 0 0
 }
 
-# move_clock AHEAD_S SLEPT_S [FILE]: the wall clock is so much ahead, and the machine has slept for so long. Whoever goes by
-# FILE, instead of $T/clock, is on another machine.
+# move_clock AHEAD_S SLEPT_S [FILE]: sets how far the wall clock is ahead and how long the machine has been suspended. A
+# FILE other than the default, $T/clock, stands for the clocks of another machine.
 move_clock() { /usr/bin/python3 -c '
 import os, struct, sys
 fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT, 0o600)

@@ -1,18 +1,18 @@
-# What every test on the mount or on a server begins with: `load ../lib/common` in the .bats file.
+# Common setup, teardown and helpers for every test of a mount or a server:
 #
 #     load ../lib/common
 #
-#     @test "what is set by key is read as a file" {
+#     @test "a key that was set can be read as a file" {
 #         start_server
 #         mount_kvfs "$KV_STORE" "$T/mnt"
 #         kv set greeting hello
 #         [ "$(cat "$T/mnt/greeting")" = hello ]
 #     }
 #
-# $T is the test's own folder. setup and teardown are here; a file that has its own calls setup_kvfs and teardown_kvfs
-# in them. Whatever the outcome, teardown leaves no mount and no process, and a test that made that hard has failed: a
-# file system that cannot be unmounted, a server that does not end when told to, a report of a sanitizer.
-# The programs under test come first in PATH; KV_BIN names their folder.
+# $T is the test's private directory. A file that defines its own setup or teardown must call setup_kvfs or
+# teardown_kvfs from it. Teardown always removes all mounts and processes. It fails the test if a file system cannot be
+# unmounted, a server ignores SIGTERM, or a sanitizer has written a report.
+# KV_BIN is the directory of the programs under test, and comes first in PATH.
 
 # shellcheck source=tests/lib/cleanup.bash
 . "${BASH_SOURCE[0]%/*}/cleanup.bash"
@@ -28,27 +28,28 @@ teardown() { teardown_kvfs; }
 setup_kvfs() {
     T=$BATS_TEST_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
-    # Whoever runs the tests may have a store of their own.
+    # Ignore any store that is configured in the user's environment.
     unset KV_STORE SERVER_PID KV_USER KV_TLS_CA_CERT_FILE KV_TLS_CERT_FILE KV_TLS_KEY_FILE
 }
 
-# is_long: the test takes seconds, and a shorter one or a simulation covers the same code.
+# is_long: skips the test unless LONG is set. Use it for a test that takes seconds, if a shorter test or a simulation
+# covers the same code.
 is_long() { [ -n "${LONG:-}" ] || skip "takes seconds: make check LONG=yes runs it"; }
 
-# wait_until COMMAND...: until it succeeds, for WAIT_S (default 30) seconds; fails when it never did.
+# wait_until COMMAND...: retries COMMAND until it succeeds. Fails after WAIT_S seconds (default 30).
 wait_until() {
     local deadline=$((SECONDS + ${WAIT_S:-30})) wait_tries=0
     until "$@"; do
         if [ $SECONDS -ge $deadline ]; then
-            echo "waited ${WAIT_S:-30} s in vain for: $*"
+            echo "timed out after ${WAIT_S:-30} s waiting for: $*"
             return 1
         fi
-        # Each try starts programs, which take the cores from the other tests.
+        # Back off, because each attempt starts programs that take CPU time from other tests.
         if ((++wait_tries < 4)); then sleep 0.02; else sleep 0.1; fi
     done
 }
 
-# daemon_of DIR: the kvfs that is mounted there.
+# daemon_of DIR: prints the pids of the kvfs processes that serve the mount at DIR.
 daemon_of() {
     local pid
     for pid in $(processes_of "$T"); do
@@ -57,14 +58,14 @@ daemon_of() {
     return 0
 }
 
-# waits_for_mount PROCESS: it has asked a mount for something, and has no answer yet.
+# waits_for_mount PID: succeeds if the process is blocked in a FUSE request.
 waits_for_mount() { grep -q 'fuse\|request_wait' "/proc/$1/wchan"; }
 
-# start_server [ARGUMENT...]: a node on $T/s.sock, ready when this returns. Sets SERVER_PID and KV_STORE.
+# start_server [ARGUMENT...]: starts a node on $T/s.sock and waits until it is ready. Sets SERVER_PID and KV_STORE.
 start_server() {
-    # What a server before this one said must not be taken for its words.
+    # Discard the previous server's output, so that its ready line is not mistaken for the new one.
     : >"$T/server.out"
-    # Closing 3 keeps bats from waiting for the server's end.
+    # Closing descriptor 3 keeps bats from waiting for the server to exit.
     "$KV_BIN/kvcored" --unix "$T/s.sock" "$@" >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!
     export KV_STORE=kv+unix://$T/s.sock
@@ -79,22 +80,22 @@ start_server() {
 server_ready_or_gone() { server_is_ready || process_ended "$SERVER_PID"; }
 
 server_is_ready() {
-    local said
-    mapfile -t said <"$T/server.out"
-    [[ ${said[*]} == *' ready: '* ]]
+    local lines
+    mapfile -t lines <"$T/server.out"
+    [[ ${lines[*]} == *' ready: '* ]]
 }
 
-# tcp_address: of the server that start_server started with --listen HOST:0.
+# tcp_address: prints the address of a server that start_server started with --listen HOST:0.
 tcp_address() { grep -oE 'kvs?://[^ ]+' "$T/server.out"; }
 
-# ignores PROCESS SIGNAL: it would not notice that signal.
+# ignores_signal PID SIGNAL: succeeds if the process ignores the signal.
 ignores_signal() {
     local ignored
     ignored=$(sed -n 's/^SigIgn:[[:space:]]*//p' "/proc/$1/status")
     (((0x$ignored >> ($(kill -l "$2") - 1)) & 1))
 }
 
-# stop_server: as an operator would. kill_server: as a crash would. Both return when it has ended.
+# stop_server sends SIGTERM, and kill_server sends SIGKILL. Both wait for the server to exit.
 stop_server() { end_server TERM; }
 
 kill_server() { end_server KILL; }
@@ -112,8 +113,8 @@ end_server() {
     return $status
 }
 
-# mount_kvfs STORE DIR [ARGUMENT...]: kvfs goes to the background by itself once the mount can be used. Where the
-# machine cannot mount, the test is skipped.
+# mount_kvfs STORE DIR [ARGUMENT...]: mounts the store; kvfs daemonizes once the mount is usable. Skips the test if this
+# machine cannot mount FUSE file systems.
 mount_kvfs() {
     local store=$1 dir=$2 missing
     shift 2
@@ -133,10 +134,11 @@ mount_kvfs() {
 
 is_mounted() { [[ $(mounts_below "$1")$'\n' == *"$1"$'\n'* ]]; }
 
-# umount_kvfs DIR: as a user would, and until the daemon has let go of the store.
+# umount_kvfs DIR: unmounts, and waits until the daemon has released the store.
 umount_kvfs() { fusermount3 -u "$1" && wait_until no_kvfs_runs; }
 
-# kvfs may have several mounts in one test: then there is nothing to wait for before the last has gone.
+# Succeeds if no kvfs of this test is running. Also succeeds while other mounts remain, since their daemons keep
+# running.
 no_kvfs_runs() {
     local pid
     [ -z "$(mounts_below "$T")" ] || return 0
@@ -145,7 +147,7 @@ no_kvfs_runs() {
     done
 }
 
-# umount_all: everything below $T, and until the daemons have ended; fails if something could not be unmounted at once.
+# umount_all: unmounts everything below $T and waits for the daemons to exit. Fails if a mount is busy.
 umount_all() {
     local point points status=0
     points=$(mounts_below "$T")
@@ -161,7 +163,7 @@ umount_all() {
 
 teardown_kvfs() {
     local status=0 left report
-    # Its own background jobs may sit on the mount.
+    # The test's working directory or background jobs may keep a mount busy.
     cd / || status=1
     umount_all || status=1
     end_server TERM || status=1
@@ -170,7 +172,7 @@ teardown_kvfs() {
         echo "left behind: $left"
         status=1
     fi
-    # tests/run prints the reports. They are renamed so that they do not fail the next test too.
+    # tests/run prints the reports. Rename them so that they do not fail the next test too.
     for report in "${KV_TEST_FOLDER:-/nowhere}"/sanitizer/report.*; do
         [ -e "$report" ] || continue
         if sanitizer_reports "$report" >/dev/null; then
@@ -185,7 +187,7 @@ teardown_kvfs() {
         tail -n 50 "$T/server.log"
     fi
     if [ -s "$T/kvfs.log" ]; then
-        echo "what kvfs said:"
+        echo "the output of kvfs:"
         tail -n 50 "$T/kvfs.log"
     fi
     return $status

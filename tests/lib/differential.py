@@ -1,10 +1,10 @@
-"""What the conform_*.py programs share: each runs system calls in a directory and prints what came of them, so that the
-same program in two file systems must print the same.
+"""Shared code of the conform_*.py programs. Each runs system calls in a directory and prints the results, so that its
+output on kvfs can be compared with its output on another file system.
 
     conform_names.py DIRECTORY CASE...
 
-runs each function CASE in a new folder of that name in DIRECTORY. What may differ between any two
-local file systems (the size of a directory, inode numbers, the time of day) is never printed.
+runs each function CASE in a new subdirectory of that name. Values that may differ between any two local file systems
+(directory sizes, inode numbers, the time of day) are never printed.
 """
 import ctypes
 import errno
@@ -16,7 +16,7 @@ import time
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 RENAME_NOREPLACE, RENAME_EXCHANGE, RENAME_WHITEOUT = 1, 2, 4
-# Two users and a group that both may be in; names for them need not exist.
+# Two users, and a group that both can join. The ids need no entries in the user database.
 ALICE, BOB, TEAM = 60001, 60002, 60100
 
 
@@ -25,7 +25,7 @@ def errno_name(code):
 
 
 def call(label, function, *arguments, **more):
-    """Prints the result of a call: what it returned, or its errno."""
+    """Calls the function, and prints its return value or its errno."""
     try:
         result = function(*arguments, **more)
     except OSError as error:
@@ -36,7 +36,7 @@ def call(label, function, *arguments, **more):
 
 
 def quiet(function, *arguments, **more):
-    """The same, where the result means nothing: "ok", or the errno."""
+    """Discards the function's return value, so that call() prints only "ok" or the errno."""
     function(*arguments, **more)
 
 
@@ -52,7 +52,7 @@ def renameat2(source, target, flags):
 
 
 def try_open(path, flags, mode=0o666):
-    """Opens and closes."""
+    """Opens the file and closes it again."""
     os.close(os.open(path, flags, mode))
 
 
@@ -80,7 +80,7 @@ def show(path, label=None):
 
 
 def as_user(uid, gid, function, groups=()):
-    """Runs the function as that user, in a child."""
+    """Runs the function in a child process with these credentials."""
     sys.stdout.flush()
     child = os.fork()
     if child == 0:
@@ -103,10 +103,10 @@ def times(path):
 
 
 def show_times(label, paths, function, *arguments):
-    """Prints which times of which paths the call moved. A path may be "old=new" where the call renames."""
+    """Calls the function, and prints which time stamps of each path changed. For a rename, write "old=new"."""
     pairs = [path.split("=") * 2 for path in paths]
     before = [times(pair[0]) for pair in pairs]
-    time.sleep(0.012)  # local file systems tick in steps of up to 10 ms
+    time.sleep(0.012)  # time stamps of local file systems have a granularity of up to 10 ms
     call(label, quiet, function, *arguments)
     for pair, old in zip(pairs, before):
         try:

@@ -1,7 +1,7 @@
-# Functions that check the outcome of a command: `load ../expect` in the .bats file, behind `load ../lib`.
-# (In the middle of a test bats overlooks a `! command` that fails. It does not overlook these functions.)
+# Assertions on the outcome of a command: `load ../lib/expect`, after `load ../lib/common`. Use these instead of `!
+# command`, whose failure bats ignores in the middle of a test.
 
-# fails COMMAND...: any failure will do, but it must end by itself.
+# fails COMMAND...: asserts that the command fails with any status, without timing out.
 fails() {
     if timeout 20 "$@"; then
         echo "this should have failed: $*"
@@ -10,8 +10,9 @@ fails() {
     [ $? -ne 124 ]
 }
 
-# says STATUS PATTERN COMMAND...: it ends with this status, and what it prints, on stdout or stderr, has a line that the
-# extended regular expression PATTERN describes; with an empty PATTERN that does not matter.
+# exits STATUS PATTERN COMMAND...: asserts that the command exits with STATUS, and that a line of its stdout or stderr
+# matches the extended regular expression PATTERN. An empty PATTERN accepts any output. Leaves the output in
+# $T/last.out.
 exits() {
     local wanted=$1 pattern=$2 status=0
     shift 2
@@ -26,7 +27,7 @@ exits() {
     return 1
 }
 
-# is EXPECTED COMMAND...: it succeeds, and prints exactly this, give or take newlines at the end.
+# is EXPECTED COMMAND...: asserts that the command succeeds and prints exactly EXPECTED, ignoring trailing newlines.
 is() {
     local expected=$1 status=0 got
     shift
@@ -40,7 +41,7 @@ is() {
     return 1
 }
 
-# holds FILE EXPECTED: as `is EXPECTED cat FILE`, without a process, for where that is done a hundred times.
+# file_is FILE EXPECTED: like `is EXPECTED cat FILE`, but starts no process, which matters in loops.
 file_is() {
     local got
     mapfile -d '' got <"$1" || return
@@ -49,7 +50,7 @@ file_is() {
     return 1
 }
 
-# is_json PROGRAM: stdin is JSON of which the Python expression PROGRAM, over the parsed value v, is true.
+# is_json EXPRESSION: asserts that stdin is JSON, and that the Python expression is true of the parsed value v.
 is_json() {
     /usr/bin/python3 -c 'import json, sys
 text = sys.stdin.read()
@@ -57,7 +58,7 @@ v = json.loads(text)
 assert eval("(" + sys.argv[1] + ")"), text[:2000]' "$1"
 }
 
-# random_file PATH BYTES: bytes that look random and are the same each time, so that a failure can be repeated.
+# random_file PATH BYTES: writes pseudo-random bytes that are the same in every run, so that failures are reproducible.
 random_file() {
     /usr/bin/python3 -c 'import random, sys
 sys.stdout.buffer.write(random.Random(int(sys.argv[1])).randbytes(int(sys.argv[1])))' "$2" >"$1"

@@ -1,4 +1,4 @@
-# A private network with its own DNS server: `load ../network` in the .bats file, after `load ../shard`. Needs root.
+# A private network with its own DNS server: `load ../lib/network`, after `load ../lib/shard`. Needs root.
 #
 #     start_network                     # after setup_nodes; the programs under test now run inside it
 #     dns_name a.test 127.0.0.2         # DNS never replies for any other name
@@ -35,12 +35,12 @@ stop_network() {
     wait "$NETWORK_PID" || true
 }
 
-# dns_name NAME ADDRESS [DELAY_S]; dns_drop NAME: DNS stops replying for it.
+# dns_name NAME ADDRESS [DELAY_S] adds a name. dns_drop NAME makes DNS stop replying for it.
 dns_name() { echo "$2 ${3:-0}" >"$T/zone/.next" && mv "$T/zone/.next" "$T/zone/$1"; }
 
 dns_drop() { rm "$T/zone/$1"; }
 
-# dns_queries NAME: the number of lookups so far. dns_was_queried NAME...: each at least once.
+# dns_queries NAME prints the number of lookups so far. dns_was_queried NAME... succeeds if each name was looked up.
 dns_queries() { grep -cxF "$1" "$T/dns.out" || true; }
 
 dns_was_queried() {

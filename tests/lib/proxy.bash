@@ -1,12 +1,12 @@
-# Proxies and a load balancer: `load ../proxy` in the .bats file, behind `load ../shard`.
+# Proxies and a load balancer: `load ../lib/proxy`, after `load ../lib/shard`.
 #
 #     start_node a
 #     start_proxy p "kv://$(address_of a)"
 #     on p set key value
 #
-# Each is named by a word, as nodes are, and on, address_of, stop_node, kill_node and teardown_nodes work for them.
+# Proxies and balancers have names, like nodes, and work with on, address_of, stop_node, kill_node and teardown_nodes.
 
-# start_proxy NAME ARGUMENT...: ready when this returns. It keeps its port when it is started again.
+# start_proxy NAME ARGUMENT...: starts a proxy and waits until it is ready. A restarted proxy keeps its port.
 start_proxy() {
     local name=$1
     shift
@@ -23,20 +23,20 @@ start_proxy() {
     echo "127.0.0.1:${NODE_PORT[$name]}" >"$T/$name.address"
 }
 
-# hash_of NODE...: the address that spreads keys over them.
+# hash_of NODE...: prints the kv+hash:// address that spreads keys over these nodes.
 hash_of() {
     local name list=
     for name; do list+=,$(address_of "$name"); done
     echo "kv+hash://${list#,}"
 }
 
-# figure NAME SECTION FIELD: of `info`.
+# info_field NAME SECTION FIELD: prints one field of `kv info`.
 info_field() { on "$1" --json info "$2" | jq -r ".$2.$3"; }
 
 # info_field_is NAME SECTION FIELD VALUE
 info_field_is() { [ "$(info_field "$1" "$2" "$3")" = "$4" ]; }
 
-# start_balancer NAME FIRST SECOND: haproxy, which takes the second proxy only while the first is gone.
+# start_balancer NAME FIRST SECOND: starts haproxy, which uses the proxy SECOND only while FIRST is down.
 start_balancer() {
     local name=$1 haproxy
     haproxy=$(PATH=$PATH:/usr/sbin command -v haproxy) || skip "there is no haproxy: run scripts/install"
@@ -50,7 +50,7 @@ listen kvfs
     server first $(address_of "$2") check inter 50ms fall 1 rise 1
     server second $(address_of "$3") backup
 CFG
-    # haproxy takes no port 0, so it is given a socket that listens already.
+    # haproxy cannot bind port 0, so it inherits a listening socket.
     /usr/bin/python3 -c 'import os, socket, sys
 listener = socket.create_server(("127.0.0.1", 0))
 os.dup2(listener.fileno(), 9)

@@ -1,8 +1,8 @@
-"""A stranger talks to kvcored: python3-msgpack and a plain socket, nothing of ours.
+"""An independent protocol client, and checks that use it. It needs only python3-msgpack and a socket.
 
     raw_client.py ADDRESS CHECK [ARGUMENT...]     ADDRESS: kv://HOST:PORT or kv+unix://PATH
 
-Each function check_NAME below is one check. It ends with status 0, or with the assertion that failed.
+Each function check_NAME is one check. The program exits with status 0, or with the failed assertion.
 """
 import resource
 import select
@@ -36,7 +36,7 @@ class RawClient:
         return msgpack.packb([REQUEST, self.id, method, list(params)], use_bin_type=use_bin_type)
 
     def receive(self):
-        """The next message, or None at the end of the connection."""
+        """Returns the next message, or None if the connection is closed."""
         while True:
             for message in self.unpacker:
                 return message
@@ -49,7 +49,7 @@ class RawClient:
             self.unpacker.feed(data)
 
     def try_call(self, method, *params):
-        """The whole answer: error and result."""
+        """Sends a request, and returns the reply's error and result."""
         self.send(self.request(method, *params))
         kind, id, error, result = self.receive()
         assert kind == RESPONSE and id == self.id, (kind, id)
@@ -67,17 +67,17 @@ class RawClient:
         assert error[0] == code and text in error[1], f"{method}: {error} is not {code} with {text!r}"
 
     def expect_disconnect(self, data):
-        """Sends what no server should bear; nothing but the end of the connection may come."""
+        """Sends invalid data, and asserts that the server closes the connection without a reply."""
         try:
             self.send(data)
         except (BrokenPipeError, ConnectionResetError):
             return
         message = self.receive()
-        assert message is None, f"answered {message}"
+        assert message is None, f"unexpected reply {message}"
 
 
 def check_simple(address):
-    """On a fresh connection, without hello."""
+    """Basic operations work on a new connection, without hello."""
     s = RawClient(address)
     assert s.call("ping") == "pong"
     assert s.call("set", "greeting", "hello") > 0
@@ -104,14 +104,14 @@ def check_simple(address):
 
 def check_hello(address):
     s = RawClient(address)
-    hello = s.call("hello", {"client": "stranger"})
+    hello = s.call("hello", {"client": "raw_client"})
     assert hello["server"] == "kvcored" and hello["protocol"] == 1 and hello["version"], hello
     other = RawClient(address)
     assert other.call("hello")["session"] != hello["session"]
 
 
 def check_str_or_bin(address):
-    """Keys and values may be either; what comes back is bin for values, and for names str where they are UTF-8."""
+    """Keys and values may be str or bin. Replies use bin for values, and str for names that are valid UTF-8."""
     s = RawClient(address)
     s.call("set", b"key", "Grüße")
     assert s.call("get", "key") == "Grüße".encode()
@@ -120,14 +120,14 @@ def check_str_or_bin(address):
     s.call("set", b"dir/\xff\n", b"v")
     s.call("set", "dir/ü", b"v")
     assert s.call("ls", b"dir") == ["ü", b"\xff\n"]
-    # An implementation from before bin: raw in its place, which on the wire is str.
+    # MessagePack libraries that predate bin send raw, which is str on the wire.
     s.send(s.request("set", b"old", b"\xc3\x28", use_bin_type=False))
     assert s.receive()[2] is None
     assert s.call("get", "old") == b"\xc3\x28"
 
 
 def check_refs(address):
-    """A node is named by key, by id, or by [directory id, name]."""
+    """An inode can be addressed by key, by id, or by [directory id, name]."""
     s = RawClient(address)
     s.call("set", "dir/file", "v")
     dir_id, file_id = s.call("stat", "dir")[0], s.call("stat", "dir/file")[0]
@@ -147,7 +147,7 @@ def check_refs(address):
 
 
 def check_mount_operations(address):
-    """What a mount is made of: create, write, read, attributes, links, xattrs, listings with positions."""
+    """The operations that a mount uses: create, write, read, attributes, links, xattrs and readdir."""
     s = RawClient(address)
     s.call("mkdir", "dir", {"mode": 0o700})
     attr = s.call("create", "dir/file", {"mode": 0o640, "nx": True})
@@ -180,7 +180,7 @@ def check_errors(address):
     s.expect_error("EEXIST", "", "mkdir", "dir")
     s.expect_error("ENOSYS", "frobnicate", "frobnicate", "x")
     s.expect_error("ENOSYS", "", "")
-    # Wrong arguments are named by the operation and the argument.
+    # The error for an invalid argument names the operation and the argument.
     s.expect_error("EINVAL", "set: argument 2 (value)", "set", "key", 5)
     s.expect_error("EINVAL", "set: argument 2 (value) is missing", "set", "key")
     s.expect_error("EINVAL", "get: argument 1 (inode)", "get", None)
@@ -210,7 +210,7 @@ def check_bad_keys(address):
     }
     for key, code in bad.items():
         for method, *rest in ("set", b"v"), ("get",), ("mkdir",), ("stat",), ("incr",), ("unlink",), ("append", b"v"):
-            # The empty key is the root: a directory that can be looked at.
+            # The empty key is the root directory, so stat succeeds.
             if key == "" and method in ("stat",):
                 continue
             error, result = s.try_call(method, key, *rest)
@@ -224,7 +224,7 @@ def check_bad_keys(address):
 
 
 def check_pipelining(address):
-    """Many requests in one write; every one has its own answer, and they may come in any order."""
+    """Each of many pipelined requests gets its own reply, in any order."""
     s = RawClient(address)
     wanted = {}
     batch = b""
@@ -245,7 +245,7 @@ def check_pipelining(address):
 
 
 def check_bytewise(address):
-    """A request that comes one byte at a time, and one in two halves with another behind."""
+    """A request may arrive byte by byte, or in two parts with the next request attached."""
     s = RawClient(address)
     if s.socket.family == socket.AF_INET:
         s.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -260,7 +260,7 @@ def check_bytewise(address):
 
 
 def check_notification(address):
-    """A notification is carried out and not answered."""
+    """A notification is executed and gets no reply."""
     s = RawClient(address)
     s.send(msgpack.packb([NOTIFICATION, "set", ["key", "v"]]))
     s.send(msgpack.packb([NOTIFICATION, "nosuch", []]))
@@ -268,7 +268,7 @@ def check_notification(address):
 
 
 def check_message_ids(address):
-    """Any 32 bits will do as an id."""
+    """Any 32-bit value is a valid message id."""
     s = RawClient(address)
     for id in 0, 1, 127, 128, 65536, 2**32 - 1:
         s.send(msgpack.packb([REQUEST, id, "ping", []]))
@@ -276,7 +276,7 @@ def check_message_ids(address):
 
 
 def check_large(address):
-    """64 MiB in one message, both ways; more than a message may be is refused."""
+    """A 64 MiB value fits in one request and in one reply. Oversized replies and files fail with EFBIG."""
     s = RawClient(address)
     value = bytes(range(256)) * (64 << 12)
     s.call("set", "large", value)
@@ -291,7 +291,7 @@ def check_large(address):
 
 
 def check_hostile(address):
-    """What is no MessagePack-RPC, or promises what nobody could hold, ends that connection at once and no other."""
+    """Malformed or oversized messages immediately close their own connection, and no other."""
     bystander = RawClient(address)
     bystander.call("set", "key", "v")
     deep = b"\x91" * 100
@@ -321,7 +321,7 @@ def check_hostile(address):
 
 
 def check_half_messages(address):
-    """Who leaves in the middle of a message leaves nothing behind."""
+    """A client that disconnects in the middle of a message has no effect on the store."""
     whole = RawClient(address).request("set", "key", b"x" * 100000)
     for length in 1, 2, 10, 50000, len(whole) - 1:
         s = RawClient(address)
@@ -345,27 +345,29 @@ def check_no_password(address):
 
 
 def check_stops_reading(address):
-    """A client that asks for far more than it reads is not read from any more; the others are served, and the server's
-    memory does not grow with it."""
+    """The server stops reading from a client that does not read its replies.
+
+    Other clients are still served, and the server's memory stays bounded.
+    """
     bystander = RawClient(address)
     bystander.call("set", "large", b"x" * (1 << 20))
     pid = bystander.call("info")["server"]["pid"]
     before = resident_bytes(pid)
     greedy = RawClient(address)
     greedy.socket.setblocking(False)
-    asked = 0
+    sent = 0
     request = greedy.request("get", "large") * 100
-    while select.select([], [greedy.socket], [], 1)[1] and asked < 1 << 20:
+    while select.select([], [greedy.socket], [], 1)[1] and sent < 1 << 20:
         try:
             greedy.socket.send(request)
-            asked += 100
+            sent += 100
         except BlockingIOError:
             pass
-    assert asked < 1 << 20, "it was read from for ever"
+    assert sent < 1 << 20, "the server never stopped reading"
     assert bystander.call("get", "large") == b"x" * (1 << 20)
     grown = resident_bytes(pid) - before
     assert grown < 64 << 20, f"the server has grown by {grown} bytes"
-    # It is held, not thrown out: when it reads, it gets its answers.
+    # The client is paused, not disconnected: it gets its replies once it reads.
     assert bystander.call("info")["clients"]["connections"] == 2
     greedy.socket.settimeout(20)
     for _ in range(50):
@@ -378,46 +380,45 @@ def resident_bytes(pid):
 
 
 def check_connections(address, count):
-    """So many at once; each is served, and afterwards all are gone."""
+    """All of `count` simultaneous connections are served, and are released when they close."""
     count = int(count)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    strangers = [RawClient(address) for _ in range(count)]
-    for s in strangers:
+    clients = [RawClient(address) for _ in range(count)]
+    for s in clients:
         s.send(s.request("incr", "n"))
-    assert sorted(s.receive()[3] for s in strangers) == list(range(1, count + 1))
-    assert strangers[0].call("info")["clients"]["connections"] >= count
-    for s in strangers[1:]:
+    assert sorted(s.receive()[3] for s in clients) == list(range(1, count + 1))
+    assert clients[0].call("info")["clients"]["connections"] >= count
+    for s in clients[1:]:
         s.socket.close()
-    while strangers[0].call("info")["clients"]["connections"] > 1:
+    while clients[0].call("info")["clients"]["connections"] > 1:
         pass
 
 
 def check_too_many_connections(address, count):
-    """Past the limit a connection is closed, or told BUSY; those that are there are served, and one that leaves makes
-    room."""
+    """A connection beyond the limit gets BUSY or is closed, until another one closes. The others keep working."""
     count = int(count)
-    strangers = [RawClient(address) for _ in range(count)]
-    for s in strangers:
+    clients = [RawClient(address) for _ in range(count)]
+    for s in clients:
         assert s.call("ping") == "pong"
     for _ in range(3):
         extra = RawClient(address)
         try:
             extra.send(extra.request("ping"))
-            answer = extra.receive()
+            reply = extra.receive()
         except (BrokenPipeError, ConnectionResetError):
-            answer = None
-        assert answer is None or answer[2][0] == "BUSY", answer
-    for s in strangers:
+            reply = None
+        assert reply is None or reply[2][0] == "BUSY", reply
+    for s in clients:
         assert s.call("ping") == "pong"
-    strangers.pop().socket.close()
-    while strangers[0].call("info")["clients"]["connections"] >= count:
+    clients.pop().socket.close()
+    while clients[0].call("info")["clients"]["connections"] >= count:
         pass
     assert RawClient(address).call("ping") == "pong"
 
 
 def check_full(address):
-    """Past maxmemory: ENOSPC with a reason, nothing lost, and deletes still work."""
+    """At maxmemory, writes fail with ENOSPC and a reason, no data is lost, and deletes still work."""
     s = RawClient(address)
     stored = 0
     while True:

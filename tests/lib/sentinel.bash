@@ -1,17 +1,18 @@
-# A shard with sentinels: `load ../sentinel` in the .bats file, behind `load ../shard`. The file's setup calls
-# setup_sentinels, and its teardown teardown_sentinels.
+# A shard with sentinels: `load ../lib/sentinel`, after `load ../lib/shard`. The file's setup must call setup_sentinels,
+# and its teardown must call teardown_sentinels.
 #
-#     start_monitored_shard 'quorum = 2'        # the nodes a, b, c and the sentinels s1, s2, s3; a is the primary
+#     start_monitored_shard 'quorum = 2'        # nodes a (the primary), b, c and sentinels s1, s2, s3
 #     kill_node a
 #     is value kv -s "$SENTINEL_STORE" get key
-#     ask s1 shards cache state         # one field of each row that a sentinel answers
+#     sentinel_request s1 shards cache state    # one field of each row of the reply
 #
-# Sentinels are named by a word, as nodes are, and stop_node, kill_node and address_of work for them. Each has the settings
-# $T/NAME.conf and the directory $T/NAME. The shard's name is `cache`.
+# Sentinels have names, like nodes, and work with stop_node, kill_node and address_of. Each has the configuration file
+# $T/NAME.conf and the directory $T/NAME. The shard is monitored under the name `cache`.
 
 setup_sentinels() {
     setup_nodes
-    # They must know each other's ports before they start. On an address of the test's own nobody takes those meanwhile.
+    # Sentinels need each other's ports before they start. A random loopback address keeps other tests from taking those
+    # ports in the meantime.
     SENTINEL_HOST=127.$((RANDOM % 254 + 1)).$((RANDOM % 256)).$((RANDOM % 254 + 1))
     local ports i
     mapfile -t ports < <(/usr/bin/python3 -c 'import socket, sys
@@ -28,7 +29,7 @@ for listener in [socket.create_server((sys.argv[1], 0)) for _ in range(5)]:
 
 teardown_sentinels() { teardown_nodes; }
 
-# configure_sentinel NAME [LINE...]: it watches the node a, with these lines in that section.
+# configure_sentinel NAME [LINE...]: configures the sentinel to monitor node a. The lines go into the monitor section.
 configure_sentinel() {
     local name=$1
     shift
@@ -36,7 +37,7 @@ configure_sentinel() {
         "monitor cache {" "nodes = {$(address_of a)}" "$@" "}" >"$T/$name.conf"
 }
 
-# start_sentinel NAME...: each is ready when this returns.
+# start_sentinel NAME...: starts the sentinels and waits until they are ready.
 start_sentinel() {
     local name
     for name; do
@@ -50,14 +51,14 @@ start_sentinel() {
     done
 }
 
-# start_sentinels [LINE...]: s1, s2 and s3, for the nodes that run.
+# start_sentinels [LINE...]: configures and starts s1, s2 and s3 for nodes that are already running.
 start_sentinels() {
     local name
     for name in s1 s2 s3; do configure_sentinel $name "$@"; done
     start_sentinel s1 s2 s3
 }
 
-# start_monitored_shard [LINE...]: three nodes in sync, and three sentinels that know it.
+# start_monitored_shard [LINE...]: starts three nodes and three sentinels, and waits until all are healthy.
 start_monitored_shard() {
     start_node a
     start_node b --replica-of "$(address_of a)"
@@ -67,16 +68,16 @@ start_monitored_shard() {
     wait_until sentinels_are_healthy s1 s2 s3
 }
 
-# sentinels_are_healthy SENTINEL...: each has heard of all that they are well.
+# sentinels_are_healthy SENTINEL...: succeeds if none of them reports a problem with any sentinel.
 sentinels_are_healthy() {
     local name
     for name; do [ -z "$(sentinel_request "$name" sentinels "" note)" ] || return 1; done
 }
 
-# ask SENTINEL OPERATION [ARGUMENT [FIELD]]: prints the answer: of rows that field, or all as JSON.
+# sentinel_request SENTINEL OPERATION [ARGUMENT [FIELD]]: prints that field of each row, or the whole result as JSON.
 sentinel_request() { /usr/bin/python3 "$KV_TOP/tests/lib/sentinel_request.py" "$(address_of "$1")" "${@:2}"; }
 
-# shard_is_healthy MEMBERS SENTINEL...: each says that a primary serves, and so many members are in sync.
+# shard_is_healthy COUNT SENTINEL...: succeeds if each sentinel reports a serving primary and COUNT members in sync.
 shard_is_healthy() {
     local name
     for name in "${@:2}"; do
@@ -88,5 +89,5 @@ shard_is_healthy() {
 # primary_is NODE [SENTINEL]
 primary_is() { is_primary "$1" && [ "$(sentinel_request "${2:-s1}" shards cache primary)" = "$(address_of "$1")" ]; }
 
-# tells SENTINEL OPERATION PATTERN: its answer about the shard has that in it.
+# sentinel_reports SENTINEL OPERATION PATTERN: succeeds if the sentinel's reply for the shard matches PATTERN.
 sentinel_reports() { sentinel_request "$1" "$2" cache | grep -qE -- "$3"; }

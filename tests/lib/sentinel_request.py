@@ -1,8 +1,9 @@
-"""Sends one request to a sentinel, as a stranger's client would, and prints the answer.
+"""Sends one request to a sentinel without kvfs's client library, and prints the reply.
 
     sentinel_request.py HOST:PORT OPERATION [ARGUMENT [FIELD]]
 
-Of rows it prints that field of each, or all as JSON. An error is printed with its name, and the exit status is 1.
+With FIELD, prints that field of each row; otherwise prints the result as JSON. On an error reply, prints its code and
+message and exits with status 1.
 """
 import json
 import socket

@@ -1,5 +1,5 @@
-# Several nodes, for tests of a shard: `load ../shard` in the .bats file, behind `load ../lib` and `load ../expect`. The
-# file's setup calls setup_nodes, and its teardown teardown_nodes.
+# Several nodes, for tests of a shard: `load ../lib/shard`, after common and expect. The file's setup must call
+# setup_nodes, and its teardown must call teardown_nodes.
 #
 #     start_node a
 #     start_node b --replica-of "$(address_of a)"
@@ -8,13 +8,13 @@
 #     is value on b --replica get key
 #     kill_node a
 #
-# `on NAME [OPTION...] COMMAND...` is kv, of that node.
-# Each node is named by a word. It keeps the data directory $T/NAME and its port when it is started again.
+# `on NAME [OPTION...] COMMAND...` runs kv against that node. A restarted node keeps its port and its data directory,
+# $T/NAME.
 
 setup_nodes() {
     setup_kvfs
     declare -gA NODE_PID=() NODE_PORT=()
-    # A program and not a function, so that `says`, `is` and `timeout` can run it.
+    # `on` is a script rather than a function, so that `exits`, `is` and `timeout` can run it.
     mkdir "$T/bin"
     printf '#!/bin/sh\nat=$(cat "%s/$1.address") && shift && exec kv -s "kv://$at" "$@"\n' "$T" >"$T/bin/on"
     chmod +x "$T/bin/on"
@@ -23,7 +23,7 @@ setup_nodes() {
 
 teardown_nodes() {
     local name status=0
-    # All at once: a primary that hands over waits for its heir.
+    # Signal all nodes together, because a primary that switches over on shutdown waits for its successor.
     for name in "${!NODE_PID[@]}"; do kill -CONT "${NODE_PID[$name]}" && kill -TERM "${NODE_PID[$name]}"; done 2>/dev/null
     for name in "${!NODE_PID[@]}"; do end_node TERM "$name" || status=1; done
     for name in "${!NODE_PORT[@]}"; do
@@ -34,7 +34,7 @@ teardown_nodes() {
     return $status
 }
 
-# start_node NAME [ARGUMENT...]: ready when this returns.
+# start_node NAME [ARGUMENT...]: starts a node and waits until it is ready.
 start_node() {
     local name=$1
     shift
@@ -49,11 +49,11 @@ start_node() {
     echo "127.0.0.1:${NODE_PORT[$name]}" >"$T/$name.address"
 }
 
-# launch_node NAME [ARGUMENT...]: does not wait for it.
+# launch_node NAME [ARGUMENT...]: starts a node without waiting for it.
 launch_node() {
     local name=$1
     shift
-    # What it said when it ran before must not be taken for its words.
+    # Discard the previous run's output, so that its ready line is not mistaken for the new one.
     : >"$T/$name.out"
     "$KV_BIN/kvcored" --dir "$T/$name" --listen "127.0.0.1:${NODE_PORT[$name]:-0}" "$@" \
         >"$T/$name.out" 2>>"$T/$name.log" </dev/null 3>&- &
@@ -63,14 +63,14 @@ launch_node() {
 node_ready_or_gone() { node_is_ready "$1" || process_ended "${NODE_PID[$1]}"; }
 
 node_is_ready() {
-    local said
-    mapfile -t said <"$T/$1.out"
-    [[ ${said[*]} == *' ready: '* ]]
+    local lines
+    mapfile -t lines <"$T/$1.out"
+    [[ ${lines[*]} == *' ready: '* ]]
 }
 
 address_of() { cat "$T/$1.address"; }
 
-# stop_node NAME: as an operator would. kill_node NAME: as a crash would. Both return when it has ended.
+# stop_node NAME sends SIGTERM, and kill_node NAME sends SIGKILL. Both wait for the node to exit.
 stop_node() { end_node TERM "$1"; }
 
 kill_node() { end_node KILL "$1"; }
@@ -88,14 +88,14 @@ end_node() {
     return $status
 }
 
-# member ASKED NAME COLUMN: what `kv replicas`, asked of one node, shows of another.
+# member_field NODE MEMBER COLUMN: runs `kv replicas` on NODE, and prints that column of MEMBER's row.
 member_field() {
     on "$1" replicas 2>/dev/null | awk -v address="$(address_of "$2")" -v column="$3" '
         NR == 1 { for (i = 1; i <= NF; i++) if ($i == column) at = i }
         NR > 1 && $2 == address { print $at }'
 }
 
-# in_sync PRIMARY NAME...: these replicas have every change that was acknowledged, and know it.
+# in_sync PRIMARY NAME...: succeeds if the primary and each replica agree that the replica is in sync.
 in_sync() {
     local primary=$1 name
     for name in "${@:2}"; do
@@ -104,8 +104,9 @@ in_sync() {
     done
 }
 
-# leads NAME: it is the primary, and answers.
+# is_primary NAME: succeeds if the node is the primary and is serving.
 is_primary() { [ "$(member_field "$1" "$1" STATE)" = serving ]; }
 
-# has NAME KEY VALUE: the node itself, whichever is the primary. For wait_until: a replica hears of a change a moment later.
+# node_has NAME KEY VALUE: reads the key from this node, even if it is a replica. Use it with wait_until, because a
+# replica applies a write slightly later than the primary.
 node_has() { [ "$(on "$1" --replica get "$2" 2>/dev/null)" = "$3" ]; }

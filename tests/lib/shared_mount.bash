@@ -1,9 +1,9 @@
-# One test file for both kinds of mount: `load kind`, and each test finds an empty mount at $M, whose store kv finds by
-# KV_STORE. A mount costs more than most tests: the tests of a file share theirs, and each leaves it empty. What needs
-# one of its own calls `mount_empty_store` itself.
+# Runs one test file against each kind of mount: `load ../lib/shared_mount`. Each test gets an empty mount at $M, and
+# KV_STORE names its store. Mounting costs more than most tests, so the tests of a file share one mount, which teardown
+# empties. A test that needs a private mount calls mount_empty_store.
 #
-# x.bats tests an embedded mount, where the store is in kvfs itself. x_over_unix.bats and x_over_tcp.bats are symbolic
-# links to it: the same tests with a kvcored on the other side of a Unix socket or of TCP.
+# x.bats tests a mount with an embedded store. x_over_unix.bats and x_over_tcp.bats are symbolic links to it, and run
+# the same tests against a kvcored over a Unix socket or TCP.
 
 setup_file() { start_shared_mount; }
 
@@ -13,18 +13,18 @@ setup() { setup_shared; }
 
 teardown() { teardown_shared; }
 
-# start_shared_mount [ARGUMENT...]: as mount_empty_store.
+# start_shared_mount [ARGUMENT...]: mounts the file's shared store; the arguments go to kvfs.
 start_shared_mount() {
     local T=$BATS_FILE_TMPDIR
     export KV_TEST_ONE=$T PATH=$KV_BIN:$PATH
-    # Then each test has to say by itself that it is skipped.
+    # If mounting is impossible, record the reason, because each test has to skip itself.
     export NOT_SHARED=${KV_NO_MOUNT-$("$KV_TOP/scripts/fuse-check" 2>&1)}
     [ -z "$NOT_SHARED" ] || return 0
     mount_empty_store "$@"
     export SHARED_M=$M SHARED_STORE=$KV_STORE SHARED_SERVER=${SERVER_PID:-}
 }
 
-# start_shared_mount_and_tmpfs: a mount where several users and all kinds of nodes are allowed, and at $LOCAL a tmpfs to compare it with.
+# start_shared_mount_and_tmpfs: mounts kvfs with allow_other, suid and dev, and a tmpfs at $LOCAL to compare it with.
 start_shared_mount_and_tmpfs() {
     export NOT_SHARED="needs root, to be several users and to mount a tmpfs" LOCAL=$BATS_FILE_TMPDIR/local
     [ "$(id -u)" -eq 0 ] || return 0
@@ -55,7 +55,7 @@ teardown_shared() {
     return $status
 }
 
-# mount_empty_store [ARGUMENT...]: mounts an empty store at $T/mnt, with these arguments to kvfs; sets M and KV_STORE.
+# mount_empty_store [ARGUMENT...]: mounts an empty store at $T/mnt; the arguments go to kvfs. Sets M and KV_STORE.
 mount_empty_store() {
     M=$T/mnt
     case $BATS_TEST_FILENAME in
@@ -74,7 +74,7 @@ mount_empty_store() {
     mount_kvfs "$KV_STORE" "$M" "$@"
 }
 
-# make_traversable FOLDER: bats makes its folders for one user; the others have to get through.
+# make_traversable DIR: lets other users traverse DIR and its ancestors, which bats creates for one user only.
 make_traversable() {
     local folder=$1 folders=()
     while [ -n "$folder" ]; do

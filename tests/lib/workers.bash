@@ -1,4 +1,5 @@
-# Real programs that work on a mount at $M while a test disturbs the store: `load workers`, behind `load ../shard`.
+# Real programs that work on the mount at $M while a test injects faults: `load ../lib/workers`, after `load
+# ../lib/shard`.
 
 setup_workers() {
     M=$T/mnt
@@ -11,13 +12,13 @@ teardown_workers() {
     local name status=0
     touch "$T/end"
     kill -CONT "${NODE_PID[@]}" 2>/dev/null || true
-    # The mount goes first: it wants to say goodbye to a primary.
+    # Stop the workers and unmount before the nodes stop, because the mount needs a primary to close its session.
     for name in "${!WORKERS[@]}"; do WAIT_S=10 wait_until process_ended "${WORKERS[$name]}" || status=1; done
     cd / && umount_all || status=1
     return $status
 }
 
-# The steps of the workers. Each is given its number, from 1 on.
+# The workers' step functions. Each gets the step number, starting at 1.
 
 commit() {
     [ "$1" != 1 ] || git init -q -b main
@@ -42,7 +43,8 @@ compile() {
     [ "$(./program)" = "$1" ]
 }
 
-# start_worker STEP: again and again in a directory of that name, until $T/end is there. $T/STEP gets a line for each.
+# start_worker STEP: runs the function STEP repeatedly in $M/STEP until $T/end exists. Appends the number of each
+# completed step to $T/STEP.
 start_worker() {
     mkdir "$M/$1"
     : >"$T/$1"
@@ -55,7 +57,7 @@ start_worker() {
             "$1" $step
             echo $step >>"$T/$1"
         done
-    ) >"$T/$1.said" 2>&1 3>&- &
+    ) >"$T/$1.output" 2>&1 3>&- &
     WORKERS[$1]=$!
 }
 
@@ -63,29 +65,29 @@ steps_of() { wc -l <"$T/$1"; }
 
 has_passed() { [ "$(steps_of "$1")" -gt "$2" ] || process_ended "${WORKERS[$1]}"; }
 
-# workers_make_progress: each makes a whole step from now on, without a word.
+# workers_make_progress: asserts that every worker completes a step that starts after this call, and prints nothing.
 workers_make_progress() {
     local name
     local -A before=()
     for name in "${!WORKERS[@]}"; do before[$name]=$(steps_of "$name"); done
     for name in "${!WORKERS[@]}"; do
         WAIT_S=60 wait_until has_passed "$name" $((before[$name] + 1))
-        is '' cat "$T/$name.said"
+        is '' cat "$T/$name.output"
         kill -0 "${WORKERS[$name]}"
     done
 }
 
-# stop_workers: each ends its step, without a word.
+# stop_workers: lets every worker finish its step, and asserts that it has printed nothing.
 stop_workers() {
     local name
     touch "$T/end"
     for name in "${!WORKERS[@]}"; do
         wait "${WORKERS[$name]}"
-        is '' cat "$T/$name.said"
+        is '' cat "$T/$name.output"
     done
 }
 
-# check_worker_results: of commit, insert and compile.
+# check_worker_results: verifies the results of commit, insert and compile.
 check_worker_results() {
     git -C "$M/commit" fsck --strict --full
     is '' git -C "$M/commit" status --porcelain
