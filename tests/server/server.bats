@@ -474,10 +474,10 @@ print(subprocess.check_output(["kv", "clients"]).count(b"connected"))' "${KV_STO
     [ "$(cat "$T/count")" -eq 10501 ]
 }
 
-# serve_endless [ERROR]: endless.py is the store.
+# serve_endless [ERROR]: endless_client_list.py is the store.
 serve_endless() {
     rm -f "$T/endless"
-    /usr/bin/python3 "$BATS_TEST_DIRNAME/endless.py" "$T/endless" "$@" 3>&- &
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/endless_client_list.py" "$T/endless" "$@" 3>&- &
     SERVER_PID=$!
     export KV_STORE=kv+unix://$T/endless
     wait_until test -S "$T/endless"

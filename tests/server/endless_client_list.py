@@ -1,6 +1,6 @@
 """A node whose clients never end: `clients` is answered with a full page, then always with one more row.
 
-    endless.py SOCKET [ERROR]: with the error instead of the second page
+    endless_client_list.py SOCKET [ERROR]: with the error instead of the second page
 """
 import socket
 import sys
