@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv check: its report on a sound, a torn and a damaged data directory, and the copy that it makes.
+# kv check: its report on valid, torn and corrupt data directories, and the copy that --repair writes.
 
 load ../lib/common
 load ../lib/expect
@@ -12,38 +12,38 @@ setup() {
 
 teardown() { teardown_kvfs; }
 
-the_log() { ls "$T"/data/log-*.aof; }
+log_file() { ls "$T"/data/log-*.aof; }
 
-# Where record 5 of the log begins to bear its value.
-damage() {
+# Corrupts the first byte of the value in record 5 of the log.
+corrupt_log() {
     local log at
-    log=$(the_log)
+    log=$(log_file)
     at=$(grep -abo value5 "$log" | head -n 1 | cut -d: -f1)
     printf X | dd of="$log" bs=1 seek="$at" conv=notrunc status=none
 }
 
-@test "a directory that was closed in order is sound" {
+@test "a directory passes the check after a clean shutdown" {
     stop_server
     exits 0 'log-.*: log, records 1 to 8, .*: sound' kv check "$T/data"
     exits 0 'node.conf: node [0-9a-f]{16}, promised epoch [0-9]+: sound' kv check "$T/data"
     exits 0 'data: a store can start from it: up to record 8, 9 inodes' kv check "$T/data"
-    exits 0 'records 1 to 8' kv check "$(the_log)"
+    exits 0 'records 1 to 8' kv check "$(log_file)"
     kv --json check "$T/data" | python3 -c 'import json, sys; assert json.load(sys.stdin)["starts"] is True'
 }
 
-@test "a torn end is told, and no damage" {
+@test "a torn tail is reported, but does not count as corruption" {
     kill_server
-    printf 'the beginning of something' >>"$(the_log)"
+    printf 'the beginning of something' >>"$(log_file)"
     exits 0 'log-.*: torn at byte [0-9]+' kv check "$T/data"
     exits 0 'a store can start from it: up to record 8, 9 inodes; the log was torn' kv check "$T/data"
     start_server --dir "$T/data"
     exits 0 '^value8' kv get key8
 }
 
-@test "damage is named, the server refuses to start, and a copy of what is before it starts" {
+@test "corruption is reported and prevents a start, and a repaired copy starts with the records before it" {
     stop_server
     cp -r "$T/data" "$T/sound"
-    damage
+    corrupt_log
     cp -r "$T/data" "$T/before"
     exits 1 'log-.*records 1 to 4.*: damaged at byte [0-9]+: .*; 3 valid records follow' kv check "$T/data"
     exits 1 'a store cannot start from it: log-.* is damaged at byte' kv check "$T/data"
@@ -57,7 +57,7 @@ damage() {
     exits 1 '' kv get key5
 }
 
-@test "where the only snapshot is damaged, it is named, and no repair is promised" {
+@test "corruption of the only snapshot is reported without suggesting --repair" {
     kv snapshot -w
     stop_server
     rm -f "$T"/data/log-*1.aof
@@ -67,16 +67,16 @@ damage() {
     [ -z "$(grep -e --repair "$T/last.out")" ]
 }
 
-@test "a single log is copied up to its damage" {
+@test "repairing a single log file copies the records before the corruption" {
     stop_server
-    damage
-    exits 0 'written, up to record 4' kv check "$(the_log)" --repair "$T/cut.aof"
+    corrupt_log
+    exits 0 'written, up to record 4' kv check "$(log_file)" --repair "$T/cut.aof"
     [ -s "$T/cut.aof" ]
-    exits 4 'cannot write the copy' kv check "$(the_log)" --repair "$T/cut.aof"
+    exits 4 'cannot write the copy' kv check "$(log_file)" --repair "$T/cut.aof"
 }
 
-# Records that were cut off look as they did in the log.
-@test "what was cut off the log is told by its keys" {
+# A cut-*.aof file has the same format as the log, so a copy of the log can stand in for one.
+@test "records that were truncated from the log are listed by key" {
     kv mkdir dir >/dev/null
     kv set dir/x 1 >/dev/null
     kv append dir/x 2 >/dev/null
@@ -87,7 +87,7 @@ damage() {
     kv rm key1
     kv set $'new\nline' 1 >/dev/null
     stop_server
-    cp "$(the_log)" "$T/data/cut-00000000000000000001.aof"
+    cp "$(log_file)" "$T/data/cut-00000000000000000001.aof"
     exits 0 '^cut-.*: truncated from the log, records 1 to 17, .*: sound' kv check "$T/data"
     exits 0 '^  made +key1$' kv check "$T/data"
     exits 0 '^  made +dir/x$' kv check "$T/data"
@@ -103,12 +103,12 @@ import json, sys
 files = {file["file"]: file for file in json.load(sys.stdin)["files"]}
 changes = files["cut-00000000000000000001.aof"]["changes"]
 assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
-    start_server --dir "$T/data" # no store reads the file, or takes it away
+    start_server --dir "$T/data" # a store neither reads nor removes the file
     [ -e "$T/data/cut-00000000000000000001.aof" ]
     exits 0 '^value3' kv get key3
 }
 
-@test "a copy that has not taken the place of the store yet is what a start would have" {
+@test "a full sync that is not installed yet is checked as the store that the next start loads" {
     kv snapshot -w
     kv set later 1 >/dev/null
     stop_server
@@ -121,7 +121,7 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     exits 1 '' kv get later
 }
 
-@test "a damaged node.conf keeps a store from starting, and is made anew in a repaired copy" {
+@test "a corrupt node.conf prevents a start, and is recreated in a repaired copy" {
     stop_server
     printf '\377' | dd of="$T/data/node.conf" bs=1 seek=20 conv=notrunc status=none
     exits 1 'a store cannot start from it: .*node.conf' kv check "$T/data"
@@ -129,7 +129,7 @@ assert {"change": "renamed", "key": "dir/x", "to": "dir/y"} in changes, changes'
     start_server --dir "$T/repaired"
 }
 
-@test "what cannot be checked is told" {
+@test "a path that cannot be checked fails with the reason" {
     exits 4 'in use by a running store' kv check "$T/data"
     exits 4 'No such file' kv check "$T/nothing"
     touch "$T/other"

@@ -1,6 +1,5 @@
 #!/usr/bin/env bats
-# kv import and export: copies a directory of the machine into a store and out again. rsync decides whether the two are
-# equal.
+# kv import and kv export: copying a local directory into a store and back. rsync compares the trees.
 
 load ../lib/common
 load ../lib/expect
@@ -10,7 +9,8 @@ setup() {
     start_server
 }
 
-# same A B [OPTION...]: nothing that rsync knows of differs; run as root it looks at owners, devices and trusted.* too.
+# same A B [OPTION...]: asserts that rsync finds no difference. As root, it also compares owners, devices and trusted.*
+# attributes.
 same() {
     rsync --dry-run --itemize-changes --checksum -aHAX --delete "${@:3}" "$1/" "$2/" >"$T/differences"
     if [ -s "$T/differences" ]; then
@@ -52,7 +52,7 @@ make_tree() {
     touch -d '2040-01-01' "$1/empty" "$1/dir"
 }
 
-@test "a tree that goes in and comes out again is the same in all that rsync compares" {
+@test "import followed by export preserves everything that rsync compares" {
     make_tree "$T/tree"
     kv import "$T/tree" some/place
     is short kv get some/place/dir/file
@@ -62,21 +62,21 @@ make_tree() {
     [ "$(stat -c %b "$T/back/sparse")" -lt 1000 ]
 }
 
-@test "the root can be filled and emptied like any directory" {
+@test "import and export work on the root directory" {
     make_tree "$T/tree"
     kv import "$T/tree"
     kv export "$T/back"
     same "$T/tree" "$T/back"
 }
 
-@test "what a mount shows is the tree that was imported" {
+@test "a mount shows the imported tree unchanged" {
     make_tree "$T/tree"
     kv --timeout 60s import "$T/tree" x
     mount_kvfs "$KV_STORE" "$T/mnt"
     same "$T/tree" "$T/mnt/x"
 }
 
-@test "a copy between a store and its own mount leaves itself out" {
+@test "a copy between a store and its own mount skips its destination" {
     kv set a/b c
     kv set z/y x
     mount_kvfs "$KV_STORE" "$T/mnt"
@@ -89,7 +89,7 @@ make_tree() {
     is c kv get beside/b
 }
 
-@test "a second run copies nothing but directories' attributes, and mends what was changed" {
+@test "a second run skips unchanged files and restores modified ones" {
     make_tree "$T/tree"
     kv --timeout 60s import "$T/tree" x
     exits 0 '^4 copied \(0 B\), 31[0-9] unchanged$' kv import "$T/tree" x
@@ -108,7 +108,7 @@ make_tree() {
     same "$T/tree" "$T/back"
 }
 
-@test "an import that is killed leaves no half file under its name, and the next one finishes it" {
+@test "a killed import leaves no partial file under its final name, and the next import completes" {
     mkdir "$T/tree"
     for i in $(seq 20); do random_file "$T/tree/f$i" $((3000000 + i)); done
     kv --timeout 60s import "$T/tree" x >/dev/null 3>&- &
@@ -127,7 +127,7 @@ make_tree() {
     same "$T/tree" "$T/part" --omit-dir-times
 }
 
-@test "a directory whose place is taken is one error, and nothing in it counts as copied" {
+@test "a directory whose target is a file counts as one error, and none of its contents as copied" {
     make_tree "$T/tree"
     kv set file v
     for key in file file/below; do
@@ -140,7 +140,7 @@ make_tree() {
     grep -q '^kv: import dir: the target exists and is not a directory (EEXIST)$' "$T/last.out"
 }
 
-@test "what could not be stored does not count as copied" {
+@test "a file that could not be stored does not count as copied" {
     stop_server
     start_server --maxmemory 1mb
     mkdir "$T/tree"
@@ -149,7 +149,7 @@ make_tree() {
     is 1 sh -c "kv ls x | grep -c '^[123]$'"
 }
 
-@test "a long file that did not fit whole is not there, and the next import tries it again" {
+@test "a large file that does not fit leaves nothing behind, and the next import retries it" {
     stop_server
     start_server --maxmemory 4mb
     mkdir "$T/tree"
@@ -160,7 +160,7 @@ make_tree() {
     exits 4 'ENOSPC' kv import "$T/tree" x
 }
 
-@test "what cannot be copied is named, the rest goes on, and the status says so" {
+@test "a failed entry is reported and sets the exit status, and the copy continues" {
     mkdir -p "$T/tree/dir"
     echo a >"$T/tree/a"
     echo z >"$T/tree/z"
@@ -180,7 +180,7 @@ make_tree() {
     exits 3 '' kv -s "kv+unix://$T/no.sock" export "$T/out2"
 }
 
-@test "the summary is JSON when asked for, and a terminal is needed for the bar" {
+@test "--json prints the summary as JSON, and there is no progress bar without a terminal" {
     mkdir "$T/tree"
     echo a >"$T/tree/a"
     kv --json import "$T/tree" x >"$T/json" 2>"$T/err"

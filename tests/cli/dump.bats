@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv dump and load: a whole store in one file, and back.
+# kv dump and kv load: saving a whole store in one file, and restoring it.
 
 load ../lib/common
 load ../lib/expect
@@ -9,7 +9,7 @@ setup() {
     start_server
 }
 
-# A second store. Sets OTHER.
+# Starts a second store, and sets OTHER to its address.
 start_other() {
     OTHER=kv+unix://$T/other.sock
     "$KV_BIN/kvcored" --unix "$T/other.sock" >"$T/other.out" 2>&1 </dev/null 3>&- &
@@ -42,12 +42,12 @@ fill() {
     touch -d '1960-01-02 03:04:05.678901234' "$T/mnt/a/b/c"
 }
 
-@test "only what copies loads libarchive: kv get is to start quickly" {
+@test "only kv-copy links libarchive, so that kv starts quickly" {
     [[ "$(ldd "$KV_BIN/kv")" != *libarchive* ]]
     [[ "$(ldd "$KV_BIN/../libexec/kvfs/kv-copy")" == *libarchive* ]]
 }
 
-@test "without /proc kv does not run a kv-copy that happens to lie near" {
+@test "without /proc, kv does not run a kv-copy relative to the working directory" {
     [[ $SAN != *address* ]] || skip "this sanitizer needs /proc"
     mkdir -p "$T/here" "$T/libexec/kvfs"
     printf '#!/bin/sh\ntouch "%s"\n' "$T/ran" >"$T/libexec/kvfs/kv-copy"
@@ -57,7 +57,7 @@ fill() {
     [ ! -e "$T/ran" ]
 }
 
-@test "a store that was dumped and loaded is the same, times to live included" {
+@test "dump followed by load preserves the store, including TTLs" {
     fill
     kv dump "$T/dump"
     [ ! -e "$T/dump.part" ]
@@ -72,7 +72,7 @@ fill() {
     [ "$(stat -c %b "$T/mnt2/hole")" -eq 0 ]
 }
 
-@test "a dump goes through a pipe, and tar can read it" {
+@test "a dump can be piped, and tar can read it" {
     fill
     start_other
     kv dump - 2>"$T/err" | kv -s "$OTHER" load -
@@ -82,7 +82,7 @@ fill() {
     grep -qx 'a/link' "$T/names"
 }
 
-@test "a dump that is cut anywhere, or has a byte changed anywhere, is refused before anything is loaded" {
+@test "a truncated or corrupt dump is rejected before anything is loaded" {
     kv set a "$(seq 200)"
     kv set b/c "$(seq 300)"
     kv dump "$T/dump"
@@ -98,7 +98,7 @@ def refused(data, what):
     done = subprocess.run(["kv", "-s", other, "load", folder + "/bad"], capture_output=True, text=True, timeout=20)
     assert done.returncode == 4, (what, done)
     assert folder + "/bad: " in done.stderr, (what, done)
-# The last bytes are lz4's: its end mark, and a checksum over what the blocks' own have proved.
+# Skip the last 8 bytes: lz4's end mark, and a checksum of data that the block checksums already cover.
 for length in range(0, len(whole) - 8, step):
     refused(whole[:length], "cut at %d" % length)
 for at in range(0, len(whole) - 8, step):
@@ -111,12 +111,12 @@ PY
     kv dump "$T/dump"
     printf x | dd of="$T/dump" bs=1 seek=6000000 conv=notrunc status=none
     exits 4 'damaged after byte [0-9]+' kv load --check "$T/dump"
-    # Though what comes before the damage could be read.
+    # Nothing is loaded, although the data before the corruption is readable.
     exits 4 'damaged after byte [0-9]+' kv -s "$OTHER" load "$T/dump"
     is '' kv -s "$OTHER" ls
 }
 
-@test "a full store is not loaded over without --merge; with it, files are replaced and others stay" {
+@test "loading into a non-empty store needs --merge, which replaces the dumped files and keeps the others" {
     kv set both old
     kv set mine mine
     kv dump "$T/dump"
@@ -129,7 +129,7 @@ PY
     is other kv get other
 }
 
-@test "what is no dump, or one of a newer format, is refused with a reason" {
+@test "a file that is not a dump, or has a newer format, is rejected with the reason" {
     echo hello >"$T/text"
     exits 4 'not a kvfs dump' kv load "$T/text"
     tar -C "$T" -cf "$T/tar" text

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# kv: every command, what it prints, and the status it ends with: 0 done, 1 the answer is no, 2 wrong usage, 3 no answer
-# from the store, 4 another error.
+# kv: the output and exit status of every command. The statuses are 0 for success, 1 for a negative result, 2 for a
+# usage error, 3 for an unreachable store, and 4 for any other error.
 
 load ../lib/common
 load ../lib/expect
@@ -10,7 +10,7 @@ setup() {
     start_server
 }
 
-# json_is PROGRAM COMMAND...: what kv --json COMMAND prints is JSON of which PROGRAM is true.
+# json_is EXPRESSION COMMAND...: runs `kv --json COMMAND` and checks its output with is_json.
 json_is() {
     local program=$1
     shift
@@ -18,7 +18,7 @@ json_is() {
     is_json "$program" <"$T/json"
 }
 
-@test "set and get: a value from the command line, from stdin, and from -" {
+@test "set takes the value from the command line or from stdin, and get returns it" {
     is OK kv set key 'two words'
     is 'two words' kv get key
     echo from stdin | kv set key
@@ -40,21 +40,21 @@ json_is() {
     is -5 kv get key
 }
 
-@test "get adds nothing to the bytes" {
+@test "get prints the exact bytes of the value" {
     printf 'no newline' | kv set key
     kv get key | cmp - <(printf 'no newline')
     printf 'one newline\n' | kv set key
     kv get key | cmp - <(printf 'one newline\n')
 }
 
-@test "get of what is not there, and of a directory" {
+@test "get fails for a missing key and for a directory" {
     exits 1 'kv: get nope: .*ENOENT' kv get nope
     kv mkdir dir
     exits 4 'EISDIR' kv get dir
     exits 1 'ENOTDIR' bash -c 'kv set file v && kv get file/below'
 }
 
-@test "set --nx sets only what is not there, --xx only what is" {
+@test "set --nx writes only a missing key, and --xx only an existing key" {
     kv set --nx key one
     exits 1 EEXIST kv set --nx key two
     is one kv get key
@@ -65,7 +65,7 @@ json_is() {
     exits 2 nx kv set --nx --xx key v
 }
 
-@test "set --if-version sets only what nobody has changed" {
+@test "set --if-version writes only if the version matches" {
     local version
     kv --json set key one >"$T/json"
     version=$(/usr/bin/python3 -c 'import json, sys; print(json.load(sys.stdin)["version"])' <"$T/json")
@@ -74,7 +74,7 @@ json_is() {
     is two kv get key
 }
 
-@test "set --ttl lets a key expire, and a plain set keeps it" {
+@test "set --ttl makes a key expire, and a plain set keeps the TTL" {
     kv set --ttl 100s key v
     [ "$(kv ttl key)" -gt 95 ]
     kv set key w
@@ -89,7 +89,7 @@ json_is() {
 
 gone() { ! kv exists "$1" >/dev/null; }
 
-@test "del and exists count, and 0 is a no" {
+@test "del and exists print a count, and exit with status 1 if it is 0" {
     kv set a 1
     kv set b 2
     is 2 kv exists a b nope
@@ -101,14 +101,14 @@ gone() { ! kv exists "$1" >/dev/null; }
     is 1 kv exists dir
 }
 
-@test "a value that is a '-' does not swallow the lines of a loop" {
+@test "in the manual's loop, a value of '-' does not consume the remaining input" {
     printf '%s\n' 'a 1' 'b -' 'c -x' 'd 4' >"$T/list"
     example_of_manual 'while read -r key value' >"$T/loop"
     (cd "$T" && bash loop) >/dev/null
     is $'1\n-\n-x\n4' bash -c 'for key in a b c d; do kv get $key; echo; done'
 }
 
-@test "del --if-version removes only what nobody has changed" {
+@test "del --if-version deletes only if the version matches" {
     local version
     kv set lock one
     version=$(kv stat --json lock | tr -d ' ' | grep -oE '"version":[0-9]+' | tr -cd 0-9)
@@ -120,7 +120,7 @@ gone() { ! kv exists "$1" >/dev/null; }
     exits 1 '^0$' kv del --if-version 1 lock
 }
 
-@test "the lock of the manual is released only while it is one's own" {
+@test "the manual's lock example releases the lock only if it still owns it" {
     mkdir "$T/bin"
     example_of_manual '#!/bin/bash' >"$T/script"
     PATH=$T/bin:$PATH
@@ -129,7 +129,7 @@ gone() { ! kv exists "$1" >/dev/null; }
     is 1 env HOSTNAME=here bash "$T/script"
     is here cat "$T/owner"
     exits 1 '^0$' kv exists lock/backup
-    # It took too long, and another host has the lock by now.
+    # The backup outlasts the lock, and another host acquires it.
     printf '#!/bin/bash\nkv del lock/backup\nkv set --nx lock/backup there\n' >"$T/bin/run-backup"
     exits 0 VERSION env HOSTNAME=here bash "$T/script"
     is there kv get lock/backup
@@ -147,14 +147,14 @@ example_of_manual() {
             { found = found || index($0, line) == 1; block = block $0 "\n" }'
 }
 
-@test "append makes and lengthens" {
+@test "append creates a key or extends its value" {
     is 3 kv append log one
     is 6 kv append log two
     echo three | kv append log
     is onetwothree kv get log
 }
 
-@test "incr and decr count, and refuse what is no number or too large" {
+@test "incr and decr change a counter, and reject non-numbers and overflow" {
     is 1 kv incr n
     is 11 kv incr n 10
     is 6 kv incr n -5
@@ -169,7 +169,7 @@ example_of_manual() {
     exits 2 'not an integer' kv incr n many
 }
 
-@test "getrange and setrange work on parts, from either end, with holes" {
+@test "getrange accepts negative offsets, and setrange pads with zeros" {
     kv set key 0123456789
     is 234 kv getrange key 2 4
     is 789 kv getrange key -3 -1
@@ -191,18 +191,18 @@ example_of_manual() {
     exits 2 'no value' kv mset d/a 1 d/b
 }
 
-@test "mset and mget take keys of any slots on one node" {
+@test "mset and mget take keys of different slots on a single node" {
     kv mset user:1 Ada user:2 Grace
     [ "$(kv mget user:1 user:2)" = $'Ada\nGrace' ]
 }
 
-@test "mset sets all or nothing" {
+@test "mset is atomic" {
     kv mkdir -p d/dir
     exits 4 EISDIR kv mset d/a 1 d/dir 2
     exits 1 ENOENT kv get d/a
 }
 
-@test "ls lists in order, byte by byte" {
+@test "ls sorts names bytewise" {
     kv set d/b 1
     kv set d/B 1
     kv set d/a/below 1
@@ -218,7 +218,7 @@ example_of_manual() {
     kv ls -0 d | cmp - <(printf 'B\0a\0a0\0b\0é\0')
 }
 
-@test "ls -l shows what ls(1) would" {
+@test "ls -l uses the format of ls(1)" {
     kv set d/file 12345
     kv mkdir d/dir
     kv ln -s file d/link
@@ -227,7 +227,7 @@ example_of_manual() {
     exits 0 '^lrwxrwxrwx +1 .* link -> file$' kv ls -l d
 }
 
-@test "ls goes on from page to page, through thousands" {
+@test "ls pages through thousands of names" {
     seq -f 'k-%05g' 12345 >"$T/expected"
     sed 's:.*:d/& v:' "$T/expected" | xargs -n 6000 kv mset
     kv ls d | cmp - "$T/expected"
@@ -236,7 +236,7 @@ example_of_manual() {
     json_is 'len(v) == 12345 and v == sorted(v)' ls d
 }
 
-@test "tree draws what is there" {
+@test "tree prints the directory hierarchy" {
     kv set a/b/one 1
     kv set a/two 2
     kv set three 3
@@ -252,7 +252,7 @@ example_of_manual() {
     exits 1 ENOENT kv tree nope
 }
 
-@test "stat shows a key, and not what a link leads to" {
+@test "stat prints a key's attributes, and follows a symlink only with -L" {
     kv set key 12345
     exits 0 'Size: 5 ' kv stat key
     exits 0 'Type: regular file' kv stat key
@@ -264,7 +264,7 @@ example_of_manual() {
     exits 1 ENOENT kv stat nope
 }
 
-@test "mkdir and rmdir make and remove directories" {
+@test "mkdir and rmdir create and remove directories" {
     kv mkdir one two
     exits 1 EEXIST kv mkdir one
     kv mkdir -p one a/b/c
@@ -291,7 +291,7 @@ example_of_manual() {
     exits 2 'root' kv rm -r /
 }
 
-@test "mv renames, replaces, or does neither" {
+@test "mv renames and replaces, and supports --no-replace and --exchange" {
     kv set from 1
     kv mv from to
     is 1 kv get to
@@ -308,7 +308,7 @@ example_of_manual() {
     exits 4 EINVAL kv mv moved moved/below
 }
 
-@test "ln and readlink make names and links" {
+@test "ln creates hard links and symlinks, and readlink prints the target" {
     kv set file v
     kv ln file second
     json_is "v['nlink'] == 2" stat file
@@ -319,7 +319,7 @@ example_of_manual() {
     exits 1 EEXIST kv ln file second
 }
 
-@test "expire, ttl and persist" {
+@test "expire, ttl and persist set, show and clear a TTL" {
     kv set key v
     is -1 kv ttl key
     is 1 kv expire key 1m
@@ -341,7 +341,7 @@ example_of_manual() {
     fails kv ls dir
 }
 
-@test "info shows the server's figures, all or one section" {
+@test "info prints all sections or a single one" {
     exits 0 "^pid:$SERVER_PID\$" kv info
     exits 0 '^# Memory' kv info
     is 1 grep -c '^# Memory' "$T/last.out"
@@ -351,13 +351,13 @@ example_of_manual() {
     exits 4 EINVAL kv info nosuch
 }
 
-@test "ping answers, once or often" {
+@test "ping sends one request, or several with -c" {
     is PONG kv ping
     exits 0 '3 sent, 3 answered' kv ping -c 3 -i 1ms
     json_is "v['sent'] == 3 and v['answered'] == 3 and v['min_us'] > 0" ping -c 3 -i 1ms
 }
 
-@test "bench measures what it is asked for" {
+@test "bench runs the requested tests" {
     exits 0 'set' kv bench -q -n 500 -c 5
     json_is "[t['test'].lower() for t in v] == ['set', 'get', 'incr', 'append', 'mset', 'ls', 'ping']
         and all(t['ops_per_s'] > 0 and 0 < t['p50_us'] <= t['p99_us'] for t in v)" \
@@ -365,7 +365,7 @@ example_of_manual() {
     exits 2 'bogus' kv bench -t bogus
 }
 
-@test "--json prints JSON for every command that prints anything" {
+@test "--json works for every command that has output" {
     json_is "v['version'] > 0" set d/key value
     json_is "v == 'value'" get d/key
     printf '\377' | kv set d/binary
@@ -395,13 +395,13 @@ example_of_manual() {
     json_is "v['removed'] == 5" rm -r d
 }
 
-@test "names that are no UTF-8, or hold control characters, are whole in JSON too" {
+@test "JSON output preserves names with invalid UTF-8 or control characters" {
     kv set $'d/new\nline' 1
     kv set $'d/\377' 1
     json_is "v == ['new\\nline', {'base64': '/w=='}]" ls d
 }
 
-@test "help tells about every command, on stdout" {
+@test "help describes every command, on stdout" {
     local command
     kv help >"$T/help"
     grep -q 'for each reply (default 15s' "$T/help"
@@ -415,7 +415,7 @@ example_of_manual() {
     exits 0 '^kv .*[0-9]' kv -V
 }
 
-@test "a command line that makes no sense ends with status 2, and with help" {
+@test "an invalid command line exits with status 2 and an explanation" {
     exits 2 'usage' kv
     exits 2 'unknown command frobnicate' kv frobnicate
     exits 2 'usage: kv get KEY' kv get
@@ -427,7 +427,7 @@ example_of_manual() {
     exits 2 'bogus' kv help bogus
 }
 
-@test "what is printed to a full disk is an error" {
+@test "a write error on stdout fails the command" {
     kv set key v
     kv mkdir dir
     kv set dir/file v
@@ -436,42 +436,42 @@ example_of_manual() {
     done
 }
 
-@test "a reader that goes away ends kv as SIGPIPE does, without a word" {
-    # More than a pipe holds, so that the reader is gone before all is written.
+@test "kv dies silently of SIGPIPE when its reader exits" {
+    # The output must exceed the pipe buffer, so that the reader exits before kv has written everything.
     seq -f "d/$(printf 'n%.0s' {1..100})-%g v" 2000 | xargs kv mset
     head -c 3000000 /dev/zero | kv set big
     for command in 'ls d' '--json ls -l d' 'get big'; do
-        # 141: ended by signal 13. The reader waits until there is something to read, and leaves.
+        # Status 141 means killed by signal 13. The reader exits after the first byte.
         exits 0 '^141 ' bash -c "kv $command 2>'$T/stderr' | head -c 1 >/dev/null; echo \${PIPESTATUS[*]}"
         [ ! -s "$T/stderr" ]
     done
 }
 
-@test "a closed stdout is an error and not the server's" {
+@test "a closed stdout fails the command, and the output does not go to the server" {
     exits 4 '' bash -c 'kv ping >&-'
     is PONG kv ping
 }
 
-@test "a store is found by -s, by KV_STORE, and in this order" {
+@test "-s takes precedence over KV_STORE" {
     is PONG env KV_STORE=kv://127.0.0.1:1 kv -s "$KV_STORE" ping
     exits 3 '127.0.0.1:1' env KV_STORE=kv://127.0.0.1:1 kv ping
     exits 3 'nowhere.sock' kv -s "kv+unix://$T/nowhere.sock" ping
 }
 
-# completed LINE: what bash offers for the last word of it.
+# completed LINE: prints bash's completions for the last word of LINE.
 completed() {
     COMP_LINE=$1 COMP_POINT=${#1} COMPREPLY=()
     _kv
     printf '%s\n' "${COMPREPLY[@]}"
 }
 
-@test "bash completes keys as they are, whatever is in them" {
+@test "bash completion handles keys with special characters" {
     source "$KV_TOP/scripts/completion/kv.bash"
-    compopt() { :; } # works for readline alone
+    compopt() { :; } # the real compopt works only under readline
     kv mset 'd/a space' 1 "d/it's" 2 d/plain 3
     [ "$(completed 'kv get d/')" = "$(printf '%s\n' 'd/a space' "d/it's" d/plain)" ]
     [ "$(completed 'kv get d/a\ ')" = 'd/a space' ]
     kv set 'e/a $b' 1
-    [ "$(completed 'kv get e/')" = 'e/a\ \$b' ] # readline does not quote it
+    [ "$(completed 'kv get e/')" = 'e/a\ \$b' ] # readline does not quote a dollar sign
     [ "$(completed 'kv get e/a\ \$')" = 'e/a\ \$b' ]
 }

@@ -1,6 +1,5 @@
 #!/usr/bin/env bats
-# kv: its messages when a command fails. A message names the key that it is about, and typing in its advice must not
-# make things worse.
+# kv's error messages. A message must name the key concerned, and following its advice must not make things worse.
 
 load ../lib/common
 load ../lib/expect
@@ -15,33 +14,33 @@ teardown() {
     teardown_kvfs
 }
 
-# output_lacks PATTERN: the last command's words have no line that PATTERN describes.
+# output_lacks PATTERN: asserts that no line of the last `exits` command's output matches PATTERN.
 output_lacks() {
     if grep -qaE -- "$1" "$T/last.out"; then
-        echo "this should not be said: $1"
+        echo "the output should not match: $1"
         cat "$T/last.out"
         return 1
     fi
 }
 
-@test "a value too long for one request: the advice appends where append would have, and names the key" {
+@test "the advice for a value too large for one request names the key and matches the command" {
     local big="truncate -s 200M '$T/big' && kv"
     exits 4 '^kv: write it through a mount: cat > MOUNTPOINT/d/key$' bash -c "$big set d/key <'$T/big'"
     exits 4 "^kv: write it through a mount: cat >> MOUNTPOINT/'a log'\$" bash -c "$big append 'a log' <'$T/big'"
     exits 4 ' of=MOUNTPOINT/key conv=notrunc oflag=seek_bytes seek=4711$' bash -c "$big setrange key 4711 <'$T/big'"
     output_lacks 'cat >'
-    # cat would replace what --nx protects.
+    # cat would overwrite the value that --nx protects.
     exits 4 EFBIG bash -c "kv set --nx key </dev/zero"
     output_lacks 'mount'
 }
 
-# advised COMMAND...: what kv advises when stdin is too long for COMMAND, with $T for the mount.
+# advised COMMAND...: prints the command that kv suggests when stdin is too large, with $T as the mount point.
 advised() {
     truncate -s 200M "$T/big"
     kv "$@" 2>&1 <"$T/big" | sed -n "s:^kv. write it through a mount. ::p" | sed "s:MOUNTPOINT:'$T':"
 }
 
-@test "what is advised does to a file what the command would have done" {
+@test "the suggested command has the same effect on a file as the failed command" {
     printf 0123456789 >"$T/a key"
     printf XY | eval "$(advised setrange 'a key' 3)"
     [ "$(cat "$T/a key")" = 012XY56789 ]
@@ -51,7 +50,7 @@ advised() {
     [ "$(cat "$T/a key")" = all ]
 }
 
-@test "a directory where a value was expected is named, with one piece of advice where there is one" {
+@test "the error for a directory in place of a value names it, with at most one suggestion" {
     kv mkdir d
     kv set f 1
     exits 4 "^kv: get d: 'd' is a directory \(EISDIR\)$" kv get d
@@ -65,13 +64,13 @@ advised() {
     output_lacks 'rm -r'
 }
 
-@test "an empty key, which a script may send by mistake, is said to be the root" {
+@test "the error for an empty key explains that it is the root directory" {
     exits 4 '^kv: the empty key is the root directory; kv ls lists it$' kv get ''
     output_lacks 'rm -r'
     exits 4 '^kv: the empty key is the root' kv set '' v
 }
 
-@test "mset names the key that stood in its way" {
+@test "mset names the key that made it fail" {
     kv mkdir -p d/dir
     kv set d/file v
     exits 4 "^kv: mset d/dir: 'd/dir' is a directory \(EISDIR\)$" kv mset d/a 1 d/dir 2
@@ -80,7 +79,7 @@ advised() {
     exits 4 '^kv: mset d/loop: .*ELOOP' kv mset d/a 1 d/loop 2
 }
 
-@test "below a file there is no key: the answer is no, and the file is named" {
+@test "a key below a file counts as missing, and the error names the file" {
     kv set a v
     exits 1 "^kv: get a/x: 'a' is not a directory \(ENOTDIR\)$" kv get a/x
     exits 1 ENOTDIR kv stat a/x
@@ -92,7 +91,7 @@ advised() {
     exits 4 "'a' is not a directory" kv rmdir a
 }
 
-@test "mv names both, and which of them is to blame" {
+@test "an error of mv names both keys and the one at fault" {
     kv set aa 1
     kv set file 2
     kv set dir/full 3
@@ -111,7 +110,7 @@ advised() {
     is 1 kv get aa
 }
 
-@test "ln and readlink say what is wrong" {
+@test "ln and readlink explain their errors" {
     kv set file v
     kv mkdir dir
     exits 4 "^kv: ln dir -> second: 'dir' is a directory, and directories cannot have hard links" kv ln dir second
@@ -123,7 +122,7 @@ advised() {
     exits 4 "'dir' is not a symbolic link" kv readlink dir
 }
 
-@test "tree of a file is an error, and newlines in names do not forge lines" {
+@test "tree fails on a file, and newlines in names cannot forge output lines" {
     kv set d/$'new\nline' 1
     kv ln -s $'to\nthere' d/link
     exits 0 "└── .\\\$'new\\\\nline'|── \\\$'new\\\\nline'$" kv tree d
@@ -136,7 +135,7 @@ advised() {
     exits 4 '^kv: tree: file is not a directory' kv tree file
 }
 
-@test "an empty store is an error, and a bad one is named with its source" {
+@test "an empty or invalid store address is reported with its source" {
     exits 2 '^kv: ping: -s is empty: it must name a store$' kv -s '' ping
     exits 2 '^kv: ping: .KV_STORE is empty: it must name a store$' env KV_STORE= kv ping
     exits 2 '^kv: ping: .KV_STORE redis://x: ' env KV_STORE=redis://x kv ping
@@ -146,7 +145,7 @@ advised() {
     output_lacks 'names this store'
 }
 
-@test "a data directory that nobody serves: what it is that is missing" {
+@test "the error for a data directory without a server explains what is missing" {
     exits 3 "^kv: no such directory: $T/none$" kv -s "$T/none" ping
     exits 3 '^kv: if you mean a server, use kv://none.example$' kv -s none.example ping
     echo v >"$T/file"
@@ -163,7 +162,7 @@ advised() {
     exits 3 "start a store with kvcored --unix $T/no.sock" kv -s "kv+unix://$T/no.sock" ping
 }
 
-@test "a mount point in place of a store: kv names the store, and advises to begin none there" {
+@test "given a mount point as the store, kv names the real store and does not suggest starting one" {
     mount_kvfs "$KV_STORE" "$T/mnt"
     exits 3 "$T/mnt is a mount point; name the store itself: -s ${KV_STORE/+/\\+}\$" kv -s "$T/mnt" ping
     output_lacks 'start one'
@@ -171,7 +170,7 @@ advised() {
     exits 3 "no kvfs or kvcored serves $T/mnt; start one" kv -s "$T/mnt" ping
 }
 
-# A data directory whose owner ended as by a crash, its socket still there.
+# Creates a data directory with a stale socket, as a crash leaves it, and prints its path.
 dead_store() {
     mkdir -p "$T/dead"
     /usr/bin/python3 -c 'import socket, sys
@@ -179,10 +178,10 @@ socket.socket(socket.AF_UNIX).bind(sys.argv[1])' "$T/dead/kvfs.sock"
     echo "$T/dead"
 }
 
-@test "a store of another user: permission is what is missing, and no other store is advised" {
-    [ "$(id -u)" -eq 0 ] || skip 'takes a second user, so root'
+@test "another user's store gives a permission error, without advice to start a store" {
+    [ "$(id -u)" -eq 0 ] || skip 'needs root, to act as a second user'
     local as_other='setpriv --reuid 65534 --regid 65534 --clear-groups' store
-    # A folder that the other user may pass, with a copy of kv: the build and $T may lie where he may not go.
+    # Copy kv to a directory that the other user can reach, since the build directory and $T may be inaccessible.
     OTHER=$(mktemp -d /tmp/kvtest-other.XXXXXX)
     chmod 755 "$OTHER"
     cp "$KV_BIN/kv" "$OTHER/kv"
@@ -202,7 +201,7 @@ for path in sys.argv[1:]:
     output_lacks 'start|serves'
 }
 
-@test "words that make no sense are named" {
+@test "an invalid argument is named in the error" {
     exits 2 "^kv: --timeout: 'abc' is not a duration" kv --timeout abc ping
     exits 2 "'soon' is not a duration" kv expire key soon
     exits 2 '^kv: get: unknown option -dash ' kv get --json -dash
@@ -213,7 +212,7 @@ for path in sys.argv[1:]:
     exits 0 '^usage: kv .* bench' kv bench -h
 }
 
-@test "an address of a node that other nodes could not use is refused with the reason" {
+@test "a node address that other nodes could not use is rejected with the reason" {
     exits 2 '^kv: replicaof: give host and port as one argument, 10.0.0.1:7400$' kv replicaof 10.0.0.1 7400
     exits 2 '^kv: replicaof: use `none` instead$' kv replicaof no one
     exits 2 "^kv: replicaof: a:0: '0' is not a port" kv replicaof a:0

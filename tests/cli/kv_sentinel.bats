@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv+sentinel:// and `kv sentinel`, with real nodes and sentinels.
+# kv+sentinel:// addresses and `kv sentinel`, with real nodes and sentinels.
 
 load ../lib/common
 load ../lib/expect
@@ -13,15 +13,15 @@ teardown() {
     teardown_sentinels
 }
 
-# answers CODE PATTERN ARGUMENT...: kv ends so, and says that.
+# kv_exits STATUS PATTERN ARGUMENT...: succeeds if kv exits with STATUS and its output matches PATTERN.
 answers() {
-    local code=0 said
-    said=$(kv "${@:3}" 2>&1) || code=$?
-    echo "kv ${*:3}: $code: $said"
-    [ "$code" = "$1" ] && grep -qE -- "$2" <<<"$said"
+    local code=0 printed
+    printed=$(kv "${@:3}" 2>&1) || code=$?
+    echo "kv ${*:3}: $code: $printed"
+    [ "$code" = "$1" ] && grep -qE -- "$2" <<<"$printed"
 }
 
-@test "clients find the primary, also past a sentinel that is stopped and one that is gone" {
+@test "clients find the primary although one sentinel is paused and one is dead" {
     start_monitored_shard
     kill -STOP "${NODE_PID[s1]}"
     kill_node s2
@@ -33,14 +33,14 @@ answers() {
     answers 0 . -s "$SENTINEL_STORE" bench -q -n 100 -c 2 -t set
 }
 
-@test "a new client outlasts a primary that is stopped" {
+@test "a new client's request survives a paused primary" {
     start_monitored_shard
     kv -s "$SENTINEL_STORE" set key 1
     kill -STOP "${NODE_PID[a]}"
     is 2 kv -s "$SENTINEL_STORE" incr key
 }
 
-@test "a client that is connected outlasts all sentinels" {
+@test "a connected client keeps working after all sentinels have died" {
     is_long
     start_monitored_shard
     kv -s "$SENTINEL_STORE" watch >"$T/seen" 3>&- &
@@ -53,7 +53,7 @@ answers() {
     wait_until is_seen b second
 }
 
-@test "a wrong address is explained" {
+@test "a wrong sentinel address is explained" {
     start_monitored_shard
     answers 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
     answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
@@ -65,7 +65,7 @@ answers() {
     answers 3 "start the sentinels" -s "$SENTINEL_STORE" get key
 }
 
-@test "without a primary the sentinels' reason is shown, and no word of promote" {
+@test "without a primary, kv prints the sentinels' reason and points to kv sentinel status" {
     start_monitored_shard
     for name in c b a; do kill_node $name; done
     wait_until answers 3 "no primary of cache serves" --timeout 300ms -s "$SENTINEL_STORE" get key
@@ -73,7 +73,7 @@ answers() {
     wait_until answers 0 "^cache: " -s "$SENTINEL_STORE" sentinel
 }
 
-@test "status finds the sentinels by every kind of address" {
+@test "status finds the sentinels from every kind of address" {
     start_monitored_shard
     for store in "$SENTINEL_STORE" "kv+sentinel://$SENTINELS" "kv://$(address_of b)" "kv://$(address_of s2)" "$T/c"; do
         answers 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
@@ -84,7 +84,7 @@ answers() {
     answers 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
 }
 
-@test "the shell completes verbs, shards and replicas" {
+@test "bash completes subcommands, shards and replicas" {
     start_monitored_shard
     # shellcheck source=/dev/null
     . "$KV_TOP/scripts/completion/kv.bash"
@@ -94,19 +94,19 @@ answers() {
     [ "$(offered 'failover cache ' | wc -w)" = 2 ]
 }
 
-@test "check says no while all run on one machine" {
+@test "check fails while everything runs on one machine" {
     start_monitored_shard
     answers 1 "^danger .*one machine" -s "$SENTINEL_STORE" sentinel check
 }
 
-@test "failover hands over to the node that is named" {
+@test "failover switches over to the named node" {
     start_monitored_shard
     is "$(address_of c)" kv -s "kv://$(address_of s1)" sentinel failover cache "$(address_of c)"
     wait_until primary_is c
     answers 2 "name the shard" -s "kv+sentinel://$SENTINELS" sentinel failover
 }
 
-@test "events are followed from one sentinel to the next, and none is shown twice" {
+@test "events --follow continues at another sentinel without duplicates" {
     start_monitored_shard
     kill -STOP "${NODE_PID[s2]}" "${NODE_PID[s3]}"
     kv -s "$SENTINEL_STORE" sentinel events --follow >"$T/events" 3>&- &
@@ -122,7 +122,7 @@ answers() {
     kv -s "$SENTINEL_STORE" --json sentinel events | jq -e '.[0].time_ns > 0'
 }
 
-@test "a sentinel is added and removed" {
+@test "a sentinel can be added and removed" {
     start_monitored_shard
     SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4
     start_sentinel s4
@@ -133,10 +133,10 @@ answers() {
     wait_until counts 3
 }
 
-# Another spelling of a sentinel's address: its first number in octal.
+# Prints another spelling of a sentinel's address, with the first number in octal.
 alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
 
-@test "a sentinel that has lost its disk replaces the member at its address, however that is spelt" {
+@test "a sentinel that lost its disk replaces the member at its address, however the address is spelled" {
     is_long
     start_monitored_shard
     kv -s "$SENTINEL_STORE" sentinel add "$(alias_of s3)"
@@ -147,7 +147,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     [ "$(sentinel_request s1 sentinels "" address | sort)" = "$(tr , '\n' <<<"$SENTINELS" | sort)" ]
 }
 
-@test "a sentinel that answers at two addresses is told of, and counts once" {
+@test "a sentinel that is listed under two addresses is reported, and counts once" {
     is_long
     start_node a
     SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1 'quorum = 3'
@@ -158,7 +158,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     answers 1 "cache: 2 sentinels monitor" -s "kv://$(address_of s1)" sentinel check
 }
 
-@test "status shows a removal at once, and the removed sentinel says that it is no member" {
+@test "status shows a removal immediately, and the removed sentinel reports that it is not a member" {
     is_long
     start_monitored_shard
     kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
@@ -166,7 +166,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     answers 0 "^this sentinel is not a member" -s "kv://$(address_of s1)" sentinel
 }
 
-@test "what is no fit sentinel, or is taken for a node, is told why" {
+@test "mixing up nodes and sentinels, or a wrong password, gives a specific error" {
     start_monitored_shard
     answers 4 'replied: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
     configure_sentinel s4
@@ -181,7 +181,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     exits 1 'data directory of a node' timeout 5 kvsentinel -c "$T/s5.conf"
 }
 
-@test "a founding that fails on a password says so" {
+@test "a bootstrap that fails on a wrong password reports that reason" {
     start_node a
     for name in s1 s2; do configure_sentinel $name; done
     echo 'password = other' >>"$T/s2.conf"
@@ -189,7 +189,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     wait_until answers 0 "not bootstrapped yet: $(address_of s2) replied: .*password" -s "kv://$(address_of s1)" sentinel
 }
 
-@test "check tells of an empty store in a replica's place, and of too few sentinels" {
+@test "check reports an empty store at a replica's address, and too few sentinels" {
     start_monitored_shard
     kill_node c
     rm -r "$T/c"
@@ -199,7 +199,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     wait_until answers 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
 }
 
-@test "release frees a shard only when its sentinels are gone" {
+@test "release frees a shard only after its sentinels are gone" {
     start_monitored_shard
     answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
     answers 4 'polled this node [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
@@ -209,8 +209,9 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     on a set key value
 }
 
-# The default ports are free in a network of the test's own; its processes end with its first one.
-@test "without a store the sentinel on this machine is asked" {
+# The default ports are free in a private network namespace. The PID namespace kills all processes when its first
+# process exits.
+@test "without a store, kv sentinel queries the local sentinel" {
     unshare -rnpf ip link set lo up || skip "no network namespace can be made here"
     printf 'dir = "%s"\nsentinels = 127.0.0.1\n' "$T/own" >"$T/own.conf"
     mkfifo "$T/ready"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The commands of kv on a store of several shards: a cluster, and kv+hash://.
+# kv's commands on a store with several shards: a cluster, and kv+hash://.
 
 load ../lib/common
 load ../lib/expect
@@ -11,7 +11,7 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-# Both set ONE and TWO to names that lie on different nodes.
+# Both functions set ONE and TWO to keys that are stored on different nodes.
 start_two() {
     start_cluster 2
     ONE=$(key_of 1) TWO=$(key_of 2)
@@ -48,7 +48,7 @@ several_keys() {
 whole_trees() {
     local n
     mkdir -p "$T/tree/$ONE" "$T/tree/$TWO"
-    for n in {1..6}; do # with holes, so each is written under a temporary name
+    for n in {1..6}; do # sparse files, so that each is written under a temporary name
         echo "$n" >"$T/tree/sparse$n"
         truncate -s 1M "$T/tree/sparse$n"
     done
@@ -74,7 +74,7 @@ whole_trees() {
     kv export --lines | cmp - "$T/table"
 }
 
-figures() {
+info_and_admin() {
     kv --json info | is_json 'v["keyspace"]["nodes"] == 22 and len(v["shards"]) == 2 and "pid" in v["server"]'
     kv info keyspace | grep -qx nodes:22
     [ "$(on n1a --json info --node keyspace | jq .keyspace.nodes)" -lt 21 ]
@@ -86,21 +86,21 @@ figures() {
     exits 3 "$(address_of n2a)" kv --timeout 300ms info shards
 }
 
-@test "the commands of kv work on a cluster" {
+@test "kv's commands work on a cluster" {
     start_two
     several_keys
     whole_trees
-    figures
+    info_and_admin
 }
 
-@test "the commands of kv work on independent nodes" {
+@test "kv's commands work on independent nodes" {
     start_ring
     several_keys
     whole_trees
-    figures
+    info_and_admin
 }
 
-# events FILE KEY: the kinds of its events there, in a row.
+# events FILE KEY: prints the kinds of the key's events in FILE, on one line.
 events() { awk -v key="$2" '$3 == key { printf "%s ", $2 }' "$1"; }
 
 has_events() { [ "$(events "$1" "$2")" = "$3" ]; }
@@ -108,17 +108,17 @@ has_events() { [ "$(events "$1" "$2")" = "$3" ]; }
 # waiting_at NODE COUNT
 waiting_at() { on "$1" info --node watch | grep -qx "waiting:$2"; }
 
-# begin_watching NAME ARGUMENT...: kv watch, into $T/NAME, until the test ends.
-begin_watching() {
+# start_watch NAME ARGUMENT...: runs kv watch until the test ends, with its output in $T/NAME.
+start_watch() {
     kv watch "${@:2}" >"$T/$1" 2>"$T/$1.log" 3>&- &
     NODE_PID[$1]=$!
 }
 
-@test "a watcher hears of each node of a ring, also while one is down, and goes on from a cursor" {
+@test "watch covers all nodes of a hash ring, also while one is down, and resumes from a cursor" {
     local since
     start_ring
     since=$(kv watch --index)
-    begin_watching seen --since "$since"
+    start_watch seen --since "$since"
     kv set "$ONE" 1
     kv set "$TWO" 1
     wait_until has_events "$T/seen" "$ONE" 'create '
@@ -136,15 +136,15 @@ begin_watching() {
     exits 5 'this is one node' on n1a watch --since "$since"
 }
 
-@test "a watcher goes on while a node grows into a cluster, slots move to and fro, and it shrinks back" {
+@test "watch continues while a node grows into a cluster, slots migrate, and the cluster shrinks again" {
     local to expected='create '
     start_shard 1
     start_shard 2
     start_shard 3
     KV_STORE=kv://$(address_of n1a)
     export KV_STORE
-    begin_watching live
-    begin_watching late key
+    start_watch live
+    start_watch late key
     wait_until waiting_at n1a 2
     kill -STOP "${NODE_PID[late]}"
     kv set key 0
@@ -170,7 +170,7 @@ begin_watching() {
     is_long
     local since shard key name
     start_cluster 4 1
-    # An empty shard adopts the origin of a source that was started later, which changes the id of its history.
+    # An empty shard adopts the initial state of a source that started later, which changes the id of its history.
     key=$(key_of 4)
     kv set "$key" 0
     since=$(kv watch --index)
@@ -183,7 +183,7 @@ begin_watching() {
     kv watch --since "$since" --count 1 --timeout 20s | grep -q " change $key\$"
 }
 
-@test "a thin client watches through any proxy, and leaves no requests at quiet shards" {
+@test "a thin client can watch through any proxy, and leaves no requests at idle shards" {
     start_two
     start_proxy p "$KV_STORE"
     start_proxy q "$KV_STORE"
@@ -192,7 +192,7 @@ begin_watching() {
     wait_until waiting_at n2a 0
 }
 
-@test "a change of the root is told once, and a mount's watcher hears of all shards" {
+@test "a change to the root is reported once, and a mount's watch file covers all shards" {
     local since
     start_two
     mount_kvfs "$KV_STORE" "$T/mnt"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# kv import and export of tables: keys and values as text. tests/unit/cli/test_text_format.c covers the formats.
+# kv import and kv export with --lines, --json and --csv: keys and values as text. A unit test in tests/unit/cli covers
+# the formats themselves.
 
 load ../lib/common
 load ../lib/expect
@@ -9,7 +10,7 @@ setup() {
     start_server
 }
 
-# Keys and values that are hard on text.
+# Sets keys and values that need quoting or encoding in a text format.
 fill() {
     kv set jobs/1 plain
     printf 'line\nline\n' | kv set 'jobs/two words'
@@ -20,7 +21,7 @@ fill() {
     kv ln jobs/1 jobs/again
 }
 
-@test "each format brings every key and value back, byte for byte" {
+@test "each format round-trips every key and value byte for byte" {
     local format
     fill
     for format in lines json csv; do
@@ -37,7 +38,7 @@ fill() {
     is_json 'v["1"] == v["again"] == "plain" and v["binary"] == {"base64": "YQBi/w=="}' < <(kv export --json jobs -)
 }
 
-@test "a wrong line is named, and nothing was changed" {
+@test "an invalid line is reported by number, and nothing is imported" {
     kv mkdir dir
     kv set file x
     printf 'a 1\nb 2\nc\n' >"$T/table"
@@ -50,33 +51,33 @@ fill() {
     is $'dir\nfile' kv ls
 }
 
-@test "keys of one slot are set all or none, also when the store is full" {
+@test "keys of one slot are imported atomically, also when the store is full" {
     stop_server
     start_server --maxmemory 2mb
     /usr/bin/python3 -c 'for i in range(200): print(f"jobs/{i}\t" + "x" * 20000)' >"$T/table"
     exits 4 ENOSPC kv import --lines "$T/table"
-    [ "$(wc -l <"$T/last.out")" -eq 1 ] # the server says what to do
+    [ "$(wc -l <"$T/last.out")" -eq 1 ] # the server's message already contains the advice
     [ -z "$(kv ls)" ]
-    # Of several slots some have room.
+    # With several slots, some of them fit.
     /usr/bin/python3 -c 'for i in range(200): print(f"{i}\t" + "x" * 20000)' >"$T/table"
     exits 4 '^kv: import: [0-9]+ of 200 keys were set' kv import --lines "$T/table"
     is "$(kv ls | wc -l)" sed -nE 's/.*import: ([0-9]+) of.*/\1/p' "$T/last.out"
 }
 
-@test "who writes the table, or reads it, may take longer than an answer" {
+@test "a slow producer or consumer does not trigger the request timeout" {
     (echo 'a 1' && sleep 1.5 && echo 'b 2') | kv --timeout 1s import --lines
     /usr/bin/python3 -c 'for i in range(3000): print(f"jobs/{i}\t" + "x" * 200)' | kv import --lines
     kv --timeout 1s export --lines jobs - | (sleep 1.5 && cat) >"$T/table"
     is 3000 wc -l <"$T/table"
 }
 
-@test "thousands of keys, in one directory and in the root" {
+@test "import and export handle thousands of keys, in one directory and in the root" {
     /usr/bin/python3 -c 'for i in range(70000): print(f"jobs/{i}\t{i}\n{i}\t{i}")' >"$T/table"
     kv import --lines <"$T/table" | grep '^140000 copied'
     kv export --lines | sort | cmp - <(sort "$T/table")
 }
 
-@test "--json with a directory is about what import and export print, as ever" {
+@test "with a directory, --json selects the format of the summary" {
     mkdir "$T/dir"
     echo hello >"$T/dir/greeting"
     kv import --json "$T/dir" | is_json 'v["copied"] == 2'
@@ -87,7 +88,7 @@ fill() {
     exits 2 'too few' kv import
 }
 
-@test "what has no value is left out of a table, and told" {
+@test "a text export skips entries without a value, and reports them" {
     kv ln -s there link
     kv set key v
     kv export --lines >"$T/table" 2>"$T/notes"
@@ -97,7 +98,7 @@ fill() {
     fails grep -q '{' "$T/last.out"
 }
 
-@test "a value that changes meanwhile is exported as it was at some moment" {
+@test "a value that is overwritten during an export is never torn" {
     local writers=() bytes
     for bytes in 10 3000; do
         kv bench -q -t set -c 1 -n 100000000 -d $bytes -k jobs/ >/dev/null 3>&- &

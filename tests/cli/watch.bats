@@ -1,20 +1,20 @@
 #!/usr/bin/env bats
-# kv watch: prints every change once and in order, whatever happens to the watcher and the server.
+# kv watch prints every change once and in order, across restarts of the watcher and of the server.
 
 load ../lib/common
 load ../lib/expect
 
-# told SINCE PREFIX LINE...: these are the next events that concern the prefix, without their indexes.
+# events_are SINCE PREFIX LINE...: asserts that these are the next events below PREFIX, ignoring their indexes.
 told() {
     local since=$1 prefix=$2
     shift 2
     kv watch --since "$since" --count $# --timeout 20s "$prefix" | cut -d ' ' -f 2- | diff <(printf '%s\n' "$@") -
 }
 
-# last_line_is FILE INDEX: has the watcher that writes there come so far?
+# last_line_is FILE INDEX: succeeds if the last event in FILE has this index.
 last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
 
-@test "each change is a line, in order, with the key of that moment" {
+@test "each change prints one line, in order, with the key at the time of the change" {
     start_server
     kv set a/b 1
     kv set a/b 2
@@ -33,7 +33,7 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     head -n 1 "$T/json" | is_json 'v["dir"] is True'
 }
 
-@test "with --raw a loop over the lines has each key as it is" {
+@test "--raw prints keys so that a shell loop can read them unchanged" {
     start_server
     local keys=(plain 'two words' "it's" 'ca$h*' 'café' $'tab\tinside' $'\xff') odd=($'line\nend' ' first' 'last ' "\$'a'") key
     for key in "${keys[@]}" "${odd[@]}"; do
@@ -48,7 +48,7 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     kv watch --since 1 --count 1 | grep -q "create 'two words'\$"
 }
 
-@test "a watcher hears of its keys only, of expiry, and when it is enough" {
+@test "watch filters by prefix, reports expiry and eviction, and stops at --count or --timeout" {
     start_server --maxmemory 3mb --maxmemory-policy allkeys-lru
     kv set jobs/1 x
     kv set jobsite x
@@ -77,7 +77,7 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
 
 watchers_are() { kv info watch | grep -qx "waiting:$1"; }
 
-@test "one that is interrupted again and again reads what one that stays reads, across kill -9 of the server" {
+@test "a repeatedly resumed watcher prints the same events as a continuous one, across kill -9 of the server" {
     start_server --dir "$T/data"
     kv set start x
     env --default-signal=INT kv watch --since 0 --timeout 60s >"$T/steady" 2>"$T/steady.log" &
@@ -103,11 +103,11 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     wait $steady
     cmp "$T/steady" "$T/often"
     grep -q 'will resume when the server is back' "$T/steady.log"
-    # Nothing is left out: each index that there was has a line.
+    # No event is missing: every index has a line.
     [ "$(cut -d ' ' -f 1 "$T/steady" | uniq | wc -l)" -eq "$index" ]
 }
 
-@test "a watcher waits for a server that is away for longer than a request's timeout" {
+@test "a watcher waits for a server that is down for longer than the request timeout" {
     start_server --dir "$T/data"
     kv --timeout 1s watch --count 1 >"$T/line" 2>"$T/log" 3>&- &
     local watcher=$!
@@ -121,7 +121,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     grep -q ' create key$' "$T/line"
 }
 
-@test "who is too slow is told that the history is gone, and costs the server nothing" {
+@test "a watcher that falls behind the history gets an error, and the server's memory stays bounded" {
     start_server --watch-history 64kb
     kv watch >"$T/lines" 2>"$T/stderr" &
     local watcher=$! status=0
@@ -136,7 +136,7 @@ watchers_are() { kv info watch | grep -qx "waiting:$1"; }
     exits 5 'no index 99999999 yet' kv watch --since 99999999
     exits 5 'are gone' kv watch --since 0
 
-    # Without a log indexes begin anew, and 7 is not the 7 that it was.
+    # Without a log, indexes restart from zero, so the same index now means another change.
     kv watch >"$T/lines" 2>"$T/stderr" &
     watcher=$!
     wait_until watchers_are 1

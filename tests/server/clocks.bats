@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Keys with a time to live while somebody sets the machine's clock.
+# Key expiry while the wall clock is being set.
 
 load ../lib/common
 load ../lib/clocks
@@ -12,7 +12,7 @@ setup() {
 
 is_gone() { [ "$(kv exists "$1")" = 0 ]; }
 
-@test "a clock that was ahead for a moment keeps no key longer than its time" {
+@test "a clock that was briefly ahead does not extend a TTL" {
     with_clock start_server
     move_clock 3600 0
     kv set written-then x
@@ -21,7 +21,7 @@ is_gone() { [ "$(kv exists "$1")" = 0 ]; }
     wait_until is_gone lock
 }
 
-@test "a clock that is set ahead, and back, ends no key before its time" {
+@test "setting the clock forward or back does not expire a key early" {
     local ahead
     with_clock start_server
     kv set --ttl 600s lock me
@@ -34,7 +34,7 @@ is_gone() { [ "$(kv exists "$1")" = 0 ]; }
     done
 }
 
-@test "a restart knows how long a key still lives, though the clock was set meanwhile" {
+@test "a restart preserves the remaining TTL although the clock was set" {
     with_clock start_server --dir "$T/data"
     kv set --ttl 600s long me
     kv set --ttl 2s short me

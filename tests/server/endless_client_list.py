@@ -1,6 +1,6 @@
-"""A node whose clients never end: `clients` is answered with a full page, then always with one more row.
+"""A mock node with an endless client list: `clients` returns a full page, and then always one more row.
 
-    endless_client_list.py SOCKET [ERROR]: with the error instead of the second page
+    endless_client_list.py SOCKET [ERROR]      with ERROR, the second page fails with that code
 """
 import socket
 import sys

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A server that is full of clients still serves members, sentinels and the operator, and can still use its disk.
+# A server at its connection limit still serves members, sentinels and the operator, and can still open files.
 
 load ../lib/common
 load ../lib/expect
@@ -18,7 +18,7 @@ teardown() {
     teardown_sentinels
 }
 
-# fill NAME KIND COUNT: see full_server.py. The error of the rejected client is in $T/NAME.rejected.
+# fill NAME KIND COUNT: see full_server.py. Leaves the rejected client's error in $T/NAME.rejected.
 fill() {
     /usr/bin/python3 -B "$BATS_TEST_DIRNAME/full_server.py" "$(address_of "$1")" "$T/$1.full" "$2" "$3" \
         >"$T/$1.rejected" 3>&- &
@@ -28,7 +28,7 @@ fill() {
 
 limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
 
-@test "a node without spare file descriptors takes a replica and writes its snapshot" {
+@test "a node without spare file descriptors accepts a replica and writes a snapshot" {
     start_node a
     on a set key value
     limit_files a
@@ -42,7 +42,7 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     fails grep 'Too many open files' "$T/a.log"
 }
 
-@test "at max-connections the operator lists and kills clients, and leaked admin connections lock no member out" {
+@test "at max-connections the operator can list and kill clients, and leaked admin connections do not block members" {
     is_long
     start_node a --max-connections 10
     start_node b --replica-of "$(address_of a)"
@@ -61,7 +61,7 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     wait_until is_primary b
 }
 
-@test "an idle connection leaves the reserve after a few seconds" {
+@test "an idle connection loses its reserved place after a few seconds" {
     is_long
     start_node a --max-connections 2
     fill a idle 5
@@ -69,7 +69,7 @@ limit_files() { prlimit --pid "${NODE_PID[$1]}" --nofile=128; }
     wait_until info_field_is a clients reserved 1
 }
 
-@test "full sentinels fail over to a full replica" {
+@test "a failover works while the sentinels and replicas are at their connection limits" {
     is_long
     start_monitored_shard
     for name in s1 s2 s3 b c; do

@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
-# Locks as any client takes them, and as kv shows them.
+# Locks over the protocol, and their listing by kv locks.
 
 load ../lib/common
 
-@test "a lock is waited for, taken back, had when it is given up, and ends with its connection" {
+@test "a lock request can wait, be cancelled and be granted, and the lock ends with its connection" {
     start_server --listen 127.0.0.1:0
     timeout 60 /usr/bin/python3 "$BATS_TEST_DIRNAME/locks.py" "$(grep -oE 'kv://[^ ]+' "$T/server.out")"
     kv set a ''

@@ -1,4 +1,4 @@
-"""Locks over the protocol: two clients, A and B, and `kv locks` as a third.
+"""Checks locks over the protocol with two clients, A and B, and with `kv locks` as an observer.
 
     locks.py ADDRESS
 """
@@ -18,7 +18,7 @@ def listed():
 a.call("hello", {"client": "A"})
 a.call("set", "dir/file", "")
 
-# What A has B waits for, and meanwhile B has its other answers.
+# B waits for A's lock, and still gets replies to its other requests.
 a.call("lock", "dir/file", {"pid": 42})
 assert b.try_call("lock", "dir/file")[0][0] == "EAGAIN"
 b.send(b.request("lock", "dir/file", {"wait": True}))
@@ -30,7 +30,7 @@ stat = json.loads(subprocess.check_output(["kv", "--json", "stat", "dir/file"]))
 assert held["node"] == stat["id"], (held, stat)
 assert (waiting["state"], waiting["mode"], waiting["length"]) == ("waits", "exclusive", 0), waiting
 
-# B takes it back, as a notification; then asks again and has it when A gives it up.
+# B cancels its request with a notification. It then retries, and gets the lock when A unlocks.
 b.send(msgpack.packb([NOTIFICATION, "cancel", [waits]]))
 kind, id, error, _ = b.receive()
 assert (kind, id, error[0]) == (RESPONSE, waits, "EINTR"), error
@@ -39,7 +39,7 @@ b.call("ping")
 a.call("unlock", "dir/file")
 assert b.receive() == [RESPONSE, b.id - 1, None, None]
 
-# The lock follows the node to another name, and ends with the connection.
+# The lock follows the inode through a rename, and ends with the connection.
 a.call("rename", "dir/file", "dir/moved")
 assert a.try_call("lock", "dir/moved")[0][0] == "EAGAIN"
 a.send(a.request("lock", "dir/moved", {"wait": True}))
@@ -47,7 +47,7 @@ b.socket.close()
 assert a.receive() == [RESPONSE, a.id, None, None]
 assert len(listed()) == 1
 
-# One that waits when its own connection ends is forgotten.
+# A waiting request is dropped when its connection closes.
 c, d = RawClient(sys.argv[1]), RawClient(sys.argv[1])
 c.send(c.request("lock", "dir/moved", {"wait": True}))
 c.call("ping")
@@ -57,7 +57,7 @@ d.call("ping")
 a.call("unlock", "dir/moved")
 assert d.receive() == [RESPONSE, d.id - 1, None, None]
 
-# More than one page: the first, and a word about it.
+# With more than one page of locks, kv prints the first page and a warning.
 for offset in range(10000):
     d.send(d.request("lock", "dir/moved", {"kind": "posix", "offset": 2 * offset, "length": 1}))
     d.receive()

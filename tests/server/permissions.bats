@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The rights of users as kv meets them: on one node, on a replica, and in a cluster (docs/operating/users.md).
+# User permissions through kv: on a single node, on a replica, and in a cluster (docs/operating/users.md).
 
 load ../lib/common
 load ../lib/expect
@@ -20,7 +20,7 @@ alice() { kv --user alice "$@"; }
 
 denied() { exits 4 'user alice lacks the permission|needs the permission admin=/' kv --user alice "$@"; }
 
-@test "kv's commands work within the prefixes, and are refused outside, on a replica too" {
+@test "kv's commands work within a user's prefixes and are denied outside them, also on a replica" {
     start_node a "${ACCESS[@]}"
     start_node b "${ACCESS[@]}" --replica-of "$(address_of a)"
     KV_STORE=kv://$(address_of a)
@@ -44,7 +44,7 @@ denied() { exits 4 'user alice lacks the permission|needs the permission admin=/
     denied --replica get hidden/key
 }
 
-@test "the shard of the new name judges a rename between shards" {
+@test "the target shard checks the permissions of a cross-shard rename" {
     start_cluster 2 0 "${ACCESS[@]}"
     there=$(shard_of hidden)
     from=$(key_of $((3 - there))) to=$(key_of "$there")

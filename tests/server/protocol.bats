@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# The protocol is a standard: a MessagePack implementation that is not ours sends kvcored valid and invalid requests.
-# raw_client.py has the checks.
+# Protocol conformance: an independent MessagePack-RPC client sends valid and invalid requests to kvcored. The checks
+# are in tests/lib/raw_client.py.
 
 load ../lib/common
 load ../lib/expect
@@ -9,27 +9,27 @@ setup() {
     setup_kvfs
 }
 
-# stranger CHECK [ARGUMENT...]: with the server at its TCP address.
-stranger() {
+# check NAME [ARGUMENT...]: runs the check against the server's TCP address.
+check() {
     timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "$(grep -oE 'kv://[^ ]+' "$T/server.out")" "$@"
-    # Whatever was said, the server is still there.
+    # The server must survive every check.
     process_ended "$SERVER_PID" && return 1
     return 0
 }
 
 start_tcp_server() { start_server --listen 127.0.0.1:0 "$@"; }
 
-@test "a stranger sets, gets and lists without hello" {
+@test "an independent client sets, gets and lists without hello" {
     start_tcp_server
-    stranger simple
+    check simple
 }
 
-@test "a stranger on a Unix socket" {
+@test "an independent client works over a Unix socket" {
     start_server
     timeout 60 /usr/bin/python3 "$KV_TOP/tests/lib/raw_client.py" "$KV_STORE" simple
 }
 
-@test "the client that the manual shows runs as it stands, and ends when the node does" {
+@test "the manual's example client runs unmodified, and exits when the node stops" {
     start_tcp_server
     local address port
     address=$(tcp_address) port=${address##*:}
@@ -50,95 +50,95 @@ PY
     grep -q 'the node has closed the connection' "$T/client.err"
 }
 
-@test "hello tells who serves, and gives each connection a session" {
+@test "hello identifies the server, and gives each connection a session" {
     start_tcp_server
-    stranger hello
+    check hello
 }
 
 @test "keys and values may be str or bin" {
     start_tcp_server
-    stranger str_or_bin
+    check str_or_bin
 }
 
-@test "a node is named by key, by id, or by directory and name" {
+@test "an inode can be addressed by key, by id, or by directory and name" {
     start_tcp_server
-    stranger refs
+    check refs
 }
 
-@test "what a mount does can be done by hand" {
+@test "any client can use the operations of a mount" {
     start_tcp_server
-    stranger mount_operations
+    check mount_operations
 }
 
-@test "errors are a code, a text and a detail, and say what is wrong with the arguments" {
+@test "an error has a code, a message and a detail, and identifies the invalid argument" {
     start_tcp_server
-    stranger errors
+    check errors
 }
 
-@test "bad keys are refused with the POSIX error, whatever is done with them" {
+@test "every operation rejects invalid keys with the POSIX error" {
     start_tcp_server
-    stranger bad_keys
+    check bad_keys
 }
 
-@test "thousands of requests out of one write are answered one by one" {
+@test "each of thousands of pipelined requests gets its reply" {
     start_tcp_server
-    stranger pipelining
+    check pipelining
 }
 
-@test "a request may come byte by byte" {
+@test "a request may arrive byte by byte" {
     start_tcp_server
-    stranger bytewise
+    check bytewise
 }
 
-@test "a notification is carried out without an answer" {
+@test "a notification is executed without a reply" {
     start_tcp_server
-    stranger notification
+    check notification
 }
 
-@test "any 32 bits are a message id" {
+@test "any 32-bit value is a valid message id" {
     start_tcp_server
-    stranger message_ids
+    check message_ids
 }
 
-@test "a value of 64 MiB is one message, and what is too long is refused with EFBIG" {
+@test "a 64 MiB value fits in one message, and an oversized one fails with EFBIG" {
     start_tcp_server
-    stranger large
+    check large
 }
 
-@test "hostile frames end their own connection and nothing else" {
+@test "a malformed message closes only its own connection" {
     start_tcp_server
-    stranger hostile
+    check hostile
 }
 
-@test "who leaves in the middle of a message leaves nothing behind" {
+@test "a disconnect in the middle of a message has no effect on the store" {
     start_tcp_server
-    stranger half_messages
+    check half_messages
 }
 
-@test "without the password every command is refused, with it none" {
+@test "every command is rejected until the client has sent the password" {
     echo secret >"$T/password"
     start_tcp_server --password-file "$T/password"
-    stranger no_password
+    check no_password
 }
 
-@test "a client that stops reading is no longer read from, and harms nobody" {
+@test "the server pauses a client that stops reading, and keeps serving the others" {
     start_tcp_server
-    stranger stops_reading
+    check stops_reading
 }
 
-@test "10,000 connections are served at once" {
+@test "10,000 simultaneous connections are served" {
     [ "$(ulimit -Hn)" -ge 11400 ] || skip "only $(ulimit -Hn) files may be open here"
     start_tcp_server
-    stranger connections 10000
+    check connections 10000
     is PONG kv ping
 }
 
-@test "past max-connections one more is turned away, until another leaves" {
+@test "a connection beyond max-connections is rejected until another closes" {
     start_tcp_server --max-connections 10
-    stranger too_many_connections 10
+    check too_many_connections 10
 }
 
-@test "past maxmemory writes are refused with ENOSPC, and deletes still work" {
+@test "at maxmemory writes fail with ENOSPC, and deletes still work" {
     start_tcp_server --maxmemory 16mb
-    stranger full
+    check full
 }

@@ -1,15 +1,15 @@
 #!/usr/bin/env bats
-# The test runner prints the sanitizer's report on a daemon, and counts it as a failure.
+# The test runner prints a daemon's sanitizer report, and counts it as a failure.
 
 load ../lib/common
 load ../lib/expect
 
-# run_crashing_test TEARDOWN: runs a file whose only test crashes a server and does not notice it.
+# run_crashing_test TEARDOWN: runs a file whose only test crashes a server without noticing.
 run_crashing_test() {
     [[ ${SAN:-} == *address* ]] || skip "needs programs that are built with SAN=address"
     printf '%s\n' "load $KV_TOP/tests/lib/common" "teardown() { $1; }" '@test "crash" {' start_server \
         'kill -ABRT "$SERVER_PID"' 'wait_until process_ended "$SERVER_PID"' '}' >"$T/crash.bats"
-    # A build directory of its own, since tests/run empties the directory of the logs.
+    # Use a separate build directory, because tests/run empties the log directory.
     mkdir "$T/build"
     ln -s "$KV_BIN" "$T/build/bin"
     KV_BUILD=$(realpath --relative-to "$KV_TOP" "$T/build") exits 1 'ERROR: AddressSanitizer: ABRT' \
@@ -21,7 +21,7 @@ run_crashing_test() {
     grep -q '^not ok 1 crash' "$T/last.out"
 }
 
-@test "a report fails the file if the test's own teardown overlooks it" {
+@test "a report fails the file if the test's teardown ignores it" {
     run_crashing_test 'teardown_kvfs; true'
     grep -q '^not ok 2 - this file .* sanitizer report' "$T/last.out"
 }

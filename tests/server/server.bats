@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kvcored as an operator meets it: starting, stopping, its configuration, and what it refuses to start with.
+# kvcored from the operator's side: startup, shutdown, configuration, and invalid settings.
 
 load ../lib/common
 load ../lib/expect
@@ -9,9 +9,9 @@ setup() {
 }
 
 
-@test "it says where it is ready, on stdout, and listens there" {
+@test "kvcored prints its addresses on stdout when it is ready, and listens on them" {
     start_server --listen 127.0.0.1:0 --listen '[::1]:0' || {
-        # Without IPv6 there is nothing to test of it.
+        # Without IPv6, test only IPv4.
         [ ! -e /proc/net/if_inet6 ] || grep -q '::1' "$T/server.log"
         start_server --listen 127.0.0.1:0
     }
@@ -21,7 +21,7 @@ setup() {
     [ "$(wc -l <"$T/server.out")" -eq 1 ]
 }
 
-@test "SIGTERM, SIGINT and SIGHUP stop it with status 0, and its socket is gone" {
+@test "SIGTERM, SIGINT and SIGHUP stop kvcored with status 0 and remove its socket" {
     local signal
     for signal in TERM INT HUP; do
         : >"$T/server.out"
@@ -37,7 +37,7 @@ setup() {
     done
 }
 
-@test "a signal that was ignored at the start, as by nohup, stays ignored" {
+@test "a signal that was ignored at startup, as under nohup, stays ignored" {
     local signal
     for signal in TERM INT HUP; do
         : >"$T/server.out"
@@ -53,7 +53,7 @@ setup() {
     done
 }
 
-@test "SIGTERM stops it while clients are connected and one is in the middle of a request" {
+@test "SIGTERM stops kvcored while clients are connected and one has sent half a request" {
     start_server
     mount_kvfs "$KV_STORE" "$T/mnt"
     /usr/bin/python3 -c 'import socket, sys
@@ -72,7 +72,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     timeout 5 fusermount3 -u "$T/mnt"
 }
 
-@test "after kill -9 it starts again on the same socket and directory" {
+@test "kvcored restarts on the same socket and directory after kill -9" {
     start_server --dir "$T/data"
     kill_server
     [ -S "$T/s.sock" ]
@@ -81,26 +81,26 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     is PONG kv -s "$T/data" ping
 }
 
-@test "a socket on which another server listens is refused, and left to it" {
+@test "a socket that another server listens on is rejected and left intact" {
     start_server
     exits 1 "s.sock.*another process is listening" kvcored --unix "$T/s.sock"
     is PONG kv ping
 }
 
-@test "a file that is no socket is never removed" {
+@test "a regular file at the socket path is never removed" {
     echo precious >"$T/s.sock"
     exits 1 'not a socket' kvcored --unix "$T/s.sock"
     is precious cat "$T/s.sock"
 }
 
-@test "a port in use is refused, and the message names it" {
+@test "a port in use fails the start, and the message names it" {
     start_server --listen 127.0.0.1:0
     address=$(tcp_address)
     exits 1 "cannot listen on 127.0.0.1:${address##*:}: address already in use" kvcored --listen "127.0.0.1:${address##*:}"
     is PONG kv -s "$address" ping
 }
 
-@test "a start that fails leaves no socket behind" {
+@test "a failed start leaves no socket behind" {
     start_server --dir "$T/data"
     kv set key v
     stop_server
@@ -110,7 +110,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     [ ! -e "$T/data/kvfs.sock" ]
 }
 
-@test "a data directory that holds other files is taken, with a warning at the first start" {
+@test "a data directory with unrelated files is accepted, with a warning at the first start" {
     mkdir "$T/data"
     touch "$T/data/report.txt"
     start_server --dir "$T/data"
@@ -121,7 +121,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     [ -z "$(grep warning "$T/server.log")" ]
 }
 
-@test "a data directory without room for a socket is served all the same, and who looks for it there is told" {
+@test "a data directory whose socket cannot be created is still served, and kv explains the missing socket" {
     mkdir -p "$T/data/kvfs.sock"
     start_server --dir "$T/data"
     is PONG kv ping
@@ -129,7 +129,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     exits 3 "a process has locked $T/data but has no socket there" kv -s "$T/data" ping
 }
 
-@test "a data directory may lie as deep as it likes, and so may a socket" {
+@test "data directories and sockets may have long paths" {
     local deep
     deep=$T/$(printf 'directory/%.0s' {1..20})
     mkdir -p "$deep"
@@ -153,7 +153,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     is hello kv -s "kv+unix://$deep/s.sock" get greeting
 }
 
-@test "beyond loopback it refuses to listen without a password, and says so" {
+@test "kvcored does not listen beyond loopback without a password" {
     exits 1 'refuses to listen on 0.0.0.0:0 without a password' kvcored --listen 0.0.0.0:0
     exits 1 'without a password' kvcored --listen '[::]:0'
     exits 1 'without a password' kvcored --listen 127.0.0.1:0 --listen 192.0.2.1:7400
@@ -161,7 +161,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     exits 1 'without a password' kvcored --config "$T/conf"
 }
 
-@test "with a password it listens anywhere, and lets in who knows it" {
+@test "with a password, kvcored listens on any address and authenticates clients" {
     echo secret >"$T/password"
     echo wrong >"$T/wrong"
     start_server --listen 0.0.0.0:0 --password-file "$T/password"
@@ -175,13 +175,13 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     is v kv -s "kv://:s%65cret@${address#kv://}/" get key
     is v kv -s "KV://:secret@LocalHost:${address##*:}/" get key
     exits 2 "remove 'dir' from the address" kv -s "kv://:secret@${address#kv://}/dir" get key
-    # No message repeats a password.
+    # No message may contain a password.
     fails grep -r secret "$T/server.log" "$T/server.out"
     exits 4 NOAUTH kv -s "kv://:wrongsecret@${address#kv://}" get key
     fails grep wrongsecret "$T/last.out"
 }
 
-@test "what root alone may read, a node under systemd reads from the unit's credentials" {
+@test "under systemd, a node reads root-only files from the unit's credentials" {
     [ "$(id -u)" -eq 0 ] || skip "only root can start a node as another user"
     mkdir "$T/kvfs" "$T/credentials"
     echo sesame >"$T/kvfs/password"
@@ -191,7 +191,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     local as_nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups env CREDENTIALS_DIRECTORY="$T/credentials")
     exits 1 'kvfs/kvcored.conf.: Permission denied' "${as_nobody[@]}" "$KV_BIN/kvcored" --config "$T/kvfs/kvcored.conf"
 
-    # What LoadCredential=kvfs:DIR/kvfs does.
+    # Emulate LoadCredential=kvfs:DIR/kvfs.
     for file in password kvcored.conf; do
         install -o 65534 -m 400 "$T/kvfs/$file" "$T/credentials/kvfs_$file"
     done
@@ -204,7 +204,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     stop_server
 }
 
-@test "a password file may come from Windows, or be a pipe" {
+@test "a password file may have a BOM and CRLF, or be a pipe" {
     printf '\xef\xbb\xbfsesame\r\n' >"$T/password"
     start_server --password-file "$T/password"
     is PONG env KV_PASSWORD=sesame kv ping
@@ -220,13 +220,13 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     exits 1 'longer than 255 bytes' kvcored --password-file "$T/password"
 }
 
-@test "a password file that is missing or empty stops the start" {
+@test "a missing or empty password file fails the start" {
     exits 1 "nowhere" kvcored --listen 0.0.0.0:0 --password-file "$T/nowhere"
     : >"$T/empty"
     exits 1 'empty|no password' kvcored --listen 0.0.0.0:0 --password-file "$T/empty"
 }
 
-# installed PREFIX: what make puts there, below $T/root.
+# installed PREFIX: runs make install with DESTDIR=$T/root.
 installed() {
     make -s -C "$KV_TOP" install PREFIX="$1" DESTDIR="$T/root" SAN="${SAN:-}" >"$T/install.log" 2>&1 3>&- || {
         cat "$T/install.log"
@@ -234,13 +234,13 @@ installed() {
     }
 }
 
-@test "the installed configuration keeps what is stored, in the directory that systemd makes for it" {
+@test "the installed configuration stores its data in systemd's state directory" {
     installed /usr
     grep -qx 'dir = "/var/lib/kvfs"' "$T/root/etc/kvfs/kvcored.conf"
     grep -qx 'StateDirectory=kvfs' "$T/root/usr/lib/systemd/system/kvcored.service"
 }
 
-@test "an installed sentinel or proxy says what to configure, and uninstall leaves nothing" {
+@test "an installed sentinel or proxy reports what to configure, and uninstall removes every file" {
     installed /usr
     grep -qx 'dir = "/var/lib/kvfs-sentinel"' "$T/root/etc/kvfs/kvsentinel.conf"
     grep -qx 'StateDirectory=kvfs-sentinel' "$T/root/usr/lib/systemd/system/kvsentinel.service"
@@ -250,7 +250,7 @@ installed() {
     is '' find "$T/root" ! -type d
 }
 
-@test "below a private prefix the installed configuration keeps what is stored there too" {
+@test "with a private prefix, the installed configuration stores its data below that prefix" {
     installed "$T/own"
     start_server --listen 127.0.0.1:0 --config "$T/root$T/own/etc/kvfs/kvcored.conf"
     kv set a b
@@ -261,7 +261,7 @@ installed() {
     fails grep 'in memory only' "$T/server.log"
 }
 
-@test "without a data directory the log says that all is in memory only" {
+@test "without a data directory, the log warns that the data is in memory only" {
     start_server
     is 1 grep -c 'in memory only' "$T/server.log"
 }
@@ -281,7 +281,7 @@ CONF
     exits 0 '^connections_max:7$' kv info clients
     exits 0 '^max_bytes:67108864$' kv info memory
     is PONG kv -s "$(tcp_address)" ping
-    # --unix won.
+    # --unix overrides the file.
     [ ! -e "$T/from-file.sock" ]
     stop_server
     start_server --config "$T/conf" --max-connections 9 --maxmemory 1gb
@@ -289,7 +289,7 @@ CONF
     exits 0 '^max_bytes:1073741824$' kv info memory
 }
 
-@test "a configuration comes from a file of Windows, from a pipe and from standard input" {
+@test "a configuration may have a BOM and CRLF, or come from a pipe or stdin" {
     printf '\xef\xbb\xbfmax-connections = 7\r\n' >"$T/conf"
     start_server --config "$T/conf"
     exits 0 '^connections_max:7$' kv info clients
@@ -301,7 +301,7 @@ CONF
     exits 1 'File too large' kvcored --config /dev/zero
 }
 
-@test "what the configuration shows behind a # counts without it, as it stands" {
+@test "the commented-out settings of the sample configuration are valid when enabled" {
     sed -E 's/^# ([a-z-]+ = )/\1/' "$KV_TOP/scripts/kvcored.conf" |
         grep -vE '^(listen|unix|dir|[a-z-]*-file|sentinel) = ' >"$T/conf"
     grep -q '^persistence = log+snapshots$' "$T/conf"
@@ -310,7 +310,7 @@ CONF
     exits 0 '^max_bytes:4294967296$' kv info memory
 }
 
-@test "a configuration file with an unknown word is refused by file, line and word" {
+@test "a configuration error is reported with file, line and setting" {
     printf 'unix = "%s"\nfrobnicate = "yes"\n' "$T/s.sock" >"$T/conf"
     exits 1 "$T/conf:2: .*frobnicate" kvcored --config "$T/conf"
     printf '# one\n/* two\n three */\nfrobnicate = "yes"\n' >"$T/conf"
@@ -324,7 +324,7 @@ CONF
     exits 1 "nowhere.*No such file" kvcored --config "$T/nowhere"
 }
 
-@test "a command line that makes no sense is refused with status 2" {
+@test "an invalid command line exits with status 2" {
     exits 2 'bogus' kvcored --bogus
     exits 2 'unexpected argument' kvcored something
     exits 2 'maxmemory' kvcored --maxmemory lots
@@ -340,7 +340,7 @@ CONF
     exits 2 'dir is longer than' kvcored --dir "$long"
 }
 
-@test "a relative socket is told from the root" {
+@test "the ready line shows a relative socket path as an absolute one" {
     cd "$T"
     "$KV_BIN/kvcored" --unix ./rel.sock >"$T/server.out" 2>>"$T/server.log" </dev/null 3>&- &
     SERVER_PID=$!
@@ -349,7 +349,7 @@ CONF
     is PONG kv -s "$(grep -oE 'kv\+unix://[^ ]+' "$T/server.out")" ping
 }
 
-@test "a socket whose listener is stopped, its queue full, is refused and does not hang the start" {
+@test "a socket whose listener is stalled with a full backlog fails the start without hanging" {
     /usr/bin/python3 -c 'import socket, sys, time
 s = socket.socket(socket.AF_UNIX)
 s.bind(sys.argv[1])
@@ -365,7 +365,7 @@ time.sleep(60)' "$T/s.sock" >"$T/out" 3>&- &
     kill %1
 }
 
-@test "clients past max-connections are told of in one line" {
+@test "clients beyond max-connections produce a single log line" {
     start_server --max-connections 1
     /usr/bin/python3 -c 'import socket, sys, time
 held = [socket.socket(socket.AF_UNIX) for _ in range(20)]
@@ -377,19 +377,19 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
     is 1 grep -c 'max-connections' "$T/server.log"
 }
 
-@test "a data directory is used by one server at a time" {
+@test "only one server at a time can use a data directory" {
     start_server --dir "$T/data"
     [ "$(stat -c %a "$T/data")" = 700 ]
     exits 1 "in use by process $SERVER_PID" kvcored --unix "$T/other.sock" --dir "$T/data"
     is PONG kv -s "$T/data" ping
 }
 
-@test "a data directory that cannot be made is an error" {
+@test "a data directory that cannot be created fails the start" {
     : >"$T/file"
     exits 1 "$T/file/data" kvcored --unix "$T/s.sock" --dir "$T/file/data"
 }
 
-@test "the Unix socket is for its owner alone" {
+@test "only its owner can use the Unix socket" {
     start_server
     is 600 stat -c %a "$T/s.sock"
     if [ "$(id -u)" -eq 0 ] && command -v setpriv >/dev/null; then
@@ -398,14 +398,14 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
     fi
 }
 
-@test "--help and --version answer on stdout" {
+@test "--help and --version print to stdout" {
     exits 0 'listen' kvcored --help
     exits 0 '^kvcored [0-9]' kvcored --version
     kvcored --help >"$T/help"
     kvcored -h | cmp - "$T/help"
 }
 
-@test "a value may be as long as memory allows, and no longer" {
+@test "a value's size is limited only by maxmemory" {
     start_server --maxmemory 32mb
     head -c 20000000 /dev/zero | kv set large
     exits 4 ENOSPC bash -c 'head -c 20000000 /dev/zero | kv set second'
@@ -419,7 +419,7 @@ assert all(b"max-connections" in s.recv(1000) and s.recv(1) == b"" for s in held
 
 resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")" -lt "$1" ]; }
 
-@test "past half of maxmemory what was freed goes back to the system at once" {
+@test "above half of maxmemory, freed memory is returned to the system immediately" {
     [ -z "$SAN" ] || skip "a sanitizer has an allocator of its own"
     start_server --maxmemory 100mb
     head -c 1000000 /dev/zero | tr '\0' x >"$T/value"
@@ -429,18 +429,18 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
     wait_until resident_below 60000
 }
 
-@test "the log tells that a full store refuses changes, and how many" {
+@test "the log reports that a full store rejects writes, with a count" {
     start_server --maxmemory 1mb
     exits 4 ENOSPC bash -c 'head -c 2000000 /dev/zero | kv set large'
     wait_until grep -q 'warning: the store is full and rejects writes (1): ' "$T/server.log"
     exits 0 '^refused:1$' kv info keyspace
 }
 
-@test "a full cache gives up what was not used, and the mount sees it gone" {
+@test "a full cache evicts unused keys, and they disappear from the mount" {
     start_server --maxmemory 16mb --maxmemory-policy allkeys-lru
     kv set kept "in use"
     kv set gone "not in use"
-    mount_kvfs "$KV_STORE" "$T/mnt" # what it has cached would count as used
+    mount_kvfs "$KV_STORE" "$T/mnt" # mount afterwards, because keys that the mount caches count as used
     filler=$(head -c 4000 /dev/zero | tr '\0' x)
     for part in $(seq 8); do
         seq -f "d/$part-%g $filler" 400 | xargs -n 50 "$KV_BIN/kv" mset >/dev/null
@@ -454,7 +454,7 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
     exits 2 'noeviction, allkeys-lru, allkeys-lfu or volatile-ttl' kvcored --maxmemory-policy lru
 }
 
-@test "hundreds of kv, one after the other and many at once, leave nothing behind in the server" {
+@test "hundreds of sequential and parallel kv runs leak nothing in the server" {
     start_server
     seq 300 | xargs -P 8 -I{} kv set "dir/{}" v >/dev/null
     is 300 bash -c 'kv ls dir | wc -l'
@@ -462,19 +462,19 @@ resident_below() { [ "$(awk '/^VmRSS/ { print $2 }' "/proc/$SERVER_PID/status")"
     exits 0 '^nodes:302$' kv info keyspace
 }
 
-@test "kv clients shows them all, however many pages that takes" {
+@test "kv clients lists all clients across several pages" {
     start_server --max-connections 12000
     # shellcheck disable=SC2016
     /usr/bin/python3 -c 'import resource, socket, subprocess, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (12100, 12100))
-strangers = [socket.socket(socket.AF_UNIX) for i in range(10500)]
-for stranger in strangers:
-    stranger.connect(sys.argv[1])
+clients = [socket.socket(socket.AF_UNIX) for i in range(10500)]
+for client in clients:
+    client.connect(sys.argv[1])
 print(subprocess.check_output(["kv", "clients"]).count(b"connected"))' "${KV_STORE#kv+unix://}" >"$T/count"
     [ "$(cat "$T/count")" -eq 10501 ]
 }
 
-# serve_endless [ERROR]: endless_client_list.py is the store.
+# serve_endless [ERROR]: starts endless_client_list.py as the store.
 serve_endless() {
     rm -f "$T/endless"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/endless_client_list.py" "$T/endless" "$@" 3>&- &
@@ -483,7 +483,7 @@ serve_endless() {
     wait_until test -S "$T/endless"
 }
 
-@test "kv clients ends though others connect all the time, and shows nothing where a page fails" {
+@test "kv clients terminates although new clients keep connecting, and prints nothing if a page fails" {
     serve_endless
     is 10002 bash -c 'timeout 20 kv clients | wc -l'
     kill_server

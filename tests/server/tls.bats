@@ -1,13 +1,13 @@
 #!/usr/bin/env bats
-# TLS and logins as people meet them, with the certificates and the clients of docs/operating/security.md. What each side says of
-# each kind of certificate is in tests/unit/net/test_tls.c, the guards are in tests/unit/net/test_auth.c.
+# TLS and authentication end to end, with the certificates and example clients of docs/operating/security.md. The unit
+# tests in tests/unit/net cover the messages for each kind of certificate and the limits on unauthenticated clients.
 
 bats_require_minimum_version 1.5.0
 load ../lib/common
 load ../lib/shard
 load ../lib/proxy
 
-# example LANGUAGE N: the Nth block in that language, for the server's port.
+# example LANGUAGE N: prints the manual's Nth code block in that language, with the server's port substituted.
 example() {
     awk -v fence="\`\`\`$1" -v wanted="$2" '/^```$/ { on = 0 } on; $0 == fence { on = ++seen == wanted }' \
         "$KV_TOP/docs/operating/security.md" | sed "s/7400/${PORT:-7400}/"
@@ -33,10 +33,10 @@ start_secure() {
     PORT=${KV_STORE##*:}
 }
 
-# A hash that is quick to check.
+# Prints a line for the users file, with a password hash that is cheap to verify.
 user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}"; }
 
-@test "openssl s_client and Python connect as the manual says" {
+@test "the manual's openssl s_client and Python examples connect" {
     start_secure
     kv set greeting hello
     run bash -c "$(example sh 2)"
@@ -44,7 +44,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "$(example python 1 | /usr/bin/python3 -)" = "[1, 2, None, b'hello']" ]
 }
 
-@test "Node.js connects as the manual says" {
+@test "the manual's Node.js example connects" {
     [ "${KV_WITH_NPM:-}" = yes ] || skip "it fetches a package by npm: set KV_WITH_NPM=yes"
     start_secure
     kv set greeting hello
@@ -53,7 +53,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "$(node client.mjs)" = hello ]
 }
 
-@test "kv and kvfs say who has refused which certificate, and the node's log does" {
+@test "kv, kvfs and the node's log report which side rejected which certificate" {
     start_secure
     KV_TLS_CERT_FILE='' KV_TLS_KEY_FILE='' run -4 kv ping
     [[ $output == *'the server refuses a client without a certificate'* ]]
@@ -66,7 +66,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     run -2 kv -s "kv+unix://$T/s.sock" --tls ping
 }
 
-@test "loopback and the socket take plaintext, unless told otherwise; a node without TLS says that it has none" {
+@test "loopback and the Unix socket accept plaintext by default, and a node without TLS is reported as such" {
     start_secure
     kv -s "kv://127.0.0.1:$PORT" set a 1
     stop_server
@@ -80,7 +80,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [[ $output == *'the server does not speak TLS'* ]]
 }
 
-@test "a mount and a node go on with renewed certificates, without a restart" {
+@test "a mount and a node use renewed certificates without a restart" {
     start_secure
     mount_kvfs "$KV_STORE" "$T/mnt" -o tls-ca-cert-file=ca.pem,tls-cert-file=client.pem,tls-key-file=client.key
     echo before >mnt/file
@@ -92,7 +92,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "$(kv get other)" = after ]
 }
 
-@test "a password from a pipe reaches the program that kv becomes" {
+@test "a password from a pipe reaches the helper program that kv executes" {
     start_secure
     unset KV_PASSWORD
     kv --password-file <(echo secret) set a 1
@@ -100,7 +100,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [ "$(cat copy/a)" = 1 ]
 }
 
-@test "kv passwd adds and changes a line, and leaves the others as they are" {
+@test "kv passwd adds, changes and removes a line, and preserves the other lines" {
     printf '# ours\r\n%s\r\n%s' "$(user_line al x read=a)" "$(user_line alice old read=config '# since May')" >users
     chmod 640 users
     echo new | kv passwd -f users alice
@@ -125,7 +125,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [[ $(kv passwd <<<x) == '$y$'* ]]
 }
 
-@test "through a proxy each user is itself, and a removed one is out at once" {
+@test "a proxy preserves each user's identity, and a removed user loses access immediately" {
     user_line alice apple write=a >users
     user_line bob birch write=b >>users
     start_secure --users-file users
@@ -149,7 +149,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     KV_PASSWORD=birch kv --user bob set b/c 1
 }
 
-@test "settings that would leave a server open are refused" {
+@test "settings that would leave a server unprotected are rejected" {
     : >users
     run -1 kvcored --unix s.sock --users-file users
     [[ $output == *'users-file needs a password'* ]]
@@ -160,7 +160,7 @@ user_line() { echo "$1 $(openssl passwd -6 -salt 'rounds=1000$salt' "$2") ${*:3}
     [[ $output == *'this node has no users'* ]]
 }
 
-@test "kv cluster check finds a node with other users, and is not for a restricted one" {
+@test "kv cluster check finds a node with different users, and requires admin permission" {
     user_line alice apple read=/ >users
     cp users other
     start_node a --password-file password --users-file users
