@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kvproxy and its thin clients. proxied.py has most of the checks; mounts are in tests/mount/setup/proxy.bats.
+# kvproxy and its thin clients. proxy_checks.py has most of the checks; mounts are in tests/mount/setup/proxy.bats.
 
 load ../lib/common
 load ../lib/expect
@@ -15,7 +15,7 @@ teardown() {
 }
 
 # check NAME [ARGUMENT...]: at the proxy p.
-check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxied.py" "kv://$(address_of p)" "$@"; }
+check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxy_checks.py" "kv://$(address_of p)" "$@"; }
 
 # start_before_one [ARGUMENT...]: the proxy p before the node a.
 start_before_one() { start_node a && start_proxy p "$@" "kv://$(address_of a)"; }

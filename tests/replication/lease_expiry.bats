@@ -10,7 +10,7 @@ setup() { setup_sentinels; }
 
 teardown() { teardown_sentinels; }
 
-check() { /usr/bin/python3 -B "$BATS_TEST_DIRNAME/lease_end.py" "$1" "kv://$(address_of a)" "${@:2}"; }
+check() { /usr/bin/python3 -B "$BATS_TEST_DIRNAME/lease_expiry.py" "$1" "kv://$(address_of a)" "${@:2}"; }
 
 start_pair() {
     start_node a --min-in-sync 2

@@ -1,6 +1,6 @@
 """A stranger talks to kvproxy. As raw_client.py, whose checks can be named here, too.
 
-    proxied.py ADDRESS CHECK [ARGUMENT...]
+    proxy_checks.py ADDRESS CHECK [ARGUMENT...]
 
 ADDRESS is the proxy's; NODE among the arguments is that of a node behind it.
 """

@@ -1,6 +1,6 @@
-"""Clients of a primary whose lease has ended; see lease_end.bats.
+"""Clients of a primary whose lease has ended; see lease_expiry.bats.
 
-    lease_end.py CHECK ADDRESS ARGUMENT...
+    lease_expiry.py CHECK ADDRESS ARGUMENT...
 """
 import os
 import signal
