@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv cluster, and the sentinels that nodes run for it.
+# kv cluster, and the sentinels that the cluster's nodes host.
 
 load ../lib/common
 load ../lib/expect
@@ -9,7 +9,7 @@ load ../lib/cluster
 
 setup() {
     if [[ $BATS_TEST_DESCRIPTION =~ keeps\ its\ sentinels|without\ a\ monitor ]]; then setup_sentinels; else setup_nodes; fi
-    export KV_STORE=kv+unix://$T/none # until a test has one
+    export KV_STORE=kv+unix://$T/none # until the test sets its own
 }
 
 teardown() { teardown_nodes; }
@@ -22,7 +22,8 @@ status_is() { [ "$(cluster_status "$1" | paste -sd' ')" = "$2" ]; }
 
 sentinel_of() { grep -oE 'the sentinel listens on kv://.*' "$T/$1.log" | tail -n 1 | sed 's!.*//!!'; }
 
-# hold NODE REQUEST...: a client that keeps what these requests give it, until `kill_node holder`.
+# hold NODE REQUEST...: starts a client that sends these requests, and keeps the resulting locks and files until
+# `kill_node holder`.
 hold() {
     : >"$T/holder.out"
     /usr/bin/python3 "$KV_TOP/tests/cluster/holder.py" "$(address_of "$1")" "${@:2}" >"$T/holder.out" 3>&- &
@@ -30,7 +31,7 @@ hold() {
     wait_until grep -q held "$T/holder.out"
 }
 
-# interrupt COMMAND...: kills it later and later, until it ends by itself.
+# interrupt COMMAND...: repeats the command and kills it after increasing delays, until it finishes by itself.
 interrupt() {
     local ms status
     for ((ms = 3; ms < 20000; ms += 1 + RANDOM % ms / 2)); do
@@ -71,7 +72,7 @@ interrupt() {
     exits 4 'the cluster has 4 shards' kv cluster dissolve
     exits 0 "$(address_of d) runs a sentinel" kv cluster remove 1
     [ ! -e "$T/a/sentinel" ]
-    is_filled # by way of the removed shard
+    is_filled # through a redirect from the removed shard
     stop_node a
     KV_STORE=kv://$(address_of d)
     kv cluster remove shard-2
@@ -91,7 +92,7 @@ interrupt() {
     is 1 kv get second-name
 }
 
-@test "commands that are killed at any point are repeated" {
+@test "cluster commands that are killed at any point can be repeated" {
     for name in a b c d; do start_node $name; done
     KV_STORE=kv://$(address_of a)
     fill
@@ -104,7 +105,7 @@ interrupt() {
     is_filled
 }
 
-@test "a shard fails over by itself, and its node's sentinel comes back with it" {
+@test "a shard fails over automatically, and a restarted node restarts its sentinel" {
     echo secret >"$T/password"
     export KV_PASSWORD=secret
     start_cluster 2 1 --password-file "$T/password"
@@ -126,7 +127,7 @@ interrupt() {
     exits 4 'password' env KV_PASSWORD=wrong kv cluster status
 }
 
-@test "what cannot become a cluster is refused before anything has changed" {
+@test "an invalid cluster is rejected before anything changes" {
     for name in a b; do start_node $name; done
     start_node c --persistence none
     a=$(address_of a) b=$(address_of b)
@@ -150,7 +151,7 @@ interrupt() {
     exits 1 'there is no shard 2' on a cluster move --to 2 0
 }
 
-@test "check finds a root that differs, and a move whose source is dead, which can be cancelled" {
+@test "check finds differing roots and a migration with a dead source, which can be cancelled" {
     CLUSTER_OPTIONS=--empty start_cluster 3
     hold n1a --once '["setattr", "", {"mode": 488}]' '["setxattr", "", "user.a", "b"]'
     start_shard 4
@@ -161,7 +162,7 @@ interrupt() {
 
     key=$(key_of 4)
     kv set "$key" value
-    hold n4a "[\"lock\", \"$key\"]" # the move waits for it
+    hold n4a "[\"lock\", \"$key\"]" # the migration waits for this lock
     kv cluster move --to 1 --key "$key" 3>&- &
     NODE_PID[mover]=$!
     wait_until status_is '.moves[] | .from, .to, .stage' '4 1 sending'
@@ -178,7 +179,7 @@ interrupt() {
     kv cluster check
 }
 
-@test "remove waits for a file without a name" {
+@test "remove waits for an unlinked file that is still open" {
     is_long
     start_cluster 2
     key=$(key_of 2)
@@ -192,7 +193,7 @@ interrupt() {
     status_is '.shards[].shard' 1
 }
 
-@test "remove ends when its shard gets slots while it waits, and is repeated" {
+@test "remove aborts if its shard gets slots while it waits, and can be repeated" {
     is_long
     start_cluster 2
     key=$(key_of 2) other=$(key_of 1)
@@ -211,7 +212,7 @@ interrupt() {
     is value kv get "$other"
 }
 
-@test "dissolve names a replica that is away, and is repeated when that is back" {
+@test "dissolve names a stopped replica, and succeeds once that replica is back" {
     is_long
     start_cluster 1 2
     stop_node n1c
@@ -222,13 +223,13 @@ interrupt() {
     [ -z "$(find "$T" -name duty)" ]
 }
 
-@test "dissolve names the node whose sentinel it cannot do without" {
+@test "dissolve names the stopped node whose sentinel it needs" {
     start_cluster 1 1
     stop_node n1b
     exits 3 "the node $(address_of n1b) is unreachable: start it" kv --timeout 200ms cluster dissolve
 }
 
-@test "a replica that comes back after its shard was given up does not serve" {
+@test "a replica that returns after its shard was abandoned does not serve" {
     start_cluster 3 1
     key=$(key_of 2) other=$(key_of 1)
     kv set "$key" old
@@ -241,10 +242,10 @@ interrupt() {
     kill_node n2b
     exits 0 "$(address_of n2b) is fenced from shard 2" kv cluster add --force "$(address_of n2a)"
     kv set "$key" new
-    kv mv "$key" "$other" # shard 1 has a receipt for the lost shard's rename
+    kv mv "$key" "$other" # shard 1 has a commit record for the lost shard's rename
     is new kv get "$other"
     kv set "$key" new
-    move_key "$other" 4 # which takes the cluster's hash seed
+    move_key "$other" 4 # shard 4 adopts the cluster's hash seed
     start_node n2b
     wait_until grep -q 'has discarded this shard.s data' "$T/n2b.log"
     is new kv get "$key"
@@ -269,7 +270,7 @@ interrupt() {
     is value kv get "$key"
 }
 
-@test "a first shard keeps its sentinels, which watch the new shards too, and none twice" {
+@test "a first shard keeps its sentinels, which then monitor each new shard exactly once" {
     is_long
     start_monitored_shard
     kv -s "$SENTINEL_STORE" set key value
@@ -286,10 +287,10 @@ interrupt() {
     wait_until map_lacks "$(address_of s3)"
 }
 
-# The map that the sentinels have names that one no more.
+# map_lacks ADDRESS: succeeds if the slot map in the sentinels' register no longer contains ADDRESS.
 map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
 
-@test "a move that keeps being cancelled is reported with its reason" {
+@test "a migration that keeps being cancelled is reported with the reason" {
     is_long
     start_cluster 2
     key=$(key_of 1)
@@ -300,7 +301,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     move_key "$key" 2
 }
 
-@test "check finds a rename that cannot end" {
+@test "check finds a cross-shard rename that cannot complete" {
     is_long
     start_cluster 2
     from=$(key_of 1) to=$(key_of 2)
@@ -313,7 +314,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     exits 1 'fault +shard 1 cannot complete a cross-shard rename' kv cluster check
 }
 
-@test "a shard with a replica is removed, comes back as a new one, and is all that is left" {
+@test "a shard with a replica can be removed, added again, and dissolved as the last shard" {
     is_long
     start_cluster 2 1
     fill
@@ -332,7 +333,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     is_filled
 }
 
-@test "a node serves although the port of its sentinel is taken, and starts that later" {
+@test "a node serves although its sentinel's port is in use, and starts the sentinel later" {
     is_long
     start_cluster 3
     stop_node n3a
@@ -346,7 +347,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     wait_until status_is '.sentinels[].state' 'up up up'
 }
 
-@test "sentinels without a monitor keep a cluster, and another one after that is dissolved" {
+@test "sentinels without a monitor section manage a cluster, and a second one after the first is dissolved" {
     is_long
     for name in s1 s2 s3; do printf '%s\n' "listen = {$(address_of $name)}" "dir = \"$T/$name\"" "sentinels = {$SENTINELS}" >"$T/$name.conf"; done
     start_sentinel s1 s2 s3
@@ -362,7 +363,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     status_is '.shards[].shard' '2 3'
 }
 
-@test "a replica, a sentinel and a whole shard are replaced as the manual says" {
+@test "the manual's procedures replace a replica, a sentinel and a whole shard" {
     is_long
     start_cluster 3
     start_node extra
@@ -385,7 +386,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     kv cluster check
 }
 
-@test "a copy of a node's directory serves its slots only if it is said to be restored" {
+@test "a copy of a node's directory serves its slots only with --restored" {
     start_cluster 2
     fill
     stop_node n1a
@@ -406,7 +407,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
     wait_until kv cluster check
 }
 
-@test "a file of 68 MiB is renamed between shards whole, also while their primaries are killed" {
+@test "a 68 MiB file is renamed between shards intact, also while their primaries are killed" {
     start_cluster 3 1
     keys=("$(key_of 1)" "$(key_of 2)")
     for _ in {1..17}; do head -c 4M /dev/urandom | tee -a "$T/long" | kv append "${keys[0]}" >/dev/null; done
@@ -419,7 +420,7 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         kv mv "${keys[@]}" 3>&- &
         NODE_PID[mover]=$!
         if ((victim)); then
-            sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
+            sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # at a random moment
             kill_node "$name"
         fi
         wait "${NODE_PID[mover]}"
@@ -429,11 +430,11 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         kv get "${keys[1]}" | cmp - "$T/long"
         keys=("${keys[1]}" "${keys[0]}")
     done
-    wait_until status_is '[.shards[].nodes] | add' "$nodes" # no piece is left
+    wait_until status_is '[.shards[].nodes] | add' "$nodes" # no partial copy is left
     wait_until cluster_check_passes
 }
 
-@test "slots keep moving while their sources, targets and sentinels are killed" {
+@test "slots keep migrating while their sources, targets and sentinels are killed" {
     is_long
     start_cluster 3 1
     seq 20000 | sed 's!.*!k& &!' | kv import --lines
@@ -442,17 +443,17 @@ map_lacks() { ! grep -qaF "$1" "$T/s1/register-cluster"; }
         victim=$(primary_of $((round % 3 + 1)))
         kv cluster "${order[@]}" 3>&- &
         NODE_PID[mover]=$!
-        sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # any moment
+        sleep "0.$((RANDOM % 3))$((RANDOM % 10))" # at a random moment
         kill_node "$victim"
         wait "${NODE_PID[mover]}"
-        wait_until cluster_check_passes # a victim that had no part in the moves may still be failing over
+        wait_until cluster_check_passes # a victim that took no part in the migrations may still be failing over
         start_node "$victim"
         wait_until status_is '.shards[].state, ([.shards[].nodes] | add)' 'ok ok ok 20000'
     done
     is 20000 kv exists k{1..20000}
 }
 
-@test "after a failover a move does not wait for a key client that has gone without a word" {
+@test "after a failover, a migration does not wait for a key-value client that left without closing its session" {
     start_cluster 2 1 --lease 60s
     kv set "$(key_of 1)" value
     /usr/bin/python3 -c 'import sys, raw_client

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Shards that are full caches: slot migrations, new replicas and failovers.
+# Shards that are full caches, during slot migrations and failovers.
 
 load ../lib/common
 load ../lib/expect
@@ -12,7 +12,7 @@ teardown() { teardown_nodes; }
 
 CACHE=(--maxmemory 4mb --maxmemory-policy allkeys-lru)
 
-# fill DIR: writes more than a shard holds, in values of 20 kB.
+# fill DIR: writes 20 kB values until their total exceeds a shard's memory.
 fill() {
     local value batch i
     printf -v value '%20000s' ''
@@ -23,7 +23,7 @@ fill() {
 
 count() { kv ls "$1" | wc -l; }
 
-@test "a full shard takes over another that is one directory, and both keep files and settings" {
+@test "a large directory migrates into a full shard, and keeps its files and policies" {
     start_cluster 2 0 "${CACHE[@]}"
     one=$(key_of 1) two=$(key_of 2)
     kv set "$two/config/app" value
@@ -42,7 +42,7 @@ count() { kv ls "$1" | wc -l; }
     is 0 jq .keyspace.refused < <(kv info --json keyspace)
 }
 
-@test "a promoted replica evicts the oldest files, and honours the settings" {
+@test "a promoted replica evicts the oldest files, and honours the eviction policies" {
     start_cluster 1 1 "${CACHE[@]}"
     kv set config/app value
     kv policy --evict never config

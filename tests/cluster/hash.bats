@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv+hash://: the client spreads keys over nodes that know nothing of each other.
+# kv+hash://: the client spreads keys over independent nodes.
 
 load ../lib/common
 load ../lib/expect
@@ -26,7 +26,7 @@ fill() {
 
 first_on() { on "$1" ls | sed -n 1p; }
 
-@test "each key lies on one node, whatever the order of the address" {
+@test "each key is stored on one node, regardless of the order of nodes in the address" {
     fill
     is "$(printf '%s\n' "${KEYS[@]}")" sort <(on a ls) <(on b ls) <(on c ls)
     [[ -n $(first_on a) && -n $(first_on b) && -n $(first_on c) ]]
@@ -45,7 +45,7 @@ first_on() { on "$1" ls | sed -n 1p; }
     is 1 kv get '{t}3'
 }
 
-@test "the root leaves out a name that lies on the wrong node" {
+@test "the root listing omits a name that is stored on the wrong node" {
     local key
     fill
     key=$(first_on a)
@@ -54,7 +54,7 @@ first_on() { on "$1" ls | sed -n 1p; }
     is "v$key" kv get "$key"
 }
 
-@test "a node that is down costs its own keys, and the listing names it" {
+@test "a dead node affects only its own keys, and the listing's error names it" {
     local lost kept
     fill
     lost=$(first_on b) kept=$(first_on c)

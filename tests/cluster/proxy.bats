@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# kvproxy and its thin clients. proxy_checks.py has most of the checks; mounts are in tests/mount/setup/proxy.bats.
+# kvproxy and its thin clients. Most checks are in proxy_checks.py. Mounts through a proxy are tested in
+# tests/mount/setup/proxy.bats.
 
 load ../lib/common
 load ../lib/expect
@@ -14,45 +15,45 @@ teardown() {
     ! grep 'work left over' "$T"/*.log
 }
 
-# check NAME [ARGUMENT...]: at the proxy p.
+# check NAME [ARGUMENT...]: runs the check against the proxy p.
 check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/proxy_checks.py" "kv://$(address_of p)" "$@"; }
 
-# start_before_one [ARGUMENT...]: the proxy p before the node a.
-start_before_one() { start_node a && start_proxy p "$@" "kv://$(address_of a)"; }
+# start_node_and_proxy [ARGUMENT...]: starts the node a, and the proxy p in front of it with these arguments.
+start_node_and_proxy() { start_node a && start_proxy p "$@" "kv://$(address_of a)"; }
 
 start_three() { start_node a && start_node b && start_node c; }
 
-@test "a stranger and kv use the proxy as one node, and orders to a node are refused" {
-    start_before_one
+@test "an independent client and kv use the proxy like a single node, and node admin commands are rejected" {
+    start_node_and_proxy
     for name in str_or_bin one_node pipelining bytewise notification message_ids; do check $name; done
     on p set greeting hello
     is hello on a get greeting
     exits 4 'this is a proxy; send that to a node' on p failover
 }
 
-@test "bad input gets the node's errors, or ends its own connection" {
-    start_before_one
+@test "invalid input gets the node's errors, or closes only its own connection" {
+    start_node_and_proxy
     for name in half_messages bad_keys errors hostile; do check $name; done
 }
 
-@test "locks, nameless files and watches belong to a connection, and end with it" {
-    start_before_one
+@test "locks, unlinked files and watches belong to a connection, and end with it" {
+    start_node_and_proxy
     check order "${NODE_PID[a]}"
-    for name in sessions watch leaves_at_once; do check $name; done
+    for name in sessions watch early_close; do check $name; done
 }
 
-@test "a client that does not read is held, and harms nobody" {
-    start_before_one
+@test "the proxy pauses a client that stops reading, and keeps serving the others" {
+    start_node_and_proxy
     check slow_reader
 }
 
-@test "past max-connections one more is turned away" {
-    start_before_one --max-connections 5
+@test "a connection beyond max-connections is rejected" {
+    start_node_and_proxy --max-connections 5
     check too_many_connections 5
     grep -q 'max-connections (5)' "$T/p.log"
 }
 
-@test "the proxy and the store have a password each, and hello with shard makes a tunnel" {
+@test "the proxy and the store have separate passwords, and hello with a shard opens a tunnel" {
     echo secret >"$T/password" && echo other >"$T/other"
     start_server --password-file "$T/other"
     exits 1 'password is wrong.*--store-password-file' kvproxy --listen 127.0.0.1:0 --password-file "$T/password" "$KV_STORE"
@@ -62,7 +63,7 @@ start_three() { start_node a && start_node b && start_node c; }
     check tunnel
 }
 
-@test "mistakes on the command line and in the file are named" {
+@test "errors on the command line and in the configuration file are explained" {
     local store=kv+unix://$T/none
     exits 2 'no store given' kvproxy
     exits 2 'takes one STORE' kvproxy "$store" "$store"
@@ -76,7 +77,7 @@ start_three() { start_node a && start_node b && start_node c; }
     exits 2 'no store given' kvproxy -c "$KV_TOP/scripts/kvproxy.conf"
 }
 
-@test "a proxy starts before its store, and listens on a Unix socket" {
+@test "a proxy can start before its store, and listen on a Unix socket" {
     start_proxy p --unix "$T/p.sock" "kv+unix://$T/s.sock"
     grep -q 'cannot reach' "$T/p.log"
     start_server
@@ -85,20 +86,20 @@ start_three() { start_node a && start_node b && start_node c; }
     [ ! -e "$T/p.sock" ]
 }
 
-@test "when the store is gone, the holder of a lock is closed and others are told" {
-    start_before_one --timeout 500ms
+@test "when the store dies, a lock holder is disconnected and other clients get a timeout" {
+    start_node_and_proxy --timeout 500ms
     check loses_lock "${NODE_PID[a]}"
 }
 
-@test "a proxy that is told to stop still delivers the answers under way" {
-    start_before_one
+@test "on SIGTERM a proxy still delivers the replies in flight" {
+    start_node_and_proxy
     check stop "${NODE_PID[a]}"
     wait "${NODE_PID[p]}"
 }
 
 counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
 
-@test "each change happens once across a hand-over and a primary's crash" {
+@test "each write is applied once across a switchover and a primary crash" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -115,7 +116,7 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
     wait $counter
 }
 
-@test "over independent nodes requests are split, and the root is the union" {
+@test "for independent nodes, requests are split and the root lists all keys" {
     start_three
     start_proxy p "$(hash_of a b c)"
     check spread "kv://$(address_of a)" "kv://$(address_of b)" "kv://$(address_of c)"
@@ -124,7 +125,7 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
     check locks_beside_a_dead_node "$(on a ls | head -n 1)"
 }
 
-@test "before a cluster requests are split, and each change happens once while its slot moves" {
+@test "for a cluster, requests are split and each write is applied once while its slot migrates" {
     start_cluster 2
     start_proxy p "kv://$(address_of n2a)"
     check spread
@@ -140,19 +141,19 @@ counts_beyond() { [ "$(on p get n 2>/dev/null || echo 0)" -gt "$1" ]; }
     wait $counter
 }
 
-# hold_lock KEY: a thin client holds it until let_lock_go.
+# hold_lock KEY: starts a thin client that holds the lock until release_lock.
 hold_lock() {
     check holds_lock "$1" "$T/held" 3>&- &
     HOLDER=$!
     wait_until test -e "$T/held"
 }
 
-let_lock_go() { rm "$T/held" && wait "$HOLDER"; }
+release_lock() { rm "$T/held" && wait "$HOLDER"; }
 
-# holder_is_at NODE: the session that has the lock there is connected.
+# holder_is_at NODE: succeeds if the session that holds the lock is connected to NODE.
 holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "connected")' >/dev/null; }
 
-@test "the holder of a lock connects to a shard that is added after the lock's first shard has gone" {
+@test "a lock holder connects to a shard that is added after the lock's first shard was removed" {
     start_cluster 2
     start_shard 3
     start_proxy p "kv://$(address_of n2a)"
@@ -166,10 +167,10 @@ holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "
     kv cluster add --quiet "$(members_of 3)"
     move_key "$key" 3
     wait_until holder_is_at n3a
-    let_lock_go
+    release_lock
 }
 
-@test "the holder of a lock connects to all shards when its node grows into a cluster" {
+@test "a lock holder connects to all shards when its node grows into a cluster" {
     start_shard 1
     start_shard 2
     start_proxy p "kv://$(address_of n1a)"
@@ -179,10 +180,10 @@ holder_is_at() { on "$1" --json clients | jq -e 'any(.locks == 1 and .state == "
     kv cluster create --quiet "$(members_of 1)" "$(members_of 2)"
     move_key job 2
     wait_until holder_is_at n2a
-    let_lock_go
+    release_lock
 }
 
-@test "with --eject a node that is silent or dead is left out until it is back" {
+@test "with --eject, an unresponsive or dead node is ejected until it returns" {
     start_three
     start_proxy p --eject "$(hash_of a b c)"
     check eject "kv://$(address_of b)" "${NODE_PID[b]}"

@@ -1,8 +1,8 @@
-"""A stranger talks to kvproxy. As raw_client.py, whose checks can be named here, too.
+"""Checks kvproxy with the independent protocol client. CHECK may also name a check of raw_client.py.
 
     proxy_checks.py ADDRESS CHECK [ARGUMENT...]
 
-ADDRESS is the proxy's; NODE among the arguments is that of a node behind it.
+ADDRESS is the proxy's address. A `node` argument is the address of a node behind the proxy.
 """
 import os
 import select
@@ -17,23 +17,23 @@ from raw_client import NOTIFICATION, RawClient, resident_bytes
 
 
 def until(condition):
-    give_up = time.monotonic() + 20
+    deadline = time.monotonic() + 20
     while not condition():
-        assert time.monotonic() < give_up, "waited in vain"
+        assert time.monotonic() < deadline, "timed out"
         time.sleep(0.005)
 
 
-def figure(s, name):
+def proxy_stat(s, name):
     return s.call("info", "proxy")["proxy"][name]
 
 
-def answers(s, count):
-    """(error, result) by message id."""
+def receive_replies(s, count):
+    """Receives `count` replies, and returns (error, result) by message id."""
     return {id: (error, result) for _, id, error, result in (s.receive() for _ in range(count))}
 
 
 def check_one_node(address):
-    """Without hello, and with no sign of what is behind the proxy."""
+    """The proxy works without hello, and looks like a single node."""
     s = RawClient(address)
     assert s.call("ping") == "pong"
     assert s.call("set", "dir/n", "1") > 0
@@ -55,10 +55,10 @@ def check_one_node(address):
 
 
 def check_sessions(address):
-    """Locks and nameless files belong to one connection, and end with it."""
+    """Locks and unlinked files belong to one connection, and end with it."""
     one, two, other = RawClient(address), RawClient(address), RawClient(address)
     one.send(b"".join(one.request("set", f"job{i}", "") for i in range(500)) + one.request("lock", "job499"))
-    assert not any(error for error, _ in answers(one, 501).values())
+    assert not any(error for error, _ in receive_replies(one, 501).values())
     assert other.call("getlock", "job499")["mode"] == "exclusive"
     other.call("unlock", "job499")
     two.expect_error("EAGAIN", "", "lock", "job499")
@@ -66,29 +66,29 @@ def check_sessions(address):
     waiting = two.id
     assert two.call("ping") == "pong"
     two.send(msgpack.packb([NOTIFICATION, "cancel", [waiting]]))
-    assert answers(two, 1)[waiting][0][0] == "EINTR"
-    nameless = [one.call("tmpfile", "")[0], one.call("unlink", "job1", {"hold": True})]
-    other.call("release", *nameless)
-    assert other.call("exists", *nameless) == 2
+    assert receive_replies(two, 1)[waiting][0][0] == "EINTR"
+    unlinked = [one.call("tmpfile", "")[0], one.call("unlink", "job1", {"hold": True})]
+    other.call("release", *unlinked)
+    assert other.call("exists", *unlinked) == 2
     two.send(two.request("lock", "job499", {"wait": True}))
-    until(lambda: figure(other, "waiting") == 1)
-    assert figure(other, "own_sessions") == 2
+    until(lambda: proxy_stat(other, "waiting") == 1)
+    assert proxy_stat(other, "own_sessions") == 2
     one.socket.close()
-    assert answers(two, 1) == {two.id: (None, None)}
-    until(lambda: other.call("exists", *nameless) == 0)
+    assert receive_replies(two, 1) == {two.id: (None, None)}
+    until(lambda: other.call("exists", *unlinked) == 0)
     two.socket.close()
-    until(lambda: figure(other, "own_sessions") == 0 and other.call("locks") == [])
+    until(lambda: proxy_stat(other, "own_sessions") == 0 and other.call("locks") == [])
 
 
 def check_order(address, node_pid):
-    """A first lock takes another connection to the store. It must wait for earlier requests, or it may overtake them."""
+    """A client's first lock opens another store connection, and must not overtake earlier requests."""
     s, other = RawClient(address), RawClient(address)
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("set", "first", "") + s.request("lock", "first"))
-    until(lambda: figure(other, "under_way") > 0)
-    assert figure(other, "own_sessions") == 0
+    until(lambda: proxy_stat(other, "under_way") > 0)
+    assert proxy_stat(other, "own_sessions") == 0
     os.kill(int(node_pid), signal.SIGCONT)
-    assert not any(error for error, _ in answers(s, 2).values())
+    assert not any(error for error, _ in receive_replies(s, 2).values())
 
 
 def check_watch(address):
@@ -96,17 +96,17 @@ def check_watch(address):
     start = s.call("watch", "news")[-1]
     onward = {"cursor": start["cursor"]} if "cursor" in start else {"since": start["index"], "history": start["history"]}
     s.send(s.request("watch", "news", onward))
-    until(lambda: figure(other, "waiting") == 1)
+    until(lambda: proxy_stat(other, "waiting") == 1)
     other.call("set", "news", "x")
     assert s.receive()[3][0]["key"] == "news"
     s.send(s.request("watch", "quiet", onward) * 3)
-    until(lambda: figure(other, "waiting") >= 1)
+    until(lambda: proxy_stat(other, "waiting") >= 1)
     s.socket.close()
-    until(lambda: figure(other, "waiting") == 0 and figure(other, "own_sessions") == 0)
+    until(lambda: proxy_stat(other, "waiting") == 0 and proxy_stat(other, "own_sessions") == 0)
 
 
-def check_leaves_at_once(address):
-    """What a client has sent before it closed its connection is carried out."""
+def check_early_close(address):
+    """Requests that a client sent before closing its connection are executed."""
     for first in ("ping", []), ("tmpfile", [""]):
         s = RawClient(address)
         s.send(msgpack.packb([NOTIFICATION, *first]) + msgpack.packb([NOTIFICATION, "incr", ["left"]]) * 1000)
@@ -116,7 +116,7 @@ def check_leaves_at_once(address):
 
 
 def check_slow_reader(address):
-    """Who asks for gigabytes and reads nothing is held, and costs a bounded amount of memory."""
+    """A client that requests a gigabyte and reads nothing is paused, and uses bounded memory."""
     other, greedy = RawClient(address), RawClient(address)
     value = b"x" * (1 << 18)
     other.call("set", "large", value)
@@ -125,16 +125,16 @@ def check_slow_reader(address):
     greedy.send(greedy.request("get", "large") * 4000)
     assert select.select([greedy.socket], [], [], 20)[0]
     for _ in range(20):
-        until(lambda: figure(other, "under_way") == 0)
+        until(lambda: proxy_stat(other, "under_way") == 0)
         assert other.call("get", "large") == value
-    assert figure(other, "passed") < 200
+    assert proxy_stat(other, "passed") < 200
     assert resident_bytes(pid) - before < 128 << 20
     for _ in range(300):
         assert greedy.receive()[3] == value
 
 
 def check_spread(address, *nodes):
-    """Requests with many keys are split and merged, and the root is the union."""
+    """Multi-key requests are split and merged, and the root lists the keys of all shards."""
     s = RawClient(address)
     keys = [f"key{i:02}" for i in range(60)]
     pairs = [word for key in keys for word in (key, key.upper())]
@@ -156,34 +156,34 @@ def check_spread(address, *nodes):
 
 
 def check_counts(address, stop_file):
-    """Counts up in a pipeline until the file exists. Each answer is the next number: none is lost, none comes twice."""
+    """Pipelines increments until the stop file exists, and asserts that none is lost or repeated."""
     s = RawClient(address)
     count = 0
     while not os.path.exists(stop_file):
         s.send(b"".join(s.request("incr", "n") for _ in range(50)))
-        got = answers(s, 50)
+        got = receive_replies(s, 50)
         assert [got[id] for id in sorted(got)] == [(None, count + 1 + i) for i in range(50)], (count, got)
         count += 50
     assert s.call("get", "n") == str(count).encode()
 
 
 def check_loses_lock(address, node_pid):
-    """Who holds a lock hears that the store is gone; others wait, and are told after the timeout."""
+    """When the store dies, a lock holder is disconnected. Other clients get an error after the timeout."""
     holder, other = RawClient(address), RawClient(address)
     holder.call("lock", "")
     os.kill(int(node_pid), signal.SIGKILL)
     assert holder.receive() is None
     other.expect_error("ETIMEDOUT", "no reply within", "get", "key")
-    assert figure(other, "unanswered") == 1 and figure(other, "connected") == 0
+    assert proxy_stat(other, "unanswered") == 1 and proxy_stat(other, "connected") == 0
 
 
 def check_stop(address, node_pid):
-    """A request that is under way when the proxy is told to stop gets its answer."""
+    """A request that is in flight when the proxy gets SIGTERM still gets its reply."""
     s, other = RawClient(address), RawClient(address)
     pid = other.call("info")["server"]["pid"]
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("incr", "n"))
-    until(lambda: figure(other, "under_way") == 1)
+    until(lambda: proxy_stat(other, "under_way") == 1)
     os.kill(pid, signal.SIGTERM)
 
     def is_refused():
@@ -198,12 +198,12 @@ def check_stop(address, node_pid):
 
 
 def check_tunnel(address):
-    """The proxy's password is "secret", and the store has another."""
+    """Expects the proxy's password to be "secret", and the store's to be different."""
     s, other = RawClient(address), RawClient(address)
     other.call("hello", {"password": "secret"})
     s.expect_error("NOAUTH", "", "hello", {"shard": 1})
     s.expect_error("MOVED", "no shard 2", "hello", {"shard": 2, "password": "secret"})
-    # Requests before the hello are the proxy's, those behind it the node's.
+    # The proxy handles the requests before the hello, and the node handles those after it.
     s.send(s.request("set", "key", "v") + s.request("hello", {"shard": 1, "session": 0, "lease": True}) +
            s.request("info", "server"))
     _, hello, info = (s.receive()[3] for _ in range(3))
@@ -211,12 +211,12 @@ def check_tunnel(address):
     value = bytes(range(256)) * (1 << 15)
     s.call("set", "large", value)
     assert s.call("get", "large") == value
-    assert figure(other, "tunnels") == 1
+    assert proxy_stat(other, "tunnels") == 1
     s.expect_disconnect(b"GET / HTTP/1.1\r\n\r\n")
     s = RawClient(address)
     s.call("hello", {"shard": 1, "password": "secret"})
     s.socket.close()
-    until(lambda: figure(other, "tunnels") == 0)
+    until(lambda: proxy_stat(other, "tunnels") == 0)
     other.call("lock", "key")
     other.expect_error("EINVAL", "open a new one", "hello", {"shard": 1})
 
@@ -232,14 +232,14 @@ def check_eject(address, node, node_pid):
     assert 0 < len(lost) < len(keys)
     os.kill(int(node_pid), signal.SIGSTOP)
     s.send(s.request("append", lost[-1], "") + s.request("mget", *keys))
-    got = answers(s, 2)
+    got = receive_replies(s, 2)
     assert got[s.id - 1][0][0] == "UNCERTAIN"
     assert got[s.id] == (None, [None if key in lost else b"old" for key in keys])
-    assert figure(s, "ejected") == 1
+    assert proxy_stat(s, "ejected") == 1
     s.call("set", lost[0], "new")
     assert s.call("get", lost[0]) == b"new"
     os.kill(int(node_pid), signal.SIGCONT)
-    until(lambda: figure(s, "ejected") == 0)
+    until(lambda: proxy_stat(s, "ejected") == 0)
     assert s.call("mget", *keys) == [b"old"] * len(keys)
     os.kill(int(node_pid), signal.SIGKILL)
     assert s.call("get", lost[0]) == b"new"
@@ -254,8 +254,10 @@ def check_locks_beside_a_dead_node(address, key):
 
 
 def check_holds_lock(address, key, held_file):
-    """Takes a lock, and keeps it until the file that it then makes is gone. Meanwhile it is silent, save for one
-    request each time that the file is written to. It empties the file after that."""
+    """Takes a lock, creates `held_file`, and holds the lock until that file is removed.
+
+    The client stays idle, except that it sends one request whenever the file is written to, and then empties the file.
+    """
     s = RawClient(address)
     s.call("set", key, "")
     s.call("lock", key)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The nodes of a cluster: what they say to a stranger, and what they know after a restart.
+# The nodes of a cluster: their replies to an independent client, and their state after a restart.
 
 load ../lib/common
 load ../lib/expect
@@ -14,23 +14,23 @@ setup() {
 
 teardown() { teardown_nodes; }
 
-stranger() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/shards.py" "$1" "$(address_of n1a)" "${@:2}"; }
+check() { timeout 60 /usr/bin/python3 -B "$BATS_TEST_DIRNAME/shards.py" "$1" "$(address_of n1a)" "${@:2}"; }
 
-@test "a stranger is sent to the owner, and requests wait in order for a file that is on its way" {
-    stranger corrected "$near" "$far"
-    stranger parked "$near" "$far" "${NODE_PID[n2a]}"
+@test "a client is redirected to the slot's owner, and requests wait in order during a cross-shard rename" {
+    check redirect "$near" "$far"
+    check parked "$near" "$far" "${NODE_PID[n2a]}"
     is 1 on n2a get "$far"
 }
 
-@test "a lock goes along with its slot, and who waits for it follows" {
-    stranger waiting_lock "$near" kv cluster move --quiet --to 2 --key "$near"
+@test "a lock migrates with its slot, and a waiter is redirected" {
+    check waiting_lock "$near" kv cluster move --quiet --to 2 --key "$near"
 }
 
 has_snapshot() { ls "$T/$1"/snapshot-*.rdb >/dev/null 2>&1; }
 
 transfers_are() { on "$1" info cluster | grep -qx "transfers:$2"; }
 
-@test "a rename is finished by a source that starts again from its snapshot, and a new replica knows its shard" {
+@test "a source that restarts from its snapshot completes a rename, and a new replica learns its shard" {
     on n1a set "$near" value
     kill -STOP "${NODE_PID[n2a]}"
     on n1a mv "$near" "$far" 2>/dev/null 3>&- &

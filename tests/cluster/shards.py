@@ -1,4 +1,4 @@
-"""A stranger talks to the nodes of a cluster, by docs/reference/protocol.md alone.
+"""Checks the nodes of a cluster with the independent client, relying only on docs/reference/protocol.md.
 
     shards.py CHECK ARGUMENT...
 """
@@ -18,7 +18,7 @@ def connect(address):
 def wait_until(condition):
     deadline = time.monotonic() + 20
     while not condition():
-        assert time.monotonic() < deadline, "waited in vain"
+        assert time.monotonic() < deadline, "timed out"
         time.sleep(0.005)
 
 
@@ -26,7 +26,7 @@ def parked(node):
     return node.call("info", "cluster")["cluster"]["parked"]
 
 
-def check_corrected(first, near, far):
+def check_redirect(first, near, far):
     node = connect(first)
     version = node.call("hello")["map"]
     (code, _, address, stamp), _ = node.try_call("set", far, "x")
@@ -45,7 +45,7 @@ def check_corrected(first, near, far):
 
 
 def check_parked(first, near, far, target_pid):
-    """While the target of a rename stands still, who meets the old name waits, in order, and nobody else does."""
+    """While a rename's target shard is paused, only requests for the source key wait, and they keep their order."""
     mover, reader, quitter, other = (connect(first) for _ in range(4))
     mover.call("mset", near + "/a", "1", near + "/b", "2")
     os.kill(int(target_pid), signal.SIGSTOP)
@@ -59,7 +59,7 @@ def check_parked(first, near, far, target_pid):
     assert quitter.receive()[2][0] == "EINTR"
     quitter.socket.close()
     wait_until(lambda: parked(other) == 3)
-    # These take several time slices to replay, and the requests that arrive meanwhile must not overtake them.
+    # Replaying these takes several time slices, and requests that arrive during the replay must not overtake them.
     lines = [f"{i}\n" for i in range(10000)]
     appends = [reader.request("append", near + "/a", line) for line in lines]
     reader.send(b"".join(appends[:9000]))
@@ -73,7 +73,7 @@ def check_parked(first, near, far, target_pid):
 
 
 def check_waiting_lock(first, near, *move):
-    """A lock goes along with its slot, and who waits for it is sent after it."""
+    """A lock migrates with its slot, and a waiting client is redirected to the new owner."""
     holder, waiter = connect(first), connect(first)
     key = holder.call("hello", {"session": 0})["session"]
     holder.call("set", near, "")

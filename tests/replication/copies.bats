@@ -11,7 +11,8 @@ setup() { setup_sentinels; }
 
 teardown() { teardown_sentinels; }
 
-# image FROM TO: like a snapshot of the disk, it keeps the birth time of node.conf, by which kvcored detects a file copy.
+# image FROM TO: copies a data directory like a disk snapshot. It preserves the birth time of node.conf, which kvcored
+# uses to detect a file copy.
 image() {
     cp -a "$T/$1" "$T/$2"
     ln -f "$T/$1/node.conf" "$T/$2/node.conf"
@@ -30,7 +31,8 @@ start_pair() {
 
 is_out_of_sync() { [ "$(member_field a b IN_SYNC)" = no ]; }
 
-# Leaves both nodes stopped. `a` is alone in the in-sync set, and has an image without the key `today`.
+# Leaves both nodes stopped. Node a is the only member in sync, and is restored from an image that lacks the key
+# `today`.
 shut_down_with_old_image() {
     on a set key yesterday
     stop_node b
@@ -52,7 +54,7 @@ is_refused_as_clone() {
     exits 1 "copy of the member that is running at $(address_of "$1")" timeout 20 kvcored --dir "$T/clone" --listen 127.0.0.1:0
 }
 
-@test "a clone of a primary or a replica exits, and the shard does not change" {
+@test "a clone of a primary or a replica exits without affecting the shard" {
     start_pair
     on a set key value
     for original in a b; do
@@ -68,7 +70,7 @@ is_refused_as_clone() {
     is value on b get key
 }
 
-@test "a clone of a cluster's node exits, and the cluster stays sound" {
+@test "a clone of a cluster node exits without affecting the cluster" {
     is_long
     start_cluster 3 1
     for original in n1a n2b; do
@@ -79,7 +81,7 @@ is_refused_as_clone() {
     wait_until cluster_check_passes
 }
 
-@test "a file copy at another address serves no client, unless it is declared restored" {
+@test "a file copy at another address serves no client unless it is started with --restored" {
     start_pair
     on a set key value
     wait_until node_has b key value
@@ -96,7 +98,7 @@ is_refused_as_clone() {
     is value on a get key
 }
 
-@test "members that are moved with cp -a are the same shard" {
+@test "members whose directories are moved with cp -a remain the same shard" {
     is_long
     start_pair
     on a set key value
@@ -109,7 +111,7 @@ is_refused_as_clone() {
     [ "$(on a replicas --json | jq -c '[.[].node]')" = "$before" ]
 }
 
-@test "an old image that starts first under sentinels waits for the newer member, and follows it" {
+@test "under sentinels, an old image that starts first waits for the newer member and becomes its replica" {
     is_long
     start_pair
     start_sentinels
@@ -123,7 +125,7 @@ is_refused_as_clone() {
     is value kv -s "$SENTINEL_STORE" get today
 }
 
-@test "an old image of a replica in sync is not elected" {
+@test "an old image of an in-sync replica is not elected" {
     is_long
     start_pair
     start_sentinels
@@ -145,7 +147,7 @@ is_refused_as_clone() {
     is value kv -s "$SENTINEL_STORE" get today
 }
 
-@test "an old image without sentinels steps down for the newer member" {
+@test "without sentinels, an old image steps down for the newer member" {
     is_long
     start_pair
     shut_down_with_old_image
@@ -159,8 +161,8 @@ is_refused_as_clone() {
     is value on a get today
 }
 
-# diverge [COMMAND...]: each node gets an acknowledged key that the other lacks; the command runs before they meet.
-# Which one stays the primary depends on their epochs.
+# diverge [COMMAND...]: gives each node an acknowledged key that the other lacks. COMMAND runs before they reconnect.
+# Their epochs decide which node remains the primary.
 diverge() {
     start_pair
     shut_down_with_old_image
@@ -202,7 +204,7 @@ replace_log_by_snapshots() {
     is value on $REPLICA get $REPLICA_KEY
 }
 
-@test "a clone waits for an original that is stalled" {
+@test "a clone waits for a stalled original" {
     is_long
     start_pair
     image a clone
@@ -214,7 +216,7 @@ replace_log_by_snapshots() {
     on a set key value
 }
 
-@test "a replica's old image is not promoted without force" {
+@test "a replica's old image is not promoted without --force" {
     is_long
     start_node a --min-in-sync 2
     for name in b c; do start_node $name --min-in-sync 2 --replica-of "$(address_of a)"; done
@@ -232,12 +234,12 @@ replace_log_by_snapshots() {
     fails on b promote
 }
 
-@test "two emptied members do not serve beside their shard" {
+@test "two wiped members do not serve as a second shard" {
     is_long
     start_pair
     start_node c --replica-of "$(address_of a)"
     wait_until in_sync a b c
-    kill -STOP "${NODE_PID[a]}" # so that its first call comes late
+    kill -STOP "${NODE_PID[a]}" # so that it contacts the wiped members only after they have paired up
     for name in b c; do kill_node $name && rm -r "${T:?}/$name"; done
     start_node b
     start_node c --replica-of "$(address_of b)"
@@ -246,7 +248,7 @@ replace_log_by_snapshots() {
     wait_until exits 4 'started without data' on b get key
 }
 
-@test "a replica discards committed records when it is forced to" {
+@test "a replica discards committed records with replicaof --force" {
     is_long
     diverge
     on $REPLICA replicaof --force "$(address_of $PRIMARY)"
@@ -255,7 +257,7 @@ replace_log_by_snapshots() {
     kv check "$T/$REPLICA"/cut-*.aof | grep $REPLICA_KEY
 }
 
-@test "an emptied member that the primary calls does not found a second shard with another one" {
+@test "a wiped member that the primary has contacted does not bootstrap a second shard with another node" {
     is_long
     start_pair
     kill_node b
@@ -268,7 +270,7 @@ replace_log_by_snapshots() {
     wait_until in_sync a b c
 }
 
-@test "an emptied member serves no keys while its shard calls it, and can join or leave" {
+@test "a wiped member serves no keys while its shard contacts it, and can rejoin or leave" {
     is_long
     start_pair
     on a set key value

@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# A primary that went on alone comes back to a shard that has another one: what only it has is given up, and kept.
+# A primary that continued alone rejoins a shard that has a new primary. It truncates its divergent records from the log
+# and saves them in a file.
 
 load ../lib/common
 load ../lib/expect
@@ -22,7 +23,7 @@ teardown() {
     teardown_kvfs
 }
 
-# start_node NAME PORT: sets ADDRESS and SERVER_PID.
+# start_node NAME PORT: starts a node, and sets ADDRESS and SERVER_PID.
 start_node() {
     rm -f "$T/s.sock"
     start_server --listen "127.0.0.1:$2" --dir "$T/$1"
@@ -31,7 +32,7 @@ start_node() {
 
 has_replica_in_sync() { kv -s "$1" replicas | grep -q 'following *yes'; }
 
-@test "changes that nobody else has are kept in a file, which kv check shows" {
+@test "writes that no other member has are saved in a file, which kv check lists" {
     local primary_pid=$SERVER_PID
     SERVER_PID=$REPLICA_PID
     end_server KILL

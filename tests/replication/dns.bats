@@ -1,5 +1,5 @@
-# Name lookups delay nothing else. A lookup without a reply takes 30 s here, so whatever waits for one exceeds the
-# limits of 10 s in these tests, including that of stop_node.
+# Name lookups must not delay anything else. A lookup without a reply takes 30 s here, so any code that waits for one
+# exceeds the 10 s limits in these tests, including the limit of stop_node.
 
 load ../lib/common
 load ../lib/expect
@@ -62,7 +62,7 @@ run_sentinel() {
     stop_node p
 }
 
-@test "a node that waits for its primary's name looks it up once, and stops at once" {
+@test "a node that waits for its primary's name looks it up once, and stops without delay" {
     is_long
     start_node b --replica-of lost1.test --announce 127.0.0.1:7400
     wait_until grep -q 'name service' "$T/b.log"
@@ -70,7 +70,7 @@ run_sentinel() {
     stop_node b
 }
 
-@test "a lookup that takes longer than an attempt to connect still succeeds" {
+@test "a lookup that takes longer than a connection attempt still succeeds" {
     is_long
     dns_name a.test 127.0.0.1 3.1
     start_node a
@@ -101,7 +101,7 @@ run_sentinel() {
     for i in 1 2 3; do stop_node s$i; done
 }
 
-@test "a sentinel looks up each etcd name once at a time, and keeps its connection when DNS fails" {
+@test "a sentinel has at most one lookup in flight per etcd name, and keeps its connection when DNS fails" {
     is_long
     command -v etcd >/dev/null || skip "there is no etcd: run scripts/install"
     inside etcd --data-dir "$T/etcd" >"$T/etcd.log" 2>&1 </dev/null 3>&- &
@@ -129,7 +129,7 @@ run_sentinel() {
     kv --timeout 5 -s kv://both.test bench -n 10 -c 2
 }
 
-@test "a client keeps its connection to a paused primary whose name does not resolve any more" {
+@test "a client keeps its connection to a paused primary whose name no longer resolves" {
     is_long
     dns_name a.test 127.0.0.1
     NODE_PORT[a]=7400
@@ -142,7 +142,7 @@ run_sentinel() {
     on p set key value
     dns_drop a.test
     kill -STOP "${NODE_PID[a]}"
-    exits 3 '' on p --timeout 4 get key # longer than an attempt to connect, which includes the lookup
+    exits 3 '' on p --timeout 4 get key # longer than a connection attempt, which includes the lookup
     kill -CONT "${NODE_PID[a]}"
     is value on p --timeout 10 get key
 }
@@ -158,7 +158,7 @@ run_sentinel() {
     [ "$(dns_queries a.test)" = 1 ]
 }
 
-@test "a cluster fails a shard over, also through a proxy, when its primary's name is lost with it" {
+@test "a cluster fails a shard over, also through a proxy, when the primary and its DNS name both disappear" {
     is_long
     local i
     for i in 1 2 3 4; do

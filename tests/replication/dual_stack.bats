@@ -17,7 +17,8 @@ teardown() {
     [ -z "${T:-}" ] || teardown_nodes
 }
 
-# start_daemon NAME PROGRAM ARGUMENT...: it is ready when this returns, and reached at 127.0.0.1 and its first port.
+# start_daemon NAME PROGRAM ARGUMENT...: starts a server and waits until it is ready. Records 127.0.0.1 and its first
+# port as its address.
 start_daemon() {
     : >"$1.out"
     "${@:2}" >"$1.out" 2>>"$1.log" </dev/null 3>&- &
@@ -28,7 +29,7 @@ start_daemon() {
     echo "127.0.0.1:${NODE_PORT[$1]}" >"$1.address"
 }
 
-# start_dual NAME ARGUMENT...: a node on [::], which keeps its port when it restarts.
+# start_dual NAME ARGUMENT...: starts a node on [::]. A restarted node keeps its port.
 start_dual() { start_daemon "$1" kvcored --dir "$1" --listen "[::]:${NODE_PORT[$1]:-0}" --password-file password "${@:2}"; }
 
 free_port() {
@@ -60,7 +61,7 @@ serves_both_families() { kv -s "kv://127.0.0.1:$1" ping && kv -s "kv://[::1]:$1"
     exits 0 ' 127\.0\.0\.1:[0-9]+ ' on a clients
 }
 
-# Nodes on [::] with a certificate for 127.0.0.1. The arguments for a node are in TLS.
+# Creates a certificate for 127.0.0.1, and sets the array TLS to the matching node options.
 use_tls() {
     "$KV_TOP/tests/failover/certify" . 127.0.0.1
     TLS=(--tls-cert-file 127.0.0.1.pem --tls-key-file 127.0.0.1.pem --tls-ca-cert-file ca.crt)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# kv forget: a replica that will not come back.
+# kv forget: removing a replica that will not return.
 
 load ../lib/common
 load ../lib/expect
@@ -11,7 +11,7 @@ teardown() { teardown_nodes; }
 
 lists() { on "$1" replicas | grep -qF "$(address_of "$2")"; }
 
-@test "a replica that is gone for good is forgotten by all, and one that is there is not" {
+@test "forget removes a dead replica from all members, and rejects a connected one" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_node c --replica-of "$(address_of a)"

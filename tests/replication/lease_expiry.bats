@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A primary whose lease has ended executes no request and logs nothing, until the lease is back.
+# A primary whose lease has expired executes no request and appends nothing to its log until the lease is renewed.
 
 load ../lib/common
 load ../lib/expect
@@ -18,7 +18,7 @@ start_pair() {
     wait_until in_sync a b
 }
 
-@test "requests, expiry and the ends of sessions wait for the lease" {
+@test "requests, key expiry and session cleanup wait for the lease" {
     start_pair
     check postponed "${NODE_PID[b]}"
 }
@@ -29,7 +29,7 @@ start_pair() {
     check flood "${NODE_PID[b]}"
 }
 
-@test "a primary that was replaced while it was paused follows without reloading its store" {
+@test "a primary that was replaced while paused becomes a replica without reloading its store" {
     is_long
     start_monitored_shard
     check deposed "${NODE_PID[a]}" kv --timeout 0.3 -s "$SENTINEL_STORE" set other x

@@ -1,4 +1,4 @@
-"""Clients of a primary whose lease has ended; see lease_expiry.bats.
+"""Clients of a primary whose lease has expired; see lease_expiry.bats.
 
     lease_expiry.py CHECK ADDRESS ARGUMENT...
 """
@@ -24,7 +24,7 @@ def info(client, section, field):
 
 
 def pause_replica(operator, pid):
-    """With min-in-sync 2, the primary has no lease until the replica continues."""
+    """Pauses the replica. With min-in-sync 2, the primary then has no lease until the replica resumes."""
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: info(operator, "replication", "in_sync") == 1)
 
@@ -63,7 +63,7 @@ def check_postponed(address, replica_pid):
 
 
 def check_flood(address, replica_pid):
-    """The queue is bounded, loses nothing, and keeps the order; writes after the grace period are rejected."""
+    """The queue is bounded, loses nothing and preserves order. Writes after the grace period are rejected."""
     operator, writer, late = (RawClient(address) for _ in range(3))
     pause_replica(operator, int(replica_pid))
     writer.socket.settimeout(0.3)
@@ -90,7 +90,7 @@ def is_rejected(address):
 
 
 def check_deposed(address, primary_pid, *until_replaced):
-    """The primary wakes up with a write and a new session in its sockets, and with an expired key."""
+    """The primary resumes with a write and a new session waiting in its sockets, and with an expired key."""
     writer, newcomer = RawClient(address), RawClient(address)
     newcomer.call("ping")
     writer.call("set", "brief", "x", {"ttl": 300})

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A member of a shard comes back with an empty disk, or with data of its own.
+# A member of a shard restarts with an empty disk, or with unrelated data.
 
 load ../lib/common
 load ../lib/expect
@@ -11,7 +11,7 @@ teardown() { teardown_nodes; }
 
 counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
 
-@test "a member that has joined again with an empty disk counts once" {
+@test "a member that rejoins with an empty disk counts once" {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     start_node c --min-in-sync 2 --replica-of "$(address_of a)"
@@ -26,7 +26,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     exits 0 'has every acknowledged write' on b promote
 }
 
-@test "a node that is not let in tells clients why, and nobody is told to promote" {
+@test "a node that the primary rejects gives clients the reason, without suggesting promote" {
     start_node a
     start_node b
     on b set own value
@@ -37,7 +37,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     [[ $output == *'has not been accepted'*'data of its own'* && $output != *promote* ]]
 }
 
-@test "a replica whose primary is dead has clients told to promote" {
+@test "a replica whose primary is dead suggests promote to its clients" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -46,7 +46,7 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     [[ $output == *'no primary responds'*promote* ]]
 }
 
-@test "a watcher from before the first replica refuses the emptied node, and finds the new primary" {
+@test "a watcher that connected before the first replica rejects the wiped node, and finds the new primary" {
     start_node a
     on a set early 1
     on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &
@@ -54,17 +54,17 @@ counts_members() { [ "$(on "$1" replicas --json | jq length)" = "$2" ]; }
     wait_until grep -q early "$T/watch.out"
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
-    sleep 3.3 # CLIENT_MEMBERS_MS; nothing shows from outside that the watcher has asked
+    sleep 3.3 # CLIENT_MEMBERS_MS; the watcher's member query cannot be observed from outside
     kill_node a
     rm -r "$T/a"
     start_node a
-    sleep 1.2 # CLIENT_BACKOFF_LAST_MS: it has tried the node by now
+    sleep 1.2 # CLIENT_BACKOFF_LAST_MS, so that the watcher has tried the node
     fails grep 'reconnected' "$T/watch.out"
     on b promote --force
     wait_until grep -q 'reconnected' "$T/watch.out"
 }
 
-@test "a watcher from before the first replica goes on after a hand-over" {
+@test "a watcher that connected before the first replica continues after a switchover" {
     start_node a
     on a set early 1
     on a watch --since 0 >"$T/watch.out" 2>&1 3>&- &

@@ -32,7 +32,7 @@ start_forwarder() {
     NODE_PID[forwarder]=$!
 }
 
-# start_container NUMBER [ARGUMENT...]: the node nNUMBER.
+# start_container NUMBER [ARGUMENT...]: starts the node nNUMBER.
 start_container() {
     : >"$T/n$1.out"
     kvcored --dir "$T/n$1" --listen "127.0.1.$1" --announce "127.0.0.1:800$1" "${@:2}" \
@@ -83,7 +83,7 @@ sentinels_are() { [ "$(kv cluster status --json | jq -r '[.sentinels[].address] 
     sentinels_are 127.0.0.1:900{1,2,4}
 }
 
-@test "a sentinel with an announced port does not move to another port when its own is taken" {
+@test "a sentinel with an announced port does not fall back to another port when its port is in use" {
     is_long
     local i
     start_container 1 --listen 127.0.1.1:27400 --announce-sentinel-port 9001

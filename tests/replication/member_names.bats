@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A member is found by any address that leads to it, and one `replica-of` works for all members.
+# Any address that resolves to a member identifies that member, and the same `replica-of` works for all members.
 
 load ../lib/common
 load ../lib/expect
@@ -11,7 +11,7 @@ teardown() { teardown_nodes; }
 
 name_of() { echo "localhost:${NODE_PORT[$1]}"; }
 
-# reserve_ports NAME...: start_node will use these.
+# reserve_ports NAME...: chooses the ports that start_node will use for these nodes.
 reserve_ports() {
     local name
     for name; do
@@ -21,7 +21,7 @@ reserve_ports() {
     done
 }
 
-@test "failover, replicaof and forget take a name for a member that is listed by IP address" {
+@test "failover, replicaof and forget accept a host name for a member that is listed by IP address" {
     start_node a
     exits 4 'is this node itself' on a replicaof "$(name_of a)"
     start_node b --replica-of "$(name_of a)"
@@ -35,7 +35,7 @@ reserve_ports() {
     wait_until on b forget "$(name_of a)"
 }
 
-@test "a replica warns about replica-of only if that leads to no member" {
+@test "a replica warns about replica-of only if none of its addresses is a member" {
     is_long
     start_node a
     start_node b --replica-of "$(name_of a)"
@@ -51,7 +51,7 @@ reserve_ports() {
     is 1 grep -c 'shard without' "$T/b.log"
 }
 
-@test "a replica is known by the address on which it listens, not by the one from which it connects" {
+@test "a replica is listed by its listening address, not by its source address" {
     start_node a
     kvcored --dir "$T/b" --listen 127.0.0.2:0 --replica-of "$(address_of a)" >"$T/b.out" 2>"$T/b.log" </dev/null 3>&- &
     NODE_PID[b]=$!
@@ -62,7 +62,7 @@ reserve_ports() {
     on a set key value
 }
 
-@test "a switchover skips a replica that announces the address of another node, or of none" {
+@test "a switchover skips a replica that announces another node's address or an unreachable one" {
     is_long
     start_node a
     start_node other
@@ -74,7 +74,7 @@ reserve_ports() {
     is_primary a
 }
 
-@test "with one replica-of for all, the first node bootstraps the shard, and rejoins it after losing its disk" {
+@test "with the same replica-of on all nodes, the first node bootstraps the shard, and rejoins after losing its disk" {
     is_long
     reserve_ports a b c
     all=$(name_of a),$(name_of b),$(name_of c)
@@ -104,7 +104,7 @@ reserve_ports() {
     wait_until in_sync a b
 }
 
-@test "kv cluster add --force finds a lost shard by a name for its address" {
+@test "kv cluster add --force finds a lost shard by a host name for its address" {
     is_long
     start_node a
     start_node b

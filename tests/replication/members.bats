@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The members of a shard, while they join, leave, stop and come back.
+# Shard membership while nodes join, leave, stop and restart.
 
 load ../lib/common
 load ../lib/expect
@@ -21,8 +21,8 @@ teardown() {
     teardown_kvfs
 }
 
-# node NAME [ARGUMENT...]: starts the node of that name, for the first time or again. $T/NAME is its directory, ${AT[NAME]}
-# its HOST:PORT, ${PID[NAME]} its process.
+# node NAME [ARGUMENT...]: starts or restarts a node. Its directory is $T/NAME, its HOST:PORT is ${AT[NAME]}, and its
+# pid is ${PID[NAME]}.
 node() {
     local name=$1
     shift
@@ -33,7 +33,7 @@ node() {
     PID[$name]=$SERVER_PID
 }
 
-# at NAME COMMAND...: kv, asked of that node.
+# at NAME COMMAND...: runs kv against that node.
 at() {
     local name=$1
     shift
@@ -47,7 +47,7 @@ crash() {
 
 in_sync() { [ "$(at "$1" replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = "$2" ]; }
 
-# Two nodes in sync: `first` is the primary.
+# Starts two nodes in sync, with `first` as the primary.
 pair() {
     node first
     node second
@@ -55,10 +55,10 @@ pair() {
     wait_until in_sync first 2
 }
 
-@test "a node that gives up its data for those of a primary has nothing else afterwards" {
+@test "a node that joins with --force discards all of its own data" {
     node first
     node second
-    # Both logs have a record of the same number and epoch.
+    # Both logs get a record with the same index and epoch.
     for key in a b c; do at first set $key v; done
     at second set mine v
     fails at second replicaof "${AT[first]}"
@@ -68,7 +68,7 @@ pair() {
     wait_until is $'a\nb\nc\nd' kv --replica -s "kv://${AT[second]}" ls
 }
 
-@test "a primary that was killed serves again, with everything" {
+@test "a killed primary serves all its data after a restart" {
     pair
     at first set key v
     crash first
@@ -76,7 +76,7 @@ pair() {
     WAIT_S=4 wait_until is v kv -s "kv://${AT[second]}" get key
 }
 
-@test "a member that was named primary while it was away is told when it is back" {
+@test "a member that was elected primary while it was down takes over after its restart" {
     pair
     kill -STOP "${PID[second]}"
     at first failover "${AT[second]}" || true
@@ -85,19 +85,19 @@ pair() {
     WAIT_S=5 wait_until at first set key v
 }
 
-@test "promote says at once that the primary lives" {
+@test "promote fails immediately while the primary is serving" {
     pair
     exits 4 "${AT[first]} is the primary, and is serving" timeout 2 kv -s "kv://${AT[second]}" promote
 }
 
-@test "a hand-over is refused soon where the replica does not answer" {
+@test "a switchover fails quickly if the replica is unresponsive" {
     pair
     kill -STOP "${PID[second]}"
     exits 4 'has not caught up yet, or does not reply' kv -s "kv://${AT[first]}" failover
     WAIT_S=2 wait_until at first set key v
 }
 
-@test "members that listen elsewhere after a start are found again" {
+@test "members that restart at another address are found again" {
     pair
     crash second
     unset 'AT[second]'
@@ -113,7 +113,7 @@ pair() {
 
 lists() { at "$1" replicas --json | jq -e --arg address "$2" 'any(.address == $address)'; }
 
-@test "a replica that leaves serves what it had, and the others forget it" {
+@test "a replica that leaves keeps serving its data, and the other members forget it" {
     pair
     at first set key v
     at second replicaof none
@@ -128,7 +128,7 @@ lists() { at "$1" replicas --json | jq -e --arg address "$2" 'any(.address == $a
 
 forgets() { ! lists "$@"; }
 
-@test "a node serves on until a primary has let it in" {
+@test "a joining node keeps serving until a primary has accepted it" {
     node first
     at first set key v
     exits 4 'is this node itself' kv -s "kv://${AT[first]}" replicaof --force "${AT[first]}"
@@ -139,7 +139,7 @@ forgets() { ! lists "$@"; }
     at first set key w
 }
 
-@test "a first save of shard.conf that was not finished leaves a node that serves" {
+@test "a node still serves after its first save of shard.conf was interrupted" {
     node first
     at first set key v
     crash first
@@ -149,7 +149,7 @@ forgets() { ! lists "$@"; }
     at first set key w
 }
 
-@test "an old primary that is started again takes nothing back from the one that was promoted" {
+@test "a restarted old primary does not undo the writes of the promoted replica" {
     pair
     node third --replica-of "${AT[first]}"
     wait_until in_sync first 3
@@ -160,12 +160,12 @@ forgets() { ! lists "$@"; }
     exits 0 'may be missing' kv -s "kv://${AT[second]}" promote --force
     wait_until at second set key new
     crash second
-    node second # asks the others, of which the third does not answer
+    node second # queries the other members, and the third does not reply
     node first
     WAIT_S=9 wait_until is new kv -s "kv://${AT[first]},${AT[second]}" get key
 }
 
-@test "a replica leaves a primary that stands still for the one that was promoted" {
+@test "a replica switches from a stalled primary to the promoted one" {
     pair
     node third --replica-of "${AT[first]}"
     wait_until in_sync first 3
@@ -177,7 +177,7 @@ forgets() { ! lists "$@"; }
     WAIT_S=5 wait_until in_sync second 3
 }
 
-@test "a primary whose replica is lost serves alone when a person says so" {
+@test "a primary whose replica is lost serves alone after promote --force" {
     pair
     at first set key v
     crash second
@@ -189,20 +189,20 @@ forgets() { ! lists "$@"; }
     is v kv -s "kv://${AT[first]}" get key
 }
 
-@test "a primary that is told to stop hands over, and follows until it is gone" {
+@test "on SIGTERM a primary switches over, and connects as a replica before it exits" {
     pair
     at first set key v
     kill -TERM "${PID[first]}"
     is v kv -s "kv://${AT[first]},${AT[second]}" get key
     wait "${PID[first]}"
-    # The new primary knew it as a replica, and so misses it at once.
+    # The new primary has seen the old one as a replica, and so notices its exit immediately.
     grep -q "${AT[first]} follows from" "$T/server.log"
     at second set key w
     node first
     wait_until in_sync second 2
 }
 
-@test "a replica whose disk is full says so, tries again now and then, and has everything when there is room" {
+@test "a replica with a full disk logs the error, retries with backoff, and catches up when there is space" {
     local tries
     mkdir "$T/second"
     mount -t tmpfs -o size=16m tmpfs "$T/second" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
@@ -211,7 +211,7 @@ forgets() { ! lists "$@"; }
     head -c 1000000 /dev/zero >"$T/value"
     for key in a b c d e f; do at first set $key <"$T/value"; done
     wait_until grep -q 'does not follow: .*No space left' "$T/server.log"
-    sleep 1.5 # at first it tries again at once
+    sleep 1.5 # the first retries have no delay
     tries=$(grep -c 'follows from' "$T/server.log")
     sleep 1
     (($(grep -c 'follows from' "$T/server.log") < tries + 20))
@@ -220,7 +220,7 @@ forgets() { ! lists "$@"; }
     cmp "$T/value" <(kv --replica -s "kv://${AT[second]}" get f)
 }
 
-@test "how far a member is behind is shown only where it is known" {
+@test "a member's lag is shown only where it is known" {
     pair
     at first set key v
     at second replicas --json | is_json 'all(member["index"] > 0 for member in v)'
@@ -230,7 +230,7 @@ forgets() { ! lists "$@"; }
     exits 0 'away +no +- +- +-' kv -s "kv://${AT[first]}" replicas
 }
 
-@test "a member whose name has several addresses is asked at each" {
+@test "a member whose name has several addresses is tried at each" {
     [ -n "${KV_OWN_MOUNTS:-}" ] || skip "needs an /etc/hosts of its own"
     printf '127.0.0.1 localhost\n127.0.0.2 twice\n127.0.0.3 twice\n' >"$T/hosts"
     mount --bind "$T/hosts" /etc/hosts
@@ -242,6 +242,6 @@ forgets() { ! lists "$@"; }
     wait_until in_sync first 2
     at first set key v
     crash first
-    node first # serves when the other has answered
+    node first # serves once the other member has replied
     WAIT_S=4 wait_until is v kv -s "kv://${AT[first]}" get key
 }

@@ -1,4 +1,4 @@
-"""A relay to a server on this host that limits each connection's throughput, in both directions.
+"""A relay to a local server that limits the throughput of each connection in both directions.
 
     narrow_link.py HOST:PORT BYTES_PER_SECOND      prints the address at which it listens
 """

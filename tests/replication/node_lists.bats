@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Stores whose address names several nodes, and reading from a replica.
+# Store addresses that list several nodes, and reads from a replica.
 
 load ../lib/common
 load ../lib/expect
@@ -9,23 +9,23 @@ setup() {
     start_server --listen 127.0.0.1:0
     NODE=$(tcp_address)
     NODE=${NODE#kv://}
-    # Ports of the same number, at which nobody listens.
+    # Addresses with the same port, on which nothing listens.
     DEAD=127.0.0.2:${NODE#*:} GONE=127.0.0.3:${NODE#*:}
 }
 
-@test "the node that serves is found wherever it stands in the list" {
+@test "the serving node is found at any position in the list" {
     exits 0 OK kv -s "kv://$DEAD,$NODE" set key v
     is v kv -s "kv://$NODE,$DEAD" get key
     is v env KV_STORE="kv://$DEAD,$GONE,$NODE" kv get key
     exits 0 '"test": "set"' kv --json -s "kv://$DEAD,$NODE" bench -n 10 -t set
 }
 
-@test "where no node answers, all are named with the reason" {
+@test "if no node replies, the error lists all of them with the reason" {
     exits 3 "^kv: kv://$DEAD,$GONE: $DEAD, $GONE: connection refused$" kv -s "kv://$DEAD,$GONE" get key
     exits 2 'a comma must separate two nodes' kv -s "kv://$NODE," get key
 }
 
-@test "--replica reads, and refuses changes at once" {
+@test "--replica allows reads, and rejects writes immediately" {
     kv set key v
     is v kv --replica -s "kv://$NODE" get key
     is key kv --replica -s "kv://$DEAD,$NODE" ls

@@ -1,4 +1,4 @@
-"""Records a sentinel's redirects for a shard, and replies with them from then on, however outdated they are.
+"""A mock sentinel that records a real sentinel's redirects for a shard, and keeps replaying them when stale.
 
     replay_sentinel.py HOST:PORT NAME      prints the address at which it listens
 """

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Replicas as an operator meets them: docs/operating/replicas.md, with real nodes.
+# Replicas from the operator's side: the procedures of docs/operating/replicas.md, with real nodes.
 
 load ../lib/common
 load ../lib/expect
@@ -9,7 +9,8 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-# start_shard NAME...: the first is the primary, and the others are in sync.
+# start_shard NAME...: starts the first node as the primary and the others as replicas, and waits until they are in
+# sync.
 start_shard() {
     local name
     start_node "$1"
@@ -18,7 +19,7 @@ start_shard() {
     wait_until in_sync "$@"
 }
 
-@test "a node becomes a replica by its configuration and has all there was and all that comes" {
+@test "a node started with --replica-of receives the existing data and all later writes" {
     start_node a
     on a mset '{x}a' 1 '{x}b' 2 '{x}/c/d' 3
     random_file "$T/long" 300000
@@ -33,12 +34,12 @@ start_shard() {
     exits 1 ENOENT on b --replica get '{x}a'
 }
 
-@test "a long value goes to the replica at once, not with the next sync" {
+@test "a large value is sent to the replica immediately, without waiting for an fsync" {
     start_shard a b
     random_file "$T/long" 300000
     before=$(on a info --json | jq .persistence.log_syncs)
     for _ in {1..10}; do on a set long <"$T/long"; done
-    [ "$(on a info --json | jq .persistence.log_syncs)" -lt $((before + 8)) ] # there is one a second
+    [ "$(on a info --json | jq .persistence.log_syncs)" -lt $((before + 8)) ] # the log syncs once per second anyway
 }
 
 @test "kv replicaof makes a running node a replica, and kv replicas shows the members" {
@@ -59,7 +60,7 @@ start_shard() {
         and all(m["in_sync"] == 1 and m["behind_records"] == 0 and len(m["node"]) == 16 for m in v)'
 }
 
-@test "whoever asks a replica is sent to the primary, unless it says that it only reads" {
+@test "a replica redirects a client to the primary unless the client uses --replica" {
     start_shard a b
     exits 0 OK on b set key new
     is new on b get key
@@ -67,7 +68,7 @@ start_shard() {
     exits 4 "the primary is $(address_of a)" on b --replica locks
 }
 
-@test "a second replica may name the first one" {
+@test "a second replica can join through the first replica's address" {
     start_shard a b
     start_node c --replica-of "$(address_of b)"
     wait_until in_sync a b c
@@ -77,10 +78,10 @@ start_shard() {
     wait_until node_has c later 1
 }
 
-@test "a replica that was away catches up, and is given no second copy" {
+@test "a restarted replica catches up without another full sync" {
     start_shard a b c
     kill_node b
-    # The primary goes on as soon as the silent one is out of the set.
+    # The write completes as soon as the dead replica has left the in-sync set.
     on a set while away
     [ "$(member_field a b IN_SYNC)" = no ]
     [ "$(member_field a b STATE)" = away ]
@@ -91,7 +92,7 @@ start_shard() {
     fails grep -i copy "$T/b.log"
 }
 
-@test "a replica that is stopped for a while holds up nobody for long" {
+@test "a paused replica delays writes only briefly" {
     start_shard a b
     kill -STOP "${NODE_PID[b]}"
     is 2 on a --timeout 5s incr counter 2
@@ -103,7 +104,7 @@ start_shard() {
 
 is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
-@test "a replica that falls silent is taken out, also when nothing was changed since the first snapshot" {
+@test "an unresponsive replica leaves the in-sync set, even without a write since the first snapshot" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
@@ -113,7 +114,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     wait_until in_sync a b
 }
 
-@test "a synced change makes the replicas sync at once" {
+@test "a synced write makes the replicas fsync immediately" {
     local began i
     start_shard a b
     began=$SECONDS
@@ -121,11 +122,11 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
         on a --durability synced set key $i
         on a sync
     done
-    # By themselves they do so once a second.
+    # The periodic fsync alone would take a second per iteration.
     ((SECONDS - began < 7))
 }
 
-@test "where the primary is silent or dead, kv says what to do next" {
+@test "kv suggests the next step when the primary is unresponsive or dead" {
     start_shard a b
     kill -STOP "${NODE_PID[a]}"
     exits 3 'restart it, or .* promote' on b --timeout 1s get key
@@ -134,7 +135,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     exits 3 'restart it, or .* promote' kv -s "kv://$(address_of a),$(address_of b)" --timeout 1s set key 1
 }
 
-@test "a dead primary: one of two members may lack changes, so only --force promotes it" {
+@test "with two members and a dead primary, the replica may lack writes, so promote needs --force" {
     start_shard a b
     kill_node a
     exits 4 'kv promote --force' on b promote
@@ -148,7 +149,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     [ "$(member_field b a ROLE)" = replica ]
 }
 
-@test "snapshot --wait returns when the primary changes meanwhile" {
+@test "snapshot --wait returns although the primary changes during the wait" {
     is_long
     start_shard a b
     for primary in a b a b; do
@@ -162,7 +163,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     done
 }
 
-@test "with min-in-sync 2 every change is with two members, and a replica is promoted without --force" {
+@test "with min-in-sync 2 every write is on two members, so promote needs no --force" {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     start_node c --min-in-sync 2 --replica-of "$(address_of a)"
@@ -177,14 +178,14 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
     wait_until node_has c after 1
 }
 
-@test "with min-in-sync 2 a primary without its replica changes nothing, and reads when that is back" {
+@test "with min-in-sync 2 a primary serves no writes or reads until its replica returns" {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of "$(address_of a)"
     wait_until in_sync a b
     on a set key value
     kill_node b
     wait_until refuses_changes a
-    fails on a --timeout 1s get key # there may be another primary by now
+    fails on a --timeout 1s get key # another primary may have been promoted by now
     start_node b
     wait_until in_sync a b
     is value on a get key
@@ -193,7 +194,7 @@ is_out() { [ "$(member_field "$1" "$2" IN_SYNC)" = no ]; }
 
 refuses_changes() { ! on "$1" --timeout 2s set key x 2>"$T/refusal"; }
 
-@test "what a primary had alone is kept in a file when another was promoted meanwhile" {
+@test "writes that only the old primary had are saved in a file after a forced promotion" {
     start_shard a b
     kill_node b
     on a set alone 1
@@ -206,14 +207,14 @@ refuses_changes() { ! on "$1" --timeout 2s set key x 2>"$T/refusal"; }
     wait_until in_sync b a
     wait_until node_has a other 1
     exits 1 ENOENT on a --replica get alone
-    given_up=$(grep -oE 'cut-[0-9]+\.aof' "$T/a.log")
-    exits 0 'made +alone$' kv check "$T/a/$given_up"
+    cut_file=$(grep -oE 'cut-[0-9]+\.aof' "$T/a.log")
+    exits 0 'made +alone$' kv check "$T/a/$cut_file"
 }
 
-# counted N: each of the three has counted so far.
+# counted N: succeeds once all three writers have reached N.
 counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n { print $1 }')" = 3 ]; }
 
-@test "kv failover hands over while clients write, and none sees an error" {
+@test "kv failover switches over while clients write, and no client sees an error" {
     local counts=() i
     start_shard a b
     for i in 1 2 3; do
@@ -230,12 +231,12 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     wait "${counts[@]}"
     for i in 1 2 3; do
         is '' cat "$T/errors$i"
-        # Each number once, in order: no change was lost, and none happened twice.
+        # Each number appears once and in order, so no write was lost or repeated.
         seq "$(wc -l <"$T/counted$i")" | cmp - "$T/counted$i"
     done
 }
 
-@test "SIGTERM of the primary hands over before it ends" {
+@test "a primary switches over before it exits on SIGTERM" {
     start_shard a b
     on a set last 1
     stop_node a
@@ -246,7 +247,7 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
     [ "$(member_field b a ROLE)" = replica ]
 }
 
-@test "the whole shard stops and starts again, in any order" {
+@test "all members of a shard can crash and restart in any order" {
     start_shard a b c
     on a set last 1
     kill_node a
@@ -263,7 +264,7 @@ counted() { [ "$(cat "$T"/counted? | sort -n | uniq -c | awk -v n="$1" '$2 == n 
 
 forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
 
-@test "kv replicaof none: the replica goes on by itself, and the primary forgets it" {
+@test "kv replicaof none makes a replica standalone, and the primary forgets it" {
     start_shard a b
     exits 4 'run .kv failover. first' on a replicaof none
     exits 0 '' on b replicaof none
@@ -275,9 +276,9 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     wait_until forgot a b
 }
 
-# --- refusals -----------------------------------------------------------------------------------------------------
+# --- rejected operations ------------------------------------------------------------------------------------------
 
-@test "a primary that comes back with an empty disk is not used beside its replica" {
+@test "clients do not use a primary that restarts with an empty disk" {
     start_shard a b
     kill_node a
     rm -r "$T/a"
@@ -289,7 +290,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     fails on a get key
 }
 
-@test "a client goes on at a primary that has left its shard, also after that has started again" {
+@test "a client keeps working with a primary that has left its shard, also after a restart" {
     start_shard a b
     on a watch >"$T/watched" 2>"$T/watch.log" 3>&- &
     NODE_PID[watcher]=$!
@@ -302,7 +303,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     wait_until is_watched after
 }
 
-@test "a node with data of its own gives them up only when told to" {
+@test "a node with its own data joins a shard only with --force" {
     start_shard a b
     start_node c
     on c set own data
@@ -314,7 +315,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     exits 1 ENOENT on c --replica get own
 }
 
-@test "a node of another shard has to leave that first" {
+@test "a member of another shard must leave that shard first" {
     start_shard a b
     start_shard c d
     exits 1 'kv replicaof none' on d replicaof "$(address_of a)"
@@ -322,7 +323,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     is value on c get key
 }
 
-@test "a promotion is refused while the primary answers, and at a node that is no replica" {
+@test "promote is rejected while the primary responds, and on a standalone node" {
     start_shard a b
     exits 4 'kv failover' on b promote
     exits 4 'kv failover' on b promote --force
@@ -332,7 +333,7 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     exits 1 'no replicas' on c failover
 }
 
-@test "a failover says why the node that is named cannot take over" {
+@test "failover explains why the named node cannot take over" {
     start_shard a b
     exits 1 'is the primary already' on a failover "$(address_of a)"
     exits 1 "nowhere:1 is not a member; the members are .*$(address_of b)" on a failover nowhere:1
@@ -341,25 +342,26 @@ forgot() { [ -z "$(member_field "$1" "$2" ROLE)" ]; }
     exits 1 "$(address_of b) is not in sync" on a failover "$(address_of b)"
 }
 
-@test "a node is no replica of itself" {
+@test "a node cannot be a replica of itself" {
     start_node a
     on a set key value
     exits 4 'is this node itself' on a replicaof --force "$(address_of a)"
     on a set key again
 }
 
-@test "two nodes are not replicas of each other" {
+@test "two nodes cannot be replicas of each other" {
     start_node a
     start_node b
     on a replicaof "$(address_of b)" &
     on b replicaof "$(address_of a)" || true
     wait $! || true
-    # One of them leads, or neither has become a replica.
+    # Either one of them is the primary, or neither has become a replica.
     wait_until on a --timeout 2s set key value
     wait_until on b --timeout 2s set key value
 }
 
-# cannot_join WHY ADDRESS: the node a asks in vain, says so in its log, and is itself again when it is told to.
+# cannot_join REASON ADDRESS: asserts that node a fails to join ADDRESS and logs REASON, and that it is standalone again
+# after `kv replicaof none`.
 cannot_join() {
     on a replicaof --force "$2"
     wait_until grep -q "does not follow: .*$1" "$T/a.log"
@@ -368,7 +370,7 @@ cannot_join() {
     on a set key value
 }
 
-@test "a node that is not let in says why, and kv replicaof none takes that back" {
+@test "a node that cannot join logs the reason, and kv replicaof none cancels the attempt" {
     echo secret >"$T/password"
     start_node a
     on a set key value
@@ -380,7 +382,7 @@ cannot_join() {
     cannot_join 'password' "$(address_of b)"
 }
 
-@test "a replica does not call a primary serving that it has lost" {
+@test "a replica does not list a lost primary as serving" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b

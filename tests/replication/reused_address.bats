@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The address of a dead node goes to another store. No client reads or writes that store.
+# Another store takes over the address of a dead node. No client may read or write that store.
 
 load ../lib/common
 load ../lib/expect
@@ -44,7 +44,7 @@ avoids_other_store() {
     exits 3 'another store' on b --timeout 1s get owner
 }
 
-@test "a client that is given the reused address too uses the shard that lists it as a member" {
+@test "a client that is also given the reused address uses the shard that lists it as a member" {
     is_long
     start_pair
     reuse_address a
@@ -60,7 +60,7 @@ avoids_other_store() {
     start_pair
     start_sentinels 'down-after = 10m'
     wait_until shard_is_healthy 2 s1 s2 s3
-    # The sentinel's reply is older than the reuse, as on a slow link.
+    # The sentinel's reply predates the reuse of the address, as it can on a slow link.
     /usr/bin/python3 "$KV_TOP/tests/replication/replay_sentinel.py" "$(address_of s1)" cache >"$T/old.address" 3>&- &
     NODE_PID[old]=$!
     wait_until test -s "$T/old.address"
@@ -69,7 +69,7 @@ avoids_other_store() {
     avoids_other_store "kv+sentinel://$(address_of old)/cache"
 }
 
-@test "all connections of a proxy stay with its store after the only address that it was given is reused" {
+@test "all connections of a proxy stay with its store after its only configured address is reused" {
     is_long
     local since
     start_pair
@@ -84,7 +84,7 @@ avoids_other_store() {
     is theirs on x get owner
 }
 
-@test "an address in the slot map that is reused gets no request and no tunnel" {
+@test "a reused address in the slot map gets no request and no tunnel" {
     is_long
     local key
     start_cluster 2 1

@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# Sentinels with real nodes: how they find a shard, fail it over, and what they say when they cannot.
+# Sentinels with real nodes: discovering a shard, failing it over, and reporting why a failover is impossible.
 
 load ../lib/common
 load ../lib/expect
 load ../lib/shard
 load ../lib/sentinel
 
-# `store COMMAND...` is kv, with all nodes named.
+# `store COMMAND...` runs kv with the addresses of all nodes.
 setup() {
     setup_sentinels
     printf '#!/bin/sh\nexec kv -s "kv://$(cat "%s"/[abc].address | paste -sd,)" --timeout 20s "$@"\n' "$T" >"$T/bin/store"
@@ -22,7 +22,7 @@ pause() { kill -STOP "${NODE_PID[$1]}"; }
 
 resume() { kill -CONT "${NODE_PID[$1]}"; }
 
-@test "a killed primary is replaced with all that was acknowledged, and comes back as a replica" {
+@test "a killed primary is replaced without losing acknowledged writes, and returns as a replica" {
     start_monitored_shard
     for _ in {1..20}; do store incr count; done
     kill_node a
@@ -34,7 +34,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     for name in s1 s2 s3; do sentinel_reports $name events '"failover".*nothing is lost'; done
 }
 
-@test "a stopped primary is replaced, and answers nothing old when it goes on" {
+@test "a paused primary is replaced, and serves no stale data when it resumes" {
     start_monitored_shard
     store set key old
     pause a
@@ -48,7 +48,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1
 }
 
-@test "the last of three nodes serves alone, and has everything" {
+@test "the last of three nodes serves alone, with all writes" {
     is_long
     start_monitored_shard
     store incr count
@@ -58,7 +58,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     [ "$(store incr count)" = 3 ]
 }
 
-@test "the replica with the best priority takes over, and one with 0 never does" {
+@test "the replica with the best priority takes over, and one with priority 0 is never elected" {
     start_node a
     start_node b --replica-of "$(address_of a)" --priority 0
     start_node c --replica-of "$(address_of a)" --priority 200
@@ -78,7 +78,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until primary_is b
 }
 
-@test "a replica that is not in sync is not promoted unless a person accepts the loss" {
+@test "an out-of-sync replica is not promoted unless the operator accepts the loss" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     start_sentinels
@@ -98,12 +98,12 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     ls "$T"/a/cut-*.aof
 }
 
-@test "without a majority of sentinels the shard works until a member fails, and then says whom to start" {
+@test "without a majority of sentinels the shard works until a member fails, and then names the sentinels to start" {
     start_monitored_shard
     kill_node s2
     kill_node s3
     store set key 1
-    # Nobody would serve afterwards.
+    # No node could serve after this switchover.
     exits 4 'waits for its sentinels' on a failover
     store set key 2
     kill_node c
@@ -114,7 +114,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is 2 on b --timeout 10s get key
 }
 
-@test "a replica that comes back ends the wait of a primary without sentinels" {
+@test "a primary that waits for its sentinels resumes when the lost replica returns" {
     is_long
     start_monitored_shard
     for name in s1 s2 s3 c; do kill_node $name; done
@@ -123,7 +123,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     on a --timeout 10s set key 2
 }
 
-@test "a primary that was started again waits for the register" {
+@test "a restarted primary waits for the register" {
     start_monitored_shard
     store set key v
     for name in s1 s2 s3 a; do kill_node $name; done
@@ -133,7 +133,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v on a --timeout 10s get key
 }
 
-@test "everything is killed at once, and comes back by itself" {
+@test "the shard recovers by itself after all nodes and sentinels are killed together" {
     start_monitored_shard
     store set key v
     for name in s1 s2 s3 a b c; do pause $name; done
@@ -146,7 +146,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s2 s3
 }
 
-@test "fewer sentinels than the quorum fail nothing over" {
+@test "there is no failover with fewer sentinels than the quorum" {
     is_long
     start_monitored_shard 'quorum = 3'
     kill_node s3
@@ -157,7 +157,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     store set key v
 }
 
-@test "a hand-over goes through the register, by command and at SIGTERM" {
+@test "a switchover goes through the register, both by command and on SIGTERM" {
     start_monitored_shard 'down-after = 60s'
     store incr count
     is "$(address_of b)" on a failover "$(address_of b)"
@@ -168,7 +168,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until sentinel_reports s3 events "hand-over.*switchover from $(address_of b)"
 }
 
-@test "a primary that comes back with an empty disk wipes nobody" {
+@test "a primary that restarts with an empty disk does not wipe its replicas" {
     start_monitored_shard
     store set key v
     kill_node a
@@ -182,7 +182,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1
 }
 
-@test "sentinels say what they wait for before there is a shard" {
+@test "sentinels report what they are waiting for before a shard exists" {
     start_node a
     for name in s1 s2 s3; do configure_sentinel $name; done
     start_sentinel s1 s2
@@ -195,7 +195,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     exits 0 'monitor:cache' on b info replication
 }
 
-@test "sentinels are replaced one by one, and the nodes follow" {
+@test "sentinels can be replaced one by one, and the nodes learn the new set" {
     is_long
     start_monitored_shard
     SENTINELS=$SENTINELS,$(address_of s4),$(address_of s5)
@@ -210,7 +210,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     store set key v
 }
 
-@test "a shard whose sentinels are lost for good is released, and new ones take it" {
+@test "a shard whose sentinels are permanently lost can be released, and new sentinels adopt it" {
     start_monitored_shard
     store set key v
     exits 4 'still monitor this shard' kv -s "kv://$(address_of a)" sentinel release
@@ -226,7 +226,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "a store that is set up anew at the same addresses is watched under the same name" {
+@test "a store that is recreated at the same addresses is monitored under the same name" {
     is_long
     start_monitored_shard
     for name in a b c; do pause $name; done
@@ -244,7 +244,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "replicas that come back at other addresses take over from a dead primary" {
+@test "replicas that restart at other addresses take over from a dead primary" {
     start_monitored_shard
     store set key v
     for name in a b c; do pause $name; done
@@ -257,7 +257,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until sentinel_reports s2 events "moved.*has moved to $(address_of b)"
 }
 
-@test "a node that is no member is not promoted, whatever it has" {
+@test "a node that is not a member is never promoted, whatever data it has" {
     start_monitored_shard
     start_node d --replica-of "$(address_of a)" --sub-replica yes
     kill_node b
@@ -276,7 +276,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "a release needs every member in sync, or --force" {
+@test "release needs every in-sync member, or --force" {
     is_long
     start_monitored_shard
     store set key v
@@ -287,7 +287,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     is v store get key
 }
 
-@test "a primary whose disk is full hands over" {
+@test "a primary with a full disk switches over" {
     mkdir "$T/a"
     mount -t tmpfs -o size=16m tmpfs "$T/a" 2>/dev/null || skip "this machine does not let us mount a tmpfs"
     start_monitored_shard
@@ -299,7 +299,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     cmp "$T/value" <(store get key)
 }
 
-@test "a primary whose log is broken hands over" {
+@test "a primary whose log has failed switches over" {
     is_long
     start_monitored_shard
     store set key old
@@ -314,7 +314,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until node_has a key new
 }
 
-@test "an heir that cannot save its configuration is replaced" {
+@test "a switchover target that cannot save its configuration is replaced" {
     start_monitored_shard
     store set key v
     mv "$T/b/shard.conf" "$T/shard.conf" && mkdir "$T/b/shard.conf"
@@ -323,7 +323,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     [ "$(grep -c 'epoch: .*stays the primary' "$T/s1.log")" = 0 ]
 }
 
-@test "a replica that loads its store anew is named only when it is through" {
+@test "a replica that is reloading its store is not elected until it has finished" {
     is_long
     start_node a
     start_node b --replica-of "$(address_of a)" --priority 1
@@ -333,13 +333,13 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 3 s1 s2 s3
     wait_until in_sync a b c
     for name in s1 s2 s3 b; do kill_node $name; done
-    # Only c gets this change, and has to give it up when b leads.
+    # Only c receives this write, and must discard it when b becomes the primary.
     on a --timeout 300ms set extra 1 || true
     kill_node a
     start_node b --priority 1
     start_sentinel s1 s2 s3
     is_loading() { [ "$(member_field c c STATE)" = copying ]; }
-    # On a busy machine the moment may be missed, or b may have gone on without c.
+    # On a busy machine the test may miss this state, or b may have continued without c.
     WAIT_S=5 wait_until is_loading || true
     kill_node b
     is_decided() { is_primary c || sentinel_reports s1 shards 'no member can take over' || process_ended "${NODE_PID[c]}"; }
@@ -350,7 +350,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     wait_until shard_is_healthy 2 s1
 }
 
-@test "sentinels inside the nodes survive the loss of one of them" {
+@test "sentinels that run inside the nodes survive the loss of one node" {
     local i=0
     start_node a
     stop_node a
@@ -368,7 +368,7 @@ resume() { kill -CONT "${NODE_PID[$1]}"; }
     [ -d "$T/a/sentinel" ]
 }
 
-@test "a sentinel tells who asks it for keys what it is, and wants its password" {
+@test "a sentinel explains that it serves no keys, and requires its password" {
     start_node a
     configure_sentinel s1
     start_sentinel s1

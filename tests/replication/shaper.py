@@ -1,9 +1,9 @@
-"""Forwards loopback connections to a node, with a delay and a limited bandwidth in each direction.
+"""Forwards loopback connections to a node, with a delay and a bandwidth limit in each direction.
 
     shaper.py TARGET_FILE SHAPE_FILE      prints the address at which it listens
 
 TARGET_FILE holds the node's HOST:PORT. SHAPE_FILE holds "ROUND_TRIP_MS BYTES_PER_SECOND", and may be replaced while the
-shaper runs. The queues are unlimited, so a sender cannot learn the bandwidth from its socket.
+shaper runs. The queues are unbounded, so a sender cannot infer the bandwidth from its socket.
 """
 import asyncio
 import sys

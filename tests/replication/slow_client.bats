@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A client that has another way to the store does not abandon a connection that is only slow.
+# A client with an alternative route to the store does not abandon a connection that is merely slow.
 
 load ../lib/common
 load ../lib/expect
@@ -11,14 +11,15 @@ setup() { setup_sentinels; }
 
 teardown() { teardown_sentinels; }
 
-# start_narrow_link NAME TARGET: 1 MB/s.
+# start_narrow_link NAME TARGET: starts a relay to TARGET that is limited to 1 MB/s.
 start_narrow_link() {
     /usr/bin/python3 "$KV_TOP/tests/replication/narrow_link.py" "$(address_of "$2")" 1000000 >"$T/$1.address" 3>&- &
     NODE_PID[$1]=$!
     wait_until test -s "$T/$1.address"
 }
 
-# transfers_once ADDRESS ADDRESS: a value that takes 2 s is written and read by one request each.
+# transfers_once ADDRESS ADDRESS: writes and reads a value that takes 2 s on the link, and asserts that neither request
+# is repeated.
 transfers_once() {
     head -c 2000000 /dev/urandom >"$T/value"
     kv -s "kv://$1,$2" --timeout 15s set large <"$T/value"
@@ -27,7 +28,7 @@ transfers_once() {
     info_field_is a calls get 1
 }
 
-@test "a large value on a slow link to one of two proxies is not sent again" {
+@test "a large value is not resent over a slow link to one of two proxies" {
     is_long
     start_node a
     for name in p q; do
@@ -37,7 +38,7 @@ transfers_once() {
     transfers_once "$(address_of to_p)" "$(address_of to_q)"
 }
 
-@test "... nor if the slow link is between the proxies and the store" {
+@test "a large value is not resent over a slow link between the proxies and the store" {
     is_long
     start_node a
     start_narrow_link to_a a
@@ -45,7 +46,7 @@ transfers_once() {
     transfers_once "$(address_of p)" "$(address_of q)"
 }
 
-@test "a write through one of two proxies waits for a failover, and happens once" {
+@test "a write through one of two proxies waits for a failover, and is applied once" {
     is_long
     start_monitored_shard
     for name in p q; do

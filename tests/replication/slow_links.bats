@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Links between nodes that are slow or long, and requests that keep a node busy. The rules are tested in
-# tests/sim/shard/test_shard.c.
+# Links between nodes with low bandwidth or high latency, and requests that keep a node busy. The rules themselves are
+# tested in tests/sim/shard/test_shard.c.
 
 load ../lib/common
 load ../lib/expect
@@ -15,7 +15,8 @@ teardown() { teardown_sentinels; }
 # shape ROUND_TRIP_MS BYTES_PER_SECOND
 shape() { echo "$1 $2" >"$T/shape.new" && mv "$T/shape.new" "$T/shape"; }
 
-# start_shaped NAME [ARGUMENT...]: other nodes reach this one at $LINK, through the shaper. `on NAME` bypasses it.
+# start_shaped NAME [ARGUMENT...]: starts a node that other nodes reach through the shaper, at $LINK. `on NAME` bypasses
+# the shaper.
 start_shaped() {
     /usr/bin/python3 "$KV_TOP/tests/replication/shaper.py" "$T/$1.address" "$T/shape" >"$T/link" 3>&- &
     NODE_PID[shaper]=$!
@@ -37,7 +38,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     exits 2 'primary-lease takes a duration from 300ms to 1m' kvcored --primary-lease 61s
 }
 
-@test "a far replica follows outside the in-sync set, and the primary names the setting to raise" {
+@test "a distant replica replicates outside the in-sync set, and the primary names the setting to raise" {
     is_long
     shape 400 1e9
     start_shaped a
@@ -50,7 +51,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     [ "$(logged a ' in sync')" = 0 ]
 }
 
-@test "a far replica is in sync once every member has the higher timeout" {
+@test "a distant replica is in sync once every member has the higher timeout" {
     is_long
     shape 400 1e9
     start_shaped a --replica-timeout 1s
@@ -63,7 +64,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     [ "$(logged a 'not in sync')" = 0 ]
 }
 
-@test "a replica leaves the in-sync set while its link is long, and returns afterwards" {
+@test "a replica leaves the in-sync set while its latency is high, and returns afterwards" {
     is_long
     shape 0 1e9
     start_shaped a
@@ -147,7 +148,7 @@ never_failed_over() { [ "$(cat "$T"/*.log | grep -c ' on, after a failover')" = 
     kv get "$source/b" | cmp - "$T/value"
 }
 
-# largest_requests KEY: set, get, append and mset of 125 MB each, at $KV_STORE.
+# largest_requests KEY ADDRESS: sends a set, get and append of 125 MB each to $KV_STORE, and such an mset to ADDRESS.
 largest_requests() {
     head -c 125000000 /dev/zero >"$T/value"
     kv --timeout 60 set "$1/set" <"$T/value"

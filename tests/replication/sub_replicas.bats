@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Replicas of replicas: they are read from, and take no part in the shard.
+# Sub-replicas (replicas of replicas) serve reads, but are not members of the shard.
 
 load ../lib/common
 load ../lib/expect
@@ -9,7 +9,7 @@ setup() { setup_nodes; }
 
 teardown() { teardown_nodes; }
 
-@test "a sub-replica follows the very replica that it names, and no change waits for it" {
+@test "a sub-replica replicates from the replica that it names, and no write waits for it" {
     start_node a
     on a set key 1
     start_node b --replica-of "$(address_of a)"
@@ -23,7 +23,7 @@ teardown() { teardown_nodes; }
     wait_until node_has c key 2
 }
 
-@test "a sub-replica that began with a copy sends clients to the primary" {
+@test "a sub-replica that started with a full sync redirects clients to the primary" {
     start_node a
     on a set key 1
     start_node b --replica-of "$(address_of a)"
@@ -34,7 +34,7 @@ teardown() { teardown_nodes; }
     is 2 on a get key
 }
 
-@test "a sub-replica goes on behind a new primary, and never becomes one" {
+@test "a sub-replica keeps replicating after a switchover, and is never promoted" {
     start_node a
     start_node b --replica-of "$(address_of a)"
     wait_until in_sync a b
