@@ -54,9 +54,9 @@ static void hello_with_name_and_password_is_sent_first(void **state)
     run_until(f, call.ended);
 }
 
-static void reply_immediately(struct peer *peer, struct peer_request *request)
+static void reply_immediately(struct peer *server, struct peer_request *request)
 {
-    (void)peer;
+    (void)server;
     peer_answer(request);
 }
 
@@ -218,19 +218,19 @@ static void submit_fails_with_busy_beyond_the_byte_limit(void **state)
     free(value);
 }
 
-static void reply_with_large_value(struct peer *peer, struct peer_request *request)
+static void reply_with_large_value(struct peer *server, struct peer_request *request)
 {
-    (void)peer;
+    (void)server;
     static char value[256 << 10];
-    struct bytes chunk = {value, sizeof value};
-    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &chunk, .count = 1, .bytes = sizeof value};
+    struct bytes piece = {value, sizeof value};
+    struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = sizeof value};
     if (request->op == KV_OP_GET)
         peer_send(request, &reply);
     else
         peer_answer(request);
 }
 
-/* The peer stops reading while its output buffer is full. If the client did the same, the two would deadlock. */
+/* The server stops reading while its output buffer is full. If the client did the same, the two would deadlock. */
 static void large_requests_and_large_replies_do_not_deadlock(void **state)
 {
     enum { CALLS = 128 };
@@ -294,17 +294,17 @@ static void client_can_be_freed_in_a_callback(void **state)
 
 enum { RANDOM_CALLS = 400 };
 
-static unsigned count_received(const struct peer *peer, uint64_t tag, bool replied_only)
+static unsigned count_received(const struct peer *server, uint64_t tag, bool replied_only)
 {
     unsigned seen = 0;
-    for (size_t i = 0; i < peer->count; i++)
-        seen += peer->requests[i].tag == tag && (!replied_only || peer->requests[i].answered);
+    for (size_t i = 0; i < server->count; i++)
+        seen += server->requests[i].tag == tag && (!replied_only || server->requests[i].answered);
     return seen;
 }
 
-static void do_random_action(struct fixture *f, struct chance *chance, struct call *calls, uint64_t started)
+static void do_random_action(struct fixture *f, struct chance *rng, struct call *calls, uint64_t started)
 {
-    uint64_t roll = chance_below(chance, 100);
+    uint64_t roll = chance_below(rng, 100);
     if (roll < 4)
         peer_drop(&f->peer);
     else if (roll < 6 && f->peer.listener)
@@ -312,22 +312,22 @@ static void do_random_action(struct fixture *f, struct chance *chance, struct ca
     else if (roll < 20 && !f->peer.listener)
         peer_listen(&f->peer);
     else if (roll < 25 && started) {
-        struct call *call = &calls[chance_below(chance, started)];
+        struct call *call = &calls[chance_below(rng, started)];
         if (!call->ended)
             backend_cancel(client_backend(f->client), &call->call, -EINTR);
     } else if (f->peer.count) {
-        struct peer_request *request = &f->peer.requests[chance_below(chance, f->peer.count)];
+        struct peer_request *request = &f->peer.requests[chance_below(rng, f->peer.count)];
         if (!request->answered && request->from)
             peer_answer(request);
     }
 }
 
-static void reply_to_all(struct peer *peer)
+static void reply_to_all(struct peer *server)
 {
-    peer->on_request = reply_immediately;
-    for (size_t i = 0; i < peer->count; i++)
-        if (!peer->requests[i].answered && peer->requests[i].from)
-            peer_answer(&peer->requests[i]);
+    server->on_request = reply_immediately;
+    for (size_t i = 0; i < server->count; i++)
+        if (!server->requests[i].answered && server->requests[i].from)
+            peer_answer(&server->requests[i]);
 }
 
 /* Under any sequence of faults, every call completes once, an append is never sent twice, and a get succeeds unless it
@@ -335,18 +335,18 @@ static void reply_to_all(struct peer *peer)
 static void every_call_completes_once_under_random_faults(void **state)
 {
     struct fixture *f = *state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     static struct call calls[RANDOM_CALLS];
     static bool appends[RANDOM_CALLS];
     uint64_t started = 0;
     f->ended = 0;
     while (started < RANDOM_CALLS) {
-        if (chance_below(&chance, 3) == 0) {
-            appends[started] = chance_below(&chance, 2);
+        if (chance_below(&rng, 3) == 0) {
+            appends[started] = chance_below(&rng, 2);
             call_start(f, &calls[started], appends[started] ? KV_OP_APPEND : KV_OP_GET, started);
             started++;
         }
-        do_random_action(f, &chance, calls, started);
+        do_random_action(f, &rng, calls, started);
         uv_run(&f->loop, UV_RUN_NOWAIT);
     }
     if (!f->peer.listener)

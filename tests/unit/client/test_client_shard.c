@@ -353,9 +353,9 @@ static void member_added_later_is_found_after_the_primary_fails(void **state)
 }
 
 /* Executes a write unless a node has already executed it. Real members detect this from their replicated log. */
-static void on_write(struct peer *peer, struct peer_request *request)
+static void on_write(struct peer *server, struct peer_request *request)
 {
-    (void)peer;
+    (void)server;
     if (request->op != KV_OP_APPEND)
         return;
     for (unsigned i = 0; i < shard->done_count; i++)
@@ -581,9 +581,9 @@ static void waiting_client_discovers_the_shard_and_leaves_an_unresponsive_primar
     assert_int_equal(call.error, 0);
 }
 
-static void on_ping(struct peer *peer, struct peer_request *request)
+static void on_ping(struct peer *server, struct peer_request *request)
 {
-    (void)peer;
+    (void)server;
     if (request->op == KV_OP_PING)
         peer_answer(request);
 }

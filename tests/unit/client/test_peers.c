@@ -71,9 +71,9 @@ static void on_closed(void *user)
     f.closed++;
 }
 
-static void on_request(struct peer *peer, struct peer_request *request)
+static void on_request(struct peer *server, struct peer_request *request)
 {
-    (void)peer;
+    (void)server;
     peer_answer(request);
 }
 

@@ -291,15 +291,15 @@ static void request_connects_only_to_its_own_shard(void **state)
 /* Shards learn of a migration late. Each replies in order, at its own rate. */
 static void writes_to_a_migrating_key_execute_once_and_in_order(void **state)
 {
-    struct chance chance = chance_start("order");
+    struct chance rng = chance_start("order");
     int64_t submitted = 0, done = 0;
     uint16_t owner = 1;
     bool owner_has_map = true;
     (void)state;
     start_router(7, false);
     while (done < 3000) {
-        int shard = 1 + (int)chance_below(&chance, SHARDS);
-        uint64_t roll = chance_below(&chance, 40);
+        int shard = 1 + (int)chance_below(&rng, SHARDS);
+        uint64_t roll = chance_below(&rng, 40);
         if (roll < 6 && submitted - done < 50) {
             submit((struct kv_request){.op = KV_OP_INCR, .inode = key_at(1), .delta = submitted++});
         } else if (roll == 6 && !sim.fakes[shard].count && shard != owner) {
@@ -518,12 +518,12 @@ static void rename_carries_the_shard_of_its_target_directory(void **state)
 enum { NAMES = 400 };
 
 /* Name i is "n" followed by i, and has the cookie 3 + i / 2. Pages have a random length. */
-static void reply_with_page(int shard, const uint8_t *holders, struct chance *chance)
+static void reply_with_page(int shard, const uint8_t *holders, struct chance *rng)
 {
     static char names[NAMES][NAME_BYTES];
     static struct kv_entry entries[NAMES];
     const struct queued_request queued = sim.fakes[shard].queue[0];
-    size_t count = 0, limit = 1 + chance_below(chance, queued.request.limit);
+    size_t count = 0, limit = 1 + chance_below(rng, queued.request.limit);
     for (unsigned i = 0; i < NAMES; i++) {
         snprintf(names[i], NAME_BYTES, "n%03u", i);
         bool is_after =
@@ -535,16 +535,16 @@ static void reply_with_page(int shard, const uint8_t *holders, struct chance *ch
     send_reply(shard, queued.request.op, (struct kv_reply){.entries = entries, .count = count});
 }
 
-static void list_against_model(enum kv_op op, struct chance *chance)
+static void list_against_model(enum kv_op op, struct chance *rng)
 {
     uint8_t holders[NAMES]; /* a bit for each node that has the name */
     char expected[NAMES * 4 + 1] = "", listed[NAMES * 4 * SHARDS + 1] = "", name[NAME_BYTES];
-    struct kv_request request = {.op = op, .options = KV_OPT_LIMIT, .limit = 1 + (uint32_t)chance_below(chance, 100)};
-    unsigned sparseness = 1 + (unsigned)chance_below(chance, 20), found = 0, wanted = 0;
+    struct kv_request request = {.op = op, .options = KV_OPT_LIMIT, .limit = 1 + (uint32_t)chance_below(rng, 100)};
+    unsigned sparseness = 1 + (unsigned)chance_below(rng, 20), found = 0, wanted = 0;
     for (unsigned i = 0; i < NAMES; i++) {
         snprintf(name, sizeof name, "n%03u", i);
         unsigned owner = 1u << sim.map->owners[key_slot(bytes_of(name))];
-        holders[i] = (uint8_t)((chance_next(chance) & ~owner) | (chance_below(chance, sparseness) ? 0 : owner));
+        holders[i] = (uint8_t)((chance_next(rng) & ~owner) | (chance_below(rng, sparseness) ? 0 : owner));
         wanted += (holders[i] & owner) != 0;
         if (holders[i] & owner)
             strcat(expected, name);
@@ -553,7 +553,7 @@ static void list_against_model(enum kv_op op, struct chance *chance)
         struct result *page = submit(request);
         for (int shard = 1; !page->done; shard = shard % SHARDS + 1)
             if (sim.fakes[shard].count)
-                reply_with_page(shard, holders, chance);
+                reply_with_page(shard, holders, rng);
         const struct kv_reply *reply = expect_result(page, 0);
         if (!reply->count)
             break;
@@ -574,11 +574,11 @@ static void list_against_model(enum kv_op op, struct chance *chance)
 
 static void root_lists_each_name_once_and_only_from_its_owner(void **state)
 {
-    struct chance chance = chance_start("listing");
+    struct chance rng = chance_start("listing");
     (void)state;
     start_router(0, false);
     for (int i = 0; i < 20; i++)
-        list_against_model(i % 2 ? KV_OP_LS : KV_OP_READDIR, &chance);
+        list_against_model(i % 2 ? KV_OP_LS : KV_OP_READDIR, &rng);
 }
 
 static struct kv_attr root_part(int shard, uint64_t version, int64_t mtime_ns)

@@ -144,9 +144,9 @@ static void check_inode(const struct inode *inode)
     sim.no_xattr_hits += meta_cache_has_no_xattrs(&sim.cache, inode->id);
 }
 
-static void check_cache(struct chance *chance)
+static void check_cache(struct chance *rng)
 {
-    size_t dir = chance_below(chance, DIRS), name = chance_below(chance, NAMES);
+    size_t dir = chance_below(rng, DIRS), name = chance_below(rng, NAMES);
     struct inode *inode = tree_find(sim.store.state.tree, sim.dirs[dir]);
     if (!inode)
         return;
@@ -240,35 +240,35 @@ static void acknowledge_other(void)
 /* --- requests --- */
 
 /* Returns the inode of a random name, or its directory if the name is absent, or 0 if the directory is absent too. */
-static uint64_t random_inode(struct chance *chance)
+static uint64_t random_inode(struct chance *rng)
 {
-    struct inode *dir = tree_find(sim.store.state.tree, sim.dirs[chance_below(chance, DIRS)]);
-    struct inode *inode = dir ? tree_lookup(dir, name_of(chance_below(chance, NAMES))) : NULL;
+    struct inode *dir = tree_find(sim.store.state.tree, sim.dirs[chance_below(rng, DIRS)]);
+    struct inode *inode = dir ? tree_lookup(dir, name_of(chance_below(rng, NAMES))) : NULL;
     return inode ? inode->id : dir ? dir->id : 0;
 }
 
-static struct kv_request random_request(struct chance *chance)
+static struct kv_request random_request(struct chance *rng)
 {
     static const enum kv_op named[] = {KV_OP_CREATE, KV_OP_CREATE, KV_OP_UNLINK, KV_OP_MKDIR,
                                        KV_OP_RMDIR,  KV_OP_RENAME, KV_OP_LINK,   KV_OP_STAT};
     static const enum kv_op by_id[] = {KV_OP_STAT, KV_OP_SETATTR, KV_OP_WRITE, KV_OP_SETXATTR, KV_OP_REMOVEXATTR};
     struct kv_request request = {0};
-    uint64_t id = random_inode(chance);
-    size_t dir = chance_below(chance, DIRS), to_dir = chance_below(chance, DIRS);
-    if (chance_below(chance, 3) == 0 && id) {
-        request.op = by_id[chance_below(chance, sizeof by_id / sizeof by_id[0])];
+    uint64_t id = random_inode(rng);
+    size_t dir = chance_below(rng, DIRS), to_dir = chance_below(rng, DIRS);
+    if (chance_below(rng, 3) == 0 && id) {
+        request.op = by_id[chance_below(rng, sizeof by_id / sizeof by_id[0])];
         request.inode = kv_ref_id(id);
         request.name = bytes_of("user.x");
         request.value = bytes_of("value");
         request.options = request.op == KV_OP_SETATTR ? KV_OPT_MODE : 0;
-        request.mode = 0600 | (uint32_t)chance_below(chance, 8);
+        request.mode = 0600 | (uint32_t)chance_below(rng, 8);
         return request;
     }
-    request.op = named[chance_below(chance, sizeof named / sizeof named[0])];
-    request.inode = kv_ref_name(sim.dirs[dir], name_of(chance_below(chance, NAMES)));
+    request.op = named[chance_below(rng, sizeof named / sizeof named[0])];
+    request.inode = kv_ref_name(sim.dirs[dir], name_of(chance_below(rng, NAMES)));
     if (request.op == KV_OP_RENAME || request.op == KV_OP_LINK)
-        request.target = kv_ref_name(sim.dirs[to_dir], name_of(chance_below(chance, NAMES)));
-    if (request.op == KV_OP_RENAME && chance_below(chance, 8) == 0)
+        request.target = kv_ref_name(sim.dirs[to_dir], name_of(chance_below(rng, NAMES)));
+    if (request.op == KV_OP_RENAME && chance_below(rng, 8) == 0)
         request.options = KV_OPT_EXCHANGE;
     if (request.op == KV_OP_LINK)
         request.inode = kv_ref_id(id ? id : 1);
@@ -286,9 +286,9 @@ static uint64_t execute(struct session *session, const struct kv_request *reques
     return index;
 }
 
-static void run_other_request(struct chance *chance)
+static void run_other_request(struct chance *rng)
 {
-    struct kv_request request = random_request(chance);
+    struct kv_request request = random_request(rng);
     struct kv_reply reply;
     struct wait *wait;
     uint64_t index = execute(&sim.other, &request, &reply, &wait);
@@ -309,27 +309,27 @@ static bool is_locked(uint64_t dir)
     return false;
 }
 
-static void list_dir(struct chance *chance, struct kv_request *request)
+static void list_dir(struct chance *rng, struct kv_request *request)
 {
     request->op = KV_OP_READDIR;
-    request->inode = kv_ref_id(sim.dirs[chance_below(chance, DIRS)]);
+    request->inode = kv_ref_id(sim.dirs[chance_below(rng, DIRS)]);
     request->cookie = sim.cache.dirs[0].cookie; /* a few listings continue; most start over */
     request->options = KV_OPT_LEASE | KV_OPT_LONG;
-    if (chance_below(chance, 2))
+    if (chance_below(rng, 2))
         request->cookie = 0;
 }
 
-static void run_mount_request(struct chance *chance)
+static void run_mount_request(struct chance *rng)
 {
-    struct kv_request request = random_request(chance);
+    struct kv_request request = random_request(rng);
     struct kv_reply reply;
     struct pending_request *pending = sim.pending;
     while (pending < sim.pending + PENDING_MAX && pending->open)
         pending++;
     if (pending == sim.pending + PENDING_MAX)
         return;
-    if (chance_below(chance, 16) == 0)
-        list_dir(chance, &request);
+    if (chance_below(rng, 16) == 0)
+        list_dir(rng, &request);
     else if (meta_cache_next_prefetch(&sim.cache, &request))
         sim.prefetches++;
     uint64_t dir = request.inode.kind == KV_REF_NAME ? request.inode.id : 0;
@@ -433,23 +433,23 @@ static int teardown(void **state)
 static void cache_is_never_older_than_a_completed_write(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct chance rng = chance_start(__func__);
     for (int step = 0; step < STEPS; step++) {
         for (size_t dir = 0; dir < DIRS; dir++)
             if (!tree_find(sim.store.state.tree, sim.dirs[dir]))
                 switch_dir(dir, sim.top[dir]);
-        uint64_t action = chance_below(&chance, 1000);
+        uint64_t action = chance_below(&rng, 1000);
         if (action < 400)
-            run_mount_request(&chance);
+            run_mount_request(&rng);
         else if (action < 420)
-            run_other_request(&chance);
+            run_other_request(&rng);
         else if (action < 920)
             receive();
         else if (action < 999)
             acknowledge_other();
         else
             lose_session();
-        check_cache(&chance);
+        check_cache(&rng);
     }
     /* The test proves nothing without cache hits. */
     assert_true(sim.attr_hits > STEPS / 10);

@@ -242,12 +242,12 @@ static void deferred_reply_matches_its_request(void **state)
     (void)state;
     store.later = true;
     getattr(42);
-    uint64_t asked = unique;
+    uint64_t sent = unique;
     assert_int_equal(answers, 0);
     struct kv_reply reply = attr_of(42, S_IFREG | 0644);
     deliver(&reply);
     assert_int_equal(answers, 1);
-    assert_int_equal(((struct fuse_out_header *)answer)->unique, asked);
+    assert_int_equal(((struct fuse_out_header *)answer)->unique, sent);
 }
 
 static void interrupted_request_gets_a_grace_period_while_connected(void **state)
@@ -386,7 +386,7 @@ static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
         assert_int_equal(store.asked[i].offset, 7);
         assert_int_equal(store.asked[i].length, 9);
     }
-    size_t asked = store.count;
+    size_t sent = store.count;
     static const uint32_t others[] = {FALLOC_FL_PUNCH_HOLE, FALLOC_FL_COLLAPSE_RANGE, FALLOC_FL_INSERT_RANGE,
                                       FALLOC_FL_UNSHARE_RANGE};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
@@ -394,7 +394,7 @@ static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
         send_message(FUSE_FALLOCATE, 42, &in, sizeof in, NULL);
         assert_int_equal(answered_error(), EOPNOTSUPP);
     }
-    assert_int_equal(store.count, asked);
+    assert_int_equal(store.count, sent);
 }
 
 static void seek_data_and_seek_hole_are_forwarded(void **state)
@@ -557,9 +557,9 @@ static void chown_sends_the_credentials_of_the_caller(void **state)
 static void setattr_on_control_files_is_rejected_locally(void **state)
 {
     (void)state;
-    const uint32_t changes[] = {0, FATTR_MODE, FATTR_GID, FATTR_SIZE};
-    for (size_t i = 0; i < sizeof changes / sizeof changes[0]; i++) {
-        struct fuse_setattr_in set = {.valid = changes[i]};
+    const uint32_t masks[] = {0, FATTR_MODE, FATTR_GID, FATTR_SIZE};
+    for (size_t i = 0; i < sizeof masks / sizeof masks[0]; i++) {
+        struct fuse_setattr_in set = {.valid = masks[i]};
         send_message(FUSE_SETATTR, id_of_ino(2), &set, sizeof set, NULL);
         assert_int_equal(answered_error(), EPERM);
     }

@@ -23,12 +23,12 @@ static bool is_root;
 /* Parses a command line whose arguments are separated by single spaces. */
 static int parse(const char *line)
 {
-    static char words[1024];
+    static char copy[1024];
     char *argv[32];
     int argc = 0;
-    snprintf(words, sizeof words, "%s", line);
-    for (char *word = strtok(words, " "); word; word = strtok(NULL, " "))
-        argv[argc++] = word;
+    snprintf(copy, sizeof copy, "%s", line);
+    for (char *arg = strtok(copy, " "); arg; arg = strtok(NULL, " "))
+        argv[argc++] = arg;
     options_close(&options);
     options = (struct options){0};
     errmsg.text[0] = '\0';

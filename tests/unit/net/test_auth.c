@@ -519,14 +519,14 @@ static void client_certificate_alone_permits_a_large_first_request(void **state)
 {
     (void)state;
     struct errmsg errmsg;
-    struct tls_settings client = certificates_settings("client", "ca");
+    struct tls_settings client_tls = certificates_settings("client", "ca");
     settings = (struct auth_config){.tls = certificates_settings("server", "ca")};
     settings.tls.plaintext = TLS_PLAINTEXT_NOWHERE;
     start_server();
-    assert_int_equal(tls_new(&client, TLS_CLIENT, &f.tls, &errmsg), 0);
-    struct test_client *caller = connect_from(1);
-    send_set(caller, 100000);
-    assert_int_equal(last_reply(caller), 0);
+    assert_int_equal(tls_new(&client_tls, TLS_CLIENT, &f.tls, &errmsg), 0);
+    struct test_client *client = connect_from(1);
+    send_set(client, 100000);
+    assert_int_equal(last_reply(client), 0);
 }
 
 static void only_required_certificates_replace_a_password(void **state)
