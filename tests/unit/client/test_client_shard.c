@@ -1,5 +1,5 @@
 /* Tests that a client finds the primary of a shard, follows a failover, and neither loses a request nor has one
- * executed twice. The nodes are fake servers on the test's loop.
+ * executed twice. The nodes are mock servers on the test's loop.
  */
 #include "tests/support/client_fixture.h"
 
@@ -12,7 +12,7 @@
 enum { NODES = 3, WRITES = 50 };
 
 static struct shard {
-    struct fixture f; /* must be first; f.peer is node 0 */
+    struct fixture f; /* must be first; its server is node 0 */
     struct peer others[NODES - 1];
     char members[128];
     uint32_t done[WRITES]; /* request ids of the executed writes, shared by all nodes */

@@ -1,4 +1,4 @@
-/* Tests calls from one daemon to another. The remote daemon is a fake server on the test's loop. */
+/* Tests calls from one daemon to another. The remote daemon is a mock server on the test's loop. */
 #include "kvcore/client/link/peers.h"
 
 #include "tests/support/loop_until.h"
@@ -13,7 +13,7 @@ enum { LONG_MS = 60000, SHORT_MS = 50 };
 
 static struct {
     uv_loop_t loop;
-    struct peer peer;
+    struct peer server;
     struct peers peers;
     char address[64];
     unsigned closed;
@@ -77,7 +77,7 @@ static void on_request(struct peer *server, struct peer_request *request)
     peer_answer(request);
 }
 
-static void use_host(const char *host) { snprintf(f.address, sizeof f.address, "%s:%d", host, f.peer.port); }
+static void use_host(const char *host) { snprintf(f.address, sizeof f.address, "%s:%d", host, f.server.port); }
 
 static void expect_outcome(const struct outcome *outcome, int error, const char *text)
 {
@@ -93,7 +93,7 @@ static int setup(void **state)
     memset(&f, 0, sizeof f);
     lookup_started = lookup_may_end = false;
     uv_loop_init(&f.loop);
-    peer_start(&f.peer, &f.loop);
+    peer_start(&f.server, &f.loop);
     use_host("127.0.0.1");
     return peers_open(&f.peers, &f.loop, "test", &(struct login){.password = "secret"});
 }
@@ -104,9 +104,9 @@ static int teardown(void **state)
     lookup_may_end = true;
     if (!f.peers.on_closed)
         peers_close(&f.peers, on_closed, NULL);
-    peer_stop(&f.peer);
-    loop_until(&f.loop, f.closed && !f.peer.conn_count);
-    peer_end(&f.peer);
+    peer_stop(&f.server);
+    loop_until(&f.loop, f.closed && !f.server.conn_count);
+    peer_end(&f.server);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     assert_int_equal(f.closed, 1);
     return uv_loop_close(&f.loop);
@@ -120,23 +120,23 @@ static void calls_share_a_connection_and_each_gets_its_own_reply(void **state)
     struct outcome first = {0}, second = {0};
     assert_int_equal(call(&first, 11, LONG_MS), 0);
     assert_int_equal(call(&second, 22, LONG_MS), 0);
-    loop_until(&f.loop, f.peer.count == 2);
-    peer_answer(&f.peer.requests[1]);
+    loop_until(&f.loop, f.server.count == 2);
+    peer_answer(&f.server.requests[1]);
     expect_outcome(&second, 0, "22");
     assert_int_equal(first.ended, 0);
-    peer_answer(&f.peer.requests[0]);
+    peer_answer(&f.server.requests[0]);
     expect_outcome(&first, 0, "11");
-    assert_int_equal(f.peer.accepted, 1);
-    assert_string_equal(f.peer.name, "test");
-    assert_string_equal(f.peer.password, "secret");
+    assert_int_equal(f.server.accepted, 1);
+    assert_string_equal(f.server.name, "test");
+    assert_string_equal(f.server.password, "secret");
 }
 
 static void replica_can_be_called(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
-    f.peer.moved = "";
-    f.peer.on_request = on_request;
+    f.server.moved = "";
+    f.server.on_request = on_request;
     call(&outcome, 11, LONG_MS);
     expect_outcome(&outcome, 0, "11");
 }
@@ -146,22 +146,22 @@ static void timeout_on_an_unresponsive_connection_retires_it(void **state)
     (void)state;
     struct outcome long_call = {0}, short_call = {0}, later = {0};
     call(&long_call, 11, LONG_MS);
-    loop_until(&f.loop, f.peer.count == 1);
+    loop_until(&f.loop, f.server.count == 1);
     call(&later, 12, LONG_MS);
-    loop_until(&f.loop, f.peer.count == 2);
-    peer_answer(&f.peer.requests[1]);
+    loop_until(&f.loop, f.server.count == 2);
+    peer_answer(&f.server.requests[1]);
     expect_outcome(&later, 0, "12"); /* the reply to hello has therefore arrived too */
     call(&short_call, 22, SHORT_MS);
     expect_outcome(&short_call, -ETIMEDOUT, "no reply within 50 ms");
     later = (struct outcome){0};
-    f.peer.on_request = on_request;
+    f.server.on_request = on_request;
     call(&later, 33, LONG_MS);
     expect_outcome(&later, 0, "33");
-    assert_int_equal(f.peer.accepted, 2);
-    peer_answer(&f.peer.requests[2]); /* too late */
-    peer_answer(&f.peer.requests[0]);
+    assert_int_equal(f.server.accepted, 2);
+    peer_answer(&f.server.requests[2]); /* too late */
+    peer_answer(&f.server.requests[0]);
     expect_outcome(&long_call, 0, "11");
-    loop_until(&f.loop, f.peer.conn_count == 1);
+    loop_until(&f.loop, f.server.conn_count == 1);
     assert_int_equal(short_call.ended, 1);
 }
 
@@ -171,20 +171,20 @@ static void timeout_on_a_responsive_connection_keeps_it(void **state)
     struct outcome short_call = {0}, other = {0}, later = {0};
     call(&short_call, 11, 10 * SHORT_MS);
     call(&other, 22, LONG_MS);
-    loop_until(&f.loop, f.peer.count == 2);
-    peer_answer(&f.peer.requests[1]);
+    loop_until(&f.loop, f.server.count == 2);
+    peer_answer(&f.server.requests[1]);
     expect_outcome(&short_call, -ETIMEDOUT, "no reply");
-    f.peer.on_request = on_request;
+    f.server.on_request = on_request;
     call(&later, 33, LONG_MS);
     expect_outcome(&later, 0, "33");
-    assert_int_equal(f.peer.accepted, 1);
+    assert_int_equal(f.server.accepted, 1);
 }
 
 static void refused_connection_is_reported_after_the_call_returns(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
-    peer_deafen(&f.peer);
+    peer_deafen(&f.server);
     assert_int_equal(call(&outcome, 11, LONG_MS), 0);
     assert_int_equal(outcome.ended, 0);
     expect_outcome(&outcome, -ECONNREFUSED, "refused");
@@ -205,7 +205,7 @@ static void wrong_password_fails_all_calls(void **state)
 {
     (void)state;
     struct outcome first = {0}, second = {0};
-    f.peer.hello_error = KV_NOAUTH;
+    f.server.hello_error = KV_NOAUTH;
     call(&first, 11, LONG_MS);
     call(&second, 22, LONG_MS);
     expect_outcome(&first, KV_NOAUTH, "no entry");
@@ -217,14 +217,14 @@ static void close_cancels_pending_calls_and_rejects_new_calls(void **state)
     (void)state;
     struct outcome never = {0}, sent = {.next = &never}, unsent = {0};
     call(&sent, 11, LONG_MS);
-    loop_until(&f.loop, f.peer.count == 1);
+    loop_until(&f.loop, f.server.count == 1);
     use_host("slow.test");
     call(&unsent, 22, LONG_MS);
     peers_close(&f.peers, on_closed, NULL);
     expect_outcome(&sent, -ECANCELED, "ending");
     expect_outcome(&unsent, -ECANCELED, "ending");
     assert_int_equal(sent.next_rc, -ECANCELED);
-    loop_until(&f.loop, f.closed && !f.peer.conn_count);
+    loop_until(&f.loop, f.closed && !f.server.conn_count);
     assert_int_equal(never.ended, 0);
 }
 
@@ -239,7 +239,7 @@ static void close_does_not_wait_for_name_resolution(void **state)
     expect_outcome(&outcome, -ECANCELED, "ending");
     loop_until(&f.loop, f.closed);
     lookup_may_end = true;
-    assert_int_equal(f.peer.accepted, 0);
+    assert_int_equal(f.server.accepted, 0);
 }
 
 static void timeout_error_mentions_slow_name_resolution(void **state)
@@ -250,7 +250,7 @@ static void timeout_error_mentions_slow_name_resolution(void **state)
     call(&short_call, 11, SHORT_MS);
     expect_outcome(&short_call, -ETIMEDOUT, "from the name service");
     lookup_may_end = true;
-    f.peer.on_request = on_request;
+    f.server.on_request = on_request;
     call(&later, 22, LONG_MS);
     expect_outcome(&later, 0, "22");
 }
@@ -262,8 +262,8 @@ static void calls_beyond_the_limit_are_rejected_until_one_completes(void **state
     for (unsigned i = 0; i < PEERS_CALLS_MAX; i++)
         assert_int_equal(call(&all, i + 1, LONG_MS), 0);
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
-    loop_until(&f.loop, f.peer.count == PEERS_CALLS_MAX);
-    peer_answer(&f.peer.requests[0]);
+    loop_until(&f.loop, f.server.count == PEERS_CALLS_MAX);
+    peer_answer(&f.server.requests[0]);
     loop_until(&f.loop, all.ended == 1);
     assert_int_equal(call(&all, 11, LONG_MS), 0);
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
@@ -275,9 +275,9 @@ static void callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply(v
     struct outcome last = {0}, replied = {.next = &last}, broken = {.next = &replied}, short_call = {.next = &broken};
     call(&short_call, 11, SHORT_MS);
     expect_outcome(&short_call, -ETIMEDOUT, "no reply");
-    loop_until(&f.loop, f.peer.count && f.peer.requests[f.peer.count - 1].tag == 99);
-    f.peer.on_request = on_request;
-    peer_drop(&f.peer);
+    loop_until(&f.loop, f.server.count && f.server.requests[f.server.count - 1].tag == 99);
+    f.server.on_request = on_request;
+    peer_drop(&f.server);
     expect_outcome(&broken, -ECONNRESET, "");
     expect_outcome(&replied, 0, "99");
     expect_outcome(&last, 0, "99");
