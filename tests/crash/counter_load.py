@@ -1,7 +1,7 @@
 """A program that writes through a mount, and programs that read there and elsewhere, while the store has bad days.
 
-    told.py write TOLD FOLDER       makes changes in FOLDER, and tells in the file TOLD of each that has returned
-    told.py read TOLD COMMAND...    runs COMMAND, which prints what is in FOLDER/number, or fails. If it prints less than TOLD
+    counter_load.py write TOLD FOLDER       makes changes in FOLDER, and tells in the file TOLD of each that has returned
+    counter_load.py read TOLD COMMAND...    runs COMMAND, which prints what is in FOLDER/number, or fails. If it prints less than TOLD
                                     said before, it has shown the old
 
 Both go on until there is a file TOLD.end. They end with status 0 only if all was right, and print, as JSON, how often they

@@ -98,7 +98,7 @@ begin_reading() { begin "$1" read "$T/told" "${@:2}"; }
 
 begin() {
     local number=${#PROGRAMS[@]}
-    begin_at "$1" /usr/bin/python3 "$KV_TOP/tests/crash/told.py" "${@:2}" >"$T/program$number" 2>&1
+    begin_at "$1" /usr/bin/python3 "$KV_TOP/tests/crash/counter_load.py" "${@:2}" >"$T/program$number" 2>&1
     PROGRAMS[number]=$BEGUN
 }
 
