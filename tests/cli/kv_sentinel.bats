@@ -14,7 +14,7 @@ teardown() {
 }
 
 # kv_exits STATUS PATTERN ARGUMENT...: succeeds if kv exits with STATUS and its output matches PATTERN.
-answers() {
+kv_exits() {
     local code=0 printed
     printed=$(kv "${@:3}" 2>&1) || code=$?
     echo "kv ${*:3}: $code: $printed"
@@ -27,10 +27,10 @@ answers() {
     kill_node s2
     kv --timeout 2s -s "$SENTINEL_STORE" set key value
     is value kv --timeout 2s -s "$SENTINEL_STORE" get key
-    answers 0 role:primary -s "$SENTINEL_STORE" info replication
-    answers 0 role:replica -s "$SENTINEL_STORE" --replica info replication
-    answers 0 "$(address_of c)" -s "$SENTINEL_STORE" replicas
-    answers 0 . -s "$SENTINEL_STORE" bench -q -n 100 -c 2 -t set
+    kv_exits 0 role:primary -s "$SENTINEL_STORE" info replication
+    kv_exits 0 role:replica -s "$SENTINEL_STORE" --replica info replication
+    kv_exits 0 "$(address_of c)" -s "$SENTINEL_STORE" replicas
+    kv_exits 0 . -s "$SENTINEL_STORE" bench -q -n 100 -c 2 -t set
 }
 
 @test "a new client's request survives a paused primary" {
@@ -55,33 +55,33 @@ answers() {
 
 @test "a wrong sentinel address is explained" {
     start_monitored_shard
-    answers 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
-    answers 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
-    answers 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
-    answers 2 "name a single node" -s "$SENTINEL_STORE" promote
-    answers 1 "only cache" -s "$SENTINEL_STORE" sentinel status other
-    answers 2 "unknown subcommand 'cache'" -s "$SENTINEL_STORE" sentinel cache
+    kv_exits 4 "no shard is monitored under the name 'other'" -s "kv+sentinel://$SENTINELS/other" get key
+    kv_exits 2 "write /NAME" -s "kv+sentinel://$SENTINELS" get key
+    kv_exits 4 "node, not a sentinel" -s "kv+sentinel://$(address_of a)/cache" get key
+    kv_exits 2 "name a single node" -s "$SENTINEL_STORE" promote
+    kv_exits 1 "only cache" -s "$SENTINEL_STORE" sentinel status other
+    kv_exits 2 "unknown subcommand 'cache'" -s "$SENTINEL_STORE" sentinel cache
     for name in s1 s2 s3; do kill_node $name; done
-    answers 3 "start the sentinels" -s "$SENTINEL_STORE" get key
+    kv_exits 3 "start the sentinels" -s "$SENTINEL_STORE" get key
 }
 
 @test "without a primary, kv prints the sentinels' reason and points to kv sentinel status" {
     start_monitored_shard
     for name in c b a; do kill_node $name; done
-    wait_until answers 3 "no primary of cache serves" --timeout 300ms -s "$SENTINEL_STORE" get key
-    answers 3 "kv sentinel status" --timeout 300ms -s "$SENTINEL_STORE" get key
-    wait_until answers 0 "^cache: " -s "$SENTINEL_STORE" sentinel
+    wait_until kv_exits 3 "no primary of cache serves" --timeout 300ms -s "$SENTINEL_STORE" get key
+    kv_exits 3 "kv sentinel status" --timeout 300ms -s "$SENTINEL_STORE" get key
+    wait_until kv_exits 0 "^cache: " -s "$SENTINEL_STORE" sentinel
 }
 
 @test "status finds the sentinels from every kind of address" {
     start_monitored_shard
     for store in "$SENTINEL_STORE" "kv+sentinel://$SENTINELS" "kv://$(address_of b)" "kv://$(address_of s2)" "$T/c"; do
-        answers 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
+        kv_exits 0 "^cache +ok +$(address_of a) +3/3" -s "$store" sentinel
     done
-    answers 0 "^cache +$(address_of b) +replica +following +yes" -s "$SENTINEL_STORE" sentinel status cache
+    kv_exits 0 "^cache +$(address_of b) +replica +following +yes" -s "$SENTINEL_STORE" sentinel status cache
     kv -s "$SENTINEL_STORE" sentinel --json status | jq -e '[.shards, .nodes, .sentinels | length] == [1, 3, 3]'
     start_node d
-    answers 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
+    kv_exits 1 "no sentinels monitor" -s "kv://$(address_of d)" sentinel
 }
 
 @test "bash completes subcommands, shards and replicas" {
@@ -96,14 +96,14 @@ answers() {
 
 @test "check fails while everything runs on one machine" {
     start_monitored_shard
-    answers 1 "^danger .*one machine" -s "$SENTINEL_STORE" sentinel check
+    kv_exits 1 "^danger .*one machine" -s "$SENTINEL_STORE" sentinel check
 }
 
 @test "failover switches over to the named node" {
     start_monitored_shard
     is "$(address_of c)" kv -s "kv://$(address_of s1)" sentinel failover cache "$(address_of c)"
     wait_until primary_is c
-    answers 2 "name the shard" -s "kv+sentinel://$SENTINELS" sentinel failover
+    kv_exits 2 "name the shard" -s "kv+sentinel://$SENTINELS" sentinel failover
 }
 
 @test "events --follow continues at another sentinel without duplicates" {
@@ -127,7 +127,7 @@ answers() {
     SENTINELS=$SENTINELS,$(address_of s4) configure_sentinel s4
     start_sentinel s4
     kv -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
-    wait_until answers 0 "^$(address_of s4) +up" -s "$SENTINEL_STORE" sentinel
+    wait_until kv_exits 0 "^$(address_of s4) +up" -s "$SENTINEL_STORE" sentinel
     kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
     counts() { [ "$(kv -s "kv://$(address_of s2)" --json sentinel | jq '.sentinels | length')" = "$1" ]; }
     wait_until counts 3
@@ -153,9 +153,9 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     SENTINELS=$(address_of s1),$(address_of s2),$(alias_of s2) configure_sentinel s1 'quorum = 3'
     configure_sentinel s2
     start_sentinel s1 s2
-    wait_until answers 0 "^$(alias_of s2) +duplicate" -s "kv://$(address_of s1)" sentinel
-    answers 1 "are the same sentinel" -s "kv://$(address_of s1)" sentinel check
-    answers 1 "cache: 2 sentinels monitor" -s "kv://$(address_of s1)" sentinel check
+    wait_until kv_exits 0 "^$(alias_of s2) +duplicate" -s "kv://$(address_of s1)" sentinel
+    kv_exits 1 "are the same sentinel" -s "kv://$(address_of s1)" sentinel check
+    kv_exits 1 "cache: 2 sentinels monitor" -s "kv://$(address_of s1)" sentinel check
 }
 
 @test "status shows a removal immediately, and the removed sentinel reports that it is not a member" {
@@ -163,17 +163,17 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     start_monitored_shard
     kv -s "$SENTINEL_STORE" sentinel remove "$(address_of s1)"
     [ "$(sentinel_request s2 sentinels "" address | wc -l)" = 2 ]
-    answers 0 "^this sentinel is not a member" -s "kv://$(address_of s1)" sentinel
+    kv_exits 0 "^this sentinel is not a member" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "mixing up nodes and sentinels, or a wrong password, gives a specific error" {
     start_monitored_shard
-    answers 4 'replied: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
+    kv_exits 4 'replied: this is a store node' -s "$SENTINEL_STORE" sentinel add "$(address_of a)"
     configure_sentinel s4
     echo 'password = other' >>"$T/s4.conf"
     start_sentinel s4
-    answers 4 'replied: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
-    answers 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
+    kv_exits 4 'replied: .*password' -s "$SENTINEL_STORE" sentinel add "$(address_of s4)"
+    kv_exits 2 'use kv\+sentinel://' -s "kv://$SENTINELS/cache" get key
     start_node d --replica-of "$(address_of s1)"
     wait_until grep -q 'needs the port of a node' "$T/d.log"
     configure_sentinel s5
@@ -186,7 +186,7 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     for name in s1 s2; do configure_sentinel $name; done
     echo 'password = other' >>"$T/s2.conf"
     start_sentinel s1 s2
-    wait_until answers 0 "not bootstrapped yet: $(address_of s2) replied: .*password" -s "kv://$(address_of s1)" sentinel
+    wait_until kv_exits 0 "not bootstrapped yet: $(address_of s2) replied: .*password" -s "kv://$(address_of s1)" sentinel
 }
 
 @test "check reports an empty store at a replica's address, and too few sentinels" {
@@ -194,18 +194,18 @@ alias_of() { printf '0177.%s\n' "$(address_of "$1" | cut -d. -f2-)"; }
     kill_node c
     rm -r "$T/c"
     start_node c
-    wait_until answers 1 "empty store replies at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
+    wait_until kv_exits 1 "empty store replies at $(address_of c).*replica-of" -s "$SENTINEL_STORE" sentinel check
     for name in s2 s3; do kill_node $name; done
-    wait_until answers 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
+    wait_until kv_exits 1 "1 sentinel monitors .*no failover is possible now" -s "$SENTINEL_STORE" sentinel check
 }
 
 @test "release frees a shard only after its sentinels are gone" {
     start_monitored_shard
-    answers 4 EBUSY -s "kv://$(address_of a)" sentinel release
-    answers 4 'polled this node [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
+    kv_exits 4 EBUSY -s "kv://$(address_of a)" sentinel release
+    kv_exits 4 'polled this node [0-9.]+ s ago.*try again in 3 s' -s "kv://$(address_of a)" sentinel release
     for name in s1 s2 s3; do kill_node $name; done
     wait_until on a sentinel release
-    answers 1 "no sentinels monitor" -s "kv://$(address_of a)" sentinel
+    kv_exits 1 "no sentinels monitor" -s "kv://$(address_of a)" sentinel
     on a set key value
 }
 

@@ -5,7 +5,7 @@ load ../lib/common
 load ../lib/expect
 
 # events_are SINCE PREFIX LINE...: asserts that these are the next events below PREFIX, ignoring their indexes.
-told() {
+events_are() {
     local since=$1 prefix=$2
     shift 2
     kv watch --since "$since" --count $# --timeout 20s "$prefix" | cut -d ' ' -f 2- | diff <(printf '%s\n' "$@") -
@@ -25,7 +25,7 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     kv mv --exchange dir/a dir/also
     kv del dir/a
     kv rmdir dir/also
-    told 0 / 'create a' 'create a/b' 'change a/b' 'create dir' "rename a/b -> 'dir/two words'" 'rename a -> dir/a' \
+    events_are 0 / 'create a' 'create a/b' 'change a/b' 'create dir' "rename a/b -> 'dir/two words'" 'rename a -> dir/a' \
         'create dir/also' 'exchange dir/a -> dir/also' 'remove dir/a' 'remove dir/also'
     kv watch --since 0 --count 5 --json >"$T/json"
     tail -n 1 "$T/json" | is_json 'v["index"] == 4 and v["event"] == "rename" and v["key"] == "a/b"
@@ -53,8 +53,8 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     kv set jobs/1 x
     kv set jobsite x
     kv set jobs/1 y
-    told 0 jobs/1 'create jobs/1' 'change jobs/1'
-    told 0 jobs/ 'create jobs' 'create jobs/1' 'change jobs/1'
+    events_are 0 jobs/1 'create jobs/1' 'change jobs/1'
+    events_are 0 jobs/ 'create jobs' 'create jobs/1' 'change jobs/1'
 
     local now watcher i
     now=$(kv watch --index)
@@ -66,12 +66,12 @@ last_line_is() { [[ $(tail -n 1 "$1") == "$2 "* ]]; }
     kv set jobs/2 x
     wait $watcher
     [[ $(cat "$T/line") == *' create jobs/2' ]]
-    told "$now" other 'create other' 'expire other'
+    events_are "$now" other 'create other' 'expire other'
     exits 1 '' kv watch --timeout 100ms nothing
 
     head -c 1000000 /dev/zero >"$T/large"
     for i in 1 2 3 4; do kv set large/$i <"$T/large"; done
-    told "$now" large 'create large' 'create large/1' 'create large/2' 'create large/3' 'evict large/1'
+    events_are "$now" large 'create large' 'create large/1' 'create large/2' 'create large/3' 'evict large/1'
     wait_until watchers_are 0
 }
 

@@ -1,11 +1,11 @@
-"""A program that writes through a mount, and programs that read there and elsewhere, while the store has bad days.
+"""A writer and readers of a counter, which detect lost writes and stale reads while a test injects faults.
 
-    counter_load.py write TOLD FOLDER       makes changes in FOLDER, and tells in the file TOLD of each that has returned
-    counter_load.py read TOLD COMMAND...    runs COMMAND, which prints what is in FOLDER/number, or fails. If it prints less than TOLD
-                                    said before, it has shown the old
+    counter_load.py write ACKED DIR        increments DIR/number, and records each completed write in the file ACKED
+    counter_load.py read ACKED COMMAND...  repeats COMMAND, which prints DIR/number or fails
 
-Both go on until there is a file TOLD.end. They end with status 0 only if all was right, and print, as JSON, how often they
-have succeeded, and their longest pause.
+A read is stale if it returns less than ACKED held before the read started. Both roles run until the file ACKED.end
+exists. They exit with status 0 only if they saw no violation, and print their number of successful operations and their
+longest pause as JSON.
 """
 import json
 import mmap
@@ -15,18 +15,18 @@ import sys
 import time
 
 
-def write(told, folder):
+def write(acked, folder):
     log = os.open(f"{folder}/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_TRUNC)
     number = os.open(f"{folder}/number", os.O_WRONLY)
-    first = done = int(told[:])
+    first = done = int(acked[:])
     longest, last = 0.0, time.monotonic()
     while not os.path.exists(END):
         done += 1
         line = b"%010d\n" % done
         assert os.pwrite(number, line, 0) == len(line)
-        told[:] = line
+        acked[:] = line
         assert os.write(log, line) == len(line)
-        os.mkdir(f"{folder}/d")  # each of these fails if it is done twice
+        os.mkdir(f"{folder}/d")  # each of these calls fails if it is executed twice
         os.rmdir(f"{folder}/d")
         longest, last = max(longest, time.monotonic() - last), time.monotonic()
     with open(f"{folder}/log", "rb") as file:
@@ -36,21 +36,21 @@ def write(told, folder):
     return done - first, longest
 
 
-def read(told, *command):
+def read(acked, *command):
     done, longest, last = 0, 0.0, time.monotonic()
     while not os.path.exists(END):
-        before = int(told[:])
-        said = subprocess.run(command, check=False, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        if said.returncode == 0:
-            assert int(said.stdout) >= before, f"{command} shows {int(said.stdout)}, but {before} was written before"
+        before = int(acked[:])
+        result = subprocess.run(command, check=False, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        if result.returncode == 0:
+            assert int(result.stdout) >= before, f"{command} shows {int(result.stdout)}, but {before} was written before"
             done += 1
             longest, last = max(longest, time.monotonic() - last), time.monotonic()
     return done, longest
 
 
-ROLE, TOLD, *REST = sys.argv[1:]
-END = f"{TOLD}.end"
-with open(TOLD, "r+b") as shared:
+ROLE, ACKED, *REST = sys.argv[1:]
+END = f"{ACKED}.end"
+with open(ACKED, "r+b") as shared:
     numbers = mmap.mmap(shared.fileno(), 11)
 times, pause = write(numbers, *REST) if ROLE == "write" else read(numbers, *REST)
 print(json.dumps({"done": times, "longest_ms": round(pause * 1000)}))

@@ -1,6 +1,6 @@
-# What crash.bats and crash_mounted.bats share.
+# Shared by crash.bats and crash_mounted.bats.
 
-# crash KIND SNAPSHOTS: runs crash.py; the variables ROUNDS and KV_TEST_SEED make the run longer and different.
+# crash KIND SNAPSHOTS: runs crash.py. ROUNDS sets the number of kills, and KV_TEST_SEED sets the seed.
 crash() {
     local missing
     [ "$1" = rpc ] || missing=$("$KV_TOP/scripts/fuse-check" 2>&1) || skip "$missing"

@@ -1,14 +1,16 @@
-"""Kills a store with SIGKILL at random moments under load, starts it again, and checks what is there.
+"""Kills a store with SIGKILL at random moments under load, restarts it, and checks its contents.
 
-    crash.py KIND SNAPSHOTS ROUNDS SEED FOLDER      KIND: rpc, embedded, mounted; SNAPSHOTS: yes (back to back), no
+    crash.py KIND SNAPSHOTS ROUNDS SEED DIRECTORY      SNAPSHOTS: yes (continuously) or no
 
-Workers each have a directory of their own and a model of it. What each does it does in order, so after the crash its
-directory must be what the model was after the last answer, or after one of the changes that were sent and not yet
-answered: whole or not at all. Programs under test: $KV_BIN. Everything follows from the seed but the moment within
-the load at which the kill comes.
+Each worker has its own directory and a model of it, and issues its writes in order. After a crash, the directory must
+match the model after the last acknowledged write, or after one of the writes that were still in flight. A partial write
+is an error. KV_BIN is the directory of the programs under test. The seed determines everything except the point in the
+load at which the kill arrives.
 
-KIND says how the load reaches the store: by requests, pipelined; through a mount that runs the store itself; through a
-mount of the server, whose programs wait for the server to come back.
+KIND selects how the load reaches the store:
+- rpc: pipelined requests.
+- embedded: a mount with an embedded store.
+- mounted: a mount of the server; system calls wait for the server to restart.
 """
 import os
 import random
@@ -24,17 +26,17 @@ import msgpack
 BIN = os.environ["KV_BIN"]
 WORKERS, PIPELINE, NAMES = 4, 8, 12
 LOAD_S = (0.02, 0.15)
-PATIENCE_S = 60
+TIMEOUT_S = 60
 PAGE = 4096
 
 
 class Node:
-    """A connection that speaks MessagePack-RPC."""
+    """A MessagePack-RPC connection to the store."""
 
     def __init__(self, path):
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.connect(path)
-        self.socket.settimeout(PATIENCE_S)
+        self.socket.settimeout(TIMEOUT_S)
         self.unpacker = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=1 << 28)
         self.id = 0
 
@@ -43,8 +45,8 @@ class Node:
                                      for i, request in enumerate(requests)))
         self.id += len(requests)
 
-    def answers(self):
-        """Those that have come, at least one; [] at the end."""
+    def receive(self):
+        """Waits for at least one reply and returns all that have arrived. Returns [] if the connection is closed."""
         while True:
             got = list(self.unpacker)
             if got:
@@ -59,38 +61,38 @@ class Node:
 
     def call(self, *request):
         self.send(request)
-        for _, _, error, result in self.answers():
+        for _, _, error, result in self.receive():
             if error:
                 raise RuntimeError(error)
             return result
         raise ConnectionError
 
 
-def value(chance):
-    size = chance.choice((0, 8, 64, 200, 3000, 9000, 70000))
-    return chance.randbytes(16) * (size // 16) + b"." * (size % 16)
+def value(rng):
+    size = rng.choice((0, 8, 64, 200, 3000, 9000, 70000))
+    return rng.randbytes(16) * (size // 16) + b"." * (size % 16)
 
 
-def change(chance, model, files):
-    """A change that makes sense now: its name and arguments. `files`: as calls on files, not as requests."""
+def change(rng, model, files):
+    """Returns a random valid write as (kind, arguments...). `files` selects system calls instead of requests."""
     names = ["n%d" % i for i in range(NAMES)]
-    name, other = chance.sample(names, 2)
+    name, other = rng.sample(names, 2)
     kinds = ["set", "append", "del", "rename"] + (["truncate"] if files else ["mset", "incr"])
-    kind = chance.choice(kinds)
+    kind = rng.choice(kinds)
     if kind in ("append", "del", "rename", "truncate") and name not in model:
         kind = "set"
     if kind == "mset":
-        return kind, {name: value(chance), other: value(chance)}
-    if kind in ("set", "append"):  # an append of nothing changes nothing: its answer may overtake those of changes
-        return kind, name, value(chance) or (b"x" if kind == "append" else b"")
+        return kind, {name: value(rng), other: value(rng)}
+    if kind in ("set", "append"):  # an empty append is a no-op, so its reply may overtake those of writes
+        return kind, name, value(rng) or (b"x" if kind == "append" else b"")
     if kind == "truncate":
-        return kind, name, chance.choice((0, 5, 4096))
+        return kind, name, rng.choice((0, 5, 4096))
     return (kind, name, other) if kind == "rename" else (kind, name)
 
 
-def steps(model, doing, files):
-    """The states that a change leads through: after each of them a crash may come. The last is its end."""
-    kind, name, *rest = doing
+def steps(model, operation, files):
+    """Yields each state that a crash during the write may leave. The last one is the completed write."""
+    kind, name, *rest = operation
     state = dict(model)
     if kind == "set":
         if files:  # open with O_TRUNC, then write
@@ -101,7 +103,7 @@ def steps(model, doing, files):
         before = len(state[name])
         whole = state[name] + rest[0]
         for cut in range(before // PAGE * PAGE + PAGE, len(whole), PAGE) if files else ():
-            state[name] = whole[:cut]  # the kernel may cut a write where a page ends
+            state[name] = whole[:cut]  # the kernel may split a write at a page boundary
             yield dict(state)
         state[name] = whole
     elif kind == "truncate":
@@ -118,11 +120,11 @@ def steps(model, doing, files):
 
 
 class Worker(threading.Thread):
-    """Changes its directory until told to stop, or until nobody answers. `allowed`: the states that may be found."""
+    """Writes to its directory until it is stopped or the store dies. `allowed` lists the valid states."""
 
     def __init__(self, name, seed, model):
         super().__init__(daemon=True)
-        self.directory, self.chance = name, random.Random(seed)
+        self.directory, self.rng = name, random.Random(seed)
         self.allowed = [model]
         self.stopping = False
         self.done = 0
@@ -131,7 +133,7 @@ class Worker(threading.Thread):
     def run(self):
         try:
             self.work()
-        except Exception as error:  # told by the main thread
+        except Exception as error:  # reported by the main thread
             self.error = error
 
 
@@ -140,8 +142,8 @@ class RequestWorker(Worker):
         super().__init__(name, seed, model)
         self.path, self.options = path, options
 
-    def request(self, doing):
-        kind, name, *rest = doing
+    def request(self, operation):
+        kind, name, *rest = operation
         place = lambda key: f"{self.directory}/{key}"
         if kind == "mset":
             return ["mset"] + [x for key, v in name.items() for x in (place(key), v)] + [self.options]
@@ -155,10 +157,10 @@ class RequestWorker(Worker):
         node = Node(self.path)
         while not self.stopping:
             state, requests = self.allowed[-1], []
-            for _ in range(self.chance.randint(1, PIPELINE)):
-                doing = change(self.chance, state, False)
-                requests.append(self.request(doing))
-                *_, state = steps(state, doing, False)
+            for _ in range(self.rng.randint(1, PIPELINE)):
+                operation = change(self.rng, state, False)
+                requests.append(self.request(operation))
+                *_, state = steps(state, operation, False)
                 self.allowed.append(state)
             try:
                 node.send(*requests)
@@ -166,28 +168,28 @@ class RequestWorker(Worker):
                 return
             waiting, base = set(range(node.id - len(requests), node.id)), node.id - len(requests)
             while waiting:
-                got = node.answers()
+                got = node.receive()
                 if not got:
                     return
                 for _, msgid, error, _ in got:
                     assert not error, error
                     waiting.remove(msgid)
                     self.done += 1
-                    if msgid >= base:  # what was sent before it was done before it
+                    if msgid >= base:  # all earlier requests were executed before this one
                         del self.allowed[:msgid + 1 - base]
                         base = msgid + 1
 
 
 class FileWorker(Worker):
-    """With `survives` the mount does: it waits for the server, and then no call fails."""
+    """Writes through a mount. With `survives`, the mount waits for the server's restart, so no call may fail."""
 
     def __init__(self, name, seed, model, mount, survives):
         super().__init__(name, seed, model)
         self.path, self.survives = os.path.join(mount, name), survives
         os.makedirs(self.path, exist_ok=True)
 
-    def perform(self, doing, reached):
-        kind, name, *rest = doing
+    def perform(self, operation, reached):
+        kind, name, *rest = operation
         at = os.path.join(self.path, name)
         if kind in ("set", "append"):
             file = os.open(at, os.O_WRONLY | os.O_CREAT | (os.O_TRUNC if kind == "set" else os.O_APPEND), 0o644)
@@ -195,8 +197,8 @@ class FileWorker(Worker):
                 if kind == "set":
                     reached()
                 if rest[0] and os.write(file, rest[0]) < len(rest[0]):
-                    raise OSError("a part was written")
-                if self.chance.random() < 0.1:
+                    raise OSError("short write")
+                if self.rng.random() < 0.1:
                     os.fsync(file)
             finally:
                 os.close(file)
@@ -210,13 +212,13 @@ class FileWorker(Worker):
 
     def work(self):
         while not self.stopping:
-            doing = change(self.chance, self.allowed[-1], True)
-            if len(doing) > 2 and isinstance(doing[2], bytes):
-                doing = (*doing[:2], doing[2][:PAGE])
-            states = list(steps(self.allowed[-1], doing, True))
+            operation = change(self.rng, self.allowed[-1], True)
+            if len(operation) > 2 and isinstance(operation[2], bytes):
+                operation = (*operation[:2], operation[2][:PAGE])
+            states = list(steps(self.allowed[-1], operation, True))
             before = self.allowed[-1]
-            if doing[0] == "set" and doing[1] in before:
-                states.insert(0, before)  # O_TRUNC of what is there may not have come
+            if operation[0] == "set" and operation[1] in before:
+                states.insert(0, before)  # the O_TRUNC of an existing file may not have arrived
             self.allowed = [before] + states
             position = [0]
 
@@ -224,7 +226,7 @@ class FileWorker(Worker):
                 position[0] += 1
 
             try:
-                self.perform(doing, reached)
+                self.perform(operation, reached)
             except OSError:
                 if self.survives or (not self.stopping and not self.killed.is_set()):
                     raise
@@ -234,8 +236,8 @@ class FileWorker(Worker):
 
 
 class Store:
-    def __init__(self, kind, folder, snapshots, chance):
-        self.kind, self.folder, self.snapshots, self.chance = kind, folder, snapshots, chance
+    def __init__(self, kind, folder, snapshots, rng):
+        self.kind, self.folder, self.snapshots, self.rng = kind, folder, snapshots, rng
         self.data = os.path.join(folder, "data")
         self.mount = os.path.join(folder, "mnt")
         self.socket = os.path.join(self.data, "kvfs.sock")
@@ -244,23 +246,23 @@ class Store:
 
     def server(self):
         self.log = open(os.path.join(self.folder, "log"), "a")
-        level = self.chance.choice(("written", "synced"))
+        level = self.rng.choice(("written", "synced"))
         if self.kind == "embedded":
-            keeping = f"durability={level},save=,snapshot-at-exit=no"
-            self.process = subprocess.Popen([f"{BIN}/kvfs", "-f", "-o", keeping, self.data, self.mount],
+            options = f"durability={level},save=,snapshot-at-exit=no"
+            self.process = subprocess.Popen([f"{BIN}/kvfs", "-f", "-o", options, self.data, self.mount],
                                             stdout=self.log, stderr=self.log)
             self.until(lambda: os.path.ismount(self.mount))
         else:
             self.process = subprocess.Popen([f"{BIN}/kvcored", "--unix", os.path.join(self.folder, "s.sock"), "--dir", self.data,
                                              "--durability", level, "--save", ""],
                                             stdout=self.log, stderr=self.log)
-        self.until(self.answers)
+        self.until(self.is_serving)
         if self.kind == "mounted" and not self.kvfs:
             self.kvfs = subprocess.Popen([f"{BIN}/kvfs", "-f", "kv+unix://" + os.path.join(self.folder, "s.sock"), self.mount],
                                          stdout=self.log, stderr=self.log)
             self.until(lambda: os.path.ismount(self.mount))
 
-    def answers(self):
+    def is_serving(self):
         try:
             Node(self.socket).call("exists", "x")
             return True
@@ -268,10 +270,10 @@ class Store:
             return False
 
     def until(self, condition):
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while not condition():
             assert self.process.poll() is None, "the store ended: " + open(os.path.join(self.folder, "log")).read()[-2000:]
-            assert time.monotonic() < deadline, "waited in vain"
+            assert time.monotonic() < deadline, "timed out"
             time.sleep(0.005)
 
     def kill(self):
@@ -283,9 +285,9 @@ class Store:
     def stop(self):
         if self.kvfs:
             subprocess.run(["fusermount3", "-u", self.mount], check=True)
-            self.kvfs.wait(PATIENCE_S)
+            self.kvfs.wait(TIMEOUT_S)
         self.process.send_signal(signal.SIGTERM)
-        assert self.process.wait(PATIENCE_S) == 0
+        assert self.process.wait(TIMEOUT_S) == 0
 
     def directory(self, name):
         node = Node(self.socket)
@@ -306,13 +308,13 @@ def snapshots(path, stop):
         return
 
 
-def one_round(store, chance, models, seed):
+def one_round(store, rng, models, seed):
     killed = threading.Event()
     workers = []
     for i in range(WORKERS):
         name, model = "w%d" % i, models[i]
         if store.kind == "rpc":
-            options = {"durability": "synced"} if chance.random() < 0.2 else {}
+            options = {"durability": "synced"} if rng.random() < 0.2 else {}
             worker = RequestWorker(name, f"{seed} {i}", model, store.socket, options)
         else:
             worker = FileWorker(name, f"{seed} {i}", model, store.mount, store.kind == "mounted")
@@ -323,7 +325,7 @@ def one_round(store, chance, models, seed):
         threading.Thread(target=snapshots, args=(store.socket, stop), daemon=True).start()
     for worker in workers:
         worker.start()
-    time.sleep(chance.uniform(*LOAD_S))
+    time.sleep(rng.uniform(*LOAD_S))
     killed.set()
     for worker in workers:
         worker.stopping = True
@@ -332,41 +334,41 @@ def one_round(store, chance, models, seed):
     store.server()
     done = 0
     for i, worker in enumerate(workers):
-        worker.join(PATIENCE_S)
+        worker.join(TIMEOUT_S)
         assert not worker.is_alive(), f"{worker.directory} still waits"
         if worker.error:
             raise worker.error
         found = store.directory(worker.directory)
         if found not in worker.allowed:
-            tell(worker, found)
+            report_mismatch(worker, found)
         models[i] = found
         done += worker.done
     return done
 
 
-def tell(worker, found):
-    lines = [f"{worker.directory}: what is there is none of the {len(worker.allowed)} states that it may be in"]
+def report_mismatch(worker, found):
+    lines = [f"{worker.directory}: the contents match none of the {len(worker.allowed)} valid states"]
     for n, state in enumerate(worker.allowed):
         for name in sorted(set(state) | set(found)):
             if state.get(name) != found.get(name):
-                lines.append(f"  state {n}: {name}: {shown(state.get(name))}, found {shown(found.get(name))}")
+                lines.append(f"  state {n}: {name}: {summarize(state.get(name))}, found {summarize(found.get(name))}")
     raise AssertionError("\n".join(lines))
 
 
-def shown(data):
+def summarize(data):
     return "nothing" if data is None else f"{len(data)} bytes {data[:12]!r}"
 
 
 def main():
     kind, with_snapshots, rounds, seed, folder = sys.argv[1:]
-    chance = random.Random(f"{kind} {with_snapshots} {seed}")
-    store = Store(kind, folder, with_snapshots == "yes", chance)
+    rng = random.Random(f"{kind} {with_snapshots} {seed}")
+    store = Store(kind, folder, with_snapshots == "yes", rng)
     models = [{} for _ in range(WORKERS)]
     total = 0
     try:
         store.server()
         for n in range(int(rounds)):
-            total += one_round(store, chance, models, f"{seed} {n}")
+            total += one_round(store, rng, models, f"{seed} {n}")
         store.stop()
     except BaseException:
         print(f"seed {seed}, {kind}, snapshots {with_snapshots}", flush=True)

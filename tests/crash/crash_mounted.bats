@@ -1,13 +1,13 @@
 #!/usr/bin/env bats
-# The same as crash.bats with the load on a mount: of a store in the mount's own process, and of a server.
+# Like crash.bats, but the load runs on a mount: either with an embedded store, or of a server.
 
 load ../lib/common
 load crash
 
-@test "kill -9 of a mount that runs the store itself" { crash embedded no; }
+@test "completed file operations survive kill -9 of an embedded store" { crash embedded no; }
 
-@test "kill -9 of such a mount, with snapshots back to back" { crash embedded yes; }
+@test "completed file operations survive kill -9 of an embedded store during continuous snapshots" { crash embedded yes; }
 
-@test "kill -9 of the server below a mount" { crash mounted no; }
+@test "a mount survives kill -9 of its server" { crash mounted no; }
 
-@test "kill -9 of the server below a mount, with snapshots back to back" { crash mounted yes; }
+@test "a mount survives kill -9 of its server during continuous snapshots" { crash mounted yes; }

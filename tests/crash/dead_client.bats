@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The machine of a key client dies without closing its connection.
+# The host of a key-value client dies without closing its connection.
 
 load ../lib/common
 load ../lib/expect
@@ -22,23 +22,23 @@ teardown() {
     teardown_kvfs
 }
 
-# start PORT PROGRAM [ARGUMENT...]: a server on the host `clients`.
+# start PORT PROGRAM [ARGUMENT...]: starts a server on the host `clients`.
 start() {
-    begin_at clients "$2" --listen "clients:$1" --password-file "$T/password" "${@:3}" >"$T/$1.out" 2>>"$T/server.log"
-    PROGRAMS+=("$BEGUN")
+    start_at clients "$2" --listen "clients:$1" --password-file "$T/password" "${@:3}" >"$T/$1.out" 2>>"$T/server.log"
+    PROGRAMS+=("$STARTED_PID")
     wait_until grep -q ready: "$T/$1.out"
 }
 
 store() { at clients kv -s kv://clients:7400 "$@"; }
 
-# lock_from HOST PORT KEY: a client that waits for the lock, and then stays idle.
+# lock_from HOST PORT KEY: starts a client that waits for the lock, and then stays idle.
 lock_from() {
-    begin_at "$1" /usr/bin/python3 -Bc 'import os, signal, sys, raw_client
+    start_at "$1" /usr/bin/python3 -Bc 'import os, signal, sys, raw_client
 client = raw_client.RawClient("kv://clients:" + sys.argv[1], None)
 client.call("hello", {"password": os.environ["KV_PASSWORD"]})
 client.call("lock", sys.argv[2], {"wait": True})
 signal.pause()' "$2" "$3"
-    PROGRAMS+=("$BEGUN")
+    PROGRAMS+=("$STARTED_PID")
 }
 
 locks_are() { [ "$(store --json locks | jq -r 'map(.key + ":" + .state) | sort | join(" ")')" = "$1" ]; }
@@ -52,7 +52,7 @@ locks_are() { [ "$(store --json locks | jq -r 'map(.key + ":" + .state) | sort |
     WAIT_S=5 wait_until are_probed
 }
 
-@test "the locks of a dead machine end, also those that were granted after its death" {
+@test "a dead host's locks are released, including those that were granted after it died" {
     is_long
     store mset node '' proxy '' late-node '' late-proxy '' alive ''
     local port holders=()
@@ -60,7 +60,7 @@ locks_are() { [ "$(store --json locks | jq -r 'map(.key + ":" + .state) | sort |
     for port in node:7400 proxy:7401; do
         lock_from a "${port#*:}" "${port%:*}"
         lock_from clients 7400 "late-${port%:*}"
-        holders+=("$BEGUN")
+        holders+=("$STARTED_PID")
     done
     wait_until locks_are 'alive:held late-node:held late-proxy:held node:held proxy:held'
     lock_from a 7400 late-node

@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# What each durability level costs in system calls of the log, and that a client gets the level it asks for. Counted by
-# strace where the number is exact, else by the server's own figures.
+# The system calls that each durability level makes on the log, and that a client gets the level it requests. The tests
+# count with strace where the number is exact, and otherwise use the server's counters.
 
 load ../lib/common
 load ../lib/expect
 
-# log_calls COMMAND...: what the store's process does to its log while COMMAND runs, as lines of strace. Sets
-# REGULAR_SYNCS: so many there may be that nobody asks for, one a second.
+# log_calls COMMAND...: traces the store's writes and syncs into $T/calls while COMMAND runs. Sets REGULAR_SYNCS to the
+# maximum number of periodic syncs (one per second) in that time.
 log_calls() {
     local began=$SECONDS
     strace -f -q -e trace=pwrite64,fdatasync,fsync -o "$T/calls" -p "$PID" 2>"$T/strace.log" 3>&- &
@@ -24,9 +24,9 @@ writes() { grep -c 'pwrite64(' "$T/calls"; }
 
 syncs() { grep -c 'f\(data\)\?sync(' "$T/calls"; }
 
-figure() { kv info persistence | sed -n "s/^$1://p"; }
+persistence_field() { kv info persistence | sed -n "s/^$1://p"; }
 
-all_is_synced() { [ "$(figure synced_index)" -eq "$(figure appended_index)" ]; }
+all_is_synced() { [ "$(persistence_field synced_index)" -eq "$(persistence_field appended_index)" ]; }
 
 start_level() {
     start_server --dir "$T/data" --durability "$1" --save ""
@@ -40,59 +40,59 @@ set_ten() {
     done
 }
 
-@test "synced: each of ten changes in a row is synced before its answer" {
+@test "synced: each of ten sequential writes is synced before its reply" {
     start_level synced
     log_calls set_ten kv
     [ "$(syncs)" -ge 10 ]
-    [ "$(figure synced_index)" -eq 10 ]
+    [ "$(persistence_field synced_index)" -eq 10 ]
 }
 
-@test "written: ten changes are ten writes, and no sync but the one a second" {
+@test "written: ten requests cause ten log writes, and only the periodic sync" {
     start_level written
     log_calls set_ten kv
     [ "$(writes)" -ge 10 ]
     [ "$(syncs)" -le $REGULAR_SYNCS ]
-    [ "$(figure written_index)" -eq 10 ]
+    [ "$(persistence_field written_index)" -eq 10 ]
     wait_until all_is_synced
 }
 
-@test "a request that asks for synced gets it on a node that is not" {
+@test "a request with durability synced is synced on a node with a lower default" {
     start_level written
     log_calls set_ten kv --durability synced
     [ "$(syncs)" -ge 10 ]
     exits 4 'durability is memory, written, replicated or synced' kv --durability soon set k v
 }
 
-@test "many requests in one packet are one write" {
+@test "pipelined requests share one log write" {
     start_level written
     kv bench -t set -c 1 -P 100 -n 1000 -r 100 -q
-    [ "$(figure appended_index)" -eq 1000 ]
-    [ "$(figure log_writes)" -le 100 ]
+    [ "$(persistence_field appended_index)" -eq 1000 ]
+    [ "$(persistence_field log_writes)" -le 100 ]
 }
 
-@test "many clients that wait for a sync share one" {
+@test "concurrent clients share one sync" {
     start_level synced
     kv bench -t set -c 50 -n 2000 -r 100 -q
-    [ "$(figure synced_index)" -eq 2000 ]
-    [ "$(figure log_syncs)" -le 1000 ]
+    [ "$(persistence_field synced_index)" -eq 2000 ]
+    [ "$(persistence_field log_syncs)" -le 1000 ]
 }
 
 @test "kv sync waits for the disk" {
     start_level memory
     kv set a b
     kv sync
-    [ "$(figure synced_index)" -eq 1 ]
+    [ "$(persistence_field synced_index)" -eq 1 ]
 }
 
-@test "without a log everything is answered at once" {
+@test "without a log, synced writes and kv sync return immediately" {
     start_server
     kv --durability synced set a b
     kv sync
     exits 4 'keeps its data only in memory' kv snapshot
 }
 
-# Of a mount: what MOUNT_PID does while fsync(2), O_SYNC and O_DSYNC are used.
-asks_for_the_disk() {
+# write_durably METHOD: writes a file on the mount with fsync(2), fdatasync(2), O_SYNC or O_DSYNC.
+write_durably() {
     /usr/bin/python3 - "$T/mnt/f" "$1" <<'EOF'
 import os, sys
 file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | {"sync": os.O_SYNC, "dsync": os.O_DSYNC}.get(sys.argv[2], 0))
@@ -102,31 +102,31 @@ EOF
 }
 
 waits_for_the_disk() {
-    local way
-    for way in fsync fdatasync sync dsync; do
-        log_calls asks_for_the_disk $way
-        [ "$(syncs)" -ge 1 ] || { echo "$way did not sync" && return 1; }
+    local method
+    for method in fsync fdatasync sync dsync; do
+        log_calls write_durably $method
+        [ "$(syncs)" -ge 1 ] || { echo "$method did not sync" && return 1; }
     done
 }
 
-@test "fsync, fdatasync, O_SYNC and O_DSYNC wait for the disk, on a mount with the store embedded" {
+@test "fsync, fdatasync, O_SYNC and O_DSYNC wait for the disk on a mount with an embedded store" {
     mount_kvfs "$T/data" "$T/mnt" -o 'durability=memory,save='
     PID=$(head -n 1 "$T/data/LOCK")
     export KV_STORE=$T/data
     waits_for_the_disk
-    [ "$(figure synced_index)" -eq "$(figure appended_index)" ]
+    [ "$(persistence_field synced_index)" -eq "$(persistence_field appended_index)" ]
 }
 
-@test "fsync, fdatasync, O_SYNC and O_DSYNC wait for the disk, on a mount of a server" {
+@test "fsync, fdatasync, O_SYNC and O_DSYNC wait for the disk on a mount of a server" {
     start_level memory
     mount_kvfs "$KV_STORE" "$T/mnt"
     waits_for_the_disk
-    [ "$(figure synced_index)" -eq "$(figure appended_index)" ]
+    [ "$(persistence_field synced_index)" -eq "$(persistence_field appended_index)" ]
 }
 
 changes_names() { mkdir "$T/mnt/a" && ln -s x "$T/mnt/a/link" && mv "$T/mnt/a" "$T/mnt/b" && rm -r "$T/mnt/b"; }
 
-@test "a mount with sync or dirsync waits for the disk at each change of a name, one without does not" {
+@test "directory operations wait for the disk only on a mount with sync or dirsync" {
     local options
     start_level memory
     for options in sync dirsync sync,async; do
@@ -138,8 +138,8 @@ changes_names() { mkdir "$T/mnt/a" && ln -s x "$T/mnt/a/link" && mv "$T/mnt/a" "
     [ "$(syncs)" -le $REGULAR_SYNCS ]
 }
 
-# With signals all the time. Python itself would call fsync(2) again.
-syncs_undisturbed() {
+# Calls fsync(2) under a stream of signals. Uses ctypes, because Python would retry on EINTR.
+fsync_under_signals() {
     /usr/bin/python3 - "$T/mnt/file" <<'EOF'
 import ctypes, os, signal, sys
 for number in signal.SIGALRM, signal.SIGTERM:
@@ -156,14 +156,14 @@ sys.exit(os.strerror(ctypes.get_errno()) if failed else 0)
 EOF
 }
 
-@test "on a slow disk fsync returns when it is done, whatever signals the program handles meanwhile" {
+@test "on a slow disk, fsync is not interrupted by signals that the program handles" {
     mount_kvfs "$T/data" "$T/mnt"
     PID=$(head -n 1 "$T/data/LOCK")
     strace -f -q -e trace=fdatasync -e inject=fdatasync:delay_enter=2500000 -o "$T/calls" -p "$PID" \
         2>"$T/strace.log" 3>&- &
     local tracer=$! status=0
     wait_until traced
-    syncs_undisturbed || status=$?
+    fsync_under_signals || status=$?
     kill -INT $tracer
     wait $tracer || true
     return $status

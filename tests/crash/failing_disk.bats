@@ -1,17 +1,17 @@
 #!/usr/bin/env bats
-# A failing disk: strace makes one of the store's system calls fail. The write returns an error, reads go on, a snapshot
-# mends the log, and every acknowledged change is there at the next start.
+# A failing disk: strace makes one of the store's system calls fail. The write returns an error, reads continue, a
+# snapshot repairs the log, and every acknowledged write survives a restart.
 
 load ../lib/common
 load ../lib/expect
 
-figure() { kv info persistence | sed -n "s/^$1://p"; }
+persistence_field() { kv info persistence | sed -n "s/^$1://p"; }
 
-log_is() { [ "$(figure log_state)" = "$1" ]; }
+log_is() { [ "$(persistence_field log_state)" = "$1" ]; }
 
 traced() { grep -q '^TracerPid:[[:space:]]*[1-9]' "/proc/$SERVER_PID/status"; }
 
-# fail_next CALL [COMMAND...]: the next such call of the store fails with EIO. Ends when COMMAND has.
+# fail_next CALL COMMAND...: runs COMMAND while the store's next CALL fails with EIO.
 fail_next() {
     strace -f -q -e trace="$1" -e inject="$1":error=EIO:when=1 -o "$T/calls" -p "$SERVER_PID" 2>"$T/strace.log" 3>&- &
     local tracer=$!
@@ -22,41 +22,41 @@ fail_next() {
     grep -q INJECTED "$T/calls"
 }
 
-expect_mended() {
-    WAIT_S=30 wait_until log_is ok # the snapshot may fail once too: strace counts calls of each thread
+expect_repaired() {
+    WAIT_S=30 wait_until log_is ok # the snapshot may also fail once, because strace counts calls per thread
     is before kv get before
     kv set after after
-    [ "$(figure log_errors)" -gt 0 ]
+    [ "$(persistence_field log_errors)" -gt 0 ]
     kill_server
     start_server --dir "$T/data" --save ""
     is before kv get before
     is after kv get after
 }
 
-@test "a sync that fails is an error of the write that waits for it, and a snapshot mends the log" {
+@test "a failed sync fails the write that waits for it, and a snapshot repairs the log" {
     start_server --dir "$T/data" --durability synced --save ""
     kv set before before
     fail_next fdatasync exits 4 'EIO' kv set lost value
-    expect_mended
+    expect_repaired
 }
 
-@test "a write to the log that fails is an error of what it was for, and a snapshot mends the log" {
+@test "a failed log write fails its request, and a snapshot repairs the log" {
     start_server --dir "$T/data" --save ""
     kv set before before
     fail_next pwrite64 exits 4 'EIO' kv set lost value
-    expect_mended
+    expect_repaired
 }
 
-@test "on a mount fsync reports the disk's error, and reads go on" {
+@test "fsync on a mount reports the disk error, and reads continue" {
     start_server --dir "$T/data" --save ""
     kv set before before
     mount_kvfs "$KV_STORE" "$T/mnt"
     fail_next fdatasync exits 1 'Input/output error' dd if=/dev/zero of="$T/mnt/file" bs=1k count=1 conv=fsync
     is before cat "$T/mnt/before"
-    expect_mended
+    expect_repaired
 }
 
-# interrupted COMMAND...: is sent SIGINT while the disk syncs for the embedded store on $T/mnt.
+# interrupted COMMAND...: sends SIGINT to COMMAND while the embedded store at $T/mnt waits for a sync.
 interrupted() {
     local SERVER_PID tracer
     SERVER_PID=$(daemon_of "$T/mnt")
@@ -72,7 +72,7 @@ interrupted() {
 
 nothing_held() { [ "$(kv info keyspace | sed -n 's/^held://p')" = 0 ]; }
 
-@test "what was interrupted while the disk synced has happened, and is seen" {
+@test "an operation that is interrupted during its sync takes effect and becomes visible" {
     mount_kvfs "$T/data" "$T/mnt" -o durability=synced
     export KV_STORE=$T/data
     cd "$T/mnt"
@@ -91,7 +91,7 @@ nothing_held() { [ "$(kv info keyspace | sed -n 's/^held://p')" = 0 ]; }
     wait_until nothing_held
 }
 
-@test "what the log could not take has happened all the same, and is seen" {
+@test "an operation whose log write fails still takes effect and becomes visible" {
     mount_kvfs "$T/data" "$T/mnt"
     export KV_STORE=$T/data
     echo v >"$T/mnt/file"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# A full disk: 16 MiB of tmpfs. Writes return an error, reads and deletes go on, and no acknowledged change is lost.
+# A full disk, simulated by a 16 MiB tmpfs. Writes fail, reads and deletes continue, and no acknowledged write is lost.
 
 load ../lib/common
 load ../lib/expect
@@ -16,7 +16,7 @@ teardown() {
     teardown_kvfs
 }
 
-# Sets keys of 64 KiB until one is refused; leaves in COUNT how many were not.
+# Sets 64 KiB keys until a write fails, and leaves the number of successful writes in COUNT.
 fill() {
     head -c 65536 /dev/zero | tr '\0' x >"$T/value"
     for ((COUNT = 0; COUNT < 1000; COUNT++)); do
@@ -25,7 +25,7 @@ fill() {
     return 1
 }
 
-# Smaller and smaller ones, until there is no room for anything but deletes.
+# Like fill, then continues with ever smaller values until only deletes fit.
 fill_up() {
     local size i
     fill
@@ -37,9 +37,9 @@ fill_up() {
     [ "$i" -lt 9 ]
 }
 
-writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
+write_succeeds() { kv set another <"$T/value" 2>/dev/null; }
 
-@test "a full disk: ENOSPC, reads and deletes go on, and writes when there is room again" {
+@test "on a full disk writes fail with ENOSPC until there is space, and reads and deletes continue" {
     start_server --dir "$T/disk/data" --save ""
     head -c 4000000 /dev/zero >"$T/disk/ballast"
     fill_up
@@ -47,7 +47,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     [ "$COUNT" -gt 20 ]
     is 65536 bash -c 'kv get k0 | wc -c'
     kv del k0 k2 k3
-    wait_until writes_go_on
+    wait_until write_succeeds
     head -c 1000000 /dev/zero >"$T/large"
     exits 4 'ENOSPC' bash -c "kv set large <'$T/large'"
     rm "$T/disk/ballast"
@@ -62,7 +62,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     is "$COUNT" bash -c 'kv ls | wc -l'
 }
 
-@test "a log that fills the disk makes way by itself, and nobody is refused" {
+@test "a log that fills the disk is compacted automatically, and no write fails" {
     local i
     start_server --dir "$T/disk/data"
     head -c 60000 /dev/urandom >"$T/value"
@@ -72,7 +72,7 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     kv get k7 | cmp - "$T/value"
 }
 
-@test "a store is started on a disk that others have filled, takes deletes, and goes on when there is room" {
+@test "a store starts on a disk that other files have filled, accepts deletes, and resumes writes when there is space" {
     start_server --dir "$T/disk/data" --save ""
     fill
     kill_server
@@ -82,13 +82,13 @@ writes_go_on() { kv set another <"$T/value" 2>/dev/null; }
     exits 4 'no disk space.*delete keys' bash -c "kv set another <'$T/value'"
     kv del k0 k1
     rm "$T/disk/ballast"
-    wait_until writes_go_on
+    wait_until write_succeeds
 }
 
-# available AT_MOST: what df says of the mount, in bytes, is not more.
+# available BYTES: succeeds if df reports at most BYTES available on the mount.
 available() { [ "$(df -B1 --output=avail "$T/mnt" | tail -1)" -le "$1" ]; }
 
-@test "df shows no more room than the disk has for the log" {
+@test "df reports no more free space than the disk has for the log" {
     local store
     start_server --dir "$T/disk/data"
     for store in "$KV_STORE" "$T/disk/embedded"; do
@@ -96,17 +96,17 @@ available() { [ "$(df -B1 --output=avail "$T/mnt" | tail -1)" -le "$1" ]; }
         available $((16 << 20))
         fails head -c 20000000 /dev/zero >"$T/disk/ballast"
         wait_until available 0
-        # What is stored is little all the same.
+        # The used space still counts only the stored data.
         [ "$(df -B1 --output=used "$T/mnt" | tail -1)" -lt 1000000 ]
         rm "$T/disk/ballast"
         umount_kvfs "$T/mnt"
     done
 }
 
-# value LETTER: 700000 of them.
+# value LETTER: prints the letter 700000 times.
 value() { head -c 700000 /dev/zero | tr '\0' "$1"; }
 
-@test "an import that could not replace a file does so when there is room again" {
+@test "an import that failed to replace a file succeeds when there is space again" {
     local i
     mkdir "$T/tree"
     start_server --dir "$T/disk/data" --save ""
@@ -121,12 +121,12 @@ value() { head -c 700000 /dev/zero | tr '\0' "$1"; }
     kv get x/file | cmp - "$T/tree/file"
 }
 
-@test "a disk that only the log has filled is given back by what is deleted" {
+@test "deleting keys frees a disk that only the log has filled" {
     start_server --dir "$T/disk/data" --save ""
     fill
     [ "$COUNT" -gt 60 ]
     seq -f 'k%g' 0 $((COUNT - 1)) | xargs -n 20 kv del
-    WAIT_S=30 wait_until writes_go_on
+    WAIT_S=30 wait_until write_succeeds
     kill_server
     start_server --dir "$T/disk/data" --save ""
     is 65536 bash -c 'kv get another | wc -c'
@@ -135,14 +135,14 @@ value() { head -c 700000 /dev/zero | tr '\0' "$1"; }
 
 one_snapshot() { [ "$(compgen -G "$T/disk/data/snapshot-*" | wc -l)" -eq 1 ]; }
 
-@test "on a disk that is full of data a snapshot still has room, and one that has none fails, and all goes on" {
+@test "a snapshot still fits on a disk that is full of data, and a snapshot without space fails harmlessly" {
     start_server --dir "$T/disk/data" --save ""
     fill
     kv snapshot --wait
     kv del k0
     kv set k1 <"$T/value"
     wait_until one_snapshot
-    # Somebody else takes what was kept back.
+    # Another program takes the reserved space.
     head -c 20000000 /dev/zero >"$T/disk/ballast" || true
     exits 4 'snapshot failed' kv snapshot --wait
     is 65536 bash -c 'kv get k1 | wc -c'

@@ -1,7 +1,7 @@
-# Hosts in a network of their own: `load hosts`, after lib. They are network namespaces, each kept by a process that
-# does nothing; their names are in /etc/hosts, which only this test file sees.
+# Simulated hosts on a private network: `load hosts`, after common. Each host is a network namespace that an idle
+# process keeps alive. The host names are in an /etc/hosts that only this test file sees.
 #
-#     start_network a b c      # and `clients`, whose bridge joins them all
+#     start_network a b c      # also creates the host `clients`, whose bridge connects them all
 #     at a kvcored --listen a
 #     unplug a; drops b input; heal a; heal b
 #     stop_network
@@ -14,12 +14,12 @@ start_network() {
     command -v nft >/dev/null || skip "needs nft, to lose packets"
     declare -gA HOSTS=()
     echo "127.0.0.1 localhost" >"$T/hosts"
-    begin_host clients 100
+    create_host clients 100
     at clients ip link add name lan type bridge
     at clients ip addr add 10.77.0.100/24 dev lan
     at clients ip link set lan up
     for name; do
-        begin_host "$name" $((++number))
+        create_host "$name" $((++number))
         at clients ip link add name "$name" type veth peer name cable netns "${HOSTS[$name]}"
         at clients ip link set dev "$name" master lan up
         at "$name" ip addr add "10.77.0.$number/24" dev cable
@@ -28,14 +28,14 @@ start_network() {
     mount --bind "$T/hosts" /etc/hosts
 }
 
-# begin_host NAME NUMBER
-begin_host() {
+# create_host NAME NUMBER
+create_host() {
     local here
     unshare --net sleep infinity 3>&- &
     HOSTS[$1]=$!
     here=$(readlink /proc/self/ns/net)
-    has_begun() { [ "$(readlink "/proc/$1/ns/net")" != "$here" ]; }
-    wait_until has_begun "${HOSTS[$1]}"
+    has_started() { [ "$(readlink "/proc/$1/ns/net")" != "$here" ]; }
+    wait_until has_started "${HOSTS[$1]}"
     at "$1" ip link set lo up
     echo "10.77.0.$2 $1" >>"$T/hosts"
 }
@@ -46,17 +46,17 @@ stop_network() {
     kill "${HOSTS[@]}"
 }
 
-# at NAME COMMAND...: runs it there. begin_at NAME COMMAND...: in the background; BEGUN is its process.
+# at NAME COMMAND... runs the command on that host. start_at does so in the background, and sets STARTED_PID.
 at() { nsenter --net="/proc/${HOSTS[$1]}/ns/net" "${@:2}"; }
 
-begin_at() {
+start_at() {
     nsenter --net="/proc/${HOSTS[$1]}/ns/net" "${@:2}" 3>&- &
-    BEGUN=$!
+    STARTED_PID=$!
 }
 
 unplug() { at clients ip link set dev "$1" down; }
 
-# drops NAME input|output [PERCENT]: of what comes there, or leaves there, by its cable.
+# drops NAME input|output [PERCENT]: drops that share (default 100) of the host's incoming or outgoing packets.
 drops() {
     at "$1" nft -f - <<END
 add table inet faults
@@ -65,7 +65,7 @@ add rule inet faults $2 meta $([ "$2" = input ] && echo iif || echo oif)name cab
 END
 }
 
-# heal NAME: its cable is in, and loses nothing.
+# heal NAME: restores the host's link and stops dropping packets.
 heal() {
     at clients ip link set dev "$1" up
     at "$1" nft flush ruleset

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Three nodes on hosts of their own, `a`, `b` and `c`, and their clients on a fourth, while cables are pulled, packets are
-# lost, and clocks are wrong: what was acknowledged stays, nobody reads what is old, and all heals by itself.
+# Network faults and clock skew. Three nodes run on the hosts a, b and c, and their clients run on a fourth host. No
+# acknowledged write may be lost, no read may be stale, and the shard must recover by itself.
 
 load ../lib/common
 load ../lib/expect
@@ -34,7 +34,7 @@ teardown() {
     teardown_kvfs && return $status
 }
 
-# end_processes PROCESS...: as an operator would.
+# end_processes PID...: sends SIGTERM, and waits for the processes to exit.
 end_processes() {
     local process
     kill "$@" 2>/dev/null || true
@@ -43,21 +43,21 @@ end_processes() {
     done
 }
 
-# start_node NAME [ARGUMENT...]: ready when this returns.
+# start_node NAME [ARGUMENT...]: starts a node on the host NAME and waits until it is ready.
 start_node() {
     local name=$1
     shift
     : >"$T/$name.out"
     local clocks=()
     [ ! -e "$T/$name.clock" ] || clocks=(env MOVED_CLOCK="$T/$name.clock" LD_PRELOAD="$T/clock.so")
-    begin_at "$name" "${clocks[@]}" "$KV_BIN/kvcored" --listen "$name" --dir "$T/$name" --password-file "$T/password" \
+    start_at "$name" "${clocks[@]}" "$KV_BIN/kvcored" --listen "$name" --dir "$T/$name" --password-file "$T/password" \
         --announce "$name:7400" --lease 1s "$@" >"$T/$name.out" 2>>"$T/$name.log" </dev/null
-    NODES[$name]=$BEGUN
+    NODES[$name]=$STARTED_PID
     is_ready() { grep -q ready: "$T/$name.out"; }
     wait_until is_ready
 }
 
-# start_shard [ARGUMENT...]: `a` is the primary, and all are in sync.
+# start_shard [ARGUMENT...]: starts the primary a and the replicas b and c, and waits until they are in sync.
 start_shard() {
     start_node a "$@"
     start_node b --replica-of a "$@"
@@ -65,18 +65,18 @@ start_shard() {
     wait_until are_in_sync 3
 }
 
-# shard ARGUMENT...: `kv`, for whoever is the primary.
+# shard ARGUMENT...: runs kv against the current primary.
 shard() { at clients kv -s "$STORE" --timeout 10s "$@"; }
 
-# ask NAME ARGUMENT...: `kv` there, for that node.
-ask() { at "$1" kv -s "kv://$1" --timeout 5s "${@:2}"; }
+# kv_on NAME ARGUMENT...: runs kv on that host, against its local node.
+kv_on() { at "$1" kv -s "kv://$1" --timeout 5s "${@:2}"; }
 
 # are_in_sync COUNT
 are_in_sync() {
     [ "$(shard replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = "$1" ]
 }
 
-# mount_on NAME FOLDER [ARGUMENT...]: the store's root, for whoever follows the primary.
+# mount_on NAME DIR [ARGUMENT...]: mounts the store on that host, with the addresses of all nodes.
 mount_on() {
     local name=$1 folder=$2
     shift 2
@@ -84,174 +84,176 @@ mount_on() {
     at "$name" timeout 20 "$KV_BIN/kvfs" "$@" "$STORE" "$folder" >>"$T/kvfs.log" 2>&1 </dev/null 3>&-
 }
 
-# begin_writing: a program writes through the mount at $M. begin_reading NAME COMMAND...: another one reads there.
-begin_writing() {
-    rm -f "$T/told.end"
-    if [ ! -e "$T/told" ]; then
+# start_writer starts a program that writes through the mount at $M. start_reader NAME COMMAND... starts a program that
+# reads on that host. See counter_load.py.
+start_writer() {
+    rm -f "$T/acked.end"
+    if [ ! -e "$T/acked" ]; then
         mount_on clients "$M"
-        printf '%010d\n' 0 | tee "$M/number" >"$T/told"
+        printf '%010d\n' 0 | tee "$M/number" >"$T/acked"
     fi
-    begin clients write "$T/told" "$M"
+    start_program clients write "$T/acked" "$M"
 }
 
-begin_reading() { begin "$1" read "$T/told" "${@:2}"; }
+start_reader() { start_program "$1" read "$T/acked" "${@:2}"; }
 
-begin() {
+start_program() {
     local number=${#PROGRAMS[@]}
-    begin_at "$1" /usr/bin/python3 "$KV_TOP/tests/crash/counter_load.py" "${@:2}" >"$T/program$number" 2>&1
-    PROGRAMS[number]=$BEGUN
+    start_at "$1" /usr/bin/python3 "$KV_TOP/tests/crash/counter_load.py" "${@:2}" >"$T/program$number" 2>&1
+    PROGRAMS[number]=$STARTED_PID
 }
 
-# end_programs: each of them was right, and has done something. Leaves what they say in $T/program0 and so on.
-end_programs() {
+# stop_programs: stops the writer and readers, and asserts that each made progress and saw no violation. Leaves their
+# output in $T/program0, $T/program1, ...
+stop_programs() {
     local number status=0
-    touch "$T/told.end"
+    touch "$T/acked.end"
     for number in "${!PROGRAMS[@]}"; do
         WAIT_S=15 wait_until process_ended "${PROGRAMS[number]}" && wait "${PROGRAMS[number]}" || status=1
         tail -n 5 "$T/program$number"
         jq -e '.done > 0' "$T/program$number" >/dev/null || status=1
     done
     PROGRAMS=()
-    [ "$(shard get number)" = "$(cat "$T/told")" ] || status=1
+    [ "$(shard get number)" = "$(cat "$T/acked")" ] || status=1
     shard get log | cmp - "$M/log" || status=1
     return $status
 }
 
-# write_on: waits until the program has made more changes.
-write_on() {
-    local told
-    told=$(cat "$T/told")
-    has_written() { [ "$(cat "$T/told")" != "$told" ]; }
+# wait_for_write: waits until the writer has completed another write.
+wait_for_write() {
+    local acked
+    acked=$(cat "$T/acked")
+    has_written() { [ "$(cat "$T/acked")" != "$acked" ]; }
     wait_until has_written
 }
 
-# promote NAME...: one of them, whoever can be without a loss.
+# promote NAME...: promotes the first of these nodes that can take over without losing writes.
 promote() {
     local name
     promotes_one() {
         for name; do
-            ask "$name" promote && return 0
+            kv_on "$name" promote && return 0
         done
         return 1
     }
     wait_until promotes_one "$@"
 }
 
-# copies NAME: how often it was given the whole store.
-copies() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
+# full_syncs NAME: prints how many full syncs the node has received.
+full_syncs() { cat "$T"/?.log | grep -c "starting a full sync of $1:7400"; }
 
-@test "replicas join, the primary hands over, dies, is replaced and comes back, and a program that writes notices a pause" {
+@test "a writer only pauses while the primary switches over, dies, is replaced and returns" {
     start_node a --min-in-sync 2
     start_node b --min-in-sync 2 --replica-of a
     start_node c --min-in-sync 2
-    ask c replicaof a:7400
+    kv_on c replicaof a:7400
     wait_until are_in_sync 3
-    begin_writing
-    begin_reading clients kv -s "$STORE" get number
-    write_on
+    start_writer
+    start_reader clients kv -s "$STORE" get number
+    wait_for_write
     [ "$(shard failover b:7400)" = b:7400 ]
-    write_on
+    wait_for_write
     wait_until are_in_sync 3
     kill -KILL "${NODES[b]}"
     promote a c
-    write_on
+    wait_for_write
     start_node b --min-in-sync 2
     wait_until are_in_sync 3
-    write_on
-    end_programs
+    wait_for_write
+    stop_programs
 }
 
-@test "the cable of a replica is pulled: one pause of half a second at most, and no copy when it is back" {
+@test "unplugging a replica pauses writes for at most half a second, and it returns without a full sync" {
     local pauses=()
     start_shard
     for _ in 1 2 3; do
-        begin_writing
-        write_on
+        start_writer
+        wait_for_write
         unplug c
         wait_until are_in_sync 2
-        write_on
+        wait_for_write
         heal c
         wait_until are_in_sync 3
-        end_programs
+        stop_programs
         pauses+=("$(jq .longest_ms "$T/program0")")
     done
-    [ "$(copies c)" = 1 ]
+    [ "$(full_syncs c)" = 1 ]
     echo "the longest pauses in ms: ${pauses[*]}"
-    [ "$(printf '%s\n' "${pauses[@]}" | sort -n | head -n 1)" -le 500 ] # the others may be the machine's
+    [ "$(printf '%s\n' "${pauses[@]}" | sort -n | head -n 1)" -le 500 ] # longer pauses may be due to machine load
 }
 
-@test "the cable of the primary is pulled: who is there sees nothing old, another one leads, and the old one follows" {
+@test "an unplugged primary serves no stale data to its local clients, is replaced, and returns as a replica" {
     start_shard --min-in-sync 2
     mount_on a "$T/there"
-    begin_writing
-    begin_reading a cat "$T/there/number"
-    begin_reading a kv -s kv://a --timeout 1s get number
-    begin_reading clients kv -s "$STORE" get number
-    write_on
+    start_writer
+    start_reader a cat "$T/there/number"
+    start_reader a kv -s kv://a --timeout 1s get number
+    start_reader clients kv -s "$STORE" get number
+    wait_for_write
     unplug a
     promote b c
-    write_on
+    wait_for_write
     heal a
     wait_until are_in_sync 3
-    write_on
-    end_programs
-    [ "$(copies a)" = 0 ]
+    wait_for_write
+    stop_programs
+    [ "$(full_syncs a)" = 0 ]
 }
 
-@test "links that lose a tenth of their packets: nothing is lost, nobody sees the old, and all heals" {
+@test "with 10% packet loss no write is lost, no read is stale, and the shard recovers" {
     start_shard
-    begin_writing
-    begin_reading clients kv -s "$STORE" get number
+    start_writer
+    start_reader clients kv -s "$STORE" get number
     drops a input 10
     drops a output 10
     drops b input 10
     for _ in {1..20}; do
-        write_on
+        wait_for_write
     done
     heal a
     heal b
     wait_until are_in_sync 3
-    end_programs
-    [ "$(copies b) $(copies c)" = "1 1" ]
+    stop_programs
+    [ "$(full_syncs b) $(full_syncs c)" = "1 1" ]
 }
 
-@test "a replica that only hears, or is only heard, holds nobody up, and follows again" {
-    local way
+@test "a replica with a one-way link does not block writes, and catches up afterwards" {
+    local direction
     start_shard --min-in-sync 2
-    begin_writing
-    begin_reading clients kv -s "$STORE" get number
-    for way in input output; do
-        drops b $way
+    start_writer
+    start_reader clients kv -s "$STORE" get number
+    for direction in input output; do
+        drops b $direction
         wait_until are_in_sync 2
-        write_on
+        wait_for_write
         heal b
         wait_until are_in_sync 3
     done
-    end_programs
+    stop_programs
     [ "$(jq .longest_ms "$T/program0")" -lt 3000 ]
-    [ "$(copies b)" = 1 ]
+    [ "$(full_syncs b)" = 1 ]
 }
 
-@test "a primary that only hears, or is only heard, is replaced, shows nothing old, and follows" {
+@test "a primary with a one-way link is replaced, serves no stale data, and returns as a replica" {
     start_shard --min-in-sync 2
     mount_on a "$T/there"
-    begin_writing
-    begin_reading a cat "$T/there/number"
-    begin_reading a kv -s kv://a --timeout 1s get number
+    start_writer
+    start_reader a cat "$T/there/number"
+    start_reader a kv -s kv://a --timeout 1s get number
     drops a input
     promote b
-    write_on
+    wait_for_write
     heal a
     wait_until are_in_sync 3
     drops b output
     promote a
-    write_on
+    wait_for_write
     heal b
     wait_until are_in_sync 3
-    end_programs
+    stop_programs
 }
 
-# expires_in KEY LEAST MOST: in so many milliseconds.
+# expires_in KEY MIN_MS MAX_MS: asserts that the key's TTL is in this range.
 expires_in() {
     local left
     left=$(shard ttl --ms "$1")
@@ -259,23 +261,23 @@ expires_in() {
     [ "$left" -ge "$2" ] && [ "$left" -le "$3" ]
 }
 
-@test "clocks that differ by hours: what is to expire does at the right moment, and locks and caches stay right" {
-    local began lasted heir holder
+@test "with clocks that differ by hours, keys expire on time, and locks and caches stay correct" {
+    local began lasted target holder
     make_clock
     move_clock 3600 0 "$T/a.clock"
     move_clock -3600 0 "$T/b.clock"
     start_shard
     mount_on b "$T/there"
-    begin_writing
-    begin_reading b cat "$T/there/number"
-    begin_at clients flock --no-fork "$M/lock" sleep infinity
-    holder=$BEGUN
-    write_on
+    start_writer
+    start_reader b cat "$T/there/number"
+    start_at clients flock --no-fork "$M/lock" sleep infinity
+    holder=$STARTED_PID
+    wait_for_write
     began=$(date +%s%N)
     shard set --ttl 4s short v
     shard set --ttl 1h long v
-    for heir in b c; do
-        shard failover $heir:7400
+    for target in b c; do
+        shard failover $target:7400
         expires_in long 3500000 3600000
         [ "$(shard get short)" = v ]
         [ "$(at b flock -n "$T/there/lock" echo taken || echo held)" = held ]
@@ -286,11 +288,11 @@ expires_in() {
     lasted=$((($(date +%s%N) - began) / 1000000))
     echo "short lasted $lasted ms"
     [ "$lasted" -ge 4000 ] && [ "$lasted" -lt 6000 ]
-    # It begins anew, and its clock was put back meanwhile.
-    ask a replicaof none
+    # Node a leaves and rejoins the shard, and its clock is set back in between.
+    kv_on a replicaof none
     move_clock -3600 0 "$T/a.clock"
-    ask a replicaof --force c:7400
+    kv_on a replicaof --force c:7400
     wait_until are_in_sync 3
     kill "$holder"
-    end_programs
+    stop_programs
 }

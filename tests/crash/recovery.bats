@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
-# What a start finds in a data directory, and what it reports.
+# Recovery from a data directory at startup, and the errors that it reports.
 
 load ../lib/common
 load ../lib/expect
 
 log_file() { ls "$T"/data/log-*.aof | tail -n 1; }
 
-# Some changes in the log, and the process gone without a good-bye.
+# Writes a few records to the log, and kills the server.
 crashed_store() {
     local i
     start_server --dir "$T/data" --save ""
@@ -17,10 +17,10 @@ crashed_store() {
     kill_server
 }
 
-# refuses PATTERN: kvcored does not start, and says so.
-refuses() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"; }
+# start_fails PATTERN: asserts that kvcored fails to start, with a message that matches PATTERN.
+start_fails() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data"; }
 
-@test "what was there is there again, whole" {
+@test "a restart restores the snapshot and the log records after it" {
     start_server --dir "$T/data"
     kv set a/b c
     kv incr n
@@ -34,7 +34,7 @@ refuses() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data
     [ "$(kv info persistence | sed -n 's/^loaded_records://p')" -eq 1 ]
 }
 
-@test "a torn end is cut, and told" {
+@test "a torn tail is truncated and logged" {
     crashed_store
     truncate -s -3 "$(log_file)"
     start_server --dir "$T/data"
@@ -44,40 +44,40 @@ refuses() { exits 1 "$1" "$KV_BIN/kvcored" --unix "$T/other.sock" --dir "$T/data
     [ "$(kv info persistence | sed -n 's/^torn_bytes://p')" -gt 0 ]
 }
 
-@test "damage in the middle stops the start, with file, place and what to do" {
+@test "corruption in the middle of the log fails the start, with file, offset and advice" {
     crashed_store
     printf '\377' | dd of="$(log_file)" bs=1 seek=120 conv=notrunc status=none
-    refuses "$(basename "$(log_file)")"
+    start_fails "$(basename "$(log_file)")"
     grep -q '[0-9]' "$T/last.out"
     grep -q 'kv check' "$T/last.out"
-    # Nothing was changed by looking.
-    refuses 'kv check'
+    # The failed start must not have modified the directory.
+    start_fails 'kv check'
 }
 
-@test "a format from the future is refused" {
+@test "a newer file format is rejected" {
     crashed_store
     printf '\377' | dd of="$T/data/node.conf" bs=1 seek=8 conv=notrunc status=none
-    refuses 'node.conf'
+    start_fails 'node.conf'
 }
 
-@test "a log that somebody took away is missed" {
+@test "a missing log file is detected" {
     crashed_store
     rm "$(log_file)"
-    refuses 'the log is missing: node.conf requires log-0*1.aof'
+    start_fails 'the log is missing: node.conf requires log-0*1.aof'
     exits 1 'a store cannot start from it: the log is missing' kv check "$T/data"
 }
 
-@test "a second owner is refused, and told the first" {
+@test "a second server on the same directory fails, and names the first" {
     start_server --dir "$T/data"
-    refuses "in use by process $SERVER_PID"
+    start_fails "in use by process $SERVER_PID"
 }
 
-# On a busy machine a short time may be over before the first answer; and the node may be ready at any time.
-says_that_it_loads() {
+# On a busy machine the timeout may expire before the first reply, and the node may become ready at any time.
+reports_loading() {
     kv --timeout 300ms get wait/for 2>&1 | grep -q 'no reply within 0.3 s.*loading its data' || grep -q ' ready: ' "$T/server.out"
 }
 
-@test "while it loads, a node says how far it is, and a mount and kv wait" {
+@test "a loading node reports its progress, and a mount and kv wait for it" {
     start_server --dir "$T/data" --save ""
     kv bench -t set -c 50 -P 64 -r 400000 -n 400000 -q
     kv set wait/for it
@@ -87,14 +87,14 @@ says_that_it_loads() {
     wait_until kv ping
     if ! grep -q ' ready: ' "$T/server.out"; then
         kv info persistence | grep -q '^loading:'
-        wait_until says_that_it_loads
+        wait_until reports_loading
     fi
     is it kv get wait/for
     mount_kvfs "$KV_STORE" "$T/mnt"
     is it cat "$T/mnt/wait/for"
 }
 
-@test "snapshots alone: a last one at the end, and the next start has all" {
+@test "with snapshots only, a final snapshot at shutdown preserves all data" {
     start_server --dir "$T/data" --persistence snapshots
     kv set a b
     stop_server
@@ -103,11 +103,11 @@ says_that_it_loads() {
     is b kv get a
 }
 
-@test "a last snapshot that cannot be written is an error of the whole run" {
+@test "a failed final snapshot makes the server exit with status 1" {
     local status=0
     start_server --dir "$T/data" --persistence snapshots
     kv set a b
-    mkdir "$T/data/snapshot-00000000000000000001.rdb" # in the place of the one to come
+    mkdir "$T/data/snapshot-00000000000000000001.rdb" # blocks the name of the next snapshot
     kill "$SERVER_PID"
     wait "$SERVER_PID" || status=$?
     unset SERVER_PID
@@ -115,14 +115,14 @@ says_that_it_loads() {
     grep -q 'the snapshot of index 1 .* failed' "$T/server.log"
 }
 
-@test "persistence none leaves nothing behind" {
+@test "persistence none writes no log and no snapshot" {
     start_server --dir "$T/data" --persistence none
     kv set a b
     stop_server
     [ -z "$(ls "$T"/data/*.aof "$T"/data/*.rdb 2>/dev/null)" ]
 }
 
-@test "only so many snapshots are kept, and the log behind the oldest" {
+@test "keep-snapshots limits the number of snapshots, and a restart still has all data" {
     local i
     start_server --dir "$T/data" --save "" --keep-snapshots 2
     for i in 1 2 3 4; do
@@ -137,7 +137,7 @@ says_that_it_loads() {
 
 two_snapshots() { [ "$(ls "$T"/data/snapshot-*.rdb | wc -l)" -eq 2 ]; }
 
-@test "a rule takes a snapshot by itself" {
+@test "a save rule triggers a snapshot" {
     start_server --dir "$T/data" --save "1 1"
     kv set a b
     wait_until one_snapshot
@@ -145,7 +145,7 @@ two_snapshots() { [ "$(ls "$T"/data/snapshot-*.rdb | wc -l)" -eq 2 ]; }
 
 one_snapshot() { ls "$T"/data/snapshot-*.rdb 2>/dev/null; }
 
-@test "a file that was open without a name is let go after a restart, when nobody has it open any more" {
+@test "an unlinked file that was closed during a restart is freed afterwards" {
     start_server --dir "$T/data"
     kv set f x
     mount_kvfs "$KV_STORE" "$T/mnt"
@@ -154,12 +154,12 @@ one_snapshot() { ls "$T"/data/snapshot-*.rdb 2>/dev/null; }
     kill_server
     exec 9<&-
     start_server --dir "$T/data"
-    wait_until only_the_root_is_left # once the mount has come back, and has not claimed it
+    wait_until only_the_root_is_left # once the mount has reconnected without reclaiming the file
 }
 
 only_the_root_is_left() { [ "$(kv info keyspace | sed -n 's/^nodes://p')" -eq 1 ]; }
 
-@test "a limit on the size of files, of the shell that started it, does not end a store" {
+@test "a soft file size limit from the starting shell does not kill the server" {
     ulimit -S -f 0
     start_server --dir "$T/data" --save ""
     ulimit -S -f unlimited

@@ -57,8 +57,8 @@ ip_of() { echo "10.77.0.${HOST_OF[$1]}"; }
 # launch NAME PROCESS COMMAND...: on the host of NAME; ready when this returns.
 launch() {
     : >"$T/$2.out"
-    begin_at "h${HOST_OF[$1]}" "${@:3}" >"$T/$2.out" 2>>"$T/$2.log"
-    PIDS[$2]=$BEGUN
+    start_at "h${HOST_OF[$1]}" "${@:3}" >"$T/$2.out" 2>>"$T/$2.log"
+    PIDS[$2]=$STARTED_PID
     wait_until grep -q ' ready: ' "$T/$2.out"
 }
 
@@ -218,8 +218,8 @@ is_filled() {
 
 # start_proxy STORE: a client that keeps running while the nodes move. It is reached as $PROXY.
 start_proxy() {
-    begin_at clients kvproxy --listen 127.0.0.1:7500 --password-file "$T/password" "$1" >"$T/proxy.log" 2>&1
-    PROXY_PID=$BEGUN PROXY=127.0.0.1:7500
+    start_at clients kvproxy --listen 127.0.0.1:7500 --password-file "$T/password" "$1" >"$T/proxy.log" 2>&1
+    PROXY_PID=$STARTED_PID PROXY=127.0.0.1:7500
     wait_until is_filled $PROXY
 }
 

@@ -23,9 +23,9 @@ teardown() {
 
 # start_node NAME [ARGUMENT...]: its group id is 7400, by which nft knows its packets.
 start_node() {
-    begin_at "$1" setpriv --regid 7400 --clear-groups kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" \
+    start_at "$1" setpriv --regid 7400 --clear-groups kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" \
         --password-file "$T/password" "${@:2}" >>"$T/$1.log" 2>&1
-    NODES[$1]=$BEGUN
+    NODES[$1]=$STARTED_PID
 }
 
 # start_all DOWN_AFTER
@@ -36,8 +36,8 @@ start_all() {
     for name in a b c; do
         printf '%s\n' 'listen = {"0.0.0.0:27400"}' "dir = \"$T/$name.sentinel\"" "password = $KV_PASSWORD" \
             'sentinels = {a, b, c}' 'monitor cache {' 'nodes = {a}' "down-after = $1" '}' >"$T/$name.conf"
-        begin_at $name kvsentinel -c "$T/$name.conf" >>"$T/$name.sentinel.log" 2>&1
-        SENTINELS[$name]=$BEGUN
+        start_at $name kvsentinel -c "$T/$name.conf" >>"$T/$name.sentinel.log" 2>&1
+        SENTINELS[$name]=$STARTED_PID
     done
     wait_until are_in_sync
     for name in a b c; do wait_until grep -q "watch this shard" "$T/$name.log"; done
@@ -49,8 +49,8 @@ are_in_sync() { [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_
 
 # begin_watching STORE: until the first change. What happens to its connection is in $T/watch.log.
 begin_watching() {
-    begin_at clients kv -s "$1" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
-    WATCHER=$BEGUN
+    start_at clients kv -s "$1" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
+    WATCHER=$STARTED_PID
     is_watched() { store info watch | grep -qx waiting:1; }
     wait_until is_watched
 }
@@ -100,7 +100,7 @@ END
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     start_all 10m
     mkdir "$T/mnt"
-    begin_at clients kvfs -f kv://a,b,c "$T/mnt" 2>"$T/mount.log"
+    start_at clients kvfs -f kv://a,b,c "$T/mnt" 2>"$T/mount.log"
     wait_until is_mounted "$T/mnt"
     kill -STOP "${SENTINELS[@]}" "${NODES[c]}"
     mkdir "$T/mnt/new" 3>&- &

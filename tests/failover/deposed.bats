@@ -27,8 +27,8 @@ teardown() {
 
 # launch NAME HOST COMMAND...: its output is in $T/NAME.log.
 launch() {
-    begin_at "$2" "${@:3}" >>"$T/$1.log" 2>&1
-    PIDS[$1]=$BEGUN
+    start_at "$2" "${@:3}" >>"$T/$1.log" 2>&1
+    PIDS[$1]=$STARTED_PID
 }
 
 start_node() {

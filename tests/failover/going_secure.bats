@@ -28,17 +28,17 @@ start_node() {
     local words=("${@:2}")
     [ "$1" = a ] || words+=(replica-of=a)
     [ -z "${NODES[$1]:-}" ] || { kill "${NODES[$1]}" && wait "${NODES[$1]}"; }
-    begin_at "$1" kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
+    start_at "$1" kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
         "${words[@]/#/--}" >>"$T/$1.log" 2>&1
-    NODES[$1]=$BEGUN
+    NODES[$1]=$STARTED_PID
 }
 
 start_sentinel() {
     [ -z "${SENTINELS[$1]:-}" ] || { kill "${SENTINELS[$1]}" && wait "${SENTINELS[$1]}"; }
     printf '%s\n' 'listen = {"0.0.0.0:27400"}' "dir = \"$T/$1.sentinel\"" "password = $KV_PASSWORD" "${@:2}" \
         'sentinels = {a, b, c}' 'monitor cache {' 'nodes = {a}' 'down-after = 2s' '}' >"$T/$1.conf"
-    begin_at "$1" kvsentinel -c "$T/$1.conf" >>"$T/$1.sentinel.log" 2>&1
-    SENTINELS[$1]=$BEGUN
+    start_at "$1" kvsentinel -c "$T/$1.conf" >>"$T/$1.sentinel.log" 2>&1
+    SENTINELS[$1]=$STARTED_PID
 }
 
 certificate_of() { echo "tls-cert-file=$T/$1.pem tls-ca-cert-file=$T/ca.crt"; }

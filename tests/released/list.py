@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints all that a mount shows of its files, a line each, in a form that stays the same from release to release.
+"""Prints the metadata and a content hash of each file on a mount, in a format that is stable across releases.
 
     list.py DIR
 """

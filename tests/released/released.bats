@@ -1,14 +1,14 @@
 #!/usr/bin/env bats
-# What earlier releases have stored opens whole. `make` in this folder adds one.
+# Data directories that earlier releases wrote must load completely. The script `make` in this directory adds a release.
 
 load ../lib/common
 load ../lib/expect
 
-# opens_whole STORE: a mount of each release's directory shows what its own showed; also when it is opened again, with
-# each listing in the same order.
-opens_whole() {
+# opens_intact STORE: asserts that a mount of each release's directory shows what the release's own mount showed.
+# Reopening the directory must give the same files in the same listing order.
+opens_intact() {
     local release order data
-    [ "$(id -u)" -eq 0 ] || skip "needs root, to see what belongs to others"
+    [ "$(id -u)" -eq 0 ] || skip "needs root, to read files of other users"
     for release in "$BATS_TEST_DIRNAME"/*.tar.xz; do
         data=$T/$(basename "$release" .tar.xz)
         mkdir "$data"
@@ -27,6 +27,6 @@ opens_whole() {
     done
 }
 
-@test "the log of a release, cut off by a crash" { opens_whole log; }
+@test "a release's log loads after a crash" { opens_intact log; }
 
-@test "the snapshot of a release and the log behind it" { opens_whole snapshot; }
+@test "a release's snapshot and the log after it load" { opens_intact snapshot; }

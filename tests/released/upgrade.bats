@@ -46,7 +46,7 @@ stop_load() {
 
 load_has_reached() { [ "$(<"$T/rounds")" -ge "$1" ] || process_ended "$LOAD_PID"; }
 
-# Every writer completes a round that begins after this call.
+# Waits until every writer has completed a round that started after this call.
 load_continues() {
     wait_until load_has_reached $(($(<"$T/rounds") + 2))
     [ ! -e "$T/stop" ]
@@ -71,7 +71,7 @@ upgrade_sentinel() {
     load_continues
 }
 
-# all_in_sync MEMBER...: one of them is the primary, and the others follow it.
+# all_in_sync MEMBER...: succeeds if one of the members is the primary, and the others are in sync with it.
 all_in_sync() {
     local primary name replicas
     for primary; do
@@ -124,7 +124,7 @@ switch_over() {
     upgrade_sentinel s1
     upgrade_node b a c
     switch_over a b c
-    # Old and new sentinels together replace a new primary by an old replica.
+    # Old and new sentinels together replace a new primary with an old replica.
     kill_node b
     load_continues
     KV_BIN=$NEW_BIN start_node b
