@@ -14,7 +14,8 @@
 enum { A, B, C, NODES };
 enum { REGISTERS = 31, SHARD = 77, EPOCH = 5, VERSION = 50, START_MS = 10000, OTHER_SENTINEL = 9 };
 
-static const struct monitor_settings settings = {"cache", {"a:1"}, 1, 2, 500, false};
+static const struct monitor_settings settings = {
+    .name = "cache", .nodes = {"a:1"}, .node_count = 1, .quorum = 2, .down_after_ms = 500};
 static const struct sentinel_list sentinels = {3, {"s:1", "t:1", "u:1"}};
 
 static struct {
@@ -102,7 +103,8 @@ static void assert_promotes(int node, enum epoch_cause cause)
 
 static void discovered_shard_is_monitored_once_it_has_a_membership_without_sentinels(void **state)
 {
-    static const struct monitor_settings discovered = {"shard-1", {"a:1"}, 1, 0, 500, true};
+    static const struct monitor_settings discovered = {
+        .name = "shard-1", .nodes = {"a:1"}, .node_count = 1, .down_after_ms = 500, .is_discovered = true};
     const struct membership monitored = f.membership;
     (void)state;
     monitor_init(&f.monitor, &discovered, NULL, NULL, f.now_ms);
