@@ -29,7 +29,8 @@ before = {"since": position["index"], "history": position["history"]}
 position = next_event(first, before)
 assert first.call("watch", before)[-1]["index"] == position["index"]
 
-second.expect_error("ERANGE", "read the keys again", "watch", {"since": position["index"], "history": position["history"]})
+second.expect_error("ERANGE", "read the keys again", "watch",
+                    {"since": position["index"], "history": position["history"]})
 second.expect_error("EINVAL", "invalid cursor", "watch", {"cursor": "nonsense"})
 for proxy in (second, first, second):
     position = next_event(proxy, {"cursor": position["cursor"]})

@@ -40,9 +40,10 @@ def read(acked, *command):
     done, longest, last = 0, 0.0, time.monotonic()
     while not os.path.exists(END):
         before = int(acked[:])
-        result = subprocess.run(command, check=False, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        result = subprocess.run(command, check=False, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                                stderr=subprocess.DEVNULL)
         if result.returncode == 0:
-            assert int(result.stdout) >= before, f"{command} shows {int(result.stdout)}, but {before} was written before"
+            assert int(result.stdout) >= before, f"stale read: {command} shows {int(result.stdout)} after {before}"
             done += 1
             longest, last = max(longest, time.monotonic() - last), time.monotonic()
     return done, longest

@@ -14,8 +14,8 @@ import struct
 import termios
 import time
 
-from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open, quiet, read, show, format_stat,
-                          TEAM, touch)
+from differential import (ALICE, as_user, AT_FDCWD, BOB, call, checked, libc, main, show_times, try_open, quiet, read,
+                          show, format_stat, TEAM, touch)
 
 CHUNK = 65536
 
