@@ -5,7 +5,7 @@
 
 #include "kvcore/client/client.h"
 #include "tests/support/loop_until.h"
-#include "tests/support/peer.h"
+#include "tests/support/mock_server.h"
 
 struct call {
     struct kv_call call; /* first */

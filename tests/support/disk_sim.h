@@ -14,7 +14,7 @@
 #define KV_TESTS_SUPPORT_DISK_SIM_H
 
 #include "kvcore/os/disk.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 /* Which calls; or-ed. */
 enum disk_sim_call {

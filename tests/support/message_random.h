@@ -4,7 +4,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 enum { POOL_BYTES = 70000, RANDOM_ITEMS_MAX = 40 };
 

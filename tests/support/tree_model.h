@@ -6,7 +6,7 @@
 #define KV_TESTS_SUPPORT_TREE_MODEL_H
 
 #include "kvcore/tree/tree.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 enum { MODEL_XATTRS = 6 };
 

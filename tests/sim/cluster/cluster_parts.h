@@ -10,7 +10,7 @@
 #include "replica/migrate/migrator.h"
 #include "tests/sim/cluster/cluster_model.h"
 #include "tests/sim/cluster/cluster_world.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <inttypes.h>
 #include <stddef.h>

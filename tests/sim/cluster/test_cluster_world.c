@@ -1,7 +1,7 @@
 /* Whole clusters under virtual time (cluster_world.h): sound code survives every seed, and each planted flaw is
  * found. */
 #include "tests/sim/cluster/cluster_world.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

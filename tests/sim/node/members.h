@@ -5,7 +5,7 @@
 
 #include "kvcore/engine/engine_role.h"
 #include "tests/sim/node/node_sim.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 enum { MEMBERS = 3, MOUNTS = 3, MOUNT_SLOTS = 4 };
 

@@ -12,7 +12,7 @@
 #include "tests/sim/node/send_copy.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/loop_sim.h"
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include <setjmp.h>
 

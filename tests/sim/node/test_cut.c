@@ -11,7 +11,7 @@
 #include "tests/sim/node/node_sim.h"
 #include "tests/sim/persist/log_model.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include <setjmp.h>
 

@@ -5,7 +5,7 @@
 
 #include "kvcore/os/disk.h"
 #include "kvcore/persist/aof/log_end.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <stddef.h>
 

@@ -9,7 +9,7 @@
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/segment.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

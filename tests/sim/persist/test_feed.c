@@ -8,7 +8,7 @@
 #include "kvcore/persist/recovery/recovery.h"
 #include "tests/sim/persist/log_model.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include <setjmp.h>
 

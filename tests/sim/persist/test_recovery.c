@@ -7,7 +7,7 @@
 #include "kvcore/persist/recovery/recovery_plan.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include <setjmp.h>
 

@@ -6,7 +6,7 @@
 #include "sentinel/core/monitor.h"
 #include "sentinel/paxos/paxos.h"
 #include "tests/sim/shard/shard_sim.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <inttypes.h>
 #include <stddef.h>

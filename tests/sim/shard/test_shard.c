@@ -3,7 +3,7 @@
  */
 #include "replica/sync/shard.h"
 #include "tests/sim/shard/shard_sim.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

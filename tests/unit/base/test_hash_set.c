@@ -1,6 +1,6 @@
 /* Tests the set of hashes against a naive model. */
 #include "kvcore/base/hash_set.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,6 +1,6 @@
 #include "kvcore/base/id.h"
 
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

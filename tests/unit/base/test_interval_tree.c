@@ -1,6 +1,6 @@
 /* Tests the interval tree against a scan of all intervals. */
 #include "kvcore/locks/interval_tree.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

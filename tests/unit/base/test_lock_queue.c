@@ -1,7 +1,7 @@
 /* Tests the queue of waiting lock requests against its rules, applied naively, and counts the work of long queues. */
 #include "kvcore/base/error.h"
 #include "kvcore/locks/locks.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,7 +3,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/locks/locks.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <fcntl.h>
 #include <setjmp.h>

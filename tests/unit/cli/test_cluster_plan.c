@@ -1,6 +1,6 @@
 /* Tests the plans of `kv cluster` by applying them to a slot map, without any nodes. */
 #include "kvcore/cli/cluster/cluster_plan.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

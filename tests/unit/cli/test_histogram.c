@@ -1,5 +1,5 @@
 #include "kvcore/cli/bench/histogram.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,7 +3,7 @@
  */
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/text_format.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 #include "tests/support/client_fixture.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <poll.h>
 

@@ -10,8 +10,8 @@
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
-#include "tests/support/cutter.h"
-#include "tests/support/seed.h"
+#include "tests/support/fault_proxy.h"
+#include "tests/support/rng.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -2,7 +2,7 @@
 #include "kvcore/client/link/peers.h"
 
 #include "tests/support/loop_until.h"
-#include "tests/support/peer.h"
+#include "tests/support/mock_server.h"
 
 #include <dlfcn.h>
 #include <netdb.h>

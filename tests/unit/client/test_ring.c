@@ -2,7 +2,7 @@
 #include "kvcore/base/id.h"
 #include "kvcore/client/route/id_shard_map.h"
 #include "kvcore/client/route/ring.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stddef.h>

@@ -5,7 +5,7 @@
 #include "kvcore/base/id.h"
 #include "kvcore/client/route/router.h"
 #include "kvcore/rpc/reply_copy.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

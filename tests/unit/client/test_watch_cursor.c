@@ -6,7 +6,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/client/watch/events.h"
 #include "kvcore/client/watch/recent_cursors.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,7 +3,7 @@
 #include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,7 +3,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/coherence/leases.h"
 #include "kvcore/coherence/waits.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -2,7 +2,7 @@
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
-#include "tests/support/rights_fixture.h"
+#include "tests/support/authz_fixture.h"
 
 static struct site site;
 static uint64_t dir, file;

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/engine/writer/session_walk.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

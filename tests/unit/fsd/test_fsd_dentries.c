@@ -1,6 +1,6 @@
 /* Tests the table of dentries against a naive model, and its limit on negative dentries. */
 #include "fsd/cache/dentries.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -2,7 +2,7 @@
  * on a mount, because both always poll as ready. Process locks use temporary files of this process.
  */
 #include "fsd/locks/lock_owners.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,6 +1,6 @@
 /* Tests the table of lookup counts against a naive model, and the release of held inodes. */
 #include "fsd/cache/lookup_counts.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

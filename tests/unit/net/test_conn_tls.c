@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/net/conn.h"
 #include "tests/support/certificates.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stddef.h>

@@ -1,6 +1,6 @@
 /* Tests the throttle for failed logins, with fixed cases and against a naive model that lists all failures. */
 #include "kvcore/auth/throttle.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,5 +1,5 @@
 /* Tests the parser of the users file, and the permissions that its prefixes grant on keys. */
-#include "tests/support/rights_fixture.h"
+#include "tests/support/authz_fixture.h"
 
 static struct users *parse(const char *text)
 {

@@ -7,7 +7,7 @@
 #include "kvcore/store/session/cleanup.h"
 #include "kvcore/store/session/watches.h"
 #include "kvcore/tree/dir_policy.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

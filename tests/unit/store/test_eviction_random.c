@@ -3,7 +3,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/mutate/apply.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 #include "tests/support/tree_dump.h"
 
 #include <setjmp.h>

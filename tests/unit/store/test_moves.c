@@ -4,7 +4,7 @@
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/store/state/inode_stream.h"
 #include "tests/support/disk_sim.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 #include "tests/support/tree_dump.h"
 #include "tests/support/two_shards.h"
 

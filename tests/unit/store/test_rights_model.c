@@ -8,8 +8,8 @@
  */
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/execute.h"
-#include "tests/support/rights_fixture.h"
-#include "tests/support/seed.h"
+#include "tests/support/authz_fixture.h"
+#include "tests/support/rng.h"
 
 enum { WORLDS = 40, STEPS = 1500, PATH_BYTES = 1024 };
 

@@ -4,7 +4,7 @@
 #include "kvcore/store/session/role.h"
 #include "kvcore/store/session/session_auth.h"
 #include "kvcore/store/state/effective_perm.h"
-#include "tests/support/rights_fixture.h"
+#include "tests/support/authz_fixture.h"
 
 #include <time.h>
 

@@ -3,7 +3,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/dir_hash.h"
 #include "kvcore/tree/inode.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -2,7 +2,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/tree/evict.h"
 #include "kvcore/tree/mutate/apply.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
 #include "kvcore/containers/radix.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -4,7 +4,7 @@
 #include "kvcore/base/limits.h"
 #include "kvcore/containers/chunk.h"
 #include "kvcore/containers/rope.h"
-#include "tests/support/seed.h"
+#include "tests/support/rng.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

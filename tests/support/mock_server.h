@@ -1,8 +1,8 @@
 /* A server for the tests of clients. It listens in the test's own loop, accepts every `hello`, and keeps each request
  * until the test says how to answer. It may play a member of a shard: the primary, or another node that answers
  * MOVED. */
-#ifndef KV_TESTS_SUPPORT_PEER_H
-#define KV_TESTS_SUPPORT_PEER_H
+#ifndef KV_TESTS_SUPPORT_MOCK_SERVER_H
+#define KV_TESTS_SUPPORT_MOCK_SERVER_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/base/error.h"

@@ -1,4 +1,4 @@
-#include "tests/support/rights_fixture.h"
+#include "tests/support/authz_fixture.h"
 
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"

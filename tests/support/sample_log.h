@@ -1,6 +1,6 @@
 /* A random sequence of records, the same for all runs of a test, and the expected tree after each record. */
-#ifndef KV_TESTS_SUPPORT_STORY_H
-#define KV_TESTS_SUPPORT_STORY_H
+#ifndef KV_TESTS_SUPPORT_SAMPLE_LOG_H
+#define KV_TESTS_SUPPORT_SAMPLE_LOG_H
 
 #include "kvcore/base/errmsg.h"
 #include "kvcore/persist/recovery/recovery.h"

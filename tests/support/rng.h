@@ -1,6 +1,6 @@
 /* Seeded random numbers for tests. The seed is printed; KV_TEST_SEED repeats a run. */
-#ifndef KV_TESTS_SUPPORT_SEED_H
-#define KV_TESTS_SUPPORT_SEED_H
+#ifndef KV_TESTS_SUPPORT_RNG_H
+#define KV_TESTS_SUPPORT_RNG_H
 
 #include <stdint.h>
 #include <stdio.h>

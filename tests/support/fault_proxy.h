@@ -1,7 +1,7 @@
 /* A proxy between clients and a server that breaks connections. It forwards bytes in both directions, in the test's own
  * loop, and closes both ends after a number of bytes that is set for each connection. */
-#ifndef KV_TESTS_SUPPORT_CUTTER_H
-#define KV_TESTS_SUPPORT_CUTTER_H
+#ifndef KV_TESTS_SUPPORT_FAULT_PROXY_H
+#define KV_TESTS_SUPPORT_FAULT_PROXY_H
 
 #include <setjmp.h>
 #include <stdarg.h>

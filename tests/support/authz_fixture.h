@@ -1,6 +1,6 @@
 /* A store with leases, watches and users, on a clock that moves by a millisecond with each step. */
-#ifndef KV_TESTS_SUPPORT_RIGHTS_FIXTURE_H
-#define KV_TESTS_SUPPORT_RIGHTS_FIXTURE_H
+#ifndef KV_TESTS_SUPPORT_AUTHZ_FIXTURE_H
+#define KV_TESTS_SUPPORT_AUTHZ_FIXTURE_H
 
 #include "kvcore/base/error.h"
 #include "kvcore/store/session/watches.h"

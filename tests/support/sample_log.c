@@ -1,4 +1,4 @@
-#include "tests/support/story.h"
+#include "tests/support/sample_log.h"
 
 #include "kvcore/persist/aof/record.h"
 #include "kvcore/persist/snapshot/snapshot.h"
