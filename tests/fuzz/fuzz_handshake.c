@@ -133,8 +133,9 @@ static void answer_client(struct bytes input, size_t step)
 {
     struct tls_link *link = link_of(client), stranger = {0};
     struct buf plain = {0};
-    CHECK(links_pass(&stranger, link, step, &plain) == 0 && buf_append(&stranger.wire, input.data, input.len) == 0);
-    check_why(link, links_pass(&stranger, link, step, &plain));
+    CHECK(tls_links_transfer(&stranger, link, step, &plain) == 0 &&
+          buf_append(&stranger.wire, input.data, input.len) == 0);
+    check_why(link, tls_links_transfer(&stranger, link, step, &plain));
     CHECK(!plain.len && !link->established);
     buf_close(&stranger.wire);
     link->ops->free(link);
@@ -163,7 +164,7 @@ static bool talk(struct tls_link *caller, struct bytes changes, size_t step)
     for (unsigned flight = 0; flight < 8; flight++) {
         unsigned to = 1 - flight % 2;
         tamper(&links[1 - to]->wire, flight, changes);
-        rc[to] = rc[to] ? rc[to] : links_pass(links[1 - to], links[to], step, &plain[to]);
+        rc[to] = rc[to] ? rc[to] : tls_links_transfer(links[1 - to], links[to], step, &plain[to]);
         check_why(links[to], rc[to]);
         if (!rc[to] && links[to]->established && !has_written[to])
             has_written[to] = links[to]->ops->write(links[to], bytes_of(secret)) == 0;

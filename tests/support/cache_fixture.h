@@ -1,5 +1,4 @@
-/* A store with a memory limit and one session, for the tests of eviction and of directory settings. Include it after
- * cmocka.h. */
+/* A store with a memory limit and one session, for the tests of eviction and directory policies. */
 #ifndef KV_TESTS_SUPPORT_CACHE_FIXTURE_H
 #define KV_TESTS_SUPPORT_CACHE_FIXTURE_H
 
@@ -9,9 +8,15 @@
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
 
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
 #include <stdio.h>
 
-enum { LIMIT = 2 << 20, VALUE = 2000, CAPACITY = 900 /* about the files of VALUE bytes that fit */ };
+#include <cmocka.h>
+
+enum { LIMIT = 2 << 20, VALUE = 2000, CAPACITY = 900 /* approximate number of VALUE-byte files that fit */ };
 
 static struct {
     struct clock clock;
@@ -19,7 +24,7 @@ static struct {
     struct store store;
     struct session session;
     struct kv_reply reply;
-    unsigned filled; /* files that `fill` has written */
+    unsigned filled; /* number of files written by fill() */
     char zeros[LIMIT + 1];
 } cache;
 
@@ -51,7 +56,7 @@ static inline int cache_close(void **state)
     return 0;
 }
 
-/* Formats a key, which is valid until the eighth call after this one. */
+/* Formats a key. The result is valid until the eighth call after this one. */
 static inline __attribute__((format(printf, 1, 2))) struct kv_ref key(const char *format, ...)
 {
     static char texts[8][KEY_BYTES_MAX + 1];
@@ -75,14 +80,14 @@ static inline int cache_run(const struct kv_request *request)
 #define ZEROS(length)             bytes_make(cache.zeros, length)
 #define SETTING(dir, xattr, text) RUN(SETXATTR, dir, .name = bytes_of(xattr), .value = bytes_of(text))
 
-/* Does not count as a use. */
+/* Returns whether the key exists. Does not count as an access for eviction. */
 static inline bool exists(struct kv_ref ref)
 {
-    static struct lookup_result place;
-    return tree_walk(cache.store.state.tree, ref.name, false, INT64_MIN, &place) == 0 && place.inode;
+    static struct lookup_result found;
+    return tree_walk(cache.store.state.tree, ref.name, false, INT64_MIN, &found) == 0 && found.inode;
 }
 
-/* Writes new files below `fill`. They expire, but not soon, so that volatile-ttl can evict them too. */
+/* Creates `count` files under "fill/". They have a long TTL, so that volatile-ttl can evict them too. */
 static inline void fill(unsigned count)
 {
     for (unsigned i = 0; i < count; i++)
@@ -97,7 +102,7 @@ static inline unsigned count_filled(void)
     return count;
 }
 
-static inline void pass_ms(int64_t ms)
+static inline void advance_ms(int64_t ms)
 {
     cache.now_ms += ms;
     while (store_expire(&cache.store, 1000) || store_reap(&cache.store, 1000))

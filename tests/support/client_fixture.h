@@ -1,5 +1,6 @@
-/* A client, a peer for it, a loop, and calls that remember how they ended. A test must end the calls that are on its
- * stack, since the teardown would write to them. */
+/* A client, a mock server and an event loop, with calls that record their results. A test must complete all calls on
+ * its stack before it returns, because the teardown would write to them.
+ */
 #ifndef KV_TESTS_SUPPORT_CLIENT_FIXTURE_H
 #define KV_TESTS_SUPPORT_CLIENT_FIXTURE_H
 
@@ -8,37 +9,37 @@
 #include "tests/support/mock_server.h"
 
 struct call {
-    struct kv_call call; /* first */
-    int ended;           /* how often */
+    struct kv_call call; /* must be first */
+    int completions;     /* number of times on_reply ran */
     int error;
     char text[ERROR_TEXT_BYTES];
-    char value[PEER_VALUE_BYTES];
+    char value[MOCK_VALUE_BYTES];
     uint64_t number;
-    bool submitting; /* on_reply may not come now */
-    unsigned order;  /* the how-manieth to end */
+    bool submitting; /* inside submit, where on_reply must not run */
+    unsigned order;  /* position in the order of completion */
 };
 
 struct fixture {
     uv_loop_t loop;
-    struct peer peer;
+    struct mock_server server;
     struct client *client;
     bool client_closed;
     unsigned ups, downs;
     char state[ERROR_TEXT_BYTES];
-    unsigned ended;     /* calls of all kinds */
-    enum kv_op late[8]; /* answers to changes that had been given up */
+    unsigned completions; /* total over all calls */
+    enum kv_op late[8];   /* operations of late replies to aborted writes */
     unsigned late_count;
 };
 
-static struct fixture *fixture_now;
+static struct fixture *current_fixture;
 
 static void on_call_reply(struct kv_call *kv_call, const struct kv_reply *reply)
 {
     struct call *call = (struct call *)kv_call;
     assert_false(call->submitting);
-    call->ended++;
+    call->completions++;
     call->error = reply->error;
-    call->order = fixture_now->ended++;
+    call->order = current_fixture->completions++;
     memcpy(call->text, reply->text, sizeof call->text);
     if (reply->error)
         return;
@@ -50,7 +51,7 @@ static void on_call_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     }
 }
 
-/* Sends `op` on the node with the id `tag`; NULL, or what submit answered at once. */
+/* Submits `op` on the inode with id `tag`. Returns the immediate reply, or NULL if the call is pending. */
 static inline const struct kv_reply *call_submit_value(struct fixture *f, struct call *call, enum kv_op op,
                                                        uint64_t tag, struct bytes value)
 {
@@ -78,12 +79,12 @@ static inline void run_for(struct fixture *f, unsigned ms)
     }
 }
 
-static void on_state(void *user, bool connected, const char *why)
+static void on_state(void *user, bool connected, const char *reason)
 {
     struct fixture *f = user;
     f->ups += connected;
     f->downs += !connected;
-    snprintf(f->state, sizeof f->state, "%s", why);
+    snprintf(f->state, sizeof f->state, "%s", reason);
 }
 
 static void on_late(void *user, enum kv_op op, const struct kv_reply *reply)
@@ -108,16 +109,16 @@ static inline void client_begin(struct fixture *f, const struct address *address
 
 static inline int setup(void **state)
 {
-    struct fixture *f = fixture_now = calloc(1, sizeof *f);
+    struct fixture *f = current_fixture = calloc(1, sizeof *f);
     uv_loop_init(&f->loop);
-    peer_start(&f->peer, &f->loop);
+    mock_server_start(&f->server, &f->loop);
     *state = f;
     return 0;
 }
 
 static void on_client_closed(void *user) { ((struct fixture *)user)->client_closed = true; }
 
-/* Everything ends, and nothing stays in the loop. */
+/* Closes the client and the server, and checks that no handle is left in the loop. */
 static inline int teardown(void **state)
 {
     struct fixture *f = *state;
@@ -125,21 +126,21 @@ static inline int teardown(void **state)
         client_free(f->client, on_client_closed, f);
         run_until(f, f->client_closed);
     }
-    peer_stop(&f->peer);
-    run_until(f, f->peer.conn_count == 0);
-    peer_end(&f->peer);
+    mock_server_stop(&f->server);
+    run_until(f, f->server.conn_count == 0);
+    mock_server_end(&f->server);
     uv_run(&f->loop, UV_RUN_DEFAULT);
     assert_int_equal(uv_loop_close(&f->loop), 0);
     free(f);
     return 0;
 }
 
-/* A client that is connected. */
+/* Like setup, but also connects a client. */
 static inline int setup_connected(void **state)
 {
     setup(state);
     struct fixture *f = *state;
-    struct address address = peer_address(&f->peer);
+    struct address address = mock_server_address(&f->server);
     client_begin(f, &address, 0, false);
     run_until(f, backend_connected(client_backend(f->client)));
     return 0;

@@ -1,6 +1,5 @@
-/* A simulated file has its bytes as calls see them, its bytes that are safe, and the changes since the last sync. A
- * sync applies the changes to the safe bytes; a power loss applies some of them, at random. Names are kept in the same
- * way.
+/* Each simulated file has its visible contents, its durable contents, and a list of changes since the last sync. A sync
+ * applies all changes to the durable contents; a power loss applies a random subset. The directory works the same way.
  */
 #include "tests/support/disk_sim.h"
 
@@ -16,7 +15,7 @@ struct content {
     size_t len, capacity;
 };
 
-/* A write; or, without bytes, a change of the size to `offset`. */
+/* A write or, if is_size is set, a resize to `offset`. */
 struct change {
     struct change *next;
     uint64_t offset;
@@ -26,18 +25,18 @@ struct change {
     char bytes[];
 };
 
-struct inode {
-    struct inode *next;
-    struct content seen, safe;
+struct sim_inode {
+    struct sim_inode *next;
+    struct content visible, durable;
     struct change *changes, **last;
     uint64_t allocated;
-    int64_t born;
+    int64_t birth_time;
     unsigned handles;
 };
 
 struct name {
     char text[NAME_MAX_BYTES];
-    struct inode *inode;
+    struct sim_inode *inode;
 };
 
 struct names {
@@ -45,17 +44,17 @@ struct names {
     size_t count;
 };
 
-/* `from` goes (""), `to` leads to the inode (""). */
+/* A directory change: removes `from` and links `to` to the inode. Either name may be empty. */
 struct rename {
     char from[NAME_MAX_BYTES], to[NAME_MAX_BYTES];
-    struct inode *inode;
+    struct sim_inode *inode;
 };
 
 struct sim_disk {
-    struct disk disk; /* first */
-    struct chance chance;
-    struct inode *inodes;
-    struct names seen, safe;
+    struct disk disk; /* must be first */
+    struct rng rng;
+    struct sim_inode *inodes;
+    struct names visible, durable;
     struct rename *renames;
     size_t rename_count;
     uint64_t counts[16];
@@ -63,15 +62,15 @@ struct sim_disk {
     uint64_t fail_in, off_in, budget;
     int fail_code;
     bool fail_forever, off;
-    uint64_t run;
+    uint64_t boot_id;
 };
 
 struct sim_file {
-    struct disk_file file; /* first */
-    struct inode *inode;
+    struct disk_file file; /* must be first */
+    struct sim_inode *inode;
 };
 
-static void *must(void *block)
+static void *check_alloc(void *block)
 {
     CHECK(block);
     return block;
@@ -83,7 +82,7 @@ static void content_resize(struct content *content, size_t len)
 {
     if (len > content->capacity) {
         content->capacity = len + len / 2;
-        content->bytes = must(realloc(content->bytes, content->capacity));
+        content->bytes = check_alloc(realloc(content->bytes, content->capacity));
     }
     if (len > content->len)
         memset(content->bytes + content->len, 0, len - content->len);
@@ -107,18 +106,18 @@ static void content_copy(struct content *to, const struct content *from)
 
 /* Inodes */
 
-static struct inode *inode_new(struct sim_disk *disk)
+static struct sim_inode *inode_new(struct sim_disk *disk)
 {
     static int64_t inodes;
-    struct inode *inode = must(calloc(1, sizeof *inode));
-    inode->born = ++inodes;
+    struct sim_inode *inode = check_alloc(calloc(1, sizeof *inode));
+    inode->birth_time = ++inodes;
     inode->last = &inode->changes;
     inode->next = disk->inodes;
     disk->inodes = inode;
     return inode;
 }
 
-static void forget_changes(struct inode *inode)
+static void discard_changes(struct sim_inode *inode)
 {
     while (inode->changes) {
         struct change *next = inode->changes->next;
@@ -128,75 +127,74 @@ static void forget_changes(struct inode *inode)
     inode->last = &inode->changes;
 }
 
-static void note_change(struct inode *inode, uint64_t offset, const void *bytes, size_t len)
+static void record_change(struct sim_inode *inode, uint64_t offset, const void *bytes, size_t len)
 {
-    struct change *change = must(malloc(sizeof *change + len));
-    *change = (struct change){.offset = offset, .len = len, .size_after = inode->seen.len, .is_size = !bytes};
+    struct change *change = check_alloc(malloc(sizeof *change + len));
+    *change = (struct change){.offset = offset, .len = len, .size_after = inode->visible.len, .is_size = !bytes};
     if (len)
         memcpy(change->bytes, bytes, len);
     *inode->last = change;
     inode->last = &change->next;
 }
 
-static void put_whole(struct content *safe, const struct change *change)
+static void apply_change(struct content *durable, const struct change *change)
 {
     if (change->is_size)
-        content_resize(safe, change->offset);
+        content_resize(durable, change->offset);
     else
-        content_put(safe, change->offset, change->bytes, change->len);
+        content_put(durable, change->offset, change->bytes, change->len);
 }
 
-/* Only what has changed: what a failed sync has forgotten stays forgotten. */
-static void make_safe(struct inode *inode)
+/* Applies only the pending changes, so data dropped by a failed sync stays lost. */
+static void persist_all(struct sim_inode *inode)
 {
     for (const struct change *change = inode->changes; change; change = change->next)
-        put_whole(&inode->safe, change);
-    forget_changes(inode);
+        apply_change(&inode->durable, change);
+    discard_changes(inode);
 }
 
-/* One write, sector by sector; `keep` of 8 are there, and one in a while is torn. */
-static void put_part(struct sim_disk *disk, struct content *safe, const struct change *change, uint64_t keep)
+/* Applies a write sector by sector. Each sector survives with probability keep/8, and 1 in 16 is torn. */
+static void apply_torn_write(struct sim_disk *disk, struct content *durable, const struct change *change, uint64_t keep)
 {
     for (size_t at = 0; at < change->len;) {
         uint64_t offset = change->offset + at;
         size_t len = SECTOR - offset % SECTOR;
         if (len > change->len - at)
             len = change->len - at;
-        size_t kept = chance_below(&disk->chance, 8) < keep ? len : 0;
-        if (chance_below(&disk->chance, 16) == 0)
-            kept = chance_below(&disk->chance, len + 1);
-        content_put(safe, offset, change->bytes + at, kept);
+        size_t kept = rng_below(&disk->rng, 8) < keep ? len : 0;
+        if (rng_below(&disk->rng, 16) == 0)
+            kept = rng_below(&disk->rng, len + 1);
+        content_put(durable, offset, change->bytes + at, kept);
         at += len;
     }
 }
 
-/* Some part of what was not synced becomes safe: all changes up to one and none behind, or any of them. */
-static void make_part_safe(struct sim_disk *disk, struct inode *inode)
+/* Persists either a prefix of the pending changes or an arbitrary subset. */
+static void persist_random_subset(struct sim_disk *disk, struct sim_inode *inode)
 {
     size_t count = 0, i = 0;
     for (const struct change *change = inode->changes; change; change = change->next)
         count++;
     if (count == 0)
         return;
-    bool prefix = chance_below(&disk->chance, 2);
-    size_t kept = chance_below(&disk->chance, count + 1),
-           sized = prefix ? kept : chance_below(&disk->chance, count + 1);
-    uint64_t size = inode->safe.len, keep = chance_below(&disk->chance, 9);
+    bool prefix = rng_below(&disk->rng, 2);
+    size_t kept = rng_below(&disk->rng, count + 1), sized = prefix ? kept : rng_below(&disk->rng, count + 1);
+    uint64_t size = inode->durable.len, keep = rng_below(&disk->rng, 9);
     for (const struct change *change = inode->changes; change; change = change->next, i++) {
         if (i < sized)
             size = change->size_after;
         if (prefix && i > kept)
             continue;
         if (prefix && i < kept)
-            put_whole(&inode->safe, change);
+            apply_change(&inode->durable, change);
         else if (!change->is_size)
-            put_part(disk, &inode->safe, change, keep);
-        else if (chance_below(&disk->chance, 2))
-            content_resize(&inode->safe, change->offset);
+            apply_torn_write(disk, &inode->durable, change, keep);
+        else if (rng_below(&disk->rng, 2))
+            content_resize(&inode->durable, change->offset);
     }
-    if (!prefix || chance_below(&disk->chance, 2)) /* or where the last kept bytes end */
-        content_resize(&inode->safe, size);
-    forget_changes(inode);
+    if (!prefix || rng_below(&disk->rng, 2)) /* otherwise the file ends with the last surviving bytes */
+        content_resize(&inode->durable, size);
+    discard_changes(inode);
 }
 
 /* Names */
@@ -225,33 +223,33 @@ static void names_apply(struct names *names, const struct rename *rename)
     to->inode = rename->inode;
 }
 
-static void change_name(struct sim_disk *disk, const char *from, const char *to, struct inode *inode)
+static void change_name(struct sim_disk *disk, const char *from, const char *to, struct sim_inode *inode)
 {
     struct rename rename = {.inode = inode};
     CHECK(strlen(from) < NAME_MAX_BYTES && strlen(to) < NAME_MAX_BYTES);
     strcpy(rename.from, from);
     strcpy(rename.to, to);
-    names_apply(&disk->seen, &rename);
-    disk->renames = must(realloc(disk->renames, (disk->rename_count + 1) * sizeof rename));
+    names_apply(&disk->visible, &rename);
+    disk->renames = check_alloc(realloc(disk->renames, (disk->rename_count + 1) * sizeof rename));
     disk->renames[disk->rename_count++] = rename;
 }
 
-static bool is_seen(const struct sim_disk *disk, const struct inode *inode)
+static bool is_visible(const struct sim_disk *disk, const struct sim_inode *inode)
 {
-    bool seen = inode->handles > 0;
-    for (size_t i = 0; !seen && i < disk->seen.count; i++)
-        seen = disk->seen.list[i].inode == inode;
-    return seen;
+    bool visible = inode->handles > 0;
+    for (size_t i = 0; !visible && i < disk->visible.count; i++)
+        visible = disk->visible.list[i].inode == inode;
+    return visible;
 }
 
-/* Frees what no name and no handle leads to. */
-static void sweep(struct sim_disk *disk)
+/* Frees the inodes that no name or handle references. */
+static void free_unreferenced(struct sim_disk *disk)
 {
-    for (struct inode **at = &disk->inodes; *at;) {
-        struct inode *inode = *at;
-        bool used = is_seen(disk, inode);
-        for (size_t i = 0; i < disk->safe.count; i++)
-            used = used || disk->safe.list[i].inode == inode;
+    for (struct sim_inode **at = &disk->inodes; *at;) {
+        struct sim_inode *inode = *at;
+        bool used = is_visible(disk, inode);
+        for (size_t i = 0; i < disk->durable.count; i++)
+            used = used || disk->durable.list[i].inode == inode;
         for (size_t i = 0; i < disk->rename_count; i++)
             used = used || disk->renames[i].inode == inode;
         if (used) {
@@ -259,25 +257,25 @@ static void sweep(struct sim_disk *disk)
             continue;
         }
         *at = inode->next;
-        forget_changes(inode);
-        free(inode->seen.bytes);
-        free(inode->safe.bytes);
+        discard_changes(inode);
+        free(inode->visible.bytes);
+        free(inode->durable.bytes);
         free(inode);
     }
 }
 
-/* Each call begins here: 0, or what it fails with. *ret_part: the power goes off in it, so that it may have been done
- * in part. */
-static int begin_call(struct disk *seam, enum disk_sim_call call, bool *ret_part)
+/* Counts a call and injects any scheduled fault. Returns 0 or the call's error. Sets *ret_interrupted if the power
+ * fails during this call, which may then take partial effect. */
+static int begin_call(struct disk *base, enum disk_sim_call call, bool *ret_interrupted)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    *ret_part = false;
+    struct sim_disk *disk = (struct sim_disk *)base;
+    *ret_interrupted = false;
     disk->counts[__builtin_ctz(call)]++;
     if (disk->off)
         return -EIO;
     if (disk->off_in && --disk->off_in == 0) {
         disk->off = true;
-        *ret_part = true;
+        *ret_interrupted = true;
         return -EIO;
     }
     if (!(disk->fail_calls & call) || disk->fail_in == 0)
@@ -290,121 +288,121 @@ static int begin_call(struct disk *seam, enum disk_sim_call call, bool *ret_part
     return disk->fail_code;
 }
 
-static struct inode *inode_of(struct disk_file *file) { return ((struct sim_file *)file)->inode; }
+static struct sim_inode *inode_of(struct disk_file *file) { return ((struct sim_file *)file)->inode; }
 static struct sim_disk *disk_of(struct disk_file *file) { return (struct sim_disk *)file->disk; }
 
-static int sim_open(struct disk *seam, const char *name, unsigned flags, struct disk_file **ret_file)
+static int sim_open(struct disk *base, const char *name, unsigned flags, struct disk_file **ret_file)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    bool part;
-    int rc = begin_call(seam, DISK_SIM_OPEN, &part);
-    if (rc < 0 && !part)
+    struct sim_disk *disk = (struct sim_disk *)base;
+    bool interrupted;
+    int rc = begin_call(base, DISK_SIM_OPEN, &interrupted);
+    if (rc < 0 && !interrupted)
         return rc;
-    struct name *found = names_find(&disk->seen, name);
+    struct name *found = names_find(&disk->visible, name);
     if (found && flags & DISK_EXCLUSIVE)
         return -EEXIST;
     if (!found && !(flags & DISK_CREATE))
         return -ENOENT;
-    struct inode *inode = found ? found->inode : inode_new(disk);
+    struct sim_inode *inode = found ? found->inode : inode_new(disk);
     if (!found)
         change_name(disk, "", name, inode);
-    if (flags & DISK_TRUNCATE && inode->seen.len) {
-        content_resize(&inode->seen, 0);
-        note_change(inode, 0, NULL, 0);
+    if (flags & DISK_TRUNCATE && inode->visible.len) {
+        content_resize(&inode->visible, 0);
+        record_change(inode, 0, NULL, 0);
     }
     if (rc < 0)
         return rc;
-    struct sim_file *file = must(malloc(sizeof *file));
-    *file = (struct sim_file){{seam}, inode};
+    struct sim_file *file = check_alloc(malloc(sizeof *file));
+    *file = (struct sim_file){{base}, inode};
     inode->handles++;
     *ret_file = &file->file;
     return 0;
 }
 
-static int sim_born(struct disk_file *file, int64_t *ret_time_ns)
+static int sim_birth_time(struct disk_file *file, int64_t *ret_time_ns)
 {
-    *ret_time_ns = inode_of(file)->born;
+    *ret_time_ns = inode_of(file)->birth_time;
     return 0;
 }
 
 static void sim_close(struct disk_file *file)
 {
     inode_of(file)->handles--;
-    sweep(disk_of(file));
+    free_unreferenced(disk_of(file));
     free(file);
 }
 
 static int64_t sim_read(struct disk_file *file, uint64_t offset, void *bytes, size_t length)
 {
-    bool part;
-    int rc = begin_call(file->disk, DISK_SIM_READ, &part);
-    const struct content *seen = &inode_of(file)->seen;
+    bool interrupted;
+    int rc = begin_call(file->disk, DISK_SIM_READ, &interrupted);
+    const struct content *visible = &inode_of(file)->visible;
     if (rc < 0)
         return rc;
-    if (offset >= seen->len)
+    if (offset >= visible->len)
         return 0;
-    if (length > seen->len - offset)
-        length = seen->len - offset;
-    memcpy(bytes, seen->bytes + offset, length);
+    if (length > visible->len - offset)
+        length = visible->len - offset;
+    memcpy(bytes, visible->bytes + offset, length);
     return (int64_t)length;
 }
 
-static uint64_t sim_room(struct disk *base)
+static uint64_t sim_free_bytes(struct disk *base)
 {
     const struct sim_disk *disk = (struct sim_disk *)base;
     uint64_t used = 0;
     if (disk->budget == 0)
         return UINT64_MAX;
-    for (const struct inode *at = disk->inodes; at; at = at->next)
-        if (is_seen(disk, at)) /* a file system gives back at once what is removed */
-            used += at->seen.len > at->allocated ? at->seen.len : at->allocated;
+    for (const struct sim_inode *at = disk->inodes; at; at = at->next)
+        if (is_visible(disk, at)) /* the space of a removed file is freed immediately */
+            used += at->visible.len > at->allocated ? at->visible.len : at->allocated;
     return disk->budget > used ? disk->budget - used : 0;
 }
 
-/* Bytes that may be written at `offset` before the disk is full. */
-static size_t room_at(struct sim_disk *disk, const struct inode *inode, uint64_t offset, size_t length)
+/* Returns how many of `length` bytes fit at `offset` before the disk is full. */
+static size_t writable_bytes(struct sim_disk *disk, const struct sim_inode *inode, uint64_t offset, size_t length)
 {
     if (disk->budget == 0)
         return length;
-    uint64_t own = inode->seen.len > inode->allocated ? inode->seen.len : inode->allocated;
-    uint64_t end = own + sim_room(&disk->disk);
+    uint64_t own = inode->visible.len > inode->allocated ? inode->visible.len : inode->allocated;
+    uint64_t end = own + sim_free_bytes(&disk->disk);
     if (offset >= end)
         return 0;
     return length < end - offset ? length : end - offset;
 }
 
-static void write_part(struct inode *inode, uint64_t offset, const void *bytes, size_t length)
+static void write_part(struct sim_inode *inode, uint64_t offset, const void *bytes, size_t length)
 {
     if (length == 0)
         return;
-    content_put(&inode->seen, offset, bytes, length);
-    note_change(inode, offset, bytes, length);
+    content_put(&inode->visible, offset, bytes, length);
+    record_change(inode, offset, bytes, length);
 }
 
 static int sim_write(struct disk_file *file, uint64_t offset, const void *bytes, size_t length)
 {
     struct sim_disk *disk = disk_of(file);
-    bool part, was_off = disk->off;
-    int rc = begin_call(file->disk, DISK_SIM_WRITE, &part);
+    bool interrupted, was_off = disk->off;
+    int rc = begin_call(file->disk, DISK_SIM_WRITE, &interrupted);
     if (was_off)
         return rc;
     if (rc < 0) {
-        write_part(inode_of(file), offset, bytes, chance_below(&disk->chance, length + 1));
+        write_part(inode_of(file), offset, bytes, rng_below(&disk->rng, length + 1));
         return rc;
     }
-    size_t room = room_at(disk, inode_of(file), offset, length);
-    write_part(inode_of(file), offset, bytes, room);
-    return room < length ? -ENOSPC : 0;
+    size_t writable = writable_bytes(disk, inode_of(file), offset, length);
+    write_part(inode_of(file), offset, bytes, writable);
+    return writable < length ? -ENOSPC : 0;
 }
 
 static int sim_allocate(struct disk_file *file, uint64_t offset, uint64_t length)
 {
-    bool part;
-    int rc = begin_call(file->disk, DISK_SIM_ALLOCATE, &part);
+    bool interrupted;
+    int rc = begin_call(file->disk, DISK_SIM_ALLOCATE, &interrupted);
     if (rc < 0)
         return rc;
-    struct inode *inode = inode_of(file);
-    if (room_at(disk_of(file), inode, offset, length) < length)
+    struct sim_inode *inode = inode_of(file);
+    if (writable_bytes(disk_of(file), inode, offset, length) < length)
         return -ENOSPC;
     if (inode->allocated < offset + length)
         inode->allocated = offset + length;
@@ -413,98 +411,98 @@ static int sim_allocate(struct disk_file *file, uint64_t offset, uint64_t length
 
 static int sim_truncate(struct disk_file *file, uint64_t size)
 {
-    bool part;
-    int rc = begin_call(file->disk, DISK_SIM_TRUNCATE, &part);
-    if (rc < 0 && !part)
+    bool interrupted;
+    int rc = begin_call(file->disk, DISK_SIM_TRUNCATE, &interrupted);
+    if (rc < 0 && !interrupted)
         return rc;
-    struct inode *inode = inode_of(file);
-    content_resize(&inode->seen, size);
+    struct sim_inode *inode = inode_of(file);
+    content_resize(&inode->visible, size);
     inode->allocated = size;
-    note_change(inode, size, NULL, 0);
+    record_change(inode, size, NULL, 0);
     return rc;
 }
 
 static int sim_size(struct disk_file *file, uint64_t *ret_size)
 {
-    bool part;
-    int rc = begin_call(file->disk, DISK_SIM_SIZE, &part);
+    bool interrupted;
+    int rc = begin_call(file->disk, DISK_SIM_SIZE, &interrupted);
     if (rc == 0)
-        *ret_size = inode_of(file)->seen.len;
+        *ret_size = inode_of(file)->visible.len;
     return rc;
 }
 
 static int sim_sync(struct disk_file *file)
 {
-    bool part;
-    int rc = begin_call(file->disk, DISK_SIM_SYNC, &part);
+    bool interrupted;
+    int rc = begin_call(file->disk, DISK_SIM_SYNC, &interrupted);
     if (rc == 0)
-        make_safe(inode_of(file));
-    else if (!part && !disk_of(file)->off)
-        make_part_safe(disk_of(file), inode_of(file));
+        persist_all(inode_of(file));
+    else if (!interrupted && !disk_of(file)->off)
+        persist_random_subset(disk_of(file), inode_of(file));
     return rc;
 }
 
-static int sim_rename(struct disk *seam, const char *from, const char *to)
+static int sim_rename(struct disk *base, const char *from, const char *to)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    bool part;
-    int rc = begin_call(seam, DISK_SIM_RENAME, &part);
-    if (rc < 0 && !part)
+    struct sim_disk *disk = (struct sim_disk *)base;
+    bool interrupted;
+    int rc = begin_call(base, DISK_SIM_RENAME, &interrupted);
+    if (rc < 0 && !interrupted)
         return rc;
-    struct name *found = names_find(&disk->seen, from);
+    struct name *found = names_find(&disk->visible, from);
     if (!found)
         return -ENOENT;
     change_name(disk, from, to, found->inode);
-    sweep(disk);
+    free_unreferenced(disk);
     return rc;
 }
 
-static int sim_remove(struct disk *seam, const char *name)
+static int sim_remove(struct disk *base, const char *name)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    bool part;
-    int rc = begin_call(seam, DISK_SIM_REMOVE, &part);
-    if (rc < 0 && !part)
+    struct sim_disk *disk = (struct sim_disk *)base;
+    bool interrupted;
+    int rc = begin_call(base, DISK_SIM_REMOVE, &interrupted);
+    if (rc < 0 && !interrupted)
         return rc;
-    if (!names_find(&disk->seen, name))
+    if (!names_find(&disk->visible, name))
         return -ENOENT;
     change_name(disk, name, "", NULL);
-    sweep(disk);
+    free_unreferenced(disk);
     return rc;
 }
 
-static int sim_list(struct disk *seam, disk_on_name *on_name, void *user)
+static int sim_list(struct disk *base, disk_on_name *on_name, void *user)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    bool part;
-    int rc = begin_call(seam, DISK_SIM_LIST, &part);
-    for (size_t i = 0; rc == 0 && i < disk->seen.count; i++)
-        on_name(disk->seen.list[i].text, user);
+    struct sim_disk *disk = (struct sim_disk *)base;
+    bool interrupted;
+    int rc = begin_call(base, DISK_SIM_LIST, &interrupted);
+    for (size_t i = 0; rc == 0 && i < disk->visible.count; i++)
+        on_name(disk->visible.list[i].text, user);
     return rc;
 }
 
-static int sim_sync_names(struct disk *seam)
+static int sim_sync_names(struct disk *base)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    bool part;
-    int rc = begin_call(seam, DISK_SIM_SYNC_NAMES, &part);
+    struct sim_disk *disk = (struct sim_disk *)base;
+    bool interrupted;
+    int rc = begin_call(base, DISK_SIM_SYNC_NAMES, &interrupted);
     if (rc < 0)
         return rc;
-    disk->safe = disk->seen;
+    disk->durable = disk->visible;
     disk->rename_count = 0;
-    sweep(disk);
+    free_unreferenced(disk);
     return 0;
 }
 
-static uint64_t sim_run(struct disk *seam) { return ((struct sim_disk *)seam)->run; }
+static uint64_t sim_boot_id(struct disk *base) { return ((struct sim_disk *)base)->boot_id; }
 
-static void sim_free(struct disk *seam)
+static void sim_free(struct disk *base)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    for (const struct inode *inode = disk->inodes; inode; inode = inode->next)
+    struct sim_disk *disk = (struct sim_disk *)base;
+    for (const struct sim_inode *inode = disk->inodes; inode; inode = inode->next)
         CHECK(inode->handles == 0);
-    disk->seen.count = disk->safe.count = disk->rename_count = 0;
-    sweep(disk);
+    disk->visible.count = disk->durable.count = disk->rename_count = 0;
+    free_unreferenced(disk);
     free(disk->renames);
     free(disk);
 }
@@ -517,40 +515,40 @@ static const struct disk_ops sim_ops = {
     .allocate = sim_allocate,
     .truncate = sim_truncate,
     .size = sim_size,
-    .birth_time = sim_born,
+    .birth_time = sim_birth_time,
     .sync = sim_sync,
     .rename = sim_rename,
     .remove = sim_remove,
     .list = sim_list,
     .sync_names = sim_sync_names,
-    .free_bytes = sim_room,
-    .boot_id = sim_run,
+    .free_bytes = sim_free_bytes,
+    .boot_id = sim_boot_id,
     .free = sim_free,
 };
 
 struct disk *disk_sim_new(uint64_t seed)
 {
-    struct sim_disk *disk = must(calloc(1, sizeof *disk));
+    struct sim_disk *disk = check_alloc(calloc(1, sizeof *disk));
     disk->disk.ops = &sim_ops;
-    disk->run = 1;
-    disk->chance.state = seed * 2685821657736338717ull | 1; /* seeds in a row are not alike */
+    disk->boot_id = 1;
+    disk->rng.state = seed * 2685821657736338717ull | 1; /* decorrelates consecutive seeds */
     for (int i = 0; i < 8; i++)
-        chance_next(&disk->chance);
+        rng_next(&disk->rng);
     return &disk->disk;
 }
 
-struct disk *disk_sim_clone(const struct disk *seam)
+struct disk *disk_sim_clone(const struct disk *base)
 {
-    const struct sim_disk *from = (const struct sim_disk *)seam;
+    const struct sim_disk *from = (const struct sim_disk *)base;
     struct sim_disk *disk = (struct sim_disk *)disk_sim_new(1);
-    disk->chance = from->chance;
-    for (size_t i = 0; i < from->seen.count; i++) {
-        struct inode *inode = inode_new(disk);
-        content_copy(&inode->seen, &from->seen.list[i].inode->seen);
-        content_copy(&inode->safe, &inode->seen);
-        change_name(disk, "", from->seen.list[i].text, inode);
+    disk->rng = from->rng;
+    for (size_t i = 0; i < from->visible.count; i++) {
+        struct sim_inode *inode = inode_new(disk);
+        content_copy(&inode->visible, &from->visible.list[i].inode->visible);
+        content_copy(&inode->durable, &inode->visible);
+        change_name(disk, "", from->visible.list[i].text, inode);
     }
-    disk->safe = disk->seen;
+    disk->durable = disk->visible;
     disk->rename_count = 0;
     return &disk->disk;
 }
@@ -564,62 +562,62 @@ uint64_t disk_sim_calls(const struct disk *disk, unsigned calls)
     return sum;
 }
 
-void disk_sim_fail(struct disk *seam, unsigned calls, uint64_t nth, int code, bool forever)
+void disk_sim_fail(struct disk *base, unsigned calls, uint64_t nth, int code, bool forever)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
+    struct sim_disk *disk = (struct sim_disk *)base;
     disk->fail_calls = calls;
     disk->fail_in = nth;
     disk->fail_code = code;
     disk->fail_forever = forever;
 }
 
-void disk_sim_set_budget(struct disk *seam, uint64_t bytes) { ((struct sim_disk *)seam)->budget = bytes; }
+void disk_sim_set_budget(struct disk *base, uint64_t bytes) { ((struct sim_disk *)base)->budget = bytes; }
 
-void disk_sim_power_off(struct disk *seam, uint64_t nth)
+void disk_sim_power_off(struct disk *base, uint64_t nth)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
+    struct sim_disk *disk = (struct sim_disk *)base;
     disk->off = disk->off || nth == 0;
     disk->off_in = nth;
 }
 
-bool disk_sim_is_off(const struct disk *seam) { return ((const struct sim_disk *)seam)->off; }
+bool disk_sim_is_off(const struct disk *base) { return ((const struct sim_disk *)base)->off; }
 
-/* Works again, and nobody has ordered a failure. */
-static void come_back(struct sim_disk *disk)
+/* Turns the disk on and cancels all scheduled faults. */
+static void clear_faults(struct sim_disk *disk)
 {
-    for (const struct inode *inode = disk->inodes; inode; inode = inode->next)
+    for (const struct sim_inode *inode = disk->inodes; inode; inode = inode->next)
         CHECK(inode->handles == 0);
     disk->off = false;
     disk->off_in = disk->fail_in = 0;
-    sweep(disk);
+    free_unreferenced(disk);
 }
 
-void disk_sim_power_on(struct disk *seam)
+void disk_sim_power_on(struct disk *base)
 {
-    struct sim_disk *disk = (struct sim_disk *)seam;
-    for (struct inode *inode = disk->inodes; inode; inode = inode->next) {
-        make_part_safe(disk, inode);
-        content_copy(&inode->seen, &inode->safe);
+    struct sim_disk *disk = (struct sim_disk *)base;
+    for (struct sim_inode *inode = disk->inodes; inode; inode = inode->next) {
+        persist_random_subset(disk, inode);
+        content_copy(&inode->visible, &inode->durable);
         inode->allocated = 0;
     }
-    bool prefix = chance_below(&disk->chance, 2);
-    size_t kept = chance_below(&disk->chance, disk->rename_count + 1);
+    bool prefix = rng_below(&disk->rng, 2);
+    size_t kept = rng_below(&disk->rng, disk->rename_count + 1);
     for (size_t i = 0; i < disk->rename_count; i++)
-        if (prefix ? i < kept : chance_below(&disk->chance, 2))
-            names_apply(&disk->safe, &disk->renames[i]);
-    disk->seen = disk->safe;
+        if (prefix ? i < kept : rng_below(&disk->rng, 2))
+            names_apply(&disk->durable, &disk->renames[i]);
+    disk->visible = disk->durable;
     disk->rename_count = 0;
-    disk->run++;
-    come_back(disk);
+    disk->boot_id++;
+    clear_faults(disk);
 }
 
-void disk_sim_restart(struct disk *seam) { come_back((struct sim_disk *)seam); }
+void disk_sim_restart(struct disk *base) { clear_faults((struct sim_disk *)base); }
 
-char *disk_sim_bytes(struct disk *seam, const char *name, size_t *ret_len)
+char *disk_sim_bytes(struct disk *base, const char *name, size_t *ret_len)
 {
-    struct name *found = names_find(&((struct sim_disk *)seam)->seen, name);
+    struct name *found = names_find(&((struct sim_disk *)base)->visible, name);
     if (!found)
         return NULL;
-    *ret_len = found->inode->seen.len;
-    return found->inode->seen.bytes;
+    *ret_len = found->inode->visible.len;
+    return found->inode->visible.bytes;
 }

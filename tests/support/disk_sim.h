@@ -1,14 +1,15 @@
-/* A disk in memory that keeps only what it has promised to keep.
+/* An in-memory disk that simulates power loss and I/O errors.
  *
- *   what calls see                 what a power loss leaves
- *   bytes, names         <──────   what was synced, and of the rest any part: each write cut in sectors, each sector
- *                                  there, missing, or torn; the size any that the file had; each change of a name done
- *                                  or not
+ * Synced data survives a power loss. Any subset of the unsynced changes may survive as well:
+ * - each sector of a write is complete, missing or torn;
+ * - a file has any of the sizes it had since its last sync;
+ * - each create, rename or remove is either applied or lost.
  *
- * Failures are requested ahead: the power goes off in the Nth call from now, or the Nth call of some kinds fails. A
- * failed sync makes some changes safe and forgets the others: as on Linux, a later sync does not try them again.
+ * Faults are scheduled in advance: the power fails during the Nth call from now, or the Nth call of given kinds returns
+ * an error. A failed sync persists some changes and drops the rest. As on Linux, a later sync does not retry the
+ * dropped ones.
  *
- * Not for two threads at once.
+ * Not thread-safe.
  */
 #ifndef KV_TESTS_SUPPORT_DISK_SIM_H
 #define KV_TESTS_SUPPORT_DISK_SIM_H
@@ -16,7 +17,7 @@
 #include "kvcore/os/disk.h"
 #include "tests/support/rng.h"
 
-/* Which calls; or-ed. */
+/* Kinds of calls, as a bit mask. */
 enum disk_sim_call {
     DISK_SIM_OPEN = 1 << 0,
     DISK_SIM_READ = 1 << 1,
@@ -32,31 +33,32 @@ enum disk_sim_call {
     DISK_SIM_ALL = (1 << 11) - 1,
 };
 
-/* An empty one; its chances go by the seed. disk_free frees it. */
+/* Returns an empty disk whose random choices are determined by `seed`. Free it with disk_free. */
 struct disk *disk_sim_new(uint64_t seed);
-/* Another one with what calls see now, all of it synced. */
+/* Returns a copy of the disk's current contents, fully synced. */
 struct disk *disk_sim_clone(const struct disk *disk);
 
-/* How many calls of these kinds there have been. */
+/* Returns the number of calls of the given kinds so far. */
 uint64_t disk_sim_calls(const struct disk *disk, unsigned calls);
 
-/* From now on the `nth` call (1: the next) of these kinds fails with `code` (negative); with `forever` all after it
- * too. 0: none does. */
+/* Makes the `nth` call of the given kinds (1 is the next) fail with the negative `code`. With `forever`, all later ones
+ * fail too. An `nth` of 0 cancels the fault. */
 void disk_sim_fail(struct disk *disk, unsigned calls, uint64_t nth, int code, bool forever);
 
-/* Bytes that the disk holds; more are -ENOSPC. 0: no bound. */
+/* Sets the disk's capacity; writes beyond it fail with -ENOSPC. 0 means unlimited. */
 void disk_sim_set_budget(struct disk *disk, uint64_t bytes);
 
-/* The power goes off in the `nth` call from now, which may still have been carried out in part. From then on all calls
- * fail with -EIO. 0: now. */
+/* Cuts the power during the `nth` call from now, or immediately if `nth` is 0. That call may take partial effect. All
+ * later calls fail with -EIO. */
 void disk_sim_power_off(struct disk *disk, uint64_t nth);
 bool disk_sim_is_off(const struct disk *disk);
-/* And comes back; what was not synced may be gone. All files must have been closed. */
+/* Restores the power. Unsynced changes may be lost. All files must be closed. */
 void disk_sim_power_on(struct disk *disk);
-/* As power_on, but only the process was gone: all that calls had seen is still there. */
+/* Like disk_sim_power_on, but simulates a process crash: unsynced changes are kept. */
 void disk_sim_restart(struct disk *disk);
 
-/* A file's bytes, to look at and to damage; borrowed until the next call. NULL: there is none of that name. */
+/* Returns a file's contents, for the test to inspect or corrupt, or NULL if there is no such file. The pointer is valid
+ * until the next call. */
 char *disk_sim_bytes(struct disk *disk, const char *name, size_t *ret_len);
 
 #endif

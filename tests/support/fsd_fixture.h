@@ -1,5 +1,6 @@
-/* Runs the mount's operations without a kernel. The test passes messages to libfuse's session and catches the answers.
- * The store is a stand-in that notes its requests and answers as the test says, at once or later. */
+/* Runs the mount's FUSE operations without a kernel. The test feeds messages to the libfuse session and captures the
+ * replies. A mock store records each request and returns the reply that the test supplies, immediately or later.
+ */
 #ifndef KV_TESTS_SUPPORT_FSD_FIXTURE_H
 #define KV_TESTS_SUPPORT_FSD_FIXTURE_H
 
@@ -18,63 +19,62 @@
 
 #include <cmocka.h>
 
-enum { ASKED_MAX = 16 };
+enum { REQUESTS_MAX = 16 };
 
-/* The stand-in for a store. */
-struct stand_in {
-    struct backend backend; /* first */
-    struct kv_request asked[ASKED_MAX];
-    char names[ASKED_MAX][256];
+struct mock_store {
+    struct backend backend; /* must be first */
+    struct kv_request requests[REQUESTS_MAX];
+    char names[REQUESTS_MAX][256];
     uint64_t released[64];
     size_t released_count, count;
-    struct kv_reply replies[ASKED_MAX]; /* in the order of the questions; zeroed: success */
-    bool later;                         /* answers only when the test says so */
-    bool away;
+    struct kv_reply replies[REQUESTS_MAX]; /* one per request, in order; a zeroed reply means success */
+    bool defer_replies;                    /* hold each reply until the test calls deliver() */
+    bool disconnected;
     struct kv_call *waiting;
-    int cancelled; /* the last code */
+    int cancelled; /* error code of the last cancellation */
 };
 
-static struct stand_in store;
+static struct mock_store store;
 static struct fs fs;
 static uv_loop_t loop;
 static struct fuse_session *session;
 static uint64_t unique;
-/* The last answer to the kernel. */
-static char answer[1 << 17];
-static size_t answer_len;
-static int answers;
-static int unknown_inodes; /* so many messages to the kernel fail, since it does not know the inode */
+/* The last message written to the kernel. */
+static char kernel_reply[1 << 17];
+static size_t kernel_reply_len;
+static int kernel_reply_count;
+static int unknown_inodes; /* the next N writes to the kernel fail with ENOENT (unknown inode) */
 
-/* --- the stand-in --- */
+/* --- mock store --- */
 
 static const struct kv_reply *submit(struct backend *backend, const struct kv_request *request, struct kv_call *call)
 {
-    struct stand_in *stand_in = (struct stand_in *)backend;
-    assert_in_range(stand_in->count, 0, ASKED_MAX - 1);
-    size_t i = stand_in->count++;
-    stand_in->asked[i] = *request;
-    snprintf(stand_in->names[i], sizeof stand_in->names[i], "%.*s", (int)request->inode.name.len,
+    struct mock_store *mock = (struct mock_store *)backend;
+    assert_in_range(mock->count, 0, REQUESTS_MAX - 1);
+    size_t i = mock->count++;
+    mock->requests[i] = *request;
+    snprintf(mock->names[i], sizeof mock->names[i], "%.*s", (int)request->inode.name.len,
              request->inode.name.data ? request->inode.name.data : "");
     for (size_t n = 0; n < request->inode_count; n++)
-        stand_in->released[stand_in->released_count++] = request->inodes[n].id;
-    if (!stand_in->later)
-        return &stand_in->replies[i];
-    stand_in->waiting = call;
+        mock->released[mock->released_count++] = request->inodes[n].id;
+    if (!mock->defer_replies)
+        return &mock->replies[i];
+    mock->waiting = call;
     return NULL;
 }
 
 static void cancel(struct backend *backend, struct kv_call *call, int code)
 {
-    struct stand_in *stand_in = (struct stand_in *)backend;
-    assert_ptr_equal(call, stand_in->waiting);
-    stand_in->cancelled = code;
+    struct mock_store *mock = (struct mock_store *)backend;
+    assert_ptr_equal(call, mock->waiting);
+    mock->cancelled = code;
 }
 
-static bool connected(struct backend *backend) { return !((struct stand_in *)backend)->away; }
+static bool connected(struct backend *backend) { return !((struct mock_store *)backend)->disconnected; }
 
-static const struct backend_ops stand_in_ops = {.submit = submit, .cancel = cancel, .connected = connected};
+static const struct backend_ops mock_store_ops = {.submit = submit, .cancel = cancel, .connected = connected};
 
-/* The answer that was to come later. */
+/* Completes the deferred request with `reply`. */
 static inline void deliver(const struct kv_reply *reply)
 {
     struct kv_call *call = store.waiting;
@@ -83,7 +83,7 @@ static inline void deliver(const struct kv_reply *reply)
     call->on_reply(call, reply);
 }
 
-/* --- the kernel's side --- */
+/* --- mock kernel --- */
 
 static ssize_t on_read(int fd, void *data, size_t len, void *user)
 {
@@ -99,14 +99,14 @@ static ssize_t on_writev(int fd, struct iovec *iov, int count, void *user)
         errno = ENOENT;
         return -1;
     }
-    answer_len = 0;
+    kernel_reply_len = 0;
     for (int i = 0; i < count; i++) {
-        assert_in_range(answer_len + iov[i].iov_len, 0, sizeof answer);
-        memcpy(answer + answer_len, iov[i].iov_base, iov[i].iov_len);
-        answer_len += iov[i].iov_len;
+        assert_in_range(kernel_reply_len + iov[i].iov_len, 0, sizeof kernel_reply);
+        memcpy(kernel_reply + kernel_reply_len, iov[i].iov_base, iov[i].iov_len);
+        kernel_reply_len += iov[i].iov_len;
     }
-    answers++;
-    return (ssize_t)answer_len;
+    kernel_reply_count++;
+    return (ssize_t)kernel_reply_len;
 }
 
 static inline void send_message(uint32_t opcode, uint64_t id, const void *body, size_t body_len, const char *name)
@@ -129,9 +129,9 @@ static inline void send_message(uint32_t opcode, uint64_t id, const void *body, 
     fuse_session_process_buf(session, &buffer);
 }
 
-static inline int answered_error(void) { return -((struct fuse_out_header *)answer)->error; }
+static inline int reply_error(void) { return -((struct fuse_out_header *)kernel_reply)->error; }
 
-static inline const void *answered(void) { return answer + sizeof(struct fuse_out_header); }
+static inline const void *reply_body(void) { return kernel_reply + sizeof(struct fuse_out_header); }
 
 static inline int begin(void **state)
 {
@@ -139,8 +139,8 @@ static inline int begin(void **state)
     static const struct fuse_custom_io io = {.writev = on_writev, .read = on_read};
     char *argv[] = {(char *)(uintptr_t) "test", NULL};
     struct fuse_args args = FUSE_ARGS_INIT(1, argv);
-    store = (struct stand_in){.backend.ops = &stand_in_ops};
-    answers = 0;
+    store = (struct mock_store){.backend.ops = &mock_store_ops};
+    kernel_reply_count = 0;
     unique = 0;
     assert_int_equal(uv_loop_init(&loop), 0);
     assert_int_equal(fs_init(&fs, &loop, &store.backend, &(struct attr_view){0}), 0);
@@ -151,8 +151,8 @@ static inline int begin(void **state)
     assert_int_equal(fuse_session_custom_io(session, &io, open("/dev/null", O_RDWR)), 0);
     struct fuse_init_in init = {.major = 7, .minor = 31, .max_readahead = 131072, .flags = ~0u};
     send_message(FUSE_INIT, 0, &init, sizeof init, NULL);
-    assert_int_equal(answered_error(), 0);
-    answers = 0;
+    assert_int_equal(reply_error(), 0);
+    kernel_reply_count = 0;
     return 0;
 }
 
@@ -174,11 +174,11 @@ static inline struct kv_reply number(uint64_t value) { return (struct kv_reply){
 
 static inline struct kv_reply failure(int code) { return (struct kv_reply){.error = code}; }
 
-static inline void look_up(uint64_t id, const char *name)
+static inline void send_lookup(uint64_t id, const char *name)
 {
     store.replies[store.count] = attr_of(id, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, name);
-    assert_int_equal(answered_error(), 0);
+    assert_int_equal(reply_error(), 0);
 }
 
 static inline void forget(uint64_t id, uint64_t lookups)

@@ -1,5 +1,4 @@
-/* Defines the functions by which libuv and our code use time and the thread pool. The linker takes these instead of the
- * real ones. */
+/* Overrides, at link time, the functions through which libuv and kvfs use the clock and the thread pool. */
 #include "tests/support/loop_sim.h"
 
 #include "kvcore/base/check.h"
@@ -10,16 +9,16 @@
 #include <unistd.h>
 #include <uv.h>
 
-enum { WORKS_MAX = 16, LOOK_NS = 333333 };
+enum { WORKS_MAX = 16, CLOCK_READ_NS = 333333 };
 
 struct waiting_work {
     uv_work_t *work;
     uv_work_cb on_work;
     uv_after_work_cb on_end;
-    bool done; /* but for on_end */
+    bool done; /* on_work has run, on_end has not */
 };
 
-static bool begun;
+static bool started;
 static uint64_t now_ns, wall_ahead_ns;
 static struct waiting_work works[WORKS_MAX];
 static size_t work_count;
@@ -27,7 +26,7 @@ static uint64_t pool_ms = 1, slept_ms;
 
 void loop_sim_begin(void)
 {
-    begun = true;
+    started = true;
     pool_ms = 1;
     wall_ahead_ns = 0;
     now_ns = 1000000000000000000;
@@ -39,16 +38,16 @@ void loop_sim_set_wall(int64_t ahead_ms) { wall_ahead_ns = (uint64_t)(ahead_ms *
 
 int clock_gettime(clockid_t clock, struct timespec *ret_now)
 {
-    if (!begun)
+    if (!started)
         return (int)syscall(SYS_clock_gettime, clock, ret_now);
-    now_ns += LOOK_NS;
+    now_ns += CLOCK_READ_NS;
     uint64_t shown_ns = now_ns + (clock == CLOCK_REALTIME ? wall_ahead_ns : 0);
     *ret_now = (struct timespec){(time_t)(shown_ns / 1000000000), (long)(shown_ns % 1000000000)};
     return 0;
 }
 
-/* libuv's own, behind ours. */
-static int really_queue(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv_after_work_cb on_end)
+/* Calls libuv's own uv_queue_work, which the definition below shadows. */
+static int real_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv_after_work_cb on_end)
 {
     int (*queue)(uv_loop_t *, uv_work_t *, uv_work_cb, uv_after_work_cb);
     *(void **)&queue = dlsym(RTLD_NEXT, "uv_queue_work");
@@ -58,8 +57,8 @@ static int really_queue(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv
 
 int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv_after_work_cb on_end)
 {
-    if (!begun)
-        return really_queue(loop, work, on_work, on_end);
+    if (!started)
+        return real_queue_work(loop, work, on_work, on_end);
     CHECK(work_count < WORKS_MAX);
     work->loop = loop;
     works[work_count++] = (struct waiting_work){work, on_work, on_end, false};
@@ -68,10 +67,10 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb on_work, uv_after
 
 void loop_sim_set_pool_ms(uint64_t ms) { pool_ms = ms; }
 
-/* Our thread sleeps, and the pool goes on. */
+/* Simulates the thread pool making progress while the loop thread sleeps. */
 void uv_sleep(unsigned ms)
 {
-    if (!begun) {
+    if (!started) {
         usleep(ms * 1000);
         return;
     }

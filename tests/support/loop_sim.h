@@ -1,11 +1,10 @@
-/* Lets a test control libuv's time and thread pool. In a program that links this, the clock stands still until the test
- * moves it, and the pool works only when the test says so. So a whole node runs in one thread, and in the same way each
- * time.
+/* Gives a test control of libuv's clock and thread pool. After loop_sim_begin, time advances and queued work runs only
+ * when the test requests it, so a whole node runs deterministically in one thread.
  *
- *   loop_sim_begin()   from here on; before it, time and pool are the machine's
- *   uv_run(loop, UV_RUN_NOWAIT), loop_sim_advance(ms), loop_sim_work(...)      in whatever order
+ *   loop_sim_begin()   until this call, the real clock and thread pool are used
+ *   uv_run(loop, UV_RUN_NOWAIT), loop_sim_advance(ms), loop_sim_work(...)      in any order
  *
- * Each reading of the clock advances it by a third of a millisecond, so that loops with a time limit end.
+ * Each clock read advances the time by a third of a millisecond, so that time-limited loops terminate.
  */
 #ifndef KV_TESTS_SUPPORT_LOOP_SIM_H
 #define KV_TESTS_SUPPORT_LOOP_SIM_H
@@ -16,18 +15,18 @@
 
 void loop_sim_begin(void);
 void loop_sim_advance(uint64_t ms);
-/* Sets the wall clock so many ms ahead of the others. */
+/* Sets the wall clock `ahead_ms` ahead of the monotonic clocks. */
 void loop_sim_set_wall(int64_t ahead_ms);
 
-/* While the loop's thread sleeps (uv_sleep) the pool does a piece of work in so many ms; 1 at first. */
+/* Sets how long each work item takes while the loop thread is in uv_sleep. The default is 1 ms. */
 void loop_sim_set_pool_ms(uint64_t ms);
 
-/* Tells the loop of what the pool has done meanwhile. */
+/* Runs the completion callbacks of the work items that finished during uv_sleep. */
 void loop_sim_deliver(void);
 
-/* Pieces of work that wait in the pool. */
+/* Returns the number of queued work items. */
 size_t loop_sim_waiting(void);
-/* Does the nth of them (0: the oldest) and tells who queued it. False: there is none. */
+/* Runs the nth work item (0 is the oldest) and its completion callback. Returns false if there is no such item. */
 bool loop_sim_work(size_t nth);
 
 #endif

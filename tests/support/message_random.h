@@ -1,4 +1,4 @@
-/* Makes random requests and replies for every operation, and compares them with what was decoded. */
+/* Generates random requests and replies for every operation, and compares them with their decoded copies. */
 #ifndef KV_TESTS_SUPPORT_MESSAGE_RANDOM_H
 #define KV_TESTS_SUPPORT_MESSAGE_RANDOM_H
 
@@ -9,55 +9,55 @@
 enum { POOL_BYTES = 70000, RANDOM_ITEMS_MAX = 40 };
 
 struct random_message {
-    struct chance chance;
-    char pool[2 * POOL_BYTES]; /* any bytes, then letters */
-    struct kv_ref nodes[RANDOM_ITEMS_MAX];
+    struct rng rng;
+    char pool[2 * POOL_BYTES]; /* random bytes in the first half, letters in the second */
+    struct kv_ref inodes[RANDOM_ITEMS_MAX];
     struct bytes values[RANDOM_ITEMS_MAX];
     struct kv_entry entries[RANDOM_ITEMS_MAX];
     struct kv_field fields[RANDOM_ITEMS_MAX];
-    struct kv_attr touched[KV_POST_OP_MAX];
+    struct kv_attr post_op_attrs[KV_POST_OP_MAX];
     char names[RANDOM_ITEMS_MAX][64];
 };
 
 static inline void random_message_start(struct random_message *random, const char *test)
 {
-    random->chance = chance_start(test);
+    random->rng = rng_start(test);
     for (size_t i = 0; i < POOL_BYTES; i++) {
-        random->pool[i] = (char)chance_next(&random->chance);
-        random->pool[POOL_BYTES + i] = (char)('a' + chance_below(&random->chance, 26));
+        random->pool[i] = (char)rng_next(&random->rng);
+        random->pool[POOL_BYTES + i] = (char)('a' + rng_below(&random->rng, 26));
     }
 }
 
-/* Lengths around those where MessagePack's headers change. */
+/* Returns a short length or, occasionally, one at which the MessagePack header size changes. */
 static inline size_t random_len(struct random_message *random)
 {
     static const size_t edges[] = {0, 1, 15, 16, 31, 32, 255, 256, 65535, 65536};
-    if (chance_below(&random->chance, 64) == 0)
-        return edges[chance_below(&random->chance, 10)];
-    return chance_below(&random->chance, 40);
+    if (rng_below(&random->rng, 64) == 0)
+        return edges[rng_below(&random->rng, 10)];
+    return rng_below(&random->rng, 40);
 }
 
 static inline struct bytes random_bytes(struct random_message *random)
 {
-    size_t len = random_len(random), start = chance_below(&random->chance, POOL_BYTES - len);
-    return bytes_make(random->pool + (chance_below(&random->chance, 2) ? POOL_BYTES : 0) + start, len);
+    size_t len = random_len(random), start = rng_below(&random->rng, POOL_BYTES - len);
+    return bytes_make(random->pool + (rng_below(&random->rng, 2) ? POOL_BYTES : 0) + start, len);
 }
 
-/* Numbers of every width. */
+/* Returns a number of random bit width. */
 static inline uint64_t random_uint(struct random_message *random)
 {
-    return chance_next(&random->chance) >> chance_below(&random->chance, 64);
+    return rng_next(&random->rng) >> rng_below(&random->rng, 64);
 }
 
 static inline int64_t random_int(struct random_message *random)
 {
     int64_t value = (int64_t)(random_uint(random) >> 1);
-    return chance_below(&random->chance, 2) ? -value - 1 : value;
+    return rng_below(&random->rng, 2) ? -value - 1 : value;
 }
 
 static inline struct kv_ref random_ref(struct random_message *random)
 {
-    switch (chance_below(&random->chance, 3)) {
+    switch (rng_below(&random->rng, 3)) {
     case 0:
         return kv_ref_key(random_bytes(random));
     case 1:
@@ -78,11 +78,11 @@ static inline void random_argument(struct random_message *random, char letter, s
         return;
     case 'P':
     case 'N':
-        request->inode_count = 1 + chance_below(&random->chance, RANDOM_ITEMS_MAX);
-        request->inodes = random->nodes;
+        request->inode_count = 1 + rng_below(&random->rng, RANDOM_ITEMS_MAX);
+        request->inodes = random->inodes;
         request->values = letter == 'P' ? random->values : NULL;
         for (size_t i = 0; i < request->inode_count; i++) {
-            random->nodes[i] = random_ref(random);
+            random->inodes[i] = random_ref(random);
             random->values[i] = random_bytes(random);
         }
         return;
@@ -114,8 +114,8 @@ static inline void random_argument(struct random_message *random, char letter, s
 
 static inline void random_options(struct random_message *random, struct kv_request *request)
 {
-    request->options = kv_op_info(request->op)->options & chance_next(&random->chance);
-    if (chance_below(&random->chance, 2))
+    request->options = kv_op_info(request->op)->options & rng_next(&random->rng);
+    if (rng_below(&random->rng, 2))
         request->options = 0;
 #define FILL_BOOL(field)
 #define FILL_INT(field)    request->field = random_int(random);
@@ -145,7 +145,7 @@ static inline bool same_ref(const struct kv_ref *a, const struct kv_ref *b)
     return a->kind == b->kind && a->id == b->id && bytes_equal(a->name, b->name);
 }
 
-/* All fields: those that an operation has no use for are zero on both sides. */
+/* Compares all fields. Fields that the operation does not use are zero in both requests. */
 static inline bool same_request(const struct kv_request *a, const struct kv_request *b)
 {
     bool same = a->op == b->op && a->options == b->options && same_ref(&a->inode, &b->inode) &&
@@ -163,10 +163,10 @@ static inline bool same_request(const struct kv_request *a, const struct kv_requ
 
 static inline struct kv_attr random_attr(struct random_message *random)
 {
-    bool leased = chance_below(&random->chance, 2);
+    bool leased = rng_below(&random->rng, 2);
     uint64_t id = random_uint(random);
     return (struct kv_attr){
-        .id = id ? id : 1, /* 0 is no node */
+        .id = id ? id : 1, /* 0 is not a valid inode id */
         .version = random_uint(random),
         .mode = (uint32_t)random_uint(random),
         .uid = (uint32_t)random_uint(random),
@@ -181,7 +181,7 @@ static inline struct kv_attr random_attr(struct random_message *random)
         .rdev = random_uint(random),
         .expires_ns = random_int(random),
         .leased = leased,
-        .no_xattrs = leased && chance_below(&random->chance, 2),
+        .no_xattrs = leased && rng_below(&random->rng, 2),
     };
 }
 
@@ -189,11 +189,11 @@ static inline void random_map(struct random_message *random, struct kv_reply *re
 {
     uint64_t section = 0;
     for (size_t i = 0; i < reply->count; i++) {
-        section += chance_below(&random->chance, 2);
+        section += rng_below(&random->rng, 2);
         snprintf(random->names[i], sizeof random->names[i], section % 3 ? "section%d.field%zu" : "%.0dfield%zu",
                  section % 3 ? (int)section : 0, i);
         random->fields[i] = (struct kv_field){.name = random->names[i]};
-        if (chance_below(&random->chance, 2))
+        if (rng_below(&random->rng, 2))
             random->fields[i].text = random_bytes(random);
         else
             random->fields[i].number = random_uint(random);
@@ -206,14 +206,14 @@ static inline void random_rows(struct random_message *random, struct kv_reply *r
     random_map(random, reply);
     for (size_t i = 0; i < reply->count; i++) {
         snprintf(random->names[i], sizeof random->names[i], "field%zu", i);
-        random->fields[i].starts_row = i == 0 || chance_below(&random->chance, 3) == 0;
+        random->fields[i].starts_row = i == 0 || rng_below(&random->rng, 3) == 0;
     }
 }
 
 static inline void random_entries(struct random_message *random, struct kv_reply *reply)
 {
     for (size_t i = 0; i < reply->count; i++) {
-        bool present = reply->kind != KV_REPLY_VALUES || chance_below(&random->chance, 4);
+        bool present = reply->kind != KV_REPLY_VALUES || rng_below(&random->rng, 4);
         random->entries[i] = (struct kv_entry){.present = present};
         if (present)
             random->entries[i].name = random_bytes(random);
@@ -234,33 +234,33 @@ static inline void random_pieces(struct random_message *random, struct kv_reply 
     reply->pieces = random->values;
 }
 
-static inline void random_touched(struct random_message *random, struct kv_reply *reply)
+static inline void random_post_op_attrs(struct random_message *random, struct kv_reply *reply)
 {
     reply->has_post_op = true;
-    reply->post_op_attrs = chance_below(&random->chance, 4) ? random->touched : NULL;
-    reply->post_op_count = reply->post_op_attrs ? chance_below(&random->chance, KV_POST_OP_MAX + 1) : 0;
+    reply->post_op_attrs = rng_below(&random->rng, 4) ? random->post_op_attrs : NULL;
+    reply->post_op_count = reply->post_op_attrs ? rng_below(&random->rng, KV_POST_OP_MAX + 1) : 0;
     for (size_t i = 0; i < reply->post_op_count; i++)
-        random->touched[i] = random_attr(random);
+        random->post_op_attrs[i] = random_attr(random);
 }
 
-/* A reply as the server would give to `op` with `options`; one in eight is an error. */
+/* Generates a reply of the kind that the server sends for `op` with `options`. One in eight is an error. */
 static inline void random_reply(struct random_message *random, enum kv_op op, uint64_t options,
                                 struct kv_reply *ret_reply)
 {
     struct kv_reply reply = {.kind = kv_op_info(op)->reply};
-    if (chance_below(&random->chance, 8) == 0) {
-        kv_reply_fail(&reply, chance_below(&random->chance, 2) ? -ENOENT : KV_MOVED, "the number %d",
+    if (rng_below(&random->rng, 8) == 0) {
+        kv_reply_fail(&reply, rng_below(&random->rng, 2) ? -ENOENT : KV_MOVED, "the number %d",
                       (int)random_int(random));
-        reply.leased = chance_below(&random->chance, 2);
+        reply.leased = rng_below(&random->rng, 2);
         *ret_reply = reply;
         return;
     }
-    size_t count = chance_below(&random->chance, RANDOM_ITEMS_MAX + 1);
+    size_t count = rng_below(&random->rng, RANDOM_ITEMS_MAX + 1);
     switch (reply.kind) {
     case KV_REPLY_NIL:
         break;
     case KV_REPLY_BOOL:
-        reply.uint = chance_below(&random->chance, 2);
+        reply.uint = rng_below(&random->rng, 2);
         break;
     case KV_REPLY_UINT:
         reply.uint = random_uint(random);
@@ -295,7 +295,7 @@ static inline void random_reply(struct random_message *random, enum kv_op op, ui
         break;
     }
     if (kv_op_has_post_op(op, options))
-        random_touched(random, &reply);
+        random_post_op_attrs(random, &reply);
     *ret_reply = reply;
 }
 
@@ -338,7 +338,7 @@ static inline bool same_fields(const struct kv_reply *sent, const struct kv_repl
     return same;
 }
 
-static inline bool same_touched(const struct kv_reply *sent, const struct kv_reply *got)
+static inline bool same_post_op_attrs(const struct kv_reply *sent, const struct kv_reply *got)
 {
     bool same = sent->has_post_op == got->has_post_op && sent->post_op_count == got->post_op_count &&
                 !sent->post_op_attrs == !got->post_op_attrs;
@@ -351,7 +351,7 @@ static inline bool same_reply(const struct kv_reply *sent, const struct kv_reply
 {
     if (sent->error || got->error)
         return sent->error == got->error && sent->leased == got->leased && strcmp(sent->text, got->text) == 0;
-    if (sent->kind != got->kind || sent->shape != got->shape || !same_touched(sent, got))
+    if (sent->kind != got->kind || sent->shape != got->shape || !same_post_op_attrs(sent, got))
         return false;
     switch (sent->kind) {
     case KV_REPLY_NIL:

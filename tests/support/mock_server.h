@@ -1,6 +1,7 @@
-/* A server for the tests of clients. It listens in the test's own loop, accepts every `hello`, and keeps each request
- * until the test says how to answer. It may play a member of a shard: the primary, or another node that answers
- * MOVED. */
+/* A mock server for client tests. It listens in the test's event loop, accepts `hello` by default, and holds every
+ * other request until the test replies to it. It can act as a member of a shard: either the primary or a node that
+ * replies MOVED.
+ */
 #ifndef KV_TESTS_SUPPORT_MOCK_SERVER_H
 #define KV_TESTS_SUPPORT_MOCK_SERVER_H
 
@@ -19,54 +20,57 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { PEER_REQUESTS_MAX = 70000, PEER_VALUE_BYTES = 64 };
+enum { MOCK_REQUESTS_MAX = 70000, MOCK_VALUE_BYTES = 64 };
 
-struct peer_request {
-    struct conn *from; /* NULL: the connection has gone */
+struct mock_request {
+    struct conn *from; /* NULL once the connection is closed */
     uint32_t id;
     enum kv_op op;
-    uint64_t tag; /* the node's id */
-    bool answered;
+    uint64_t tag; /* inode id in the request */
+    bool replied;
 };
 
-struct peer {
+struct mock_server {
     uv_loop_t *loop;
     uv_tcp_t *listener;
-    struct conn_group hub;
-    const char *host; /* an IPv4 address; NULL: 127.0.0.1 */
+    struct conn_group group;
+    const char *host; /* IPv4 address, or NULL for 127.0.0.1 */
     int port;
     struct conn *conns[16];
     int conn_count;
     unsigned accepted;
-    int hello_error;                 /* how it greets; 0: well */
-    const char *hello_garbage;       /* it greets with these bytes instead */
-    bool hello_silent;               /* or not at all */
-    unsigned hello_closes;           /* or closes so many connections first */
-    const char *moved;               /* it is not the primary, and names this one; "": none; NULL: it is the primary */
-    const char *members;             /* of its shard; NULL: it is in none */
-    uint64_t shard, node;            /* the ids that it tells; 0: none */
-    uint64_t epoch;                  /* that it tells; 0: none */
-    unsigned hellos, sessions;       /* how many it was greeted by, and how many of them asked for a session */
-    char password[PEER_VALUE_BYTES]; /* of the last hello */
-    char name[PEER_VALUE_BYTES];
-    bool before_hello; /* a request came before hello was answered */
-    bool greeted;
-    struct peer_request *requests; /* all since the start */
+    int hello_error;           /* error to return for hello, or 0 */
+    const char *hello_garbage; /* if set, sent instead of the hello reply */
+    bool ignores_hello;        /* never reply to hello */
+    unsigned hello_closes;     /* close the next N connections on hello */
+    /* primary's address for MOVED replies, "" if unknown; NULL to act as the primary */
+    const char *moved;
+    const char *members;             /* members of the shard, or NULL if standalone */
+    uint64_t shard, node;            /* ids in the hello reply; 0 omits the field */
+    uint64_t epoch;                  /* epoch in the hello reply; 0 omits the field */
+    unsigned hellos, sessions;       /* hellos received, and how many of them requested a session */
+    char password[MOCK_VALUE_BYTES]; /* password in the last hello */
+    char name[MOCK_VALUE_BYTES];
+    bool before_hello; /* a request arrived before hello was accepted */
+    bool hello_accepted;
+    struct mock_request *requests; /* all requests received so far */
     size_t count;
-    void (*on_request)(struct peer *peer, struct peer_request *request); /* may be NULL: it is kept */
+    /* if NULL, requests are only recorded */
+    void (*on_request)(struct mock_server *server, struct mock_request *request);
 };
 
-static void peer_send(struct peer_request *request, const struct kv_reply *reply)
+static void mock_send(struct mock_request *request, const struct kv_reply *reply)
 {
-    request->answered = true;
+    request->replied = true;
     if (!request->from)
         return;
     assert_int_equal(encode_reply(&request->from->out, request->id, reply), 0);
     conn_flush_soon(request->from);
 }
 
-/* Answers as the operation would: a get with its node's id in decimal, anything else with a number or a done. */
-static inline void peer_answer(struct peer_request *request)
+/* Sends a successful reply. If the operation returns a string, the string is the inode id in decimal; if a number, the
+ * id itself. */
+static inline void mock_reply(struct mock_request *request)
 {
     char text[32];
     snprintf(text, sizeof text, "%llu", (unsigned long long)request->tag);
@@ -79,22 +83,23 @@ static inline void peer_answer(struct peer_request *request)
     } else {
         reply.uint = request->tag;
     }
-    peer_send(request, &reply);
+    mock_send(request, &reply);
 }
 
-/* What a member of a shard adds to its answer. A session that a client wants to resume is known. */
-static inline size_t peer_introduce(const struct peer *peer, const struct kv_request *hello, struct kv_field *fields)
+/* Fills in the fields of the hello reply and returns their count. Resuming a session always succeeds. */
+static inline size_t mock_server_hello_fields(const struct mock_server *server, const struct kv_request *hello,
+                                              struct kv_field *fields)
 {
     size_t count = 0;
-    if (peer->node)
-        fields[count++] = (struct kv_field){.name = "node", .number = peer->node};
-    if (peer->members && peer->shard)
-        fields[count++] = (struct kv_field){.name = "shard", .number = peer->shard};
-    if (peer->epoch)
-        fields[count++] = (struct kv_field){.name = "epoch", .number = peer->epoch};
-    if (peer->members) {
-        fields[count++] = (struct kv_field){.name = "role", .text = bytes_of(peer->moved ? "replica" : "primary")};
-        fields[count++] = (struct kv_field){.name = "members", .text = bytes_of(peer->members)};
+    if (server->node)
+        fields[count++] = (struct kv_field){.name = "node", .number = server->node};
+    if (server->members && server->shard)
+        fields[count++] = (struct kv_field){.name = "shard", .number = server->shard};
+    if (server->epoch)
+        fields[count++] = (struct kv_field){.name = "epoch", .number = server->epoch};
+    if (server->members) {
+        fields[count++] = (struct kv_field){.name = "role", .text = bytes_of(server->moved ? "replica" : "primary")};
+        fields[count++] = (struct kv_field){.name = "members", .text = bytes_of(server->members)};
     }
     if (hello->options & KV_OPT_SESSION) {
         fields[count++] = (struct kv_field){.name = "session", .number = hello->session ? hello->session : 77};
@@ -103,143 +108,144 @@ static inline size_t peer_introduce(const struct peer *peer, const struct kv_req
     return count;
 }
 
-static inline void peer_greet(struct peer *peer, struct conn *conn, const struct message *message)
+static inline void mock_server_handle_hello(struct mock_server *server, struct conn *conn,
+                                            const struct message *message)
 {
     struct kv_field fields[7];
     struct kv_reply reply = {.kind = KV_REPLY_MAP, .fields = fields};
-    reply.count = peer_introduce(peer, &message->request, fields);
-    peer->hellos++;
-    peer->sessions += (message->request.options & KV_OPT_SESSION) != 0;
-    snprintf(peer->password, sizeof peer->password, "%.*s", (int)message->request.value.len,
+    reply.count = mock_server_hello_fields(server, &message->request, fields);
+    server->hellos++;
+    server->sessions += (message->request.options & KV_OPT_SESSION) != 0;
+    snprintf(server->password, sizeof server->password, "%.*s", (int)message->request.value.len,
              message->request.value.data);
-    snprintf(peer->name, sizeof peer->name, "%.*s", (int)message->request.name.len, message->request.name.data);
-    if (peer->hello_silent)
+    snprintf(server->name, sizeof server->name, "%.*s", (int)message->request.name.len, message->request.name.data);
+    if (server->ignores_hello)
         return;
-    if (peer->hello_closes) {
-        peer->hello_closes--;
+    if (server->hello_closes) {
+        server->hello_closes--;
         conn_close(conn, -ECANCELED);
         return;
     }
-    if (peer->hello_garbage) {
-        buf_append(&conn->out, peer->hello_garbage, strlen(peer->hello_garbage));
+    if (server->hello_garbage) {
+        buf_append(&conn->out, server->hello_garbage, strlen(server->hello_garbage));
         return;
     }
-    if (peer->hello_error) {
-        kv_reply_fail(&reply, peer->hello_error, "no entry");
-    } else if (peer->moved && (message->request.options & (KV_OPT_REPLICA | KV_OPT_MONITOR)) != KV_OPT_REPLICA) {
+    if (server->hello_error) {
+        kv_reply_fail(&reply, server->hello_error, "no entry");
+    } else if (server->moved && (message->request.options & (KV_OPT_REPLICA | KV_OPT_MONITOR)) != KV_OPT_REPLICA) {
         kv_reply_fail(&reply, KV_MOVED, "hello: not the primary, and it knows of none");
-        reply.primary = bytes_of(peer->moved);
+        reply.primary = bytes_of(server->moved);
     } else
-        peer->greeted = true;
+        server->hello_accepted = true;
     assert_int_equal(encode_reply(&conn->out, message->id, &reply), 0);
 }
 
-static inline void peer_on_message(struct conn *conn, const struct message *message)
+static inline void mock_server_on_message(struct conn *conn, const struct message *message)
 {
-    struct peer *peer = conn->owner;
+    struct mock_server *server = conn->owner;
     if (message->type == MESSAGE_NOTIFICATION)
-        return; /* a farewell */
+        return; /* a client's reply to an in-use query */
     assert_int_equal(message->type, MESSAGE_REQUEST);
     if (message->request.op == KV_OP_HELLO) {
-        peer_greet(peer, conn, message);
+        mock_server_handle_hello(server, conn, message);
         return;
     }
-    peer->before_hello |= !peer->greeted;
-    assert_true(peer->count < PEER_REQUESTS_MAX);
-    struct peer_request *request = &peer->requests[peer->count++];
-    *request = (struct peer_request){conn, message->id, message->request.op, message->request.inode.id, false};
-    if (peer->on_request)
-        peer->on_request(peer, request);
+    server->before_hello |= !server->hello_accepted;
+    assert_true(server->count < MOCK_REQUESTS_MAX);
+    struct mock_request *request = &server->requests[server->count++];
+    *request = (struct mock_request){conn, message->id, message->request.op, message->request.inode.id, false};
+    if (server->on_request)
+        server->on_request(server, request);
 }
 
-static inline void peer_on_close(struct conn *conn, int error)
+static inline void mock_server_on_close(struct conn *conn, int error)
 {
-    struct peer *peer = conn->owner;
+    struct mock_server *server = conn->owner;
     (void)error;
-    for (size_t i = 0; i < peer->count; i++)
-        if (peer->requests[i].from == conn)
-            peer->requests[i].from = NULL;
-    for (int i = 0; i < peer->conn_count; i++)
-        if (peer->conns[i] == conn)
-            peer->conns[i] = peer->conns[--peer->conn_count];
+    for (size_t i = 0; i < server->count; i++)
+        if (server->requests[i].from == conn)
+            server->requests[i].from = NULL;
+    for (int i = 0; i < server->conn_count; i++)
+        if (server->conns[i] == conn)
+            server->conns[i] = server->conns[--server->conn_count];
     free(conn);
 }
 
-static const struct conn_handler peer_handler = {.on_message = peer_on_message, .on_close = peer_on_close};
+static const struct conn_handler mock_server_handler = {.on_message = mock_server_on_message,
+                                                        .on_close = mock_server_on_close};
 
-static inline void peer_on_connection(uv_stream_t *listener, int status)
+static inline void mock_server_on_connection(uv_stream_t *listener, int status)
 {
-    struct peer *peer = listener->data;
+    struct mock_server *server = listener->data;
     struct conn *conn = calloc(1, sizeof *conn);
     assert_int_equal(status, 0);
-    assert_true(peer->conn_count < 16);
-    assert_int_equal(conn_init(conn, &peer->hub, false, &peer_handler, peer), 0);
-    peer->conns[peer->conn_count++] = conn;
-    peer->accepted++;
-    peer->greeted = false;
+    assert_true(server->conn_count < 16);
+    assert_int_equal(conn_init(conn, &server->group, false, &mock_server_handler, server), 0);
+    server->conns[server->conn_count++] = conn;
+    server->accepted++;
+    server->hello_accepted = false;
     assert_int_equal(uv_accept(listener, &conn->stream), 0);
     assert_int_equal(conn_start(conn), 0);
 }
 
-/* Listens, the second time on the same port. */
-static inline void peer_listen(struct peer *peer)
+/* Starts listening. Later calls reuse the same port. */
+static inline void mock_server_listen(struct mock_server *server)
 {
     struct sockaddr_in name;
     int len = sizeof name;
-    peer->listener = calloc(1, sizeof *peer->listener);
-    uv_tcp_init(peer->loop, peer->listener);
-    peer->listener->data = peer;
-    uv_ip4_addr(peer->host ? peer->host : "127.0.0.1", peer->port, &name);
-    assert_int_equal(uv_tcp_bind(peer->listener, (struct sockaddr *)&name, 0), 0);
-    assert_int_equal(uv_listen((uv_stream_t *)peer->listener, 16, peer_on_connection), 0);
-    uv_tcp_getsockname(peer->listener, (struct sockaddr *)&name, &len);
-    peer->port = ntohs(name.sin_port);
+    server->listener = calloc(1, sizeof *server->listener);
+    uv_tcp_init(server->loop, server->listener);
+    server->listener->data = server;
+    uv_ip4_addr(server->host ? server->host : "127.0.0.1", server->port, &name);
+    assert_int_equal(uv_tcp_bind(server->listener, (struct sockaddr *)&name, 0), 0);
+    assert_int_equal(uv_listen((uv_stream_t *)server->listener, 16, mock_server_on_connection), 0);
+    uv_tcp_getsockname(server->listener, (struct sockaddr *)&name, &len);
+    server->port = ntohs(name.sin_port);
 }
 
-static inline void peer_on_listener_closed(uv_handle_t *handle) { free(handle); }
+static inline void mock_server_on_listener_closed(uv_handle_t *handle) { free(handle); }
 
-/* Nobody can connect any more. */
-static inline void peer_deafen(struct peer *peer)
+/* Closes the listener. Existing connections stay open. */
+static inline void mock_server_stop_listening(struct mock_server *server)
 {
-    if (peer->listener)
-        uv_close((uv_handle_t *)peer->listener, peer_on_listener_closed);
-    peer->listener = NULL;
+    if (server->listener)
+        uv_close((uv_handle_t *)server->listener, mock_server_on_listener_closed);
+    server->listener = NULL;
 }
 
-/* Breaks all connections. */
-static inline void peer_drop(struct peer *peer)
+static inline void mock_server_disconnect_all(struct mock_server *server)
 {
-    for (int i = 0; i < peer->conn_count; i++)
-        conn_close(peer->conns[i], -ECANCELED);
+    for (int i = 0; i < server->conn_count; i++)
+        conn_close(server->conns[i], -ECANCELED);
 }
 
-static inline void peer_start(struct peer *peer, uv_loop_t *loop)
+static inline void mock_server_start(struct mock_server *server, uv_loop_t *loop)
 {
-    *peer = (struct peer){.loop = loop};
-    peer->requests = calloc(PEER_REQUESTS_MAX, sizeof *peer->requests);
-    assert_int_equal(conn_group_init(&peer->hub, loop), 0);
-    peer_listen(peer);
+    *server = (struct mock_server){.loop = loop};
+    server->requests = calloc(MOCK_REQUESTS_MAX, sizeof *server->requests);
+    assert_int_equal(conn_group_init(&server->group, loop), 0);
+    mock_server_listen(server);
 }
 
-/* The loop must turn until it is empty before and after peer_end. */
-static inline void peer_stop(struct peer *peer)
+/* Closes the listener and all connections. Run the loop until it is idle both before and after mock_server_end. */
+static inline void mock_server_stop(struct mock_server *server)
 {
-    peer_deafen(peer);
-    peer_drop(peer);
+    mock_server_stop_listening(server);
+    mock_server_disconnect_all(server);
 }
 
-static inline void peer_end(struct peer *peer)
+static inline void mock_server_end(struct mock_server *server)
 {
-    conn_group_close(&peer->hub);
-    free(peer->requests);
+    conn_group_close(&server->group);
+    free(server->requests);
 }
 
-static inline struct address peer_address(const struct peer *peer)
+static inline struct address mock_server_address(const struct mock_server *server)
 {
     struct address address;
     char text[64];
     struct errmsg errmsg;
-    snprintf(text, sizeof text, "kv://127.0.0.1:%d", peer->port);
+    snprintf(text, sizeof text, "kv://127.0.0.1:%d", server->port);
     assert_int_equal(address_parse(text, &address, &errmsg), 0);
     return address;
 }

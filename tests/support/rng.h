@@ -1,4 +1,4 @@
-/* Seeded random numbers for tests. The seed is printed; KV_TEST_SEED repeats a run. */
+/* Seeded random number generator for tests. rng_start prints the seed; set KV_TEST_SEED to replay a run. */
 #ifndef KV_TESTS_SUPPORT_RNG_H
 #define KV_TESTS_SUPPORT_RNG_H
 
@@ -7,23 +7,23 @@
 #include <stdlib.h>
 #include <time.h>
 
-struct chance {
+struct rng {
     uint64_t state;
 };
 
 /* xorshift64* (Vigna 2016) */
-static inline uint64_t chance_next(struct chance *chance)
+static inline uint64_t rng_next(struct rng *rng)
 {
-    chance->state ^= chance->state >> 12;
-    chance->state ^= chance->state << 25;
-    chance->state ^= chance->state >> 27;
-    return chance->state * 2685821657736338717ull;
+    rng->state ^= rng->state >> 12;
+    rng->state ^= rng->state << 25;
+    rng->state ^= rng->state >> 27;
+    return rng->state * 2685821657736338717ull;
 }
 
-/* 0..below-1 */
-static inline uint64_t chance_below(struct chance *chance, uint64_t below) { return chance_next(chance) % below; }
+/* Returns a number in [0, below). */
+static inline uint64_t rng_below(struct rng *rng, uint64_t below) { return rng_next(rng) % below; }
 
-static inline struct chance chance_start(const char *test)
+static inline struct rng rng_start(const char *test)
 {
     const char *given = getenv("KV_TEST_SEED");
     struct timespec now;
@@ -31,7 +31,7 @@ static inline struct chance chance_start(const char *test)
     uint64_t seed = given ? strtoull(given, NULL, 0) : (uint64_t)now.tv_nsec ^ (uint64_t)now.tv_sec << 20;
     seed = seed ? seed : 1;
     fprintf(stderr, "# %s: KV_TEST_SEED=%llu\n", test, (unsigned long long)seed);
-    return (struct chance){seed};
+    return (struct rng){seed};
 }
 
 #endif

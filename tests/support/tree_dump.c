@@ -16,32 +16,32 @@ static void dump_name(FILE *out, const char *what, const struct dentry *dentry)
     fprintf(out, " %s %" PRIx64 "/%.*s", what, dentry->dir->id, dentry->name_len, dentry->name);
 }
 
-static void dump_names(FILE *out, const struct inode *node)
+static void dump_names(FILE *out, const struct inode *inode)
 {
-    if (!(node->flags & INODE_LINKED)) {
-        dump_name(out, "name", &node->dentry);
+    if (!(inode->flags & INODE_LINKED)) {
+        dump_name(out, "name", &inode->dentry);
         return;
     }
-    for (const struct inode_link *link = inode_ext(node)->links; link; link = link->next)
+    for (const struct inode_link *link = inode_ext(inode)->links; link; link = link->next)
         dump_name(out, "name", &link->dentry);
 }
 
-static void dump_value(FILE *out, const struct inode *node)
+static void dump_value(FILE *out, const struct inode *inode)
 {
-    if (!(node->flags & INODE_ROPE)) {
-        fprintf(out, " inline %u %08x", node->inline_len, crc32c(0, inode_inline(node), node->inline_len));
+    if (!(inode->flags & INODE_ROPE)) {
+        fprintf(out, " inline %u %08x", inode->inline_len, crc32c(0, inode_inline(inode), inode->inline_len));
         return;
     }
-    const struct rope *rope = &inode_ext(node)->rope;
+    const struct rope *rope = &inode_ext(inode)->rope;
     const struct chunk *chunk;
     fprintf(out, " rope %" PRIu64, rope->size);
     for (uint64_t number = 0; (chunk = rope_next_chunk(rope, number, &number)); number++)
         fprintf(out, " %" PRIu64 ":%u:%08x", number, chunk->length, crc32c(0, chunk->bytes, chunk->length));
 }
 
-static void dump_dir(FILE *out, const struct inode *node)
+static void dump_dir(FILE *out, const struct inode *inode)
 {
-    const struct dir *dir = inode_dir(node);
+    const struct dir *dir = inode_dir(inode);
     struct dentry *page[PAGE];
     struct dir_scan_entry found[PAGE];
     size_t count;
@@ -54,30 +54,30 @@ static void dump_dir(FILE *out, const struct inode *node)
             fprintf(out, "\n  %.*s", page[i]->name_len, page[i]->name);
 }
 
-static void dump_xattrs(FILE *out, const struct inode *node)
+static void dump_xattrs(FILE *out, const struct inode *inode)
 {
     struct bytes name, value;
-    for (size_t at = 0; xattrs_next(inode_ext(node)->xattrs, &at, &name, &value);)
+    for (size_t at = 0; xattrs_next(inode_ext(inode)->xattrs, &at, &name, &value);)
         fprintf(out, " xattr %.*s=%zu:%08x", (int)name.len, name.data, value.len, crc32c(0, value.data, value.len));
 }
 
-static void dump_node(FILE *out, const struct inode *node)
+static void dump_inode(FILE *out, const struct inode *inode)
 {
-    fprintf(out, "%" PRIx64 " version %" PRIu64 " mode %o owner %u:%u nlink %u size %" PRIu64, node->id, node->version,
-            node->mode, node->uid, node->gid, inode_nlink(node), inode_size(node));
-    fprintf(out, " m %" PRId64 " c %" PRId64 " a %" PRId64 " b %" PRId64 " expires %" PRId64, node->mtime_ns,
-            inode_ctime_ns(node), inode_atime_ns(node), node->btime_ns, inode_expires_ns(node));
-    fprintf(out, " holds %u%s", inode_ext(node) ? inode_ext(node)->holds : 0,
-            node->flags & INODE_TMPFILE ? " unnamed" : "");
-    dump_names(out, node);
-    if (inode_ext(node))
-        dump_xattrs(out, node);
-    if (inode_is_dir(node))
-        dump_dir(out, node);
-    else if (S_ISREG(node->mode) || S_ISLNK(node->mode))
-        dump_value(out, node);
+    fprintf(out, "%" PRIx64 " version %" PRIu64 " mode %o owner %u:%u nlink %u size %" PRIu64, inode->id,
+            inode->version, inode->mode, inode->uid, inode->gid, inode_nlink(inode), inode_size(inode));
+    fprintf(out, " m %" PRId64 " c %" PRId64 " a %" PRId64 " b %" PRId64 " expires %" PRId64, inode->mtime_ns,
+            inode_ctime_ns(inode), inode_atime_ns(inode), inode->btime_ns, inode_expires_ns(inode));
+    fprintf(out, " holds %u%s", inode_ext(inode) ? inode_ext(inode)->holds : 0,
+            inode->flags & INODE_TMPFILE ? " unnamed" : "");
+    dump_names(out, inode);
+    if (inode_ext(inode))
+        dump_xattrs(out, inode);
+    if (inode_is_dir(inode))
+        dump_dir(out, inode);
+    else if (S_ISREG(inode->mode) || S_ISLNK(inode->mode))
+        dump_value(out, inode);
     else
-        fprintf(out, " rdev %" PRIx64, inode_ext(node)->rdev);
+        fprintf(out, " rdev %" PRIx64, inode_ext(inode)->rdev);
     fprintf(out, "\n");
 }
 
@@ -91,11 +91,11 @@ char *tree_dump(const struct tree *tree)
             tree->hash_seed, tree->base_sequence, tree->first_sequence, tree->inode_count);
     for (unsigned slot = 0; slot < SLOTS; slot++) {
         const struct tree_slot *in = &tree->slots[slot];
-        const struct inode *node;
+        const struct inode *inode;
         if (in->next_sequence > 1)
             fprintf(out, "slot %u: %" PRIu64 "\n", slot, in->next_sequence);
-        for (uint64_t at = 0; (node = tree_next(tree, slot, at, &at)); at++)
-            dump_node(out, node);
+        for (uint64_t at = 0; (inode = tree_next(tree, slot, at, &at)); at++)
+            dump_inode(out, inode);
     }
     fclose(out);
     return text;

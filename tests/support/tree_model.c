@@ -28,19 +28,19 @@ struct bytes model_xattr_name(unsigned i)
     return bytes_of(names[i]);
 }
 
-static struct model_value *find_xattr(struct model_node *node, struct bytes name)
+static struct model_value *find_xattr(struct model_inode *inode, struct bytes name)
 {
     for (unsigned i = 0; i < MODEL_XATTRS; i++)
         if (bytes_equal(name, model_xattr_name(i)))
-            return &node->xattrs[i];
+            return &inode->xattrs[i];
     return NULL;
 }
 
-static struct model_node *find_node(const struct model *model, uint64_t id)
+static struct model_inode *find_inode(const struct model *model, uint64_t id)
 {
-    for (size_t i = 0; i < model->node_count; i++)
-        if (model->nodes[i].id == id)
-            return &model->nodes[i];
+    for (size_t i = 0; i < model->inode_count; i++)
+        if (model->inodes[i].id == id)
+            return &model->inodes[i];
     return NULL;
 }
 
@@ -60,7 +60,7 @@ static struct model_name *find_name_of(const struct model *model, uint64_t id, b
     return NULL;
 }
 
-/* Is `path` the one of `top`, or below it? */
+/* Returns whether `path` is `top` or a descendant of it. */
 static bool is_inside(const char *path, const char *top)
 {
     size_t len = strlen(top);
@@ -90,49 +90,49 @@ static void add_name(struct model *model, char *path, uint64_t id)
     model->names[model->name_count++] = (struct model_name){path, id, false};
 }
 
-static struct model_node *add_node(struct model *model, const struct model_node *node)
+static struct model_inode *add_inode(struct model *model, const struct model_inode *inode)
 {
-    model->nodes = realloc(model->nodes, (model->node_count + 1) * sizeof *model->nodes);
-    CHECK(model->nodes);
-    model->nodes[model->node_count] = *node;
-    model->highest_sequence[id_slot(node->id)] = id_sequence(node->id);
-    return &model->nodes[model->node_count++];
+    model->inodes = realloc(model->inodes, (model->inode_count + 1) * sizeof *model->inodes);
+    CHECK(model->inodes);
+    model->inodes[model->inode_count] = *inode;
+    model->highest_sequence[id_slot(inode->id)] = id_sequence(inode->id);
+    return &model->inodes[model->inode_count++];
 }
 
-static void free_node(struct model_node *node)
+static void free_inode(struct model_inode *inode)
 {
-    free(node->value.bytes);
+    free(inode->value.bytes);
     for (unsigned i = 0; i < MODEL_XATTRS; i++)
-        free(node->xattrs[i].bytes);
+        free(inode->xattrs[i].bytes);
 }
 
 void model_init(struct model *model, const struct tree *tree)
 {
     *model = (struct model){0};
     const struct inode *root = tree->root;
-    struct model_node node = {.id = ROOT_ID, .mode = root->mode, .uid = root->uid, .gid = root->gid};
-    node.mtime_ns = node.ctime_ns = node.atime_ns = node.btime_ns = root->btime_ns;
-    node.expires_ns = INT64_MAX;
-    add_node(model, &node);
+    struct model_inode inode = {.id = ROOT_ID, .mode = root->mode, .uid = root->uid, .gid = root->gid};
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = inode.btime_ns = root->btime_ns;
+    inode.expires_ns = INT64_MAX;
+    add_inode(model, &inode);
     add_name(model, strdup(""), ROOT_ID);
 }
 
 void model_close(struct model *model)
 {
-    for (size_t i = 0; i < model->node_count; i++)
-        free_node(&model->nodes[i]);
+    for (size_t i = 0; i < model->inode_count; i++)
+        free_inode(&model->inodes[i]);
     for (size_t i = 0; i < model->name_count; i++)
         free(model->names[i].path);
-    free(model->nodes);
+    free(model->inodes);
     free(model->names);
     *model = (struct model){0};
 }
 
-/* With `detached` also one that has no name. */
-static int find_dir(const struct model *model, uint64_t id, bool detached, struct model_node **ret_dir,
+/* Finds a directory by id. With `detached`, also finds detached directories. */
+static int find_dir(const struct model *model, uint64_t id, bool detached, struct model_inode **ret_dir,
                     const char **ret_path)
 {
-    struct model_node *dir = find_node(model, id);
+    struct model_inode *dir = find_inode(model, id);
     if (!dir)
         return -ENOENT;
     if (!S_ISDIR(dir->mode))
@@ -154,53 +154,53 @@ static char *join(const char *dir, struct bytes name)
     return path;
 }
 
-static void touch(struct model_node *node, const struct effect *effect, bool contents)
+static void touch(struct model_inode *inode, const struct effect *effect, bool contents)
 {
-    node->ctime_ns = effect->time_ns;
-    node->version = effect->version;
+    inode->ctime_ns = effect->time_ns;
+    inode->version = effect->version;
     if (contents)
-        node->mtime_ns = effect->time_ns;
+        inode->mtime_ns = effect->time_ns;
 }
 
-/* What CREATE makes, wherever it will stand. */
-static struct model_node new_node(const struct effect *effect)
+/* Returns the inode that a CREATE effect describes. */
+static struct model_inode new_inode(const struct effect *effect)
 {
-    struct model_node node = {.id = effect->id, .version = effect->version};
-    node.mtime_ns = node.ctime_ns = node.atime_ns = node.btime_ns = effect->time_ns;
-    node.expires_ns = INT64_MAX;
-    node.mode = effect->mode;
-    node.uid = effect->uid;
-    node.gid = effect->gid;
+    struct model_inode inode = {.id = effect->id, .version = effect->version};
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = inode.btime_ns = effect->time_ns;
+    inode.expires_ns = INT64_MAX;
+    inode.mode = effect->mode;
+    inode.uid = effect->uid;
+    inode.gid = effect->gid;
     if (S_ISREG(effect->mode) || S_ISLNK(effect->mode))
-        value_set(&node.value, effect->value.data, effect->value.len);
+        value_set(&inode.value, effect->value.data, effect->value.len);
     else if (!S_ISDIR(effect->mode))
-        node.rdev = effect->rdev;
-    return node;
+        inode.rdev = effect->rdev;
+    return inode;
 }
 
-static int create_unnamed(struct model *model, const struct effect *effect, uint64_t *ret_id, uint64_t *ret_held)
+static int create_tmpfile(struct model *model, const struct effect *effect, uint64_t *ret_id, uint64_t *ret_held)
 {
-    const struct model_node *dir = find_node(model, effect->dir);
+    const struct model_inode *dir = find_inode(model, effect->dir);
     if (!dir)
         return -ENOENT;
     if (!S_ISDIR(dir->mode))
         return -ENOTDIR;
     if (S_ISDIR(effect->mode))
         return -EPERM;
-    struct model_node node = new_node(effect);
-    node.unnamed = true;
-    node.holds = 1;
-    add_node(model, &node);
+    struct model_inode inode = new_inode(effect);
+    inode.is_tmpfile = true;
+    inode.holds = 1;
+    add_inode(model, &inode);
     *ret_id = *ret_held = effect->id;
     return 0;
 }
 
 static int create(struct model *model, const struct effect *effect, uint64_t *ret_id, uint64_t *ret_held)
 {
-    struct model_node *dir;
+    struct model_inode *dir;
     const char *dir_path;
     if (effect->flags & EFFECT_HOLD)
-        return create_unnamed(model, effect, ret_id, ret_held);
+        return create_tmpfile(model, effect, ret_id, ret_held);
     int rc = find_dir(model, effect->dir, false, &dir, &dir_path);
     if (rc < 0)
         return rc;
@@ -210,8 +210,8 @@ static int create(struct model *model, const struct effect *effect, uint64_t *re
         return -EEXIST;
     }
     touch(dir, effect, true);
-    struct model_node node = new_node(effect);
-    add_node(model, &node);
+    struct model_inode inode = new_inode(effect);
+    add_inode(model, &inode);
     add_name(model, path, effect->id);
     *ret_id = effect->id;
     return 0;
@@ -219,11 +219,11 @@ static int create(struct model *model, const struct effect *effect, uint64_t *re
 
 static int link_name(struct model *model, const struct effect *effect, uint64_t *ret_id)
 {
-    struct model_node *dir, *node = find_node(model, effect->id);
+    struct model_inode *dir, *inode = find_inode(model, effect->id);
     const char *dir_path;
-    if (!node || (!find_name_of(model, effect->id, false) && !node->unnamed))
+    if (!inode || (!find_name_of(model, effect->id, false) && !inode->is_tmpfile))
         return -ENOENT;
-    if (S_ISDIR(node->mode))
+    if (S_ISDIR(inode->mode))
         return -EPERM;
     int rc = find_dir(model, effect->dir, false, &dir, &dir_path);
     if (rc < 0)
@@ -234,9 +234,9 @@ static int link_name(struct model *model, const struct effect *effect, uint64_t 
         return -EEXIST;
     }
     add_name(model, path, effect->id);
-    node->unnamed = false;
+    inode->is_tmpfile = false;
     touch(dir, effect, true);
-    touch(node, effect, false);
+    touch(inode, effect, false);
     *ret_id = effect->id;
     return 0;
 }
@@ -247,35 +247,35 @@ static void remove_name(struct model *model, struct model_name *name)
     *name = model->names[--model->name_count];
 }
 
-static void remove_node(struct model *model, struct model_node *node)
+static void remove_inode(struct model *model, struct model_inode *inode)
 {
-    struct model_name *detached = find_name_of(model, node->id, true);
+    struct model_name *detached = find_name_of(model, inode->id, true);
     if (detached)
         remove_name(model, detached);
-    free_node(node);
-    *node = model->nodes[--model->node_count];
+    free_inode(inode);
+    *inode = model->inodes[--model->inode_count];
 }
 
-/* The node loses this name. Returns its id if it is still there, else 0. */
+/* Removes one name of an inode. Returns the inode's id if the inode survives, else 0. */
 static uint64_t drop_name(struct model *model, struct model_name *name, const struct effect *effect, uint64_t *ret_held)
 {
-    struct model_node *node = find_node(model, name->id);
+    struct model_inode *inode = find_inode(model, name->id);
     remove_name(model, name);
     bool hold = effect->flags & EFFECT_HOLD || effect->kind == EFFECT_DETACH;
-    if (count_names(model, node->id) == 0) {
-        if (node->holds == 0 && !hold) {
-            remove_node(model, node);
+    if (count_names(model, inode->id) == 0) {
+        if (inode->holds == 0 && !hold) {
+            remove_inode(model, inode);
             return 0;
         }
-        node->holds += hold;
-        node->expires_ns = INT64_MAX;
-        *ret_held = node->id;
+        inode->holds += hold;
+        inode->expires_ns = INT64_MAX;
+        *ret_held = inode->id;
     }
-    touch(node, effect, false);
-    return node->id;
+    touch(inode, effect, false);
+    return inode->id;
 }
 
-/* Everything at or below `from` moves to `to`. */
+/* Renames `from` and all its descendants to `to`. */
 static void move_paths(struct model *model, const char *from, const char *to)
 {
     for (size_t i = 0; i < model->name_count; i++) {
@@ -288,7 +288,7 @@ static void move_paths(struct model *model, const char *from, const char *to)
     }
 }
 
-/* What is in the directory goes with it, to where no key leads. */
+/* Moves a directory and its descendants to a path prefix that no key can reach. */
 static void detach(struct model *model, const struct model_name *name)
 {
     char *path, *from = strdup(name->path);
@@ -302,14 +302,14 @@ static void detach(struct model *model, const struct model_name *name)
 
 static int unlink_name(struct model *model, const struct effect *effect, uint64_t *ret_id, uint64_t *ret_held)
 {
-    struct model_node *dir;
+    struct model_inode *dir;
     const char *dir_path;
     int rc = find_dir(model, effect->dir, true, &dir, &dir_path);
     if (rc < 0)
         return rc;
     char *path = join(dir_path, effect->name);
     struct model_name *name = find_path(model, path);
-    bool is_dir = name && S_ISDIR(find_node(model, name->id)->mode);
+    bool is_dir = name && S_ISDIR(find_inode(model, name->id)->mode);
     if (!name)
         rc = -ENOENT;
     else if (is_dir && effect->kind == EFFECT_UNLINK)
@@ -329,7 +329,7 @@ static int unlink_name(struct model *model, const struct effect *effect, uint64_
     return 0;
 }
 
-/* rename(2). 1: nothing is to be done. */
+/* Applies the checks of rename(2). Returns 1 if the rename is a no-op. */
 static int check_rename(const struct model *model, uint32_t flags, const char *from_dir, const char *from,
                         const char *to_dir, const char *to)
 {
@@ -340,8 +340,8 @@ static int check_rename(const struct model *model, uint32_t flags, const char *f
         return -EEXIST;
     if (target && target->id == source->id)
         return 1;
-    bool source_is_dir = S_ISDIR(find_node(model, source->id)->mode);
-    bool target_is_dir = target && S_ISDIR(find_node(model, target->id)->mode);
+    bool source_is_dir = S_ISDIR(find_inode(model, source->id)->mode);
+    bool target_is_dir = target && S_ISDIR(find_inode(model, target->id)->mode);
     if (source_is_dir && is_inside(to_dir, from))
         return -EINVAL;
     if (flags & EFFECT_EXCHANGE)
@@ -357,9 +357,9 @@ static void do_rename(struct model *model, const struct effect *effect, const ch
                       uint64_t *ret_held)
 {
     struct model_name *target = find_path(model, to);
-    touch(find_node(model, find_path(model, from)->id), effect, false);
+    touch(find_inode(model, find_path(model, from)->id), effect, false);
     if (effect->flags & EFFECT_EXCHANGE) {
-        touch(find_node(model, target->id), effect, false);
+        touch(find_inode(model, target->id), effect, false);
         move_paths(model, from, "\1");
         move_paths(model, to, from);
         move_paths(model, "\1", to);
@@ -372,7 +372,7 @@ static void do_rename(struct model *model, const struct effect *effect, const ch
 
 static int rename_name(struct model *model, const struct effect *effect, uint64_t *ret_id, uint64_t *ret_held)
 {
-    struct model_node *from_dir, *to_dir;
+    struct model_inode *from_dir, *to_dir;
     const char *from_path, *to_path;
     int rc = find_dir(model, effect->dir, true, &from_dir, &from_path);
     if (rc < 0)
@@ -397,22 +397,22 @@ static int rename_name(struct model *model, const struct effect *effect, uint64_
     return rc < 0 ? rc : 0;
 }
 
-static int check_file(const struct model_node *node)
+static int check_file(const struct model_inode *inode)
 {
-    if (!node)
+    if (!inode)
         return -ENOENT;
-    if (S_ISDIR(node->mode))
+    if (S_ISDIR(inode->mode))
         return -EISDIR;
-    return S_ISREG(node->mode) ? 0 : -EINVAL;
+    return S_ISREG(inode->mode) ? 0 : -EINVAL;
 }
 
-/* Zeros, or bytes of `source`, in a range. */
-static int change_range(const struct model *model, struct model_node *node, const struct effect *effect)
+/* Zeroes a range, or copies into it from the effect's source. */
+static int change_range(const struct model *model, struct model_inode *inode, const struct effect *effect)
 {
-    const struct model_node *source = find_node(model, effect->source);
+    const struct model_inode *source = find_inode(model, effect->source);
     uint64_t offset = effect->offset, from = effect->source_offset, length = effect->length;
     bool copies = effect->kind == EFFECT_COPY;
-    int rc = check_file(node);
+    int rc = check_file(inode);
     if (rc == 0 && copies)
         rc = check_file(source);
     if (rc < 0)
@@ -421,63 +421,63 @@ static int change_range(const struct model *model, struct model_node *node, cons
         return -EFBIG;
     if (copies && (from > source->value.len || length > source->value.len - from))
         return -EINVAL;
-    if (copies && source == node && length && offset < from + length && from < offset + length)
+    if (copies && source == inode && length && offset < from + length && from < offset + length)
         return -EINVAL;
     bool grows = copies ? length > 0 : effect->flags & EFFECT_EXTEND;
-    if (grows && offset + length > node->value.len)
-        value_resize(&node->value, offset + length);
+    if (grows && offset + length > inode->value.len)
+        value_resize(&inode->value, offset + length);
     if (copies && length)
-        memcpy(node->value.bytes + offset, source->value.bytes + from, length);
-    for (uint64_t at = offset; !copies && at < node->value.len && at < offset + length; at++)
-        node->value.bytes[at] = 0;
-    touch(node, effect, true);
+        memcpy(inode->value.bytes + offset, source->value.bytes + from, length);
+    for (uint64_t at = offset; !copies && at < inode->value.len && at < offset + length; at++)
+        inode->value.bytes[at] = 0;
+    touch(inode, effect, true);
     return 0;
 }
 
-static int change_value(struct model_node *node, const struct effect *effect)
+static int change_value(struct model_inode *inode, const struct effect *effect)
 {
     uint64_t end = effect->offset + effect->value.len;
-    int rc = check_file(node);
+    int rc = check_file(inode);
     if (rc < 0)
         return rc;
     if (effect->kind != EFFECT_SET && (effect->offset > VALUE_BYTES_MAX || end > VALUE_BYTES_MAX))
         return -EFBIG;
     if (effect->kind == EFFECT_SET) {
-        value_set(&node->value, effect->value.data, effect->value.len);
+        value_set(&inode->value, effect->value.data, effect->value.len);
     } else if (effect->kind == EFFECT_TRUNCATE) {
-        value_resize(&node->value, effect->offset);
+        value_resize(&inode->value, effect->offset);
     } else if (effect->value.len) {
-        if (end > node->value.len)
-            value_resize(&node->value, end);
-        memcpy(node->value.bytes + effect->offset, effect->value.data, effect->value.len);
+        if (end > inode->value.len)
+            value_resize(&inode->value, end);
+        memcpy(inode->value.bytes + effect->offset, effect->value.data, effect->value.len);
     }
-    touch(node, effect, true);
+    touch(inode, effect, true);
     return 0;
 }
 
-static void change_attributes(struct model_node *node, const struct effect *effect)
+static void change_attributes(struct model_inode *inode, const struct effect *effect)
 {
     if (effect->mask & EFFECT_MODE)
-        node->mode = (node->mode & S_IFMT) | (effect->mode & 07777);
+        inode->mode = (inode->mode & S_IFMT) | (effect->mode & 07777);
     if (effect->mask & EFFECT_UID)
-        node->uid = effect->uid;
+        inode->uid = effect->uid;
     if (effect->mask & EFFECT_GID)
-        node->gid = effect->gid;
+        inode->gid = effect->gid;
     if (effect->mask & EFFECT_ATIME)
-        node->atime_ns = effect->atime_ns;
+        inode->atime_ns = effect->atime_ns;
     if (effect->mask & EFFECT_MTIME)
-        node->mtime_ns = effect->mtime_ns;
-    touch(node, effect, false);
+        inode->mtime_ns = effect->mtime_ns;
+    touch(inode, effect, false);
 }
 
-static int change_xattr(struct model_node *node, const struct effect *effect)
+static int change_xattr(struct model_inode *inode, const struct effect *effect)
 {
-    struct model_value *xattr = find_xattr(node, effect->name);
+    struct model_value *xattr = find_xattr(inode, effect->name);
     if (effect->kind == EFFECT_SET_XATTR) {
         uint64_t total = effect->name.len + effect->value.len;
         for (unsigned i = 0; i < MODEL_XATTRS; i++)
-            if (node->xattrs[i].bytes && xattr != &node->xattrs[i])
-                total += model_xattr_name(i).len + node->xattrs[i].len;
+            if (inode->xattrs[i].bytes && xattr != &inode->xattrs[i])
+                total += model_xattr_name(i).len + inode->xattrs[i].len;
         if (total > XATTR_TOTAL_BYTES_MAX)
             return -ENOSPC;
         value_set(xattr, effect->value.data, effect->value.len);
@@ -487,62 +487,62 @@ static int change_xattr(struct model_node *node, const struct effect *effect)
         free(xattr->bytes);
         *xattr = (struct model_value){0};
     }
-    touch(node, effect, false);
+    touch(inode, effect, false);
     return 0;
 }
 
-static int expire(const struct model *model, struct model_node *node, const struct effect *effect)
+static int expire(const struct model *model, struct model_inode *inode, const struct effect *effect)
 {
-    if (node->id == ROOT_ID)
+    if (inode->id == ROOT_ID)
         return -EBUSY;
-    if (effect->expires_ns != INT64_MAX && !find_name_of(model, node->id, false))
+    if (effect->expires_ns != INT64_MAX && !find_name_of(model, inode->id, false))
         return -ENOENT;
-    node->expires_ns = effect->expires_ns;
-    node->version = effect->version;
+    inode->expires_ns = effect->expires_ns;
+    inode->version = effect->version;
     return 0;
 }
 
-static int release(struct model *model, struct model_node *node)
+static int release(struct model *model, struct model_inode *inode)
 {
-    if (node->holds == 0)
+    if (inode->holds == 0)
         return -ENOENT;
-    const struct model_name *detached = find_name_of(model, node->id, true);
-    if (node->holds == 1 && detached && has_children(model, detached->path))
+    const struct model_name *detached = find_name_of(model, inode->id, true);
+    if (inode->holds == 1 && detached && has_children(model, detached->path))
         return -ENOTEMPTY;
-    if (--node->holds == 0 && count_names(model, node->id) == 0)
-        remove_node(model, node);
+    if (--inode->holds == 0 && count_names(model, inode->id) == 0)
+        remove_inode(model, inode);
     return 0;
 }
 
-/* The effects that go to a node by its id. */
-static int change_node(struct model *model, const struct effect *effect, uint64_t *ret_id)
+/* Applies an effect that addresses an inode by id. */
+static int change_inode(struct model *model, const struct effect *effect, uint64_t *ret_id)
 {
-    struct model_node *node = find_node(model, effect->id);
-    if (!node)
+    struct model_inode *inode = find_inode(model, effect->id);
+    if (!inode)
         return -ENOENT;
     int rc = 0;
     switch (effect->kind) {
     case EFFECT_SET:
     case EFFECT_WRITE:
     case EFFECT_TRUNCATE:
-        rc = change_value(node, effect);
+        rc = change_value(inode, effect);
         break;
     case EFFECT_PUNCH:
     case EFFECT_COPY:
-        rc = change_range(model, node, effect);
+        rc = change_range(model, inode, effect);
         break;
     case EFFECT_ATTR:
-        change_attributes(node, effect);
+        change_attributes(inode, effect);
         break;
     case EFFECT_SET_XATTR:
     case EFFECT_REMOVE_XATTR:
-        rc = change_xattr(node, effect);
+        rc = change_xattr(inode, effect);
         break;
     case EFFECT_EXPIRE:
-        rc = expire(model, node, effect);
+        rc = expire(model, inode, effect);
         break;
     case EFFECT_RELEASE:
-        return release(model, node);
+        return release(model, inode);
     default:
         return -EINVAL;
     }
@@ -566,6 +566,6 @@ int model_apply(struct model *model, const struct effect *effect, uint64_t *ret_
     case EFFECT_RENAME:
         return rename_name(model, effect, ret_id, ret_held);
     default:
-        return change_node(model, effect, ret_id);
+        return change_inode(model, effect, ret_id);
     }
 }

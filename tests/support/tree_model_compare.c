@@ -14,7 +14,7 @@
 
 enum { PIECES = 64, PAGE = 100 };
 
-void model_follow(struct model *model, const struct tree *tree, const struct effect *effect, int rc)
+void model_check_effect(struct model *model, const struct tree *tree, const struct effect *effect, int rc)
 {
     uint64_t id, held;
     int expected = model_apply(model, effect, &id, &held);
@@ -28,17 +28,18 @@ void model_follow(struct model *model, const struct tree *tree, const struct eff
     assert_int_equal(effect->ret_held, held);
 }
 
-static void compare_value(const struct inode *node, const struct model_value *value)
+static void compare_value(const struct inode *inode, const struct model_value *value)
 {
     uint64_t at = 0, got = 1;
-    if (inode_is_dir(node)) {
-        assert_true(inode_size(node) > 0 && inode_stored_bytes(node) > 0); /* as ls shows it */
+    if (inode_is_dir(inode)) {
+        /* ls shows a nonzero size for directories */
+        assert_true(inode_size(inode) > 0 && inode_stored_bytes(inode) > 0);
         return;
     }
-    assert_int_equal(inode_size(node), value->len);
+    assert_int_equal(inode_size(inode), value->len);
     for (; got; at += got) {
         struct bytes pieces[PIECES];
-        size_t count = tree_value(node, at, UINT64_MAX, pieces, PIECES, &got);
+        size_t count = tree_value(inode, at, UINT64_MAX, pieces, PIECES, &got);
         uint64_t sum = 0;
         for (size_t i = 0; i < count; sum += pieces[i++].len)
             assert_true(at + sum + pieces[i].len <= value->len &&
@@ -46,12 +47,12 @@ static void compare_value(const struct inode *node, const struct model_value *va
         assert_int_equal(sum, got);
     }
     assert_int_equal(at, value->len);
-    assert_true(inode_stored_bytes(node) <= value->len + CHUNK_BYTES);
+    assert_true(inode_stored_bytes(inode) <= value->len + CHUNK_BYTES);
 }
 
-static void compare_xattrs(const struct inode *node, const struct model_node *expected)
+static void compare_xattrs(const struct inode *inode, const struct model_inode *expected)
 {
-    const struct xattrs *xattrs = inode_ext(node) ? inode_ext(node)->xattrs : NULL;
+    const struct xattrs *xattrs = inode_ext(inode) ? inode_ext(inode)->xattrs : NULL;
     struct bytes name, value;
     size_t walked = 0, count = 0, at = 0;
     while (xattrs_next(xattrs, &at, &name, &value))
@@ -68,22 +69,22 @@ static void compare_xattrs(const struct inode *node, const struct model_node *ex
 
 static bool is_dir(const struct model *model, uint64_t id)
 {
-    for (size_t i = 0; i < model->node_count; i++)
-        if (model->nodes[i].id == id)
-            return S_ISDIR(model->nodes[i].mode);
+    for (size_t i = 0; i < model->inode_count; i++)
+        if (model->inodes[i].id == id)
+            return S_ISDIR(model->inodes[i].mode);
     return false;
 }
 
-static uint32_t expected_nlink(const struct model *model, const struct model_node *node)
+static uint32_t expected_nlink(const struct model *model, const struct model_inode *inode)
 {
     uint32_t names = 0, subdirs = 0;
     const char *path = NULL;
     for (size_t i = 0; i < model->name_count; i++)
-        if (model->names[i].id == node->id && !model->names[i].detached) {
+        if (model->names[i].id == inode->id && !model->names[i].detached) {
             names++;
             path = model->names[i].path;
         }
-    if (!S_ISDIR(node->mode) || names == 0)
+    if (!S_ISDIR(inode->mode) || names == 0)
         return names;
     size_t len = strlen(path);
     for (size_t i = 0; i < model->name_count; i++) {
@@ -95,57 +96,57 @@ static uint32_t expected_nlink(const struct model *model, const struct model_nod
     return 2 + subdirs;
 }
 
-static void compare_node(const struct model *model, const struct tree *tree, const struct model_node *expected)
+static void compare_inode(const struct model *model, const struct tree *tree, const struct model_inode *expected)
 {
-    const struct inode *node = tree_find(tree, expected->id);
-    assert_non_null(node);
-    assert_int_equal(node->id, expected->id);
-    assert_int_equal(node->version, expected->version);
-    assert_int_equal(node->mode, expected->mode);
-    assert_int_equal(node->uid, expected->uid);
-    assert_int_equal(node->gid, expected->gid);
-    assert_int_equal(node->mtime_ns, expected->mtime_ns);
-    assert_int_equal(node->btime_ns, expected->btime_ns);
-    assert_int_equal(inode_ctime_ns(node), expected->ctime_ns);
-    assert_int_equal(inode_atime_ns(node), expected->atime_ns);
-    assert_int_equal(inode_expires_ns(node), expected->expires_ns);
-    assert_int_equal(inode_nlink(node), expected_nlink(model, expected));
-    assert_int_equal(inode_ext(node) ? inode_ext(node)->holds : 0, expected->holds);
-    if (S_ISCHR(node->mode) || S_ISBLK(node->mode))
-        assert_int_equal(inode_ext(node)->rdev, expected->rdev);
-    compare_value(node, &expected->value);
-    compare_xattrs(node, expected);
-    if (inode_nlink(node) == 0) {
+    const struct inode *inode = tree_find(tree, expected->id);
+    assert_non_null(inode);
+    assert_int_equal(inode->id, expected->id);
+    assert_int_equal(inode->version, expected->version);
+    assert_int_equal(inode->mode, expected->mode);
+    assert_int_equal(inode->uid, expected->uid);
+    assert_int_equal(inode->gid, expected->gid);
+    assert_int_equal(inode->mtime_ns, expected->mtime_ns);
+    assert_int_equal(inode->btime_ns, expected->btime_ns);
+    assert_int_equal(inode_ctime_ns(inode), expected->ctime_ns);
+    assert_int_equal(inode_atime_ns(inode), expected->atime_ns);
+    assert_int_equal(inode_expires_ns(inode), expected->expires_ns);
+    assert_int_equal(inode_nlink(inode), expected_nlink(model, expected));
+    assert_int_equal(inode_ext(inode) ? inode_ext(inode)->holds : 0, expected->holds);
+    if (S_ISCHR(inode->mode) || S_ISBLK(inode->mode))
+        assert_int_equal(inode_ext(inode)->rdev, expected->rdev);
+    compare_value(inode, &expected->value);
+    compare_xattrs(inode, expected);
+    if (inode_nlink(inode) == 0) {
         char key[KEY_BYTES_MAX];
-        assert_int_equal(tree_key_of(node, key), -ENOENT);
-        assert_int_equal(tree_slot_of(tree, node), id_slot(node->id));
+        assert_int_equal(tree_key_of(inode, key), -ENOENT);
+        assert_int_equal(tree_slot_of(tree, inode), id_slot(inode->id));
     }
 }
 
 static bool is_detached(const struct model_name *name) { return name->path[0] == '\2'; }
 
-/* A name leads to its node, and the node's key is this name or another one of its names. */
+/* Checks that the name resolves to its inode, and that the inode's key is one of its names. */
 static void compare_name(const struct model *model, const struct tree *tree, const struct model_name *expected)
 {
     struct bytes path = bytes_of(expected->path);
-    struct lookup_result place;
+    struct lookup_result found;
     char key[KEY_BYTES_MAX];
-    const struct inode *node = tree_find(tree, expected->id);
-    int len = tree_key_of(node, key);
+    const struct inode *inode = tree_find(tree, expected->id);
+    int len = tree_key_of(inode, key);
     if (len < 0)
         assert_true(len == -ENAMETOOLONG || len == -ENOENT);
     if (is_detached(expected))
         return;
-    if (path.len > KEY_BYTES_MAX) /* renames may lead there; nobody can ask for it by key then */
+    if (path.len > KEY_BYTES_MAX) /* renames can create paths that are too long to be used as keys */
         return;
     assert_int_equal(key_check(path, NULL), 0);
-    assert_int_equal(tree_walk(tree, path, false, INT64_MIN, &place), 0);
-    assert_ptr_equal(place.inode, node);
-    assert_int_equal(place.rest.len, 0);
+    assert_int_equal(tree_walk(tree, path, false, INT64_MIN, &found), 0);
+    assert_ptr_equal(found.inode, inode);
+    assert_int_equal(found.rest.len, 0);
     if (len < 0)
         return;
     struct bytes first = bytes_make(key, (size_t)len);
-    assert_int_equal(tree_slot_of(tree, node), node == tree->root ? 0 : key_slot(first));
+    assert_int_equal(tree_slot_of(tree, inode), inode == tree->root ? 0 : key_slot(first));
     bool known = false;
     for (size_t i = 0; i < model->name_count && !known; i++)
         known = model->names[i].id == expected->id && bytes_equal(bytes_of(model->names[i].path), first);
@@ -157,7 +158,7 @@ static int by_path(const void *a, const void *b)
     return strcmp(((const struct model_name *)a)->path, ((const struct model_name *)b)->path);
 }
 
-/* All keys by walking the directories down from the root, as a listing sees them. */
+/* Appends all paths under `dir` to `found`, using recursive directory listings. Returns the new count. */
 static size_t list_below(const struct tree *tree, const struct inode *dir, const char *dir_path,
                          struct model_name *found, size_t count)
 {
@@ -166,12 +167,12 @@ static size_t list_below(const struct tree *tree, const struct inode *dir, const
     for (struct bytes after = {0}; (got = dir_list(inode_dir(dir), after, page, PAGE));) {
         for (size_t i = 0; i < got; i++) {
             after = dentry_name(page[i]);
-            const struct inode *node = dentry_inode(page[i]);
+            const struct inode *inode = dentry_inode(page[i]);
             char *path;
             assert_true(asprintf(&path, "%s%s%.*s", dir_path, dir_path[0] ? "/" : "", (int)after.len, after.data) > 0);
-            found[count++] = (struct model_name){path, node->id, false};
-            if (inode_is_dir(node))
-                count = list_below(tree, node, path, found, count);
+            found[count++] = (struct model_name){path, inode->id, false};
+            if (inode_is_dir(inode))
+                count = list_below(tree, inode, path, found, count);
         }
     }
     return count;
@@ -179,8 +180,8 @@ static size_t list_below(const struct tree *tree, const struct inode *dir, const
 
 static void compare_listings(const struct model *model, const struct tree *tree)
 {
-    size_t room = model->name_count + 1000; /* whatever a broken tree lists too much */
-    struct model_name *found = calloc(room, sizeof *found), *expected = calloc(model->name_count, sizeof *expected);
+    size_t capacity = model->name_count + 1000; /* slack in case a broken tree lists extra entries */
+    struct model_name *found = calloc(capacity, sizeof *found), *expected = calloc(model->name_count, sizeof *expected);
     size_t count = 0, names = 0;
     assert_true(found && expected);
     for (size_t i = 0; i < model->name_count; i++) {
@@ -205,9 +206,9 @@ static void compare_listings(const struct model *model, const struct tree *tree)
 static void compare_expiry(const struct model *model, const struct tree *tree)
 {
     int64_t earliest = INT64_MAX;
-    for (size_t i = 0; i < model->node_count; i++)
-        if (model->nodes[i].expires_ns < earliest)
-            earliest = model->nodes[i].expires_ns;
+    for (size_t i = 0; i < model->inode_count; i++)
+        if (model->inodes[i].expires_ns < earliest)
+            earliest = model->inodes[i].expires_ns;
     uint64_t due = expiry_due(tree, INT64_MAX - 1);
     assert_int_equal(due != 0, earliest != INT64_MAX);
     if (!due)
@@ -220,14 +221,14 @@ static void compare_expiry(const struct model *model, const struct tree *tree)
 void model_expect_equal(const struct model *model, const struct tree *tree)
 {
     tree_verify(tree);
-    assert_int_equal(tree->inode_count, model->node_count);
-    for (size_t i = 0; i < model->node_count; i++)
-        compare_node(model, tree, &model->nodes[i]);
+    assert_int_equal(tree->inode_count, model->inode_count);
+    for (size_t i = 0; i < model->inode_count; i++)
+        compare_inode(model, tree, &model->inodes[i]);
     for (size_t i = 0; i < model->name_count; i++)
         compare_name(model, tree, &model->names[i]);
     compare_listings(model, tree);
     compare_expiry(model, tree);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         if (tree->slots[slot].next_sequence != model->highest_sequence[slot] + 1)
-            fail_msg("slot %u would use an id again, or skip some", slot);
+            fail_msg("slot %u would reuse or skip ids", slot);
 }

@@ -1,5 +1,6 @@
-/* Two stores that are the shards 1 and 2 of a cluster, with their movers, a register, and a network that the test
- * steps. Shard 1 begins with all slots. Nothing fails here unless a test makes it; tests/sim has the faults. */
+/* A two-shard cluster in one process: two stores with their migrators, a register, and a network that the test steps.
+ * Shard 1 starts with all slots. No faults occur unless a test injects them; tests/sim covers random faults.
+ */
 #ifndef KV_TESTS_SUPPORT_TWO_SHARDS_H
 #define KV_TESTS_SUPPORT_TWO_SHARDS_H
 
@@ -18,25 +19,25 @@
 #include <cmocka.h>
 
 struct side {
-    struct clock clock; /* first */
-    int64_t ahead_ms;   /* of the other's clock */
+    struct clock clock; /* must be first */
+    int64_t ahead_ms;   /* offset of this shard's wall clock */
     struct pair *pair;
     struct store store;
     struct session session, peer;
-    struct migrator *mover;
+    struct migrator *migrator;
     struct migrator_host io;
-    struct buf message; /* on its way to the other side, ... */
-    uint64_t tag;       /* ... unless this is 0 */
-    unsigned consults;
+    struct buf message; /* message in flight to the other shard */
+    uint64_t tag;       /* tag of that message, or 0 if none is in flight */
+    unsigned register_requests;
 };
 
 struct pair {
     int64_t now_ms;
     struct side sides[2];
-    struct slot_map *map; /* the register */
+    struct slot_map *map; /* contents of the register */
     struct kv_reply reply;
     struct store_outcome outcome;
-    void (*on_message)(struct side *to, struct buf *message); /* before it is delivered; may be NULL */
+    void (*on_message)(struct side *to, struct buf *message); /* optional hook, called before delivery */
 };
 
 static inline int64_t side_mono_ms(struct clock *clock) { return ((struct side *)clock)->pair->now_ms; }
@@ -46,7 +47,7 @@ static inline int64_t side_real_ns(struct clock *clock)
     return (side_mono_ms(clock) + ((struct side *)clock)->ahead_ms) * 1000000;
 }
 
-static inline int side_carry(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
+static inline int side_send(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
 {
     struct side *side = user;
     (void)shard, (void)syncs;
@@ -57,10 +58,10 @@ static inline int side_carry(void *user, const struct map_shard *shard, struct b
     return buf_append(&side->message, message.data, message.len);
 }
 
-static inline int side_consult(void *user, uint64_t expected, const struct register_value *value)
+static inline int side_query_register(void *user, uint64_t expected, const struct register_value *value)
 {
     struct side *side = user;
-    side->consults++;
+    side->register_requests++;
     if (value && expected == side->pair->map->version) {
         slot_map_free(side->pair->map);
         assert_int_equal(slot_map_decode(value->bytes, &side->pair->map), 0);
@@ -68,7 +69,7 @@ static inline int side_consult(void *user, uint64_t expected, const struct regis
     return 0;
 }
 
-static inline bool side_is_safe(void *user, uint64_t index) { return user && index; }
+static inline bool side_is_committed(void *user, uint64_t index) { return user && index; }
 
 static inline int run_as(struct side *side, struct session *session, struct kv_request request)
 {
@@ -78,7 +79,7 @@ static inline int run_as(struct side *side, struct session *session, struct kv_r
 
 static inline int run_at(struct side *side, struct kv_request request) { return run_as(side, &side->session, request); }
 
-static inline void pair_tell_map(struct pair *pair)
+static inline void pair_publish_map(struct pair *pair)
 {
     struct buf bytes = {0};
     assert_int_equal(slot_map_encode(&bytes, pair->map), 0);
@@ -96,28 +97,28 @@ static inline void side_open(struct side *side, struct pair *pair, uint64_t seed
     *side = (struct side){.clock = {side_real_ns, side_mono_ms},
                           .ahead_ms = ahead_ms,
                           .pair = pair,
-                          .io = {side_carry, side_consult, side_is_safe, side}};
+                          .io = {side_send, side_query_register, side_is_committed, side}};
     const struct store_options options = {
         .memory_bytes_max = UINT64_MAX, .hash_seed = seed, .root_mode = 0755, .clock = &side->clock, .mode = "test"};
     assert_int_equal(store_init(&side->store, &options), 0);
     tree_set_base_sequence(side->store.state.tree, seed * 1000);
     store_session_begin(&side->store, &side->session);
     store_session_begin(&side->store, &side->peer);
-    side->mover = migrator_new(&side->store, &side->io, seed << 32);
-    assert_non_null(side->mover);
+    side->migrator = migrator_new(&side->store, &side->io, seed << 32);
+    assert_non_null(side->migrator);
 }
 
 static inline void side_close(struct side *side)
 {
     tree_verify(side->store.state.tree);
-    migrator_free(side->mover);
+    migrator_free(side->migrator);
     store_session_end(&side->store, &side->session);
     store_session_end(&side->store, &side->peer);
     store_close(&side->store);
     buf_close(&side->message);
 }
 
-/* The second shard's wall clock is an hour ahead, and it has another seed and origin. */
+/* Shard 2 has a wall clock that is an hour ahead, and a different hash seed and base sequence. */
 static inline int pair_setup(void **state)
 {
     static struct pair pair;
@@ -126,7 +127,7 @@ static inline int pair_setup(void **state)
     assert_int_equal(slot_map_add(pair.map, "b:2"), 2);
     side_open(&pair.sides[0], &pair, 5, 0);
     side_open(&pair.sides[1], &pair, 9, 3600000);
-    pair_tell_map(&pair);
+    pair_publish_map(&pair);
     *state = &pair;
     return 0;
 }
@@ -152,18 +153,18 @@ static inline void side_step(struct side *side, struct side *other)
         store_execute(&other->store, &other->peer,
                       &(struct kv_request){.op = KV_OP_CARRY, .value = buf_bytes(&side->message)}, &reply);
         side->tag = 0;
-        migrator_handle_reply(side->mover, tag, &reply, pair->now_ms);
+        migrator_handle_reply(side->migrator, tag, &reply, pair->now_ms);
     }
-    for (; side->consults; side->consults--, buf_close(&map)) {
+    for (; side->register_requests; side->register_requests--, buf_close(&map)) {
         assert_int_equal(slot_map_encode(&map, pair->map), 0);
-        migrator_handle_register_reply(side->mover, 0, &(struct register_value){pair->map->version, 0, buf_bytes(&map)},
-                                       pair->now_ms);
+        migrator_handle_register_reply(side->migrator, 0,
+                                       &(struct register_value){pair->map->version, 0, buf_bytes(&map)}, pair->now_ms);
     }
-    migrator_step(side->mover, pair->now_ms);
+    migrator_step(side->migrator, pair->now_ms);
     store_reap(&side->store, 3);
 }
 
-/* One millisecond. */
+/* Advances both shards by one millisecond. */
 static inline void pair_step(struct pair *pair)
 {
     pair->now_ms++;
@@ -171,21 +172,21 @@ static inline void pair_step(struct pair *pair)
     side_step(&pair->sides[1], &pair->sides[0]);
 }
 
-static inline bool side_is_calm(const struct side *side)
+static inline bool side_is_idle(const struct side *side)
 {
     const struct store *store = &side->store;
     return !store->state.ownership.migration && !store->state.ownership.intent_count && store->runtime.is_purged &&
            !store_is_reaping(store);
 }
 
-static inline bool pair_is_calm(const struct pair *pair)
+static inline bool pair_is_idle(const struct pair *pair)
 {
-    return side_is_calm(&pair->sides[0]) && side_is_calm(&pair->sides[1]);
+    return side_is_idle(&pair->sides[0]) && side_is_idle(&pair->sides[1]);
 }
 
-static inline void pair_settle(struct pair *pair)
+static inline void pair_run_until_idle(struct pair *pair)
 {
-    for (int left = 100000; !pair_is_calm(pair); pair_step(pair))
+    for (int left = 100000; !pair_is_idle(pair); pair_step(pair))
         assert_true(--left);
 }
 
@@ -194,8 +195,8 @@ static inline struct side *owner_of(struct pair *pair, const char *key)
     return &pair->sides[pair->map->owners[key_slot(bytes_of(key))] - 1];
 }
 
-/* Begins to move the slot of a key to the other shard. */
-static inline void begin_move(struct pair *pair, const char *key)
+/* Starts migrating the slot of `key` to the other shard. */
+static inline void start_migration(struct pair *pair, const char *key)
 {
     struct slot_set slots = {0};
     unsigned slot = key_slot(bytes_of(key));
@@ -203,17 +204,17 @@ static inline void begin_move(struct pair *pair, const char *key)
     pair->map->version++;
     assert_int_equal(slot_map_begin_migration(pair->map, pair->map->owners[slot], 3 - pair->map->owners[slot], &slots),
                      0);
-    pair_tell_map(pair);
+    pair_publish_map(pair);
 }
 
-static inline void move_key(struct pair *pair, const char *key)
+static inline void migrate_key(struct pair *pair, const char *key)
 {
-    begin_move(pair, key);
-    pair_settle(pair);
+    start_migration(pair, key);
+    pair_run_until_idle(pair);
 }
 
-/* Sends the request to the owner of its key until it has an answer, as a client and a server would. */
-static inline int ask(struct pair *pair, struct kv_request request)
+/* Runs the request on the shard that owns its key, retrying while the request is parked or fails with MOVED. */
+static inline int run_routed(struct pair *pair, struct kv_request request)
 {
     for (int left = 100000;; pair_step(pair)) {
         struct side *side = &pair->sides[pair->map->owners[key_slot(request.inode.name)] - 1];
@@ -244,22 +245,22 @@ static inline void put(struct pair *pair, const char *key, const char *value)
 {
     struct kv_request set = on_key(KV_OP_SET, key);
     set.value = bytes_of(value);
-    assert_int_equal(ask(pair, set), 0);
+    assert_int_equal(run_routed(pair, set), 0);
 }
 
 static inline void expect_contents(struct pair *pair, const char *key, const char *value)
 {
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, key)), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, key)), 0);
     assert_true(bytes_equal(kv_reply_bytes(&pair->reply), bytes_of(value)));
 }
 
 static inline struct kv_attr attr_of(struct pair *pair, const char *key)
 {
-    assert_int_equal(ask(pair, on_key(KV_OP_STAT, key)), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_STAT, key)), 0);
     return pair->reply.attr;
 }
 
-static inline struct session *lasting_session(struct side *side, uint64_t key)
+static inline struct session *resumable_session(struct side *side, uint64_t key)
 {
     assert_int_equal(run_at(side, (struct kv_request){.op = KV_OP_HELLO, .options = KV_OPT_SESSION, .session = key}),
                      0);

@@ -121,7 +121,7 @@ struct actor {
 };
 
 extern struct universe {
-    struct chance chance;
+    struct rng chance;
     enum cluster_flaw flaw;
     bool tells, is_stormy, is_working, is_measuring;
     int64_t now_ms;
@@ -172,7 +172,7 @@ void sim_await(bool (*holds)(void), const char *what);
 void *sim_alloc(size_t bytes);
 void universe_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void universe_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
-static inline unsigned sim_below(uint64_t below) { return (unsigned)chance_below(&universe.chance, below); }
+static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&universe.chance, below); }
 static inline bool sim_strikes(unsigned one_in) { return universe.is_stormy && sim_below(one_in) == 0; }
 static inline bool sim_has_failed(void) { return universe.result.violation[0]; }
 

@@ -202,7 +202,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->is_replicated = true;
     store_set_users(store, universe.table);
     record_builder_open(&primary->recorder, store, 0, on_record);
-    CHECK((primary->mover = migrator_new(store, &primary->io, chance_next(&universe.chance))));
+    CHECK((primary->mover = migrator_new(store, &primary->io, rng_next(&universe.chance))));
     universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     lead(primary, true);
 }
@@ -290,7 +290,7 @@ struct sim_shard *sim_shard_new(uint32_t number)
                                 .clock = {real_ns, mono_ms},
                                 .born_ms = universe.now_ms,
                                 .skew_ms = sim_below(universe.skew_ms + 1),
-                                .hash_seed = chance_next(&universe.chance),
+                                .hash_seed = rng_next(&universe.chance),
                                 .first_sequence = 1000 + sim_below(3)}; /* so that ids meet if they can */
     if (universe.is_measuring) /* these shards get slots without a move, which would align them */
         shard->hash_seed = shard->first_sequence = 1000;

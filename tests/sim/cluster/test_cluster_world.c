@@ -12,12 +12,12 @@ enum { SOUND_SEEDS = 50, FLAWED_SEEDS = 1000 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
-    struct chance chance = chance_start("test_cluster_world");
+    struct rng chance = rng_start("test_cluster_world");
     struct cluster_result result;
     uint64_t moved = 0, renames = 0, failovers = 0, refused = 0;
     (void)state;
     for (int i = 0; i < SOUND_SEEDS; i++) {
-        uint64_t seed = chance_next(&chance);
+        uint64_t seed = rng_next(&chance);
         cluster_world_run(seed, CLUSTER_SOUND, false, &result);
         if (result.violation[0])
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);

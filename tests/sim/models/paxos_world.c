@@ -13,14 +13,14 @@ struct paxos_letter {
     char bytes[];
 };
 
-static bool happens(struct paxos_world *world, unsigned percent) { return chance_below(&world->chance, 100) < percent; }
+static bool happens(struct paxos_world *world, unsigned percent) { return rng_below(&world->chance, 100) < percent; }
 
 static void post(struct paxos_world *world, unsigned from, unsigned to, bool is_answer, struct bytes bytes)
 {
     do {
         if (world->cut[from][to] || happens(world, world->loss_percent))
             continue;
-        uint64_t delay_ms = chance_below(&world->chance, happens(world, world->late_percent) ? 2000 : world->delay_ms);
+        uint64_t delay_ms = rng_below(&world->chance, happens(world, world->late_percent) ? 2000 : world->delay_ms);
         struct paxos_letter *letter = malloc(sizeof *letter + bytes.len), *before;
         CHECK(letter);
         *letter = (struct paxos_letter){.arrival_ms = world->now_ms + 1 + (int64_t)delay_ms,
@@ -70,7 +70,7 @@ int paxos_machine_start(struct paxos_machine *machine)
     CHECK(!machine->paxos);
     if (disk_sim_is_off(machine->disk))
         disk_sim_power_on(machine->disk);
-    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, chance_next(&machine->world->chance),
+    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, rng_next(&machine->world->chance),
                        &machine->paxos, &machine->errmsg);
     machine->registers = rc == 0 ? paxos_registers(machine->paxos) : NULL;
     machine->wake_ms = machine->world->now_ms;
@@ -88,7 +88,7 @@ void paxos_machine_wipe(struct paxos_machine *machine)
 {
     paxos_machine_stop(machine);
     disk_free(machine->disk);
-    machine->disk = disk_sim_new(chance_next(&machine->world->chance));
+    machine->disk = disk_sim_new(rng_next(&machine->world->chance));
 }
 
 void paxos_world_init(struct paxos_world *world, uint64_t seed, unsigned founders)

@@ -23,7 +23,7 @@ struct paxos_machine {
 };
 
 struct paxos_world {
-    struct chance chance;
+    struct rng chance;
     int64_t now_ms;
     struct paxos_machine machines[PAXOS_MACHINES];
     bool cut[PAXOS_MACHINES][PAXOS_MACHINES]; /* from, to */

@@ -42,7 +42,7 @@ static struct {
     uint64_t answers, failures, lists, lost_disks;
 } totals;
 
-static uint64_t below(struct storm *storm, uint64_t bound) { return chance_below(&storm->world.chance, bound); }
+static uint64_t below(struct storm *storm, uint64_t bound) { return rng_below(&storm->world.chance, bound); }
 
 static struct paxos_machine *some_machine(struct storm *storm)
 {
@@ -323,7 +323,7 @@ static void every_history_is_linearizable_and_all_works_afterwards(void **state)
 {
     (void)state;
     const char *given = getenv("KV_PAXOS_SEEDS");
-    uint64_t first = chance_start(__func__).state, count = given ? strtoull(given, NULL, 0) : SEEDS;
+    uint64_t first = rng_start(__func__).state, count = given ? strtoull(given, NULL, 0) : SEEDS;
     for (uint64_t seed = first; seed < first + count; seed++) {
         const char *wrong = run_storm(seed, FLAW_NONE);
         if (wrong)

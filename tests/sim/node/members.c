@@ -76,7 +76,7 @@ void members_feed(struct members *members, unsigned nth)
     for (size_t at = 0, from = 0; at < records.len;) {
         assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
         at += record.length;
-        if (at < records.len && chance_below(&members->chance, 4))
+        if (at < records.len && rng_below(&members->chance, 4))
             continue;
         assert_int_equal(engine_append(engine, bytes_make(records.data + from, at - from)), 0);
         from = at;
@@ -314,7 +314,7 @@ void mount_connect(struct members *members, struct mount *mount)
     struct node_sim *primary = members_primary(members);
     const struct kv_request hello = {.op = KV_OP_HELLO,
                                      .options = KV_OPT_SESSION | KV_OPT_CLIENT | (primary->lease_ms ? KV_OPT_LEASE : 0),
-                                     .name = bytes_of(chance_below(&members->chance, 2) ? "mount" : "other"),
+                                     .name = bytes_of(rng_below(&members->chance, 2) ? "mount" : "other"),
                                      .session = mount->session};
     const struct kv_request claim = {.op = KV_OP_CLAIM};
     client_sim_open(&mount->client, primary);
@@ -336,9 +336,9 @@ void mount_disconnect(struct members *members, struct mount *mount)
         node_sim_turn(members_primary(members));
 }
 
-static struct kv_ref key_of(struct chance *chance, char *text, size_t text_bytes)
+static struct kv_ref key_of(struct rng *chance, char *text, size_t text_bytes)
 {
-    unsigned long long dir = chance_below(chance, 4), name = chance_below(chance, 12);
+    unsigned long long dir = rng_below(chance, 4), name = rng_below(chance, 12);
     snprintf(text, text_bytes, dir ? "d%llu/k%llu" : "d%.0llu%llu", dir, name % 4);
     return kv_ref_key(bytes_of(text));
 }
@@ -348,21 +348,21 @@ static void ask(struct members *members, struct mount *mount)
     static const enum kv_op ops[] = {KV_OP_SET,   KV_OP_SET,     KV_OP_APPEND, KV_OP_INCR,    KV_OP_RENAME,
                                      KV_OP_LINK,  KV_OP_UNLINK,  KV_OP_UNLINK, KV_OP_EXPIRE,  KV_OP_CREATE,
                                      KV_OP_MKDIR, KV_OP_SYMLINK, KV_OP_RMDIR,  KV_OP_SETATTR, KV_OP_GET};
-    struct chance *chance = &members->chance;
+    struct rng *chance = &members->chance;
     char keys[2][32], value[400];
-    struct kv_request request = {.op = ops[chance_below(chance, sizeof ops / sizeof ops[0])], .delta = 1};
-    unsigned slot = (unsigned)chance_below(chance, MOUNT_SLOTS);
+    struct kv_request request = {.op = ops[rng_below(chance, sizeof ops / sizeof ops[0])], .delta = 1};
+    unsigned slot = (unsigned)rng_below(chance, MOUNT_SLOTS);
     memset(value, 'v', sizeof value);
     request.inode = key_of(chance, keys[0], sizeof keys[0]);
     request.target = key_of(chance, keys[1], sizeof keys[1]);
-    request.value = bytes_make(value, chance_below(chance, sizeof value));
+    request.value = bytes_make(value, rng_below(chance, sizeof value));
     if (request.op == KV_OP_EXPIRE)
-        request.ttl_ms = 1 + (int64_t)chance_below(chance, 50);
+        request.ttl_ms = 1 + (int64_t)rng_below(chance, 50);
     if (request.op == KV_OP_SETATTR) {
         request.options = KV_OPT_MODE;
-        request.mode = (uint32_t)chance_below(chance, 0777);
+        request.mode = (uint32_t)rng_below(chance, 0777);
     }
-    if (request.op == KV_OP_UNLINK && chance_below(chance, 2))
+    if (request.op == KV_OP_UNLINK && rng_below(chance, 2))
         request.options = KV_OPT_HOLD;
     mount->client.id = (++mount->requests << 16 | slot) - 1;
     (void)client_sim_ask(&mount->client, members_primary(members), &request);
@@ -373,10 +373,10 @@ static void ask(struct members *members, struct mount *mount)
 
 void members_act(struct members *members)
 {
-    struct mount *mount = &members->mounts[chance_below(&members->chance, MOUNTS)];
+    struct mount *mount = &members->mounts[rng_below(&members->chance, MOUNTS)];
     if (!mount->connected)
         mount_connect(members, mount);
-    else if (chance_below(&members->chance, 20) == 0)
+    else if (rng_below(&members->chance, 20) == 0)
         mount_disconnect(members, mount);
     else
         ask(members, mount);

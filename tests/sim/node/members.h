@@ -24,7 +24,7 @@ struct members {
     unsigned primary;
     uint64_t epoch;
     struct mount mounts[MOUNTS];
-    struct chance chance;
+    struct rng chance;
 };
 
 /* Starts them with equal, empty stores. The first one leads. `lease_ms`: term of the mounts' leases; 0: none. */

@@ -69,26 +69,26 @@ static void lead(void)
 }
 
 /* The members have more of the log, and more of that on disk. */
-static void commit(struct chance *chance, bool all)
+static void commit(struct rng *chance, bool all)
 {
     struct aof *aof = f.node.engine.writer.aof;
     uint64_t written = aof_written(aof), synced = aof_synced(aof);
     uint64_t from = f.committed > f.begun ? f.committed : f.begun;
     if (written < from)
         return;
-    f.committed = all ? written : from + chance_below(chance, written - from + 1);
+    f.committed = all ? written : from + rng_below(chance, written - from + 1);
     synced = synced < f.committed ? synced : f.committed;
     if (synced > f.synced)
-        f.synced += all ? synced - f.synced : chance_below(chance, synced - f.synced + 1);
+        f.synced += all ? synced - f.synced : rng_below(chance, synced - f.synced + 1);
     aof_writer_set_committed(&f.node.engine.writer, f.committed, f.synced);
 }
 
-static void send_something(struct actor *user, struct chance *chance)
+static void send_something(struct actor *user, struct rng *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_DEL, KV_OP_STAT, KV_OP_STAT, KV_OP_STAT};
-    user->op = ops[chance_below(chance, sizeof ops / sizeof ops[0])];
-    user->key = (unsigned)chance_below(chance, KEYS);
-    user->synced = user->op == KV_OP_SET && chance_below(chance, 3) == 0;
+    user->op = ops[rng_below(chance, sizeof ops / sizeof ops[0])];
+    user->key = (unsigned)rng_below(chance, KEYS);
+    user->synced = user->op == KV_OP_SET && rng_below(chance, 3) == 0;
     user->known = f.known;
     user->leases = f.leases;
     struct kv_ref node = kv_ref_key(bytes_of(names[user->key]));
@@ -159,24 +159,24 @@ static void change_lease(void)
         server_lease_restored(f.node.server);
 }
 
-static void step(struct chance *chance)
+static void step(struct rng *chance)
 {
-    struct actor *user = &f.users[chance_below(chance, CLIENTS)];
+    struct actor *user = &f.users[rng_below(chance, CLIENTS)];
     if (!user->client.waits)
         send_something(user, chance);
-    if (chance_below(chance, 4) == 0)
+    if (rng_below(chance, 4) == 0)
         commit(chance, false);
-    if (chance_below(chance, 3) == 0)
+    if (rng_below(chance, 3) == 0)
         loop_sim_work(0);
-    if (chance_below(chance, 40) == 0)
+    if (rng_below(chance, 40) == 0)
         change_lease();
-    if (chance_below(chance, 60) == 0)
+    if (rng_below(chance, 60) == 0)
         reopen(user);
-    if (chance_below(chance, 100) == 0)
+    if (rng_below(chance, 100) == 0)
         step_down();
-    if (chance_below(chance, 200) == 0)
-        disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + chance_below(chance, 3), -EIO, false);
-    loop_sim_advance(chance_below(chance, 30) ? chance_below(chance, 20) : SNAPSHOTS_RETRY_MS);
+    if (rng_below(chance, 200) == 0)
+        disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + rng_below(chance, 3), -EIO, false);
+    loop_sim_advance(rng_below(chance, 30) ? rng_below(chance, 20) : SNAPSHOTS_RETRY_MS);
     node_sim_turn(&f.node);
     hear(user);
 }
@@ -184,13 +184,13 @@ static void step(struct chance *chance)
 static void nobody_sees_what_is_not_committed(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 100;
     uint64_t answers = 0;
     loop_sim_begin();
     for (unsigned seed = 0; seed < seeds; seed++) {
         memset(&f, 0, sizeof f);
-        node_sim_init(&f.node, chance_next(&chance));
+        node_sim_init(&f.node, rng_next(&chance));
         node_sim_start(&f.node);
         f.sink.on_end = on_end;
         store_add_sink(&f.node.engine.store, &f.sink);

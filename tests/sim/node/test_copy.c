@@ -25,15 +25,15 @@ static struct disk *primary; /* has a snapshot */
 
 static int make_primary(void **state)
 {
-    story_make(state);
+    sample_log_setup(state);
     primary = disk_sim_new(1);
-    return story_snapshot(primary, NEW_INDEX) == 1 ? 0 : -1;
+    return sample_log_snapshot(primary, NEW_INDEX) == 1 ? 0 : -1;
 }
 
 static int drop_primary(void **state)
 {
     disk_free(primary);
-    return story_drop(state);
+    return sample_log_teardown(state);
 }
 
 /* A store with a snapshot, a log and all else that a node leaves. */
@@ -46,11 +46,11 @@ static struct disk *old_store(void)
     struct aof *aof;
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
     for (uint64_t i = 1; i <= OLD_INDEX; i++) {
-        assert_int_equal(aof_append(aof, i, story_record(i)), 0);
+        assert_int_equal(aof_append(aof, i, sample_log_record(i)), 0);
         assert_int_equal(aof_write(aof), 0);
     }
     assert_int_equal(aof_close(aof), 0);
-    assert_int_equal(story_snapshot(disk, OLD_INDEX / 2), 1);
+    assert_int_equal(sample_log_snapshot(disk, OLD_INDEX / 2), 1);
     clock_checkpoint_save(disk, &anchor);
     struct disk *synced = disk_sim_clone(disk);
     disk_free(disk);
@@ -98,7 +98,7 @@ static bool start_store(struct disk *disk)
     assert_int_equal(conf.node_id, NODE);
     assert_int_equal(conf.promised_epoch, PROMISED);
     bool is_new = conf.installed;
-    story_expect_recovered(disk, is_new ? NEW_INDEX : OLD_INDEX, is_new ? NEW_INDEX : OLD_INDEX, &recovery);
+    sample_log_expect_recovered(disk, is_new ? NEW_INDEX : OLD_INDEX, is_new ? NEW_INDEX : OLD_INDEX, &recovery);
     assert_int_equal(conf.last_segment, is_new ? 0 : 1);
     assert_int_equal(conf.sequence_limit, is_new ? 0 : 9);
     assert_int_equal(disk_list(disk, note_old, &has_old), 0);
@@ -253,7 +253,7 @@ static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
         assert_int_equal(full_sync_install(disk, &errmsg), 0);
         assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
         assert_true(conf.is_copy);
-        story_expect_recovered(disk, NEW_INDEX, NEW_INDEX, &recovery);
+        sample_log_expect_recovered(disk, NEW_INDEX, NEW_INDEX, &recovery);
         assert_int_equal(recovery.records, 0);
         disk_free(disk);
     }
@@ -270,7 +270,7 @@ static void the_source_is_the_newest_good_snapshot(void **state)
     size_t len;
     assert_int_equal(full_sync_source_open(disk, &source), -ENOENT);
     for (uint64_t index = 10; index <= 30; index += 10)
-        assert_int_equal(story_snapshot(disk, index), 1);
+        assert_int_equal(sample_log_snapshot(disk, index), 1);
     snapshot_name(30, name);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
     assert_int_equal(full_sync_source_open(disk, &source), 0);
@@ -329,7 +329,7 @@ static void feed_member(unsigned nth)
 static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
 {
     (void)state;
-    members_begin(&f, chance_start(__func__).state, 0);
+    members_begin(&f, rng_start(__func__).state, 0);
     act(300);
     snapshots_request(&members_engine(&f, 0)->snapshots);
     loop_sim_advance(2000);

@@ -33,14 +33,14 @@ static struct disk *make_store(void)
     uint64_t synced;
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
     for (uint64_t i = 1; i <= ALL; i++) {
-        assert_int_equal(aof_append(aof, i, story_record(i)), 0);
+        assert_int_equal(aof_append(aof, i, sample_log_record(i)), 0);
         assert_int_equal(aof_write(aof), 0);
         if (i % 10 == 0)
             assert_int_equal(aof_sync(aof, &synced), 0);
     }
     assert_int_equal(aof_close(aof), 0);
-    assert_int_equal(story_snapshot(disk, CUT / 2), 1);
-    assert_int_equal(story_snapshot(disk, ALL - 10), 1);
+    assert_int_equal(sample_log_snapshot(disk, CUT / 2), 1);
+    assert_int_equal(sample_log_snapshot(disk, ALL - 10), 1);
     struct disk *synced_disk = disk_sim_clone(disk);
     disk_free(disk);
     return synced_disk;
@@ -83,7 +83,7 @@ static void expect_kept(struct disk *disk)
     assert_int_equal(segment_reader_header(&reader, &header), 0);
     assert_int_equal(header.first_index, CUT + 1);
     while (segment_reader_next(&reader, &frame) > 0)
-        assert_true(bytes_equal(segment_reader_bytes(&reader, &frame), story_record(++index)));
+        assert_true(bytes_equal(segment_reader_bytes(&reader, &frame), sample_log_record(++index)));
     assert_int_equal(index, ALL);
     segment_reader_close(&reader);
 }
@@ -100,7 +100,7 @@ static bool start_store(struct disk *disk)
     assert_int_equal(conf.node_id, NODE);
     assert_true(conf.clean_shutdown);
     bool is_cut = conf.last_index == CUT;
-    story_expect_recovered(disk, is_cut ? CUT : ALL, is_cut ? CUT : ALL, &recovery);
+    sample_log_expect_recovered(disk, is_cut ? CUT : ALL, is_cut ? CUT : ALL, &recovery);
     assert_int_equal(recovery.torn_bytes, 0);
     if (is_cut) {
         expect_kept(disk);
@@ -185,16 +185,16 @@ static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
     for (int i = 0; i < 3; i++) {
         struct recovery recovery;
         assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
-        story_expect_recovered(disk, CUT, CUT, &recovery);
+        sample_log_expect_recovered(disk, CUT, CUT, &recovery);
         const struct aof_end end = {CUT, recovery.segment, recovery.segment_bytes, recovery.synced, &recovery.offsets};
         assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
-        assert_int_equal(aof_append(aof, CUT + 1, story_record(CUT + 1)), 0);
+        assert_int_equal(aof_append(aof, CUT + 1, sample_log_record(CUT + 1)), 0);
         assert_int_equal(aof_close(aof), 0);
     }
     assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081.aof", &len));
-    assert_true(len > 2 * story_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
+    assert_true(len > 2 * sample_log_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
     assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-2.aof", &len));
-    assert_int_equal(len, story_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
+    assert_int_equal(len, sample_log_record(CUT + 1).len + SEGMENT_HEADER_BYTES);
     assert_non_null(disk_sim_bytes(disk, "cut-00000000000000000081-3.aof", &len));
     assert_true(log_truncate_index_of("cut-00000000000000000081-3.aof", &index) && index == CUT + 1);
     assert_false(log_truncate_index_of("cut-00000000000000000081-1.aof", &index));
@@ -214,7 +214,7 @@ static void records_without_effects_leave_no_file(void **state)
     struct aof *aof;
     char name[LOG_NAME_BYTES] = "";
     size_t start;
-    story_expect_recovered(disk, ALL, ALL, &recovery);
+    sample_log_expect_recovered(disk, ALL, ALL, &recovery);
     const struct aof_end end = {ALL, recovery.segment, recovery.segment_bytes, recovery.synced, NULL};
     assert_int_equal(record_begin(&record, &head, &start), 0);
     assert_int_equal(record_end(&record, start, bytes_of("event")), 0);
@@ -226,7 +226,7 @@ static void records_without_effects_leave_no_file(void **state)
 
     assert_int_equal(disk_list(disk, note_cut, name), 0);
     assert_string_equal(name, "");
-    story_expect_recovered(disk, ALL, ALL, &recovery);
+    sample_log_expect_recovered(disk, ALL, ALL, &recovery);
     buf_close(&record);
     disk_free(disk);
     disk_free(store);
@@ -261,8 +261,8 @@ static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
 static struct log_end end_on(struct disk *disk)
 {
     struct recovery recovery;
-    if (story_recover(disk, &recovery) < 0)
-        fail_msg("%s", story_errmsg.text);
+    if (sample_log_recover(disk, &recovery) < 0)
+        fail_msg("%s", sample_log_errmsg.text);
     tree_free(recovery.tree);
     return (struct log_end){recovery.last_epoch, recovery.index};
 }
@@ -270,7 +270,7 @@ static struct log_end end_on(struct disk *disk)
 static void a_log_is_cut_until_it_leads_into_the_other(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     unsigned cuts = 0;
     for (int i = 0; i < 1000; i++) {
         struct log_model nodes[LOG_MODELS] = {0};
@@ -279,7 +279,7 @@ static void a_log_is_cut_until_it_leads_into_the_other(void **state)
         size_t common = log_model_common(ours, theirs);
         if (common == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
-        struct disk *disk = disk_sim_new(chance_next(&chance)), *replica = disk_sim_new(chance_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&chance)), *replica = disk_sim_new(rng_next(&chance));
         struct log_reader *feed = NULL;
         enum catchup start = CATCHUP_TRUNCATE;
         log_model_write(disk, ours, &chance);
@@ -312,5 +312,5 @@ int main(void)
         cmocka_unit_test(a_log_is_cut_until_it_leads_into_the_other),
     };
     node_sim_be_quiet(NULL);
-    return cmocka_run_group_tests(tests, story_make, story_drop);
+    return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

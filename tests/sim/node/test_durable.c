@@ -55,12 +55,12 @@ static uint64_t number_of(struct bytes value)
 }
 
 static void send_something(struct writer *writer, const struct writer *writers, const struct node_sim *node,
-                           struct chance *chance)
+                           struct rng *chance)
 {
     static char room[VALUE_BYTES_LIMIT + 32];
     char name[16];
-    bool synced = chance_below(chance, 4) == 0;
-    writer->key = (unsigned)chance_below(chance, KEYS);
+    bool synced = rng_below(chance, 4) == 0;
+    writer->key = (unsigned)rng_below(chance, KEYS);
     writer->number = ++writer->keys[writer->key].at_most;
     writer->level = synced ? DURABILITY_SYNCED : node->config.durability;
     key_name(writer, writers, writer->key, name);
@@ -74,31 +74,31 @@ static void note_answer(struct writer *writer)
         writer->keys[writer->key].at_least[level] = writer->number;
 }
 
-static void fail_something(struct node_sim *node, struct chance *chance)
+static void fail_something(struct node_sim *node, struct rng *chance)
 {
     static const unsigned calls[] = {DISK_SIM_WRITE, DISK_SIM_SYNC,       DISK_SIM_WRITE | DISK_SIM_SYNC,
                                      DISK_SIM_OPEN,  DISK_SIM_SYNC_NAMES, DISK_SIM_ALL};
-    disk_sim_fail(node->disk, calls[chance_below(chance, 6)], 1 + chance_below(chance, 6),
-                  chance_below(chance, 4) ? -EIO : -ENOSPC, false);
+    disk_sim_fail(node->disk, calls[rng_below(chance, 6)], 1 + rng_below(chance, 6),
+                  rng_below(chance, 4) ? -EIO : -ENOSPC, false);
 }
 
-static void live(struct node_sim *node, struct writer *writers, struct chance *chance)
+static void live(struct node_sim *node, struct writer *writers, struct rng *chance)
 {
     for (int i = 0; i < CLIENTS; i++)
         client_sim_open(&writers[i].client, node);
-    for (uint64_t steps = chance_below(chance, 2 * STEPS); steps; steps--) {
-        struct writer *writer = &writers[chance_below(chance, CLIENTS)];
+    for (uint64_t steps = rng_below(chance, 2 * STEPS); steps; steps--) {
+        struct writer *writer = &writers[rng_below(chance, CLIENTS)];
         if (client_sim_hears(&writer->client))
             note_answer(writer);
         else if (!writer->client.waits)
             send_something(writer, writers, node, chance);
-        if (chance_below(chance, 40) == 0)
+        if (rng_below(chance, 40) == 0)
             fail_something(node, chance);
-        if (chance_below(chance, 30) == 0)
+        if (rng_below(chance, 30) == 0)
             snapshots_request(&node->engine.snapshots);
-        if (chance_below(chance, 3) == 0)
-            loop_sim_work(chance_below(chance, loop_sim_waiting() + 1));
-        loop_sim_advance(chance_below(chance, 50) ? chance_below(chance, 40) : SNAPSHOTS_RETRY_MS);
+        if (rng_below(chance, 3) == 0)
+            loop_sim_work(rng_below(chance, loop_sim_waiting() + 1));
+        loop_sim_advance(rng_below(chance, 50) ? rng_below(chance, 40) : SNAPSHOTS_RETRY_MS);
         node_sim_turn(node);
     }
     for (int i = 0; i < CLIENTS; i++)
@@ -134,12 +134,12 @@ static void expect_no_broken_snapshot(const char *name, void *user)
 }
 
 /* The power goes off while it starts, perhaps more than once. False: it did not. */
-static bool start_with_trouble(struct node_sim *node, struct chance *chance)
+static bool start_with_trouble(struct node_sim *node, struct rng *chance)
 {
     struct errmsg errmsg;
     bool went_off = false;
-    while (chance_below(chance, 3) == 0) {
-        disk_sim_power_off(node->disk, 1 + chance_below(chance, 60));
+    while (rng_below(chance, 3) == 0) {
+        disk_sim_power_off(node->disk, 1 + rng_below(chance, 60));
         if (node_sim_try_start(node, &errmsg) == 0)
             node_sim_kill(node, true);
         else
@@ -153,20 +153,20 @@ static bool start_with_trouble(struct node_sim *node, struct chance *chance)
 static void what_was_acknowledged_survives_failures_and_the_end(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 150;
     uint64_t mended = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
         struct writer writers[CLIENTS] = {0};
         struct node_sim node;
-        node_sim_init(&node, chance_next(&chance));
-        node.config.durability = chance_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
+        node_sim_init(&node, rng_next(&chance));
+        node.config.durability = rng_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
         node_sim_start(&node);
         for (int lives = LIVES; lives; lives--) {
             live(&node, writers, &chance);
             mended += node.engine.snapshots.taken > 0 && node.engine.writer.errors > 0;
-            bool power = chance_below(&chance, 2);
+            bool power = rng_below(&chance, 2);
             node_sim_kill(&node, power);
             for (int client = 0; client < CLIENTS; client++)
                 client_sim_close(&writers[client].client);

@@ -11,7 +11,7 @@
 enum { REQUESTS = 2000, LOOK_EVERY = 50 };
 
 static struct members f;
-static struct chance seeds;
+static struct rng seeds;
 
 static int clean(void **state)
 {
@@ -33,12 +33,12 @@ static void compare_all(void)
 static void records_of_the_primary_make_the_same_store(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
         members_act(&f);
         loop_sim_advance(1);
-        if (chance_below(&f.chance, 10) == 0)
-            members_catch_up(&f, (f.primary + 1 + (unsigned)chance_below(&f.chance, 2)) % MEMBERS);
+        if (rng_below(&f.chance, 10) == 0)
+            members_catch_up(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
         if (i % LOOK_EVERY == 0)
             compare_all();
     }
@@ -49,14 +49,14 @@ static void records_of_the_primary_make_the_same_store(void **state)
 static void a_store_that_steps_down_is_as_one_that_was_started_anew(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 20; i++) {
         unsigned before = f.primary;
         for (int requests = 0; requests < 100; requests++) {
             members_act(&f);
             loop_sim_advance(1);
         }
-        members_hand_over(&f, (f.primary + 1 + (unsigned)chance_below(&f.chance, 2)) % MEMBERS);
+        members_hand_over(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
         members_compare_restart(&f, before);
         compare_all();
     }
@@ -64,10 +64,10 @@ static void a_store_that_steps_down_is_as_one_that_was_started_anew(void **state
 
 static void restart(unsigned nth)
 {
-    if (chance_below(&f.chance, 2)) {
+    if (rng_below(&f.chance, 2)) {
         members_stop(&f, nth);
     } else {
-        node_sim_kill(&f.nodes[nth], chance_below(&f.chance, 2));
+        node_sim_kill(&f.nodes[nth], rng_below(&f.chance, 2));
         f.runs[nth] = false;
     }
     members_start(&f, nth);
@@ -76,18 +76,18 @@ static void restart(unsigned nth)
 static void a_replica_goes_on_after_a_restart(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
-        unsigned replica = (f.primary + 1 + (unsigned)chance_below(&f.chance, 2)) % MEMBERS;
+        unsigned replica = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
         members_act(&f);
         loop_sim_advance(1);
-        if (chance_below(&f.chance, 10) == 0)
+        if (rng_below(&f.chance, 10) == 0)
             members_feed(&f, replica);
-        if (chance_below(&f.chance, 100) == 0)
+        if (rng_below(&f.chance, 100) == 0)
             snapshots_request(&f.nodes[replica].engine.snapshots);
-        if (chance_below(&f.chance, 10) == 0)
+        if (rng_below(&f.chance, 10) == 0)
             node_sim_settle(&f.nodes[replica]);
-        if (chance_below(&f.chance, 50) == 0)
+        if (rng_below(&f.chance, 50) == 0)
             restart(replica);
         if (i % LOOK_EVERY == 0)
             compare_all();
@@ -98,14 +98,14 @@ static void a_replica_goes_on_after_a_restart(void **state)
 static void what_only_one_member_has_is_cut_off(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 30; i++) {
-        unsigned next = (f.primary + 1 + (unsigned)chance_below(&f.chance, 2)) % MEMBERS;
+        unsigned next = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
         for (int requests = 0; requests < 50; requests++)
             members_act(&f);
         compare_all();
         uint64_t common = members_engine(&f, next)->store.state.index;
-        for (uint64_t requests = chance_below(&f.chance, 50); requests > 0; requests--)
+        for (uint64_t requests = rng_below(&f.chance, 50); requests > 0; requests--)
             members_act(&f);
         members_take_over(&f, next);
         for (unsigned other = 0; other < MEMBERS; other++) {
@@ -123,7 +123,7 @@ static void what_only_one_member_has_is_cut_off(void **state)
 static void a_copy_takes_the_place_of_a_store(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 10; i++) {
         for (int requests = 0; requests < 100; requests++)
             members_act(&f);
@@ -147,13 +147,13 @@ static void take_snapshot(unsigned nth)
 
 static void something_happens(void)
 {
-    unsigned nth = (unsigned)chance_below(&f.chance, MEMBERS), before = f.primary;
-    switch (chance_below(&f.chance, 40)) {
+    unsigned nth = (unsigned)rng_below(&f.chance, MEMBERS), before = f.primary;
+    switch (rng_below(&f.chance, 40)) {
     case 0:
         take_snapshot(nth); /* where the primary's log begins then, some need a copy */
         break;
     case 1:
-        members_crash(&f, chance_below(&f.chance, 2));
+        members_crash(&f, rng_below(&f.chance, 2));
         members_start(&f, before);
         break;
     case 2:
@@ -184,7 +184,7 @@ static void something_happens(void)
 static void members_are_the_same_whatever_happens(void **state)
 {
     (void)state;
-    members_begin(&f, chance_next(&seeds), 0);
+    members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
         something_happens();
         if (i % LOOK_EVERY == 0)
@@ -195,7 +195,7 @@ static void members_are_the_same_whatever_happens(void **state)
 
 int main(void)
 {
-    seeds = chance_start("follow");
+    seeds = rng_start("follow");
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(records_of_the_primary_make_the_same_store, clean),
         cmocka_unit_test_teardown(a_store_that_steps_down_is_as_one_that_was_started_anew, clean),

@@ -16,7 +16,7 @@ enum { KEYS = 150, VALUE_BYTES_LIMIT = 150000, STEPS = 600, MB = 1 << 20, PATIEN
 struct life {
     struct node_sim node;
     struct client_sim client;
-    struct chance chance;
+    struct rng chance;
     uint64_t sizes[KEYS]; /* 0: there is none */
     uint64_t disk_bytes;
     bool has_replica; /* which is away, and needs all of the log */
@@ -99,16 +99,16 @@ static void expect_room(struct life *life)
 
 static void act(struct life *life)
 {
-    unsigned key = (unsigned)chance_below(&life->chance, KEYS);
-    if (chance_below(&life->chance, 5) == 0)
+    unsigned key = (unsigned)rng_below(&life->chance, KEYS);
+    if (rng_below(&life->chance, 5) == 0)
         delete (life, key);
-    else if (set(life, key, 1 + chance_below(&life->chance, VALUE_BYTES_LIMIT)) == 0)
+    else if (set(life, key, 1 + rng_below(&life->chance, VALUE_BYTES_LIMIT)) == 0)
         expect_room(life);
-    if (chance_below(&life->chance, 3) == 0)
-        loop_sim_work(chance_below(&life->chance, loop_sim_waiting() + 1));
-    if (chance_below(&life->chance, 100) == 0)
+    if (rng_below(&life->chance, 3) == 0)
+        loop_sim_work(rng_below(&life->chance, loop_sim_waiting() + 1));
+    if (rng_below(&life->chance, 100) == 0)
         snapshots_request(&life->node.engine.snapshots);
-    pass_time(life, chance_below(&life->chance, 60));
+    pass_time(life, rng_below(&life->chance, 60));
 }
 
 /* What is stored fits: then it is not refused for long. */
@@ -116,7 +116,7 @@ static void expect_to_go_on(struct life *life)
 {
     int tries = 0;
     while (4 * stored(life) + 8 * MB > life->disk_bytes)
-        delete (life, (unsigned)chance_below(&life->chance, KEYS));
+        delete (life, (unsigned)rng_below(&life->chance, KEYS));
     for (; set(life, 0, 1000) < 0 || set(life, 1, VALUE_BYTES_LIMIT) < 0; tries++) {
         const struct disk_budget *budget = &life->node.engine.snapshots.budget;
         if (tries == PATIENCE)
@@ -135,14 +135,14 @@ static void a_snapshot_always_has_room_and_the_store_goes_on(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 12;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     uint64_t taken = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
         static struct life life;
-        life = (struct life){.chance = {chance_next(&chance)}, .has_replica = i % 2};
-        life.disk_bytes = (12 + chance_below(&life.chance, 30)) * MB;
-        node_sim_init(&life.node, chance_next(&life.chance));
+        life = (struct life){.chance = {rng_next(&chance)}, .has_replica = i % 2};
+        life.disk_bytes = (12 + rng_below(&life.chance, 30)) * MB;
+        node_sim_init(&life.node, rng_next(&life.chance));
         disk_sim_set_budget(life.node.disk, life.disk_bytes);
         start(&life);
         for (int step = 0; step < STEPS; step++)

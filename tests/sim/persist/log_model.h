@@ -19,13 +19,13 @@ struct log_model {
 
 /* Lets them live from empty logs on: some node leads each epoch, and writes without caring whom it reaches; others may
  * take its log up to some record. */
-void log_models_live(struct log_model models[LOG_MODELS], struct chance *chance);
+void log_models_live(struct log_model models[LOG_MODELS], struct rng *chance);
 
 struct log_end log_model_end(const struct log_model *model);
 /* How many records both begin with. */
 size_t log_model_common(const struct log_model *a, const struct log_model *b);
 
 /* Writes a log with such records, in segments of any length. */
-void log_model_write(struct disk *disk, const struct log_model *model, struct chance *chance);
+void log_model_write(struct disk *disk, const struct log_model *model, struct rng *chance);
 
 #endif

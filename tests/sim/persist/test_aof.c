@@ -21,7 +21,7 @@ enum { SEGMENT_BYTES = 4096 };
 /* One life of a log. */
 struct life {
     struct disk *disk;
-    struct chance *chance;
+    struct rng *chance;
     struct aof *aof;
     uint64_t appended; /* taken by aof_append */
     uint64_t tried;    /* handed to it */
@@ -46,7 +46,7 @@ static int replace_log(struct life *life)
     uint64_t index = life->appended;
     int rc = aof_rotate(life->aof);
     if (rc == 0)
-        rc = story_snapshot(life->disk, index);
+        rc = sample_log_snapshot(life->disk, index);
     if (rc < 0)
         return rc;
     life->synced = index;
@@ -57,7 +57,7 @@ static int live_a_step(struct life *life)
 {
     uint64_t index = 0;
     int rc = 0;
-    switch (chance_below(life->chance, 12)) {
+    switch (rng_below(life->chance, 12)) {
     case 0:
         rc = aof_sync(life->aof, &index);
         if (rc == 0)
@@ -67,9 +67,9 @@ static int live_a_step(struct life *life)
         aof_prepare(life->aof);
         return 0;
     case 2:
-        return chance_below(life->chance, 4) ? 0 : aof_rotate(life->aof);
+        return rng_below(life->chance, 4) ? 0 : aof_rotate(life->aof);
     case 6:
-        return chance_below(life->chance, 4) ? 0 : replace_log(life);
+        return rng_below(life->chance, 4) ? 0 : replace_log(life);
     case 3:
     case 4:
     case 5:
@@ -78,13 +78,13 @@ static int live_a_step(struct life *life)
             life->written = life->appended;
         return rc;
     default:
-        if (life->appended == STORY_RECORDS)
+        if (life->appended == SAMPLE_LOG_RECORDS)
             return 0;
-        rc = aof_reserve(life->aof, story_record(life->appended + 1).len);
+        rc = aof_reserve(life->aof, sample_log_record(life->appended + 1).len);
         if (rc < 0)
             return rc;
         life->tried = life->appended + 1;
-        rc = aof_append(life->aof, life->tried, story_record(life->tried));
+        rc = aof_append(life->aof, life->tried, sample_log_record(life->tried));
         life->appended += rc == 0;
         return rc;
     }
@@ -103,13 +103,13 @@ static void power_loss_takes_nothing_that_was_synced(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 2000, rotated = 0;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (unsigned i = 0; i < seeds; i++) {
-        struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         for (unsigned lives = 4; lives; lives--) {
             uint64_t had = recovery.index;
-            disk_sim_power_off(life.disk, 1 + chance_below(&chance, 60));
+            disk_sim_power_off(life.disk, 1 + rng_below(&chance, 60));
             int rc = open_life(&life, &recovery);
             uint64_t promised = had; /* what a power loss has left is safe from the next */
             if (rc == 0) {
@@ -120,7 +120,7 @@ static void power_loss_takes_nothing_that_was_synced(void **state)
             }
             uint64_t tried = life.tried > had ? life.tried : had;
             disk_sim_power_on(life.disk);
-            story_expect_recovered(life.disk, promised, tried, &recovery);
+            sample_log_expect_recovered(life.disk, promised, tried, &recovery);
             uint64_t first;
             rotated += recovery.segment[0] && segment_index_of(recovery.segment, &first) && first > 1;
         }
@@ -133,17 +133,17 @@ static void a_killed_process_loses_nothing_that_was_written(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         for (unsigned lives = 3; lives; lives--) {
             assert_int_equal(open_life(&life, &recovery), 0);
-            assert_int_equal(live(&life, (unsigned)chance_below(&chance, 200)), 0);
+            assert_int_equal(live(&life, (unsigned)rng_below(&chance, 200)), 0);
             disk_sim_power_off(life.disk, 0);
             aof_close(life.aof);
             disk_sim_restart(life.disk);
-            story_expect_recovered(life.disk, life.written, life.tried, &recovery);
+            sample_log_expect_recovered(life.disk, life.written, life.tried, &recovery);
         }
         disk_free(life.disk);
     }
@@ -155,11 +155,11 @@ static void a_call_that_fails_takes_nothing_that_was_promised(void **state)
 {
     (void)state;
     enum { SEEDS = 12 };
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        uint64_t seed = chance_next(&chance);
+        uint64_t seed = rng_next(&chance);
         for (uint64_t nth = 1, calls = 2; nth < calls; nth++) {
-            struct chance own = {seed | 1};
+            struct rng own = {seed | 1};
             struct life life = {.disk = disk_sim_new(seed), .chance = &own};
             struct recovery recovery = {0};
             int code = nth % 2 ? -EIO : -ENOSPC;
@@ -178,7 +178,7 @@ static void a_call_that_fails_takes_nothing_that_was_promised(void **state)
             }
             calls = disk_sim_calls(life.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ);
             disk_sim_power_on(life.disk);
-            story_expect_recovered(life.disk, rc < 0 ? 0 : life.synced, life.tried, &recovery);
+            sample_log_expect_recovered(life.disk, rc < 0 ? 0 : life.synced, life.tried, &recovery);
             disk_free(life.disk);
         }
     }
@@ -187,31 +187,31 @@ static void a_call_that_fails_takes_nothing_that_was_promised(void **state)
 static void a_full_disk_refuses_by_room_and_goes_on_when_there_is_some(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
-    struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+    struct rng chance = rng_start(__func__);
+    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     uint64_t index;
     disk_sim_set_budget(life.disk, 3 * SEGMENT_BYTES);
     assert_int_equal(open_life(&life, &recovery), 0);
     uint64_t refused = 1;
-    for (; aof_reserve(life.aof, story_record(refused).len) == 0; refused++) {
-        assert_int_equal(aof_append(life.aof, refused, story_record(refused)), 0);
-        if (chance_below(&chance, 2))
+    for (; aof_reserve(life.aof, sample_log_record(refused).len) == 0; refused++) {
+        assert_int_equal(aof_append(life.aof, refused, sample_log_record(refused)), 0);
+        if (rng_below(&chance, 2))
             assert_int_equal(aof_write(life.aof), 0);
-        if (chance_below(&chance, 8) == 0)
+        if (rng_below(&chance, 8) == 0)
             aof_prepare(life.aof);
     }
-    assert_int_equal(aof_reserve(life.aof, story_record(refused).len), -ENOSPC);
+    assert_int_equal(aof_reserve(life.aof, sample_log_record(refused).len), -ENOSPC);
     life.appended = refused - 1;
     assert_int_equal(aof_error(life.aof), 0);
     assert_int_equal(aof_write(life.aof), 0); /* what it had room for goes through */
     assert_int_equal(aof_sync(life.aof, &index), 0);
     assert_int_equal(index, life.appended);
     disk_sim_set_budget(life.disk, 0);
-    assert_int_equal(aof_reserve(life.aof, story_record(refused).len), 0);
-    assert_int_equal(aof_append(life.aof, refused, story_record(refused)), 0);
+    assert_int_equal(aof_reserve(life.aof, sample_log_record(refused).len), 0);
+    assert_int_equal(aof_append(life.aof, refused, sample_log_record(refused)), 0);
     aof_close(life.aof);
-    story_expect_recovered(life.disk, refused, refused, &recovery);
+    sample_log_expect_recovered(life.disk, refused, refused, &recovery);
     disk_free(life.disk);
 }
 
@@ -220,11 +220,11 @@ static void a_full_disk_refuses_by_room_and_goes_on_when_there_is_some(void **st
 static void a_write_without_room_is_tried_again(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
-    struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+    struct rng chance = rng_start(__func__);
+    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     assert_int_equal(open_life(&life, &recovery), 0);
-    assert_int_equal(aof_append(life.aof, 1, story_record(1)), 0);
+    assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
     disk_sim_fail(life.disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
     assert_int_equal(aof_write(life.aof), -ENOSPC);
     assert_int_equal(aof_reserve(life.aof, 1), -ENOSPC);
@@ -233,33 +233,33 @@ static void a_write_without_room_is_tried_again(void **state)
     assert_int_equal(aof_reserve(life.aof, 1), 0);
     assert_int_equal(aof_written(life.aof), 1);
     aof_close(life.aof);
-    story_expect_recovered(life.disk, 1, 1, &recovery);
+    sample_log_expect_recovered(life.disk, 1, 1, &recovery);
     disk_free(life.disk);
 }
 
 static void a_broken_log_is_mended_by_rotation(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
-    struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+    struct rng chance = rng_start(__func__);
+    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     uint64_t index;
     assert_int_equal(open_life(&life, &recovery), 0);
-    assert_int_equal(aof_append(life.aof, 1, story_record(1)), 0);
+    assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
     assert_int_equal(aof_write(life.aof), 0);
     disk_sim_fail(life.disk, DISK_SIM_SYNC, 1, -EIO, false);
     assert_int_equal(aof_sync(life.aof, &index), -EIO);
-    assert_int_equal(aof_append(life.aof, 2, story_record(2)), -EIO); /* its index counts all the same */
+    assert_int_equal(aof_append(life.aof, 2, sample_log_record(2)), -EIO); /* its index counts all the same */
     assert_int_equal(aof_rotate(life.aof), -EIO);
-    assert_int_equal(story_snapshot(life.disk, 2), 1);
+    assert_int_equal(sample_log_snapshot(life.disk, 2), 1);
     assert_int_equal(aof_repair(life.aof), 0);
     assert_int_equal(aof_error(life.aof), 0);
-    assert_int_equal(aof_append(life.aof, 3, story_record(3)), 0);
+    assert_int_equal(aof_append(life.aof, 3, sample_log_record(3)), 0);
     assert_int_equal(aof_write(life.aof), 0);
     assert_int_equal(aof_sync(life.aof, &index), 0);
     assert_int_equal(index, 3);
     aof_close(life.aof);
-    story_expect_recovered(life.disk, 3, 3, &recovery);
+    sample_log_expect_recovered(life.disk, 3, 3, &recovery);
     disk_free(life.disk);
 }
 
@@ -272,13 +272,13 @@ static void count_segments(const char *name, void *user)
 static void segments_that_a_snapshot_holds_are_removed(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
-    struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+    struct rng chance = rng_start(__func__);
+    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     unsigned before = 0, after = 0;
     assert_int_equal(open_life(&life, &recovery), 0);
-    for (uint64_t i = 1; i <= STORY_RECORDS; i++) {
-        assert_int_equal(aof_append(life.aof, i, story_record(i)), 0);
+    for (uint64_t i = 1; i <= SAMPLE_LOG_RECORDS; i++) {
+        assert_int_equal(aof_append(life.aof, i, sample_log_record(i)), 0);
         assert_int_equal(aof_write(life.aof), 0);
     }
     disk_list(life.disk, count_segments, &before);
@@ -287,7 +287,7 @@ static void segments_that_a_snapshot_holds_are_removed(void **state)
     disk_list(life.disk, count_segments, &after);
     assert_int_equal(after, before);
     assert_int_equal(aof_rotate(life.aof), 0);
-    assert_int_equal(aof_remove_until(life.aof, STORY_RECORDS), 0);
+    assert_int_equal(aof_remove_until(life.aof, SAMPLE_LOG_RECORDS), 0);
     after = 0;
     disk_list(life.disk, count_segments, &after);
     assert_int_equal(after, 1);
@@ -300,25 +300,25 @@ static void segments_that_a_snapshot_holds_are_removed(void **state)
 static void what_a_failed_sync_left_is_written_again_by_the_next_run(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         uint64_t synced;
         assert_int_equal(open_life(&life, &recovery), 0);
-        assert_int_equal(aof_append(life.aof, 1, story_record(1)), 0);
+        assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
         assert_int_equal(aof_write(life.aof), 0);
         disk_sim_fail(life.disk, DISK_SIM_SYNC, 1, -EIO, false);
         assert_int_equal(aof_sync(life.aof, &synced), -EIO);
         disk_sim_power_off(life.disk, 0);
         aof_close(life.aof);
         disk_sim_restart(life.disk);
-        story_expect_recovered(life.disk, 1, 1, &recovery);
+        sample_log_expect_recovered(life.disk, 1, 1, &recovery);
         assert_int_equal(open_life(&life, &recovery), 0);
         disk_sim_power_off(life.disk, 0);
         aof_close(life.aof);
         disk_sim_power_on(life.disk);
-        story_expect_recovered(life.disk, 1, 1, &recovery);
+        sample_log_expect_recovered(life.disk, 1, 1, &recovery);
         disk_free(life.disk);
     }
 }
@@ -327,13 +327,13 @@ static void what_a_failed_sync_left_is_written_again_by_the_next_run(void **stat
 static void power_loss_never_leaves_a_directory_without_a_log(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct life life = {.disk = disk_sim_new(chance_next(&chance)), .chance = &chance};
+        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         unsigned segments = 0;
         assert_int_equal(open_life(&life, &recovery), 0);
-        assert_int_equal(aof_append(life.aof, 1, story_record(1)), 0);
+        assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
         assert_int_equal(aof_rotate(life.aof), 0);
         assert_int_equal(aof_remove_until(life.aof, 1), 0);
         disk_sim_power_off(life.disk, 0);
@@ -358,5 +358,5 @@ int main(void)
         cmocka_unit_test(what_a_failed_sync_left_is_written_again_by_the_next_run),
         cmocka_unit_test(power_loss_never_leaves_a_directory_without_a_log),
     };
-    return cmocka_run_group_tests(tests, story_make, story_drop);
+    return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

@@ -95,14 +95,14 @@ static void create_some(unsigned life)
     }
 }
 
-static void live_and_lose(struct chance *chance, enum persistence persistence, enum durability durability, bool power)
+static void live_and_lose(struct rng *chance, enum persistence persistence, enum durability durability, bool power)
 {
-    begin(chance_next(chance), persistence, durability);
+    begin(rng_next(chance), persistence, durability);
     for (unsigned life = 0; life < LIVES; life++) {
         create_some(life);
         if (life == 2)
             snapshots_request(&f.node.engine.snapshots);
-        if (chance_below(chance, 2))
+        if (rng_below(chance, 2))
             node_sim_settle(&f.node);
         if (life % 3 == 1)
             stop();
@@ -116,7 +116,7 @@ static void live_and_lose(struct chance *chance, enum persistence persistence, e
 static void no_id_is_given_again_after_a_power_loss(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 10; i++) {
         live_and_lose(&chance, PERSISTENCE_BOTH, DURABILITY_WRITTEN, true);
         live_and_lose(&chance, PERSISTENCE_LOG, DURABILITY_MEMORY, true);
@@ -126,7 +126,7 @@ static void no_id_is_given_again_after_a_power_loss(void **state)
 static void no_id_is_given_again_by_a_store_of_snapshots_alone(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 10; i++)
         live_and_lose(&chance, PERSISTENCE_SNAPSHOTS, DURABILITY_WRITTEN, false);
 }

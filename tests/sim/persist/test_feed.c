@@ -30,7 +30,7 @@ static struct aof *open_log(struct disk *disk) { return open_log_of(disk, SEGMEN
 static void append(struct aof *aof, uint64_t from, uint64_t to)
 {
     for (uint64_t i = from; i <= to; i++) {
-        assert_int_equal(aof_append(aof, i, story_record(i)), 0);
+        assert_int_equal(aof_append(aof, i, sample_log_record(i)), 0);
         assert_int_equal(aof_write(aof), 0);
     }
 }
@@ -61,7 +61,7 @@ static struct log_reader *go_on(struct disk *disk, const struct aof *aof, struct
 static uint64_t expect_records(struct bytes bytes, uint64_t before)
 {
     for (; bytes.len; before++) {
-        struct bytes record = story_record(before + 1);
+        struct bytes record = sample_log_record(before + 1);
         assert_true(bytes.len >= record.len);
         assert_memory_equal(bytes.data, record.data, record.len);
         bytes = bytes_make(bytes.data + record.len, bytes.len - record.len);
@@ -86,16 +86,16 @@ static uint64_t read_on(struct log_reader *feed, uint64_t until, size_t max_byte
 static void a_replica_gets_every_record_byte_for_byte(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 200; i++) {
-        struct disk *disk = disk_sim_new(chance_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&chance));
         struct aof *aof = open_log(disk);
         struct log_reader *feed = NULL;
         uint64_t index, had = 1, appended = 1;
         append(aof, 1, 1);
-        while (had < STORY_RECORDS) {
+        while (had < SAMPLE_LOG_RECORDS) {
             aof_retain_from(aof, had + 1);
-            switch (chance_below(&chance, 10)) {
+            switch (rng_below(&chance, 10)) {
             case 0:
                 assert_int_equal(aof_sync(aof, &index), 0);
                 break;
@@ -103,7 +103,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 aof_prepare(aof);
                 break;
             case 2:
-                assert_int_equal(chance_below(&chance, 4) ? 0 : aof_rotate(aof), 0);
+                assert_int_equal(rng_below(&chance, 4) ? 0 : aof_rotate(aof), 0);
                 break;
             case 3:
                 assert_int_equal(aof_remove_until(aof, aof_written(aof)), 0);
@@ -119,13 +119,13 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
             case 7:
                 if (!feed && ask(disk, at(had), at(aof_written(aof)), &feed) != CATCHUP_CONTINUE)
                     fail_msg("behind %llu of %llu", (unsigned long long)had, (unsigned long long)aof_written(aof));
-                had = read_on(feed, had + chance_below(&chance, aof_written(aof) - had + 1),
-                              chance_below(&chance, 3 * SEGMENT_BYTES));
+                had = read_on(feed, had + rng_below(&chance, aof_written(aof) - had + 1),
+                              rng_below(&chance, 3 * SEGMENT_BYTES));
                 break;
             default:
-                if (appended < STORY_RECORDS)
-                    assert_int_equal(aof_append(aof, appended + 1, story_record(appended + 1)), 0);
-                appended += appended < STORY_RECORDS;
+                if (appended < SAMPLE_LOG_RECORDS)
+                    assert_int_equal(aof_append(aof, appended + 1, sample_log_record(appended + 1)), 0);
+                appended += appended < SAMPLE_LOG_RECORDS;
             }
         }
         log_reader_close(feed);
@@ -243,14 +243,14 @@ static void a_log_that_was_loaded_again_costs_as_few_reads(void **state)
 static void a_replica_goes_on_anywhere_in_a_long_segment(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int syncs = 0; syncs <= 1; syncs++) {
         struct disk *disk = disk_sim_new(1);
         struct aof *aof = long_log(disk, syncs);
         expect_to_go_on(disk, aof, 1);
         expect_to_go_on(disk, NULL, LONG_RECORDS);
         for (int i = 0; i < 20; i++)
-            expect_to_go_on(disk, i % 2 ? aof : NULL, 1 + chance_below(&chance, LONG_RECORDS));
+            expect_to_go_on(disk, i % 2 ? aof : NULL, 1 + rng_below(&chance, LONG_RECORDS));
         aof_close(aof);
         disk_free(disk);
     }
@@ -346,7 +346,7 @@ static void long_records_come_whole(void **state)
     static char value[3 << 20];
     static const size_t lengths[] = {10, 65536 - 20, 65536, 100, sizeof value, 5, sizeof value};
     enum { COUNT = sizeof lengths / sizeof lengths[0] };
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
     struct log_reader *feed;
@@ -354,7 +354,7 @@ static void long_records_come_whole(void **state)
     size_t ends[COUNT + 2] = {0}, start;
     uint64_t index;
     for (size_t i = 0; i < sizeof value; i++)
-        value[i] = (char)chance_next(&chance);
+        value[i] = (char)rng_next(&chance);
     for (uint64_t i = 1; i <= COUNT; i++) {
         const struct record_header head = {.epoch = 1, .index = i, .time_ns = 1};
         assert_int_equal(record_begin(&all, &head, &start), 0);
@@ -366,7 +366,7 @@ static void long_records_come_whole(void **state)
     assert_int_equal(ask(disk, at(1), at(COUNT), &feed), CATCHUP_CONTINUE);
     while (log_reader_index(feed) < COUNT) {
         uint64_t had = log_reader_index(feed);
-        size_t max_bytes = 1 + chance_below(&chance, 2 * sizeof value);
+        size_t max_bytes = 1 + rng_below(&chance, 2 * sizeof value);
         out.len = 0;
         assert_int_equal(log_reader_read(feed, COUNT, max_bytes, &out, &index), 0);
         assert_int_equal(out.len, ends[index] - ends[had]);
@@ -385,7 +385,7 @@ static void each_call_that_fails_is_reported_and_leaves_the_feed_whole(void **st
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
-    append(aof, 1, STORY_RECORDS);
+    append(aof, 1, SAMPLE_LOG_RECORDS);
     for (uint64_t nth = 1, calls = 1; nth <= calls; nth++) {
         struct log_reader *feed = NULL;
         enum catchup start;
@@ -394,13 +394,13 @@ static void each_call_that_fails_is_reported_and_leaves_the_feed_whole(void **st
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
         for (int rc = -1; rc < 0; failures += rc < 0) {
-            rc = log_reader_open(disk, at(had), at(STORY_RECORDS), NULL, &feed, &start, &common);
+            rc = log_reader_open(disk, at(had), at(SAMPLE_LOG_RECORDS), NULL, &feed, &start, &common);
             assert_true(rc == 0 || rc == -EIO);
         }
         assert_int_equal(start, CATCHUP_CONTINUE);
-        while (had < STORY_RECORDS) {
+        while (had < SAMPLE_LOG_RECORDS) {
             struct buf out = {0};
-            int rc = log_reader_read(feed, STORY_RECORDS, SEGMENT_BYTES / 2, &out, &index);
+            int rc = log_reader_read(feed, SAMPLE_LOG_RECORDS, SEGMENT_BYTES / 2, &out, &index);
             assert_true(rc == 0 || rc == -EIO);
             failures += rc < 0;
             had = expect_records(buf_bytes(&out), had);
@@ -421,27 +421,27 @@ static void segments_that_a_replica_needs_stay_unless_there_is_no_room(void **st
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
     struct log_reader *feed;
-    append(aof, 1, STORY_RECORDS);
+    append(aof, 1, SAMPLE_LOG_RECORDS);
     assert_int_equal(aof_rotate(aof), 0);
     aof_retain_from(aof, 100);
-    assert_int_equal(aof_remove_until(aof, STORY_RECORDS), 0);
-    assert_int_equal(ask(disk, at(1), at(STORY_RECORDS), &feed), CATCHUP_FULL_SYNC);
-    assert_int_equal(ask(disk, at(99), at(STORY_RECORDS), &feed), CATCHUP_CONTINUE);
+    assert_int_equal(aof_remove_until(aof, SAMPLE_LOG_RECORDS), 0);
+    assert_int_equal(ask(disk, at(1), at(SAMPLE_LOG_RECORDS), &feed), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(99), at(SAMPLE_LOG_RECORDS), &feed), CATCHUP_CONTINUE);
     assert_int_equal(read_on(feed, 100, 1), 100);
-    assert_true(aof_removable_bytes(aof, STORY_RECORDS) > 0);
+    assert_true(aof_removable_bytes(aof, SAMPLE_LOG_RECORDS) > 0);
     aof_override_retention(aof);
-    assert_int_equal(aof_remove_until(aof, STORY_RECORDS), 0);
-    assert_int_equal(aof_removable_bytes(aof, STORY_RECORDS), 0);
+    assert_int_equal(aof_remove_until(aof, SAMPLE_LOG_RECORDS), 0);
+    assert_int_equal(aof_removable_bytes(aof, SAMPLE_LOG_RECORDS), 0);
     struct buf out = {0};
     uint64_t index;
     int rc;
     /* what it has open is still there */
-    while ((rc = log_reader_read(feed, STORY_RECORDS, 1 << 20, &out, &index)) == 0)
+    while ((rc = log_reader_read(feed, SAMPLE_LOG_RECORDS, 1 << 20, &out, &index)) == 0)
         continue;
     assert_int_equal(rc, -ENODATA);
     buf_close(&out);
     log_reader_close(feed);
-    assert_int_equal(ask(disk, at(100), at(STORY_RECORDS), &feed), CATCHUP_FULL_SYNC);
+    assert_int_equal(ask(disk, at(100), at(SAMPLE_LOG_RECORDS), &feed), CATCHUP_FULL_SYNC);
     aof_close(aof);
     disk_free(disk);
 }
@@ -458,10 +458,10 @@ static void a_mended_log_goes_on_behind_its_snapshot(void **state)
     append(aof, 1, 10);
     assert_int_equal(ask(disk, at(9), at(10), &feed), CATCHUP_CONTINUE);
     disk_sim_fail(disk, DISK_SIM_WRITE, 1, -EIO, false);
-    assert_int_equal(aof_append(aof, 11, story_record(11)), 0);
+    assert_int_equal(aof_append(aof, 11, sample_log_record(11)), 0);
     assert_int_equal(aof_write(aof), -EIO);
-    assert_int_equal(aof_append(aof, 12, story_record(12)), -EIO);
-    assert_int_equal(story_snapshot(disk, 12), 1);
+    assert_int_equal(aof_append(aof, 12, sample_log_record(12)), -EIO);
+    assert_int_equal(sample_log_snapshot(disk, 12), 1);
     assert_int_equal(aof_repair(aof), 0);
     append(aof, 13, 14);
     assert_int_equal(read_on(feed, 14, 1 << 20), 10);
@@ -487,7 +487,7 @@ static void a_replica_that_has_all_of_a_snapshot_goes_on_behind_it(void **state)
     struct buf record = {0};
     append(aof, 1, 20);
     assert_int_equal(aof_rotate(aof), 0);
-    assert_int_equal(story_snapshot(disk, 20), 1);
+    assert_int_equal(sample_log_snapshot(disk, 20), 1);
     assert_int_equal(aof_remove_until(aof, 20), 0);
     assert_int_equal(ask(disk, at(20), at(20), &feed), CATCHUP_CONTINUE);
     log_reader_close(feed);
@@ -516,7 +516,7 @@ static struct aof *log_behind_snapshot(struct disk *disk, uint64_t last)
     struct buf record = {0};
     append(aof, 1, 20);
     assert_int_equal(aof_rotate(aof), 0);
-    assert_int_equal(story_snapshot(disk, 20), 1);
+    assert_int_equal(sample_log_snapshot(disk, 20), 1);
     assert_int_equal(aof_remove_until(aof, 20), 0);
     append(aof, 21, last);
     assert_int_equal(epoch_encode_record(&record, 2, 30, 1, last, 1, 0), 0);
@@ -556,7 +556,7 @@ static void no_log_is_cut_for_damage_in_the_other(void **state)
     size_t len;
     segment_name(21, name);
     assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_TRUNCATE);
-    disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + story_record(21).len + 20] ^= 1;
+    disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + sample_log_record(21).len + 20] ^= 1;
     assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_FULL_SYNC);
     disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + 20] ^= 1;
     assert_int_equal(ask(disk, at(27), ours, &feed), CATCHUP_FULL_SYNC);
@@ -576,14 +576,14 @@ static void a_damaged_record_is_not_offered_again(void **state)
     assert_int_equal(aof_rotate(aof), 0);
     append(aof, 6, 7);
     segment_name(6, name);
-    disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + story_record(6).len - 1] ^= 1;
+    disk_sim_bytes(disk, name, &len)[SEGMENT_HEADER_BYTES + sample_log_record(6).len - 1] ^= 1;
     assert_int_equal(ask(disk, at(4), at(7), &feed), CATCHUP_CONTINUE);
     log_reader_close(feed);
     assert_int_equal(ask(disk, at(5), at(7), &feed), CATCHUP_FULL_SYNC);
     assert_int_equal(ask(disk, at(6), at(7), &feed), CATCHUP_FULL_SYNC);
     segment_name(1, name);
     char *bytes = disk_sim_bytes(disk, name, &len);
-    bytes[len - story_record(5).len - 1] ^= 1; /* the last byte of record 4 */
+    bytes[len - sample_log_record(5).len - 1] ^= 1; /* the last byte of record 4 */
     assert_int_equal(ask(disk, at(2), at(5), &feed), CATCHUP_CONTINUE);
     log_reader_close(feed);
     assert_int_equal(ask(disk, at(3), at(5), &feed), CATCHUP_FULL_SYNC);
@@ -596,7 +596,7 @@ static void a_damaged_record_is_not_offered_again(void **state)
 static void damage_anywhere_ends_the_feed(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     struct disk *sound = disk_sim_new(1);
     struct aof *aof = open_log(sound);
     unsigned whole = 0, ended = 0;
@@ -608,11 +608,11 @@ static void damage_anywhere_ends_the_feed(void **state)
         struct buf out = {0};
         struct record record;
         char name[LOG_NAME_BYTES];
-        uint64_t index = 1, had = 1 + chance_below(&chance, 60);
+        uint64_t index = 1, had = 1 + rng_below(&chance, 60);
         size_t len;
         segment_name(1, name);
         char *bytes = disk_sim_bytes(disk, name, &len);
-        bytes[chance_below(&chance, len)] ^= (char)(1 << chance_below(&chance, 8));
+        bytes[rng_below(&chance, len)] ^= (char)(1 << rng_below(&chance, 8));
         enum catchup start = ask(disk, at(had), at(100), &feed);
         int rc = start == CATCHUP_CONTINUE ? 0 : -ENODATA;
         while (rc == 0 && had < 100) {
@@ -676,7 +676,7 @@ static void a_wrong_length_takes_no_memory(void **state)
 static void a_log_that_went_another_way_is_cut_where_the_logs_part(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     unsigned cuts = 0, turns = 0;
     for (int i = 0; i < 2000; i++) {
         struct log_model nodes[LOG_MODELS] = {0};
@@ -684,7 +684,7 @@ static void a_log_that_went_another_way_is_cut_where_the_logs_part(void **state)
         struct log_model *ours = &nodes[0], *theirs = &nodes[1];
         if (theirs->count == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
-        struct disk *disk = disk_sim_new(chance_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&chance));
         struct log_reader *feed = NULL;
         enum catchup start = CATCHUP_TRUNCATE;
         size_t common = log_model_common(ours, theirs);
@@ -741,7 +741,7 @@ static void recovery_tells_the_epoch_of_the_last_record(void **state)
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
     append(aof, 1, 5);
     aof_close(aof);
-    story_expect_recovered(disk, 5, 5, &recovery);
+    sample_log_expect_recovered(disk, 5, 5, &recovery);
     assert_int_equal(recovery.last_epoch, 1);
     assert_int_equal(recovery.epoch, 7);
     disk_free(disk);
@@ -771,5 +771,5 @@ int main(void)
         cmocka_unit_test(a_replica_is_not_cut_without_a_later_epoch),
         cmocka_unit_test(recovery_tells_the_epoch_of_the_last_record),
     };
-    return cmocka_run_group_tests(tests, story_make, story_drop);
+    return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

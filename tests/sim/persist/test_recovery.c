@@ -24,7 +24,7 @@ static struct disk *make_log(void)
     uint64_t synced;
     assert_int_equal(aof_open(disk, &options, &(struct aof_end){0}, &aof), 0);
     for (uint64_t index = 1; index <= RECORDS; index++) {
-        assert_int_equal(aof_append(aof, index, story_record(index)), 0);
+        assert_int_equal(aof_append(aof, index, sample_log_record(index)), 0);
         assert_int_equal(aof_write(aof), 0);
         if (index % 3 == 0)
             assert_int_equal(aof_sync(aof, &synced), 0);
@@ -88,15 +88,15 @@ static void expect_refused_at(const struct layout *layout, uint64_t offset)
 {
     char place[LOG_NAME_BYTES + 64];
     snprintf(place, sizeof place, "%s is damaged at byte %llu:", layout->name, (unsigned long long)offset);
-    if (!strstr(story_errmsg.text, place))
-        fail_msg("not '%s' but: %s", place, story_errmsg.text);
-    assert_non_null(strstr(story_errmsg.text, "kv check"));
+    if (!strstr(sample_log_errmsg.text, place))
+        fail_msg("not '%s' but: %s", place, sample_log_errmsg.text);
+    assert_non_null(strstr(sample_log_errmsg.text, "kv check"));
 }
 
 static void a_flipped_bit_anywhere_is_refused_where_it_is(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     struct disk *whole = make_log();
     for (unsigned segment = 0; segment < SEGMENTS; segment++) {
         struct layout layout;
@@ -105,13 +105,13 @@ static void a_flipped_bit_anywhere_is_refused_where_it_is(void **state)
             struct disk *disk = disk_sim_clone(whole);
             struct recovery recovery;
             size_t len, frame = frame_at(&layout, at);
-            disk_sim_bytes(disk, layout.name, &len)[at] ^= (char)(1 << chance_below(&chance, 8));
+            disk_sim_bytes(disk, layout.name, &len)[at] ^= (char)(1 << rng_below(&chance, 8));
             bool is_last_mark = segment == SEGMENTS - 1 && frame == layout.count - 1;
             if (is_last_mark) {
-                story_expect_recovered(disk, RECORDS, RECORDS, &recovery);
+                sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
                 assert_true(recovery.torn_bytes == MARKER_BYTES && recovery.report[0]);
             } else {
-                assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
+                assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
                 expect_refused_at(&layout, layout.starts[frame]);
             }
             disk_free(disk);
@@ -137,12 +137,12 @@ static void a_segment_cut_at_any_length_is_a_torn_end_or_refused(void **state)
             assert_int_equal(disk_truncate(file, len), 0);
             disk_close(file);
             if (segment == SEGMENTS - 1) {
-                story_expect_recovered(disk, layout.records[frame], layout.records[frame], &recovery);
+                sample_log_expect_recovered(disk, layout.records[frame], layout.records[frame], &recovery);
                 assert_int_equal(recovery.torn_bytes, len - layout.starts[frame]);
                 assert_true(len == layout.starts[frame] || recovery.report[0]);
             } else {
                 uint64_t lost = layout.records[layout.count] - layout.records[frame];
-                int rc = story_recover(disk, &recovery);
+                int rc = sample_log_recover(disk, &recovery);
                 assert_int_equal(rc, lost || len != layout.starts[frame] || frame == 0 ? -EBADMSG : 0);
                 if (rc == 0)
                     tree_free(recovery.tree);
@@ -182,7 +182,7 @@ static int recover_with_hole(struct disk *disk, uint64_t first_index, int offset
     segment_name(first_index, name);
     char *data = disk_sim_bytes(copy, name, &len);
     memset(data + (offset < 0 ? len : 0) + offset, 0xff, bytes);
-    int rc = story_recover(copy, &recovery);
+    int rc = sample_log_recover(copy, &recovery);
     if (rc == 0) {
         *ret_index = recovery.index;
         tree_free(recovery.tree);
@@ -196,7 +196,7 @@ static struct aof *reopen_log(struct disk *disk)
     const struct aof_options options = {.segment_bytes = 1 << 20, .epoch = 1};
     struct recovery recovery;
     struct aof *aof;
-    assert_int_equal(story_recover(disk, &recovery), 0);
+    assert_int_equal(sample_log_recover(disk, &recovery), 0);
     const struct aof_end end = {recovery.index, recovery.segment, recovery.segment_bytes, recovery.synced, NULL};
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
     tree_free(recovery.tree);
@@ -234,7 +234,7 @@ static struct disk *make_unsalted_log(void)
     segment_header_encode(&(struct segment_header){.epoch = 1, .first_index = 1}, header);
     assert_int_equal(buf_append(&bytes, header, sizeof header), 0);
     for (uint64_t index = 1; index <= 2; index++)
-        assert_int_equal(buf_append(&bytes, story_record(index).data, story_record(index).len), 0);
+        assert_int_equal(buf_append(&bytes, sample_log_record(index).data, sample_log_record(index).len), 0);
     segment_marker_encode(0, bytes.len, 2, mark);
     assert_int_equal(buf_append(&bytes, mark, sizeof mark), 0);
     segment_name(1, name);
@@ -267,9 +267,9 @@ static void a_log_of_version_1_opens_on_a_full_disk(void **state)
     disk_sim_set_budget(disk, 1);
     struct aof *aof = reopen_log(disk);
     disk_sim_set_budget(disk, 1 << 30);
-    assert_int_equal(aof_append(aof, 3, story_record(3)), 0);
+    assert_int_equal(aof_append(aof, 3, sample_log_record(3)), 0);
     assert_int_equal(aof_close(aof), 0);
-    story_expect_recovered(disk, 3, 3, &recovery);
+    sample_log_expect_recovered(disk, 3, 3, &recovery);
     assert_string_equal(recovery.segment, "log-00000000000000000001.aof");
     uint64_t index;
     assert_int_equal(recover_with_hole(disk, 1, -MARKER_UNSALTED_BYTES - 4, 4, &index), -EBADMSG);
@@ -287,9 +287,9 @@ static void a_missing_segment_is_refused(void **state)
         lay_out(whole, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
         if (segment == SEGMENTS - 1)
-            story_expect_recovered(disk, layout.records[0], layout.records[0], &recovery);
+            sample_log_expect_recovered(disk, layout.records[0], layout.records[0], &recovery);
         else
-            assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
+            assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
         disk_free(disk);
     }
     disk_free(whole);
@@ -304,7 +304,7 @@ static void a_segment_under_anothers_name_is_refused(void **state)
     lay_out(disk, 1, &from);
     lay_out(disk, 2, &to);
     assert_int_equal(disk_rename(disk, from.name, to.name), 0);
-    assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
+    assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
     disk_free(disk);
 }
 
@@ -320,15 +320,15 @@ static void a_record_out_of_order_is_not_taken(void **state)
     char name[LOG_NAME_BYTES];
     uint64_t size;
     assert_int_equal(aof_open(disk, &options, &(struct aof_end){0}, &aof), 0);
-    assert_int_equal(aof_append(aof, 1, story_record(1)), 0);
+    assert_int_equal(aof_append(aof, 1, sample_log_record(1)), 0);
     aof_close(aof);
     segment_name(1, name);
     assert_int_equal(disk_open(disk, name, DISK_WRITE, &file), 0);
     assert_int_equal(disk_size(file, &size), 0);
-    assert_int_equal(disk_write(file, size, story_record(3).data, story_record(3).len), 0);
+    assert_int_equal(disk_write(file, size, sample_log_record(3).data, sample_log_record(3).len), 0);
     disk_close(file);
-    story_expect_recovered(disk, 1, 1, &recovery);
-    assert_int_equal(recovery.torn_bytes, story_record(3).len);
+    sample_log_expect_recovered(disk, 1, 1, &recovery);
+    assert_int_equal(recovery.torn_bytes, sample_log_record(3).len);
     assert_non_null(strstr(recovery.report, "found record 3 where 2 was expected"));
     disk_free(disk);
 }
@@ -347,18 +347,18 @@ static void a_snapshot_saves_the_log_before_it(void **state)
     struct disk *disk = make_log();
     struct layout layout;
     struct recovery recovery;
-    assert_int_equal(story_snapshot(disk, 15), 1);
-    story_expect_recovered(disk, RECORDS, RECORDS, &recovery);
+    assert_int_equal(sample_log_snapshot(disk, 15), 1);
+    sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
     assert_int_equal(recovery.records, RECORDS - 15);
     assert_non_null(strstr(recovery.snapshot, "snapshot-"));
     for (unsigned segment = 0; segment < 2; segment++) { /* records 1 to 12 */
         lay_out(disk, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
     }
-    story_expect_recovered(disk, RECORDS, RECORDS, &recovery);
+    sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
     lay_out(disk, 2, &layout); /* records 13 to 18 */
     assert_int_equal(disk_remove(disk, layout.name), 0);
-    assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
+    assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
     disk_free(disk);
 }
 
@@ -369,29 +369,29 @@ static void a_damaged_snapshot_falls_back_if_the_log_is_all_there(void **state)
     struct layout layout;
     struct recovery recovery;
     char name[LOG_NAME_BYTES];
-    assert_int_equal(story_snapshot(disk, 8), 1);
-    assert_int_equal(story_snapshot(disk, 20), 1);
+    assert_int_equal(sample_log_snapshot(disk, 8), 1);
+    assert_int_equal(sample_log_snapshot(disk, 20), 1);
     snapshot_name(20, name);
     flip(disk, name, 60);
-    story_expect_recovered(disk, RECORDS, RECORDS, &recovery);
+    sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
     assert_non_null(strstr(recovery.report, name));
     assert_int_equal(recovery.records, RECORDS - 8);
 
     struct disk *other = disk_sim_clone(disk); /* without the older one the log from the start serves too */
     snapshot_name(8, name);
     flip(other, name, 60);
-    story_expect_recovered(other, RECORDS, RECORDS, &recovery);
+    sample_log_expect_recovered(other, RECORDS, RECORDS, &recovery);
     lay_out(other, 0, &layout);
     assert_int_equal(disk_remove(other, layout.name), 0); /* or not */
-    assert_int_equal(story_recover(other, &recovery), -EBADMSG);
+    assert_int_equal(sample_log_recover(other, &recovery), -EBADMSG);
     disk_free(other);
 
     for (unsigned segment = 2; segment < SEGMENTS; segment++) { /* the log ends before the damaged one did */
         lay_out(disk, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
     }
-    assert_int_equal(story_recover(disk, &recovery), -EBADMSG);
-    assert_non_null(strstr(story_errmsg.text, "snapshot-00000000000000000020.rdb is damaged"));
+    assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
+    assert_non_null(strstr(sample_log_errmsg.text, "snapshot-00000000000000000020.rdb is damaged"));
     disk_free(disk);
 }
 
@@ -403,13 +403,13 @@ static void a_snapshot_ahead_of_the_log_begins_a_new_segment(void **state)
     const struct aof_options options = {.segment_bytes = 1 << 20, .epoch = 1};
     struct aof *aof;
     struct recovery recovery;
-    assert_int_equal(story_snapshot(disk, RECORDS + 10), 1);
-    story_expect_recovered(disk, RECORDS + 10, RECORDS + 10, &recovery);
+    assert_int_equal(sample_log_snapshot(disk, RECORDS + 10), 1);
+    sample_log_expect_recovered(disk, RECORDS + 10, RECORDS + 10, &recovery);
     assert_string_equal(recovery.segment, "");
     assert_int_equal(aof_open(disk, &options, &(struct aof_end){.index = recovery.index}, &aof), 0);
-    assert_int_equal(aof_append(aof, RECORDS + 11, story_record(RECORDS + 11)), 0);
+    assert_int_equal(aof_append(aof, RECORDS + 11, sample_log_record(RECORDS + 11)), 0);
     aof_close(aof);
-    story_expect_recovered(disk, RECORDS + 11, RECORDS + 11, &recovery);
+    sample_log_expect_recovered(disk, RECORDS + 11, RECORDS + 11, &recovery);
     disk_free(disk);
 }
 
@@ -422,14 +422,14 @@ static void every_read_that_fails_is_told_and_nothing_is_written(void **state)
     for (uint64_t nth = 1;; nth++) {
         struct recovery recovery;
         disk_sim_fail(disk, DISK_SIM_ALL, nth, -EIO, false);
-        int rc = story_recover(disk, &recovery);
+        int rc = sample_log_recover(disk, &recovery);
         if (rc == 0) {
             assert_true(nth > 3 * SEGMENTS);
             tree_free(recovery.tree);
             break;
         }
         assert_int_equal(rc, -EIO);
-        assert_non_null(strstr(story_errmsg.text, "cannot read"));
+        assert_non_null(strstr(sample_log_errmsg.text, "cannot read"));
     }
     assert_int_equal(disk_sim_calls(disk, changes), changed);
     disk_free(disk);
@@ -465,7 +465,8 @@ static void progress_and_records_are_told_in_order(void **state)
     struct watcher watcher = {.progress = {on_progress}, .target = {.apply = apply}};
     const struct recovery_options options = {.log = true, .initial = {.hash_seed = 1, .mode = 0755}};
     struct recovery recovery;
-    assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, &story_errmsg), 0);
+    assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, &sample_log_errmsg),
+                     0);
     assert_int_equal(watcher.records, RECORDS);
     assert_int_equal(watcher.done, watcher.total);
     assert_int_equal(recovery.epoch, 1);
@@ -478,7 +479,7 @@ static void an_empty_directory_is_an_empty_tree(void **state)
     (void)state;
     struct disk *disk = disk_sim_new(1);
     struct recovery recovery;
-    story_expect_recovered(disk, 0, 0, &recovery);
+    sample_log_expect_recovered(disk, 0, 0, &recovery);
     assert_true(!recovery.segment[0] && !recovery.snapshot[0] && !recovery.report[0]);
     disk_free(disk);
 }
@@ -534,5 +535,5 @@ int main(void)
         cmocka_unit_test(what_no_mark_covers_is_torn),
         cmocka_unit_test(replay_begins_in_the_segment_behind_the_snapshot),
     };
-    return cmocka_run_group_tests(tests, story_make, story_drop);
+    return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

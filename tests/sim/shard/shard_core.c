@@ -33,7 +33,7 @@ void sim_reset(uint64_t seed)
 {
     sim = (struct sim){.chance = {seed * 0x9E3779B97F4A7C15ull + 77}};
     for (int i = 0; i < 5; i++)
-        chance_next(&sim.chance);
+        rng_next(&sim.chance);
     memset(calendar.first, 0, sizeof calendar.first);
     calendar.used = calendar.unused = status_count = 0;
     kept_len = 0;

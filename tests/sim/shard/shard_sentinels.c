@@ -364,12 +364,11 @@ void sim_sentinel_start(int endpoint)
     struct errmsg errmsg;
     *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL},
                                   .endpoint = endpoint,
-                                  .id = chance_next(&sim.chance) | 1ull << 32,
+                                  .id = rng_next(&sim.chance) | 1ull << 32,
                                   .disk = sentinel->disk,
                                   .synced = sentinel->synced};
     sim_trace("%s starts", sim_address_of(endpoint));
-    if (paxos_new(&sentinel->host, sentinel->disk, &configured, chance_next(&sim.chance), &sentinel->paxos, &errmsg) <
-        0) {
+    if (paxos_new(&sentinel->host, sentinel->disk, &configured, rng_next(&sim.chance), &sentinel->paxos, &errmsg) < 0) {
         sim_fail("%s does not start: %.150s", sim_address_of(endpoint), errmsg.text);
         return;
     }
@@ -410,7 +409,7 @@ void sim_sentinels_open(void)
     replacing.in_progress = false;
     for (int i = 0; i < sim.sentinel_count; i++) {
         snprintf(configured.addresses[i], MEMBER_ADDRESS_BYTES, "%s", sim_address_of(FIRST_SENTINEL + i));
-        sentinels[i].disk = disk_sim_new(chance_next(&sim.chance));
+        sentinels[i].disk = disk_sim_new(rng_next(&sim.chance));
     }
 }
 
@@ -464,7 +463,7 @@ void sim_sentinel_lose_disk(int endpoint)
     if (sim_has_bug(SHARD_VOTES_UNSYNCED))
         return; /* with this bug, the member lists would be lost too */
     disk_free(sentinel->disk);
-    sentinel->disk = disk_sim_new(chance_next(&sim.chance));
+    sentinel->disk = disk_sim_new(rng_next(&sim.chance));
     replacing.place = endpoint;
 }
 

@@ -18,10 +18,10 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
     struct hash_set *set = NULL;
     bool there[HASHES] = {false};
     uint32_t count = 0;
-    struct chance chance = chance_start("hash_set");
+    struct rng chance = rng_start("hash_set");
     for (int step = 0; step < STEPS; step++) {
-        size_t i = chance_below(&chance, HASHES);
-        bool filling = step % (STEPS / 4) < STEPS / 8, adds = chance_below(&chance, 4) == 0 ? !filling : filling;
+        size_t i = rng_below(&chance, HASHES);
+        bool filling = step % (STEPS / 4) < STEPS / 8, adds = rng_below(&chance, 4) == 0 ? !filling : filling;
         assert_int_equal(hash_set_has(set, hash_of(i)), there[i]);
         if (adds)
             assert_true(hash_set_add(&set, hash_of(i)));

@@ -13,10 +13,10 @@ enum { LAST_SLOT = (1 << ID_SLOT_BITS) - 1 };
 static void slot_and_sequence_are_read_from_the_id(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int i = 0; i < 100000; i++) {
-        unsigned slot = (unsigned)chance_below(&chance, LAST_SLOT + 1);
-        uint64_t sequence = (chance_next(&chance) & ID_SEQUENCE_MAX) >> chance_below(&chance, ID_SEQUENCE_BITS);
+        unsigned slot = (unsigned)rng_below(&chance, LAST_SLOT + 1);
+        uint64_t sequence = (rng_next(&chance) & ID_SEQUENCE_MAX) >> rng_below(&chance, ID_SEQUENCE_BITS);
         uint64_t id = id_make(slot, sequence);
         assert_int_equal(id_slot(id), slot);
         assert_int_equal(id_sequence(id), sequence);

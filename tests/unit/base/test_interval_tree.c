@@ -22,15 +22,15 @@ static bool note_match(struct interval_query *query, struct interval *interval)
     return false;
 }
 
-static void run_random_query(struct chance *chance, struct interval *root, uint64_t pass, bool *expected)
+static void run_random_query(struct rng *chance, struct interval *root, uint64_t pass, bool *expected)
 {
-    struct interval_query query = {.start = chance_below(chance, POINTS),
-                                   .rank_below = chance_below(chance, RANKS),
-                                   .skipped_rank = chance_below(chance, RANKS),
-                                   .prefers_high = chance_below(chance, 2),
+    struct interval_query query = {.start = rng_below(chance, POINTS),
+                                   .rank_below = rng_below(chance, RANKS),
+                                   .skipped_rank = rng_below(chance, RANKS),
+                                   .prefers_high = rng_below(chance, 2),
                                    .pass = pass,
                                    .accept = note_match};
-    query.last = query.start + chance_below(chance, POINTS / 2);
+    query.last = query.start + rng_below(chance, POINTS / 2);
     for (size_t i = 0; i < INTERVALS; i++)
         expected[i] |= is_present[i] && intervals[i].start <= query.last && intervals[i].last >= query.start &&
                        intervals[i].rank != query.skipped_rank &&
@@ -42,16 +42,16 @@ static void run_random_query(struct chance *chance, struct interval *root, uint6
 static void queries_match_what_a_scan_matches_and_a_pass_matches_it_once(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     struct interval *root = NULL;
     for (uint64_t step = 1; step < STEPS; step++) {
-        size_t i = chance_below(&chance, INTERVALS);
+        size_t i = rng_below(&chance, INTERVALS);
         if (is_present[i]) {
             interval_remove(&root, &intervals[i]);
         } else {
-            intervals[i].start = chance_below(&chance, POINTS);
-            intervals[i].last = intervals[i].start + chance_below(&chance, 20);
-            intervals[i].rank = 1 + chance_below(&chance, RANKS);
+            intervals[i].start = rng_below(&chance, POINTS);
+            intervals[i].last = intervals[i].start + rng_below(&chance, 20);
+            intervals[i].rank = 1 + rng_below(&chance, RANKS);
             interval_insert(&root, &intervals[i]);
         }
         is_present[i] = !is_present[i];

@@ -137,17 +137,17 @@ static int take(struct request *request, uint64_t node, struct lock_spec claim)
     return rc;
 }
 
-static struct lock_spec random_claim(struct chance *chance)
+static struct lock_spec random_claim(struct rng *chance)
 {
-    struct lock_spec claim = {.locker = &f.lockers[chance_below(chance, SESSIONS)],
-                              .owner = chance_below(chance, OWNERS),
+    struct lock_spec claim = {.locker = &f.lockers[rng_below(chance, SESSIONS)],
+                              .owner = rng_below(chance, OWNERS),
                               .last = UINT64_MAX,
-                              .kind = (enum lock_kind)chance_below(chance, 3),
-                              .shared = chance_below(chance, 2)};
+                              .kind = (enum lock_kind)rng_below(chance, 3),
+                              .shared = rng_below(chance, 2)};
     claim.pid = (uint32_t)claim.owner;
     if (claim.kind != LOCK_FLOCK) {
-        claim.start = chance_below(chance, BYTES);
-        claim.last = claim.start + chance_below(chance, BYTES / 2);
+        claim.start = rng_below(chance, BYTES);
+        claim.last = claim.start + rng_below(chance, BYTES / 2);
     }
     return claim;
 }
@@ -166,11 +166,11 @@ static void take_as_the_rules_say(struct request *request, uint64_t node, struct
 static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state)
 {
     (void)state;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int step = 0; step < STEPS; step++) {
         struct lock_spec claim = random_claim(&chance);
-        struct request *request = &f.requests[chance_below(&chance, WAITS)];
-        uint64_t node = 1 + chance_below(&chance, FILES), action = chance_below(&chance, 40);
+        struct request *request = &f.requests[rng_below(&chance, WAITS)];
+        uint64_t node = 1 + rng_below(&chance, FILES), action = rng_below(&chance, 40);
         if (action == 0) {
             for (size_t i = 0; i < WAITS; i++)
                 if (f.requests[i].claim.locker == claim.locker)
@@ -178,7 +178,7 @@ static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state
             locks_cancel_all(&f.locks, claim.locker);
             locks_drop_all(&f.locks, claim.locker);
         } else if (action < 16 && f.held_count) {
-            const struct held *held = &f.held[chance_below(&chance, f.held_count)];
+            const struct held *held = &f.held[rng_below(&chance, f.held_count)];
             assert_int_equal(locks_release(&f.locks, held->node, action < 5 ? &claim : &held->claim), 0);
         } else if (!request->arrival) {
             take_as_the_rules_say(request, node, claim);

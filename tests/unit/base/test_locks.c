@@ -75,12 +75,12 @@ static bool model_free(model has, unsigned owner, bool shared, unsigned start, u
 static void random_ranges_are_had_as_byte_by_byte(void **state)
 {
     (void)state;
-    struct chance chance = chance_start("test_locks");
+    struct rng chance = rng_start("test_locks");
     model has = {{0}};
     for (int step = 0; step < STEPS; step++) {
-        unsigned owner = (unsigned)chance_below(&chance, OWNERS), start = (unsigned)chance_below(&chance, BYTES);
-        unsigned last = start + (unsigned)chance_below(&chance, BYTES - start);
-        bool shared = chance_below(&chance, 2), gives = chance_below(&chance, 3) == 0;
+        unsigned owner = (unsigned)rng_below(&chance, OWNERS), start = (unsigned)rng_below(&chance, BYTES);
+        unsigned last = start + (unsigned)rng_below(&chance, BYTES - start);
+        bool shared = rng_below(&chance, 2), gives = rng_below(&chance, 3) == 0;
         struct lock_spec claim = claim_of(owner, step % 2 ? LOCK_POSIX : LOCK_OFD, shared, start, last);
         bool possible = gives || model_free(has, owner, shared, start, last);
         assert_int_equal(locks_test(&locks, 7, &claim) == NULL, model_free(has, owner, shared, start, last));
@@ -170,7 +170,7 @@ static struct answer ours(unsigned owner, pid_t const *pids, const struct order 
 static void random_calls_have_the_answers_of_the_kernel(void **state)
 {
     (void)state;
-    struct chance chance = chance_start("test_locks");
+    struct rng chance = rng_start("test_locks");
     char path[] = "/tmp/kvfs-test-locks-XXXXXX";
     int files[OWNERS][2], file = mkstemp(path);
     pid_t pids[OWNERS];
@@ -185,11 +185,11 @@ static void random_calls_have_the_answers_of_the_kernel(void **state)
     }
     for (int step = 0; step < KERNEL_STEPS; step++) {
         static const short types[] = {F_RDLCK, F_WRLCK, F_UNLCK};
-        unsigned owner = (unsigned)chance_below(&chance, OWNERS);
-        struct order order = {.what = "lllttf"[chance_below(&chance, 6)],
-                              .type = types[chance_below(&chance, 3)],
-                              .start = (int)chance_below(&chance, BYTES),
-                              .length = (int)chance_below(&chance, BYTES / 2)};
+        unsigned owner = (unsigned)rng_below(&chance, OWNERS);
+        struct order order = {.what = "lllttf"[rng_below(&chance, 6)],
+                              .type = types[rng_below(&chance, 3)],
+                              .start = (int)rng_below(&chance, BYTES),
+                              .length = (int)rng_below(&chance, BYTES / 2)};
         if (order.what == 't' && order.type == F_UNLCK)
             order.type = F_WRLCK;
         struct answer theirs, answer = ours(owner, pids, &order);

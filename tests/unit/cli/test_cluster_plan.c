@@ -189,16 +189,16 @@ static void oversized_link_group_stays_and_the_rest_is_balanced(void **state)
 static void random_link_groups_are_never_split_and_a_second_plan_is_empty(void **state)
 {
     (void)state;
-    struct chance rng = chance_start("plans");
+    struct rng rng = rng_start("plans");
     add_shards(1);
     for (int round = 0; round < 12; round++) {
-        for (uint64_t left = chance_below(&rng, 6000); left; left--) {
-            unsigned a = (unsigned)chance_below(&rng, SLOTS), b = (unsigned)chance_below(&rng, SLOTS);
+        for (uint64_t left = rng_below(&rng, 6000); left; left--) {
+            unsigned a = (unsigned)rng_below(&rng, SLOTS), b = (unsigned)rng_below(&rng, SLOTS);
             if (map->owners[a] == map->owners[b])
                 link_groups_union(&groups, a, b);
         }
-        if (map->shard_count > 1 && chance_below(&rng, 3) == 0) {
-            uint32_t shard = map->shards[chance_below(&rng, map->shard_count)].number;
+        if (map->shard_count > 1 && rng_below(&rng, 3) == 0) {
+            uint32_t shard = map->shards[rng_below(&rng, map->shard_count)].number;
             unsigned count = count_of(shard);
             plan_drain(map, &groups, shard, &plan);
             assert_int_equal(execute_plan().moved, count);

@@ -64,9 +64,9 @@ static void percentiles_are_within_the_error_bound(void **state)
     (void)state;
     enum { COUNT = 20000 };
     static uint64_t values[COUNT];
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < COUNT; i++) {
-        values[i] = chance_next(&rng) >> (17 + chance_below(&rng, 47)); /* evenly spread over magnitudes */
+        values[i] = rng_next(&rng) >> (17 + rng_below(&rng, 47)); /* evenly spread over magnitudes */
         histogram_add(&histogram, values[i]);
     }
     qsort(values, COUNT, sizeof values[0], compare);

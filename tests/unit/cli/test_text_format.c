@@ -161,13 +161,13 @@ static void json_is_an_object_of_keys_and_values(void **state)
 }
 
 /* Returns random letters mixed with characters that are special in some format. */
-static struct bytes random_text(struct chance *rng, char *text, size_t max, bool key)
+static struct bytes random_text(struct rng *rng, char *text, size_t max, bool key)
 {
     static const char specials[] = "\0\n\r\t ,;\"'$\\{}:x0\xc3\xa9\xff\x7f";
-    size_t len = chance_below(rng, max) + key;
+    size_t len = rng_below(rng, max) + key;
     for (size_t i = 0; i < len; i++)
-        text[i] = chance_below(rng, 3) ? (char)('a' + chance_below(rng, 26))
-                                       : specials[key + chance_below(rng, sizeof specials - 1 - key)];
+        text[i] = rng_below(rng, 3) ? (char)('a' + rng_below(rng, 26))
+                                    : specials[key + rng_below(rng, sizeof specials - 1 - key)];
     return bytes_make(text, len);
 }
 
@@ -175,12 +175,12 @@ static void tables_round_trip_in_every_format(void **state)
 {
     (void)state;
     enum { ROWS = 8, KEY_BYTES = 12, VALUE_BYTES = 24 };
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int round = 0; round < 20000; round++) {
         char keys[ROWS][KEY_BYTES + 4], values[ROWS][VALUE_BYTES], *text;
         struct text_row rows[ROWS];
-        size_t len, count = chance_below(&rng, ROWS + 1);
-        enum text_format format = TEXT_FORMAT_LINES + chance_below(&rng, 3);
+        size_t len, count = rng_below(&rng, ROWS + 1);
+        enum text_format format = TEXT_FORMAT_LINES + rng_below(&rng, 3);
         FILE *out = open_memstream(&text, &len);
         text_format_write_begin(out, format);
         for (size_t i = 0; i < count; i++) {
@@ -234,13 +234,13 @@ static void arbitrary_text_is_accepted_or_rejected_cleanly(void **state)
     static const char *const parts[] = {
         "{",   "}",   "\"", ":",     ",", "\n",           "\r",   "\t",           "$'", "'", "\\",
         "\\x", "key", ";",  "value", "a", "{\"base64\":", "sep=", "\xef\xbb\xbf", "=",  "1", " "};
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int round = 0; round < 100000; round++) {
         char text[128] = "";
         struct text_table table;
-        for (size_t i = chance_below(&rng, 12); i > 0; i--)
-            strcat(text, parts[chance_below(&rng, sizeof parts / sizeof parts[0])]);
-        int rc = read_text(&table, TEXT_FORMAT_LINES + chance_below(&rng, 3), bytes_of(text));
+        for (size_t i = rng_below(&rng, 12); i > 0; i--)
+            strcat(text, parts[rng_below(&rng, sizeof parts / sizeof parts[0])]);
+        int rc = read_text(&table, TEXT_FORMAT_LINES + rng_below(&rng, 3), bytes_of(text));
         assert_true(rc == 0 || (rc == -EINVAL && strncmp(errmsg.text, "line ", 5) == 0));
         text_table_close(&table);
     }

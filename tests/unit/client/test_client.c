@@ -11,10 +11,10 @@ static void replies_match_their_requests_in_any_order(void **state)
     struct call calls[3];
     for (unsigned i = 0; i < 3; i++)
         call_start(f, &calls[i], KV_OP_GET, 100 + i);
-    run_until(f, f->peer.count == 3);
+    run_until(f, f->server.count == 3);
     for (int i = 2; i >= 0; i--)
-        peer_answer(&f->peer.requests[i]);
-    run_until(f, f->ended == 3);
+        mock_reply(&f->server.requests[i]);
+    run_until(f, f->completions == 3);
     for (unsigned i = 0; i < 3; i++) {
         char expected[8];
         snprintf(expected, sizeof expected, "%u", 100 + i);
@@ -30,10 +30,10 @@ static void server_error_is_passed_to_the_call(void **state)
     struct call call;
     struct kv_reply failure = {0};
     call_start(f, &call, KV_OP_GET, 1);
-    run_until(f, f->peer.count == 1);
+    run_until(f, f->server.count == 1);
     kv_reply_fail(&failure, KV_CROSSSLOT, "not here");
-    peer_send(&f->peer.requests[0], &failure);
-    run_until(f, call.ended);
+    mock_send(&f->server.requests[0], &failure);
+    run_until(f, call.completions);
     assert_int_equal(call.error, KV_CROSSSLOT);
     assert_string_equal(call.text, "not here");
 }
@@ -42,28 +42,28 @@ static void hello_with_name_and_password_is_sent_first(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
+    struct address address = mock_server_address(&f->server);
     strcpy(address.login.password, "sesame");
     client_begin(f, &address, 0, false);
     call_start(f, &call, KV_OP_GET, 1);
-    run_until(f, f->peer.count == 1);
-    assert_string_equal(f->peer.password, "sesame");
-    assert_string_equal(f->peer.name, "test");
-    assert_false(f->peer.before_hello);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, call.ended);
+    run_until(f, f->server.count == 1);
+    assert_string_equal(f->server.password, "sesame");
+    assert_string_equal(f->server.name, "test");
+    assert_false(f->server.before_hello);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
 }
 
-static void reply_immediately(struct peer *server, struct peer_request *request)
+static void reply_immediately(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
-    peer_answer(request);
+    mock_reply(request);
 }
 
 static void client_call_waits_for_its_reply(void **state)
 {
     struct fixture *f = *state;
-    f->peer.on_request = reply_immediately;
+    f->server.on_request = reply_immediately;
     struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(7)};
     const struct kv_reply *reply = client_call(f->client, &request);
     assert_int_equal(reply->error, 0);
@@ -93,10 +93,10 @@ static void call_can_be_resubmitted_from_its_callback(void **state)
     struct fixture *f = *state;
     struct chain chain = {.call.call.on_reply = on_chain_reply, .f = f, .left = 100};
     struct kv_request request = {.op = KV_OP_GET, .inode = kv_ref_id(1)};
-    f->peer.on_request = reply_immediately;
+    f->server.on_request = reply_immediately;
     assert_null(backend_submit(client_backend(f->client), &request, &chain.call.call));
     run_until(f, chain.left == 0);
-    assert_int_equal(f->peer.count, 100);
+    assert_int_equal(f->server.count, 100);
 }
 
 /* --- limits --- */
@@ -108,17 +108,17 @@ static void requests_in_flight_are_limited(void **state)
     struct call *calls = calloc(CLIENT_INFLIGHT_MAX + MORE, sizeof *calls);
     for (unsigned i = 0; i < CLIENT_INFLIGHT_MAX + MORE; i++)
         call_start(f, &calls[i], KV_OP_GET, i);
-    run_until(f, f->peer.count == CLIENT_INFLIGHT_MAX);
+    run_until(f, f->server.count == CLIENT_INFLIGHT_MAX);
     run_for(f, 50);
-    assert_int_equal(f->peer.count, CLIENT_INFLIGHT_MAX);
-    peer_answer(&f->peer.requests[5]);
-    run_until(f, f->peer.count == CLIENT_INFLIGHT_MAX + 1);
-    assert_int_equal(f->peer.requests[CLIENT_INFLIGHT_MAX].tag, CLIENT_INFLIGHT_MAX);
-    f->peer.on_request = reply_immediately;
+    assert_int_equal(f->server.count, CLIENT_INFLIGHT_MAX);
+    mock_reply(&f->server.requests[5]);
+    run_until(f, f->server.count == CLIENT_INFLIGHT_MAX + 1);
+    assert_int_equal(f->server.requests[CLIENT_INFLIGHT_MAX].tag, CLIENT_INFLIGHT_MAX);
+    f->server.on_request = reply_immediately;
     for (size_t i = 0; i < CLIENT_INFLIGHT_MAX + 1; i++)
-        if (!f->peer.requests[i].answered)
-            peer_answer(&f->peer.requests[i]);
-    run_until(f, f->ended == CLIENT_INFLIGHT_MAX + MORE);
+        if (!f->server.requests[i].replied)
+            mock_reply(&f->server.requests[i]);
+    run_until(f, f->completions == CLIENT_INFLIGHT_MAX + MORE);
     for (unsigned i = 0; i < CLIENT_INFLIGHT_MAX + MORE; i++)
         assert_int_equal(calls[i].error, 0);
     free(calls);
@@ -130,14 +130,14 @@ static void large_batch_is_sent_before_the_loop_iteration_ends(void **state)
     struct fixture *f = *state;
     struct call *calls = calloc(MANY, sizeof *calls);
     struct pollfd socket = {.events = POLLIN};
-    f->peer.on_request = reply_immediately;
+    f->server.on_request = reply_immediately;
     call_start(f, &calls[0], KV_OP_GET, 0);
-    run_until(f, f->ended == 1);
-    assert_int_equal(uv_fileno(&f->peer.conns[0]->handle, &socket.fd), 0);
+    run_until(f, f->completions == 1);
+    assert_int_equal(uv_fileno(&f->server.conns[0]->handle, &socket.fd), 0);
     for (unsigned i = 1; i < MANY; i++)
         call_start(f, &calls[i], KV_OP_GET, i);
     assert_int_equal(poll(&socket, 1, 5000), 1);
-    run_until(f, f->ended == MANY);
+    run_until(f, f->completions == MANY);
     free(calls);
 }
 
@@ -147,11 +147,11 @@ static void resent_requests_precede_queued_requests(void **state)
     struct call *calls = calloc(CLIENT_INFLIGHT_MAX + 1, sizeof *calls);
     for (unsigned i = 0; i < CLIENT_INFLIGHT_MAX + 1; i++)
         call_start(f, &calls[i], KV_OP_GET, i);
-    run_until(f, f->peer.count == CLIENT_INFLIGHT_MAX);
-    peer_drop(&f->peer);
-    run_until(f, f->peer.count == 2 * CLIENT_INFLIGHT_MAX);
+    run_until(f, f->server.count == CLIENT_INFLIGHT_MAX);
+    mock_server_disconnect_all(&f->server);
+    run_until(f, f->server.count == 2 * CLIENT_INFLIGHT_MAX);
     for (unsigned i = 0; i < CLIENT_INFLIGHT_MAX; i++)
-        assert_int_equal(f->peer.requests[CLIENT_INFLIGHT_MAX + i].tag, i);
+        assert_int_equal(f->server.requests[CLIENT_INFLIGHT_MAX + i].tag, i);
     client_free(f->client, on_client_closed, f);
     run_until(f, f->client_closed);
     free(calls);
@@ -167,9 +167,9 @@ static void output_bytes_of_the_connection_are_limited(void **state)
     char *value = calloc(1, VALUE_BYTES);
     for (unsigned i = 0; i < CALLS; i++)
         assert_null(call_submit_value(f, &calls[i], KV_OP_APPEND, i, bytes_make(value, VALUE_BYTES)));
-    peer_drop(&f->peer);
-    f->peer.on_request = reply_immediately;
-    run_until(f, f->ended == CALLS);
+    mock_server_disconnect_all(&f->server);
+    f->server.on_request = reply_immediately;
+    run_until(f, f->completions == CALLS);
     for (unsigned i = 0; i < CALLS; i++)
         uncertain += calls[i].error == KV_UNCERTAIN;
     assert_in_range(uncertain, 1, TAKEN_MAX);
@@ -180,8 +180,8 @@ static void submit_fails_with_busy_beyond_the_request_limit(void **state)
 {
     struct fixture *f = *state;
     struct call *calls = calloc(CLIENT_REQUESTS_MAX + 1, sizeof *calls);
-    struct address address = peer_address(&f->peer);
-    peer_deafen(&f->peer);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
     client_begin(f, &address, 0, false);
     for (unsigned i = 0; i < CLIENT_REQUESTS_MAX; i++)
         call_start(f, &calls[i], KV_OP_GET, i);
@@ -189,11 +189,11 @@ static void submit_fails_with_busy_beyond_the_request_limit(void **state)
     assert_non_null(reply);
     assert_int_equal(reply->error, KV_BUSY);
     backend_cancel(client_backend(f->client), &calls[3].call, -EINTR);
-    run_until(f, calls[3].ended);
+    run_until(f, calls[3].completions);
     call_start(f, &calls[3], KV_OP_GET, 3);
     client_free(f->client, on_client_closed, f);
     run_until(f, f->client_closed);
-    assert_int_equal(f->ended, CLIENT_REQUESTS_MAX + 1);
+    assert_int_equal(f->completions, CLIENT_REQUESTS_MAX + 1);
     free(calls);
 }
 
@@ -203,8 +203,8 @@ static void submit_fails_with_busy_beyond_the_byte_limit(void **state)
     struct fixture *f = *state;
     struct call calls[4];
     char *value = calloc(1, VALUE_BYTES);
-    struct address address = peer_address(&f->peer);
-    peer_deafen(&f->peer);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
     client_begin(f, &address, 0, false);
     for (int i = 0; i < 3; i++)
         assert_null(call_submit_value(f, &calls[i], KV_OP_WRITE, 1, bytes_make(value, VALUE_BYTES)));
@@ -218,16 +218,16 @@ static void submit_fails_with_busy_beyond_the_byte_limit(void **state)
     free(value);
 }
 
-static void reply_with_large_value(struct peer *server, struct peer_request *request)
+static void reply_with_large_value(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
     static char value[256 << 10];
     struct bytes piece = {value, sizeof value};
     struct kv_reply reply = {.kind = KV_REPLY_BYTES, .pieces = &piece, .count = 1, .bytes = sizeof value};
     if (request->op == KV_OP_GET)
-        peer_send(request, &reply);
+        mock_send(request, &reply);
     else
-        peer_answer(request);
+        mock_reply(request);
 }
 
 /* The server stops reading while its output buffer is full. If the client did the same, the two would deadlock. */
@@ -237,11 +237,11 @@ static void large_requests_and_large_replies_do_not_deadlock(void **state)
     struct fixture *f = *state;
     static struct call calls[CALLS];
     static char value[256 << 10];
-    f->peer.on_request = reply_with_large_value;
+    f->server.on_request = reply_with_large_value;
     for (unsigned i = 0; i < CALLS; i++)
         assert_null(
             call_submit_value(f, &calls[i], i % 2 ? KV_OP_APPEND : KV_OP_GET, i, bytes_make(value, sizeof value)));
-    run_until(f, f->ended == CALLS);
+    run_until(f, f->completions == CALLS);
     for (unsigned i = 0; i < CALLS; i++)
         assert_int_equal(calls[i].error, 0);
 }
@@ -254,24 +254,24 @@ static void free_cancels_queued_and_in_flight_calls(void **state)
     struct call sent, write, waiting;
     call_start(f, &sent, KV_OP_GET, 1);
     call_start(f, &write, KV_OP_APPEND, 2);
-    run_until(f, f->peer.count == 2);
+    run_until(f, f->server.count == 2);
     call_start(f, &waiting, KV_OP_GET, 3);
     client_free(f->client, on_client_closed, f);
-    assert_int_equal(f->ended, 0);
+    assert_int_equal(f->completions, 0);
     run_until(f, f->client_closed);
     assert_int_equal(sent.error, -ECANCELED);
     assert_int_equal(write.error, -ECANCELED);
     assert_int_equal(waiting.error, -ECANCELED);
-    assert_int_equal(f->ended, 3);
+    assert_int_equal(f->completions, 3);
 }
 
 static void on_reply_free(struct kv_call *kv_call, const struct kv_reply *reply)
 {
     struct call *call = (struct call *)kv_call;
-    call->ended++;
+    call->completions++;
     call->error = reply->error;
-    if (!fixture_now->client_closed && reply->error == 0)
-        client_free(fixture_now->client, on_client_closed, fixture_now);
+    if (!current_fixture->client_closed && reply->error == 0)
+        client_free(current_fixture->client, on_client_closed, current_fixture);
 }
 
 static void client_can_be_freed_in_a_callback(void **state)
@@ -281,12 +281,12 @@ static void client_can_be_freed_in_a_callback(void **state)
     call_start(f, &first, KV_OP_GET, 1);
     call_start(f, &second, KV_OP_GET, 2);
     first.call.on_reply = on_reply_free;
-    run_until(f, f->peer.count == 2);
-    peer_answer(&f->peer.requests[0]);
-    peer_answer(&f->peer.requests[1]);
+    run_until(f, f->server.count == 2);
+    mock_reply(&f->server.requests[0]);
+    mock_reply(&f->server.requests[1]);
     run_until(f, f->client_closed);
-    assert_int_equal(first.ended, 1);
-    assert_int_equal(second.ended, 1);
+    assert_int_equal(first.completions, 1);
+    assert_int_equal(second.completions, 1);
     assert_int_equal(second.error, -ECANCELED);
 }
 
@@ -294,40 +294,40 @@ static void client_can_be_freed_in_a_callback(void **state)
 
 enum { RANDOM_CALLS = 400 };
 
-static unsigned count_received(const struct peer *server, uint64_t tag, bool replied_only)
+static unsigned count_received(const struct mock_server *server, uint64_t tag, bool replied_only)
 {
     unsigned seen = 0;
     for (size_t i = 0; i < server->count; i++)
-        seen += server->requests[i].tag == tag && (!replied_only || server->requests[i].answered);
+        seen += server->requests[i].tag == tag && (!replied_only || server->requests[i].replied);
     return seen;
 }
 
-static void do_random_action(struct fixture *f, struct chance *rng, struct call *calls, uint64_t started)
+static void do_random_action(struct fixture *f, struct rng *rng, struct call *calls, uint64_t started)
 {
-    uint64_t roll = chance_below(rng, 100);
+    uint64_t roll = rng_below(rng, 100);
     if (roll < 4)
-        peer_drop(&f->peer);
-    else if (roll < 6 && f->peer.listener)
-        peer_deafen(&f->peer);
-    else if (roll < 20 && !f->peer.listener)
-        peer_listen(&f->peer);
+        mock_server_disconnect_all(&f->server);
+    else if (roll < 6 && f->server.listener)
+        mock_server_stop_listening(&f->server);
+    else if (roll < 20 && !f->server.listener)
+        mock_server_listen(&f->server);
     else if (roll < 25 && started) {
-        struct call *call = &calls[chance_below(rng, started)];
-        if (!call->ended)
+        struct call *call = &calls[rng_below(rng, started)];
+        if (!call->completions)
             backend_cancel(client_backend(f->client), &call->call, -EINTR);
-    } else if (f->peer.count) {
-        struct peer_request *request = &f->peer.requests[chance_below(rng, f->peer.count)];
-        if (!request->answered && request->from)
-            peer_answer(request);
+    } else if (f->server.count) {
+        struct mock_request *request = &f->server.requests[rng_below(rng, f->server.count)];
+        if (!request->replied && request->from)
+            mock_reply(request);
     }
 }
 
-static void reply_to_all(struct peer *server)
+static void reply_to_all(struct mock_server *server)
 {
     server->on_request = reply_immediately;
     for (size_t i = 0; i < server->count; i++)
-        if (!server->requests[i].answered && server->requests[i].from)
-            peer_answer(&server->requests[i]);
+        if (!server->requests[i].replied && server->requests[i].from)
+            mock_reply(&server->requests[i]);
 }
 
 /* Under any sequence of faults, every call completes once, an append is never sent twice, and a get succeeds unless it
@@ -335,30 +335,30 @@ static void reply_to_all(struct peer *server)
 static void every_call_completes_once_under_random_faults(void **state)
 {
     struct fixture *f = *state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct call calls[RANDOM_CALLS];
     static bool appends[RANDOM_CALLS];
     uint64_t started = 0;
-    f->ended = 0;
+    f->completions = 0;
     while (started < RANDOM_CALLS) {
-        if (chance_below(&rng, 3) == 0) {
-            appends[started] = chance_below(&rng, 2);
+        if (rng_below(&rng, 3) == 0) {
+            appends[started] = rng_below(&rng, 2);
             call_start(f, &calls[started], appends[started] ? KV_OP_APPEND : KV_OP_GET, started);
             started++;
         }
         do_random_action(f, &rng, calls, started);
         uv_run(&f->loop, UV_RUN_NOWAIT);
     }
-    if (!f->peer.listener)
-        peer_listen(&f->peer);
-    reply_to_all(&f->peer);
-    run_until(f, f->ended == RANDOM_CALLS);
+    if (!f->server.listener)
+        mock_server_listen(&f->server);
+    reply_to_all(&f->server);
+    run_until(f, f->completions == RANDOM_CALLS);
     for (unsigned i = 0; i < RANDOM_CALLS; i++) {
-        assert_int_equal(calls[i].ended, 1);
+        assert_int_equal(calls[i].completions, 1);
         if (appends[i])
-            assert_true(count_received(&f->peer, i, false) <= 1);
+            assert_true(count_received(&f->server, i, false) <= 1);
         if (calls[i].error == 0)
-            assert_true(count_received(&f->peer, i, true) >= 1);
+            assert_true(count_received(&f->server, i, true) >= 1);
         else
             assert_true(calls[i].error == -EINTR || (appends[i] && calls[i].error == KV_UNCERTAIN));
     }

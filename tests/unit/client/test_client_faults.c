@@ -6,18 +6,18 @@ static void requests_wait_until_the_server_starts(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    peer_deafen(&f->peer);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
     client_begin(f, &address, 0, false);
     call_start(f, &call, KV_OP_APPEND, 5);
     run_for(f, 150);
-    assert_false(call.ended);
+    assert_false(call.completions);
     assert_int_equal(f->downs, 1);
     assert_non_null(strstr(f->state, "connection refused"));
-    peer_listen(&f->peer);
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, call.ended);
+    mock_server_listen(&f->server);
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
     assert_int_equal(call.error, 0);
     assert_int_equal(f->ups, 1);
 }
@@ -26,12 +26,12 @@ static void timeout_error_describes_the_connection_attempts(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    peer_deafen(&f->peer);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
     client_begin(f, &address, 200, false);
     uint64_t begin_ms = uv_now(&f->loop);
     call_start(f, &call, KV_OP_GET, 5);
-    run_until(f, call.ended);
+    run_until(f, call.completions);
     assert_true(uv_now(&f->loop) - begin_ms >= 200);
     assert_int_equal(call.error, -ETIMEDOUT);
     assert_non_null(strstr(call.text, address.text));
@@ -42,26 +42,26 @@ static void timeout_error_describes_the_connection_attempts(void **state)
 static void connection_attempts_back_off(void **state)
 {
     struct fixture *f = *state;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_error = KV_LOADING;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_error = KV_LOADING;
     client_begin(f, &address, 0, true); /* KV_LOADING does not trigger fail_fast */
     run_for(f, 200);
-    unsigned early = f->peer.accepted;
+    unsigned early = f->server.accepted;
     assert_in_range(early, 2, 12); /* delays of 10 to 20 ms, 20 to 40, 40 to 80, 80 to 160 */
     run_for(f, 800);
-    assert_in_range(f->peer.accepted - early, 1, 6); /* 80 to 160, 160 to 320, 320 to 640, 500 to 1000 */
+    assert_in_range(f->server.accepted - early, 1, 6); /* 80 to 160, 160 to 320, 320 to 640, 500 to 1000 */
 }
 
 static void fail_fast_fails_calls_when_the_connection_is_refused(void **state)
 {
     struct fixture *f = *state;
     struct call first, second;
-    struct address address = peer_address(&f->peer);
-    peer_deafen(&f->peer);
+    struct address address = mock_server_address(&f->server);
+    mock_server_stop_listening(&f->server);
     client_begin(f, &address, 0, true);
     call_start(f, &first, KV_OP_GET, 5);
     call_start(f, &second, KV_OP_APPEND, 6);
-    run_until(f, f->ended == 2);
+    run_until(f, f->completions == 2);
     assert_int_equal(first.error, -ECONNREFUSED);
     assert_int_equal(second.error, -ECONNREFUSED);
     assert_non_null(strstr(first.text, "connection refused"));
@@ -72,13 +72,13 @@ static void fail_fast_retries_after_a_closed_connection(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_closes = 1;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_closes = 1;
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, call.ended);
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
     assert_int_equal(call.error, 0);
 }
 
@@ -86,11 +86,11 @@ static void fail_fast_fails_calls_when_every_connection_is_closed(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_closes = UINT_MAX;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_closes = UINT_MAX;
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
-    run_until(f, call.ended);
+    run_until(f, call.completions);
     assert_int_equal(call.error, -ECONNRESET);
 }
 
@@ -101,7 +101,7 @@ static void fail_fast_reports_a_missing_socket(void **state)
     struct address address = {.kind = ADDRESS_UNIX, .path = "/nowhere/kvfs.sock", .text = "/nowhere/kvfs.sock"};
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
-    run_until(f, call.ended);
+    run_until(f, call.completions);
     assert_int_equal(call.error, -ECONNREFUSED); /* not ENOENT, which would mean a missing key */
     assert_non_null(strstr(call.text, "/nowhere/kvfs.sock: no such file"));
 }
@@ -112,22 +112,22 @@ static void wrong_password_fails_all_calls_immediately(void **state)
 {
     struct fixture *f = *state;
     struct call waiting, later;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_error = KV_NOAUTH;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_error = KV_NOAUTH;
     client_begin(f, &address, 0, false);
     call_start(f, &waiting, KV_OP_GET, 5);
-    run_until(f, waiting.ended);
+    run_until(f, waiting.completions);
     assert_int_equal(waiting.error, KV_NOAUTH);
     assert_non_null(strstr(waiting.text, "no entry"));
     const struct kv_reply *reply = call_submit_value(f, &later, KV_OP_GET, 6, (struct bytes){0});
     assert_non_null(reply);
     assert_int_equal(reply->error, KV_NOAUTH);
-    f->peer.hello_error = 0;
+    f->server.hello_error = 0;
     run_until(f, backend_connected(client_backend(f->client)));
     call_start(f, &later, KV_OP_GET, 6);
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, later.ended);
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, later.completions);
     assert_int_equal(later.error, 0);
 }
 
@@ -135,11 +135,11 @@ static void foreign_protocol_is_reported(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_garbage = "HTTP/1.1 400 Bad Request\r\n\r\n";
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_garbage = "HTTP/1.1 400 Bad Request\r\n\r\n";
     client_begin(f, &address, 0, false);
     call_start(f, &call, KV_OP_GET, 5);
-    run_until(f, call.ended);
+    run_until(f, call.completions);
     assert_int_equal(call.error, -EPROTO);
     assert_non_null(strstr(call.text, "the peer is not a kvfs store"));
 }
@@ -148,16 +148,16 @@ static void client_waits_for_a_loading_server(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_error = KV_LOADING;
+    struct address address = mock_server_address(&f->server);
+    f->server.hello_error = KV_LOADING;
     client_begin(f, &address, 0, false);
     call_start(f, &call, KV_OP_GET, 5);
     run_for(f, 100);
-    assert_false(call.ended);
-    f->peer.hello_error = 0;
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, call.ended);
+    assert_false(call.completions);
+    f->server.hello_error = 0;
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
     assert_int_equal(call.error, 0);
 }
 
@@ -166,18 +166,18 @@ static void unresponsive_server_is_retried(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
-    f->peer.hello_silent = true;
+    struct address address = mock_server_address(&f->server);
+    f->server.ignores_hello = true;
     client_begin(f, &address, 0, true);
     call_start(f, &call, KV_OP_GET, 5);
     run_until(f, f->downs == 1);
     assert_non_null(strstr(f->state, "no reply to hello within"));
-    assert_int_equal(f->peer.accepted, 1);
-    assert_false(call.ended);
-    f->peer.hello_silent = false;
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, call.ended);
+    assert_int_equal(f->server.accepted, 1);
+    assert_false(call.completions);
+    f->server.ignores_hello = false;
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, call.completions);
     assert_int_equal(call.error, 0);
 }
 
@@ -191,25 +191,25 @@ static void disconnect_resends_idempotent_requests_and_fails_others_as_uncertain
     call_start(f, &append, KV_OP_APPEND, 2);
     call_start(f, &write, KV_OP_WRITE, 3);
     call_start(f, &set, KV_OP_SET, 4);
-    run_until(f, f->peer.count == 4);
-    peer_deafen(&f->peer);
-    peer_drop(&f->peer);
+    run_until(f, f->server.count == 4);
+    mock_server_stop_listening(&f->server);
+    mock_server_disconnect_all(&f->server);
     run_until(f, f->downs == 1);
     call_start(f, &waiting, KV_OP_APPEND, 5);
-    peer_listen(&f->peer);
-    run_until(f, f->peer.count == 7);
-    assert_int_equal(f->ended, 2);
+    mock_server_listen(&f->server);
+    run_until(f, f->server.count == 7);
+    assert_int_equal(f->completions, 2);
     assert_int_equal(append.error, KV_UNCERTAIN);
     assert_int_equal(set.error, KV_UNCERTAIN);
     assert_non_null(strstr(append.text, "the write may or may not have been executed"));
-    assert_int_equal(f->peer.requests[4].tag, 1);
-    assert_int_equal(f->peer.requests[5].tag, 3);
-    assert_int_equal(f->peer.requests[4].id, f->peer.requests[0].id);
-    assert_int_equal(f->peer.requests[5].id, f->peer.requests[2].id);
-    assert_int_equal(f->peer.requests[6].tag, 5);
+    assert_int_equal(f->server.requests[4].tag, 1);
+    assert_int_equal(f->server.requests[5].tag, 3);
+    assert_int_equal(f->server.requests[4].id, f->server.requests[0].id);
+    assert_int_equal(f->server.requests[5].id, f->server.requests[2].id);
+    assert_int_equal(f->server.requests[6].tag, 5);
     for (int i = 4; i < 7; i++)
-        peer_answer(&f->peer.requests[i]);
-    run_until(f, get.ended && write.ended && waiting.ended);
+        mock_reply(&f->server.requests[i]);
+    run_until(f, get.completions && write.completions && waiting.completions);
     assert_int_equal(get.error, 0);
     assert_int_equal(write.error, 0);
     assert_int_equal(f->downs, 1);
@@ -220,13 +220,13 @@ static void deadline_applies_across_a_disconnect(void **state)
 {
     struct fixture *f = *state;
     struct call call;
-    struct address address = peer_address(&f->peer);
+    struct address address = mock_server_address(&f->server);
     client_begin(f, &address, 150, false);
     call_start(f, &call, KV_OP_GET, 1);
-    run_until(f, f->peer.count == 1);
-    peer_deafen(&f->peer);
-    peer_drop(&f->peer);
-    run_until(f, call.ended);
+    run_until(f, f->server.count == 1);
+    mock_server_stop_listening(&f->server);
+    mock_server_disconnect_all(&f->server);
+    run_until(f, call.completions);
     assert_int_equal(call.error, -ETIMEDOUT);
 }
 
@@ -245,17 +245,17 @@ static void lock_has_a_deadline_unless_it_is_waiting_on_the_server(void **state)
 {
     struct fixture *f = *state;
     struct call waits, try_lock;
-    struct address address = peer_address(&f->peer);
+    struct address address = mock_server_address(&f->server);
     client_begin(f, &address, 150, false);
     start_lock(f, &waits, true);
     start_lock(f, &try_lock, false);
-    run_until(f, try_lock.ended);
+    run_until(f, try_lock.completions);
     assert_int_equal(try_lock.error, -ETIMEDOUT);
     run_for(f, 200);
-    assert_false(waits.ended);
-    peer_deafen(&f->peer);
-    peer_drop(&f->peer);
-    run_until(f, waits.ended); /* the deadline applies again while disconnected */
+    assert_false(waits.completions);
+    mock_server_stop_listening(&f->server);
+    mock_server_disconnect_all(&f->server);
+    run_until(f, waits.completions); /* the deadline applies again while disconnected */
     assert_int_equal(waits.error, -ETIMEDOUT);
 }
 
@@ -268,17 +268,17 @@ static void late_reply_to_a_cancelled_write_is_reported(void **state)
     struct call append, get;
     call_start(f, &append, KV_OP_APPEND, 1);
     call_start(f, &get, KV_OP_GET, 2);
-    run_until(f, f->peer.count == 2);
+    run_until(f, f->server.count == 2);
     backend_cancel(client_backend(f->client), &append.call, -EINTR);
     backend_cancel(client_backend(f->client), &get.call, -EINTR);
-    run_until(f, f->ended == 2);
+    run_until(f, f->completions == 2);
     assert_int_equal(f->late_count, 0);
-    peer_answer(&f->peer.requests[1]);
-    peer_answer(&f->peer.requests[0]);
+    mock_reply(&f->server.requests[1]);
+    mock_reply(&f->server.requests[0]);
     run_until(f, f->late_count);
     assert_int_equal(f->late_count, 1);
     assert_int_equal(f->late[0], KV_OP_APPEND);
-    assert_int_equal(f->ended, 2);
+    assert_int_equal(f->completions, 2);
 }
 
 static void abort_fails_pending_and_new_calls(void **state)
@@ -286,13 +286,13 @@ static void abort_fails_pending_and_new_calls(void **state)
     struct fixture *f = *state;
     struct call sent, waiting, next;
     call_start(f, &sent, KV_OP_GET, 1);
-    run_until(f, f->peer.count == 1);
-    peer_deafen(&f->peer);
-    peer_drop(&f->peer);
+    run_until(f, f->server.count == 1);
+    mock_server_stop_listening(&f->server);
+    mock_server_disconnect_all(&f->server);
     run_until(f, f->downs == 1);
     call_start(f, &waiting, KV_OP_GET, 2);
     client_abort(f->client);
-    run_until(f, sent.ended && waiting.ended);
+    run_until(f, sent.completions && waiting.completions);
     assert_int_equal(sent.error, -ENOTCONN);
     assert_int_equal(waiting.error, -ENOTCONN);
     const struct kv_reply *rejection = call_submit_value(f, &next, KV_OP_GET, 3, bytes_of(""));
@@ -304,21 +304,21 @@ static void late_reply_is_ignored(void **state)
 {
     struct fixture *f = *state;
     struct call late, next;
-    struct address address = peer_address(&f->peer);
+    struct address address = mock_server_address(&f->server);
     client_begin(f, &address, 300, false);
     call_start(f, &late, KV_OP_APPEND, 1);
-    run_until(f, late.ended);
+    run_until(f, late.completions);
     assert_int_equal(late.error, -ETIMEDOUT);
     assert_non_null(strstr(late.text, "the write may or may not have been executed"));
-    peer_answer(&f->peer.requests[0]);
+    mock_reply(&f->server.requests[0]);
     call_start(f, &next, KV_OP_GET, 2);
-    run_until(f, f->peer.count == 2);
-    peer_answer(&f->peer.requests[1]);
-    run_until(f, next.ended);
+    run_until(f, f->server.count == 2);
+    mock_reply(&f->server.requests[1]);
+    run_until(f, next.completions);
     assert_int_equal(next.error, 0);
-    assert_int_equal(late.ended, 1);
-    assert_int_equal(f->peer.accepted, 1);
-    assert_int_not_equal(f->peer.requests[0].id, f->peer.requests[1].id);
+    assert_int_equal(late.completions, 1);
+    assert_int_equal(f->server.accepted, 1);
+    assert_int_not_equal(f->server.requests[0].id, f->server.requests[1].id);
 }
 
 static void cancel_completes_the_call_with_the_given_error(void **state)
@@ -327,17 +327,17 @@ static void cancel_completes_the_call_with_the_given_error(void **state)
     struct call sent, other;
     call_start(f, &sent, KV_OP_GET, 1);
     call_start(f, &other, KV_OP_GET, 2);
-    run_until(f, f->peer.count == 2);
+    run_until(f, f->server.count == 2);
     sent.submitting = true;
     backend_cancel(client_backend(f->client), &sent.call, -EINTR);
     backend_cancel(client_backend(f->client), &sent.call, -EIO);
     sent.submitting = false;
-    peer_answer(&f->peer.requests[0]);
-    peer_answer(&f->peer.requests[1]);
-    run_until(f, f->ended == 2);
+    mock_reply(&f->server.requests[0]);
+    mock_reply(&f->server.requests[1]);
+    run_until(f, f->completions == 2);
     assert_int_equal(sent.error, -EINTR);
     assert_int_equal(other.error, 0);
-    assert_int_equal(f->peer.accepted, 1);
+    assert_int_equal(f->server.accepted, 1);
 }
 
 /* --- protocol errors --- */
@@ -346,17 +346,17 @@ static void expect_protocol_error_and_reconnect(struct fixture *f, struct call *
                                                 const char *reason)
 {
     struct call next;
-    run_until(f, get->ended && append->ended);
+    run_until(f, get->completions && append->completions);
     assert_int_equal(get->error, -EPROTO);
     assert_non_null(strstr(get->text, reason));
     assert_int_equal(append->error, KV_UNCERTAIN);
     assert_non_null(strstr(append->text, reason));
-    size_t seen = f->peer.count;
+    size_t seen = f->server.count;
     call_start(f, &next, KV_OP_GET, 9);
-    run_until(f, f->peer.count == seen + 1);
-    assert_int_equal(f->peer.accepted, 2);
-    peer_answer(&f->peer.requests[seen]);
-    run_until(f, next.ended);
+    run_until(f, f->server.count == seen + 1);
+    assert_int_equal(f->server.accepted, 2);
+    mock_reply(&f->server.requests[seen]);
+    run_until(f, next.completions);
     assert_int_equal(next.error, 0);
 }
 
@@ -366,10 +366,10 @@ static void reply_with_an_unknown_id_closes_the_connection(void **state)
     struct call get, append;
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
-    run_until(f, f->peer.count == 2);
-    struct peer_request unknown = f->peer.requests[0];
+    run_until(f, f->server.count == 2);
+    struct mock_request unknown = f->server.requests[0];
     unknown.id ^= 1u << 20;
-    peer_answer(&unknown);
+    mock_reply(&unknown);
     expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
 }
 
@@ -380,9 +380,9 @@ static void duplicate_reply_closes_the_connection(void **state)
     call_start(f, &completed, KV_OP_GET, 1);
     call_start(f, &get, KV_OP_GET, 2);
     call_start(f, &append, KV_OP_APPEND, 3);
-    run_until(f, f->peer.count == 3);
-    peer_answer(&f->peer.requests[0]);
-    peer_answer(&f->peer.requests[0]);
+    run_until(f, f->server.count == 3);
+    mock_reply(&f->server.requests[0]);
+    mock_reply(&f->server.requests[0]);
     expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
     assert_int_equal(completed.error, 0);
 }
@@ -392,13 +392,13 @@ static void reply_to_an_earlier_request_does_not_match_a_later_request(void **st
     struct fixture *f = *state;
     struct call earlier, get, append;
     call_start(f, &earlier, KV_OP_GET, 1);
-    run_until(f, f->peer.count == 1);
-    peer_answer(&f->peer.requests[0]);
-    run_until(f, earlier.ended);
+    run_until(f, f->server.count == 1);
+    mock_reply(&f->server.requests[0]);
+    run_until(f, earlier.completions);
     call_start(f, &get, KV_OP_GET, 2);
     call_start(f, &append, KV_OP_APPEND, 3);
-    run_until(f, f->peer.count == 3);
-    peer_answer(&f->peer.requests[0]);
+    run_until(f, f->server.count == 3);
+    mock_reply(&f->server.requests[0]);
     expect_protocol_error_and_reconnect(f, &get, &append, "a request that was never sent");
 }
 
@@ -408,10 +408,10 @@ static void reply_of_the_wrong_type_closes_the_connection(void **state)
     struct call get, append;
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
-    run_until(f, f->peer.count == 2);
-    struct peer_request wrong = f->peer.requests[0];
+    run_until(f, f->server.count == 2);
+    struct mock_request wrong = f->server.requests[0];
     wrong.op = KV_OP_INCR;
-    peer_answer(&wrong);
+    mock_reply(&wrong);
     expect_protocol_error_and_reconnect(f, &get, &append, "the reply to get does not have the format");
 }
 
@@ -422,9 +422,9 @@ static void request_from_the_server_closes_the_connection(void **state)
     struct kv_request ping = {.op = KV_OP_PING};
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
-    run_until(f, f->peer.count == 2);
-    assert_int_equal(encode_request(&f->peer.requests[0].from->out, 1, &ping), 0);
-    conn_flush_soon(f->peer.requests[0].from);
+    run_until(f, f->server.count == 2);
+    assert_int_equal(encode_request(&f->server.requests[0].from->out, 1, &ping), 0);
+    conn_flush_soon(f->server.requests[0].from);
     expect_protocol_error_and_reconnect(f, &get, &append, "the server sent a request");
 }
 
@@ -434,9 +434,9 @@ static void malformed_message_closes_the_connection(void **state)
     struct call get, append;
     call_start(f, &get, KV_OP_GET, 1);
     call_start(f, &append, KV_OP_APPEND, 2);
-    run_until(f, f->peer.count == 2);
-    assert_int_equal(buf_append(&f->peer.requests[0].from->out, "\xc1", 1), 0);
-    conn_flush_soon(f->peer.requests[0].from);
+    run_until(f, f->server.count == 2);
+    assert_int_equal(buf_append(&f->server.requests[0].from->out, "\xc1", 1), 0);
+    conn_flush_soon(f->server.requests[0].from);
     expect_protocol_error_and_reconnect(f, &get, &append, "invalid MessagePack-RPC");
 }
 

@@ -13,14 +13,14 @@ enum { NODES = 3, WRITES = 50 };
 
 static struct shard {
     struct fixture f; /* must be first; its server is node 0 */
-    struct peer others[NODES - 1];
+    struct mock_server others[NODES - 1];
     char members[128];
     uint32_t done[WRITES]; /* request ids of the executed writes, shared by all nodes */
     unsigned done_count, replayed;
     int dead_port; /* a port without a listener */
 } * shard;
 
-static struct peer *node(int index) { return index ? &shard->others[index - 1] : &shard->f.peer; }
+static struct mock_server *node(int index) { return index ? &shard->others[index - 1] : &shard->f.server; }
 
 static char *port_text(int port)
 {
@@ -56,10 +56,10 @@ static void set_primary(int primary)
 static int setup_shard(void **state)
 {
     shard = calloc(1, sizeof *shard);
-    fixture_now = &shard->f;
+    current_fixture = &shard->f;
     uv_loop_init(&shard->f.loop);
     for (int i = 0; i < NODES; i++) {
-        peer_start(node(i), &shard->f.loop);
+        mock_server_start(node(i), &shard->f.loop);
         node(i)->shard = 7;
         node(i)->node = (uint64_t)i + 1;
     }
@@ -73,10 +73,10 @@ static int setup_shard(void **state)
 static int teardown_shard(void **state)
 {
     for (int i = 1; i < NODES; i++)
-        peer_stop(node(i));
+        mock_server_stop(node(i));
     run_until(&shard->f, node(1)->conn_count + node(2)->conn_count == 0);
     for (int i = 1; i < NODES; i++)
-        peer_end(node(i));
+        mock_server_end(node(i));
     return teardown(state);
 }
 
@@ -123,10 +123,10 @@ static int serving_node(void)
     run_until(&shard->f, node(0)->count + node(1)->count + node(2)->count > before[0] + before[1] + before[2]);
     for (int i = 0; i < NODES; i++)
         if (node(i)->count > before[i]) {
-            peer_answer(&node(i)->requests[before[i]]);
+            mock_reply(&node(i)->requests[before[i]]);
             found = i;
         }
-    run_until(&shard->f, call.ended);
+    run_until(&shard->f, call.completions);
     assert_int_equal(call.error, 0);
     return found;
 }
@@ -252,10 +252,10 @@ int getaddrinfo(const char *host, const char *service, const struct addrinfo *hi
 /* Moves a node to one of `moving_hosts`. All nodes then use the same port. */
 static void move_node(int index, int host)
 {
-    peer_deafen(node(index));
+    mock_server_stop_listening(node(index));
     node(index)->host = moving_hosts[host];
     node(index)->port = node(0)->port;
-    peer_listen(node(index));
+    mock_server_listen(node(index));
 }
 
 static void start_client_at_moving_name(void)
@@ -305,7 +305,7 @@ static void members_listed_by_the_primary_are_tried(void **state)
     run_until(&shard->f, is_up());
     assert_int_equal(serving_node(), 0);
     set_primary(1);
-    peer_stop(node(0));
+    mock_server_stop(node(0));
     run_until(&shard->f, !is_up());
     assert_in_range(connect_ms(), 0, 100);
     assert_int_equal(serving_node(), 1);
@@ -318,12 +318,12 @@ static void removed_member_is_forgotten_but_configured_node_is_not(void **state)
     run_until(&shard->f, is_up());
     assert_int_equal(serving_node(), 0);
     snprintf(shard->members, sizeof shard->members, "%s", name_of(0));
-    peer_drop(node(0));
+    mock_server_disconnect_all(node(0));
     run_until(&shard->f, !is_up());
     run_until(&shard->f, is_up());
     unsigned given = node(1)->accepted, left = node(2)->accepted;
     assert_int_equal(serving_node(), 0);
-    peer_stop(node(0));
+    mock_server_stop(node(0));
     run_until(&shard->f, !is_up());
     run_for(&shard->f, 100);
     assert_int_equal(node(2)->accepted, left);
@@ -346,14 +346,14 @@ static void member_added_later_is_found_after_the_primary_fails(void **state)
     run_for(&shard->f, 50);
     assert_int_equal(node(1)->accepted, 0);
     set_primary(1);
-    peer_stop(node(0));
+    mock_server_stop(node(0));
     run_until(&shard->f, !is_up());
     assert_in_range(connect_ms(), 0, 100);
     assert_int_equal(serving_node(), 1);
 }
 
 /* Executes a write unless a node has already executed it. Real members detect this from their replicated log. */
-static void on_write(struct peer *server, struct peer_request *request)
+static void on_write(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
     if (request->op != KV_OP_APPEND)
@@ -378,11 +378,11 @@ static void expect_all_done_once(struct call *calls, int primary)
 {
     run_until(&shard->f, node(primary)->count >= WRITES);
     for (size_t i = 0; i < node(primary)->count; i++)
-        peer_answer(&node(primary)->requests[i]);
-    run_until(&shard->f, shard->f.ended >= WRITES);
+        mock_reply(&node(primary)->requests[i]);
+    run_until(&shard->f, shard->f.completions >= WRITES);
     for (unsigned i = 0; i < WRITES; i++) {
         assert_int_equal(calls[i].error, 0);
-        assert_int_equal(calls[i].ended, 1);
+        assert_int_equal(calls[i].completions, 1);
         assert_int_equal(calls[i].number, 100 + i);
     }
     assert_int_equal(shard->done_count, WRITES);
@@ -398,9 +398,9 @@ static void writes_in_flight_are_resent_to_the_new_primary(void **state)
     start_writes(calls);
     run_until(&shard->f, node(0)->count == WRITES);
     node(0)->moved = ""; /* briefly no primary */
-    peer_drop(node(0));
+    mock_server_disconnect_all(node(0));
     run_for(&shard->f, 50);
-    assert_int_equal(shard->f.ended, 0);
+    assert_int_equal(shard->f.completions, 0);
     set_primary(2);
     expect_all_done_once(calls, 2);
     assert_int_equal(shard->replayed, WRITES);
@@ -420,7 +420,7 @@ static void writes_rejected_with_moved_are_resent_to_the_new_primary(void **stat
     shard->done_count = 0;
     set_primary(1);
     for (int i = 0; i < WRITES; i++)
-        peer_send(&node(0)->requests[i], &moved);
+        mock_send(&node(0)->requests[i], &moved);
     expect_all_done_once(calls, 1);
     assert_int_equal(shard->replayed, 0);
 }
@@ -436,8 +436,8 @@ static void admin_command_is_not_resent(void **state)
     call_start(&shard->f, &call, KV_OP_FAILOVER, 0);
     run_until(&shard->f, node(0)->count == 1);
     set_primary(1);
-    peer_drop(node(0));
-    run_until(&shard->f, call.ended);
+    mock_server_disconnect_all(node(0));
+    run_until(&shard->f, call.completions);
     assert_int_equal(call.error, KV_UNCERTAIN);
     run_until(&shard->f, is_up());
     assert_int_equal(node(1)->count, 0);
@@ -490,7 +490,7 @@ static void expect_first_rejected(void)
 
 static void break_connection(void)
 {
-    peer_drop(node(0));
+    mock_server_disconnect_all(node(0));
     run_until(&shard->f, !is_up());
 }
 
@@ -526,7 +526,7 @@ static void new_client_accepts_a_standalone_node_after_a_delay(void **state)
 {
     (void)state;
     lose_disk(0);
-    node(1)->hello_silent = true;
+    node(1)->ignores_hello = true;
     start_client_at(name_of(0), name_of(1), NULL);
     assert_in_range(connect_ms(), 200, CLIENT_CONNECT_MS / 2);
     assert_int_equal(serving_node(), 0);
@@ -537,7 +537,7 @@ static void primary_that_leaves_its_shard_keeps_its_clients(void **state)
     (void)state;
     start_connected_client();
     lose_disk(1); /* the client must not select this node instead */
-    peer_stop(node(2));
+    mock_server_stop(node(2));
     node(0)->members = NULL;
     break_connection();
     run_until(&shard->f, is_up());
@@ -558,8 +558,8 @@ static void client_switches_from_an_unresponsive_primary_to_the_new_primary(void
     set_primary(1);
     run_until(&shard->f, node(1)->count == 1);
     assert_int_equal(node(1)->requests[0].id, node(0)->requests[0].id);
-    peer_answer(&node(1)->requests[0]);
-    run_until(&shard->f, call.ended);
+    mock_reply(&node(1)->requests[0]);
+    run_until(&shard->f, call.completions);
     assert_int_equal(call.error, 0);
 }
 
@@ -576,16 +576,16 @@ static void waiting_client_discovers_the_shard_and_leaves_an_unresponsive_primar
     run_until(&shard->f, node(0)->hellos == 2);
     set_primary(1);
     run_until(&shard->f, node(1)->count == 1);
-    peer_answer(&node(1)->requests[0]);
-    run_until(&shard->f, call.ended);
+    mock_reply(&node(1)->requests[0]);
+    run_until(&shard->f, call.completions);
     assert_int_equal(call.error, 0);
 }
 
-static void on_ping(struct peer *server, struct peer_request *request)
+static void on_ping(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
     if (request->op == KV_OP_PING)
-        peer_answer(request);
+        mock_reply(request);
 }
 
 /* The request may be waiting for a lock that another client holds. */
@@ -600,8 +600,8 @@ static void slow_primary_that_replies_to_pings_is_not_suspect(void **state)
     run_for(&shard->f, 1200);
     assert_true(node(0)->count > 1);
     assert_int_equal(node(1)->accepted + node(2)->accepted, 0);
-    peer_answer(&node(0)->requests[0]);
-    run_until(&shard->f, call.ended);
+    mock_reply(&node(0)->requests[0]);
+    run_until(&shard->f, call.completions);
     size_t received = node(0)->count;
     run_for(&shard->f, 600);
     assert_int_equal(node(0)->count, received); /* no pings without a pending request */
@@ -624,8 +624,8 @@ static void reader_prefers_a_replica_and_cannot_write(void **state)
 static void reader_uses_the_primary_if_there_is_no_replica(void **state)
 {
     (void)state;
-    peer_deafen(node(1));
-    peer_deafen(node(2));
+    mock_server_stop_listening(node(1));
+    mock_server_stop_listening(node(2));
     start_client(name_of(0), &(struct client_options){.from_replica = true});
     assert_in_range(connect_ms(), 0, 500);
     assert_int_equal(serving_node(), 0);
@@ -652,7 +652,7 @@ static void error_lists_each_address_and_its_failure(void **state)
     snprintf(nodes, sizeof nodes, "%s,%s,%s", port_text(shard->dead_port), name_of(1), port_text(dead));
     start_client(nodes, &(struct client_options){.fail_fast = true});
     call_start(&shard->f, &call, KV_OP_GET, 5);
-    run_until(&shard->f, call.ended);
+    run_until(&shard->f, call.completions);
     snprintf(expected, sizeof expected, "kv://%s: %s, %s: connection refused; %s: no entry", nodes,
              port_text(shard->dead_port), port_text(dead), name_of(1));
     assert_string_equal(call.text, expected);
@@ -667,14 +667,14 @@ static void client_waits_for_a_shard_without_a_primary(void **state)
         node(i)->moved = "";
     start_client(name_of(0), &(struct client_options){.fail_fast = true, .timeout_ms = 300});
     call_start(&shard->f, &call, KV_OP_GET, 5);
-    run_until(&shard->f, call.ended);
+    run_until(&shard->f, call.completions);
     assert_int_equal(call.error, -ETIMEDOUT);
     assert_non_null(strstr(call.text, "last: not the primary, and it knows of none"));
     call_start(&shard->f, &call, KV_OP_GET, 5);
     set_primary(0);
     run_until(&shard->f, node(0)->count == 1);
-    peer_answer(&node(0)->requests[0]);
-    run_until(&shard->f, call.ended == 1);
+    mock_reply(&node(0)->requests[0]);
+    run_until(&shard->f, call.completions == 1);
     assert_int_equal(call.error, 0);
 }
 
@@ -694,7 +694,7 @@ static void start_client_at_sentinels(void)
 static void unresponsive_primary_does_not_delay_the_next_sentinel_redirect(void **state)
 {
     (void)state;
-    node(0)->hello_silent = true;
+    node(0)->ignores_hello = true;
     start_client_at_sentinels();
     run_until(&shard->f, node(0)->hellos == 1);
     set_primary(1);
@@ -708,7 +708,7 @@ static void primary_that_hangs_before_the_session_starts_is_abandoned(void **sta
     start_client_at_sentinels();
     while (!node(0)->hellos)
         uv_run(&shard->f.loop, UV_RUN_ONCE);
-    node(0)->hello_silent = true;
+    node(0)->ignores_hello = true;
     run_until(&shard->f, node(0)->sessions == 1);
     set_primary(1);
     assert_in_range(connect_ms(), 0, CLIENT_CONNECT_MS / 3);
@@ -724,7 +724,7 @@ static bool switches_to_epoch(uint64_t epoch)
     start_client_at_sentinels();
     while (!node(0)->hellos)
         uv_run(&shard->f.loop, UV_RUN_ONCE);
-    node(0)->hello_silent = true;
+    node(0)->ignores_hello = true;
     run_until(&shard->f, node(0)->sessions == 1);
     set_primary(1);
     return connect_ms() < CLIENT_CONNECT_MS / 2;

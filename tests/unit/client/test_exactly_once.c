@@ -40,7 +40,7 @@ struct actor {
     unsigned number, round, left;
     struct request requests[BATCH_MAX];
     struct session session;
-    struct chance rng;
+    struct rng rng;
     bool closed;
 };
 
@@ -48,12 +48,12 @@ static struct fixture {
     uv_loop_t loop;
     struct engine engine;
     struct server *server;
-    struct cutter proxy;
+    struct fault_proxy proxy;
     struct store model;
     struct kv_reply reply;
     struct actor actors[CLIENTS];
     unsigned done;
-    struct chance rng;
+    struct rng rng;
     uv_timer_t timeout, restart;
     char dir[40]; /* data directory; "" for no persistence and no restarts */
     int port;
@@ -69,7 +69,7 @@ static void on_timeout(uv_timer_t *timer)
 }
 
 /* Varies the offset at which connections break, and alternates the direction. The other direction is not limited. */
-static void choose_cut(struct cutter *proxy, size_t ret_limits[2])
+static void choose_cut(struct fault_proxy *proxy, size_t ret_limits[2])
 {
     size_t at = (proxy->connections * 7919u) % CUT_BYTES_MAX;
     ret_limits[proxy->connections % 2] = at;
@@ -84,7 +84,7 @@ static struct kv_ref key_of(struct request *request, int which)
 {
     struct actor *actor = request->actor;
     snprintf(request->keys[which], sizeof request->keys[which], "%u/%u.%u", actor->number,
-             (unsigned)(request - actor->requests), (unsigned)chance_below(&actor->rng, 3));
+             (unsigned)(request - actor->requests), (unsigned)rng_below(&actor->rng, 3));
     return kv_ref_key(bytes_of(request->keys[which]));
 }
 
@@ -95,10 +95,10 @@ static void request_make(struct request *request)
                                      KV_OP_UNLINK, KV_OP_DEL,    KV_OP_CREATE, KV_OP_MKDIR, KV_OP_SYMLINK};
     struct actor *actor = request->actor;
     struct kv_request *made = &request->request;
-    *made = (struct kv_request){.op = ops[chance_below(&actor->rng, sizeof ops / sizeof ops[0])]};
+    *made = (struct kv_request){.op = ops[rng_below(&actor->rng, sizeof ops / sizeof ops[0])]};
     made->inode = key_of(request, 0);
     made->target = key_of(request, 1);
-    snprintf(request->value, sizeof request->value, "%u", (unsigned)chance_below(&actor->rng, 10));
+    snprintf(request->value, sizeof request->value, "%u", (unsigned)rng_below(&actor->rng, 10));
     made->value = bytes_of(request->value);
     if (made->op == KV_OP_DEL) {
         made->inodes = &made->inode;
@@ -108,7 +108,7 @@ static void request_make(struct request *request)
         made->delta = 1;
     if (made->op == KV_OP_CREATE)
         made->options = KV_OPT_NX;
-    if (chance_below(&actor->rng, 2)) /* request a lease, as a mount does */
+    if (rng_below(&actor->rng, 2)) /* request a lease, as a mount does */
         made->options |= kv_op_info(made->op)->options & KV_OPT_LEASE;
 }
 
@@ -149,7 +149,7 @@ static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 
 static void batch_start(struct actor *actor)
 {
-    actor->left = 1 + (unsigned)chance_below(&actor->rng, BATCH_MAX);
+    actor->left = 1 + (unsigned)rng_below(&actor->rng, BATCH_MAX);
     for (unsigned i = 0, count = actor->left; i < count; i++) {
         struct request *request = &actor->requests[i];
         *request = (struct request){.call.on_reply = on_reply, .actor = actor};
@@ -192,7 +192,7 @@ static void actor_start(struct actor *actor, unsigned number)
 {
     struct address address = {.kind = ADDRESS_TCP, .host = "127.0.0.1", .port = f.proxy.port, .text = "the server"};
     struct client_options options = {.resumable = true};
-    *actor = (struct actor){.number = number, .rng = {chance_next(&f.rng)}};
+    *actor = (struct actor){.number = number, .rng = {rng_next(&f.rng)}};
     store_session_begin(&f.model, &actor->session);
     make_directory(&f.model, number);
     make_directory(&f.engine.store, number);
@@ -238,14 +238,14 @@ static void on_client_closed(void *user) { ((struct actor *)user)->closed = true
 static void run(const char *test)
 {
     struct store_options model = {.memory_bytes_max = UINT64_MAX, .clock = clock_system(), .root_mode = 0755};
-    f.rng = chance_start(test);
+    f.rng = rng_start(test);
     uv_loop_init(&f.loop);
     uv_timer_init(&f.loop, &f.timeout);
     uv_timer_init(&f.loop, &f.restart);
     uv_timer_start(&f.timeout, on_timeout, TIMEOUT_MS, 0);
     assert_int_equal(store_init(&f.model, &model), 0);
     server_start();
-    cutter_start(&f.proxy, &f.loop, f.port, choose_cut);
+    fault_proxy_start(&f.proxy, &f.loop, f.port, choose_cut);
     for (unsigned i = 0; i < CLIENTS; i++)
         actor_start(&f.actors[i], i);
     if (f.dir[0])
@@ -257,12 +257,12 @@ static void run(const char *test)
 
 static void clean_up(void)
 {
-    f.proxy.heals = f.ending = true;
+    f.proxy.faults_disabled = f.ending = true;
     for (unsigned i = 0; i < CLIENTS; i++)
         client_free(f.actors[i].client, on_client_closed, &f.actors[i]);
     while (f.proxy.open)
         uv_run(&f.loop, UV_RUN_ONCE);
-    cutter_stop(&f.proxy);
+    fault_proxy_stop(&f.proxy);
     server_stop();
     while (!f.closed)
         uv_run(&f.loop, UV_RUN_ONCE);

@@ -13,7 +13,7 @@ enum { LONG_MS = 60000, SHORT_MS = 50 };
 
 static struct {
     uv_loop_t loop;
-    struct peer server;
+    struct mock_server server;
     struct peers peers;
     char address[64];
     unsigned closed;
@@ -71,10 +71,10 @@ static void on_closed(void *user)
     f.closed++;
 }
 
-static void on_request(struct peer *server, struct peer_request *request)
+static void on_request(struct mock_server *server, struct mock_request *request)
 {
     (void)server;
-    peer_answer(request);
+    mock_reply(request);
 }
 
 static void use_host(const char *host) { snprintf(f.address, sizeof f.address, "%s:%d", host, f.server.port); }
@@ -93,7 +93,7 @@ static int setup(void **state)
     memset(&f, 0, sizeof f);
     lookup_started = lookup_may_end = false;
     uv_loop_init(&f.loop);
-    peer_start(&f.server, &f.loop);
+    mock_server_start(&f.server, &f.loop);
     use_host("127.0.0.1");
     return peers_open(&f.peers, &f.loop, "test", &(struct login){.password = "secret"});
 }
@@ -104,9 +104,9 @@ static int teardown(void **state)
     lookup_may_end = true;
     if (!f.peers.on_closed)
         peers_close(&f.peers, on_closed, NULL);
-    peer_stop(&f.server);
+    mock_server_stop(&f.server);
     loop_until(&f.loop, f.closed && !f.server.conn_count);
-    peer_end(&f.server);
+    mock_server_end(&f.server);
     uv_run(&f.loop, UV_RUN_DEFAULT);
     assert_int_equal(f.closed, 1);
     return uv_loop_close(&f.loop);
@@ -121,10 +121,10 @@ static void calls_share_a_connection_and_each_gets_its_own_reply(void **state)
     assert_int_equal(call(&first, 11, LONG_MS), 0);
     assert_int_equal(call(&second, 22, LONG_MS), 0);
     loop_until(&f.loop, f.server.count == 2);
-    peer_answer(&f.server.requests[1]);
+    mock_reply(&f.server.requests[1]);
     expect_outcome(&second, 0, "22");
     assert_int_equal(first.ended, 0);
-    peer_answer(&f.server.requests[0]);
+    mock_reply(&f.server.requests[0]);
     expect_outcome(&first, 0, "11");
     assert_int_equal(f.server.accepted, 1);
     assert_string_equal(f.server.name, "test");
@@ -149,7 +149,7 @@ static void timeout_on_an_unresponsive_connection_retires_it(void **state)
     loop_until(&f.loop, f.server.count == 1);
     call(&later, 12, LONG_MS);
     loop_until(&f.loop, f.server.count == 2);
-    peer_answer(&f.server.requests[1]);
+    mock_reply(&f.server.requests[1]);
     expect_outcome(&later, 0, "12"); /* the reply to hello has therefore arrived too */
     call(&short_call, 22, SHORT_MS);
     expect_outcome(&short_call, -ETIMEDOUT, "no reply within 50 ms");
@@ -158,8 +158,8 @@ static void timeout_on_an_unresponsive_connection_retires_it(void **state)
     call(&later, 33, LONG_MS);
     expect_outcome(&later, 0, "33");
     assert_int_equal(f.server.accepted, 2);
-    peer_answer(&f.server.requests[2]); /* too late */
-    peer_answer(&f.server.requests[0]);
+    mock_reply(&f.server.requests[2]); /* too late */
+    mock_reply(&f.server.requests[0]);
     expect_outcome(&long_call, 0, "11");
     loop_until(&f.loop, f.server.conn_count == 1);
     assert_int_equal(short_call.ended, 1);
@@ -172,7 +172,7 @@ static void timeout_on_a_responsive_connection_keeps_it(void **state)
     call(&short_call, 11, 10 * SHORT_MS);
     call(&other, 22, LONG_MS);
     loop_until(&f.loop, f.server.count == 2);
-    peer_answer(&f.server.requests[1]);
+    mock_reply(&f.server.requests[1]);
     expect_outcome(&short_call, -ETIMEDOUT, "no reply");
     f.server.on_request = on_request;
     call(&later, 33, LONG_MS);
@@ -184,7 +184,7 @@ static void refused_connection_is_reported_after_the_call_returns(void **state)
 {
     (void)state;
     struct outcome outcome = {0};
-    peer_deafen(&f.server);
+    mock_server_stop_listening(&f.server);
     assert_int_equal(call(&outcome, 11, LONG_MS), 0);
     assert_int_equal(outcome.ended, 0);
     expect_outcome(&outcome, -ECONNREFUSED, "refused");
@@ -263,7 +263,7 @@ static void calls_beyond_the_limit_are_rejected_until_one_completes(void **state
         assert_int_equal(call(&all, i + 1, LONG_MS), 0);
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
     loop_until(&f.loop, f.server.count == PEERS_CALLS_MAX);
-    peer_answer(&f.server.requests[0]);
+    mock_reply(&f.server.requests[0]);
     loop_until(&f.loop, all.ended == 1);
     assert_int_equal(call(&all, 11, LONG_MS), 0);
     assert_int_equal(call(&all, 11, LONG_MS), KV_BUSY);
@@ -277,7 +277,7 @@ static void callback_can_start_a_call_after_a_timeout_a_disconnect_and_a_reply(v
     expect_outcome(&short_call, -ETIMEDOUT, "no reply");
     loop_until(&f.loop, f.server.count && f.server.requests[f.server.count - 1].tag == 99);
     f.server.on_request = on_request;
-    peer_drop(&f.server);
+    mock_server_disconnect_all(&f.server);
     expect_outcome(&broken, -ECONNRESET, "");
     expect_outcome(&replied, 0, "99");
     expect_outcome(&last, 0, "99");

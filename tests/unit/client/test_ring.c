@@ -82,16 +82,16 @@ static void ring_is_stable_across_versions(void **state)
 static void id_shard_map_matches_an_array(void **state)
 {
     enum { IDS = 500 };
-    struct chance rng = chance_start("places");
+    struct rng rng = rng_start("places");
     struct id_shard_map ids = {0};
     uint32_t model[IDS] = {0};
     (void)state;
     for (uint32_t step = 1; step < 50000; step++) {
-        size_t at = chance_below(&rng, IDS);
+        size_t at = rng_below(&rng, IDS);
         uint64_t id = id_make(at % 7, at + 1);
         struct id_shard_entry *found = id_shard_map_find(&ids, id);
         assert_int_equal(found ? found->shard : 0, model[at]);
-        model[at] = chance_below(&rng, 2) ? step : 0;
+        model[at] = rng_below(&rng, 2) ? step : 0;
         if (model[at])
             id_shard_map_add(&ids, id)->shard = step;
         else

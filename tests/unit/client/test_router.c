@@ -291,15 +291,15 @@ static void request_connects_only_to_its_own_shard(void **state)
 /* Shards learn of a migration late. Each replies in order, at its own rate. */
 static void writes_to_a_migrating_key_execute_once_and_in_order(void **state)
 {
-    struct chance rng = chance_start("order");
+    struct rng rng = rng_start("order");
     int64_t submitted = 0, done = 0;
     uint16_t owner = 1;
     bool owner_has_map = true;
     (void)state;
     start_router(7, false);
     while (done < 3000) {
-        int shard = 1 + (int)chance_below(&rng, SHARDS);
-        uint64_t roll = chance_below(&rng, 40);
+        int shard = 1 + (int)rng_below(&rng, SHARDS);
+        uint64_t roll = rng_below(&rng, 40);
         if (roll < 6 && submitted - done < 50) {
             submit((struct kv_request){.op = KV_OP_INCR, .inode = key_at(1), .delta = submitted++});
         } else if (roll == 6 && !sim.fakes[shard].count && shard != owner) {
@@ -518,12 +518,12 @@ static void rename_carries_the_shard_of_its_target_directory(void **state)
 enum { NAMES = 400 };
 
 /* Name i is "n" followed by i, and has the cookie 3 + i / 2. Pages have a random length. */
-static void reply_with_page(int shard, const uint8_t *holders, struct chance *rng)
+static void reply_with_page(int shard, const uint8_t *holders, struct rng *rng)
 {
     static char names[NAMES][NAME_BYTES];
     static struct kv_entry entries[NAMES];
     const struct queued_request queued = sim.fakes[shard].queue[0];
-    size_t count = 0, limit = 1 + chance_below(rng, queued.request.limit);
+    size_t count = 0, limit = 1 + rng_below(rng, queued.request.limit);
     for (unsigned i = 0; i < NAMES; i++) {
         snprintf(names[i], NAME_BYTES, "n%03u", i);
         bool is_after =
@@ -535,16 +535,16 @@ static void reply_with_page(int shard, const uint8_t *holders, struct chance *rn
     send_reply(shard, queued.request.op, (struct kv_reply){.entries = entries, .count = count});
 }
 
-static void list_against_model(enum kv_op op, struct chance *rng)
+static void list_against_model(enum kv_op op, struct rng *rng)
 {
     uint8_t holders[NAMES]; /* a bit for each node that has the name */
     char expected[NAMES * 4 + 1] = "", listed[NAMES * 4 * SHARDS + 1] = "", name[NAME_BYTES];
-    struct kv_request request = {.op = op, .options = KV_OPT_LIMIT, .limit = 1 + (uint32_t)chance_below(rng, 100)};
-    unsigned sparseness = 1 + (unsigned)chance_below(rng, 20), found = 0, wanted = 0;
+    struct kv_request request = {.op = op, .options = KV_OPT_LIMIT, .limit = 1 + (uint32_t)rng_below(rng, 100)};
+    unsigned sparseness = 1 + (unsigned)rng_below(rng, 20), found = 0, wanted = 0;
     for (unsigned i = 0; i < NAMES; i++) {
         snprintf(name, sizeof name, "n%03u", i);
         unsigned owner = 1u << sim.map->owners[key_slot(bytes_of(name))];
-        holders[i] = (uint8_t)((chance_next(rng) & ~owner) | (chance_below(rng, sparseness) ? 0 : owner));
+        holders[i] = (uint8_t)((rng_next(rng) & ~owner) | (rng_below(rng, sparseness) ? 0 : owner));
         wanted += (holders[i] & owner) != 0;
         if (holders[i] & owner)
             strcat(expected, name);
@@ -574,7 +574,7 @@ static void list_against_model(enum kv_op op, struct chance *rng)
 
 static void root_lists_each_name_once_and_only_from_its_owner(void **state)
 {
-    struct chance rng = chance_start("listing");
+    struct rng rng = rng_start("listing");
     (void)state;
     start_router(0, false);
     for (int i = 0; i < 20; i++)

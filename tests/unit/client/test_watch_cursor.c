@@ -36,21 +36,21 @@ struct shard {
 };
 
 struct simulation {
-    struct chance *rng;
+    struct rng *rng;
     struct slot_map *map;
     struct shard shards[SHARDS + 1]; /* indexed by shard number */
     uint64_t writes[KEYS], delivered[KEYS];
     struct watch_cursor cursor;
 };
 
-static uint32_t pick(struct simulation *sim, uint32_t below) { return (uint32_t)chance_below(sim->rng, below); }
+static uint32_t pick(struct simulation *sim, uint32_t below) { return (uint32_t)rng_below(sim->rng, below); }
 
 static uint32_t owner_of(const struct simulation *sim, int key)
 {
     return sim->map->owners[key_slot(bytes_of(keys[key]))];
 }
 
-static void sim_init(struct simulation *sim, struct chance *rng)
+static void sim_init(struct simulation *sim, struct rng *rng)
 {
     *sim = (struct simulation){.rng = rng, .map = slot_map_new(77)};
     for (int i = 0; i < SHARDS; i++)
@@ -254,7 +254,7 @@ static void each_event_is_delivered_once_and_in_order_per_key(void **state)
 {
     (void)state;
     static struct simulation sim;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int round = 0; round < 300; round++) {
         sim_init(&sim, &rng);
         for (uint32_t left = pick(&sim, 3) * 20; left; left--)
@@ -289,7 +289,7 @@ static void down_shard_delays_only_events_that_follow_its_own(void **state)
 {
     (void)state;
     static struct simulation sim;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     sim_init(&sim, &rng);
     migrate_now(&sim, 0, 2, false);
     migrate_now(&sim, 3, 3, false); /* so that shard 3 is read without a marker from shard 2 */
@@ -310,7 +310,7 @@ static void shard_without_slots_is_not_polled(void **state)
 {
     (void)state;
     static struct simulation sim;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct kv_request request = {0};
     sim_init(&sim, &rng);
     start_watching(&sim);
@@ -325,7 +325,7 @@ static void index_without_history_is_rejected_with_several_shards(void **state)
 {
     (void)state;
     static struct simulation sim;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     const struct kv_request request = {.options = KV_OPT_SINCE, .offset = 3};
     sim_init(&sim, &rng);
     assert_int_equal(watch_cursor_guess(&sim.cursor, sim.map, &request), 0);

@@ -81,13 +81,12 @@ static void batch_is_done_when_all_that_were_asked_have_answered_or_left(void **
     struct model *model = calloc(1, sizeof *model);
     struct inuse_queries farewells;
     struct inuse_client parties[PARTIES] = {0};
-    struct chance chance = chance_start("farewells");
+    struct rng chance = rng_start("farewells");
     inuse_queries_init(&farewells);
     for (int step = 0; step < STEPS && model->asked < BATCHES - 2; step++) {
-        int i = (int)chance_below(&chance, PARTIES);
-        uint64_t number =
-            model->asked - (model->asked ? chance_below(&chance, model->asked < 4 ? model->asked : 4) : 0);
-        switch (chance_below(&chance, 8)) {
+        int i = (int)rng_below(&chance, PARTIES);
+        uint64_t number = model->asked - (model->asked ? rng_below(&chance, model->asked < 4 ? model->asked : 4) : 0);
+        switch (rng_below(&chance, 8)) {
         case 0:
             if (model->joined[i]) {
                 inuse_queries_leave(&farewells, &parties[i]);

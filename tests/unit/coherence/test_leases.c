@@ -103,17 +103,17 @@ static void table_does_what_the_naive_model_does(void **state)
     static struct model model;
     struct leases leases;
     int64_t now_ms = 0;
-    struct chance rng = chance_start("test_leases");
-    assert_int_equal(leases_init(&leases, chance_next(&rng), on_tell, NULL), 0);
+    struct rng rng = rng_start("test_leases");
+    assert_int_equal(leases_init(&leases, rng_next(&rng), on_tell, NULL), 0);
     for (int i = 0; i < LESSEES; i++) {
         assert_int_equal(leases_join(&leases, &lessees[i]), 0);
         model.open[i] = 1;
     }
     for (int step = 0; step < STEPS; step++) {
-        int i = (int)(chance_next(&rng) % LESSEES);
-        unsigned node = (unsigned)(chance_next(&rng) % NODES), name = (unsigned)(chance_next(&rng) % (NAMES + 1));
+        int i = (int)(rng_next(&rng) % LESSEES);
+        unsigned node = (unsigned)(rng_next(&rng) % NODES), name = (unsigned)(rng_next(&rng) % (NAMES + 1));
         now_ms += LEASE_THROTTLE_MS; /* so that nothing is damped */
-        switch (chance_next(&rng) % 8) {
+        switch (rng_next(&rng) % 8) {
         default:
             assert_true(name ? leases_grant_entry(&leases, &lessees[i], node + 1, name_of(name), false, now_ms)
                              : leases_grant(&leases, &lessees[i], node + 1, false, now_ms));
@@ -121,16 +121,16 @@ static void table_does_what_the_naive_model_does(void **state)
             break;
         case 4:
         case 5:
-            expect_recall(&model, &leases, node, name, (int)(chance_next(&rng) % (LESSEES + 1)) - 1, now_ms);
+            expect_recall(&model, &leases, node, name, (int)(rng_next(&rng) % (LESSEES + 1)) - 1, now_ms);
             break;
         case 6:
             leases_advance_seq(&lessees[i]);
             model.open[i]++;
             break;
         case 7:
-            if (chance_next(&rng) % 50 == 0)
+            if (rng_next(&rng) % 50 == 0)
                 rejoin(&model, &leases, i);
-            model.acknowledged[i] += chance_next(&rng) % (model.open[i] - model.acknowledged[i]);
+            model.acknowledged[i] += rng_next(&rng) % (model.open[i] - model.acknowledged[i]);
             assert_true(leases_acknowledge(&leases, &lessees[i], model.acknowledged[i]));
             assert_false(leases_acknowledge(&leases, &lessees[i], model.open[i]));
             break;

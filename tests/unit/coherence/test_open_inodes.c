@@ -4,7 +4,7 @@
 #include "kvcore/store/session/role.h"
 #include "tests/support/authz_fixture.h"
 
-static struct site site;
+static struct authz_env site;
 static uint64_t dir, file;
 
 #define REPORT(session, ...)                                                                                           \
@@ -12,7 +12,7 @@ static uint64_t dir, file;
 
 static int report(struct session *session, const struct kv_ref *refs, size_t count)
 {
-    return site_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
+    return env_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
 }
 
 static bool has(uint64_t id) { return open_inodes_has(&site.store, id); }
@@ -20,8 +20,8 @@ static bool has(uint64_t id) { return open_inodes_has(&site.store, id); }
 static uint64_t put(const char *key)
 {
     const struct kv_request set = {.op = KV_OP_SET, .inode = key_ref(key), .value = bytes_of("v")};
-    assert_int_equal(site_run(&site, site.root, set), 0);
-    return site_id(&site, key);
+    assert_int_equal(env_run(&site, site.root, set), 0);
+    return env_id(&site, key);
 }
 
 /* Was the session sent exactly one query since the last call? Any other message fails the test. */
@@ -29,7 +29,7 @@ static bool was_queried(const struct session *session)
 {
     struct buf sent = {0};
     struct message message;
-    site_deliver(&site, session, &sent);
+    env_deliver(&site, session, &sent);
     if (!sent.len)
         return false;
     struct frame_scan scan = {0};
@@ -46,23 +46,23 @@ static bool was_queried(const struct session *session)
 static int setup(void **state)
 {
     (void)state;
-    site_open(&site);
-    site_use(&site, "al read=ro write=rw");
+    env_open(&site);
+    env_set_users(&site, "al read=ro write=rw");
     file = put("rw/f");
-    dir = site_id(&site, "rw");
+    dir = env_id(&site, "rw");
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    site_close(&site);
+    env_close(&site);
     return 0;
 }
 
 static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
 {
-    struct session *a = site_mount(&site, NULL, 0), *b = site_mount(&site, NULL, 0);
+    struct session *a = env_mount(&site, NULL, 0), *b = env_mount(&site, NULL, 0);
     (void)state;
     assert_int_equal(REPORT(a, kv_ref_id(dir), kv_ref_id(file), kv_ref_id(file)), 0);
     assert_int_equal(REPORT(b, kv_ref_id(dir)), 0);
@@ -77,7 +77,7 @@ static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
 
 static void a_mount_that_has_never_reported_is_not_queried(void **state)
 {
-    struct session *old = site_mount(&site, NULL, 0), *new = site_mount(&site, NULL, 0);
+    struct session *old = env_mount(&site, NULL, 0), *new = env_mount(&site, NULL, 0);
     (void)state;
     assert_int_equal(report(new, NULL, 0), 0);
     open_inodes_query(&site.store);
@@ -86,7 +86,7 @@ static void a_mount_that_has_never_reported_is_not_queried(void **state)
 
 static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full(void **state)
 {
-    struct session *mount = site_mount(&site, NULL, 0);
+    struct session *mount = env_mount(&site, NULL, 0);
     (void)state;
     assert_int_equal(report(mount, NULL, 0), 0);
     for (int i = 0; i < 100; i++, site.now_ms++)
@@ -110,19 +110,19 @@ static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_
 static void a_user_protects_only_visible_directories_and_writable_files(void **state)
 {
     uint64_t readable = put("ro/f"), hidden = put("hid/f"), unknown = hidden + 1000;
-    struct session *mount = site_mount(&site, "al", 0);
+    struct session *mount = env_mount(&site, "al", 0);
     (void)state;
     assert_int_equal(REPORT(mount, kv_ref_id(file), kv_ref_id(readable), kv_ref_id(hidden), kv_ref_id(unknown),
                             key_ref("ro"), key_ref("hid")),
                      0);
-    assert_true(has(file) && has(site_id(&site, "ro")));
-    assert_false(has(readable) || has(hidden) || has(unknown) || has(site_id(&site, "hid")));
+    assert_true(has(file) && has(env_id(&site, "ro")));
+    assert_false(has(readable) || has(hidden) || has(unknown) || has(env_id(&site, "hid")));
 }
 
 static void invalid_reports_protect_nothing(void **state)
 {
     static struct kv_ref many[OPEN_INODES_MAX + 1];
-    struct session *mount = site_mount(&site, NULL, 0);
+    struct session *mount = env_mount(&site, NULL, 0);
     (void)state;
     assert_int_equal(REPORT(site.root, kv_ref_id(dir)), -EINVAL);
     for (size_t i = 0; i < OPEN_INODES_MAX + 1; i++)
@@ -136,12 +136,12 @@ static void invalid_reports_protect_nothing(void **state)
 
 static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported(void **state)
 {
-    uint64_t keys[] = {site_mount(&site, NULL, 0)->resumable->key, site_mount(&site, NULL, 0)->resumable->key};
+    uint64_t keys[] = {env_mount(&site, NULL, 0)->resumable->key, env_mount(&site, NULL, 0)->resumable->key};
     (void)state;
     store_become_replica(&site.store, "");
     store_become_primary(&site.store);
     for (size_t i = 0; i < 2; i++) {
-        struct session *mount = site_mount(&site, NULL, keys[i]);
+        struct session *mount = env_mount(&site, NULL, keys[i]);
         assert_true(has(dir) && !has(file));
         assert_int_equal(report(mount, NULL, 0), 0);
     }
@@ -150,13 +150,13 @@ static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_rep
 
 static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void **state)
 {
-    uint64_t key = site_mount(&site, NULL, 0)->resumable->key;
+    uint64_t key = env_mount(&site, NULL, 0)->resumable->key;
     (void)state;
     store_become_replica(&site.store, "");
     store_become_primary(&site.store);
-    struct session *mount = site_mount(&site, NULL, key);
+    struct session *mount = env_mount(&site, NULL, key);
     assert_true(has(dir));
-    assert_int_equal(site_run(&site, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_int_equal(env_run(&site, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);
     assert_false(has(dir));
 }
 

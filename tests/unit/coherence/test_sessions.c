@@ -25,7 +25,7 @@ struct known {
 struct fixture {
     struct sessions sessions;
     struct known known[SESSIONS];
-    struct chance chance;
+    struct rng chance;
     int64_t now_ms;
     uint64_t next_key;
 };
@@ -63,9 +63,9 @@ static void come_or_go(struct fixture *f, struct known *known)
 /* A change, a change that fails, or the last one again. */
 static void ask(struct fixture *f, struct known *known)
 {
-    unsigned slot = (unsigned)chance_below(&f->chance, MESSAGES);
+    unsigned slot = (unsigned)rng_below(&f->chance, MESSAGES);
     char text[16];
-    if (chance_below(&f->chance, 3)) {
+    if (rng_below(&f->chance, 3)) {
         known->generations[slot]++;
         known->answers[slot] = 0;
     }
@@ -78,13 +78,13 @@ static void ask(struct fixture *f, struct known *known)
         assert_true(bytes_equal(buf_bytes(&answered->encoded), bytes_of(text)));
         return;
     }
-    if (!known->generations[slot] || !chance_below(&f->chance, 4))
+    if (!known->generations[slot] || !rng_below(&f->chance, 4))
         return;
     assert_int_equal(session_reserve_reply(&f->sessions, known->lasting, message), 0);
-    if (!chance_below(&f->chance, 4))
+    if (!rng_below(&f->chance, 4))
         return;
     struct cached_reply *put = session_reply_slot(known->lasting, message);
-    known->answers[slot] = 1 + (unsigned)chance_below(&f->chance, 1000000);
+    known->answers[slot] = 1 + (unsigned)rng_below(&f->chance, 1000000);
     assert_int_equal(buf_printf(&put->encoded, "%u", known->answers[slot]), 0);
     put->message = message;
 }
@@ -98,7 +98,7 @@ static bool is_over(const struct fixture *f, const struct known *known)
 static void let_time_pass(struct fixture *f)
 {
     struct resumable_session *lasting;
-    f->now_ms += (int64_t)chance_below(&f->chance, chance_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_RETENTION_MS);
+    f->now_ms += (int64_t)rng_below(&f->chance, rng_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_RETENTION_MS);
     while ((lasting = sessions_next_timed_out(&f->sessions, f->now_ms, TERM_MS))) {
         struct known *known = f->known;
         while (known->lasting != lasting)
@@ -117,18 +117,18 @@ static void table_does_what_a_list_does(void **state)
 {
     static struct fixture f;
     (void)state;
-    f.chance = chance_start("sessions");
+    f.chance = rng_start("sessions");
     sessions_init(&f.sessions);
     f.sessions.max = SESSIONS - 2;
     for (int step = 0; step < STEPS; step++) {
-        struct known *known = &f.known[chance_below(&f.chance, SESSIONS)];
-        if (!chance_below(&f.chance, 20))
+        struct known *known = &f.known[rng_below(&f.chance, SESSIONS)];
+        if (!rng_below(&f.chance, 20))
             let_time_pass(&f);
         else if (!known->lasting)
             begin(&f, known);
-        else if (!chance_below(&f.chance, 30))
+        else if (!rng_below(&f.chance, 30))
             forget(&f, known);
-        else if (!chance_below(&f.chance, 4))
+        else if (!rng_below(&f.chance, 4))
             come_or_go(&f, known);
         else
             ask(&f, known);
@@ -207,7 +207,7 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
     struct resumable_session *lasting;
     struct session_walk walk;
     struct buf before = {0}, after = {0};
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     uint32_t generation = 1;
     (void)state;
     sessions_init(&sessions);
@@ -222,11 +222,11 @@ static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
     for (uint64_t born = COUNT + 1; session_walk_slice(&walk, walk.out.len + 1) == 0; born++) {
         assert_int_equal(sessions_add(&sessions, born, born, 0, &lasting), 0);
         answer(&sessions, lasting, 1 << 16);
-        lasting = sessions_by_id(&sessions, 1 + chance_below(&chance, COUNT));
-        if (lasting && chance_below(&chance, 3) == 0)
+        lasting = sessions_by_id(&sessions, 1 + rng_below(&chance, COUNT));
+        if (lasting && rng_below(&chance, 3) == 0)
             sessions_remove(&sessions, lasting);
         else if (lasting)
-            answer(&sessions, lasting, ++generation << 16 | (uint32_t)chance_below(&chance, 1 << SLOT_BITS));
+            answer(&sessions, lasting, ++generation << 16 | (uint32_t)rng_below(&chance, 1 << SLOT_BITS));
     }
     assert_int_equal(session_log_decode(&loaded, buf_bytes(&walk.out)), 0);
     session_walk_stop(&walk);

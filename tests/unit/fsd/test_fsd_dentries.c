@@ -70,19 +70,19 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
     (void)state;
     struct dentries dentries;
     struct model model = {0};
-    struct chance rng = chance_start("dentries");
+    struct rng rng = rng_start("dentries");
     dentries_init(&dentries, 7);
     for (int dir = 1; dir <= DIRS; dir++)
         model_forget(&model, dir);
     for (int step = 0; step < STEPS; step++) {
-        uint64_t dir = 1 + chance_below(&rng, DIRS), name = chance_below(&rng, NAMES);
-        int id = 1 + (int)chance_below(&rng, IDS), recorded = model.ids[dir][name];
+        uint64_t dir = 1 + rng_below(&rng, DIRS), name = rng_below(&rng, NAMES);
+        int id = 1 + (int)rng_below(&rng, IDS), recorded = model.ids[dir][name];
         bool growing = step % (STEPS / 10) < STEPS / 20; /* so that the table is resized in both directions */
         assert_int_equal(dentries_find(&dentries, dir, name_of(name)), recorded == UNRECORDED ? 0 : recorded);
-        if (chance_below(&rng, 10) == 0) {
+        if (rng_below(&rng, 10) == 0) {
             expect_same_dentries(&dentries, &model, id);
-        } else if (chance_below(&rng, 10) < (growing ? 9 : 1)) {
-            model.ids[dir][name] = chance_below(&rng, 5) ? id : 0;
+        } else if (rng_below(&rng, 10) < (growing ? 9 : 1)) {
+            model.ids[dir][name] = rng_below(&rng, 5) ? id : 0;
             dentries_set(&dentries, dir, name_of(name), (uint64_t)model.ids[dir][name]);
         } else {
             model_forget(&model, id);

@@ -182,13 +182,13 @@ static void process_lock_ends_with_its_descriptor_if_the_close_is_unreported(voi
 static void exactly_the_closed_owners_are_reported_under_random_operations(void **state)
 {
     (void)state;
-    struct chance rng = chance_start("test_fsd_lock_owners");
+    struct rng rng = rng_start("test_fsd_lock_owners");
     int fds[DESCRIPTIONS][2] = {{0}}; /* 0 if not open */
     for (int step = 0; step < STEPS; step++) {
-        size_t i = chance_below(&rng, DESCRIPTIONS), count = end_count;
+        size_t i = rng_below(&rng, DESCRIPTIONS), count = end_count;
         uint64_t id = ID + (i % 2 ? LOCK_OWNER_SETS : 0);
         int *fd = fds[i], *first = fd[0] ? &fd[0] : &fd[1];
-        bool close_it = *first && chance_below(&rng, 4) == 0;
+        bool close_it = *first && rng_below(&rng, 4) == 0;
         if (close_it) {
             close(*first);
             *first = 0;

@@ -17,13 +17,13 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
     struct lookup_counts inodes = {0};
     uint64_t lookups[IDS] = {0};
     bool held[IDS] = {false};
-    struct chance rng = chance_start("inodes");
+    struct rng rng = rng_start("inodes");
     for (int step = 0; step < STEPS; step++) {
         /* The table alternately fills and empties. */
-        size_t i = chance_below(&rng, IDS);
-        uint64_t id = (uint64_t)i * 7919 + 2, count = 1 + chance_below(&rng, 3);
+        size_t i = rng_below(&rng, IDS);
+        uint64_t id = (uint64_t)i * 7919 + 2, count = 1 + rng_below(&rng, 3);
         bool filling = step % (STEPS / 4) < STEPS / 8;
-        switch (chance_below(&rng, 4)) {
+        switch (rng_below(&rng, 4)) {
         case 0:
         case 1:
             if (filling) {
@@ -79,10 +79,10 @@ static void ids_of_any_pattern_spread_over_the_table(void **state)
 static void kernel_inode_numbers_map_back_to_their_ids(void **state)
 {
     (void)state;
-    struct chance rng = chance_start("inodes");
+    struct rng rng = rng_start("inodes");
     assert_int_equal(ino_of_id(1), 1);
     for (int i = 0; i < 100000; i++) {
-        uint64_t id = chance_next(&rng) >> chance_below(&rng, 50) | 1ull << 51 | 1;
+        uint64_t id = rng_next(&rng) >> rng_below(&rng, 50) | 1ull << 51 | 1;
         assert_int_equal(id_of_ino(ino_of_id(id)), id);
         assert_int_not_equal(ino_of_id(id), 1);
     }

@@ -144,9 +144,9 @@ static void check_inode(const struct inode *inode)
     sim.no_xattr_hits += meta_cache_has_no_xattrs(&sim.cache, inode->id);
 }
 
-static void check_cache(struct chance *rng)
+static void check_cache(struct rng *rng)
 {
-    size_t dir = chance_below(rng, DIRS), name = chance_below(rng, NAMES);
+    size_t dir = rng_below(rng, DIRS), name = rng_below(rng, NAMES);
     struct inode *inode = tree_find(sim.store.state.tree, sim.dirs[dir]);
     if (!inode)
         return;
@@ -240,35 +240,35 @@ static void acknowledge_other(void)
 /* --- requests --- */
 
 /* Returns the inode of a random name, or its directory if the name is absent, or 0 if the directory is absent too. */
-static uint64_t random_inode(struct chance *rng)
+static uint64_t random_inode(struct rng *rng)
 {
-    struct inode *dir = tree_find(sim.store.state.tree, sim.dirs[chance_below(rng, DIRS)]);
-    struct inode *inode = dir ? tree_lookup(dir, name_of(chance_below(rng, NAMES))) : NULL;
+    struct inode *dir = tree_find(sim.store.state.tree, sim.dirs[rng_below(rng, DIRS)]);
+    struct inode *inode = dir ? tree_lookup(dir, name_of(rng_below(rng, NAMES))) : NULL;
     return inode ? inode->id : dir ? dir->id : 0;
 }
 
-static struct kv_request random_request(struct chance *rng)
+static struct kv_request random_request(struct rng *rng)
 {
     static const enum kv_op named[] = {KV_OP_CREATE, KV_OP_CREATE, KV_OP_UNLINK, KV_OP_MKDIR,
                                        KV_OP_RMDIR,  KV_OP_RENAME, KV_OP_LINK,   KV_OP_STAT};
     static const enum kv_op by_id[] = {KV_OP_STAT, KV_OP_SETATTR, KV_OP_WRITE, KV_OP_SETXATTR, KV_OP_REMOVEXATTR};
     struct kv_request request = {0};
     uint64_t id = random_inode(rng);
-    size_t dir = chance_below(rng, DIRS), to_dir = chance_below(rng, DIRS);
-    if (chance_below(rng, 3) == 0 && id) {
-        request.op = by_id[chance_below(rng, sizeof by_id / sizeof by_id[0])];
+    size_t dir = rng_below(rng, DIRS), to_dir = rng_below(rng, DIRS);
+    if (rng_below(rng, 3) == 0 && id) {
+        request.op = by_id[rng_below(rng, sizeof by_id / sizeof by_id[0])];
         request.inode = kv_ref_id(id);
         request.name = bytes_of("user.x");
         request.value = bytes_of("value");
         request.options = request.op == KV_OP_SETATTR ? KV_OPT_MODE : 0;
-        request.mode = 0600 | (uint32_t)chance_below(rng, 8);
+        request.mode = 0600 | (uint32_t)rng_below(rng, 8);
         return request;
     }
-    request.op = named[chance_below(rng, sizeof named / sizeof named[0])];
-    request.inode = kv_ref_name(sim.dirs[dir], name_of(chance_below(rng, NAMES)));
+    request.op = named[rng_below(rng, sizeof named / sizeof named[0])];
+    request.inode = kv_ref_name(sim.dirs[dir], name_of(rng_below(rng, NAMES)));
     if (request.op == KV_OP_RENAME || request.op == KV_OP_LINK)
-        request.target = kv_ref_name(sim.dirs[to_dir], name_of(chance_below(rng, NAMES)));
-    if (request.op == KV_OP_RENAME && chance_below(rng, 8) == 0)
+        request.target = kv_ref_name(sim.dirs[to_dir], name_of(rng_below(rng, NAMES)));
+    if (request.op == KV_OP_RENAME && rng_below(rng, 8) == 0)
         request.options = KV_OPT_EXCHANGE;
     if (request.op == KV_OP_LINK)
         request.inode = kv_ref_id(id ? id : 1);
@@ -286,7 +286,7 @@ static uint64_t execute(struct session *session, const struct kv_request *reques
     return index;
 }
 
-static void run_other_request(struct chance *rng)
+static void run_other_request(struct rng *rng)
 {
     struct kv_request request = random_request(rng);
     struct kv_reply reply;
@@ -309,17 +309,17 @@ static bool is_locked(uint64_t dir)
     return false;
 }
 
-static void list_dir(struct chance *rng, struct kv_request *request)
+static void list_dir(struct rng *rng, struct kv_request *request)
 {
     request->op = KV_OP_READDIR;
-    request->inode = kv_ref_id(sim.dirs[chance_below(rng, DIRS)]);
+    request->inode = kv_ref_id(sim.dirs[rng_below(rng, DIRS)]);
     request->cookie = sim.cache.dirs[0].cookie; /* a few listings continue; most start over */
     request->options = KV_OPT_LEASE | KV_OPT_LONG;
-    if (chance_below(rng, 2))
+    if (rng_below(rng, 2))
         request->cookie = 0;
 }
 
-static void run_mount_request(struct chance *rng)
+static void run_mount_request(struct rng *rng)
 {
     struct kv_request request = random_request(rng);
     struct kv_reply reply;
@@ -328,7 +328,7 @@ static void run_mount_request(struct chance *rng)
         pending++;
     if (pending == sim.pending + PENDING_MAX)
         return;
-    if (chance_below(rng, 16) == 0)
+    if (rng_below(rng, 16) == 0)
         list_dir(rng, &request);
     else if (meta_cache_next_prefetch(&sim.cache, &request))
         sim.prefetches++;
@@ -433,12 +433,12 @@ static int teardown(void **state)
 static void cache_is_never_older_than_a_completed_write(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int step = 0; step < STEPS; step++) {
         for (size_t dir = 0; dir < DIRS; dir++)
             if (!tree_find(sim.store.state.tree, sim.dirs[dir]))
                 switch_dir(dir, sim.top[dir]);
-        uint64_t action = chance_below(&rng, 1000);
+        uint64_t action = rng_below(&rng, 1000);
         if (action < 400)
             run_mount_request(&rng);
         else if (action < 420)

@@ -8,12 +8,12 @@
 static void lookup_sends_directory_and_name_and_replies_with_the_inode_id(void **state)
 {
     (void)state;
-    look_up(42, "name");
-    assert_int_equal(store.asked[0].op, KV_OP_STAT);
-    assert_int_equal(store.asked[0].inode.kind, KV_REF_NAME);
-    assert_int_equal(store.asked[0].inode.id, 1);
+    send_lookup(42, "name");
+    assert_int_equal(store.requests[0].op, KV_OP_STAT);
+    assert_int_equal(store.requests[0].inode.kind, KV_REF_NAME);
+    assert_int_equal(store.requests[0].inode.id, 1);
     assert_string_equal(store.names[0], "name");
-    const struct fuse_entry_out *entry = answered();
+    const struct fuse_entry_out *entry = reply_body();
     assert_int_equal(id_of_ino(entry->nodeid), 42);
     assert_int_equal(entry->attr.ino, 42);
     assert_true(entry->attr_valid > 1000000 && entry->entry_valid > 1000000);
@@ -24,14 +24,14 @@ static void missing_name_is_cached_as_a_negative_dentry_unless_disabled(void **s
     (void)state;
     store.replies[0] = failure(-ENOENT);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "none");
-    assert_int_equal(answered_error(), 0);
-    const struct fuse_entry_out *entry = answered();
+    assert_int_equal(reply_error(), 0);
+    const struct fuse_entry_out *entry = reply_body();
     assert_int_equal(entry->nodeid, 0);
     assert_true(entry->entry_valid > 1000000);
     fs.no_negative_dentries = true;
     store.replies[1] = failure(-ENOENT);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "none");
-    assert_int_equal(answered_error(), ENOENT);
+    assert_int_equal(reply_error(), ENOENT);
 }
 
 static void overlong_name_is_rejected_locally(void **state)
@@ -41,9 +41,9 @@ static void overlong_name_is_rejected_locally(void **state)
     memset(name, 'x', 256);
     name[256] = '\0';
     send_message(FUSE_LOOKUP, 1, NULL, 0, name);
-    assert_int_equal(answered_error(), ENAMETOOLONG);
+    assert_int_equal(reply_error(), ENAMETOOLONG);
     send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), name);
-    assert_int_equal(answered_error(), ENAMETOOLONG);
+    assert_int_equal(reply_error(), ENAMETOOLONG);
     assert_int_equal(store.count, 0);
 }
 
@@ -52,12 +52,12 @@ static void new_inode_is_owned_by_the_caller(void **state)
     (void)state;
     store.replies[0] = attr_of(43, S_IFDIR | 0750);
     send_message(FUSE_MKDIR, 7, &(struct fuse_mkdir_in){.mode = 0750}, sizeof(struct fuse_mkdir_in), "dir");
-    assert_int_equal(store.asked[0].op, KV_OP_MKDIR);
-    assert_int_equal(store.asked[0].inode.id, 7);
-    assert_int_equal(store.asked[0].options, KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID);
-    assert_int_equal(store.asked[0].uid, 1000);
-    assert_int_equal(store.asked[0].gid, 1001);
-    assert_int_equal(store.asked[0].mode & 07777, 0750);
+    assert_int_equal(store.requests[0].op, KV_OP_MKDIR);
+    assert_int_equal(store.requests[0].inode.id, 7);
+    assert_int_equal(store.requests[0].options, KV_OPT_MODE | KV_OPT_UMASK | KV_OPT_UID | KV_OPT_GID);
+    assert_int_equal(store.requests[0].uid, 1000);
+    assert_int_equal(store.requests[0].gid, 1001);
+    assert_int_equal(store.requests[0].mode & 07777, 0750);
     assert_int_equal(lookup_counts_get(&fs.inodes, 43), 1);
 }
 
@@ -68,7 +68,7 @@ static void create_honors_o_excl_and_o_trunc(void **state)
     store.replies[0] = attr_of(44, S_IFREG | 0600);
     store.replies[0].attr.uid = 1000;
     send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
-    assert_true(store.asked[0].options & KV_OPT_NX);
+    assert_true(store.requests[0].options & KV_OPT_NX);
     assert_int_equal(store.count, 1);
 
     create.flags = O_WRONLY | O_CREAT | O_TRUNC;
@@ -76,11 +76,11 @@ static void create_honors_o_excl_and_o_trunc(void **state)
     store.replies[1].attr.uid = store.replies[2].attr.uid = 1000;
     store.replies[1].attr.size = 10;
     send_message(FUSE_CREATE, 1, &create, sizeof create, "other");
-    assert_false(store.asked[1].options & KV_OPT_NX);
-    assert_int_equal(store.asked[2].op, KV_OP_SETATTR);
-    assert_int_equal(store.asked[2].options, KV_OPT_SIZE);
-    assert_int_equal(store.asked[2].size, 0);
-    assert_int_equal(((const struct fuse_entry_out *)answered())->attr.size, 0);
+    assert_false(store.requests[1].options & KV_OPT_NX);
+    assert_int_equal(store.requests[2].op, KV_OP_SETATTR);
+    assert_int_equal(store.requests[2].options, KV_OPT_SIZE);
+    assert_int_equal(store.requests[2].size, 0);
+    assert_int_equal(((const struct fuse_entry_out *)reply_body())->attr.size, 0);
 }
 
 /* The file was created after the kernel's lookup, and the kernel does not check open permissions on a create. */
@@ -92,11 +92,11 @@ static void create_does_not_open_a_file_of_another_user(void **state)
     store.replies[0].attr.uid = 0;
     store.replies[0].attr.size = 10;
     send_message(FUSE_CREATE, 1, &create, sizeof create, "file");
-    assert_int_equal(answered_error(), ESTALE); /* makes the kernel repeat the lookup */
+    assert_int_equal(reply_error(), ESTALE); /* makes the kernel repeat the lookup */
     assert_int_equal(store.count, 1);
     store.replies[1] = failure(-EEXIST); /* for example, a symbolic link */
     send_message(FUSE_CREATE, 1, &create, sizeof create, "link");
-    assert_int_equal(answered_error(), ESTALE);
+    assert_int_equal(reply_error(), ESTALE);
 }
 
 static void missing_inode_is_stale(void **state)
@@ -104,7 +104,7 @@ static void missing_inode_is_stale(void **state)
     (void)state;
     store.replies[0] = failure(-ENOENT);
     send_message(FUSE_GETATTR, 42, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
-    assert_int_equal(answered_error(), ESTALE);
+    assert_int_equal(reply_error(), ESTALE);
 }
 
 static void rename_forwards_supported_flags_and_rejects_others(void **state)
@@ -115,14 +115,14 @@ static void rename_forwards_supported_flags_and_rejects_others(void **state)
     memcpy(body, &rename, sizeof rename);
     memcpy(body + sizeof rename, "old", 4);
     send_message(FUSE_RENAME2, 8, body, sizeof body, "new");
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(store.asked[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE);
-    assert_int_equal(store.asked[0].inode.id, 8);
-    assert_int_equal(store.asked[0].target.id, 9);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(store.requests[0].options, KV_OPT_HOLD | KV_OPT_NOREPLACE);
+    assert_int_equal(store.requests[0].inode.id, 8);
+    assert_int_equal(store.requests[0].target.id, 9);
     rename.flags = RENAME_WHITEOUT;
     memcpy(body, &rename, sizeof rename);
     send_message(FUSE_RENAME2, 8, body, sizeof body, "new");
-    assert_int_equal(answered_error(), EINVAL);
+    assert_int_equal(reply_error(), EINVAL);
     assert_int_equal(store.count, 1);
 }
 
@@ -131,12 +131,12 @@ static void rename_forwards_supported_flags_and_rejects_others(void **state)
 static void unlinked_inode_is_released_when_the_kernel_forgets_it(void **state)
 {
     (void)state;
-    look_up(42, "name");
-    look_up(42, "name");
+    send_lookup(42, "name");
+    send_lookup(42, "name");
     store.replies[2] = number(42);
     send_message(FUSE_UNLINK, 1, NULL, 0, "name");
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(store.asked[2].options, KV_OPT_HOLD);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(store.requests[2].options, KV_OPT_HOLD);
     forget(42, 1);
     assert_int_equal(store.released_count, 0);
     forget(42, 1);
@@ -160,10 +160,10 @@ static void tmpfile_is_released_when_the_kernel_forgets_it(void **state)
 {
     (void)state;
     create_tmpfile(42);
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(store.asked[0].op, KV_OP_TMPFILE);
-    assert_int_equal(store.asked[0].inode.kind, KV_REF_ID);
-    assert_int_equal(store.asked[0].inode.id, 5);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(store.requests[0].op, KV_OP_TMPFILE);
+    assert_int_equal(store.requests[0].inode.kind, KV_REF_ID);
+    assert_int_equal(store.requests[0].inode.id, 5);
     assert_int_equal(lookup_counts_get(&fs.inodes, 42), 1);
     forget(42, 1);
     assert_int_equal(store.released_count, 1);
@@ -197,7 +197,7 @@ static void unlinked_inode_without_lookups_is_released_immediately(void **state)
 static void forget_of_an_inode_that_is_not_held_sends_no_request(void **state)
 {
     (void)state;
-    look_up(42, "name");
+    send_lookup(42, "name");
     forget(42, 1);
     forget(1, 1);
     assert_int_equal(store.count, 1);
@@ -210,11 +210,11 @@ static void releases_are_sent_one_batch_at_a_time(void **state)
         store.replies[store.count] = number(id);
         send_message(FUSE_UNLINK, 1, NULL, 0, "name");
     }
-    store.later = true;
+    store.defer_replies = true;
     fs_end_batch(&fs);
     assert_int_equal(store.count, 5);
     assert_int_equal(store.released_count, 4);
-    store.later = false;
+    store.defer_replies = false;
     store.replies[5] = number(50);
     send_message(FUSE_UNLINK, 1, NULL, 0, "name");
     fs_end_batch(&fs);
@@ -240,34 +240,34 @@ static void interrupt(uint64_t request_id)
 static void deferred_reply_matches_its_request(void **state)
 {
     (void)state;
-    store.later = true;
+    store.defer_replies = true;
     getattr(42);
     uint64_t sent = unique;
-    assert_int_equal(answers, 0);
+    assert_int_equal(kernel_reply_count, 0);
     struct kv_reply reply = attr_of(42, S_IFREG | 0644);
     deliver(&reply);
-    assert_int_equal(answers, 1);
-    assert_int_equal(((struct fuse_out_header *)answer)->unique, sent);
+    assert_int_equal(kernel_reply_count, 1);
+    assert_int_equal(((struct fuse_out_header *)kernel_reply)->unique, sent);
 }
 
 static void interrupted_request_gets_a_grace_period_while_connected(void **state)
 {
     (void)state;
-    store.later = true;
+    store.defer_replies = true;
     getattr(42);
     interrupt(unique);
     assert_int_equal(store.cancelled, 0);
     struct kv_reply reply = attr_of(42, S_IFREG | 0644);
     deliver(&reply);
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(answers, 1);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(kernel_reply_count, 1);
     assert_null(fs.first);
 }
 
 static void interrupted_request_fails_after_the_grace_period(void **state)
 {
     (void)state;
-    store.later = true;
+    store.defer_replies = true;
     getattr(42);
     interrupt(unique);
     uint64_t start = uv_now(&loop);
@@ -276,29 +276,29 @@ static void interrupted_request_fails_after_the_grace_period(void **state)
     assert_int_equal(store.cancelled, -EINTR);
     struct kv_reply reply = failure(-EINTR);
     deliver(&reply);
-    assert_int_equal(answered_error(), EINTR);
+    assert_int_equal(reply_error(), EINTR);
 }
 
 static void interrupted_request_fails_immediately_while_disconnected(void **state)
 {
     (void)state;
-    store.later = store.away = true;
+    store.defer_replies = store.disconnected = true;
     getattr(42);
     interrupt(unique);
     assert_int_equal(store.cancelled, -EINTR);
     struct kv_reply reply = failure(-EINTR);
     deliver(&reply);
-    assert_int_equal(answered_error(), EINTR);
+    assert_int_equal(reply_error(), EINTR);
 }
 
 static void root_has_attributes_before_the_first_connection(void **state)
 {
     (void)state;
-    store.later = store.away = true;
+    store.defer_replies = store.disconnected = true;
     getattr(FUSE_ROOT_ID);
-    assert_int_equal(answers, 1);
-    assert_int_equal(answered_error(), 0);
-    const struct fuse_attr_out *attr = answered();
+    assert_int_equal(kernel_reply_count, 1);
+    assert_int_equal(reply_error(), 0);
+    const struct fuse_attr_out *attr = reply_body();
     assert_true(S_ISDIR(attr->attr.mode));
     assert_int_equal(attr->attr_valid, 0);
     assert_int_equal(store.count, 0);
@@ -309,12 +309,12 @@ static void root_has_its_last_attributes_when_the_server_fails(void **state)
     (void)state;
     store.replies[0] = attr_of(FUSE_ROOT_ID, S_IFDIR | 01777);
     getattr(FUSE_ROOT_ID);
-    store.later = true;
+    store.defer_replies = true;
     getattr(FUSE_ROOT_ID);
     struct kv_reply reply = failure(-ETIMEDOUT);
     deliver(&reply);
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFDIR | 01777);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFDIR | 01777);
 }
 
 /* --- data, listings, xattrs --- */
@@ -326,10 +326,10 @@ static void read_joins_the_chunks_of_the_reply(void **state)
     store.replies[0] = (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = pieces, .count = 3, .bytes = 13};
     struct fuse_read_in read_in = {.offset = 5, .size = 100};
     send_message(FUSE_READ, 42, &read_in, sizeof read_in, NULL);
-    assert_int_equal(store.asked[0].offset, 5);
-    assert_int_equal(store.asked[0].length, 100);
-    assert_int_equal(answer_len, sizeof(struct fuse_out_header) + 13);
-    assert_memory_equal(answered(), "one two three", 13);
+    assert_int_equal(store.requests[0].offset, 5);
+    assert_int_equal(store.requests[0].length, 100);
+    assert_int_equal(kernel_reply_len, sizeof(struct fuse_out_header) + 13);
+    assert_memory_equal(reply_body(), "one two three", 13);
 }
 
 static void write_uses_its_offset_and_append_does_not(void **state)
@@ -337,19 +337,19 @@ static void write_uses_its_offset_and_append_does_not(void **state)
     (void)state;
     struct fuse_write_in out = {.offset = 7, .size = 3, .flags = O_WRONLY};
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(((const struct fuse_write_out *)answered())->size, 3);
-    assert_int_equal(store.asked[0].op, KV_OP_WRITE);
-    assert_int_equal(store.asked[0].offset, 7);
-    assert_int_equal(store.asked[0].value.len, 3);
+    assert_int_equal(((const struct fuse_write_out *)reply_body())->size, 3);
+    assert_int_equal(store.requests[0].op, KV_OP_WRITE);
+    assert_int_equal(store.requests[0].offset, 7);
+    assert_int_equal(store.requests[0].value.len, 3);
     out.flags = O_WRONLY | O_APPEND;
     store.replies[1] = number(100);
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(((const struct fuse_write_out *)answered())->size, 3);
-    assert_int_equal(store.asked[1].op, KV_OP_APPEND);
-    assert_int_equal(store.asked[1].inode.id, 42);
+    assert_int_equal(((const struct fuse_write_out *)reply_body())->size, 3);
+    assert_int_equal(store.requests[1].op, KV_OP_APPEND);
+    assert_int_equal(store.requests[1].inode.id, 42);
     out.write_flags = FUSE_WRITE_CACHE;
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(store.asked[2].op, KV_OP_WRITE);
+    assert_int_equal(store.requests[2].op, KV_OP_WRITE);
 }
 
 static void write_at_the_size_limit_is_shortened(void **state)
@@ -357,11 +357,11 @@ static void write_at_the_size_limit_is_shortened(void **state)
     (void)state;
     struct fuse_write_in out = {.offset = VALUE_BYTES_MAX - 1, .size = 3, .flags = O_WRONLY};
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(((const struct fuse_write_out *)answered())->size, 1);
-    assert_int_equal(store.asked[0].value.len, 1);
+    assert_int_equal(((const struct fuse_write_out *)reply_body())->size, 1);
+    assert_int_equal(store.requests[0].value.len, 1);
     out.offset = VALUE_BYTES_MAX;
     send_message(FUSE_WRITE, 42, &out, sizeof out, "ab");
-    assert_int_equal(store.asked[1].value.len, 3); /* unshortened, for the store to reject */
+    assert_int_equal(store.requests[1].value.len, 3); /* unshortened, for the store to reject */
 }
 
 static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
@@ -379,12 +379,12 @@ static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         in.mode = cases[i].mode;
         send_message(FUSE_FALLOCATE, 42, &in, sizeof in, NULL);
-        assert_int_equal(answered_error(), 0);
-        assert_int_equal(store.asked[i].op, KV_OP_FALLOCATE);
-        assert_int_equal(store.asked[i].options,
+        assert_int_equal(reply_error(), 0);
+        assert_int_equal(store.requests[i].op, KV_OP_FALLOCATE);
+        assert_int_equal(store.requests[i].options,
                          cases[i].options | KV_OPT_DROP_SETID | KV_OPT_GROUPS); /* the caller is not root */
-        assert_int_equal(store.asked[i].offset, 7);
-        assert_int_equal(store.asked[i].length, 9);
+        assert_int_equal(store.requests[i].offset, 7);
+        assert_int_equal(store.requests[i].length, 9);
     }
     size_t sent = store.count;
     static const uint32_t others[] = {FALLOC_FL_PUNCH_HOLE, FALLOC_FL_COLLAPSE_RANGE, FALLOC_FL_INSERT_RANGE,
@@ -392,7 +392,7 @@ static void fallocate_supports_only_modes_that_do_not_shift_data(void **state)
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         in.mode = others[i];
         send_message(FUSE_FALLOCATE, 42, &in, sizeof in, NULL);
-        assert_int_equal(answered_error(), EOPNOTSUPP);
+        assert_int_equal(reply_error(), EOPNOTSUPP);
     }
     assert_int_equal(store.count, sent);
 }
@@ -403,18 +403,18 @@ static void seek_data_and_seek_hole_are_forwarded(void **state)
     struct fuse_lseek_in in = {.offset = 5, .whence = SEEK_HOLE};
     store.replies[0] = number(77);
     send_message(FUSE_LSEEK, 42, &in, sizeof in, NULL);
-    assert_int_equal(((const struct fuse_lseek_out *)answered())->offset, 77);
-    assert_int_equal(store.asked[0].op, KV_OP_SEEK);
-    assert_int_equal(store.asked[0].offset, 5);
-    assert_int_equal(store.asked[0].options, KV_OPT_HOLE);
+    assert_int_equal(((const struct fuse_lseek_out *)reply_body())->offset, 77);
+    assert_int_equal(store.requests[0].op, KV_OP_SEEK);
+    assert_int_equal(store.requests[0].offset, 5);
+    assert_int_equal(store.requests[0].options, KV_OPT_HOLE);
     in.whence = SEEK_DATA;
     store.replies[1] = failure(-ENXIO);
     send_message(FUSE_LSEEK, 42, &in, sizeof in, NULL);
-    assert_int_equal(answered_error(), ENXIO);
-    assert_int_equal(store.asked[1].options, 0);
+    assert_int_equal(reply_error(), ENXIO);
+    assert_int_equal(store.requests[1].options, 0);
     in.whence = SEEK_END;
     send_message(FUSE_LSEEK, 42, &in, sizeof in, NULL);
-    assert_int_equal(answered_error(), EINVAL);
+    assert_int_equal(reply_error(), EINVAL);
     assert_int_equal(store.count, 2);
 }
 
@@ -424,16 +424,16 @@ static void copy_file_range_runs_in_the_store(void **state)
     struct fuse_copy_file_range_in in = {.off_in = 1, .nodeid_out = ino_of_id(43), .off_out = 2, .len = 100};
     store.replies[0] = number(60);
     send_message(FUSE_COPY_FILE_RANGE, 42, &in, sizeof in, NULL);
-    assert_int_equal(((const struct fuse_write_out *)answered())->size, 60);
-    assert_int_equal(store.asked[0].op, KV_OP_COPY);
-    assert_int_equal(store.asked[0].inode.id, 42);
-    assert_int_equal(store.asked[0].offset, 1);
-    assert_int_equal(store.asked[0].target.id, 43);
-    assert_int_equal(store.asked[0].target_offset, 2);
-    assert_int_equal(store.asked[0].length, 100);
+    assert_int_equal(((const struct fuse_write_out *)reply_body())->size, 60);
+    assert_int_equal(store.requests[0].op, KV_OP_COPY);
+    assert_int_equal(store.requests[0].inode.id, 42);
+    assert_int_equal(store.requests[0].offset, 1);
+    assert_int_equal(store.requests[0].target.id, 43);
+    assert_int_equal(store.requests[0].target_offset, 2);
+    assert_int_equal(store.requests[0].length, 100);
     store.replies[1] = failure(-EINVAL);
     send_message(FUSE_COPY_FILE_RANGE, 42, &in, sizeof in, NULL);
-    assert_int_equal(answered_error(), EINVAL);
+    assert_int_equal(reply_error(), EINVAL);
 }
 
 /* Sends a readdir with a buffer of `size` bytes, for a directory of `count` entries with the given cookies. Returns the
@@ -449,11 +449,11 @@ static uint64_t list(const uint64_t *cookies, size_t count, uint32_t size, uint6
     store.replies[store.count] = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = count};
     struct fuse_read_in read_in = {.offset = after, .size = size};
     send_message(FUSE_READDIR, 1, &read_in, sizeof read_in, NULL);
-    assert_int_equal(answered_error(), 0);
+    assert_int_equal(reply_error(), 0);
     uint64_t last = 0;
     *ret_returned = 0;
-    for (size_t at = sizeof(struct fuse_out_header); at < answer_len;) {
-        const struct fuse_dirent *entry = (const struct fuse_dirent *)(answer + at);
+    for (size_t at = sizeof(struct fuse_out_header); at < kernel_reply_len;) {
+        const struct fuse_dirent *entry = (const struct fuse_dirent *)(kernel_reply + at);
         last = entry->off;
         at += FUSE_DIRENT_SIZE(entry);
         ++*ret_returned;
@@ -471,8 +471,8 @@ static void readdir_starts_with_dot_entries_and_resumes_after_the_last_entry(voi
     uint64_t last = list(cookies, 200, 4096, 0, &returned);
     assert_in_range(returned, 40, 199);
     assert_int_equal(last, 10 + returned - 2 - 1); /* "." and ".." are two of the entries */
-    assert_true(store.asked[0].limit >= 4096 / 32);
-    assert_true(store.asked[0].options & KV_OPT_SHORT);
+    assert_true(store.requests[0].limit >= 4096 / 32);
+    assert_true(store.requests[0].options & KV_OPT_SHORT);
     list(cookies, 3, 4096, 2, &returned);
     assert_int_equal(returned, 3);
     assert_int_equal(list(cookies, 0, 4096, 300, &returned), 0);
@@ -499,7 +499,7 @@ static size_t list_plus(struct kv_entry *entries)
     store.replies[store.count] = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .entries = entries, .count = 60};
     struct fuse_read_in read_in = {.offset = 2, .size = 4096};
     send_message(FUSE_READDIRPLUS, 1, &read_in, sizeof read_in, NULL);
-    return (answer_len - sizeof(struct fuse_out_header)) /
+    return (kernel_reply_len - sizeof(struct fuse_out_header)) /
            FUSE_DIRENT_ALIGN(FUSE_NAME_OFFSET_DIRENTPLUS + strlen("name"));
 }
 
@@ -528,15 +528,15 @@ static void xattr_larger_than_the_buffer_fails_with_erange(void **state)
         store.replies[i] = (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &value, .count = 1, .bytes = 5};
     struct fuse_getxattr_in get = {.size = 0};
     send_message(FUSE_GETXATTR, 42, &get, sizeof get, "user.k");
-    assert_int_equal(((const struct fuse_getxattr_out *)answered())->size, 5);
+    assert_int_equal(((const struct fuse_getxattr_out *)reply_body())->size, 5);
     get.size = 4;
     send_message(FUSE_GETXATTR, 42, &get, sizeof get, "user.k");
-    assert_int_equal(answered_error(), ERANGE);
+    assert_int_equal(reply_error(), ERANGE);
     get.size = 5;
     send_message(FUSE_GETXATTR, 42, &get, sizeof get, "user.k");
-    assert_int_equal(answer_len, sizeof(struct fuse_out_header) + 5);
+    assert_int_equal(kernel_reply_len, sizeof(struct fuse_out_header) + 5);
     send_message(FUSE_GETXATTR, 42, &get, sizeof get, "system.other");
-    assert_int_equal(answered_error(), EOPNOTSUPP);
+    assert_int_equal(reply_error(), EOPNOTSUPP);
     assert_int_equal(store.count, 3);
 }
 
@@ -549,9 +549,9 @@ static void chown_sends_the_credentials_of_the_caller(void **state)
     fs.drops_setid = true;
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);
     assert_int_equal(store.count, 1);
-    assert_int_equal(store.asked[0].options, KV_OPT_GID | KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
-    assert_int_equal(store.asked[0].if_owner, 1000);
-    assert_int_equal(store.asked[0].groups.len, 4);
+    assert_int_equal(store.requests[0].options, KV_OPT_GID | KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
+    assert_int_equal(store.requests[0].if_owner, 1000);
+    assert_int_equal(store.requests[0].groups.len, 4);
 }
 
 static void setattr_on_control_files_is_rejected_locally(void **state)
@@ -561,7 +561,7 @@ static void setattr_on_control_files_is_rejected_locally(void **state)
     for (size_t i = 0; i < sizeof masks / sizeof masks[0]; i++) {
         struct fuse_setattr_in set = {.valid = masks[i]};
         send_message(FUSE_SETATTR, id_of_ino(2), &set, sizeof set, NULL);
-        assert_int_equal(answered_error(), EPERM);
+        assert_int_equal(reply_error(), EPERM);
     }
     assert_int_equal(store.count, 0);
 }
@@ -579,8 +579,8 @@ static void truncate_clears_setgid_unless_the_caller_is_in_the_group(void **stat
     assert_int_equal(store.count, 1);
     send_message(FUSE_SETATTR, 42, &set, sizeof set, NULL);
     assert_int_equal(store.count, 3);
-    assert_int_equal(store.asked[2].options, KV_OPT_DROP_SETID | KV_OPT_GROUPS);
-    assert_int_equal(store.asked[2].groups.len, 0);
+    assert_int_equal(store.requests[2].options, KV_OPT_DROP_SETID | KV_OPT_GROUPS);
+    assert_int_equal(store.requests[2].groups.len, 0);
 }
 
 /* The kernel sends the same request for a chown(2) that changes neither id, which any user may call. */
@@ -590,14 +590,14 @@ static void empty_setattr_by_a_non_owner_defers_clearing_setid_to_the_write(void
     store.replies[0] = failure(-EPERM);
     store.replies[1] = attr_of(42, S_IFREG | 04755);
     send_message(FUSE_SETATTR, 42, &(struct fuse_setattr_in){0}, sizeof(struct fuse_setattr_in), NULL);
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(store.asked[0].options, KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
-    assert_int_equal(store.asked[1].options, 0);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(store.requests[0].options, KV_OPT_DROP_SETID | KV_OPT_IF_OWNER | KV_OPT_GROUPS);
+    assert_int_equal(store.requests[1].options, 0);
     struct fuse_write_in write = {.size = 1};
     for (int i = 0; i < 2; i++)
         send_message(FUSE_WRITE, 42, &write, sizeof write, "");
-    assert_int_equal(store.asked[2].options, KV_OPT_DROP_SETID | KV_OPT_GROUPS);
-    assert_int_equal(store.asked[3].options, 0);
+    assert_int_equal(store.requests[2].options, KV_OPT_DROP_SETID | KV_OPT_GROUPS);
+    assert_int_equal(store.requests[3].options, 0);
 }
 
 int main(void)

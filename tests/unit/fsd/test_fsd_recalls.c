@@ -105,7 +105,7 @@ static void recall_of_an_uncached_inode_needs_no_notification(void **state)
 static void recall_is_acknowledged_after_the_kernel_is_notified(void **state)
 {
     (void)state;
-    look_up(7, "file");
+    send_lookup(7, "file");
     recall(5, KV_INVAL_DATA, 7, "");
     assert_int_equal(acknowledged, 0);
     uv_timer_stop(&recalls.timer); /* keeps the notification from counting as stuck */
@@ -122,14 +122,14 @@ static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void
     int device[2];
     assert_int_equal(pipe2(device, O_NONBLOCK), 0);
     assert_true(dup2(device[1], fuse_session_fd(session)) >= 0);
-    look_up(7, "file");
+    send_lookup(7, "file");
     recall(5, KV_INVAL_DATA, 7, "");
-    answers = 0;
+    kernel_reply_count = 0;
     loop_until(&loop, acknowledged);
     assert_int_equal(acknowledged, 5);
     assert_int_equal(count_epochs(device[0]), 1); /* the kernel may be creating the inode from an older reply */
-    assert_int_equal(answers, 2);
-    const struct fuse_notify_inval_inode_out *notification = answered();
+    assert_int_equal(kernel_reply_count, 2);
+    const struct fuse_notify_inval_inode_out *notification = reply_body();
     assert_int_equal(id_of_ino(notification->ino), 7);
     assert_true(notification->off < 0); /* attributes only; invalidating pages could block */
     close(device[0]);
@@ -140,7 +140,7 @@ static void stuck_notification_is_acknowledged_after_lock_free_invalidation(void
 static void acknowledgement_waits_for_an_inode_being_created(void **state)
 {
     (void)state;
-    look_up(7, "file");
+    send_lookup(7, "file");
     unknown_inodes = 2;
     recall(5, KV_INVAL_DATA, 7, "");
     loop_until(&loop, acknowledged);
@@ -159,7 +159,7 @@ static void permission_recall_keeps_cached_names(void **state)
     send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
     recall(5, KV_INVAL_PERMS, 7, "file");
     send_message(FUSE_LOOKUP, 7, NULL, 0, "none");
-    assert_int_equal(answered_error(), ENOENT);
+    assert_int_equal(reply_error(), ENOENT);
     assert_int_equal(store.count, 1);
 }
 
@@ -173,7 +173,7 @@ static void submounts_disable_dentry_caching_and_epochs(void **state)
     recalls_start(&recalls, true);
     assert_false(fs.caches_entries);
     assert_true(notifier.no_epochs);
-    look_up(7, "dir");
+    send_lookup(7, "dir");
     recall(5, KV_INVAL_ALL, 7, "");
     assert_int_equal(count_epochs(device[0]), 0);
     close(device[0]);
@@ -183,7 +183,7 @@ static void submounts_disable_dentry_caching_and_epochs(void **state)
 static void recall_of_a_whole_directory_is_acknowledged_immediately(void **state)
 {
     (void)state;
-    look_up(7, "dir");
+    send_lookup(7, "dir");
     recall(5, KV_INVAL_ALL, 7, "");
     assert_int_equal(acknowledged, 5);
 }
@@ -196,10 +196,10 @@ static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
     assert_false(fs_may_cache(&call, false));
     recall(5, KV_INVAL_ATTR, 77, "");
     assert_false(fs_may_cache(&call, true));
-    look_up(7, "file");
-    answers = 0;
+    send_lookup(7, "file");
+    kernel_reply_count = 0;
     recalls_set_leased(&recalls, false);
-    assert_int_equal(answers, 2); /* the root and the file */
+    assert_int_equal(kernel_reply_count, 2); /* the root and the file */
     call.recall_count = fs.recall_count;
     assert_false(fs_may_cache(&call, true));
 }
@@ -207,11 +207,11 @@ static void reply_is_not_cached_after_a_recall_or_without_leases(void **state)
 static void repeated_expiry_requests_are_coalesced(void **state)
 {
     (void)state;
-    answers = 0;
+    kernel_reply_count = 0;
     for (int i = 0; i < 100; i++)
         recalls_expire_soon(&recalls);
     uv_run(&loop, UV_RUN_NOWAIT);
-    assert_int_equal(answers, 1); /* the root */
+    assert_int_equal(kernel_reply_count, 1); /* the root */
 }
 
 #define TEST_RECALL(name) cmocka_unit_test_setup_teardown(name, setup_recalls, teardown_recalls)

@@ -9,20 +9,20 @@ static void shared_store_is_not_cached_without_leases(void **state)
 {
     (void)state;
     store.backend.shared = true;
-    look_up(42, "name");
-    const struct fuse_entry_out *entry = answered();
+    send_lookup(42, "name");
+    const struct fuse_entry_out *entry = reply_body();
     assert_int_equal(entry->attr_valid + entry->attr_valid_nsec + entry->entry_valid + entry->entry_valid_nsec, 0);
     store.replies[1] = failure(-ENOENT);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "none");
-    assert_int_equal(answered_error(), ENOENT);
+    assert_int_equal(reply_error(), ENOENT);
 }
 
 static void replica_replies_are_cached_for_one_second(void **state)
 {
     (void)state;
     store.backend.shared = fs.from_replica = true;
-    look_up(42, "name");
-    const struct fuse_entry_out *entry = answered();
+    send_lookup(42, "name");
+    const struct fuse_entry_out *entry = reply_body();
     assert_int_equal(entry->attr_valid, 1);
     assert_int_equal(entry->entry_valid, 1);
 }
@@ -33,7 +33,7 @@ static void lock_on_a_replica_is_rejected_locally(void **state)
     const struct fuse_lk_in lock = {.owner = 3, .lk = {.type = F_RDLCK, .pid = 7}};
     store.backend.shared = fs.from_replica = true;
     send_message(FUSE_SETLK, 42, &lock, sizeof lock, NULL);
-    assert_int_equal(answered_error(), EROFS);
+    assert_int_equal(reply_error(), EROFS);
     assert_int_equal(store.count, 0);
 }
 
@@ -41,12 +41,12 @@ static void lock_on_a_replica_is_rejected_locally(void **state)
 static const char *stats(void)
 {
     send_message(FUSE_LOOKUP, id_of_ino(2), NULL, 0, "stats");
-    assert_int_equal(answered_error(), 0);
-    const struct fuse_entry_out *entry = answered();
+    assert_int_equal(reply_error(), 0);
+    const struct fuse_entry_out *entry = reply_body();
     struct fuse_read_in read = {.size = 4096};
     send_message(FUSE_READ, id_of_ino(entry->nodeid), &read, sizeof read, NULL);
-    answer[answer_len] = '\0';
-    return answered();
+    kernel_reply[kernel_reply_len] = '\0';
+    return reply_body();
 }
 
 static void stats_report_the_replication_lag(void **state)
@@ -56,10 +56,10 @@ static void stats_report_the_replication_lag(void **state)
     store.backend.shared = fs.from_replica = true;
     store.replies[0] = (struct kv_reply){.kind = KV_REPLY_MAP, .fields = &behind, .count = 1};
     assert_non_null(strstr(stats(), "replica.behind_ms: 12\n"));
-    store.away = true;
+    store.disconnected = true;
     assert_null(strstr(stats(), "behind_ms"));
     assert_int_equal(store.count, 1);
-    store.away = false;
+    store.disconnected = false;
     store.replies[1] = failure(-EINVAL); /* an older server */
     assert_null(strstr(stats(), "behind_ms"));
 }
@@ -77,11 +77,11 @@ static void write_reply_is_not_cached_and_has_a_different_mtime(void **state)
     file.post_op_attrs = &file.attr;
     store.replies[0] = store.replies[1] = file;
     send_message(FUSE_MKNOD, 1, &(struct fuse_mknod_in){.mode = S_IFREG}, sizeof(struct fuse_mknod_in), "file");
-    const struct fuse_entry_out *entry = answered();
+    const struct fuse_entry_out *entry = reply_body();
     assert_true(entry->entry_valid > 1000000);
     assert_int_equal(entry->attr_valid + entry->attr_valid_nsec, 0);
     send_message(FUSE_SETATTR, 8, &(struct fuse_setattr_in){.valid = FATTR_MODE}, sizeof(struct fuse_setattr_in), NULL);
-    const struct fuse_attr_out *attr = answered();
+    const struct fuse_attr_out *attr = reply_body();
     assert_int_equal(attr->attr_valid + attr->attr_valid_nsec, 0);
     assert_int_equal(attr->attr.mtime, 5);
     assert_int_not_equal(attr->attr.mtimensec, 0);
@@ -107,14 +107,14 @@ static void post_op_attributes_save_requests(void **state)
     store.replies[1] = store.replies[3] = file;
     store.replies[4] = dir;
     send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
-    assert_true(store.asked[0].options & KV_OPT_LEASE);
+    assert_true(store.requests[0].options & KV_OPT_LEASE);
     send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
-    assert_int_equal(answered_error(), ENOENT);
+    assert_int_equal(reply_error(), ENOENT);
     send_message(FUSE_CREATE, 7, &(struct fuse_create_in){.flags = O_WRONLY}, sizeof(struct fuse_create_in), "file");
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
-    assert_int_equal(answered_error(), ENODATA);
+    assert_int_equal(reply_error(), ENODATA);
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
-    assert_true(((const struct fuse_attr_out *)answered())->attr_valid > 1000000);
+    assert_true(((const struct fuse_attr_out *)reply_body())->attr_valid > 1000000);
     assert_int_equal(store.count, 2);
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "user.kv.version");
     send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
@@ -135,17 +135,17 @@ static void getattr_of_a_recalled_open_file_waits_for_the_barrier(void **state)
     fs.lease_end_ms = INT64_MAX;
     strcpy(fs.mountpoint, "/nowhere");
     strcpy(fs.device_number, "0:0");
-    for (size_t i = 0; i < ASKED_MAX; i++)
+    for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = file;
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
-    assert_int_equal(answers, 2);
+    assert_int_equal(kernel_reply_count, 2);
     attr_barrier_on_recall(&fs.barrier, 8);
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
-    assert_int_equal(answers, 2);
-    loop_until(&loop, answers == 3);
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
+    assert_int_equal(kernel_reply_count, 2);
+    loop_until(&loop, kernel_reply_count == 3);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
 
 /* The kernel reports pid 0 for a process in another pid namespace, which is also the thread id of a worker that has not
@@ -159,8 +159,8 @@ static void caller_without_a_pid_is_not_mistaken_for_a_worker(void **state)
     fs.barrier.workers[0].id = 8;
     send_message(FUSE_GETATTR, 9, &(struct fuse_getattr_in){0}, sizeof(struct fuse_getattr_in), NULL);
     fs.barrier.workers[0].id = 0;
-    assert_int_equal(answered_error(), 0);
-    assert_int_equal(((const struct fuse_attr_out *)answered())->attr.mode, S_IFREG | 0644);
+    assert_int_equal(reply_error(), 0);
+    assert_int_equal(((const struct fuse_attr_out *)reply_body())->attr.mode, S_IFREG | 0644);
 }
 
 static void barrier_times_out_when_all_workers_are_busy(void **state)
@@ -169,16 +169,16 @@ static void barrier_times_out_when_all_workers_are_busy(void **state)
     struct fuse_getattr_in by_file = {.getattr_flags = FUSE_GETATTR_FH};
     store.backend.shared = fs.leased = true;
     fs.lease_end_ms = INT64_MAX;
-    for (size_t i = 0; i < ASKED_MAX; i++)
+    for (size_t i = 0; i < REQUESTS_MAX; i++)
         store.replies[i] = attr_of(8, S_IFREG | 0644);
     send_message(FUSE_LOOKUP, 1, NULL, 0, "file");
     attr_barrier_on_recall(&fs.barrier, 8);
     for (size_t i = 0; i < ATTR_BARRIER_THREADS; i++)
         fs.barrier.workers[i].id = 100 + i;
     send_message(FUSE_GETATTR, 8, &by_file, sizeof by_file, NULL);
-    assert_int_equal(answers, 1);
-    loop_until(&loop, answers == 2);
-    assert_int_equal(answered_error(), 0);
+    assert_int_equal(kernel_reply_count, 1);
+    loop_until(&loop, kernel_reply_count == 2);
+    assert_int_equal(reply_error(), 0);
 }
 
 int main(void)

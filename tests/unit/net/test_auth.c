@@ -427,7 +427,7 @@ static void client_that_disconnects_just_before_its_check_does_not_block_the_que
     struct test_client *first = connect_from(2), *leaving = connect_from(2);
     assert_false(is_admitted_immediately(first, "alice", "apple"));
     assert_false(is_admitted_immediately(leaving, "bob", "birch"));
-    assert_int_equal(poll(&hashed, 1, PATIENCE_MS), 1);
+    assert_int_equal(poll(&hashed, 1, LOOP_TIMEOUT_MS), 1);
     /* the loop handles the check's result before the close callback */
     conn_close(auth_conn_of(leaving)->conn, -ECONNRESET);
     first->replies = UINT32_MAX; /* so that on_reply expects id 0 */

@@ -250,21 +250,21 @@ static void messages_of_any_size_are_reassembled_from_any_fragments(void **state
 {
     (void)state;
     static char value[200000];
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct fixture f;
     struct buf out = {0}, in = {0};
     uint64_t expected_hash = 0;
     fixture_open(&f);
     for (size_t i = 0; i < sizeof value; i++)
-        value[i] = (char)chance_next(&rng);
+        value[i] = (char)rng_next(&rng);
     for (int i = 0; i < 300; i++) {
         static const size_t limits[] = {100, 17000, 66000, sizeof value};
-        struct bytes bytes = {value, chance_below(&rng, limits[chance_below(&rng, 4)])};
+        struct bytes bytes = {value, rng_below(&rng, limits[rng_below(&rng, 4)])};
         expected_hash = hash(expected_hash, bytes);
         add_set(&out, bytes);
     }
     for (size_t at = 0; at < out.len;) {
-        size_t step = 1 + chance_below(&rng, chance_below(&rng, 2) ? 100000 : 5000);
+        size_t step = 1 + rng_below(&rng, rng_below(&rng, 2) ? 100000 : 5000);
         step = step < out.len - at ? step : out.len - at;
         peer_send(&f, out.data + at, step);
         at += step;

@@ -26,7 +26,7 @@ struct end {
 static struct fixture {
     uv_loop_t loop;
     struct end client, server;
-    struct chance rng;
+    struct rng rng;
     uint32_t sent;
     uint32_t pause_one_in; /* the server pauses after one message in this many, on average; 0 for never */
 } f;
@@ -44,7 +44,7 @@ static void on_request(struct conn *conn, const struct message *message)
     assert_int_equal(message->id, ++f.server.messages);
     assert_false(conn->paused_by_owner);
     assert_int_equal(encode_reply(&conn->out, message->id, &reply), 0);
-    if (f.pause_one_in && chance_below(&f.rng, f.pause_one_in) == 0)
+    if (f.pause_one_in && rng_below(&f.rng, f.pause_one_in) == 0)
         conn_pause(conn, true);
 }
 
@@ -78,7 +78,7 @@ static void connect_with(struct tls *client, struct tls *server, const char *hos
     static const struct conn_handler client_handler = {.on_message = on_reply, .on_close = on_close};
     static const struct conn_handler server_handler = {.on_message = on_request, .on_close = on_close};
     int pair[2];
-    f = (struct fixture){.rng = chance_start("conn_tls")};
+    f = (struct fixture){.rng = rng_start("conn_tls")};
     assert_int_equal(uv_loop_init(&f.loop), 0);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     end_open(&f.client, &client_handler, pair[0]);
@@ -131,15 +131,15 @@ static void messages_of_any_size_arrive_despite_pauses_and_corks(void **state)
     f.pause_one_in = 5;
     send_set(VALUE_BYTES);
     for (int i = 0; i < 3000; i++) {
-        uint64_t action = chance_below(&f.rng, 10);
+        uint64_t action = rng_below(&f.rng, 10);
         if (action < 4)
-            send_set(chance_below(&f.rng, longest[chance_below(&f.rng, 1 + chance_below(&f.rng, 6))]));
+            send_set(rng_below(&f.rng, longest[rng_below(&f.rng, 1 + rng_below(&f.rng, 6))]));
         else if (action < 5)
-            conn_group_cork(&f.server.group, chance_below(&f.rng, 3) == 0);
+            conn_group_cork(&f.server.group, rng_below(&f.rng, 3) == 0);
         else if (action < 7)
             resume_server();
         else
-            run_loop(1 + (int)chance_below(&f.rng, 6));
+            run_loop(1 + (int)rng_below(&f.rng, 6));
     }
     conn_group_cork(&f.server.group, false);
     loop_until(&f.loop, resume_server() && f.client.messages == f.sent);

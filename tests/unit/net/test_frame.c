@@ -104,7 +104,7 @@ static void any_split_finds_the_same_end(void **state)
     for (int round = 0; round < 2000; round++) {
         struct kv_request request;
         out.len = 0;
-        random_request(&random, chance_below(&random.chance, KV_OP_COUNT), &request);
+        random_request(&random, rng_below(&random.rng, KV_OP_COUNT), &request);
         assert_int_equal(encode_request(&out, (uint32_t)round, &request), 0);
         size_t whole = out.len;
         assert_int_equal(buf_append(&out, "\x94\xc1", 2), 0); /* trailing bytes are ignored */
@@ -114,7 +114,7 @@ static void any_split_finds_the_same_end(void **state)
         while (len < whole) {
             assert_int_equal(frame_scan(&scan, out.data, len), 0);
             assert_true(scan.need > len && scan.need <= whole && scan.at <= len);
-            len += 1 + chance_below(&random.chance, step);
+            len += 1 + rng_below(&random.rng, step);
         }
         len = len < out.len ? len : out.len;
         assert_int_equal(frame_scan(&scan, out.data, len), 1);

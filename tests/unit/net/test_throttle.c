@@ -78,12 +78,12 @@ static void throttle_matches_a_naive_model(void **state)
         struct throttle_key key;
         uint64_t ms;
     } failures[3000];
-    struct chance rng = chance_start("throttle");
+    struct rng rng = rng_start("throttle");
     struct throttle throttle = {0};
     uint64_t now_ms = NOW_MS;
     for (size_t count = 0; count < sizeof failures / sizeof *failures; count++) {
-        struct throttle_key key = {chance_below(&rng, 3), chance_below(&rng, THROTTLE_NAMES)};
-        uint64_t since_ms = now_ms += chance_below(&rng, 2500), expected_ms = 0, in_a_row = 0;
+        struct throttle_key key = {rng_below(&rng, 3), rng_below(&rng, THROTTLE_NAMES)};
+        uint64_t since_ms = now_ms += rng_below(&rng, 2500), expected_ms = 0, in_a_row = 0;
         failures[count] = (struct failure){key, now_ms};
         for (const struct failure *at = &failures[count + 1];
              at-- > failures && since_ms - at->ms < THROTTLE_EXPIRY_MS;)

@@ -42,9 +42,9 @@ static struct handshake run_handshake(struct tls *client, struct tls *server, co
     assert_int_equal(server->link_new(server, NULL, &handshake.server), 0);
     for (int i = 0; i < 4; i++) {
         if (!handshake.client_rc)
-            handshake.client_rc = links_pass(handshake.server, handshake.client, step, &plain);
+            handshake.client_rc = tls_links_transfer(handshake.server, handshake.client, step, &plain);
         if (!handshake.server_rc)
-            handshake.server_rc = links_pass(handshake.client, handshake.server, step, &plain);
+            handshake.server_rc = tls_links_transfer(handshake.client, handshake.server, step, &plain);
     }
     assert_int_equal(plain.len, 0);
     return handshake;
@@ -95,7 +95,7 @@ static void plaintext_arrives_intact_however_the_stream_is_split(void **state)
         assert_int_equal(handshake.client->ops->write(handshake.client, bytes_make(sent, sizeof sent)), 0);
         assert_null(memmem(handshake.client->wire.data, handshake.client->wire.len, sent, 8));
         handshake.client->ops->shutdown(handshake.client);
-        assert_int_equal(links_pass(handshake.client, handshake.server, step, &plain), -EPIPE);
+        assert_int_equal(tls_links_transfer(handshake.client, handshake.server, step, &plain), -EPIPE);
         assert_true(bytes_equal(buf_bytes(&plain), bytes_make(sent, sizeof sent)));
         buf_close(&plain);
         handshake_close(&handshake);
@@ -109,7 +109,7 @@ static void corrupted_byte_fails_the_link(void **state)
     struct buf plain = {0};
     assert_int_equal(handshake.client->ops->write(handshake.client, bytes_of("set a 1")), 0);
     handshake.client->wire.data[8] ^= 1;
-    assert_int_equal(links_pass(handshake.client, handshake.server, SIZE_MAX, &plain), KV_TLS);
+    assert_int_equal(tls_links_transfer(handshake.client, handshake.server, SIZE_MAX, &plain), KV_TLS);
     assert_int_equal(plain.len, 0);
     assert_has(handshake.server->error, "TLS has failed: decryption failed");
     handshake_close(&handshake);
@@ -213,7 +213,7 @@ static void renewed_certificate_is_used_for_new_links_unless_it_is_invalid(void 
     tls_free(client);
     tls_free(server);
     assert_int_equal(before.server->ops->write(before.server, bytes_of("still")), 0);
-    assert_int_equal(links_pass(before.server, before.client, 999, &plain), 0);
+    assert_int_equal(tls_links_transfer(before.server, before.client, 999, &plain), 0);
     assert_true(bytes_equal(buf_bytes(&plain), bytes_of("still")));
     buf_close(&plain);
     handshake_close(&before);

@@ -28,7 +28,7 @@ static struct fixture {
     struct session *mounts[MOUNTS];
     uint32_t message;
     struct kv_reply reply;
-    struct chance chance;
+    struct rng chance;
 } f;
 
 static int64_t real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ns; }
@@ -54,7 +54,7 @@ static void on_record(struct record_builder *recorder, uint64_t index, struct by
 static int setup(void **state)
 {
     (void)state;
-    f = (struct fixture){.clock = {real_ns, mono_ms}, .now_ns = BEGINNING_NS, .chance = chance_start("test_apply")};
+    f = (struct fixture){.clock = {real_ns, mono_ms}, .now_ns = BEGINNING_NS, .chance = rng_start("test_apply")};
     struct store_options options = {
         .memory_bytes_max = UINT64_MAX, .hash_seed = HASH_SEED, .root_mode = 0755, .clock = &f.clock, .mode = "test"};
     assert_int_equal(store_init(&f.store, &options), 0);
@@ -138,7 +138,7 @@ static void assert_same_history(void)
 
 static struct kv_ref key_of(char *text, size_t text_bytes)
 {
-    unsigned long long dir = chance_below(&f.chance, 4), name = chance_below(&f.chance, 12);
+    unsigned long long dir = rng_below(&f.chance, 4), name = rng_below(&f.chance, 12);
     snprintf(text, text_bytes, dir ? "d%llu/k%llu" : "d%.0llu%llu", dir, name % 4);
     return kv_ref_key(bytes_of(text));
 }
@@ -149,33 +149,33 @@ static void ask_for_keys(struct session *session)
                                      KV_OP_LINK,  KV_OP_UNLINK,  KV_OP_DEL,    KV_OP_EXPIRE,  KV_OP_CREATE,
                                      KV_OP_MKDIR, KV_OP_SYMLINK, KV_OP_RMDIR,  KV_OP_SETATTR, KV_OP_GET};
     char keys[2][32], value[400];
-    struct kv_request request = {.op = ops[chance_below(&f.chance, sizeof ops / sizeof ops[0])], .delta = 1};
+    struct kv_request request = {.op = ops[rng_below(&f.chance, sizeof ops / sizeof ops[0])], .delta = 1};
     memset(value, 'v', sizeof value);
     request.inode = key_of(keys[0], sizeof keys[0]);
     request.target = key_of(keys[1], sizeof keys[1]);
-    request.value = bytes_make(value, chance_below(&f.chance, sizeof value));
+    request.value = bytes_make(value, rng_below(&f.chance, sizeof value));
     if (request.op == KV_OP_DEL) {
         request.inodes = &request.inode;
         request.inode_count = 1;
     }
     if (request.op == KV_OP_EXPIRE)
-        request.ttl_ms = 1 + chance_below(&f.chance, 50);
+        request.ttl_ms = 1 + rng_below(&f.chance, 50);
     if (request.op == KV_OP_SETATTR) {
         request.options = KV_OPT_MODE;
-        request.mode = (uint32_t)chance_below(&f.chance, 0777);
+        request.mode = (uint32_t)rng_below(&f.chance, 0777);
     }
-    if (request.op == KV_OP_UNLINK && session->resumable && chance_below(&f.chance, 2))
+    if (request.op == KV_OP_UNLINK && session->resumable && rng_below(&f.chance, 2))
         request.options = KV_OPT_HOLD;
-    session->message = session->resumable ? ++f.message << 16 | (uint32_t)chance_below(&f.chance, 3) : 0;
+    session->message = session->resumable ? ++f.message << 16 | (uint32_t)rng_below(&f.chance, 3) : 0;
     store_execute(&f.store, session, &request, &f.reply);
 }
 
 /* Mounts come, go, come back, and are forgotten. */
 static void change_sessions(void)
 {
-    struct session **mount = &f.mounts[chance_below(&f.chance, MOUNTS)];
+    struct session **mount = &f.mounts[rng_below(&f.chance, MOUNTS)];
     if (*mount) {
-        if (chance_below(&f.chance, 2))
+        if (rng_below(&f.chance, 2))
             (*mount)->resumable->is_closing = true;
         store_session_disconnect(&f.store, *mount);
         *mount = NULL;
@@ -192,9 +192,9 @@ static void records_make_the_same_state_again(void **state)
 {
     (void)state;
     for (int i = 0; i < REQUESTS; i++) {
-        struct session *mount = f.mounts[chance_below(&f.chance, MOUNTS)];
+        struct session *mount = f.mounts[rng_below(&f.chance, MOUNTS)];
         f.now_ns += 1000000;
-        if (chance_below(&f.chance, 20) == 0)
+        if (rng_below(&f.chance, 20) == 0)
             change_sessions();
         else
             ask_for_keys(mount ? mount : &f.plain);

@@ -37,23 +37,23 @@ static void replay(struct tree *tree, struct bytes bytes)
 }
 
 /* One record of up to four random effects, those that the tree takes. */
-static void random_record(struct model *model, struct tree *tree, struct chance *chance, struct record_header *head,
+static void random_record(struct model *model, struct tree *tree, struct rng *chance, struct record_header *head,
                           struct buf *out)
 {
-    const struct model_taste taste = {.names_max = 150, .long_ones = 40};
+    const struct model_params taste = {.names_max = 150, .long_value_period = 40};
     size_t start;
     head->index++;
-    head->time_ns += (int64_t)chance_below(chance, 1000);
+    head->time_ns += (int64_t)rng_below(chance, 1000);
     assert_int_equal(record_begin(out, head, &start), 0);
-    for (uint64_t left = chance_below(chance, 5); left; left--) {
+    for (uint64_t left = rng_below(chance, 5); left; left--) {
         struct effect effect;
         model_random_effect(model, tree, chance, &taste, &effect);
-        if (chance_below(chance, 2)) {
+        if (rng_below(chance, 2)) {
             effect.version = head->index;
             effect.time_ns = head->time_ns;
         }
         int rc = tree_apply(tree, &effect);
-        model_follow(model, tree, &effect, rc);
+        model_check_effect(model, tree, &effect, rc);
         if (rc == 0)
             assert_int_equal(record_add(out, start, &effect), 0);
     }
@@ -65,8 +65,8 @@ static void replayed_records_give_an_equal_tree(void **state)
     (void)state;
     enum { RECORDS = 8000, RECORDS_A_LOOK = 200 };
     static struct model model;
-    struct chance chance = chance_start(__func__);
-    uint64_t seed = chance_next(&chance);
+    struct rng chance = rng_start(__func__);
+    uint64_t seed = rng_next(&chance);
     struct tree *written = tree_new(seed, 10, 20, 0755, 1000), *replayed = tree_new(seed, 10, 20, 0755, 1000);
     struct record_header head = {.epoch = 1};
     struct buf out = {0};
@@ -177,18 +177,18 @@ static void nonsense_under_a_good_checksum_is_refused(void **state)
     enum { RECORDS = 20000 };
     static struct model model;
     unsigned refused = 0, applied = 0;
-    struct chance chance = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
-    struct tree *other = tree_new(chance_next(&chance), 10, 20, 0755, 1000);
+    struct rng chance = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&chance), 10, 20, 0755, 1000);
+    struct tree *other = tree_new(rng_next(&chance), 10, 20, 0755, 1000);
     struct record_header head = {.epoch = 1};
     struct buf out = {0};
     model_init(&model, tree);
     for (unsigned i = 1; i <= RECORDS; i++) {
         out.len = 0;
         random_record(&model, tree, &chance, &head, &out);
-        for (uint64_t flips = 1 + chance_below(&chance, 3); flips; flips--)
-            out.data[FRAME_HEADER_BYTES + chance_below(&chance, out.len - FRAME_HEADER_BYTES)] ^=
-                (char)(1 << chance_below(&chance, 8));
+        for (uint64_t flips = 1 + rng_below(&chance, 3); flips; flips--)
+            out.data[FRAME_HEADER_BYTES + rng_below(&chance, out.len - FRAME_HEADER_BYTES)] ^=
+                (char)(1 << rng_below(&chance, 8));
         frame_seal(out.data, out.len, FRAME_RECORD, 0);
         struct record record;
         struct effect effect;

@@ -23,19 +23,19 @@ static const struct snapshot_info some_info = {.epoch = 3, .index = 4711, .time_
 struct rig {
     struct tree *tree;
     struct model model;
-    struct chance chance;
-    struct model_taste taste;
+    struct rng chance;
+    struct model_params taste;
     struct disk *disk;
     char name[LOG_NAME_BYTES];
 };
 
-static void rig_open(struct rig *rig, struct chance chance, size_t names)
+static void rig_open(struct rig *rig, struct rng chance, size_t names)
 {
-    *rig = (struct rig){.chance = chance, .taste = {.names_max = names, .long_ones = 12}};
-    rig->tree = tree_new(chance_next(&rig->chance), 1, 2, 0755, 1000);
-    rig->disk = disk_sim_new(chance_next(&rig->chance) | 1);
+    *rig = (struct rig){.chance = chance, .taste = {.names_max = names, .long_value_period = 12}};
+    rig->tree = tree_new(rng_next(&rig->chance), 1, 2, 0755, 1000);
+    rig->disk = disk_sim_new(rng_next(&rig->chance) | 1);
     assert_true(rig->tree && rig->disk);
-    tree_set_base_sequence(rig->tree, chance_below(&rig->chance, 2) ? chance_below(&rig->chance, 1ull << 39) : 0);
+    tree_set_base_sequence(rig->tree, rng_below(&rig->chance, 2) ? rng_below(&rig->chance, 1ull << 39) : 0);
     model_init(&rig->model, rig->tree);
     snapshot_name(some_info.index, rig->name);
 }
@@ -52,7 +52,7 @@ static void change(struct rig *rig, unsigned effects)
     for (; effects; effects--) {
         struct effect effect;
         model_random_effect(&rig->model, rig->tree, &rig->chance, &rig->taste, &effect);
-        model_follow(&rig->model, rig->tree, &effect, tree_apply(rig->tree, &effect));
+        model_check_effect(&rig->model, rig->tree, &effect, tree_apply(rig->tree, &effect));
     }
 }
 
@@ -103,12 +103,12 @@ static int run(struct rig *rig, struct snapshot *snapshot, unsigned changes_max)
 {
     int walked = SNAPSHOT_WALKING, written = 0;
     while (written == 0) {
-        if (chance_below(&rig->chance, 3))
-            walked = snapshot_slice(snapshot, 1 + chance_below(&rig->chance, 3000));
-        if (walked < 0 || walked == SNAPSHOT_WAITING || chance_below(&rig->chance, 4) == 0)
+        if (rng_below(&rig->chance, 3))
+            walked = snapshot_slice(snapshot, 1 + rng_below(&rig->chance, 3000));
+        if (walked < 0 || walked == SNAPSHOT_WAITING || rng_below(&rig->chance, 4) == 0)
             written = snapshot_write(snapshot);
         if (changes_max)
-            change(rig, (unsigned)chance_below(&rig->chance, changes_max + 1));
+            change(rig, (unsigned)rng_below(&rig->chance, changes_max + 1));
     }
     return written;
 }
@@ -137,7 +137,7 @@ static void notes_come_before_nodes_that_change_meanwhile(void **state)
     struct buf notes = {0};
     struct log_corruption damage = {0};
     (void)state;
-    rig_open(&rig, chance_start(__func__), 500);
+    rig_open(&rig, rng_start(__func__), 500);
     change(&rig, 3000);
     char *expected = tree_dump(rig.tree);
     assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
@@ -165,11 +165,11 @@ static void what_is_loaded_is_the_tree_at_the_start(void **state)
     (void)state;
     const char *given = getenv("KV_TEST_ROUNDS");
     unsigned long rounds = given ? strtoul(given, NULL, 10) : 40;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (unsigned long i = 0; i < rounds; i++) {
         static struct rig rig;
-        rig_open(&rig, (struct chance){chance_next(&chance) | 1}, 50 + chance_below(&chance, 500));
-        change(&rig, (unsigned)chance_below(&chance, 3000));
+        rig_open(&rig, (struct rng){rng_next(&chance) | 1}, 50 + rng_below(&chance, 500));
+        change(&rig, (unsigned)rng_below(&chance, 3000));
         char *before = tree_dump(rig.tree);
         assert_int_equal(take(&rig, 30), 1);
         expect_loaded(rig.disk, rig.name, before);
@@ -242,7 +242,7 @@ static void fill(struct tree *tree)
 
 static void small_rig(struct rig *rig)
 {
-    rig_open(rig, (struct chance){1}, 10);
+    rig_open(rig, (struct rng){1}, 10);
     fill(rig->tree);
 }
 
@@ -263,7 +263,7 @@ static void names_without_number_come_back_in_order(void **state)
     (void)state;
     enum { NAMES = 1000 };
     static struct rig rig;
-    rig_open(&rig, (struct chance){1}, 10);
+    rig_open(&rig, (struct rng){1}, 10);
     uint64_t dir = create(rig.tree, ROOT_ID, "dir", S_IFDIR, ""), file = create(rig.tree, ROOT_ID, "0", S_IFREG, "x");
     for (unsigned i = 1; i < NAMES; i++) {
         char name[200];
@@ -305,27 +305,27 @@ static void a_long_value_is_kept_as_it_was_while_it_changes(void **state)
     (void)state;
     enum { CHUNKS = 300 };
     static char noise[CHUNK_BYTES];
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (unsigned round = 0; round < 12; round++) {
         static struct rig rig;
-        rig_open(&rig, (struct chance){chance_next(&chance) | 1}, 10);
+        rig_open(&rig, (struct rng){rng_next(&chance) | 1}, 10);
         uint64_t file = create(rig.tree, ROOT_ID, "a", S_IFREG, ""),
                  other = create(rig.tree, ROOT_ID, "b", S_IFREG, "");
         for (unsigned i = 0; i < CHUNKS; i++) {
-            memset(noise, (int)chance_next(&chance), sizeof noise);
+            memset(noise, (int)rng_next(&chance), sizeof noise);
             struct effect effect = {
                 .kind = EFFECT_WRITE, .id = i % 5 ? file : other, .offset = i * (uint64_t)CHUNK_BYTES};
-            effect.value = bytes_make(noise, 1 + chance_below(&chance, sizeof noise));
+            effect.value = bytes_make(noise, 1 + rng_below(&chance, sizeof noise));
             apply(rig.tree, effect);
         }
         char *before = tree_dump(rig.tree);
         struct snapshot *snapshot;
         assert_int_equal(snapshot_start(rig.tree, rig.disk, &some_info, &snapshot), 0);
-        for (uint64_t left = chance_below(&chance, CHUNKS); left; left--) {
+        for (uint64_t left = rng_below(&chance, CHUNKS); left; left--) {
             assert_true(snapshot_slice(snapshot, 1) >= 0);
             assert_int_equal(snapshot_write(snapshot), 0);
         }
-        struct effect effect = {.id = file, .offset = chance_below(&chance, CHUNKS) * CHUNK_BYTES};
+        struct effect effect = {.id = file, .offset = rng_below(&chance, CHUNKS) * CHUNK_BYTES};
         effect.kind = (enum effect_kind[]){EFFECT_WRITE, EFFECT_TRUNCATE, EFFECT_UNLINK}[round % 3];
         effect.value = bytes_of("changed");
         effect.dir = ROOT_ID;
@@ -509,7 +509,7 @@ static void each_disk_call_fails_in_turn(void **state)
     (void)state;
     enum { CALLS = DISK_SIM_ALL & ~DISK_SIM_REMOVE };
     static struct rig rig;
-    rig_open(&rig, chance_start(__func__), 300);
+    rig_open(&rig, rng_start(__func__), 300);
     change(&rig, 2000);
     char *before = tree_dump(rig.tree);
     int rc = -EIO;
@@ -537,7 +537,7 @@ static void the_power_goes_off_at_each_disk_call(void **state)
 {
     (void)state;
     static struct rig rig;
-    rig_open(&rig, chance_start(__func__), 300);
+    rig_open(&rig, rng_start(__func__), 300);
     change(&rig, 2000);
     char *before = tree_dump(rig.tree);
     int rc = -EIO;
@@ -573,7 +573,7 @@ static void each_allocation_fails_in_turn(void **state)
 {
     (void)state;
     static struct rig rig;
-    rig_open(&rig, chance_start(__func__), 200);
+    rig_open(&rig, rng_start(__func__), 200);
     change(&rig, 1000);
     int rc = -ENOMEM;
     for (int64_t nth = 1; rc != 1; nth += 1 + nth / 20) {
@@ -591,7 +591,7 @@ static void each_allocation_fails_in_turn(void **state)
                 model_random_effect(&rig.model, rig.tree, &rig.chance, &rig.taste, &effect);
                 int changed = tree_apply(rig.tree, &effect);
                 if (changed != -ENOMEM) /* or nothing has changed */
-                    model_follow(&rig.model, rig.tree, &effect, changed);
+                    model_check_effect(&rig.model, rig.tree, &effect, changed);
             }
             assert_true(walked == SNAPSHOT_WALKED || walked == -ENOMEM || walked == SNAPSHOT_WALKING);
         }
@@ -663,7 +663,7 @@ static void the_walk_waits_for_the_writer(void **state)
     (void)state;
     static struct rig rig;
     static char value[CHUNK_BYTES];
-    rig_open(&rig, (struct chance){1}, 10);
+    rig_open(&rig, (struct rng){1}, 10);
     uint64_t file = create(rig.tree, ROOT_ID, "a", S_IFREG, "");
     for (unsigned i = 0; i < 300; i++)
         apply(rig.tree, (struct effect){.kind = EFFECT_WRITE,
@@ -694,7 +694,7 @@ static void the_room_for_a_snapshot_is_known_ahead(void **state)
     (void)state;
     static struct rig rig;
     static char value[5 * CHUNK_BYTES];
-    rig_open(&rig, (struct chance){1}, 10);
+    rig_open(&rig, (struct rng){1}, 10);
     struct mem *mem = &rig.tree->mem;
     uint64_t file = create(rig.tree, ROOT_ID, "a", S_IFREG, "");
     apply(rig.tree, (struct effect){.kind = EFFECT_WRITE, .id = file, .value = bytes_make(value, sizeof value)});

@@ -108,18 +108,18 @@ TEST(creating_and_removing_a_deep_key_takes_a_few_steps_for_each_level)
     assert_non_null(watch(&f.sessions[0], &other, 1, cache.store.state.index));
     DO(SET, deep_key(DEPTH));
     DO(EXPIRE, key("d"), .ttl_ms = 0);
-    pass_ms(1);
+    advance_ms(1);
     assert_int_equal(cache.store.state.tree->inode_count, 1);
     assert_in_range(cache.store.state.tree->path->steps, DEPTH, 10 * DEPTH);
     assert_in_range(f.watches.steps, DEPTH, 3 * DEPTH);
 }
 
-static struct kv_ref random_key(struct chance *chance)
+static struct kv_ref random_key(struct rng *chance)
 {
     static const char *const names[] = {"a", "b", "a-"};
-    struct kv_ref ref = key("%s", names[chance_below(chance, 3)]);
-    for (uint64_t depth = chance_below(chance, 4); depth > 0; depth--)
-        strcat(strcat((char *)(uintptr_t)ref.name.data, "/"), names[chance_below(chance, 3)]);
+    struct kv_ref ref = key("%s", names[rng_below(chance, 3)]);
+    for (uint64_t depth = rng_below(chance, 4); depth > 0; depth--)
+        strcat(strcat((char *)(uintptr_t)ref.name.data, "/"), names[rng_below(chance, 3)]);
     return kv_ref_key(bytes_of(ref.name.data));
 }
 
@@ -145,10 +145,10 @@ TEST(the_cached_path_equals_a_walk_to_the_root)
 {
     static const enum kv_op ops[] = {KV_OP_MKDIR, KV_OP_MKDIR,    KV_OP_RENAME,      KV_OP_RENAME, KV_OP_RMDIR,
                                      KV_OP_RMDIR, KV_OP_SETXATTR, KV_OP_REMOVEXATTR, KV_OP_EXPIRE};
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 4000; step++) {
-        struct kv_request request = {.op = ops[chance_below(&chance, 9)],
+        struct kv_request request = {.op = ops[rng_below(&chance, 9)],
                                      .inode = random_key(&chance),
                                      .target = random_key(&chance),
                                      .name = bytes_of(XATTR_EVICT),
@@ -176,7 +176,7 @@ static bool is_above(struct bytes upper, struct bytes lower)
 
 TEST(mset_is_rejected_exactly_if_one_key_is_below_another)
 {
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     for (int step = 0; step < 1000; step++) {
         struct kv_ref refs[6];
         bool is_nested = false;
@@ -189,7 +189,7 @@ TEST(mset_is_rejected_exactly_if_one_key_is_below_another)
         assert_int_equal(cache.store.state.tree->inode_count == 1, is_nested);
         for (size_t i = 0; i < 3; i++)
             RUN(EXPIRE, key("%s", (const char *[]){"a", "b", "a-"}[i]), .ttl_ms = 0);
-        pass_ms(1);
+        advance_ms(1);
     }
 }
 
@@ -252,12 +252,12 @@ TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)
 }
 
 /* Joins up to 6 of the first `kinds` components, of which the first 3 are valid names. */
-static struct bytes random_path(struct chance *chance, uint64_t kinds, char text[512])
+static struct bytes random_path(struct rng *chance, uint64_t kinds, char text[512])
 {
     static const char *const names[] = {"a", "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb", "ccccccccccccccccccc", "..", ".", ""};
-    strcpy(text, names[chance_below(chance, kinds)]);
-    for (uint64_t depth = chance_below(chance, 6); depth > 0; depth--)
-        strcat(strcat(text, "/"), names[chance_below(chance, kinds)]);
+    strcpy(text, names[rng_below(chance, kinds)]);
+    for (uint64_t depth = rng_below(chance, 6); depth > 0; depth--)
+        strcat(strcat(text, "/"), names[rng_below(chance, kinds)]);
     return bytes_of(text);
 }
 
@@ -265,14 +265,14 @@ TEST(a_cached_walk_equals_a_plain_walk)
 {
     static char keys[40][512], text[512], target[512];
     static struct lookup_result plain, cached;
-    struct chance chance = chance_start(__func__);
+    struct rng chance = rng_start(__func__);
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 500; step++) {
         RUN(MKDIR, kv_ref_key(random_path(&chance, 3, text)), .options = KV_OPT_PARENTS);
         for (int i = 0; i < 3; i++)
             RUN(SYMLINK, kv_ref_key(random_path(&chance, 3, text)), .value = random_path(&chance, 6, target));
         RUN(EXPIRE, kv_ref_key(random_path(&chance, 3, text)), .ttl_ms = 0);
-        pass_ms(1);
+        advance_ms(1);
         walk_cache_reset(&cache.store.walk_cache, NULL, 0);
         for (size_t i = 0; i < 40; i++) {
             struct bytes path = random_path(&chance, 3, keys[i]);
@@ -347,7 +347,7 @@ TEST(the_names_of_an_expired_file_are_removed_in_slices_and_can_be_reused_at_onc
     DO(SET, f.refs[0]);
     store_expire(&cache.store, 100);
     assert_int_equal(dir_count(dir), KEYS - 2 * EXPIRED_NAMES_MAX);
-    pass_ms(1);
+    advance_ms(1);
     assert_true(dir_count(dir) == 1 && cache.store.expired == 1);
 }
 

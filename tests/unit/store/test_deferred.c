@@ -120,15 +120,15 @@ static void everything_ends_once_whatever_happens(void **state)
     enum { THINGS = 20000 };
     static struct thing things[THINGS];
     struct deferred_list lists[3] = {{{0}, 0}};
-    struct chance chance = chance_start("test_later");
+    struct rng chance = rng_start("test_later");
     struct kv_reply reply;
     for (uint32_t i = 0; i < THINGS; i++) {
-        struct deferred_list *list = &lists[chance_below(&chance, 3)];
+        struct deferred_list *list = &lists[rng_below(&chance, 3)];
         struct deferred *some = LIST_FIRST(&list->all), *deferred;
         begin(list, &things[i], i);
-        switch (chance_below(&chance, 6)) {
+        switch (rng_below(&chance, 6)) {
         case 0:
-            deferred_list_drop(&lists[chance_below(&chance, 3)]);
+            deferred_list_drop(&lists[rng_below(&chance, 3)]);
             break;
         case 1:
             while ((deferred = deferred_queue_next(&queue))) {

@@ -156,11 +156,11 @@ static void look(struct rig *rig, const struct model_key *key)
 static void all_below_a_directory_goes_when_its_time_comes(void **state)
 {
     struct rig *rig = *state;
-    struct chance chance = chance_start("detach");
+    struct rng chance = rng_start("detach");
     for (int step = 0; step < STEPS; step++) {
-        struct model_key *key = &rig->keys[chance_below(&chance, KEYS)];
-        int64_t ttl_ms = 1 + (int64_t)chance_below(&chance, 50);
-        switch (chance_below(&chance, 10)) {
+        struct model_key *key = &rig->keys[rng_below(&chance, KEYS)];
+        int64_t ttl_ms = 1 + (int64_t)rng_below(&chance, 50);
+        switch (rng_below(&chance, 10)) {
         case 0:
         case 1:
         case 2:
@@ -176,12 +176,12 @@ static void all_below_a_directory_goes_when_its_time_comes(void **state)
             key->expires_ms = INT64_MAX;
             break;
         case 5:
-            if (chance_below(&chance, 20) == 0)
+            if (rng_below(&chance, 20) == 0)
                 add_fillers(rig, 1);
-            advance(rig, (int64_t)chance_below(&chance, 20));
+            advance(rig, (int64_t)rng_below(&chance, 20));
             break;
         case 6:
-            store_reap(&rig->store, chance_below(&chance, 4));
+            store_reap(&rig->store, rng_below(&chance, 4));
             break;
         default:
             look(rig, key);

@@ -168,7 +168,7 @@ static void units_whose_files_have_expired_do_not_pile_up(void **state)
         assert_int_equal(SETTING(key("dir"), XATTR_DEFAULT_TTL, "1ms"), 0);
         for (int unit = 0; unit < 10000; unit++) {
             DO(SET, key("dir/%d/src/file", unit));
-            pass_ms(1);
+            advance_ms(1);
         }
     }
 }
@@ -214,7 +214,7 @@ static void created_and_replaced_files_get_the_nearest_default_ttl(void **state)
     assert_int_equal(ttl_of(key("dir/before")), -1);
     assert_int_equal(ttl_of(key("dir/a/b")), -1);
 
-    pass_ms(1000);
+    advance_ms(1000);
     const struct kv_ref ref = key("dir/before");
     assert_int_equal(
         cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = &ref, .values = &ref.name, .inode_count = 1}), 0);
@@ -223,11 +223,11 @@ static void created_and_replaced_files_get_the_nearest_default_ttl(void **state)
     DO(WRITE, key("dir/rewrite"), .value = bytes_of("new"));
     DO(INCR, key("dir/incr"), .delta = 1);
     DO(APPEND, key("dir/a/b/append"), .value = bytes_of("x"));
-    pass_ms(59000);
+    advance_ms(59000);
     assert_true(exists(key("dir/before")) && exists(key("dir/set")));
     assert_true(exists(key("dir/truncate")) && exists(key("dir/rewrite")));
     assert_false(exists(key("dir/incr")) || exists(key("dir/a/b/append")));
-    pass_ms(1000);
+    advance_ms(1000);
     assert_false(exists(key("dir/before")));
 }
 
@@ -263,9 +263,9 @@ static void a_locked_file_outlives_its_default_ttl(void **state)
     DO(LOCK, key("dir/lock"));
     cache.now_ms += 2000;
     assert_int_equal(RUN(CREATE, key("dir/lock"), .options = KV_OPT_NX), -EEXIST);
-    pass_ms(5000);
+    advance_ms(5000);
     DO(UNLOCK, key("dir/lock"));
-    pass_ms(2000);
+    advance_ms(2000);
     assert_false(exists(key("dir/lock")));
 }
 

@@ -295,7 +295,7 @@ static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_wh
     DO(UNLINK, key("users/deleted/file"));
     for (int n = 0; n < 20000; n++) {
         DO(SET, key("users/%d/deep/profile", n), .options = KV_OPT_TTL, .ttl_ms = 1);
-        pass_ms(1);
+        advance_ms(1);
         if (store_used(&cache.store) < LIMIT - LIMIT / 100)
             assert_true(exists(key("users/0/deep")));
     }
@@ -320,7 +320,7 @@ static void directories_that_programs_count_on_stay(void **state)
         assert_int_equal(SETTING(key("a/ttl"), XATTR_DEFAULT_TTL, "5"), 0);
         assert_int_equal(SETTING(key("a/unit"), XATTR_EVICT, "unit"), 0);
         assert_int_equal(SETTING(key("a/never"), XATTR_EVICT, "never"), 0);
-        pass_ms(1);
+        advance_ms(1);
         fill(CAPACITY * 20);
         while (RUN(SET, key("fill/%u", cache.filled++), .value = ZEROS(VALUE)) == 0 && policies[i] == EVICT_TTL)
             continue;

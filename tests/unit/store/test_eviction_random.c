@@ -16,7 +16,7 @@
 
 enum { REQUESTS = 30000, SMALL_LIMIT = 256 << 10 };
 
-static struct chance chance;
+static struct rng chance;
 static struct tree *replica;
 static unsigned evictions;
 
@@ -51,23 +51,23 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 /* Names that begin with d are mostly directories, and those with f mostly files. */
 static struct kv_ref random_dir(void)
 {
-    unsigned a = (unsigned)chance_below(&chance, 6), b = (unsigned)chance_below(&chance, 12),
-             c = (unsigned)chance_below(&chance, 3);
-    uint64_t depth = chance_below(&chance, 8);
+    unsigned a = (unsigned)rng_below(&chance, 6), b = (unsigned)rng_below(&chance, 12),
+             c = (unsigned)rng_below(&chance, 3);
+    uint64_t depth = rng_below(&chance, 8);
     return depth == 0 ? key("d%u", a) : depth < 4 ? key("d%u/d%u", a, b) : key("d%u/d%u/d%u", a, b, c);
 }
 
 static struct kv_ref random_file(void)
 {
-    return key("%s/f%u", random_dir().name.data, (unsigned)chance_below(&chance, 3));
+    return key("%s/f%u", random_dir().name.data, (unsigned)rng_below(&chance, 3));
 }
 
 static void change_setting(void)
 {
     static const char *const settings[][2] = {
         {XATTR_EVICT, "never"}, {XATTR_EVICT, "unit"}, {XATTR_EVICT, "unit"}, {XATTR_DEFAULT_TTL, "2s"}};
-    const char *const *setting = settings[chance_below(&chance, 4)];
-    if (chance_below(&chance, 16))
+    const char *const *setting = settings[rng_below(&chance, 4)];
+    if (rng_below(&chance, 16))
         RUN(REMOVEXATTR, random_dir(), .name = bytes_of(setting[0]));
     else
         SETTING(random_dir(), setting[0], setting[1]);
@@ -75,9 +75,9 @@ static void change_setting(void)
 
 static void random_request(void)
 {
-    struct bytes value = ZEROS(chance_below(&chance, 8) ? chance_below(&chance, 4000) : chance_below(&chance, 80000));
+    struct bytes value = ZEROS(rng_below(&chance, 8) ? rng_below(&chance, 4000) : rng_below(&chance, 80000));
     struct kv_ref file = random_file(), other = random_file();
-    switch (chance_below(&chance, 20)) {
+    switch (rng_below(&chance, 20)) {
     case 0:
         RUN(MKDIR, random_dir(), .options = KV_OPT_PARENTS);
         break;
@@ -88,7 +88,7 @@ static void random_request(void)
         RUN(LINK, file, .target = other);
         break;
     case 3:
-        RUN(RENAME, file, .target = other, .options = chance_below(&chance, 2) ? KV_OPT_EXCHANGE : 0);
+        RUN(RENAME, file, .target = other, .options = rng_below(&chance, 2) ? KV_OPT_EXCHANGE : 0);
         break;
     case 4:
         RUN(RENAME, random_dir(), .target = random_dir());
@@ -103,11 +103,11 @@ static void random_request(void)
         RUN(UNLINK, file);
         break;
     case 8:
-        if (RUN(LOCK, file) == 0 && chance_below(&chance, 16))
+        if (RUN(LOCK, file) == 0 && rng_below(&chance, 16))
             DO(UNLOCK, file);
         break;
     case 9:
-        RUN(EXPIRE, chance_below(&chance, 8) ? file : random_dir(), .ttl_ms = (int64_t)chance_below(&chance, 300));
+        RUN(EXPIRE, rng_below(&chance, 8) ? file : random_dir(), .ttl_ms = (int64_t)rng_below(&chance, 300));
         break;
     case 10:
     case 11:
@@ -123,7 +123,7 @@ static void random_request(void)
         RUN(GET, file);
         break;
     default:
-        RUN(SET, file, .value = value, .options = chance_below(&chance, 4) ? KV_OPT_TTL : 0, .ttl_ms = 3000);
+        RUN(SET, file, .value = value, .options = rng_below(&chance, 4) ? KV_OPT_TTL : 0, .ttl_ms = 3000);
     }
 }
 
@@ -146,7 +146,7 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
             assert_true(store_used(&cache.store) <= SMALL_LIMIT + SMALL_LIMIT / 16);
             cache.now_ms++;
             if (i % 50 == 0)
-                pass_ms(0);
+                advance_ms(0);
         }
         print_message("%s: %u evictions, %llu writes rejected\n", evict_policy_names[policy], evictions,
                       (unsigned long long)cache.store.rejected);
@@ -163,7 +163,7 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
 
 int main(void)
 {
-    chance = chance_start("eviction");
+    chance = rng_start("eviction");
     const struct CMUnitTest tests[] = {cmocka_unit_test(eviction_keeps_its_rules_and_a_replica_stays_equal)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -238,27 +238,27 @@ static void expect_mirror_is_the_store(struct fixture *fixture)
 
 /* --- random operations --- */
 
-static const char *random_key(struct chance *chance)
+static const char *random_key(struct rng *chance)
 {
     static char keys[4][64];
     static unsigned next;
     char *key = keys[next++ % 4];
     size_t len = 0;
-    for (uint64_t depth = 1 + chance_below(chance, 3); depth > 0; depth--)
+    for (uint64_t depth = 1 + rng_below(chance, 3); depth > 0; depth--)
         len += (size_t)snprintf(key + len, sizeof keys[0] - len, "%s%c", len ? "/" : "",
-                                (char)('a' + chance_below(chance, 5)));
+                                (char)('a' + rng_below(chance, 5)));
     return key;
 }
 
-static void random_operation(struct fixture *fixture, struct chance *chance)
+static void random_operation(struct fixture *fixture, struct rng *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET,    KV_OP_SET,    KV_OP_SET,     KV_OP_APPEND, KV_OP_DEL,
                                      KV_OP_RENAME, KV_OP_RENAME, KV_OP_RENAME,  KV_OP_MKDIR,  KV_OP_RMDIR,
                                      KV_OP_LINK,   KV_OP_EXPIRE, KV_OP_SETATTR, KV_OP_UNLINK};
-    enum kv_op code = ops[chance_below(chance, sizeof ops / sizeof ops[0])];
+    enum kv_op code = ops[rng_below(chance, sizeof ops / sizeof ops[0])];
     const char *key = random_key(chance), *to = random_key(chance);
     uint32_t options = 0;
-    if (code == KV_OP_RENAME && chance_below(chance, 3) == 0)
+    if (code == KV_OP_RENAME && rng_below(chance, 3) == 0)
         options = KV_OPT_EXCHANGE;
     if (code == KV_OP_SETATTR)
         options = KV_OPT_MODE;
@@ -309,7 +309,7 @@ static void expect_resumes(struct fixture *fixture, uint64_t since)
 static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
 {
     struct fixture *fixture = *state;
-    struct chance chance = chance_start("history");
+    struct rng chance = rng_start("history");
     struct history_cursor place;
     for (int i = 0; i < OPERATIONS; i++) {
         uint64_t since = fixture->store.state.index;
@@ -330,7 +330,7 @@ static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
     expect_resumes(fixture, floor);
     expect_resumes(fixture, index);
     for (int i = 0; i < 20; i++)
-        expect_resumes(fixture, floor + chance_below(&chance, index - floor));
+        expect_resumes(fixture, floor + rng_below(&chance, index - floor));
 }
 
 static void one_request_tells_each_thing_once(void **state)

@@ -43,15 +43,15 @@ static char *describe_key(const struct side *side, const char *name)
     return out.data;
 }
 
-static void random_key(struct chance *chance, char key[32])
+static void random_key(struct rng *chance, char key[32])
 {
     static const char *const tops[] = {"m", "m", "m", "m", "{m}2", "stays", "far"};
-    size_t len = (size_t)sprintf(key, "%s", tops[chance_below(chance, 7)]);
-    for (uint64_t depth = chance_below(chance, 4); depth; depth--)
-        len += (size_t)sprintf(key + len, "/%c", 'a' + (int)chance_below(chance, 4));
+    size_t len = (size_t)sprintf(key, "%s", tops[rng_below(chance, 7)]);
+    for (uint64_t depth = rng_below(chance, 4); depth; depth--)
+        len += (size_t)sprintf(key + len, "/%c", 'a' + (int)rng_below(chance, 4));
 }
 
-static void random_change(struct pair *pair, struct chance *chance)
+static void random_change(struct pair *pair, struct rng *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET,      KV_OP_SET,      KV_OP_SET,    KV_OP_APPEND,
                                      KV_OP_SETRANGE, KV_OP_MKDIR,    KV_OP_RENAME, KV_OP_RENAME,
@@ -61,43 +61,41 @@ static void random_change(struct pair *pair, struct chance *chance)
     char key[32], target[32];
     random_key(chance, key);
     random_key(chance, target);
-    struct kv_request request = on_keys(ops[chance_below(chance, sizeof ops / sizeof ops[0])], key, target);
-    bool is_long = chance_below(chance, 8) == 0 && request.op != KV_OP_SETXATTR;
-    request.value = bytes_make(data, chance_below(chance, !is_long                   ? 300
-                                                          : chance_below(chance, 10) ? 100000
-                                                                                     : sizeof data));
+    struct kv_request request = on_keys(ops[rng_below(chance, sizeof ops / sizeof ops[0])], key, target);
+    bool is_long = rng_below(chance, 8) == 0 && request.op != KV_OP_SETXATTR;
+    request.value = bytes_make(data, rng_below(chance, !is_long ? 300 : rng_below(chance, 10) ? 100000 : sizeof data));
     for (size_t i = 0; i < request.value.len; i += 1 + i / 4)
-        data[i] = (char)('a' + chance_below(chance, 26));
+        data[i] = (char)('a' + rng_below(chance, 26));
     request.name = bytes_of("user.x");
-    request.offset = chance_below(chance, is_long ? 300000 : 100);
-    request.target_offset = chance_below(chance, 2) ? request.offset : 0;
-    request.size = request.length = 1 + chance_below(chance, 200000);
-    request.options = kv_op_info(request.op)->options & chance_next(chance) &
+    request.offset = rng_below(chance, is_long ? 300000 : 100);
+    request.target_offset = rng_below(chance, 2) ? request.offset : 0;
+    request.size = request.length = 1 + rng_below(chance, 200000);
+    request.options = kv_op_info(request.op)->options & rng_next(chance) &
                       (KV_OPT_SIZE | KV_OPT_ATIME_NOW | KV_OPT_HOLE | KV_OPT_HOLD | KV_OPT_EXCHANGE | KV_OPT_PARENTS);
     if (request.op == KV_OP_LINK && key_slot(request.inode.name) != key_slot(request.target.name))
         return;
-    ask(pair, request);
+    run_routed(pair, request);
 }
 
 /* When the target has all, both trees still have the slots. */
 static void slots_that_change_while_they_move_arrive_equal(void **state)
 {
     struct pair *pair = *state;
-    struct chance chance = chance_start("moves");
+    struct rng chance = rng_start("moves");
     unsigned compared = 0;
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     for (int round = 0; round < 60; round++) {
         struct side *from = owner_of(pair, "m"), *to = &pair->sides[from == pair->sides];
         for (int i = 0; i < 60; i++)
             random_change(pair, &chance);
-        begin_move(pair, "m");
+        start_migration(pair, "m");
         for (; from->store.state.ownership.migration && from->store.state.ownership.stage == STAGE_NONE;
              pair_step(pair))
-            for (uint64_t left = chance_below(&chance, 12); left && !from->store.runtime.is_freezing; left--)
+            for (uint64_t left = rng_below(&chance, 12); left && !from->store.runtime.is_freezing; left--)
                 random_change(pair, &chance);
         char *expected = describe_key(from, "m");
         bool is_frozen = from->store.state.ownership.stage == STAGE_FROZEN;
-        pair_settle(pair);
+        pair_run_until_idle(pair);
         char *found = describe_key(to, "m");
         if (is_frozen)
             assert_int_equal(tree_dump_compare(expected, found), 0);
@@ -108,7 +106,7 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         free(found);
         if (owner_of(pair, "m") == from) { /* a renamed name has tied the slots */
             struct kv_request expire = on_key(KV_OP_EXPIRE, "m");
-            ask(pair, expire);
+            run_routed(pair, expire);
         }
     }
     assert_true(compared > 10);
@@ -119,10 +117,10 @@ static void a_file_that_is_saved_into_moving_slots_replaces_the_copy(void **stat
     struct pair *pair = *state;
     put(pair, "m", "old");
     put(pair, "m.tmp", "new");
-    begin_move(pair, "m");
+    start_migration(pair, "m");
     pair_step(pair);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m.tmp", "m")), 0);
-    pair_settle(pair);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m.tmp", "m")), 0);
+    pair_run_until_idle(pair);
     assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
     expect_contents(pair, "m", "new");
 }
@@ -130,13 +128,13 @@ static void a_file_that_is_saved_into_moving_slots_replaces_the_copy(void **stat
 static void an_id_that_stays_behind_is_not_given_again(void **state)
 {
     struct pair *pair = *state;
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     put(pair, "m/a", "x");
-    begin_move(pair, "m");
+    start_migration(pair, "m");
     pair_step(pair);
-    assert_int_equal(ask(pair, on_key(KV_OP_TMPFILE, "m")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_TMPFILE, "m")), 0);
     uint64_t nameless = pair->reply.attr.id;
-    pair_settle(pair);
+    pair_run_until_idle(pair);
     put(pair, "m/b", "x");
     assert_true(attr_of(pair, "m/b").id > nameless);
 }
@@ -147,7 +145,7 @@ static void the_source_keeps_nothing_and_names_the_owner(void **state)
     put(pair, "m/deep/down", "1");
     put(pair, "stays", "2");
     uint64_t id = attr_of(pair, "m/deep/down").id;
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     assert_int_equal(pair->sides[0].store.state.tree->inode_count, 2);
     assert_int_equal(run_at(&pair->sides[0], on_key(KV_OP_GET, "m/deep/down")), KV_MOVED);
     assert_true(bytes_equal(pair->reply.primary, bytes_of("b:2")));
@@ -168,8 +166,8 @@ static void versions_and_ids_only_rise_across_moves(void **state)
         struct kv_attr made = attr_of(pair, "m/new");
         assert_true(made.id > before.id && made.version > before.version + 50);
         before = made;
-        assert_int_equal(ask(pair, on_key(KV_OP_UNLINK, "m/new")), 0);
-        move_key(pair, "m");
+        assert_int_equal(run_routed(pair, on_key(KV_OP_UNLINK, "m/new")), 0);
+        migrate_key(pair, "m");
     }
 }
 
@@ -180,9 +178,9 @@ static void a_sparse_file_does_not_grow_by_a_move(void **state)
     write.value = bytes_of("far");
     write.offset = 1 << 20;
     put(pair, "m", "near");
-    assert_int_equal(ask(pair, write), 0);
+    assert_int_equal(run_routed(pair, write), 0);
     uint64_t stored = attr_of(pair, "m").stored;
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     assert_in_range(attr_of(pair, "m").stored, 1, stored);
 }
 
@@ -192,8 +190,8 @@ static void slots_come_back_from_a_shard_whose_ids_began_lower(void **state)
     pair->sides[1].store.state.tree->base_sequence = 2;
     put(pair, "stays", "x");
     put(pair, "m", "y");
-    move_key(pair, "m");
-    move_key(pair, "m");
+    migrate_key(pair, "m");
+    migrate_key(pair, "m");
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
     expect_contents(pair, "m", "y");
 }
@@ -204,12 +202,12 @@ static void a_time_to_live_stays_although_the_clocks_differ(void **state)
     struct kv_request expire = on_key(KV_OP_EXPIRE, "m/a");
     expire.ttl_ms = 60000;
     put(pair, "m/a", "x");
-    assert_int_equal(ask(pair, expire), 0);
-    move_key(pair, "m");
-    assert_int_equal(ask(pair, on_key(KV_OP_TTL, "m/a")), 0);
+    assert_int_equal(run_routed(pair, expire), 0);
+    migrate_key(pair, "m");
+    assert_int_equal(run_routed(pair, on_key(KV_OP_TTL, "m/a")), 0);
     assert_in_range(pair->reply.integer, 59000, 60000);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/a", "back")), 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_TTL, "back")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/a", "back")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_TTL, "back")), 0);
     assert_in_range(pair->reply.integer, 59000, 60000);
 }
 
@@ -220,15 +218,15 @@ static void a_key_that_has_expired_at_the_source_does_not_return_at_the_target(v
     struct kv_request expire = on_key(KV_OP_EXPIRE, "m");
     expire.ttl_ms = 300;
     put(pair, "m", "x");
-    assert_int_equal(ask(pair, expire), 0);
-    begin_move(pair, "m");
+    assert_int_equal(run_routed(pair, expire), 0);
+    start_migration(pair, "m");
     pair_step(pair);
     assert_true(pair->sides->tag);
     pair->now_ms += 500;
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_GET, "m")), -ENOENT);
-    pair_settle(pair);
+    pair_run_until_idle(pair);
     assert_ptr_equal(owner_of(pair, "m"), &pair->sides[1]);
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "m")), -ENOENT);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "m")), -ENOENT);
 }
 
 static void nobody_sees_slots_that_are_arriving(void **state)
@@ -237,7 +235,7 @@ static void nobody_sees_slots_that_are_arriving(void **state)
     struct side *target = &pair->sides[1];
     put(pair, "m", "x");
     uint64_t id = attr_of(pair, "m").id;
-    for (begin_move(pair, "m"); !tree_find(target->store.state.tree, id);)
+    for (start_migration(pair, "m"); !tree_find(target->store.state.tree, id);)
         pair_step(pair);
     assert_int_equal(target->store.state.ownership.stage, STAGE_IMPORTING);
     assert_int_equal(run_at(target, (struct kv_request){.op = KV_OP_GET, .inode = kv_ref_id(id)}), -ESTALE);
@@ -252,7 +250,7 @@ static void a_root_is_listed_only_for_who_knows_its_slots(void **state)
     struct pair *pair = *state;
     struct kv_request ls = {.op = KV_OP_LS, .options = KV_OPT_MAP, .map_version = pair->map->version};
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "")), 0);
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_LS, "")), KV_MOVED);
     assert_int_equal(run_at(pair->sides, ls), KV_MOVED);
     ls.map_version = pair->map->version;
@@ -266,9 +264,9 @@ static void a_symlink_to_another_shard_names_the_key(void **state)
     const struct kv_ref keys[] = {kv_ref_key(bytes_of("stays")), kv_ref_key(bytes_of("current/x"))};
     link.value = bytes_of("./m/");
     put(pair, "stays", "x");
-    move_key(pair, "m");
-    assert_int_equal(ask(pair, link), 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_SET, "current/x")), KV_DETOUR);
+    migrate_key(pair, "m");
+    assert_int_equal(run_routed(pair, link), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_SET, "current/x")), KV_DETOUR);
     assert_true(bytes_equal(pair->reply.primary, bytes_of("m/x")));
     assert_int_equal(run_at(pair->sides, (struct kv_request){.op = KV_OP_DEL, .inodes = keys, .inode_count = 2}),
                      KV_DETOUR);
@@ -279,7 +277,7 @@ static void a_symlink_to_another_shard_names_the_key(void **state)
 
 static void expect_cancelled(struct pair *pair, const char *words)
 {
-    pair_settle(pair);
+    pair_run_until_idle(pair);
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
     assert_non_null(strstr(pair->sides[0].store.runtime.failure, words));
     assert_int_equal(pair->sides[1].store.state.tree->inode_count, 1);
@@ -290,11 +288,11 @@ static void a_hard_link_to_a_slot_that_stays_cancels_the_move(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m/a", "x");
-    assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "m/a", "stays")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_LINK, "m/a", "stays")), 0);
     assert_int_equal(run_at(pair->sides, (struct kv_request){.op = KV_OP_TIES}), 0);
     assert_int_equal(pair->reply.fields[0].number + pair->reply.fields[1].number,
                      key_slot(bytes_of("m")) + key_slot(bytes_of("stays")));
-    begin_move(pair, "m");
+    start_migration(pair, "m");
     expect_cancelled(pair, "hard links");
 }
 
@@ -303,7 +301,7 @@ static void a_full_target_cancels_the_move(void **state)
     struct pair *pair = *state;
     put(pair, "m/a", "x");
     pair->sides[1].store.options.memory_bytes_max = store_used(&pair->sides[1].store);
-    begin_move(pair, "m");
+    start_migration(pair, "m");
     expect_cancelled(pair, "the store is full");
 }
 
@@ -321,8 +319,8 @@ static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_mov
     expire.ttl_ms = 300;
     put(pair, "m/a", "x");
     put(pair, "m/b", "x");
-    assert_int_equal(ask(pair, expire), 0);
-    begin_move(pair, "m");
+    assert_int_equal(run_routed(pair, expire), 0);
+    start_migration(pair, "m");
     pair_step(pair);
     pair->now_ms += 500;
     pair->sides->store.storage = &full;
@@ -336,8 +334,8 @@ static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state
 {
     struct pair *pair = *state;
     put(pair, "m/a", "x");
-    assert_int_equal(ask(pair, on_key(KV_OP_LOCK, "m/a")), 0);
-    begin_move(pair, "m");
+    assert_int_equal(run_routed(pair, on_key(KV_OP_LOCK, "m/a")), 0);
+    start_migration(pair, "m");
     expect_cancelled(pair, "is not resumable");
 }
 
@@ -348,15 +346,15 @@ static void a_lock_goes_along_with_its_slot_and_with_its_file(void **state)
     struct pair *pair = *state;
     struct side *first = pair->sides, *second = first + 1;
     put(pair, "m/a", "x");
-    assert_int_equal(run_as(first, lasting_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
-    move_key(pair, "m");
+    assert_int_equal(run_as(first, resumable_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
+    migrate_key(pair, "m");
     assert_int_equal(first->store.locks.held, 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_LOCK, "m/a")), -EAGAIN);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/a", "back")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_LOCK, "m/a")), -EAGAIN);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/a", "back")), 0);
     assert_int_equal(second->store.locks.held, 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_LOCK, "back")), -EAGAIN);
-    assert_int_equal(run_as(first, lasting_session(first, 42), on_key(KV_OP_UNLOCK, "back")), 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_LOCK, "back")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_LOCK, "back")), -EAGAIN);
+    assert_int_equal(run_as(first, resumable_session(first, 42), on_key(KV_OP_UNLOCK, "back")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_LOCK, "back")), 0);
 }
 
 /* --- renames --- */
@@ -364,16 +362,16 @@ static void a_lock_goes_along_with_its_slot_and_with_its_file(void **state)
 static void a_file_replaces_one_of_another_shard_and_keeps_its_id(void **state)
 {
     struct pair *pair = *state;
-    move_key(pair, "config");
+    migrate_key(pair, "config");
     put(pair, "config", "old");
     for (int i = 0; i < 20; i++)
         put(pair, "config.tmp", "new");
     struct kv_attr before = attr_of(pair, "config.tmp");
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "config.tmp", "config")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "config.tmp", "config")), 0);
     struct kv_attr after = attr_of(pair, "config");
     assert_true(after.id == before.id && after.mtime_ns == before.mtime_ns && after.version > before.version);
     expect_contents(pair, "config", "new");
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "config.tmp")), -ENOENT);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "config.tmp")), -ENOENT);
     assert_int_equal(pair->sides[0].store.state.tree->inode_count + pair->sides[1].store.state.tree->inode_count, 3);
 }
 
@@ -381,15 +379,15 @@ static void a_refused_rename_leaves_both_files(void **state)
 {
     struct pair *pair = *state;
     struct kv_request rename = on_keys(KV_OP_RENAME, "a", "m/dir/b");
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     put(pair, "a", "1");
     put(pair, "m/dir/b", "2");
     rename.options = KV_OPT_NOREPLACE;
-    assert_int_equal(ask(pair, rename), -EEXIST);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "a", "m/dir")), -EISDIR);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "a", "m/none/b")), -ENOENT);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/dir", "dir")), -EXDEV);
-    assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "a", "m/c")), -EXDEV);
+    assert_int_equal(run_routed(pair, rename), -EEXIST);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "a", "m/dir")), -EISDIR);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "a", "m/none/b")), -ENOENT);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/dir", "dir")), -EXDEV);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_LINK, "a", "m/c")), -EXDEV);
     expect_contents(pair, "a", "1");
     expect_contents(pair, "m/dir/b", "2");
 }
@@ -397,7 +395,7 @@ static void a_refused_rename_leaves_both_files(void **state)
 static void readers_of_the_old_name_and_its_directory_wait(void **state)
 {
     struct pair *pair = *state;
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     put(pair, "d/a", "1");
     put(pair, "d/b", "2");
     const struct kv_request waiting[] = {on_keys(KV_OP_RENAME, "d/a", "m"), on_key(KV_OP_GET, "d/a"),
@@ -415,15 +413,15 @@ static void a_rename_keeps_to_its_file_while_the_way_there_changes(void **state)
     struct side *side = pair->sides;
     struct kv_request link = on_key(KV_OP_SYMLINK, "way");
     link.value = bytes_of("d/e");
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     put(pair, "d/e/a", "1");
-    assert_int_equal(ask(pair, link), 0);
+    assert_int_equal(run_routed(pair, link), 0);
     side->session.message = 1;
     run_at(side, on_keys(KV_OP_RENAME, "way/a", "m"));
     run_as(side, &side->peer, on_keys(KV_OP_RENAME, "d", "other"));
     assert_true(pair->outcome.parks);
     assert_int_equal(run_as(side, &side->peer, on_key(KV_OP_UNLINK, "way")), 0);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "way/a", "m")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "way/a", "m")), 0);
     expect_contents(pair, "m", "1");
 }
 
@@ -432,18 +430,18 @@ static void a_late_file_from_a_removed_shard_is_not_taken_again(void **state)
     struct pair *pair = *state;
     struct buf late = {0};
     put(pair, "m", "1");
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     for (run_at(&pair->sides[1], on_keys(KV_OP_RENAME, "m", "back")); !late.len; pair_step(pair))
         if (pair->sides[1].tag)
             assert_int_equal(buf_append(&late, pair->sides[1].message.data, pair->sides[1].message.len), 0);
-    pair_settle(pair);
-    assert_int_equal(ask(pair, on_key(KV_OP_UNLINK, "back")), 0);
-    move_key(pair, "m");
+    pair_run_until_idle(pair);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_UNLINK, "back")), 0);
+    migrate_key(pair, "m");
     pair->map->version++;
     assert_int_equal(slot_map_remove(pair->map, 2), 0);
-    pair_tell_map(pair);
+    pair_publish_map(pair);
     run_as(pair->sides, &pair->sides[0].peer, (struct kv_request){.op = KV_OP_CARRY, .value = buf_bytes(&late)});
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "back")), -ENOENT);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "back")), -ENOENT);
     buf_close(&late);
 }
 
@@ -459,10 +457,10 @@ static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
     struct snapshot *snapshot;
     char name[LOG_NAME_BYTES];
     put(pair, "m/a", "x");
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     char *expected = tree_dump(tree);
     assert_int_equal(snapshot_start(tree, disk, &info, &snapshot), 0);
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     while (snapshot_slice(snapshot, 4096) != SNAPSHOT_WALKED)
         continue;
     assert_int_equal(snapshot_write(snapshot), 1);
@@ -499,12 +497,12 @@ static void expect_same_after_notes(const struct slot_ownership *placement)
 static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
 {
     struct pair *pair = *state;
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "a", "x");
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "a", "far")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "a", "far")), 0);
     put(pair, "a", "x");
     run_at(pair->sides, on_keys(KV_OP_RENAME, "a", "far"));
-    for (begin_move(pair, "m"); !pair_is_calm(pair); pair_step(pair)) {
+    for (start_migration(pair, "m"); !pair_is_idle(pair); pair_step(pair)) {
         expect_same_after_notes(&pair->sides[0].store.state.ownership);
         expect_same_after_notes(&pair->sides[1].store.state.ownership);
     }
@@ -533,14 +531,14 @@ static void a_stream_that_names_another_slot_is_refused(void **state)
 {
     struct pair *pair = *state;
     put(pair, "far", "mine");
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     pair->on_message = remove_far_instead;
-    move_key(pair, "m");
+    migrate_key(pair, "m");
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
     expect_contents(pair, "far", "mine");
 }
 
-static struct chance damage_chance;
+static struct rng damage_chance;
 
 static void damage_effects(struct side *to, struct buf *message)
 {
@@ -548,23 +546,23 @@ static void damage_effects(struct side *to, struct buf *message)
     (void)to;
     assert_int_equal(migrate_request_decode(buf_bytes(message), &carry), 0);
     size_t skipped = 40; /* the alignment, which no check could tell from a right one */
-    if (carry.effects.len > skipped && chance_below(&damage_chance, 2))
-        message->data[message->len - 1 - chance_below(&damage_chance, carry.effects.len - skipped)] ^=
-            (char)(1 << chance_below(&damage_chance, 8));
+    if (carry.effects.len > skipped && rng_below(&damage_chance, 2))
+        message->data[message->len - 1 - rng_below(&damage_chance, carry.effects.len - skipped)] ^=
+            (char)(1 << rng_below(&damage_chance, 8));
 }
 
 static void a_damaged_stream_leaves_a_valid_tree(void **state)
 {
     struct pair *pair = *state;
-    damage_chance = chance_start("damage");
+    damage_chance = rng_start("damage");
     put(pair, "far/a", "mine");
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     char *expected = describe_key(&pair->sides[1], "far");
     pair->on_message = damage_effects;
     for (int round = 0; round < 200; round++) {
         struct kv_request set = on_key(KV_OP_SET, "m/a/b");
-        ask(pair, set);
-        move_key(pair, "m");
+        run_routed(pair, set);
+        migrate_key(pair, "m");
         tree_verify(pair->sides[1].store.state.tree);
     }
     char *found = describe_key(&pair->sides[1], "far");
@@ -582,10 +580,10 @@ static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **sta
         snprintf(key, sizeof key, "m/%d", i);
         put(pair, key, "x");
     }
-    begin_move(pair, "m");
+    start_migration(pair, "m");
     for (int left = 1000; source->store.state.ownership.migration; pair_step(pair))
         assert_true(--left);
-    assert_int_equal(migrator_step(source->mover, pair->now_ms), 1);
+    assert_int_equal(migrator_step(source->migrator, pair->now_ms), 1);
     assert_false(source->store.runtime.is_purged);
 }
 

@@ -15,10 +15,10 @@ enum { WORLDS = 40, STEPS = 1500, PATH_BYTES = 1024 };
 
 #define USERS "u read=r write=r/w write=w write=p/w read=p/r write=s*"
 
-static struct site one, other;
-static struct chance chance;
+static struct authz_env one, other;
+static struct rng chance;
 
-#define ANY(array) (array)[chance_below(&chance, sizeof(array) / sizeof *(array))]
+#define ANY(array) (array)[rng_below(&chance, sizeof(array) / sizeof *(array))]
 
 /* --- requests --- */
 
@@ -36,7 +36,7 @@ struct step {
     struct bytes values[2];
 };
 
-static const char *any_key(void) { return chance_below(&chance, 5) ? ANY(visible_keys) : ANY(hidden_keys); }
+static const char *any_key(void) { return rng_below(&chance, 5) ? ANY(visible_keys) : ANY(hidden_keys); }
 
 static void make_step(struct step *step, const char *key, const char *second)
 {
@@ -59,7 +59,7 @@ static void make_step(struct step *step, const char *key, const char *second)
                                         .name = bytes_of("user.x"),
                                         .length = 3};
     uint64_t options = KV_OPT_FOLLOW | KV_OPT_PARENTS | KV_OPT_EXCHANGE | KV_OPT_LONG | KV_OPT_LEASE;
-    step->request.options = options & kv_op_info(step->request.op)->options & chance_next(&chance);
+    step->request.options = options & kv_op_info(step->request.op)->options & rng_next(&chance);
 }
 
 /* --- the model --- */
@@ -78,7 +78,7 @@ static enum permission model_right(const char *key)
     return !key[0] || strcmp(key, "p") == 0 ? PERM_TRAVERSE : PERM_NONE;
 }
 
-static const struct inode *node_at(const char *key) { return tree_find(other.store.state.tree, site_id(&other, key)); }
+static const struct inode *node_at(const char *key) { return tree_find(other.store.state.tree, env_id(&other, key)); }
 
 struct resolved {
     char key[PATH_BYTES]; /* without symlinks */
@@ -179,20 +179,20 @@ static void the_store_allows_what_the_model_does(void **state)
     unsigned refused = 0, changed = 0;
     (void)state;
     for (int world = 0; world < WORLDS; world++) {
-        site_open(&one);
-        site_open(&other);
-        site_use(&one, USERS);
-        struct session *user = site_login(&one, "u");
+        env_open(&one);
+        env_open(&other);
+        env_set_users(&one, USERS);
+        struct session *user = env_login(&one, "u");
         for (int i = 0; i < STEPS; i++) {
             struct step step;
             make_step(&step, any_key(), any_key());
-            bool is_root = chance_below(&chance, 3) == 0, is_partial = false;
+            bool is_root = rng_below(&chance, 3) == 0, is_partial = false;
             bool has_two = strpbrk(kv_op_info(step.request.op)->args, "tNP");
             bool allows = is_root || (model_allows_key(&step.request, step.keys[0], true, &is_partial) &&
                                       (!has_two || model_allows_key(&step.request, step.keys[1], false, &is_partial)));
             uint64_t index = one.store.state.index;
-            int error = site_run(&one, is_root ? one.root : user, step.request);
-            int expected = allows ? site_run(&other, other.root, step.request) : -EACCES;
+            int error = env_run(&one, is_root ? one.root : user, step.request);
+            int expected = allows ? env_run(&other, other.root, step.request) : -EACCES;
             if (error != expected && !(is_partial && allows && error == -ENODATA))
                 fail_msg("%s '%s' '%s': %s, not %s", kv_op_info(step.request.op)->name, step.keys[0], step.keys[1],
                          error_text(error), error_text(expected));
@@ -200,8 +200,8 @@ static void the_store_allows_what_the_model_does(void **state)
             refused += !allows;
             changed += !is_root && one.store.state.index != index;
         }
-        site_close(&one);
-        site_close(&other);
+        env_close(&one);
+        env_close(&other);
     }
     assert_true(refused > WORLDS * STEPS / 10 && changed > WORLDS * STEPS / 50);
 }
@@ -241,14 +241,14 @@ static void describe(struct buf *out, enum kv_op op, const struct kv_reply *repl
 }
 
 struct side {
-    struct site *site;
+    struct authz_env *site;
     struct session *user;
     bool watches;
     struct buf seen;
 };
 
 /* As a mount would name the key. For a hidden node that is not there, an id that nobody has. */
-static struct kv_ref by_id(struct site *site, const char *key, bool with_name)
+static struct kv_ref by_id(struct authz_env *site, const char *key, bool with_name)
 {
     const struct inode *node = site->store.state.tree->root;
     struct bytes rest = bytes_of(key), name = {0};
@@ -261,10 +261,10 @@ static struct kv_ref by_id(struct site *site, const char *key, bool with_name)
 /* Notes what the store sends unasked, and lets the user wait for the next event. */
 static void hear(struct side *side)
 {
-    struct site *site = side->site;
+    struct authz_env *site = side->site;
     struct buf messages = {0};
     coherence_send_inuse_queries(&site->coherence);
-    site_deliver(site, side->user, &messages);
+    env_deliver(site, side->user, &messages);
     buf_printf(&side->seen, "%s", messages.len ? " recalled" : "");
     buf_close(&messages);
     const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.inuse_queries.last_sealed};
@@ -287,18 +287,18 @@ static void act(struct side *side, struct step *step, const unsigned forms[2])
         step->refs[i] = forms[i] < 2 ? by_id(side->site, step->keys[i], forms[i]) : key_ref(step->keys[i]);
     step->request.inode = step->refs[0];
     step->request.target = step->refs[1];
-    site_run(side->site, side->user, step->request);
+    env_run(side->site, side->user, step->request);
     describe(&side->seen, step->request.op, &side->site->reply);
 }
 
 /* Symlinks among the hidden names are never followed, since they may lead to visible ones. */
-static void change_hidden(struct site *site)
+static void change_hidden(struct authz_env *site)
 {
     struct step step;
     make_step(&step, ANY(hidden_keys), ANY(hidden_keys));
     if (step.request.op == KV_OP_SYMLINK)
         step.request.value = bytes_of("a");
-    site_run(site, site->root, step.request);
+    env_run(site, site->root, step.request);
 }
 
 static void hidden_names_change_nothing_that_a_user_sees(void **state)
@@ -307,15 +307,15 @@ static void hidden_names_change_nothing_that_a_user_sees(void **state)
     for (int world = 0; world < WORLDS; world++) {
         struct side sides[2] = {{.site = &one}, {.site = &other}};
         for (struct side *side = sides; side < sides + 2; side++) {
-            site_open(side->site);
-            site_use(side->site, USERS);
-            side->user = site_mount(side->site, "u", 0);
-            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("p/r/a")});
-            site_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("r/a")});
+            env_open(side->site);
+            env_set_users(side->site, USERS);
+            side->user = env_mount(side->site, "u", 0);
+            env_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("p/r/a")});
+            env_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("r/a")});
             hear(side);
         }
         for (int i = 0; i < STEPS; i++) {
-            const unsigned forms[2] = {(unsigned)chance_below(&chance, 5), (unsigned)chance_below(&chance, 5)};
+            const unsigned forms[2] = {(unsigned)rng_below(&chance, 5), (unsigned)rng_below(&chance, 5)};
             struct step step;
             make_step(&step, any_key(), any_key());
             change_hidden(&one);
@@ -331,7 +331,7 @@ static void hidden_names_change_nothing_that_a_user_sees(void **state)
                          (int)sides[0].seen.len, sides[0].seen.data, (int)sides[1].seen.len, sides[1].seen.data);
         }
         for (struct side *side = sides; side < sides + 2; side++) {
-            site_close(side->site);
+            env_close(side->site);
             buf_close(&side->seen);
         }
     }
@@ -343,6 +343,6 @@ int main(void)
         cmocka_unit_test(the_store_allows_what_the_model_does),
         cmocka_unit_test(hidden_names_change_nothing_that_a_user_sees),
     };
-    chance = chance_start("test_rights_model");
+    chance = rng_start("test_rights_model");
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -8,10 +8,10 @@
 
 #include <time.h>
 
-static struct site site;
+static struct authz_env site;
 static struct session *al;
 
-#define RUN(session, name, ...) site_run(&site, session, (struct kv_request){.op = KV_OP_##name, __VA_ARGS__})
+#define RUN(session, name, ...) env_run(&site, session, (struct kv_request){.op = KV_OP_##name, __VA_ARGS__})
 #define EXPECT(error, ...)      assert_int_equal(RUN(__VA_ARGS__), error)
 #define KEY(text)               .inode = key_ref(text)
 #define TO(text)                .target = key_ref(text)
@@ -20,15 +20,15 @@ static struct session *al;
 static uint64_t put(const char *key)
 {
     EXPECT(0, site.root, SET, KEY(key), .value = bytes_of("v"));
-    return site_id(&site, key);
+    return env_id(&site, key);
 }
 
 static int setup(void **state)
 {
     (void)state;
-    site_open(&site);
-    site_use(&site, "al read=ro write=rw write=way/in write=s:* admin=own\nbo write=rw\nops admin=/\nnobody");
-    al = site_login(&site, "al");
+    env_open(&site);
+    env_set_users(&site, "al read=ro write=rw write=way/in write=s:* admin=own\nbo write=rw\nops admin=/\nnobody");
+    al = env_login(&site, "al");
     put("ro/f");
     put("rw/f");
     put("hid/f");
@@ -38,7 +38,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
-    site_close(&site);
+    env_close(&site);
     return 0;
 }
 
@@ -61,7 +61,7 @@ static size_t bytes_for(const struct session *session)
 {
     struct buf messages = {0};
     coherence_send_inuse_queries(&site.coherence);
-    site_deliver(&site, session, &messages);
+    env_deliver(&site, session, &messages);
     size_t len = messages.len;
     buf_close(&messages);
     return len;
@@ -78,14 +78,14 @@ static int late_answer(void)
 
 static void a_user_without_rights_may_only_what_clients_need(void **state)
 {
-    struct session *nobody = site_login(&site, "nobody"), *ops = site_login(&site, "ops");
+    struct session *nobody = env_login(&site, "nobody"), *ops = env_login(&site, "ops");
     const struct kv_ref ref = key_ref("hid/f");
     char allowed[1024] = "";
     (void)state;
     for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
         const struct kv_request request = {
             .op = op, .inode = ref, .target = ref, .inodes = &ref, .values = &ref.name, .inode_count = 1};
-        if (site_run(&site, nobody, request) != -EACCES && !(kv_op_info(op)->flags & KV_OP_S))
+        if (env_run(&site, nobody, request) != -EACCES && !(kv_op_info(op)->flags & KV_OP_S))
             strcat(strcat(allowed, kv_op_info(op)->name), " ");
     }
     assert_string_equal(allowed,
@@ -142,7 +142,7 @@ static void a_name_that_is_evicted_meanwhile_gives_no_right(void **state)
     EXPECT(-EACCES, al, SET, KEY("hid/g"));
     assert_int_equal(site.store.evicted, 0);
     EXPECT(-EACCES, al, SET, KEY("ro/units/one/link"), .value = bytes_make(value.data, 2000));
-    assert_int_equal(site_id(&site, "ro/units/one"), 0);
+    assert_int_equal(env_id(&site, "ro/units/one"), 0);
 }
 
 static void a_file_expires_only_if_all_its_names_may_be_removed(void **state)
@@ -179,9 +179,9 @@ static void power_on_hosts_needs_admin(void **state)
 
 static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0), *idle = site_mount(&site, "bo", 0);
-    const struct kv_ref ids[] = {kv_ref_id(site_id(&site, "rw/f")), kv_ref_id(site_id(&site, "ro/f")),
-                                 kv_ref_id(site_id(&site, "hid/f"))};
+    struct session *mount = env_mount(&site, "al", 0), *idle = env_mount(&site, "bo", 0);
+    const struct kv_ref ids[] = {kv_ref_id(env_id(&site, "rw/f")), kv_ref_id(env_id(&site, "ro/f")),
+                                 kv_ref_id(env_id(&site, "hid/f"))};
     (void)state;
     EXPECT(0, site.root, DEL, .inodes = (struct kv_ref[]){key_ref("rw/f"), key_ref("ro/f"), key_ref("hid/f")},
            .inode_count = 3);
@@ -201,8 +201,8 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
 
     store_become_replica(&site.store, "");
     store_become_primary(&site.store);
-    mount = site_mount(&site, "al", ((struct resumable_session *)mount)->key);
-    idle = site_mount(&site, "bo", ((struct resumable_session *)idle)->key);
+    mount = env_mount(&site, "al", ((struct resumable_session *)mount)->key);
+    idle = env_mount(&site, "bo", ((struct resumable_session *)idle)->key);
     EXPECT(0, idle, CLAIM, .inodes = ids + 1, .inode_count = 1);
     EXPECT(0, mount, CLAIM, .inodes = ids, .inode_count = 2);
     EXPECT(0, mount, CLAIM);
@@ -214,13 +214,13 @@ static void a_file_without_a_name_is_only_for_who_has_it_open(void **state)
 
 static void a_tmpfile_is_its_makers_until_it_has_a_name(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0);
+    struct session *mount = env_mount(&site, "al", 0);
     (void)state;
     EXPECT(-EACCES, mount, TMPFILE, KEY("ro"));
     EXPECT(0, mount, TMPFILE);
     uint64_t id = site.reply.attr.id, since = site.store.state.index;
     EXPECT(0, mount, WRITE, ID(id), .value = bytes_of("w"));
-    EXPECT(-ESTALE, site_mount(&site, "bo", 0), READ, ID(id));
+    EXPECT(-ESTALE, env_mount(&site, "bo", 0), READ, ID(id));
     EXPECT(-EACCES, mount, LINK, ID(id), TO("hid/g"));
     EXPECT(0, mount, LINK, ID(id), TO("s:1"), .options = KV_OPT_LEASE);
     assert_true(site.reply.attr.no_xattrs);
@@ -230,16 +230,16 @@ static void a_tmpfile_is_its_makers_until_it_has_a_name(void **state)
 
 static void another_users_session_is_not_resumed(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0);
+    struct session *mount = env_mount(&site, "al", 0);
     (void)state;
-    assert_ptr_not_equal(site_mount(&site, "bo", mount->resumable->key), mount);
-    site_use(&site, "al read=ro");
-    assert_ptr_equal(site_mount(&site, "al", mount->resumable->key), mount);
+    assert_ptr_not_equal(env_mount(&site, "bo", mount->resumable->key), mount);
+    env_set_users(&site, "al read=ro");
+    assert_ptr_equal(env_mount(&site, "al", mount->resumable->key), mount);
 }
 
 static void a_mount_hears_of_visible_entries_only(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0);
+    struct session *mount = env_mount(&site, "al", 0);
     (void)state;
     EXPECT(0, mount, STAT, ID(ROOT_ID));
     struct kv_attr before = site.reply.attr;
@@ -258,8 +258,8 @@ static void a_mount_hears_of_visible_entries_only(void **state)
 
 static void a_rename_out_of_reach_counts_at_once(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0);
-    uint64_t deep = put("rw/d/e/f"), file = site_id(&site, "rw/f");
+    struct session *mount = env_mount(&site, "al", 0);
+    uint64_t deep = put("rw/d/e/f"), file = env_id(&site, "rw/f");
     (void)state;
     EXPECT(0, mount, STAT, ID(deep));
     EXPECT(0, mount, STAT, ID(file));
@@ -289,9 +289,9 @@ static void a_rename_out_of_reach_counts_at_once(void **state)
 
 static void a_new_table_counts_at_once(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0), *other = site_mount(&site, "bo", 0);
+    struct session *mount = env_mount(&site, "al", 0), *other = env_mount(&site, "bo", 0);
     const struct kv_ref watched = key_ref("ro");
-    uint64_t file = site_id(&site, "ro/f");
+    uint64_t file = env_id(&site, "ro/f");
     (void)state;
     EXPECT(0, mount, STAT, ID(file));
     EXPECT(0, other, STAT, ID(ROOT_ID));
@@ -300,16 +300,16 @@ static void a_new_table_counts_at_once(void **state)
     EXPECT(0, al, WATCH, .inodes = &watched, .inode_count = 1, .options = KV_OPT_SINCE,
            .offset = site.store.state.index);
     EXPECT(0, al, LOCK, KEY("rw/f"), .options = KV_OPT_WAIT);
-    site_use(&site, "al read=rw\nbo write=rw");
+    env_set_users(&site, "al read=rw\nbo write=rw");
     assert_false(other->lease_client.has_output);
     assert_true(bytes_for(mount));
     assert_int_equal(late_answer(), -EACCES);
     assert_int_equal(late_answer(), -EACCES);
     assert_int_equal(mount->locker.count, 1);
     EXPECT(-EACCES, mount, READ, ID(file));
-    site_use(&site, "bo write=rw");
+    env_set_users(&site, "bo write=rw");
     EXPECT(-EACCES, al, GET, KEY("rw/f"));
-    site_use(&site, "");
+    env_set_users(&site, "");
     EXPECT(-EACCES, other, GET, KEY("rw/f"));
 }
 
@@ -343,7 +343,7 @@ static void locks_are_listed_to_the_admin_of_their_prefix(void **state)
     EXPECT(0, al, LOCKS);
     assert_string_equal(told(), "own/f held flock exclusive backup ");
     EXPECT(-EACCES, al, LOCKS, KEY("rw/f"));
-    EXPECT(-EACCES, site_login(&site, "bo"), LOCKS);
+    EXPECT(-EACCES, env_login(&site, "bo"), LOCKS);
     EXPECT(0, al, GETLOCK, KEY("rw/f"));
     assert_string_equal(told(), "flock exclusive ");
     EXPECT(-EACCES, al, LOCK, KEY("ro/f"));
@@ -405,14 +405,14 @@ static void a_key_that_renames_have_made_too_long_keeps_its_right(void **state)
 
 static void a_request_that_must_fail_evicts_nothing(void **state)
 {
-    struct session *nobody = site_login(&site, "nobody");
+    struct session *nobody = env_login(&site, "nobody");
     const struct bytes value = bytes_make((char[4096]){0}, 4096);
     (void)state;
     evict_init(&site.store.evict, EVICT_LRU);
     site.store.options.memory_bytes_max = store_used(&site.store);
     EXPECT(-EINVAL, nobody, SET, KEY("no//key"), .value = value);
     EXPECT(-EINVAL, nobody, SET, .inode = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
-    EXPECT(-ENOTDIR, al, SET, .inode = kv_ref_name(site_id(&site, "ro/f"), bytes_of("x")), .value = value);
+    EXPECT(-ENOTDIR, al, SET, .inode = kv_ref_name(env_id(&site, "ro/f"), bytes_of("x")), .value = value);
     assert_int_equal(site.store.evicted, 0);
 }
 
@@ -428,7 +428,7 @@ static const char *deep_key(const char *top)
 
 static void a_long_last_key_keeps_its_right_and_fits_the_record(void **state)
 {
-    struct session *mount = site_mount(&site, "al", 0);
+    struct session *mount = env_mount(&site, "al", 0);
     const char *key = deep_key("rw");
     uint64_t file = put(key);
     struct bytes kept;
@@ -456,7 +456,7 @@ static void a_request_is_refused_before_its_record_is_too_long(void **state)
 
 static void the_search_among_the_names_of_a_file_ends(void **state)
 {
-    uint64_t file = site_id(&site, "rw/f");
+    uint64_t file = env_id(&site, "rw/f");
     char name[16];
     (void)state;
     EXPECT(0, al, MKDIR, KEY(deep_key("rw")), .options = KV_OPT_PARENTS);

@@ -9,18 +9,18 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
     struct side *source = pair->sides;
     const struct kv_request rename = on_keys(KV_OP_RENAME, "m/current/f", "far");
     struct kv_request link = on_key(KV_OP_SYMLINK, "m/current");
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "m/one/f", "first");
     put(pair, "m/two/f", "second");
     link.value = bytes_of("one");
-    assert_int_equal(ask(pair, link), 0);
+    assert_int_equal(run_routed(pair, link), 0);
     run_at(source, rename);
     assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_UNLINK, "m/current")), 0);
     run_at(source, rename); /* as the server does after any note */
     assert_true(pair->outcome.parks);
     link.value = bytes_of("two");
     assert_int_equal(run_as(source, &source->peer, link), 0);
-    assert_int_equal(ask(pair, rename), 0);
+    assert_int_equal(run_routed(pair, rename), 0);
     expect_contents(pair, "far", "first");
     expect_contents(pair, "m/two/f", "second");
 }
@@ -29,19 +29,19 @@ static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **
 {
     struct pair *pair = *state;
     struct side *second = &pair->sides[1];
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     for (int i = 0; i < 50; i++)
         put(pair, "far", "first");
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
-    move_key(pair, "far");
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    migrate_key(pair, "far");
     side_close(second);
     side_open(second, pair, 11, 0);
-    pair_tell_map(pair);
-    move_key(pair, "far");
+    pair_publish_map(pair);
+    migrate_key(pair, "far");
     second->store.state.ownership.version_offset = 0; /* as if a third shard with few changes had given the slot */
     put(pair, "far", "second");
     uint64_t before = second->store.state.index;
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
     assert_int_equal(second->store.state.index, before + 2); /* one intent and its end: none was refused as old */
     expect_contents(pair, "m", "second");
 }
@@ -50,7 +50,7 @@ static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **sta
 {
     struct pair *pair = *state;
     uint64_t shared = tree_next_sequence(pair->sides[0].store.state.tree);
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     uint64_t lost = tree_next_sequence(pair->sides[1].store.state.tree);
     assert_true(lost > shared + 1000000);
 
@@ -59,8 +59,8 @@ static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **sta
     for (unsigned slot = 0; slot < SLOTS; slot++)
         pair->map->owners[slot] = 1;
     pair->map->version++;
-    pair_tell_map(pair);
-    move_key(pair, "far");
+    pair_publish_map(pair);
+    migrate_key(pair, "far");
     uint64_t heir = tree_next_sequence(pair->sides[1].store.state.tree);
     assert_true(heir > lost + 1000000 || heir + 1000000 < lost);
 }
@@ -79,11 +79,11 @@ static uint64_t field(const struct kv_reply *reply, const char *name)
 static struct side *leave_second(struct pair *pair)
 {
     struct side *first = pair->sides, *second = first + 1;
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "m/a", "x");
     put(pair, "m/b", "x");
-    assert_int_equal(run_as(first, lasting_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
-    store_session_disconnect(&second->store, lasting_session(second, 42));
+    assert_int_equal(run_as(first, resumable_session(first, 42), on_key(KV_OP_LOCK, "m/a")), 0);
+    store_session_disconnect(&second->store, resumable_session(second, 42));
     return second;
 }
 
@@ -93,8 +93,8 @@ static void a_session_learns_of_its_lapse_although_it_has_come_along_since(void 
     struct side *second = leave_second(pair);
     while (!store_next_session_to_close(&second->store))
         pair->now_ms += 1000;
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
-    lasting_session(second, 42);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
+    resumable_session(second, 42);
     assert_int_equal(field(&pair->reply, "restarted"), 1);
 }
 
@@ -104,9 +104,9 @@ static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(
     struct side *second = leave_second(pair);
     for (; sessions_find(&second->store.state.sessions, 42); pair->now_ms += 1000)
         store_next_session_to_close(&second->store);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
     assert_non_null(sessions_find(&second->store.state.sessions, 42));
-    lasting_session(second, 42);
+    resumable_session(second, 42);
     assert_int_equal(field(&pair->reply, "resumed"), 0);
 }
 
@@ -115,8 +115,8 @@ static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(
     struct pair *pair = *state;
     struct sessions *sessions = &pair->sides[1].store.state.sessions;
     put(pair, "m", "x");
-    assert_int_equal(run_as(pair->sides, lasting_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
-    move_key(pair, "m");
+    assert_int_equal(run_as(pair->sides, resumable_session(pair->sides, 42), on_key(KV_OP_LOCK, "m")), 0);
+    migrate_key(pair, "m");
     assert_null(sessions_next_timed_out(sessions, pair->now_ms + 2 * CLIENT_MEMBERS_MS, LEASE_MS_MIN));
     assert_non_null(sessions_next_timed_out(sessions, pair->now_ms + SESSION_MIGRATED_MS, LEASE_MS_MIN));
 }
@@ -127,14 +127,14 @@ static void expire_in(struct pair *pair, const char *key, int64_t ms)
 {
     struct kv_request expire = on_key(KV_OP_EXPIRE, key);
     expire.ttl_ms = ms;
-    assert_int_equal(ask(pair, expire), 0);
+    assert_int_equal(run_routed(pair, expire), 0);
 }
 
 static void other_keys_expire_and_are_freed_meanwhile(void **state)
 {
     struct pair *pair = *state;
     struct store *store = &pair->sides->store;
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "m/a", "x");
     put(pair, "stays/a", "x");
     put(pair, "later", "x");
@@ -162,15 +162,15 @@ static void the_file_is_not_packed_again_and_again(void **state)
     struct pair *pair = *state;
     struct kv_request set = on_key(KV_OP_SET, "m/a");
     set.value = bytes_make(data, sizeof data);
-    move_key(pair, "far");
-    assert_int_equal(ask(pair, set), 0);
+    migrate_key(pair, "far");
+    assert_int_equal(run_routed(pair, set), 0);
     pair->sides->io.send = count_and_refuse;
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
     for (int i = 0; i < 1000; i++)
         pair_step(pair);
     assert_in_range(offered_bytes, 1, sizeof data / 4);
-    pair->sides->io.send = side_carry;
-    pair_settle(pair);
+    pair->sides->io.send = side_send;
+    pair_run_until_idle(pair);
     assert_int_equal(attr_of(pair, "far").size, sizeof data);
 }
 
@@ -188,8 +188,8 @@ static uint64_t begin_long_rename(struct pair *pair)
         long_value[i] = (char)(i % 251);
     set.value = bytes_make(long_value, LONG_BYTES);
     put(pair, "far", "old");
-    move_key(pair, "far");
-    assert_int_equal(ask(pair, set), 0);
+    migrate_key(pair, "far");
+    assert_int_equal(run_routed(pair, set), 0);
     uint64_t id = attr_of(pair, "m").id;
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
     for (int i = 0; i < 3; i++)
@@ -209,8 +209,8 @@ static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void
     store_release_orphans(&target->store, SIZE_MAX, &released);
     assert_int_equal(released, 0);
     shard_runtime_reset(&target->store.runtime);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far")), 0);
     assert_int_equal(pair->reply.bytes, LONG_BYTES);
     for (size_t i = 0; i < pair->reply.count; at += pair->reply.pieces[i++].len)
         assert_memory_equal(pair->reply.pieces[i].data, long_value + at, pair->reply.pieces[i].len);
@@ -223,7 +223,7 @@ static void a_target_that_fills_up_keeps_no_piece(void **state)
     struct store *target = &pair->sides[1].store;
     uint64_t id = begin_long_rename(pair);
     target->options.memory_bytes_max = store_used(target);
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), -ENOSPC);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m", "far")), -ENOSPC);
     assert_null(tree_find(target->state.tree, id));
     assert_int_equal(attr_of(pair, "m").size, LONG_BYTES);
     expect_contents(pair, "far", "old");
@@ -239,7 +239,7 @@ static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void
     assert_null(tree_find(target->store.state.tree, id));
     assert_int_equal(target->store.state.ownership.incoming_count, 0);
     expect_contents(pair, "far", "old");
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m", "far")), 0);
     assert_int_equal(attr_of(pair, "far").size, LONG_BYTES);
 }
 
@@ -291,7 +291,7 @@ static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **stat
     coherence_leave(&coherence, mount);
     for (struct wait *wait; (wait = waits_next_ready(&coherence.waits));)
         wait_free(wait);
-    pair_settle(pair);
+    pair_run_until_idle(pair);
     source->store.coherence = NULL;
     coherence_close(&coherence);
 }
@@ -312,22 +312,22 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     set.value = bytes_make(long_value, LONG_BYTES);
     pair->sides[1].store.expiry_clock.offset_ns =
         pair->sides->store.expiry_clock.offset_ns - MIGRATE_CLOCK_TOLERANCE_NS * 9 / 10;
-    move_key(pair, "far");
-    assert_int_equal(ask(pair, set), 0);
+    migrate_key(pair, "far");
+    assert_int_equal(run_routed(pair, set), 0);
     expire_in(pair, "m", 10);
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
     pair_step(pair);
     pair->now_ms += 10;
     assert_true(waits(pair, on_key(KV_OP_GET, "m"))); /* ENOENT would say that the rename has happened */
-    pair_settle(pair);
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "far")), -ENOENT);
+    pair_run_until_idle(pair);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far")), -ENOENT);
 }
 
 static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **state)
 {
     struct pair *pair = *state;
     struct kv_request by_name = {.op = KV_OP_STAT};
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "m/f", "new");
     by_name.inode = kv_ref_name(attr_of(pair, "m").id, bytes_of("f"));
     expire_in(pair, "m", 10);
@@ -339,8 +339,8 @@ static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **st
         assert_int_equal(run_as(pair->sides, &pair->sides->peer, on_key(KV_OP_GET, "m/other")), -ENOENT);
         assert_int_equal(store_expire(&pair->sides->store, 10), due);
     }
-    pair_settle(pair);
-    assert_int_equal(ask(pair, on_key(KV_OP_GET, "m/f")), -ENOENT);
+    pair_run_until_idle(pair);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "m/f")), -ENOENT);
     assert_int_equal(attr_of(pair, "far").size, 3);
 }
 
@@ -349,7 +349,7 @@ static int run_to_end(struct side *side, struct session *session, struct kv_requ
     int rc = run_as(side, session, request);
     if (!side->pair->outcome.parks)
         return rc;
-    pair_settle(side->pair);
+    pair_run_until_idle(side->pair);
     return run_as(side, session, request);
 }
 
@@ -361,12 +361,12 @@ static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
     const struct user user = {.name = "al", .permissions = {&grant, 1}};
     struct session session;
     char text[ERROR_TEXT_BYTES];
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     put(pair, "mine/f", "v");
     put(pair, "hidden/f", "v");
     uint64_t hidden = attr_of(pair, "hidden/f").id, missing = attr_of(pair, "hidden").id;
-    assert_int_equal(ask(pair, on_keys(KV_OP_RENAME, "hidden/f", "kept")), 0);
-    assert_int_equal(ask(pair, on_key(KV_OP_RMDIR, "hidden")), 0);
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "hidden/f", "kept")), 0);
+    assert_int_equal(run_routed(pair, on_key(KV_OP_RMDIR, "hidden")), 0);
     store_session_begin(&side->store, &session);
     store_session_login(&side->store, &session, &user);
     for (uint32_t shard = 1; shard <= 2; shard++) {
@@ -392,8 +392,8 @@ static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(v
     const struct kv_request write = {
         .op = KV_OP_WRITE, .inode = kv_ref_name(ROOT_ID, bytes_of("{far}r")), .value = bytes_of("w")};
     put(pair, "{far}r", "v");
-    assert_int_equal(ask(pair, on_keys(KV_OP_LINK, "{far}r", "{far}w")), 0);
-    move_key(pair, "{far}r");
+    assert_int_equal(run_routed(pair, on_keys(KV_OP_LINK, "{far}r", "{far}w")), 0);
+    migrate_key(pair, "{far}r");
     for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
         struct session session;
         store_session_begin(&side->store, &session);
@@ -410,7 +410,7 @@ static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void *
     struct kv_request rename = on_key(KV_OP_RENAME, "m");
     put(pair, "far/f", "v");
     put(pair, "m", "v");
-    move_key(pair, "far");
+    migrate_key(pair, "far");
     pair->map->version++;
     assert_int_equal(slot_map_add(pair->map, "c:3"), 3);
     rename.options = KV_OPT_SHARD;

@@ -80,23 +80,23 @@ static bool ask(struct fixture *fixture, uint32_t number, uint64_t options)
     return deferred;
 }
 
-static const char *random_key(struct chance *chance, char *key, size_t bytes)
+static const char *random_key(struct rng *chance, char *key, size_t bytes)
 {
     size_t len = 0;
-    for (uint64_t depth = 1 + chance_below(chance, 3); depth > 0; depth--)
-        len += (size_t)snprintf(key + len, bytes - len, "%s%c", len ? "/" : "", (char)('a' + chance_below(chance, 4)));
+    for (uint64_t depth = 1 + rng_below(chance, 3); depth > 0; depth--)
+        len += (size_t)snprintf(key + len, bytes - len, "%s%c", len ? "/" : "", (char)('a' + rng_below(chance, 4)));
     return key;
 }
 
-static void random_operation(struct fixture *fixture, struct chance *chance)
+static void random_operation(struct fixture *fixture, struct rng *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_UNLINK, KV_OP_RENAME, KV_OP_RENAME, KV_OP_RMDIR};
     char from[64], to[64];
-    struct kv_request request = {.op = ops[chance_below(chance, 6)],
+    struct kv_request request = {.op = ops[rng_below(chance, 6)],
                                  .inode = kv_ref_key(bytes_of(random_key(chance, from, sizeof from))),
                                  .target = kv_ref_key(bytes_of(random_key(chance, to, sizeof to))),
                                  .value = bytes_of("v")};
-    if (request.op == KV_OP_RENAME && chance_below(chance, 3) == 0)
+    if (request.op == KV_OP_RENAME && rng_below(chance, 3) == 0)
         request.options = KV_OPT_EXCHANGE;
     fixture->now_ns += 1000;
     store_execute(&fixture->store, &fixture->session, &request, &fixture->reply);
@@ -133,7 +133,7 @@ static uint64_t answer_ready(struct fixture *fixture)
 static void each_change_wakes_exactly_those_whom_it_concerns(void **state)
 {
     struct fixture *fixture = *state;
-    struct chance chance = chance_start("watches");
+    struct rng chance = rng_start("watches");
     for (uint32_t i = 1; i < WATCHERS; i++) /* the first watches everything */
         random_key(&chance, fixture->prefixes[i], sizeof fixture->prefixes[i]);
     for (int operation = 0; operation < OPERATIONS; operation++) {

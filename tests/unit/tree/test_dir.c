@@ -85,28 +85,28 @@ static int compare_dentries(const void *a, const void *b)
 }
 
 /* Returns a numbered name, a prefix of other names, a name of maximum length, or arbitrary bytes. */
-static struct bytes random_name(struct chance *rng, char *buffer)
+static struct bytes random_name(struct rng *rng, char *buffer)
 {
     size_t len = 0;
-    switch (chance_below(rng, 4)) {
+    switch (rng_below(rng, 4)) {
     case 0:
-        return bytes_make(buffer, (size_t)sprintf(buffer, "name-%06u", (unsigned)chance_below(rng, 1000000)));
+        return bytes_make(buffer, (size_t)sprintf(buffer, "name-%06u", (unsigned)rng_below(rng, 1000000)));
     case 1:
         memset(buffer, 'p', NAME_BYTES_MAX);
-        return bytes_make(buffer, 1 + chance_below(rng, NAME_BYTES_MAX));
+        return bytes_make(buffer, 1 + rng_below(rng, NAME_BYTES_MAX));
     case 2:
         memset(buffer, 'l', NAME_BYTES_MAX);
-        sprintf(buffer + NAME_BYTES_MAX - 5, "%05u", (unsigned)chance_below(rng, 100000));
+        sprintf(buffer + NAME_BYTES_MAX - 5, "%05u", (unsigned)rng_below(rng, 100000));
         return bytes_make(buffer, NAME_BYTES_MAX);
     default:
-        len = 1 + chance_below(rng, 12);
+        len = 1 + rng_below(rng, 12);
         for (size_t i = 0; i < len; i++)
-            buffer[i] = (char)(1 + chance_below(rng, 255));
+            buffer[i] = (char)(1 + rng_below(rng, 255));
         return bytes_make(buffer, len);
     }
 }
 
-static void model_init(struct model *model, struct chance *rng, name_hash *hash)
+static void model_init(struct model *model, struct rng *rng, name_hash *hash)
 {
     *model = (struct model){0};
     char buffer[NAME_BYTES_MAX + 1];
@@ -119,7 +119,7 @@ static void model_init(struct model *model, struct chance *rng, name_hash *hash)
         else
             model->dentries[model->count++] = model->dentries[i];
     }
-    model->dir = dir_new_with_hash(&model->mem, chance_next(rng), hash);
+    model->dir = dir_new_with_hash(&model->mem, rng_next(rng), hash);
     assert_non_null(model->dir);
 }
 
@@ -243,14 +243,14 @@ static void empty_directory_has_no_entries(void **state)
 static void behaves_as_a_sorted_list_under_random_operations(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t h = 0; h < HASHES; h++) {
         model_init(&model, &rng, hashes[h]);
         for (int step = 0; step < 24000; step++) {
-            size_t i = chance_below(&rng, model.count);
+            size_t i = rng_below(&rng, model.count);
             /* Alternate between phases in which the directory is nearly full and nearly empty. */
-            bool removes = chance_below(&rng, 100) < (step / 4000 % 2 ? 85 : 15);
+            bool removes = rng_below(&rng, 100) < (step / 4000 % 2 ? 85 : 15);
             if (!model.is_present[i] && !removes)
                 add_name(&model, i);
             else if (model.is_present[i] && removes)
@@ -274,23 +274,23 @@ static void behaves_as_a_sorted_list_under_random_operations(void **state)
 static void bulk_inserted_names_are_sorted_afterwards(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t round = 0; round < 40; round++) {
         model_init(&model, &rng, hashes[round % HASHES]);
-        for (uint64_t left = chance_below(&rng, 2) * chance_below(&rng, 500); left; left--) {
-            size_t i = chance_below(&rng, model.count);
+        for (uint64_t left = rng_below(&rng, 2) * rng_below(&rng, 500); left; left--) {
+            size_t i = rng_below(&rng, model.count);
             if (!model.is_present[i])
                 add_name(&model, i);
         }
         dir_drop_order(model.dir, &model.mem);
         assert_false(dir_has_order(model.dir));
-        uint64_t steps = round < 10 ? round * 3 : chance_below(&rng, 8000);
-        for (unsigned removes = (unsigned)chance_below(&rng, 120); steps; steps--) {
-            size_t i = chance_below(&rng, model.count);
+        uint64_t steps = round < 10 ? round * 3 : rng_below(&rng, 8000);
+        for (unsigned removes = (unsigned)rng_below(&rng, 120); steps; steps--) {
+            size_t i = rng_below(&rng, model.count);
             if (!model.is_present[i])
                 add_name(&model, i);
-            else if (chance_below(&rng, 100) < removes)
+            else if (rng_below(&rng, 100) < removes)
                 remove_name(&model, i);
             else
                 relocate(&model, i);
@@ -305,14 +305,14 @@ static void bulk_inserted_names_are_sorted_afterwards(void **state)
         assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
         expect_same(&model);
         for (uint64_t left = 300; left; left--) { /* the directory then works normally */
-            size_t i = chance_below(&rng, model.count);
+            size_t i = rng_below(&rng, model.count);
             if (model.is_present[i])
                 remove_name(&model, i);
             else
                 add_name(&model, i);
         }
         expect_same(&model);
-        if (chance_below(&rng, 2))
+        if (rng_below(&rng, 2))
             dir_drop_order(model.dir, &model.mem);
         model_close(&model);
     }
@@ -321,7 +321,7 @@ static void bulk_inserted_names_are_sorted_afterwards(void **state)
 static void building_the_order_can_be_retried_after_enomem(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     int64_t nth = 1;
     model_init(&model, &rng, NULL);
@@ -343,18 +343,18 @@ static void building_the_order_can_be_retried_after_enomem(void **state)
 static void listing_begins_after_any_name(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng, NULL);
     for (size_t i = 0; i < model.count; i++) {
-        if (chance_below(&rng, 2))
+        if (rng_below(&rng, 2))
             add_name(&model, i);
     }
     for (int step = 0; step < 20000; step++) {
         char buffer[NAME_BYTES_MAX + 1];
         struct bytes after = random_name(&rng, buffer);
         if (step % 2)
-            after = dentry_name(model.dentries[chance_below(&rng, model.count)]);
+            after = dentry_name(model.dentries[rng_below(&rng, model.count)]);
         size_t i = 0;
         while (i < model.count && (!model.is_present[i] || bytes_compare(dentry_name(model.dentries[i]), after) <= 0))
             i++;
@@ -366,11 +366,11 @@ static void listing_begins_after_any_name(void **state)
 }
 
 /* Inserts, removes and relocates random names, but never removes pinned ones. */
-static void churn(struct model *model, struct chance *rng, unsigned remove_percent)
+static void churn(struct model *model, struct rng *rng, unsigned remove_percent)
 {
-    for (uint64_t left = chance_below(rng, 300); left > 0; left--) {
-        size_t i = chance_below(rng, model->count);
-        bool removes = chance_below(rng, 100) < remove_percent;
+    for (uint64_t left = rng_below(rng, 300); left > 0; left--) {
+        size_t i = rng_below(rng, model->count);
+        bool removes = rng_below(rng, 100) < remove_percent;
         if (model->is_present[i] && removes && !model->pinned[i])
             remove_name(model, i);
         else if (!model->is_present[i] && !removes)
@@ -383,16 +383,16 @@ static void churn(struct model *model, struct chance *rng, unsigned remove_perce
 static void scan_returns_stable_entries_exactly_once_under_churn(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t round = 0; round < 60; round++) {
         name_hash *hash = hashes[round % (HASHES - 1)]; /* skips hash_one_value, whose collisions exceed a page */
-        size_t max = 64 + chance_below(&rng, 3) * 50;
-        unsigned remove_percent = 20 + 30 * (unsigned)chance_below(&rng, 3);
+        size_t max = 64 + rng_below(&rng, 3) * 50;
+        unsigned remove_percent = 20 + 30 * (unsigned)rng_below(&rng, 3);
         model_init(&model, &rng, hash);
         for (size_t i = 0; i < model.count; i++) {
-            model.pinned[i] = chance_below(&rng, 4) == 0;
-            if (model.pinned[i] || chance_below(&rng, 100) >= remove_percent)
+            model.pinned[i] = rng_below(&rng, 4) == 0;
+            if (model.pinned[i] || rng_below(&rng, 100) >= remove_percent)
                 add_name(&model, i);
         }
         uint64_t after = 0;
@@ -409,7 +409,7 @@ static void scan_returns_stable_entries_exactly_once_under_churn(void **state)
 static void equal_cookies_are_not_split_across_pages(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng, hash_few_values);
     for (size_t i = 0; i < model.count; i++)
@@ -422,7 +422,7 @@ static void equal_cookies_are_not_split_across_pages(void **state)
 static void equal_cookies_beyond_a_page_end_the_scan_rather_than_repeat(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     static struct dir_scan_entry found[PAGE_MAX];
     model_init(&model, &rng, hash_one_value);
@@ -478,13 +478,13 @@ static void cookies_depend_only_on_seed_and_name(void **state)
 static void failed_allocation_leaves_the_directory_unchanged(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t h = 0; h < HASHES; h++) {
         model_init(&model, &rng, hashes[h]);
         size_t failures = 0;
         for (size_t step = 0; step < model.count; step++) {
-            size_t i = chance_below(&rng, model.count);
+            size_t i = rng_below(&rng, model.count);
             if (model.is_present[i])
                 continue;
             for (int64_t nth = 1;; nth++) {
@@ -509,14 +509,14 @@ static void failed_allocation_leaves_the_directory_unchanged(void **state)
 static void removal_needs_no_memory(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t h = 0; h < HASHES; h++) {
         model_init(&model, &rng, hashes[h]);
         for (size_t i = 0; i < model.count; i++)
             add_name(&model, i);
         for (int step = 0; step < 5000; step++) {
-            size_t i = chance_below(&rng, model.count);
+            size_t i = rng_below(&rng, model.count);
             model.mem.fail_after = step % 5; /* 0 injects no failure */
             if (model.is_present[i])
                 remove_name(&model, i);
@@ -536,7 +536,7 @@ static void removal_needs_no_memory(void **state)
 static void poor_hashes_cannot_inflate_the_table(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     for (size_t h = 1; h < HASHES; h++) {
         model_init(&model, &rng, hashes[h]);
@@ -555,10 +555,10 @@ static struct dentry *numbered(unsigned number)
     return dentry_new(bytes_make(name, (size_t)sprintf(name, "name-%07u", number)));
 }
 
-static void shuffle(struct dentry **dentries, struct chance *rng)
+static void shuffle(struct dentry **dentries, struct rng *rng)
 {
     for (size_t i = MANY - 1; i > 0; i--) {
-        size_t other = chance_below(rng, i + 1);
+        size_t other = rng_below(rng, i + 1);
         struct dentry *swapped = dentries[i];
         dentries[i] = dentries[other];
         dentries[other] = swapped;
@@ -568,14 +568,14 @@ static void shuffle(struct dentry **dentries, struct chance *rng)
 static void both_indexes_together_take_about_twenty_bytes_an_entry(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct dentry *dentries[MANY];
     for (unsigned i = 0; i < MANY; i++)
         dentries[i] = numbered(i);
     size_t used[2];
     for (int round = 0; round < 2; round++) {
         struct mem mem = {0};
-        struct dir *dir = dir_new(&mem, chance_next(&rng));
+        struct dir *dir = dir_new(&mem, rng_next(&rng));
         for (size_t i = 0; i < MANY; i++)
             assert_int_equal(dir_insert(dir, &mem, dentries[i]), 0);
         used[round] = mem.used;
@@ -592,10 +592,10 @@ static void both_indexes_together_take_about_twenty_bytes_an_entry(void **state)
 static void shrinking_directory_frees_memory(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct dentry *dentries[MANY];
     struct mem mem = {0};
-    struct dir *dir = dir_new(&mem, chance_next(&rng));
+    struct dir *dir = dir_new(&mem, rng_next(&rng));
     for (unsigned i = 0; i < MANY; i++) {
         dentries[i] = numbered(i);
         assert_int_equal(dir_insert(dir, &mem, dentries[i]), 0);

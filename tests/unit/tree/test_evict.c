@@ -14,7 +14,7 @@
 
 enum { KEYS = 4000, CAPACITY = 1000, USES = 60000 };
 
-static struct chance rng;
+static struct rng rng;
 
 /* A tree used as a cache of numbered keys. */
 struct cache {
@@ -117,7 +117,7 @@ static void cache_free(struct cache *cache)
 /* Returns a key with a frequency of roughly 1/key. */
 static int skewed_key(void)
 {
-    double x = (double)chance_below(&rng, 1 << 30) / (1 << 30);
+    double x = (double)rng_below(&rng, 1 << 30) / (1 << 30);
     int key = (int)(KEYS * x * x * x * x);
     return key < KEYS ? key : KEYS - 1;
 }
@@ -214,7 +214,7 @@ static unsigned popular_kept_through_a_scan(enum evict_policy policy)
             access_key(&cache, key);
     for (int key = CAPACITY / 2; key < KEYS; key++) { /* a scan: each key once */
         access_key(&cache, key);
-        access_key(&cache, (int)chance_below(&rng, CAPACITY / 2));
+        access_key(&cache, (int)rng_below(&rng, CAPACITY / 2));
     }
     unsigned kept = 0;
     for (int key = 0; key < CAPACITY / 2; key++)
@@ -240,7 +240,7 @@ static void lfu_eventually_evicts_formerly_popular_files(void **state)
         for (int key = 0; key < CAPACITY; key++)
             access_key(&cache, key);
     for (int i = 0; i < USES; i++)
-        access_key(&cache, CAPACITY + (int)chance_below(&rng, CAPACITY / 2));
+        access_key(&cache, CAPACITY + (int)rng_below(&rng, CAPACITY / 2));
     unsigned kept = 0;
     for (int key = 0; key < CAPACITY; key++)
         kept += cache.ids[key] != 0;
@@ -304,7 +304,7 @@ static void nothing_is_evicted_without_a_policy(void **state)
 
 int main(void)
 {
-    rng = chance_start("evict");
+    rng = rng_start("evict");
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(lru_hits_nearly_as_often_as_an_exact_one),
         cmocka_unit_test(recently_used_files_outlive_idle_files),

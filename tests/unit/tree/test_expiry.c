@@ -59,22 +59,22 @@ static void the_earliest_is_due_first_under_random_changes(void **state)
 {
     (void)state;
     static struct expiring files[FILES];
-    struct chance rng = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&rng), 0, 0, 0755, 0);
+    struct rng rng = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&rng), 0, 0, 0755, 0);
     assert_non_null(tree);
     for (int i = 0; i < 20000; i++) {
-        int k = (int)chance_below(&rng, FILES);
+        int k = (int)rng_below(&rng, FILES);
         struct expiring *file = &files[k];
         if (!file->id) {
             *file = (struct expiring){create(tree, file_name(k)), INT64_MAX};
-        } else if (chance_below(&rng, 10) == 0) {
+        } else if (rng_below(&rng, 10) == 0) {
             assert_int_equal(unlink_file(tree, file_name(k), 0), 0);
             file->id = 0;
         } else {
-            file->expires_ns = chance_below(&rng, 4) ? (int64_t)chance_below(&rng, 500) - 50 : INT64_MAX;
+            file->expires_ns = rng_below(&rng, 4) ? (int64_t)rng_below(&rng, 500) - 50 : INT64_MAX;
             assert_int_equal(expire(tree, file->id, file->expires_ns), 0);
         }
-        assert_due_is(tree, files, (int64_t)chance_below(&rng, 500) - 50);
+        assert_due_is(tree, files, (int64_t)rng_below(&rng, 500) - 50);
         if (i % 200 == 0)
             tree_verify(tree);
     }
@@ -84,11 +84,11 @@ static void the_earliest_is_due_first_under_random_changes(void **state)
 static void inodes_expire_in_deadline_order(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
     assert_non_null(tree);
     for (int i = 0; i < FILES; i++)
-        assert_int_equal(expire(tree, create(tree, file_name(i)), (int64_t)chance_below(&rng, 1000)), 0);
+        assert_int_equal(expire(tree, create(tree, file_name(i)), (int64_t)rng_below(&rng, 1000)), 0);
     int64_t last = 0;
     for (int left = FILES; left; left--) {
         uint64_t due = expiry_due(tree, 1000);

@@ -144,13 +144,13 @@ static unsigned naive_slot(const char *data, size_t len)
 static void slots_match_the_definition_for_random_names(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 20000; i++) {
         char name[32];
-        size_t len = 1 + chance_below(&rng, sizeof name);
+        size_t len = 1 + rng_below(&rng, sizeof name);
         for (size_t at = 0; at < len; at++) {
             do {
-                name[at] = (char)chance_next(&rng);
+                name[at] = (char)rng_next(&rng);
             } while (name[at] == '{' || name[at] == '/');
         }
         assert_int_equal(key_slot(bytes_make(name, len)), naive_slot(name, len));
@@ -177,12 +177,12 @@ static bool naive_is_valid(const char *key, size_t len)
 static void validation_matches_a_naive_check_on_random_keys(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 200000; i++) {
         char key[8];
-        size_t len = 1 + chance_below(&rng, sizeof key);
+        size_t len = 1 + rng_below(&rng, sizeof key);
         for (size_t at = 0; at < len; at++)
-            key[at] = "aab//..\0"[chance_below(&rng, 8)];
+            key[at] = "aab//..\0"[rng_below(&rng, 8)];
         assert_int_equal(key_check(bytes_make(key, len), NULL), naive_is_valid(key, len) ? 0 : -EINVAL);
     }
 }

@@ -28,23 +28,23 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* Returns a key from a dense run, an inode id, a number near a power of two, or an arbitrary number. */
-static uint64_t random_key(struct chance *rng)
+static uint64_t random_key(struct rng *rng)
 {
-    switch (chance_below(rng, 5)) {
+    switch (rng_below(rng, 5)) {
     case 0:
-        return chance_below(rng, 300);
+        return rng_below(rng, 300);
     case 1:
-        return id_make((unsigned)chance_below(rng, 16384), chance_below(rng, 70));
+        return id_make((unsigned)rng_below(rng, 16384), rng_below(rng, 70));
     case 2:
-        return id_make(3, 4000 + chance_below(rng, 200));
+        return id_make(3, 4000 + rng_below(rng, 200));
     case 3:
-        return ((uint64_t)1 << chance_below(rng, 64)) - 1 + chance_below(rng, 3);
+        return ((uint64_t)1 << rng_below(rng, 64)) - 1 + rng_below(rng, 3);
     default:
-        return chance_next(rng) >> chance_below(rng, 64);
+        return rng_next(rng) >> rng_below(rng, 64);
     }
 }
 
-static void model_init(struct model *model, struct chance *rng)
+static void model_init(struct model *model, struct rng *rng)
 {
     *model = (struct model){0};
     model->keys[0] = UINT64_MAX;
@@ -92,7 +92,7 @@ static void expect_next(const struct model *model, uint64_t from)
         assert_int_equal(key, model->keys[i]);
 }
 
-static void *random_value(struct chance *rng) { return (void *)(uintptr_t)(chance_next(rng) | 1); }
+static void *random_value(struct rng *rng) { return (void *)(uintptr_t)(rng_next(rng) | 1); }
 
 static void empty_map_has_no_entries(void **state)
 {
@@ -112,13 +112,13 @@ static void empty_map_has_no_entries(void **state)
 static void behaves_as_a_sorted_list_under_random_operations(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng);
     for (int step = 0; step < 300000; step++) {
-        size_t i = chance_below(&rng, model.count);
+        size_t i = rng_below(&rng, model.count);
         /* Alternate between phases in which the map is nearly full and nearly empty. */
-        bool removes = chance_below(&rng, 100) < (step / 20000 % 2 ? 80 : 20);
+        bool removes = rng_below(&rng, 100) < (step / 20000 % 2 ? 80 : 20);
         if (removes) {
             assert_ptr_equal(radix_remove(&model.radix, &model.mem, model.keys[i]), model.values[i]);
             model.values[i] = NULL;
@@ -139,7 +139,7 @@ static void behaves_as_a_sorted_list_under_random_operations(void **state)
 static void close_frees_everything(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng);
     for (size_t i = 0; i < model.count; i++)
@@ -173,12 +173,12 @@ static void any_key_of_a_full_branch_can_be_removed_and_reinserted(void **state)
 static void failed_allocation_leaves_the_map_unchanged(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng);
     size_t failures = 0;
     for (size_t step = 0; step < model.count; step++) {
-        size_t i = chance_below(&rng, model.count);
+        size_t i = rng_below(&rng, model.count);
         void *value = random_value(&rng);
         for (int64_t nth = 1;; nth++) {
             size_t used = model.mem.used;
@@ -205,7 +205,7 @@ static void failed_allocation_leaves_the_map_unchanged(void **state)
 static void replacing_and_removing_need_no_memory(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     static struct model model;
     model_init(&model, &rng);
     for (size_t i = 0; i < model.count; i++)
@@ -216,7 +216,7 @@ static void replacing_and_removing_need_no_memory(void **state)
         assert_int_equal(radix_set(&model.radix, &model.mem, model.keys[i], model.values[i]), 0);
     }
     for (size_t left = model.count; left > 0; left--) {
-        size_t i = chance_below(&rng, model.count);
+        size_t i = rng_below(&rng, model.count);
         assert_ptr_equal(radix_remove(&model.radix, &model.mem, model.keys[i]), model.values[i]);
         model.values[i] = NULL;
         if (left % 100 == 0)

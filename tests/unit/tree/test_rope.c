@@ -123,27 +123,27 @@ static void assert_seek_covers(const struct rope *rope, const struct flat *flat)
     assert_int_equal(rope_seek(rope, flat->size, true, &hole), -ENXIO);
 }
 
-static struct bytes random_data(struct chance *rng, size_t len)
+static struct bytes random_data(struct rng *rng, size_t len)
 {
     static uint64_t bytes[FLAT_BYTES / sizeof(uint64_t) + 1];
     for (size_t i = 0; i <= len / sizeof(uint64_t); i++)
-        bytes[i] = chance_next(rng) | 0x0101010101010101; /* no zero bytes, so that a lost byte is detected */
+        bytes[i] = rng_next(rng) | 0x0101010101010101; /* no zero bytes, so that a lost byte is detected */
     return bytes_make(bytes, len);
 }
 
 /* Returns an offset in [0, FLAT_BYTES], often near a chunk boundary. */
-static uint64_t random_offset(struct chance *rng)
+static uint64_t random_offset(struct rng *rng)
 {
-    if (chance_below(rng, 2))
-        return chance_below(rng, FLAT_BYTES + 1);
-    uint64_t at = chance_below(rng, FLAT_BYTES / CHUNK_BYTES + 1) * CHUNK_BYTES + chance_below(rng, 9);
+    if (rng_below(rng, 2))
+        return rng_below(rng, FLAT_BYTES + 1);
+    uint64_t at = rng_below(rng, FLAT_BYTES / CHUNK_BYTES + 1) * CHUNK_BYTES + rng_below(rng, 9);
     return at < 4 ? 0 : at - 4 > FLAT_BYTES ? FLAT_BYTES : at - 4;
 }
 
-static uint64_t random_length(struct chance *rng, uint64_t offset)
+static uint64_t random_length(struct rng *rng, uint64_t offset)
 {
     static const uint64_t limits[] = {16, 4096, CHUNK_BYTES, FLAT_BYTES};
-    uint64_t length = chance_below(rng, limits[chance_below(rng, 4)] + 1);
+    uint64_t length = rng_below(rng, limits[rng_below(rng, 4)] + 1);
     return length > FLAT_BYTES - offset ? FLAT_BYTES - offset : length;
 }
 
@@ -155,15 +155,15 @@ struct change {
     uint64_t length;
 };
 
-static struct change random_change(struct chance *rng)
+static struct change random_change(struct rng *rng)
 {
     static const enum change_kind kinds[] = {WRITE, WRITE, WRITE, PUNCH, PUNCH, TRUNCATE};
     uint64_t offset = random_offset(rng);
-    return (struct change){kinds[chance_below(rng, 6)], offset, random_length(rng, offset)};
+    return (struct change){kinds[rng_below(rng, 6)], offset, random_length(rng, offset)};
 }
 
 /* Applies the change to the rope and, if that succeeds, to the model. */
-static int change_both(const struct change *change, struct chance *rng, struct mem *mem, struct rope *rope,
+static int change_both(const struct change *change, struct rng *rng, struct mem *mem, struct rope *rope,
                        struct flat *flat)
 {
     struct bytes data = random_data(rng, change->kind == WRITE ? change->length : 0);
@@ -191,7 +191,7 @@ static void equals_a_flat_array_under_random_changes(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0};
     for (int i = 0; i < 4000; i++) {
@@ -209,13 +209,13 @@ static void shared_copies_do_not_see_each_others_changes(void **state)
 {
     (void)state;
     static struct flat flats[COPIES];
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope ropes[COPIES] = {0};
     for (int i = 0; i < 2000; i++) {
-        size_t from = chance_below(&rng, COPIES), to = chance_below(&rng, COPIES);
+        size_t from = rng_below(&rng, COPIES), to = rng_below(&rng, COPIES);
         struct change change = random_change(&rng);
-        if (chance_below(&rng, 4)) {
+        if (rng_below(&rng, 4)) {
             assert_int_equal(change_both(&change, &rng, &mem, &ropes[from], &flats[from]), 0);
         } else if (from != to) {
             rope_close(&ropes[to], &mem);
@@ -232,11 +232,11 @@ static void shared_copies_do_not_see_each_others_changes(void **state)
 
 /* Copies a random range between two ropes, or within one through a shared part. On success, repeats the copy in the
  * models. */
-static int copy_both(struct chance *rng, struct mem *mem, struct rope *ropes, struct flat *flats)
+static int copy_both(struct rng *rng, struct mem *mem, struct rope *ropes, struct flat *flats)
 {
-    size_t from = chance_below(rng, COPIES), to = chance_below(rng, COPIES);
+    size_t from = rng_below(rng, COPIES), to = rng_below(rng, COPIES);
     uint64_t source = random_offset(rng), offset = random_offset(rng);
-    if (chance_below(rng, 2)) /* same chunk alignment */
+    if (rng_below(rng, 2)) /* same chunk alignment */
         offset = offset / CHUNK_BYTES * CHUNK_BYTES + source % CHUNK_BYTES;
     if (source > flats[from].size || offset > FLAT_BYTES)
         return 0;
@@ -258,16 +258,16 @@ static void ranges_are_copied_from_rope_to_rope_and_within_one(void **state)
 {
     (void)state;
     static struct flat flats[COPIES];
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope ropes[COPIES] = {0};
     unsigned failed = 0;
     for (int i = 0; i < 4000; i++) {
-        size_t which = chance_below(&rng, COPIES);
+        size_t which = rng_below(&rng, COPIES);
         struct change change = random_change(&rng);
-        mem.fail_after = (int64_t)chance_below(&rng, 12);
-        int rc = chance_below(&rng, 3) ? copy_both(&rng, &mem, ropes, flats)
-                                       : change_both(&change, &rng, &mem, &ropes[which], &flats[which]);
+        mem.fail_after = (int64_t)rng_below(&rng, 12);
+        int rc = rng_below(&rng, 3) ? copy_both(&rng, &mem, ropes, flats)
+                                    : change_both(&change, &rng, &mem, &ropes[which], &flats[which]);
         mem.fail_after = 0;
         assert_true(rc == 0 || rc == -ENOMEM);
         failed += rc < 0;
@@ -285,16 +285,16 @@ static void random_failing_allocations_leave_the_value_unchanged(void **state)
 {
     (void)state;
     static struct flat flats[2];
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope ropes[2] = {0};
     int failed = 0;
     for (int i = 0; i < 3000; i++) {
-        size_t which = chance_below(&rng, 2), other = 1 - which;
+        size_t which = rng_below(&rng, 2), other = 1 - which;
         struct change change = random_change(&rng);
         int rc;
-        mem.fail_after = (int64_t)chance_below(&rng, 12);
-        if (chance_below(&rng, 4)) {
+        mem.fail_after = (int64_t)rng_below(&rng, 12);
+        if (rng_below(&rng, 4)) {
             rc = change_both(&change, &rng, &mem, &ropes[which], &flats[which]);
         } else {
             rope_close(&ropes[which], &mem);
@@ -323,8 +323,8 @@ struct initial_value {
     bool shared;
 };
 
-static void make_initial_value(const struct initial_value *initial, struct chance *rng, struct mem *mem,
-                               struct rope *rope, struct rope *copy, struct flat *flat)
+static void make_initial_value(const struct initial_value *initial, struct rng *rng, struct mem *mem, struct rope *rope,
+                               struct rope *copy, struct flat *flat)
 {
     struct bytes data = random_data(rng, initial->size);
     flat_truncate(flat, 0);
@@ -345,7 +345,7 @@ static uint64_t first_hole(const struct rope *rope)
 
 /* Makes the `nth` allocation fail. Returns whether the change still succeeds, because it allocates less often or
  * tolerates the failure. */
-static bool survives(const struct initial_value *initial, const struct change *change, int nth, struct chance *rng)
+static bool survives(const struct initial_value *initial, const struct change *change, int nth, struct rng *rng)
 {
     static struct flat flat, flat_copy;
     struct mem mem = {0};
@@ -387,7 +387,7 @@ static void every_failing_allocation_leaves_the_value_unchanged(void **state)
         {TRUNCATE, FLAT_BYTES, 0},
         {TRUNCATE, 700, 0},
     };
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     int most = 0;
     for (size_t b = 0; b < sizeof initial_values / sizeof initial_values[0]; b++) {
         for (size_t c = 0; c < sizeof changes / sizeof changes[0]; c++) {
@@ -404,7 +404,7 @@ static void failed_share_leaves_no_copy(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
     static const struct initial_value initial = {.size = FLAT_BYTES};
@@ -433,7 +433,7 @@ static void truncated_bytes_never_reappear(void **state)
     (void)state;
     static const uint64_t sizes[] = {5000, CHUNK_BYTES, 3 * CHUNK_BYTES + 77};
     static struct flat flat;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     for (size_t i = 0; i < 3; i++) {
         struct rope rope = {0}, copy = {0};
@@ -459,7 +459,7 @@ static void a_write_into_a_hole_gives_zeros_around_it(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0};
     flat_truncate(&flat, 4 * CHUNK_BYTES);
@@ -487,7 +487,7 @@ static void seek_finds_the_hole_between_data(void **state)
 {
     (void)state;
     static struct flat flat;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct rope rope = {0}, copy = {0};
     static const struct initial_value initial = {4 * CHUNK_BYTES - 7, CHUNK_BYTES - 5, 2 * CHUNK_BYTES + 5, false};

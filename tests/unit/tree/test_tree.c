@@ -25,22 +25,22 @@ static void equals_a_naive_model_under_random_effects(void **state)
 {
     (void)state;
     enum { EFFECTS = 20000, EFFECTS_PER_CHECK = 50 };
-    const struct model_taste params = {.names_max = 200, .long_ones = 20};
+    const struct model_params params = {.names_max = 200, .long_value_period = 20};
     static struct model model;
     unsigned done[KINDS] = {0};
     bool seen[CODES] = {0};
-    struct chance rng = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&rng), 10, 20, 0755, 1000);
+    struct rng rng = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&rng), 10, 20, 0755, 1000);
     assert_non_null(tree);
-    tree_set_base_sequence(tree, chance_below(&rng, 1ull << 39));
+    tree_set_base_sequence(tree, rng_below(&rng, 1ull << 39));
     model_init(&model, tree);
     for (unsigned i = 1; i <= EFFECTS; i++) {
         struct effect effect;
         model_random_effect(&model, tree, &rng, &params, &effect);
-        if (chance_below(&rng, 2))
+        if (rng_below(&rng, 2))
             effect.cached_inode = tree_find(tree, effect.id);
         int rc = tree_apply(tree, &effect);
-        model_follow(&model, tree, &effect, rc);
+        model_check_effect(&model, tree, &effect, rc);
         done[effect.kind] += rc == 0;
         seen[-rc] = true;
         if (i % EFFECTS_PER_CHECK == 0)
@@ -55,10 +55,10 @@ static void a_tree_that_was_loaded_in_bulk_equals_the_model(void **state)
 {
     (void)state;
     enum { ROUNDS = 60, EFFECTS_PER_ROUND = 150 };
-    const struct model_taste params = {.names_max = 300, .long_ones = 40};
+    const struct model_params params = {.names_max = 300, .long_value_period = 40};
     static struct model model;
-    struct chance rng = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&rng), 10, 20, 0755, 1000);
+    struct rng rng = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&rng), 10, 20, 0755, 1000);
     assert_non_null(tree);
     model_init(&model, tree);
     for (unsigned i = 0; i < ROUNDS * EFFECTS_PER_ROUND; i++) {
@@ -66,10 +66,10 @@ static void a_tree_that_was_loaded_in_bulk_equals_the_model(void **state)
         if (i % EFFECTS_PER_ROUND == 0)
             assert_int_equal(tree_bulk_begin(tree), 0);
         model_random_effect(&model, tree, &rng, &params, &effect);
-        model_follow(&model, tree, &effect, tree_apply(tree, &effect));
+        model_check_effect(&model, tree, &effect, tree_apply(tree, &effect));
         if (i % EFFECTS_PER_ROUND < EFFECTS_PER_ROUND - 1)
             continue;
-        for (int64_t nth = 1 + (int64_t)chance_below(&rng, 5);; nth++) {
+        for (int64_t nth = 1 + (int64_t)rng_below(&rng, 5);; nth++) {
             tree->mem.fail_after = nth;
             int rc = tree_bulk_end(tree);
             tree->mem.fail_after = 0;

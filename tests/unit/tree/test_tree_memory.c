@@ -36,12 +36,12 @@ static int apply_failing(const struct model *model, struct tree *tree, struct ef
 
 /* Fails each allocation in turn. A retry reuses the allocations of earlier attempts, so some effects first get a few
  * failures at random positions. */
-static int apply_failing_everywhere(const struct model *model, struct tree *tree, struct chance *rng,
+static int apply_failing_everywhere(const struct model *model, struct tree *tree, struct rng *rng,
                                     struct effect *effect, unsigned *failed)
 {
     int rc = -ENOMEM;
-    for (unsigned i = (unsigned)chance_below(rng, 3); rc == -ENOMEM && i; i--, ++*failed)
-        rc = apply_failing(model, tree, effect, 1 + (int64_t)chance_below(rng, 8));
+    for (unsigned i = (unsigned)rng_below(rng, 3); rc == -ENOMEM && i; i--, ++*failed)
+        rc = apply_failing(model, tree, effect, 1 + (int64_t)rng_below(rng, 8));
     for (int64_t nth = 1; rc == -ENOMEM; nth++, ++*failed)
         rc = apply_failing(model, tree, effect, nth);
     --*failed; /* the last attempt did not fail */
@@ -51,18 +51,18 @@ static int apply_failing_everywhere(const struct model *model, struct tree *tree
 static void every_failing_allocation_leaves_the_tree_unchanged(void **state)
 {
     (void)state;
-    const struct model_taste params = {.names_max = 40, .long_ones = 20};
+    const struct model_params params = {.names_max = 40, .long_value_period = 20};
     static struct model model;
     unsigned failed[KINDS] = {0};
-    struct chance rng = chance_start(__func__);
-    struct tree *tree = tree_new(chance_next(&rng), 0, 0, 0755, 0);
+    struct rng rng = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&rng), 0, 0, 0755, 0);
     assert_non_null(tree);
     model_init(&model, tree);
     for (int i = 0; i < 10000; i++) {
         struct effect effect;
         model_random_effect(&model, tree, &rng, &params, &effect);
         int rc = apply_failing_everywhere(&model, tree, &rng, &effect, &failed[effect.kind]);
-        model_follow(&model, tree, &effect, rc);
+        model_check_effect(&model, tree, &effect, rc);
     }
     model_expect_equal(&model, tree);
     /* These effects allocate never or rarely; the tests below cover the rare cases. */
@@ -89,7 +89,7 @@ static uint64_t add(struct pair *pair, uint64_t dir, const char *name, uint32_t 
     struct effect effect = {.kind = EFFECT_CREATE, .dir = dir, .name = bytes_of(name), .mode = mode};
     effect.value = bytes_make(noise, value_len);
     effect.id = tree_next_id(pair->tree, tree_find(pair->tree, dir), effect.name);
-    model_follow(&pair->model, pair->tree, &effect, tree_apply(pair->tree, &effect));
+    model_check_effect(&pair->model, pair->tree, &effect, tree_apply(pair->tree, &effect));
     return effect.id;
 }
 
@@ -106,7 +106,7 @@ static void pair_init(struct pair *pair)
     pair->long_file = add(pair, ROOT_ID, "long", S_IFREG | 0644, CHUNK_BYTES);
     pair->sharing = add(pair, ROOT_ID, "sharing", S_IFREG | 0644, 0);
     struct effect copy = {.kind = EFFECT_COPY, .id = pair->sharing, .source = pair->long_file, .length = CHUNK_BYTES};
-    model_follow(&pair->model, pair->tree, &copy, tree_apply(pair->tree, &copy));
+    model_check_effect(&pair->model, pair->tree, &copy, tree_apply(pair->tree, &copy));
     pair->empty_dir = add(pair, ROOT_ID, "doomed", S_IFDIR | 0755, 0);
     for (int i = 0; i < 50; i++) { /* so that some inserts hit a full index */
         char name[16];
@@ -134,7 +134,7 @@ static void fail_every_allocation_of(struct effect effect)
         if (failed)
             rc = tree_apply(pair.tree, &effect);
         assert_int_equal(rc, 0);
-        model_follow(&pair.model, pair.tree, &effect, rc);
+        model_check_effect(&pair.model, pair.tree, &effect, rc);
         model_expect_equal(&pair.model, pair.tree);
         pair_close(&pair);
     }

@@ -56,20 +56,20 @@ static void assert_list_is(const struct xattrs *list, const struct naive *naive)
 }
 
 /* Sets or removes a random attribute in the list and, if that succeeds, in the model. */
-static int change_both(struct chance *rng, struct mem *mem, struct xattrs **list, struct naive *naive)
+static int change_both(struct rng *rng, struct mem *mem, struct xattrs **list, struct naive *naive)
 {
-    int i = (int)chance_below(rng, NAMES);
+    int i = (int)rng_below(rng, NAMES);
     struct bytes name = bytes_of(naive->at[i].name);
-    if (chance_below(rng, 2)) {
+    if (rng_below(rng, 2)) {
         int rc = xattrs_remove(list, mem, name);
         assert_int_equal(rc, naive->at[i].present ? 0 : -ENODATA);
         naive->at[i].present = false;
         return 0;
     }
     char value[sizeof naive->at[i].value];
-    size_t len = chance_below(rng, sizeof value + 1);
+    size_t len = rng_below(rng, sizeof value + 1);
     for (size_t k = 0; k < len; k++)
-        value[k] = (char)chance_next(rng);
+        value[k] = (char)rng_next(rng);
     int rc = xattrs_set(list, mem, name, bytes_make(value, len));
     if (rc < 0)
         return rc;
@@ -82,7 +82,7 @@ static int change_both(struct chance *rng, struct mem *mem, struct xattrs **list
 static void equals_a_naive_list_under_random_changes(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct xattrs *list = NULL;
     struct naive naive;
@@ -104,14 +104,14 @@ static void equals_a_naive_list_under_random_changes(void **state)
 static void failing_allocations_leave_the_list_unchanged_and_removals_succeed(void **state)
 {
     (void)state;
-    struct chance rng = chance_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct mem mem = {0};
     struct xattrs *list = NULL;
     struct naive naive;
     naive_init(&naive);
     int failed = 0;
     for (int i = 0; i < 1500; i++) {
-        mem.fail_after = (int64_t)chance_below(&rng, 5);
+        mem.fail_after = (int64_t)rng_below(&rng, 5);
         int rc = change_both(&rng, &mem, &list, &naive);
         assert_true(rc == 0 || rc == -ENOMEM);
         failed += rc < 0;
