@@ -1,4 +1,4 @@
-/* Tests what users may do in a store, case by case. test_rights_model.c has random requests. */
+/* Tests what users may do in a store, case by case. test_authz_model.c has random requests. */
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/session/role.h"
