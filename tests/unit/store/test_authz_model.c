@@ -1,24 +1,25 @@
-/* Random requests of a restricted user, on a few names with symlinks and hard links.
+/* Runs random requests of a non-admin user on a few keys, with symlinks and hard links.
  *
- * THE MODEL knows the user's rights as a table of keys, and resolves names by its own means. What it allows must have
- * the answer that a twin store gives to the password; what it refuses must be EACCES and change nothing.
+ * Model test: the model has the user's permissions as a table of keys and resolves paths on its own. A request that the
+ * model allows must have the same result as on a twin store, in a session with the server password. Any other request
+ * must fail with EACCES and change nothing.
  *
- * NON-INTERFERENCE: two stores get the same requests, and one of them also changes of hidden names. The user must get
- * the same from both, up to ids and versions: answers, texts of errors, events, recalls.
+ * Non-interference test: two stores get the same requests, and one also gets writes to hidden keys. Apart from ids and
+ * versions, the user must observe the same replies, error messages, events and recalls on both.
  */
 #include "kvcore/containers/key.h"
 #include "kvcore/store/ops/execute.h"
 #include "tests/support/authz_fixture.h"
 #include "tests/support/rng.h"
 
-enum { WORLDS = 40, STEPS = 1500, PATH_BYTES = 1024 };
+enum { ROUNDS = 40, STEPS = 1500, PATH_BYTES = 1024 };
 
 #define USERS "u read=r write=r/w write=w write=p/w read=p/r write=s*"
 
 static struct authz_env one, other;
-static struct rng chance;
+static struct rng rng;
 
-#define ANY(array) (array)[rng_below(&chance, sizeof(array) / sizeof *(array))]
+#define ANY(array) (array)[rng_below(&rng, sizeof(array) / sizeof *(array))]
 
 /* --- requests --- */
 
@@ -36,7 +37,7 @@ struct step {
     struct bytes values[2];
 };
 
-static const char *any_key(void) { return rng_below(&chance, 5) ? ANY(visible_keys) : ANY(hidden_keys); }
+static const char *any_key(void) { return rng_below(&rng, 5) ? ANY(visible_keys) : ANY(hidden_keys); }
 
 static void make_step(struct step *step, const char *key, const char *second)
 {
@@ -59,7 +60,7 @@ static void make_step(struct step *step, const char *key, const char *second)
                                         .name = bytes_of("user.x"),
                                         .length = 3};
     uint64_t options = KV_OPT_FOLLOW | KV_OPT_PARENTS | KV_OPT_EXCHANGE | KV_OPT_LONG | KV_OPT_LEASE;
-    step->request.options = options & kv_op_info(step->request.op)->options & rng_next(&chance);
+    step->request.options = options & kv_op_info(step->request.op)->options & rng_next(&rng);
 }
 
 /* --- the model --- */
@@ -69,7 +70,7 @@ static bool is_within(const char *key, const char *dir)
     return strncmp(key, dir, strlen(dir)) == 0 && (key[strlen(dir)] == '/' || key[strlen(dir)] == '\0');
 }
 
-static enum permission model_right(const char *key)
+static enum permission model_permission(const char *key)
 {
     if (is_within(key, "w") || is_within(key, "r/w") || is_within(key, "p/w") || key[0] == 's')
         return PERM_WRITE;
@@ -78,12 +79,12 @@ static enum permission model_right(const char *key)
     return !key[0] || strcmp(key, "p") == 0 ? PERM_TRAVERSE : PERM_NONE;
 }
 
-static const struct inode *node_at(const char *key) { return tree_find(other.store.state.tree, env_id(&other, key)); }
+static const struct inode *inode_at(const char *key) { return tree_find(other.store.state.tree, env_id(&other, key)); }
 
 struct resolved {
-    char key[PATH_BYTES]; /* without symlinks */
-    const struct inode *node;
-    enum permission right;
+    char key[PATH_BYTES]; /* with symlinks resolved */
+    const struct inode *inode;
+    enum permission permission;
 };
 
 static void append(char *key, const char *name, size_t len)
@@ -91,7 +92,7 @@ static void append(char *key, const char *name, size_t len)
     sprintf(key + strlen(key), "%s%.*s", key[0] ? "/" : "", (int)len, name);
 }
 
-/* False: the way ends in an error at ret->key. */
+/* Returns false if resolution fails, with the failing key in ret->key. */
 static bool model_walk(const char *key, bool follow, struct resolved *ret)
 {
     char path[PATH_BYTES], next[PATH_BYTES];
@@ -109,23 +110,23 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
         }
         size_t dir_len = strlen(ret->key);
         append(ret->key, name, len);
-        const struct inode *node = node_at(ret->key);
-        enum permission right = model_right(ret->key);
-        if (right == PERM_NONE || (right == PERM_TRAVERSE && node && !inode_is_dir(node)) ||
-            (!node && strstr(rest, "..")))
+        const struct inode *inode = inode_at(ret->key);
+        enum permission permission = model_permission(ret->key);
+        if (permission == PERM_NONE || (permission == PERM_TRAVERSE && inode && !inode_is_dir(inode)) ||
+            (!inode && strstr(rest, "..")))
             return false;
-        if (!node && *rest)
+        if (!inode && *rest)
             append(ret->key, rest, strlen(rest));
-        if (!node)
+        if (!inode)
             return true;
-        if (S_ISLNK(node->mode) && (*rest || follow)) {
-            if (++links > SYMLINK_DEPTH_MAX || inode_inline(node)[0] == '/')
+        if (S_ISLNK(inode->mode) && (*rest || follow)) {
+            if (++links > SYMLINK_DEPTH_MAX || inode_inline(inode)[0] == '/')
                 return false;
-            assert_true(snprintf(next, sizeof next, "%.*s%s%s", node->inline_len, inode_inline(node), *rest ? "/" : "",
-                                 rest) < PATH_BYTES);
+            assert_true(snprintf(next, sizeof next, "%.*s%s%s", inode->inline_len, inode_inline(inode),
+                                 *rest ? "/" : "", rest) < PATH_BYTES);
             rest = strcpy(path, next);
             ret->key[dir_len] = '\0';
-        } else if (*rest && !inode_is_dir(node)) {
+        } else if (*rest && !inode_is_dir(inode)) {
             return false;
         }
     }
@@ -135,21 +136,21 @@ static bool model_walk(const char *key, bool follow, struct resolved *ret)
 static struct resolved model_resolve(const char *key, bool follow)
 {
     struct resolved resolved = {.key = ""};
-    bool arrives = model_right(key) != PERM_NONE && model_walk(key, follow, &resolved);
-    resolved.right = model_right(resolved.key);
-    resolved.node = arrives ? node_at(resolved.key) : NULL;
-    if (!arrives && resolved.right == PERM_TRAVERSE)
-        resolved.right = PERM_NONE;
+    bool resolves = model_permission(key) != PERM_NONE && model_walk(key, follow, &resolved);
+    resolved.permission = model_permission(resolved.key);
+    resolved.inode = resolves ? inode_at(resolved.key) : NULL;
+    if (!resolves && resolved.permission == PERM_TRAVERSE)
+        resolved.permission = PERM_NONE;
     return resolved;
 }
 
-static bool has_writable_name(const struct inode *node)
+static bool has_writable_name(const struct inode *inode)
 {
     char key[KEY_BYTES_MAX + 1];
-    for (const struct dentry *name = node ? inode_first_dentry(node) : NULL; name; name = inode_next_dentry(name)) {
+    for (const struct dentry *name = inode ? inode_first_dentry(inode) : NULL; name; name = inode_next_dentry(name)) {
         key[tree_key_of(name->dir, key)] = '\0';
         append(key, name->name, name->name_len);
-        if (model_right(key) == PERM_WRITE)
+        if (model_permission(key) == PERM_WRITE)
             return true;
     }
     return false;
@@ -161,24 +162,24 @@ static bool model_allows_key(const struct kv_request *request, const char *key, 
     const struct kv_op_info *info = kv_op_info(op);
     struct resolved at =
         model_resolve(key, info->flags & KV_OP_F || request->options & (KV_OPT_FOLLOW | KV_OPT_PARENTS));
-    *ret_is_partial |= at.right == PERM_TRAVERSE;
+    *ret_is_partial |= at.permission == PERM_TRAVERSE;
     if (op == KV_OP_STAT || op == KV_OP_LS || op == KV_OP_READDIR || op == KV_OP_EXISTS || op == KV_OP_SYNC ||
         op == KV_OP_LISTXATTR || op == KV_OP_GETXATTR)
-        return at.right >= PERM_TRAVERSE;
+        return at.permission >= PERM_TRAVERSE;
     if (!(info->flags & KV_OP_W) || (op == KV_OP_COPY && is_first))
-        return at.right >= PERM_READ;
-    if (op == KV_OP_MKDIR && at.right && (!at.node || inode_is_dir(at.node)) &&
-        (at.right == PERM_TRAVERSE || strcmp(at.key, "r") == 0))
+        return at.permission >= PERM_READ;
+    if (op == KV_OP_MKDIR && at.permission && (!at.inode || inode_is_dir(at.inode)) &&
+        (at.permission == PERM_TRAVERSE || strcmp(at.key, "r") == 0))
         return true;
     bool is_about_name = op == KV_OP_DEL || op == KV_OP_UNLINK || op == KV_OP_RMDIR || op == KV_OP_RENAME;
-    return at.right == PERM_WRITE || (at.right == PERM_READ && !is_about_name && has_writable_name(at.node));
+    return at.permission == PERM_WRITE || (at.permission == PERM_READ && !is_about_name && has_writable_name(at.inode));
 }
 
-static void the_store_allows_what_the_model_does(void **state)
+static void store_permits_exactly_what_the_model_permits(void **state)
 {
-    unsigned refused = 0, changed = 0;
+    unsigned rejected = 0, changed = 0;
     (void)state;
-    for (int world = 0; world < WORLDS; world++) {
+    for (int round = 0; round < ROUNDS; round++) {
         env_open(&one);
         env_open(&other);
         env_set_users(&one, USERS);
@@ -186,7 +187,7 @@ static void the_store_allows_what_the_model_does(void **state)
         for (int i = 0; i < STEPS; i++) {
             struct step step;
             make_step(&step, any_key(), any_key());
-            bool is_root = rng_below(&chance, 3) == 0, is_partial = false;
+            bool is_root = rng_below(&rng, 3) == 0, is_partial = false;
             bool has_two = strpbrk(kv_op_info(step.request.op)->args, "tNP");
             bool allows = is_root || (model_allows_key(&step.request, step.keys[0], true, &is_partial) &&
                                       (!has_two || model_allows_key(&step.request, step.keys[1], false, &is_partial)));
@@ -197,13 +198,13 @@ static void the_store_allows_what_the_model_does(void **state)
                 fail_msg("%s '%s' '%s': %s, not %s", kv_op_info(step.request.op)->name, step.keys[0], step.keys[1],
                          error_text(error), error_text(expected));
             assert_int_equal(one.store.state.index, other.store.state.index);
-            refused += !allows;
+            rejected += !allows;
             changed += !is_root && one.store.state.index != index;
         }
         env_close(&one);
         env_close(&other);
     }
-    assert_true(refused > WORLDS * STEPS / 10 && changed > WORLDS * STEPS / 50);
+    assert_true(rejected > ROUNDS * STEPS / 10 && changed > ROUNDS * STEPS / 50);
 }
 
 /* --- non-interference --- */
@@ -215,7 +216,7 @@ static void describe_attr(struct buf *out, const struct kv_attr *attr)
                (long long)attr->ctime_ns, attr->leased, attr->no_xattrs);
 }
 
-/* All that a reply tells, but ids and versions. */
+/* Appends the contents of a reply, except ids and versions. */
 static void describe(struct buf *out, enum kv_op op, const struct kv_reply *reply)
 {
     buf_printf(out, "%d %s %d:", reply->error, reply->text, reply->leased);
@@ -241,97 +242,97 @@ static void describe(struct buf *out, enum kv_op op, const struct kv_reply *repl
 }
 
 struct side {
-    struct authz_env *site;
+    struct authz_env *env;
     struct session *user;
     bool watches;
     struct buf seen;
 };
 
-/* As a mount would name the key. For a hidden node that is not there, an id that nobody has. */
-static struct kv_ref by_id(struct authz_env *site, const char *key, bool with_name)
+/* Returns the reference that a mount would use for the key. A missing inode gets an unused id. */
+static struct kv_ref by_id(struct authz_env *env, const char *key, bool with_name)
 {
-    const struct inode *node = site->store.state.tree->root;
+    const struct inode *inode = env->store.state.tree->root;
     struct bytes rest = bytes_of(key), name = {0};
     while (key_next(&rest, &name) && (rest.len || !with_name))
-        node = node && inode_is_dir(node) ? tree_lookup(node, name) : NULL;
-    uint64_t id = node ? node->id : 1ull << 30;
+        inode = inode && inode_is_dir(inode) ? tree_lookup(inode, name) : NULL;
+    uint64_t id = inode ? inode->id : 1ull << 30;
     return with_name ? kv_ref_name(id, name) : kv_ref_id(id);
 }
 
-/* Notes what the store sends unasked, and lets the user wait for the next event. */
-static void hear(struct side *side)
+/* Records the recalls and watch events that the user has received, and renews the watch. */
+static void collect_notifications(struct side *side)
 {
-    struct authz_env *site = side->site;
+    struct authz_env *env = side->env;
     struct buf messages = {0};
-    coherence_send_inuse_queries(&site->coherence);
-    env_deliver(site, side->user, &messages);
+    coherence_send_inuse_queries(&env->coherence);
+    env_deliver(env, side->user, &messages);
     buf_printf(&side->seen, "%s", messages.len ? " recalled" : "");
     buf_close(&messages);
-    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = site->coherence.inuse_queries.last_sealed};
-    store_execute(&site->store, side->user, &keep, &site->reply);
-    store_release_unused(&site->store);
-    struct deferred *deferred = deferred_queue_next(&site->store.deferred);
+    const struct kv_request keep = {.op = KV_OP_KEEP, .ticket = env->coherence.inuse_queries.last_sealed};
+    store_execute(&env->store, side->user, &keep, &env->reply);
+    store_release_unused(&env->store);
+    struct deferred *deferred = deferred_queue_next(&env->store.deferred);
     if (deferred) {
-        deferred_build_reply(deferred, &site->reply);
-        describe(&side->seen, KV_OP_WATCH, &site->reply);
+        deferred_build_reply(deferred, &env->reply);
+        describe(&side->seen, KV_OP_WATCH, &env->reply);
         deferred_free(deferred);
     }
-    const struct kv_request watch = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = site->store.state.index};
+    const struct kv_request watch = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = env->store.state.index};
     if (deferred || !side->watches)
-        side->watches = store_execute(&site->store, side->user, &watch, &site->reply).deferred;
+        side->watches = store_execute(&env->store, side->user, &watch, &env->reply).deferred;
 }
 
-static void act(struct side *side, struct step *step, const unsigned forms[2])
+static void run_step(struct side *side, struct step *step, const unsigned forms[2])
 {
     for (int i = 0; i < 2; i++)
-        step->refs[i] = forms[i] < 2 ? by_id(side->site, step->keys[i], forms[i]) : key_ref(step->keys[i]);
+        step->refs[i] = forms[i] < 2 ? by_id(side->env, step->keys[i], forms[i]) : key_ref(step->keys[i]);
     step->request.inode = step->refs[0];
     step->request.target = step->refs[1];
-    env_run(side->site, side->user, step->request);
-    describe(&side->seen, step->request.op, &side->site->reply);
+    env_run(side->env, side->user, step->request);
+    describe(&side->seen, step->request.op, &side->env->reply);
 }
 
-/* Symlinks among the hidden names are never followed, since they may lead to visible ones. */
-static void change_hidden(struct authz_env *site)
+/* Writes to hidden keys. Symlinks get a hidden target, so that following one cannot change a visible key. */
+static void change_hidden(struct authz_env *env)
 {
     struct step step;
     make_step(&step, ANY(hidden_keys), ANY(hidden_keys));
     if (step.request.op == KV_OP_SYMLINK)
         step.request.value = bytes_of("a");
-    env_run(site, site->root, step.request);
+    env_run(env, env->root, step.request);
 }
 
-static void hidden_names_change_nothing_that_a_user_sees(void **state)
+static void writes_to_hidden_keys_are_unobservable(void **state)
 {
     (void)state;
-    for (int world = 0; world < WORLDS; world++) {
-        struct side sides[2] = {{.site = &one}, {.site = &other}};
+    for (int round = 0; round < ROUNDS; round++) {
+        struct side sides[2] = {{.env = &one}, {.env = &other}};
         for (struct side *side = sides; side < sides + 2; side++) {
-            env_open(side->site);
-            env_set_users(side->site, USERS);
-            side->user = env_mount(side->site, "u", 0);
-            env_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("p/r/a")});
-            env_run(side->site, side->site->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("r/a")});
-            hear(side);
+            env_open(side->env);
+            env_set_users(side->env, USERS);
+            side->user = env_mount(side->env, "u", 0);
+            env_run(side->env, side->env->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("p/r/a")});
+            env_run(side->env, side->env->root, (struct kv_request){.op = KV_OP_SET, .inode = key_ref("r/a")});
+            collect_notifications(side);
         }
         for (int i = 0; i < STEPS; i++) {
-            const unsigned forms[2] = {(unsigned)rng_below(&chance, 5), (unsigned)rng_below(&chance, 5)};
+            const unsigned forms[2] = {(unsigned)rng_below(&rng, 5), (unsigned)rng_below(&rng, 5)};
             struct step step;
             make_step(&step, any_key(), any_key());
             change_hidden(&one);
             other.now_ms++;
             for (struct side *side = sides; side < sides + 2; side++) {
                 side->seen.len = 0;
-                hear(side);
-                act(side, &step, forms);
-                hear(side);
+                collect_notifications(side);
+                run_step(side, &step, forms);
+                collect_notifications(side);
             }
             if (!bytes_equal(buf_bytes(&sides[0].seen), buf_bytes(&sides[1].seen)))
                 fail_msg("%s '%s' '%s':\n%.*s\n%.*s", kv_op_info(step.request.op)->name, step.keys[0], step.keys[1],
                          (int)sides[0].seen.len, sides[0].seen.data, (int)sides[1].seen.len, sides[1].seen.data);
         }
         for (struct side *side = sides; side < sides + 2; side++) {
-            env_close(side->site);
+            env_close(side->env);
             buf_close(&side->seen);
         }
     }
@@ -340,9 +341,9 @@ static void hidden_names_change_nothing_that_a_user_sees(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_store_allows_what_the_model_does),
-        cmocka_unit_test(hidden_names_change_nothing_that_a_user_sees),
+        cmocka_unit_test(store_permits_exactly_what_the_model_permits),
+        cmocka_unit_test(writes_to_hidden_keys_are_unobservable),
     };
-    chance = rng_start("test_rights_model");
+    rng = rng_start("test_authz_model");
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -18,7 +18,7 @@
 
 #include "tests/support/cache_fixture.h"
 
-enum { DEPTH = 4096, MOUNTS = 100, KEYS = 3 * CLEANUP_SLICE, TERM_MS = 10000 };
+enum { DEPTH = 4096, MOUNTS = 100, KEYS = 3 * CLEANUP_SLICE, LEASE_MS = 10000 };
 
 static struct {
     struct coherence coherence;
@@ -37,7 +37,7 @@ static int setup(void **state)
     (void)state;
     cache_open(EVICT_NONE);
     cache.store.options.memory_bytes_max = UINT64_MAX / 2;
-    assert_int_equal(coherence_init(&f.coherence, TERM_MS, 7, &cache.clock), 0);
+    assert_int_equal(coherence_init(&f.coherence, LEASE_MS, 7, &cache.clock), 0);
     assert_int_equal(watches_open(&f.watches, &cache.store, 64 << 20, 5), 0);
     cache.store.coherence = &f.coherence;
     f.cleanup_calls = 0;
@@ -114,16 +114,16 @@ TEST(creating_and_removing_a_deep_key_takes_a_few_steps_for_each_level)
     assert_in_range(f.watches.steps, DEPTH, 3 * DEPTH);
 }
 
-static struct kv_ref random_key(struct rng *chance)
+static struct kv_ref random_key(struct rng *rng)
 {
     static const char *const names[] = {"a", "b", "a-"};
-    struct kv_ref ref = key("%s", names[rng_below(chance, 3)]);
-    for (uint64_t depth = rng_below(chance, 4); depth > 0; depth--)
-        strcat(strcat((char *)(uintptr_t)ref.name.data, "/"), names[rng_below(chance, 3)]);
+    struct kv_ref ref = key("%s", names[rng_below(rng, 3)]);
+    for (uint64_t depth = rng_below(rng, 4); depth > 0; depth--)
+        strcat(strcat((char *)(uintptr_t)ref.name.data, "/"), names[rng_below(rng, 3)]);
     return kv_ref_key(bytes_of(ref.name.data));
 }
 
-static void assert_path_is_right(const struct inode *dir)
+static void assert_cached_path(const struct inode *dir)
 {
     static char text[KEY_BYTES_MAX];
     const struct dir_path *path = dir_path_of(cache.store.state.tree, dir);
@@ -145,12 +145,12 @@ TEST(the_cached_path_equals_a_walk_to_the_root)
 {
     static const enum kv_op ops[] = {KV_OP_MKDIR, KV_OP_MKDIR,    KV_OP_RENAME,      KV_OP_RENAME, KV_OP_RMDIR,
                                      KV_OP_RMDIR, KV_OP_SETXATTR, KV_OP_REMOVEXATTR, KV_OP_EXPIRE};
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 4000; step++) {
-        struct kv_request request = {.op = ops[rng_below(&chance, 9)],
-                                     .inode = random_key(&chance),
-                                     .target = random_key(&chance),
+        struct kv_request request = {.op = ops[rng_below(&rng, 9)],
+                                     .inode = random_key(&rng),
+                                     .target = random_key(&rng),
                                      .name = bytes_of(XATTR_EVICT),
                                      .value = bytes_of("unit")};
         if (step % 2)
@@ -160,10 +160,10 @@ TEST(the_cached_path_equals_a_walk_to_the_root)
         cache_run(&request);
         store_reap(&cache.store, 1);
         if (tree->path->dir)
-            assert_path_is_right(tree->path->dir);
+            assert_cached_path(tree->path->dir);
         for (int i = 0; i < 3; i++)
-            if (RUN(STAT, random_key(&chance)) == 0)
-                assert_path_is_right(tree_find(tree, cache.reply.attr.id));
+            if (RUN(STAT, random_key(&rng)) == 0)
+                assert_cached_path(tree_find(tree, cache.reply.attr.id));
     }
 }
 
@@ -176,12 +176,12 @@ static bool is_above(struct bytes upper, struct bytes lower)
 
 TEST(mset_is_rejected_exactly_if_one_key_is_below_another)
 {
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int step = 0; step < 1000; step++) {
         struct kv_ref refs[6];
         bool is_nested = false;
         for (size_t i = 0; i < 6; i++) {
-            refs[i] = random_key(&chance);
+            refs[i] = random_key(&rng);
             for (size_t j = 0; j < i; j++)
                 is_nested |= is_above(refs[i].name, refs[j].name) || is_above(refs[j].name, refs[i].name);
         }
@@ -251,13 +251,14 @@ TEST(the_targets_of_a_chain_of_symlinks_are_walked_once)
     assert_int_equal(cache.store.walk_cache.misses, 3);
 }
 
-/* Joins up to 6 of the first `kinds` components, of which the first 3 are valid names. */
-static struct bytes random_path(struct rng *chance, uint64_t kinds, char text[512])
+/* Returns a path of up to 6 components, drawn from the first `kinds` entries of `names`. Only the first 3 are valid
+ * names. */
+static struct bytes random_path(struct rng *rng, uint64_t kinds, char text[512])
 {
     static const char *const names[] = {"a", "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb", "ccccccccccccccccccc", "..", ".", ""};
-    strcpy(text, names[rng_below(chance, kinds)]);
-    for (uint64_t depth = rng_below(chance, 6); depth > 0; depth--)
-        strcat(strcat(text, "/"), names[rng_below(chance, kinds)]);
+    strcpy(text, names[rng_below(rng, kinds)]);
+    for (uint64_t depth = rng_below(rng, 6); depth > 0; depth--)
+        strcat(strcat(text, "/"), names[rng_below(rng, kinds)]);
     return bytes_of(text);
 }
 
@@ -265,17 +266,17 @@ TEST(a_cached_walk_equals_a_plain_walk)
 {
     static char keys[40][512], text[512], target[512];
     static struct lookup_result plain, cached;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     const struct tree *tree = cache.store.state.tree;
     for (int step = 0; step < 500; step++) {
-        RUN(MKDIR, kv_ref_key(random_path(&chance, 3, text)), .options = KV_OPT_PARENTS);
+        RUN(MKDIR, kv_ref_key(random_path(&rng, 3, text)), .options = KV_OPT_PARENTS);
         for (int i = 0; i < 3; i++)
-            RUN(SYMLINK, kv_ref_key(random_path(&chance, 3, text)), .value = random_path(&chance, 6, target));
-        RUN(EXPIRE, kv_ref_key(random_path(&chance, 3, text)), .ttl_ms = 0);
+            RUN(SYMLINK, kv_ref_key(random_path(&rng, 3, text)), .value = random_path(&rng, 6, target));
+        RUN(EXPIRE, kv_ref_key(random_path(&rng, 3, text)), .ttl_ms = 0);
         advance_ms(1);
         walk_cache_reset(&cache.store.walk_cache, NULL, 0);
         for (size_t i = 0; i < 40; i++) {
-            struct bytes path = random_path(&chance, 3, keys[i]);
+            struct bytes path = random_path(&rng, 3, keys[i]);
             int rc = tree_walk(tree, path, i % 2, 0, &plain);
             assert_int_equal(tree_walk_cached(tree, &cache.store.walk_cache, path, i % 2, &cached), rc);
             assert_true(rc < 0 || (plain.inode == cached.inode && plain.dir == cached.dir &&
@@ -325,19 +326,19 @@ TEST(removing_a_link_reads_no_other_link_than_its_neighbors)
     assert_int_equal(ext->nlink, 4);
 }
 
-TEST(a_file_with_many_links_does_not_move_with_each_new_length)
+TEST(a_file_with_many_links_is_not_reallocated_on_every_resize)
 {
     link_all();
     DO(SET, key("file"), .value = ZEROS(100));
     uint64_t id = id_of(key("file"));
-    const struct inode *node = tree_find(cache.store.state.tree, id);
+    const struct inode *inode = tree_find(cache.store.state.tree, id);
     for (size_t length = 0; length < 1000; length += 51) {
         DO(SET, key("file"), .value = ZEROS(length));
-        assert_ptr_equal(tree_find(cache.store.state.tree, id), node);
+        assert_ptr_equal(tree_find(cache.store.state.tree, id), inode);
     }
 }
 
-TEST(the_names_of_an_expired_file_are_removed_in_slices_and_can_be_reused_at_once)
+TEST(names_of_an_expired_file_are_removed_in_slices_but_reusable_immediately)
 {
     link_all();
     const struct dir *dir = inode_dir(tree_find(cache.store.state.tree, id_of(key("dir"))));
@@ -384,7 +385,7 @@ TEST(long_replies_to_watchers_are_queued_behind_short_ones)
 
 /* --- leases --- */
 
-/* Returns how many replies stop waiting. */
+/* Acknowledges all recalls of the mount. Returns the number of replies released. */
 static unsigned acknowledge(struct session *mount)
 {
     unsigned count = 0;
@@ -454,18 +455,19 @@ TEST(locks_leases_and_inodes_of_a_session_are_released_in_slices)
 TEST(a_session_whose_locks_expire_in_slices_can_reclaim_all_of_them)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
-    struct resumable_session *lasting = run_as(&f.sessions[0], hello).session;
-    lock_all(&lasting->session);
-    store_session_disconnect(&cache.store, &lasting->session);
-    cache.now_ms += 2 * TERM_MS;
-    assert_ptr_equal(store_next_session_to_close(&cache.store), &lasting->session);
+    struct resumable_session *resumable = run_as(&f.sessions[0], hello).session;
+    lock_all(&resumable->session);
+    store_session_disconnect(&cache.store, &resumable->session);
+    cache.now_ms += 2 * LEASE_MS;
+    assert_ptr_equal(store_next_session_to_close(&cache.store), &resumable->session);
     assert_true(cleanup_step(&cache.store));
     assert_int_equal(cache.store.locks.held, CLEANUP_SLICE);
-    hello.session = lasting->key;
+    hello.session = resumable->key;
     run_as(&f.sessions[1], hello);
     assert_false(cleanup_step(&cache.store));
     for (size_t i = 0; i < KEYS; i++)
-        run_as(&lasting->session, (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = f.refs[i]});
+        run_as(&resumable->session,
+               (struct kv_request){.op = KV_OP_LOCK, .options = KV_OPT_RECLAIM, .inode = f.refs[i]});
     assert_int_equal(cache.store.locks.held, KEYS);
 }
 
@@ -493,7 +495,7 @@ static struct session *expire_with_ranges(void)
     struct session *session = &run_as(&f.sessions[0], hello).session->session;
     lock_ranges(session);
     store_session_disconnect(&cache.store, session);
-    cache.now_ms += 2 * TERM_MS;
+    cache.now_ms += 2 * LEASE_MS;
     assert_ptr_equal(store_next_session_to_close(&cache.store), session);
     assert_int_equal(cache.store.locks.held, KEYS - CLEANUP_SLICE);
     return session;
@@ -539,7 +541,7 @@ TEST(one_unlock_of_many_ranges_yields)
 
 /* --- eviction and expiry --- */
 
-TEST(a_large_write_evicts_in_slices_and_keeps_its_room_from_other_writers)
+TEST(a_large_write_evicts_in_slices_and_reserves_the_freed_memory)
 {
     evict_init(&cache.store.evict, EVICT_LRU);
     mset(KEYS);
@@ -599,8 +601,8 @@ int main(void)
         ENTRY(a_cached_walk_equals_a_plain_walk),
         ENTRY(a_long_key_is_checked_at_every_position),
         ENTRY(removing_a_link_reads_no_other_link_than_its_neighbors),
-        ENTRY(a_file_with_many_links_does_not_move_with_each_new_length),
-        ENTRY(the_names_of_an_expired_file_are_removed_in_slices_and_can_be_reused_at_once),
+        ENTRY(a_file_with_many_links_is_not_reallocated_on_every_resize),
+        ENTRY(names_of_an_expired_file_are_removed_in_slices_but_reusable_immediately),
         ENTRY(watchers_of_other_keys_cost_a_write_or_a_rename_only_lookups),
         ENTRY(long_replies_to_watchers_are_queued_behind_short_ones),
         ENTRY(a_large_mset_recalls_a_whole_directory_and_later_writes_there_wait),
@@ -610,7 +612,7 @@ int main(void)
         ENTRY(a_grant_between_slices_of_an_expiry_leaves_no_lock_on_the_file_to_reclaim),
         ENTRY(a_lock_that_merges_many_ranges_reports_liveness),
         ENTRY(one_unlock_of_many_ranges_yields),
-        ENTRY(a_large_write_evicts_in_slices_and_keeps_its_room_from_other_writers),
+        ENTRY(a_large_write_evicts_in_slices_and_reserves_the_freed_memory),
         ENTRY(a_large_write_that_finds_no_victim_stops_yielding),
         ENTRY(a_listing_does_not_scan_the_expired_directories_for_each_entry),
     };

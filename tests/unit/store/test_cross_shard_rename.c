@@ -1,4 +1,4 @@
-/* Tests what may happen beside a rename between shards, and while its target is away. */
+/* Tests cross-shard renames with concurrent requests and with an unreachable target shard. */
 #include "kvcore/store/ops/migrate_target.h"
 #include "kvcore/store/session/session_auth.h"
 #include "tests/support/two_shards.h"
@@ -16,7 +16,7 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
     assert_int_equal(run_routed(pair, link), 0);
     run_at(source, rename);
     assert_int_equal(run_as(source, &source->peer, on_key(KV_OP_UNLINK, "m/current")), 0);
-    run_at(source, rename); /* as the server does after any note */
+    run_at(source, rename); /* the server retries after every ownership record */
     assert_true(pair->outcome.parks);
     link.value = bytes_of("two");
     assert_int_equal(run_as(source, &source->peer, link), 0);
@@ -25,7 +25,7 @@ static void one_rename_moves_one_file_although_its_path_changes(void **state)
     expect_contents(pair, "m/two/f", "second");
 }
 
-static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **state)
+static void recreated_shard_does_not_match_its_old_commit_records(void **state)
 {
     struct pair *pair = *state;
     struct side *second = &pair->sides[1];
@@ -38,15 +38,16 @@ static void a_shard_that_begins_anew_is_not_answered_by_its_old_receipts(void **
     side_open(second, pair, 11, 0);
     pair_publish_map(pair);
     migrate_key(pair, "far");
-    second->store.state.ownership.version_offset = 0; /* as if a third shard with few changes had given the slot */
+    second->store.state.ownership.version_offset = 0; /* as if the slot came from a third shard with few writes */
     put(pair, "far", "second");
     uint64_t before = second->store.state.index;
     assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "far", "m")), 0);
-    assert_int_equal(second->store.state.index, before + 2); /* one intent and its end: none was refused as old */
+    /* one intent and its completion, so none was rejected as stale */
+    assert_int_equal(second->store.state.index, before + 2);
     expect_contents(pair, "m", "second");
 }
 
-static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **state)
+static void replacement_shard_does_not_reuse_the_ids_of_a_lost_shard(void **state)
 {
     struct pair *pair = *state;
     uint64_t shared = tree_next_sequence(pair->sides[0].store.state.tree);
@@ -54,18 +55,18 @@ static void the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards(void **sta
     uint64_t lost = tree_next_sequence(pair->sides[1].store.state.tree);
     assert_true(lost > shared + 1000000);
 
-    side_close(pair->sides + 1); /* a shard that began so is lost in turn */
+    side_close(pair->sides + 1); /* lose the second shard and replace it */
     side_open(pair->sides + 1, pair, 11, 0);
     for (unsigned slot = 0; slot < SLOTS; slot++)
         pair->map->owners[slot] = 1;
     pair->map->version++;
     pair_publish_map(pair);
     migrate_key(pair, "far");
-    uint64_t heir = tree_next_sequence(pair->sides[1].store.state.tree);
-    assert_true(heir > lost + 1000000 || heir + 1000000 < lost);
+    uint64_t replacement = tree_next_sequence(pair->sides[1].store.state.tree);
+    assert_true(replacement > lost + 1000000 || replacement + 1000000 < lost);
 }
 
-/* --- sessions that come along --- */
+/* --- session handoff --- */
 
 static uint64_t field(const struct kv_reply *reply, const char *name)
 {
@@ -75,8 +76,8 @@ static uint64_t field(const struct kv_reply *reply, const char *name)
     return 0;
 }
 
-/* The session 42 has a lock at the first shard, and has left the second. */
-static struct side *leave_second(struct pair *pair)
+/* Gives session 42 a lock on the first shard and disconnects it from the second, which is returned. */
+static struct side *disconnect_from_second(struct pair *pair)
 {
     struct side *first = pair->sides, *second = first + 1;
     migrate_key(pair, "far");
@@ -87,10 +88,10 @@ static struct side *leave_second(struct pair *pair)
     return second;
 }
 
-static void a_session_learns_of_its_lapse_although_it_has_come_along_since(void **state)
+static void lock_handoff_does_not_hide_a_sessions_expiry(void **state)
 {
     struct pair *pair = *state;
-    struct side *second = leave_second(pair);
+    struct side *second = disconnect_from_second(pair);
     while (!store_next_session_to_close(&second->store))
         pair->now_ms += 1000;
     assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
@@ -98,10 +99,10 @@ static void a_session_learns_of_its_lapse_although_it_has_come_along_since(void 
     assert_int_equal(field(&pair->reply, "restarted"), 1);
 }
 
-static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(void **state)
+static void lock_handoff_does_not_make_a_dropped_session_resumable(void **state)
 {
     struct pair *pair = *state;
-    struct side *second = leave_second(pair);
+    struct side *second = disconnect_from_second(pair);
     for (; sessions_find(&second->store.state.sessions, 42); pair->now_ms += 1000)
         store_next_session_to_close(&second->store);
     assert_int_equal(run_routed(pair, on_keys(KV_OP_RENAME, "m/b", "far")), 0);
@@ -110,7 +111,7 @@ static void a_forgotten_session_is_not_resumed_although_it_has_come_along_since(
     assert_int_equal(field(&pair->reply, "resumed"), 0);
 }
 
-static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(void **state)
+static void migrated_lock_outlasts_even_the_shortest_lease(void **state)
 {
     struct pair *pair = *state;
     struct sessions *sessions = &pair->sides[1].store.state.sessions;
@@ -121,7 +122,7 @@ static void a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term(
     assert_non_null(sessions_next_timed_out(sessions, pair->now_ms + SESSION_MIGRATED_MS, LEASE_MS_MIN));
 }
 
-/* --- a target that is away --- */
+/* --- unreachable target --- */
 
 static void expire_in(struct pair *pair, const char *key, int64_t ms)
 {
@@ -130,7 +131,7 @@ static void expire_in(struct pair *pair, const char *key, int64_t ms)
     assert_int_equal(run_routed(pair, expire), 0);
 }
 
-static void other_keys_expire_and_are_freed_meanwhile(void **state)
+static void other_keys_expire_while_a_rename_is_stalled(void **state)
 {
     struct pair *pair = *state;
     struct store *store = &pair->sides->store;
@@ -149,14 +150,14 @@ static void other_keys_expire_and_are_freed_meanwhile(void **state)
 
 static uint64_t offered_bytes;
 
-static int count_and_refuse(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
+static int count_and_fail(void *user, const struct map_shard *shard, struct bytes message, bool syncs, uint64_t tag)
 {
     (void)user, (void)shard, (void)syncs, (void)tag;
     offered_bytes += message.len;
     return -ECONNREFUSED;
 }
 
-static void the_file_is_not_packed_again_and_again(void **state)
+static void retries_do_not_reencode_the_whole_file(void **state)
 {
     static char data[1 << 20];
     struct pair *pair = *state;
@@ -164,7 +165,7 @@ static void the_file_is_not_packed_again_and_again(void **state)
     set.value = bytes_make(data, sizeof data);
     migrate_key(pair, "far");
     assert_int_equal(run_routed(pair, set), 0);
-    pair->sides->io.send = count_and_refuse;
+    pair->sides->io.send = count_and_fail;
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m/a", "far"));
     for (int i = 0; i < 1000; i++)
         pair_step(pair);
@@ -174,13 +175,13 @@ static void the_file_is_not_packed_again_and_again(void **state)
     assert_int_equal(attr_of(pair, "far").size, sizeof data);
 }
 
-/* --- long files --- */
+/* --- large files --- */
 
 enum { LONG_BYTES = 3000000 };
 
 static char long_value[LONG_BYTES];
 
-/* Returns when the target has a part of the file. */
+/* Starts renaming a large file, and returns its id once the target has part of it. */
 static uint64_t begin_long_rename(struct pair *pair)
 {
     struct kv_request set = on_key(KV_OP_SET, "m");
@@ -198,7 +199,7 @@ static uint64_t begin_long_rename(struct pair *pair)
     return id;
 }
 
-static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void **state)
+static void large_file_is_visible_only_when_complete_even_after_failover(void **state)
 {
     struct pair *pair = *state;
     struct side *target = &pair->sides[1];
@@ -217,7 +218,7 @@ static void a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover(void
     assert_int_equal(target->store.state.ownership.incoming_count, 0);
 }
 
-static void a_target_that_fills_up_keeps_no_piece(void **state)
+static void full_target_discards_the_partial_file(void **state)
 {
     struct pair *pair = *state;
     struct store *target = &pair->sides[1].store;
@@ -229,12 +230,12 @@ static void a_target_that_fills_up_keeps_no_piece(void **state)
     expect_contents(pair, "far", "old");
 }
 
-static void pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew(void **state)
+static void partial_file_times_out_and_the_rename_restarts(void **state)
 {
     struct pair *pair = *state;
     struct side *target = &pair->sides[1];
     uint64_t id = begin_long_rename(pair);
-    for (int seconds = 0; seconds < 40; seconds++, pair->now_ms += 1000) /* the source stands still */
+    for (int seconds = 0; seconds < 40; seconds++, pair->now_ms += 1000) /* the source is stalled */
         side_step(target, pair->sides);
     assert_null(tree_find(target->store.state.tree, id));
     assert_int_equal(target->store.state.ownership.incoming_count, 0);
@@ -254,12 +255,12 @@ static bool waits(struct pair *pair, struct kv_request request)
 
 static bool has_sent_last(const struct side *side)
 {
-    struct migrate_request carry;
-    return side->tag && migrate_request_decode(buf_bytes(&side->message), &carry) == 0 && carry.kind == MIGRATE_FILE &&
-           !carry.next;
+    struct migrate_request request;
+    return side->tag && migrate_request_decode(buf_bytes(&side->message), &request) == 0 &&
+           request.kind == MIGRATE_FILE && !request.next;
 }
 
-static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **state)
+static void large_file_stays_readable_until_its_last_piece_is_sent(void **state)
 {
     struct pair *pair = *state;
     begin_long_rename(pair);
@@ -273,7 +274,7 @@ static void a_long_file_is_read_and_listed_until_its_last_piece_is_due(void **st
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
 
-static void the_last_piece_waits_for_a_cache_that_has_read_meanwhile(void **state)
+static void last_piece_waits_for_leases_granted_during_the_rename(void **state)
 {
     struct pair *pair = *state;
     struct side *source = pair->sides;
@@ -305,7 +306,7 @@ static void a_new_primary_assumes_that_the_last_piece_was_sent(void **state)
     assert_true(waits(pair, on_key(KV_OP_GET, "m")));
 }
 
-static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind(void **state)
+static void file_expiring_in_flight_does_not_reappear_on_a_slower_clock(void **state)
 {
     struct pair *pair = *state;
     struct kv_request set = on_key(KV_OP_SET, "m");
@@ -318,12 +319,12 @@ static void a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_be
     run_at(pair->sides, on_keys(KV_OP_RENAME, "m", "far"));
     pair_step(pair);
     pair->now_ms += 10;
-    assert_true(waits(pair, on_key(KV_OP_GET, "m"))); /* ENOENT would say that the rename has happened */
+    assert_true(waits(pair, on_key(KV_OP_GET, "m"))); /* ENOENT would imply that the rename has committed */
     pair_run_until_idle(pair);
     assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "far")), -ENOENT);
 }
 
-static void a_file_is_not_seen_to_expire_with_its_directory_on_its_way(void **state)
+static void file_in_flight_does_not_appear_to_expire_with_its_directory(void **state)
 {
     struct pair *pair = *state;
     struct kv_request by_name = {.op = KV_OP_STAT};
@@ -353,7 +354,7 @@ static int run_to_end(struct side *side, struct session *session, struct kv_requ
     return run_as(side, session, request);
 }
 
-static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
+static void hidden_target_is_indistinguishable_from_a_missing_one(void **state)
 {
     struct pair *pair = *state;
     struct side *side = pair->sides;
@@ -383,7 +384,7 @@ static void a_hidden_target_is_answered_like_one_that_no_shard_has(void **state)
     store_session_end(&side->store, &session);
 }
 
-static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(void **state)
+static void owning_shard_checks_permissions_using_all_hard_links(void **state)
 {
     struct pair *pair = *state;
     struct grant grants[] = {{.permission = PERM_READ, .prefix = bytes_of("{far}r")},
@@ -403,7 +404,7 @@ static void a_name_at_another_shard_is_judged_there_with_its_files_other_names(v
     }
 }
 
-static void a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map(void **state)
+static void unknown_target_shard_triggers_a_slot_map_refresh(void **state)
 {
     struct pair *pair = *state;
     struct side *side = pair->sides;
@@ -429,24 +430,24 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         PAIR_TEST(one_rename_moves_one_file_although_its_path_changes),
-        PAIR_TEST(a_shard_that_begins_anew_is_not_answered_by_its_old_receipts),
-        PAIR_TEST(the_loan_of_a_slot_puts_an_heirs_ids_beyond_a_lost_shards),
-        PAIR_TEST(a_session_learns_of_its_lapse_although_it_has_come_along_since),
-        PAIR_TEST(a_forgotten_session_is_not_resumed_although_it_has_come_along_since),
-        PAIR_TEST(a_holder_without_leases_has_time_to_find_its_lock_whatever_the_term),
-        PAIR_TEST(other_keys_expire_and_are_freed_meanwhile),
-        PAIR_TEST(the_file_is_not_packed_again_and_again),
-        PAIR_TEST(a_long_file_is_seen_only_when_it_is_whole_also_after_a_failover),
-        PAIR_TEST(a_target_that_fills_up_keeps_no_piece),
-        PAIR_TEST(pieces_are_dropped_when_no_more_come_and_the_rename_begins_anew),
-        PAIR_TEST(a_file_is_not_seen_to_expire_with_its_directory_on_its_way),
-        PAIR_TEST(a_long_file_is_read_and_listed_until_its_last_piece_is_due),
-        PAIR_TEST(the_last_piece_waits_for_a_cache_that_has_read_meanwhile),
+        PAIR_TEST(recreated_shard_does_not_match_its_old_commit_records),
+        PAIR_TEST(replacement_shard_does_not_reuse_the_ids_of_a_lost_shard),
+        PAIR_TEST(lock_handoff_does_not_hide_a_sessions_expiry),
+        PAIR_TEST(lock_handoff_does_not_make_a_dropped_session_resumable),
+        PAIR_TEST(migrated_lock_outlasts_even_the_shortest_lease),
+        PAIR_TEST(other_keys_expire_while_a_rename_is_stalled),
+        PAIR_TEST(retries_do_not_reencode_the_whole_file),
+        PAIR_TEST(large_file_is_visible_only_when_complete_even_after_failover),
+        PAIR_TEST(full_target_discards_the_partial_file),
+        PAIR_TEST(partial_file_times_out_and_the_rename_restarts),
+        PAIR_TEST(file_in_flight_does_not_appear_to_expire_with_its_directory),
+        PAIR_TEST(large_file_stays_readable_until_its_last_piece_is_sent),
+        PAIR_TEST(last_piece_waits_for_leases_granted_during_the_rename),
         PAIR_TEST(a_new_primary_assumes_that_the_last_piece_was_sent),
-        PAIR_TEST(a_file_that_expires_on_its_way_does_not_return_where_the_clock_is_behind),
-        PAIR_TEST(a_hidden_target_is_answered_like_one_that_no_shard_has),
-        PAIR_TEST(a_name_at_another_shard_is_judged_there_with_its_files_other_names),
-        PAIR_TEST(a_shard_that_has_not_heard_of_the_targets_shard_reads_the_map),
+        PAIR_TEST(file_expiring_in_flight_does_not_reappear_on_a_slower_clock),
+        PAIR_TEST(hidden_target_is_indistinguishable_from_a_missing_one),
+        PAIR_TEST(owning_shard_checks_permissions_using_all_hard_links),
+        PAIR_TEST(unknown_target_shard_triggers_a_slot_map_refresh),
     };
-    return cmocka_run_group_tests_name("transfers", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("cross_shard_rename", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests deferred answers: each must end exactly once, whatever happens to its request. */
+/* Tests deferred replies. Each must complete exactly once, whatever happens to its request. */
 #include "kvcore/base/error.h"
 #include "kvcore/base/limits.h"
 #include "kvcore/store/state/deferred.h"
@@ -10,25 +10,25 @@
 
 #include <cmocka.h>
 
-struct thing {
+struct mock_request {
     struct deferred deferred;
-    int answered, left, freed;
+    int replied, cancelled, freed;
 };
 
 static unsigned woken;
 
-static void answer(struct deferred *deferred, struct kv_reply *reply)
+static void on_reply(struct deferred *deferred, struct kv_reply *reply)
 {
-    ((struct thing *)deferred)->answered++;
+    ((struct mock_request *)deferred)->replied++;
     reply->kind = KV_REPLY_UINT;
     reply->uint = 7;
 }
 
-static void leave(struct deferred *deferred) { ((struct thing *)deferred)->left++; }
+static void on_cancel(struct deferred *deferred) { ((struct mock_request *)deferred)->cancelled++; }
 
-static void end(struct deferred *deferred) { ((struct thing *)deferred)->freed++; }
+static void on_free(struct deferred *deferred) { ((struct mock_request *)deferred)->freed++; }
 
-static const struct deferred_kind kind = {answer, leave, end};
+static const struct deferred_kind kind = {on_reply, on_cancel, on_free};
 
 static void on_ready(struct deferred_queue *ready)
 {
@@ -47,28 +47,28 @@ static int setup(void **state)
     return 0;
 }
 
-static void begin(struct deferred_list *list, struct thing *thing, uint32_t id)
+static void begin(struct deferred_list *list, struct mock_request *request, uint32_t id)
 {
-    *thing = (struct thing){0};
-    assert_int_equal(deferred_begin(&queue, list, &thing->deferred, &kind), 0);
-    thing->deferred.id = id;
+    *request = (struct mock_request){0};
+    assert_int_equal(deferred_begin(&queue, list, &request->deferred, &kind), 0);
+    request->deferred.id = id;
 }
 
-static void what_is_ready_is_answered_in_the_order_in_which_it_became_so(void **state)
+static void replies_are_sent_in_the_order_they_became_ready(void **state)
 {
     (void)state;
     struct deferred_list list = {0};
-    struct thing things[3];
+    struct mock_request requests[3];
     struct kv_reply reply;
     for (uint32_t i = 0; i < 3; i++)
-        begin(&list, &things[i], i);
-    deferred_ready(&things[2].deferred);
-    deferred_ready(&things[0].deferred);
+        begin(&list, &requests[i], i);
+    deferred_ready(&requests[2].deferred);
+    deferred_ready(&requests[0].deferred);
     assert_int_equal(woken, 1);
     static const int order[] = {2, 0};
     for (int i = 0; i < 2; i++) {
         struct deferred *deferred = deferred_queue_next(&queue);
-        assert_ptr_equal(deferred, &things[order[i]].deferred);
+        assert_ptr_equal(deferred, &requests[order[i]].deferred);
         deferred_build_reply(deferred, &reply);
         assert_int_equal(reply.uint, 7);
         deferred_free(deferred);
@@ -78,11 +78,11 @@ static void what_is_ready_is_answered_in_the_order_in_which_it_became_so(void **
     deferred_list_drop(&list);
 }
 
-static void a_request_taken_back_ends_with_eintr_unless_it_was_ready(void **state)
+static void cancelled_request_fails_with_eintr_unless_already_ready(void **state)
 {
     (void)state;
     struct deferred_list list = {0};
-    struct thing waits, ready;
+    struct mock_request waits, ready;
     struct kv_reply reply;
     begin(&list, &waits, 1);
     begin(&list, &ready, 2);
@@ -97,38 +97,38 @@ static void a_request_taken_back_ends_with_eintr_unless_it_was_ready(void **stat
     assert_ptr_equal(deferred_queue_next(&queue), &waits.deferred);
     deferred_build_reply(&waits.deferred, &reply);
     assert_int_equal(reply.error, -EINTR);
-    assert_true(waits.left == 1 && waits.answered == 0 && ready.left == 0);
+    assert_true(waits.cancelled == 1 && waits.replied == 0 && ready.cancelled == 0);
 }
 
-static void a_session_has_no_more_than_laters_max(void **state)
+static void deferred_requests_per_session_are_limited(void **state)
 {
     (void)state;
-    static struct thing things[DEFERRED_MAX + 1];
+    static struct mock_request requests[DEFERRED_MAX + 1];
     struct deferred_list list = {0}, other = {0};
     for (uint32_t i = 0; i < DEFERRED_MAX; i++)
-        begin(&list, &things[i], i);
-    assert_int_equal(deferred_begin(&queue, &list, &things[DEFERRED_MAX].deferred, &kind), KV_BUSY);
-    begin(&other, &things[DEFERRED_MAX], 0);
+        begin(&list, &requests[i], i);
+    assert_int_equal(deferred_begin(&queue, &list, &requests[DEFERRED_MAX].deferred, &kind), KV_BUSY);
+    begin(&other, &requests[DEFERRED_MAX], 0);
     deferred_list_drop(&other);
     deferred_list_drop(&list);
 }
 
-/* Each thing is freed once, and was answered, or told to leave, or became ready for nobody. */
-static void everything_ends_once_whatever_happens(void **state)
+/* Each request is freed once, after a reply, after a cancellation, or after becoming ready with no client left. */
+static void every_request_is_freed_exactly_once(void **state)
 {
     (void)state;
-    enum { THINGS = 20000 };
-    static struct thing things[THINGS];
+    enum { REQUESTS = 20000 };
+    static struct mock_request requests[REQUESTS];
     struct deferred_list lists[3] = {{{0}, 0}};
-    struct rng chance = rng_start("test_later");
+    struct rng rng = rng_start("test_deferred");
     struct kv_reply reply;
-    for (uint32_t i = 0; i < THINGS; i++) {
-        struct deferred_list *list = &lists[rng_below(&chance, 3)];
-        struct deferred *some = LIST_FIRST(&list->all), *deferred;
-        begin(list, &things[i], i);
-        switch (rng_below(&chance, 6)) {
+    for (uint32_t i = 0; i < REQUESTS; i++) {
+        struct deferred_list *list = &lists[rng_below(&rng, 3)];
+        struct deferred *first = LIST_FIRST(&list->all), *deferred;
+        begin(list, &requests[i], i);
+        switch (rng_below(&rng, 6)) {
         case 0:
-            deferred_list_drop(&lists[rng_below(&chance, 3)]);
+            deferred_list_drop(&lists[rng_below(&rng, 3)]);
             break;
         case 1:
             while ((deferred = deferred_queue_next(&queue))) {
@@ -137,12 +137,12 @@ static void everything_ends_once_whatever_happens(void **state)
             }
             break;
         case 2:
-            if (some)
-                deferred_cancel(some);
+            if (first)
+                deferred_cancel(first);
             break;
         default:
-            if (some && !some->ready)
-                deferred_ready(some);
+            if (first && !first->ready)
+                deferred_ready(first);
         }
     }
     for (int i = 0; i < 3; i++) {
@@ -150,19 +150,19 @@ static void everything_ends_once_whatever_happens(void **state)
         assert_int_equal(lists[i].count, 0);
     }
     assert_null(deferred_queue_next(&queue));
-    for (int i = 0; i < THINGS; i++) {
-        assert_int_equal(things[i].freed, 1);
-        assert_true(things[i].answered + things[i].left <= 1);
+    for (int i = 0; i < REQUESTS; i++) {
+        assert_int_equal(requests[i].freed, 1);
+        assert_true(requests[i].replied + requests[i].cancelled <= 1);
     }
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(what_is_ready_is_answered_in_the_order_in_which_it_became_so, setup),
-        cmocka_unit_test_setup(a_request_taken_back_ends_with_eintr_unless_it_was_ready, setup),
-        cmocka_unit_test_setup(a_session_has_no_more_than_laters_max, setup),
-        cmocka_unit_test_setup(everything_ends_once_whatever_happens, setup),
+        cmocka_unit_test_setup(replies_are_sent_in_the_order_they_became_ready, setup),
+        cmocka_unit_test_setup(cancelled_request_fails_with_eintr_unless_already_ready, setup),
+        cmocka_unit_test_setup(deferred_requests_per_session_are_limited, setup),
+        cmocka_unit_test_setup(every_request_is_freed_exactly_once, setup),
     };
-    return cmocka_run_group_tests_name("later", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("deferred", tests, NULL, NULL);
 }

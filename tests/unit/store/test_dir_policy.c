@@ -1,4 +1,4 @@
-/* The settings of a directory: user.kv.evict and user.kv.default-ttl. */
+/* Tests the directory policies user.kv.evict and user.kv.default-ttl. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -10,7 +10,7 @@
 
 enum { UNIT_FILES = 8 };
 
-static int begin(void **state)
+static int setup(void **state)
 {
     (void)state;
     cache_open(EVICT_LRU);
@@ -42,7 +42,7 @@ static void a_setting_is_validated_listed_and_removed(void **state)
 
 /* --- never --- */
 
-static void never_protects_all_below_until_it_is_removed(void **state)
+static void evict_never_protects_the_subtree_until_it_is_unset(void **state)
 {
     (void)state;
     DO(SET, key("dir/a/b/config"), .value = ZEROS(VALUE));
@@ -86,18 +86,18 @@ static void write_unit(int unit, uint64_t options)
         DO(SET, key("dir/%d/%d/file", unit, i), .value = ZEROS(VALUE), .options = options, .ttl_ms = 1000 + unit);
 }
 
-/* Also checks that the unit is complete if it is there. */
+/* Returns whether the unit exists, and asserts that it is either complete or entirely absent. */
 static bool has_unit(int unit)
 {
-    bool is_there = exists(key("dir/%d", unit));
-    assert_int_equal(exists(key("dir/%d/empty", unit)), is_there);
-    assert_int_equal(exists(key("dir/%d/link", unit)), is_there);
+    bool is_present = exists(key("dir/%d", unit));
+    assert_int_equal(exists(key("dir/%d/empty", unit)), is_present);
+    assert_int_equal(exists(key("dir/%d/link", unit)), is_present);
     for (int i = 0; i < UNIT_FILES; i++)
-        assert_int_equal(exists(key("dir/%d/%d/file", unit, i)), is_there);
-    return is_there;
+        assert_int_equal(exists(key("dir/%d/%d/file", unit, i)), is_present);
+    return is_present;
 }
 
-static void units_are_whole_or_gone_under_every_policy(void **state)
+static void units_are_evicted_atomically_under_every_policy(void **state)
 {
     for (enum evict_policy policy = EVICT_LRU; policy <= EVICT_TTL; policy++) {
         cache_close(state);
@@ -129,7 +129,7 @@ static void one_used_locked_or_protected_file_keeps_its_unit(void **state)
     assert_false(has_unit(3));
 }
 
-static void a_file_goes_alone_only_when_no_unit_has_it(void **state)
+static void a_file_is_evicted_alone_only_if_it_is_in_no_unit(void **state)
 {
     (void)state;
     assert_int_equal(SETTING(key("dir"), XATTR_EVICT, "unit"), 0);
@@ -145,7 +145,7 @@ static void a_file_goes_alone_only_when_no_unit_has_it(void **state)
     assert_true(has_unit(1) && exists(key("dir/1/shared")));
 }
 
-static void a_large_unit_disappears_at_once_and_is_freed_as_needed(void **state)
+static void a_large_unit_disappears_immediately_and_is_freed_as_needed(void **state)
 {
     (void)state;
     assert_int_equal(SETTING(key("dir"), XATTR_EVICT, "unit"), 0);
@@ -269,18 +269,18 @@ static void a_locked_file_outlives_its_default_ttl(void **state)
     assert_false(exists(key("dir/lock")));
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, begin, cache_close)
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, cache_close)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_setting_is_validated_listed_and_removed),
-        TEST(never_protects_all_below_until_it_is_removed),
+        TEST(evict_never_protects_the_subtree_until_it_is_unset),
         TEST(a_store_that_is_full_of_protected_files_rejects_writes_and_recovers),
-        TEST(units_are_whole_or_gone_under_every_policy),
+        TEST(units_are_evicted_atomically_under_every_policy),
         TEST(one_used_locked_or_protected_file_keeps_its_unit),
-        TEST(a_file_goes_alone_only_when_no_unit_has_it),
-        TEST(a_large_unit_disappears_at_once_and_is_freed_as_needed),
+        TEST(a_file_is_evicted_alone_only_if_it_is_in_no_unit),
+        TEST(a_large_unit_disappears_immediately_and_is_freed_as_needed),
         TEST(units_whose_files_have_expired_do_not_pile_up),
         TEST(volatile_ttl_spares_a_unit_that_is_being_written),
         TEST(a_locked_file_outlives_its_default_ttl),

@@ -1,4 +1,4 @@
-/* A full store: which writes it accepts, how much it evicts for them, and what it never evicts. */
+/* Tests a full store: which writes it accepts, how much it evicts for them, and what it never evicts. */
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/support/disk_sim.h"
 
@@ -20,7 +20,7 @@ static void open_full(enum evict_policy policy)
     assert_true(cache.store.evicted > 0);
 }
 
-/* The store has evicted enough for the last write, and no more than a few files beyond that. */
+/* Asserts that the store evicted enough for the last write, and at most a few files more. */
 static void expect_just_full(void)
 {
     assert_in_range(store_used(&cache.store), LIMIT - LIMIT / 25, LIMIT + LIMIT / 50);
@@ -77,7 +77,7 @@ static void every_kind_of_write_evicts_what_it_needs_and_no_more(void **state)
     }
 }
 
-static void a_store_with_room_accepts_a_large_batch_of_small_keys(void **state)
+static void a_store_with_free_memory_accepts_a_large_batch_of_small_keys(void **state)
 {
     cache_open(EVICT_NONE);
     assert_int_equal(mset(12000, 100), 0);
@@ -123,32 +123,32 @@ static void a_snapshot_causes_no_eviction(void **state)
     cache_close(state);
 }
 
-enum obstacle { NO_OBSTACLE, PROTECTED, LOCKED, UNLINKED, HALF_EMPTY, OBSTACLES };
+enum scenario { ALL_EVICTABLE, PROTECTED, LOCKED, UNLINKED, HALF_EMPTY, SCENARIOS };
 
-/* Takes two thirds of the store away from eviction, or leaves them empty, and fills the rest. */
-static void fill_beside(enum obstacle obstacle)
+/* Makes two thirds of the store unevictable or empty, depending on the scenario, and fills the rest. */
+static void fill_scenario(enum scenario scenario)
 {
-    if (obstacle != NO_OBSTACLE)
+    if (scenario != ALL_EVICTABLE)
         DO(SET, key("config/large"), .value = ZEROS(LIMIT * 2 / 3), .options = KV_OPT_TTL, .ttl_ms = 1 << 30);
-    if (obstacle == PROTECTED || obstacle == HALF_EMPTY)
+    if (scenario == PROTECTED || scenario == HALF_EMPTY)
         assert_int_equal(SETTING(key("config"), XATTR_EVICT, "never"), 0);
-    if (obstacle == LOCKED)
+    if (scenario == LOCKED)
         DO(LOCK, key("config/large"));
-    if (obstacle == UNLINKED)
+    if (scenario == UNLINKED)
         DO(UNLINK, key("config/large"), .options = KV_OPT_HOLD);
     fill(CAPACITY * 3 / 2);
-    if (obstacle == HALF_EMPTY)
+    if (scenario == HALF_EMPTY)
         DO(UNLINK, key("config/large"));
 }
 
 static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(void **state)
 {
-    for (size_t i = 0; i < OBSTACLES * sizeof policies / sizeof policies[0]; i++) {
-        enum obstacle obstacle = i % OBSTACLES;
-        cache_open(policies[i / OBSTACLES]);
-        fill_beside(obstacle);
+    for (size_t i = 0; i < SCENARIOS * sizeof policies / sizeof policies[0]; i++) {
+        enum scenario scenario = i % SCENARIOS;
+        cache_open(policies[i / SCENARIOS]);
+        fill_scenario(scenario);
         unsigned before = count_filled();
-        if (obstacle != NO_OBSTACLE && obstacle != HALF_EMPTY)
+        if (scenario != ALL_EVICTABLE && scenario != HALF_EMPTY)
             assert_int_equal(RUN(SET, key("value"), .value = ZEROS(LIMIT / 2)), -ENOSPC);
         assert_int_equal(count_filled(), before);
         while (RUN(APPEND, key("stream"), .value = ZEROS(4096)) == 0)
@@ -163,9 +163,9 @@ static void a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone(
 
 static void a_unit_that_cannot_fit_is_rejected_likewise(void **state)
 {
-    for (enum obstacle obstacle = NO_OBSTACLE; obstacle < OBSTACLES; obstacle++) {
+    for (enum scenario scenario = ALL_EVICTABLE; scenario < SCENARIOS; scenario++) {
         cache_open(EVICT_LRU);
-        fill_beside(obstacle);
+        fill_scenario(scenario);
         unsigned before = count_filled();
         DO(MKDIR, key("units"));
         assert_int_equal(SETTING(key("units"), XATTR_EVICT, "unit"), 0);
@@ -176,7 +176,7 @@ static void a_unit_that_cannot_fit_is_rejected_likewise(void **state)
     }
 }
 
-static void a_file_that_became_large_while_there_was_room_can_grow(void **state)
+static void a_file_that_became_large_before_the_store_filled_can_grow(void **state)
 {
     cache_open(EVICT_LRU);
     DO(SET, key("log"), .value = ZEROS(LIMIT * 6 / 10));
@@ -219,7 +219,7 @@ static void a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write(voi
 
 /* --- what is never evicted --- */
 
-static void a_locked_file_stays_under_every_policy(void **state)
+static void a_locked_file_is_not_evicted_under_any_policy(void **state)
 {
     for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
         cache_open(policies[i]);
@@ -305,7 +305,7 @@ static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_wh
     cache_close(state);
 }
 
-static void directories_that_programs_count_on_stay(void **state)
+static void directories_that_programs_rely_on_are_not_evicted(void **state)
 {
     static const char *const emptied[] = {"top", "a/ttl", "a/unit", "a/locked", "a/never/below", "a/plain"};
     for (size_t i = 0; i < sizeof policies / sizeof policies[0]; i++) {
@@ -331,7 +331,7 @@ static void directories_that_programs_count_on_stay(void **state)
     }
 }
 
-/* So a store that an earlier version has filled with directories recovers, too. */
+/* This also lets a store recover that an earlier release filled with directories. */
 static void symlinks_and_unused_directories_cannot_fill_a_cache(void **state)
 {
     cache_open(EVICT_LRU);
@@ -350,20 +350,20 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_kind_of_write_evicts_what_it_needs_and_no_more),
-        cmocka_unit_test(a_store_with_room_accepts_a_large_batch_of_small_keys),
+        cmocka_unit_test(a_store_with_free_memory_accepts_a_large_batch_of_small_keys),
         cmocka_unit_test(a_write_that_fails_or_needs_nothing_evicts_nothing),
         cmocka_unit_test(a_snapshot_causes_no_eviction),
         cmocka_unit_test(a_file_that_cannot_fit_is_rejected_before_half_of_the_cache_is_gone),
         cmocka_unit_test(a_unit_that_cannot_fit_is_rejected_likewise),
-        cmocka_unit_test(a_file_that_became_large_while_there_was_room_can_grow),
+        cmocka_unit_test(a_file_that_became_large_before_the_store_filled_can_grow),
         cmocka_unit_test(protected_copies_count_their_shared_memory_once),
         cmocka_unit_test(an_mset_never_evicts_its_own_keys),
         cmocka_unit_test(a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write),
-        cmocka_unit_test(a_locked_file_stays_under_every_policy),
+        cmocka_unit_test(a_locked_file_is_not_evicted_under_any_policy),
         cmocka_unit_test(a_write_never_evicts_its_own_file),
         cmocka_unit_test(directories_of_evicted_keys_do_not_pile_up),
         cmocka_unit_test(without_a_policy_only_implicit_directories_are_reclaimed_and_only_when_full),
-        cmocka_unit_test(directories_that_programs_count_on_stay),
+        cmocka_unit_test(directories_that_programs_rely_on_are_not_evicted),
         cmocka_unit_test(symlinks_and_unused_directories_cannot_fill_a_cache),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,5 +1,6 @@
-/* Random requests of every kind on a full store, under each policy. A second tree applies the effects as a replica
- * does, and each eviction is checked against the rules before it is applied there. */
+/* Runs random requests of every kind on a full store, under each eviction policy. A second tree applies the effects as
+ * a replica would, and each eviction is first checked against the rules.
+ */
 #include "kvcore/containers/dir.h"
 #include "kvcore/tree/dir_policy.h"
 #include "kvcore/tree/mutate/apply.h"
@@ -16,25 +17,26 @@
 
 enum { REQUESTS = 30000, SMALL_LIMIT = 256 << 10 };
 
-static struct rng chance;
+static struct rng rng;
 static struct tree *replica;
 static unsigned evictions;
 
 static void check_eviction(const struct effect *effect)
 {
-    const struct inode *dir = tree_find(replica, effect->dir), *node = tree_lookup(dir, effect->name), *unit;
-    enum evict_scope scope = dir_policy_scope(replica, node, &unit);
+    const struct inode *dir = tree_find(replica, effect->dir), *inode = tree_lookup(dir, effect->name), *unit;
+    enum evict_scope scope = dir_policy_scope(replica, inode, &unit);
     enum evict_policy policy = cache.store.evict.policy;
     evictions++;
-    assert_false(locks_has(&cache.store.locks, node->id));
-    if (!inode_is_dir(node) && inode_nlink(node) > 1) /* a unit takes only its own name of the file */
+    assert_false(locks_has(&cache.store.locks, inode->id));
+    if (!inode_is_dir(inode) && inode_nlink(inode) > 1) /* evicting a unit removes only its own link to the file */
         return;
     assert_int_not_equal(scope, SCOPE_NEVER);
-    if (inode_is_file(node))
-        assert_true(policy == EVICT_LRU || policy == EVICT_LFU || (policy == EVICT_TTL && node->flags & INODE_EXPIRES));
-    if (inode_is_dir(node) && scope == SCOPE_DEFAULT) {
-        assert_false(dir_policy_has_setting(node));
-        assert_true(dir_policy_flags(node) & DIR_IMPLICIT || (dir->id != ROOT_ID && policy != EVICT_NONE));
+    if (inode_is_file(inode))
+        assert_true(policy == EVICT_LRU || policy == EVICT_LFU ||
+                    (policy == EVICT_TTL && inode->flags & INODE_EXPIRES));
+    if (inode_is_dir(inode) && scope == SCOPE_DEFAULT) {
+        assert_false(dir_policy_has_setting(inode));
+        assert_true(dir_policy_flags(inode) & DIR_IMPLICIT || (dir->id != ROOT_ID && policy != EVICT_NONE));
     }
 }
 
@@ -51,23 +53,19 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
 /* Names that begin with d are mostly directories, and those with f mostly files. */
 static struct kv_ref random_dir(void)
 {
-    unsigned a = (unsigned)rng_below(&chance, 6), b = (unsigned)rng_below(&chance, 12),
-             c = (unsigned)rng_below(&chance, 3);
-    uint64_t depth = rng_below(&chance, 8);
+    unsigned a = (unsigned)rng_below(&rng, 6), b = (unsigned)rng_below(&rng, 12), c = (unsigned)rng_below(&rng, 3);
+    uint64_t depth = rng_below(&rng, 8);
     return depth == 0 ? key("d%u", a) : depth < 4 ? key("d%u/d%u", a, b) : key("d%u/d%u/d%u", a, b, c);
 }
 
-static struct kv_ref random_file(void)
-{
-    return key("%s/f%u", random_dir().name.data, (unsigned)rng_below(&chance, 3));
-}
+static struct kv_ref random_file(void) { return key("%s/f%u", random_dir().name.data, (unsigned)rng_below(&rng, 3)); }
 
 static void change_setting(void)
 {
     static const char *const settings[][2] = {
         {XATTR_EVICT, "never"}, {XATTR_EVICT, "unit"}, {XATTR_EVICT, "unit"}, {XATTR_DEFAULT_TTL, "2s"}};
-    const char *const *setting = settings[rng_below(&chance, 4)];
-    if (rng_below(&chance, 16))
+    const char *const *setting = settings[rng_below(&rng, 4)];
+    if (rng_below(&rng, 16))
         RUN(REMOVEXATTR, random_dir(), .name = bytes_of(setting[0]));
     else
         SETTING(random_dir(), setting[0], setting[1]);
@@ -75,9 +73,9 @@ static void change_setting(void)
 
 static void random_request(void)
 {
-    struct bytes value = ZEROS(rng_below(&chance, 8) ? rng_below(&chance, 4000) : rng_below(&chance, 80000));
+    struct bytes value = ZEROS(rng_below(&rng, 8) ? rng_below(&rng, 4000) : rng_below(&rng, 80000));
     struct kv_ref file = random_file(), other = random_file();
-    switch (rng_below(&chance, 20)) {
+    switch (rng_below(&rng, 20)) {
     case 0:
         RUN(MKDIR, random_dir(), .options = KV_OPT_PARENTS);
         break;
@@ -88,7 +86,7 @@ static void random_request(void)
         RUN(LINK, file, .target = other);
         break;
     case 3:
-        RUN(RENAME, file, .target = other, .options = rng_below(&chance, 2) ? KV_OPT_EXCHANGE : 0);
+        RUN(RENAME, file, .target = other, .options = rng_below(&rng, 2) ? KV_OPT_EXCHANGE : 0);
         break;
     case 4:
         RUN(RENAME, random_dir(), .target = random_dir());
@@ -103,11 +101,11 @@ static void random_request(void)
         RUN(UNLINK, file);
         break;
     case 8:
-        if (RUN(LOCK, file) == 0 && rng_below(&chance, 16))
+        if (RUN(LOCK, file) == 0 && rng_below(&rng, 16))
             DO(UNLOCK, file);
         break;
     case 9:
-        RUN(EXPIRE, rng_below(&chance, 8) ? file : random_dir(), .ttl_ms = (int64_t)rng_below(&chance, 300));
+        RUN(EXPIRE, rng_below(&rng, 8) ? file : random_dir(), .ttl_ms = (int64_t)rng_below(&rng, 300));
         break;
     case 10:
     case 11:
@@ -123,7 +121,7 @@ static void random_request(void)
         RUN(GET, file);
         break;
     default:
-        RUN(SET, file, .value = value, .options = rng_below(&chance, 4) ? KV_OPT_TTL : 0, .ttl_ms = 3000);
+        RUN(SET, file, .value = value, .options = rng_below(&rng, 4) ? KV_OPT_TTL : 0, .ttl_ms = 3000);
     }
 }
 
@@ -137,10 +135,10 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
         store_add_sink(&cache.store, &sink);
         evictions = 0;
         for (int i = 0; i < REQUESTS; i++) {
-            uint64_t index = cache.store.state.index, nodes = replica->inode_count;
+            uint64_t index = cache.store.state.index, inodes = replica->inode_count;
             random_request();
             if (cache.reply.error == -ENOSPC) /* a rejected request has created nothing */
-                assert_true(replica->inode_count <= nodes);
+                assert_true(replica->inode_count <= inodes);
             else if (cache.reply.error)
                 assert_true(cache.store.state.index <= index + 1);
             assert_true(store_used(&cache.store) <= SMALL_LIMIT + SMALL_LIMIT / 16);
@@ -163,7 +161,7 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
 
 int main(void)
 {
-    chance = rng_start("eviction");
+    rng = rng_start("eviction");
     const struct CMUnitTest tests[] = {cmocka_unit_test(eviction_keeps_its_rules_and_a_replica_stays_equal)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* The time by which keys expire, while people set the wall clock. */
+/* Tests the expiry clock while the wall clock is stepped. */
 #include "kvcore/store/state/expiry_clock.h"
 
 #include <setjmp.h>
@@ -10,63 +10,64 @@
 #define SECOND 1000000000ll
 #define HOUR   (3600 * SECOND)
 
-static void the_timeline_begins_on_the_wall_and_goes_on_by_itself(void **state)
+static void clock_starts_at_wall_time_and_ignores_steps(void **state)
 {
     (void)state;
-    struct expiry_clock timeline = expiry_clock_start(5000, 100 * HOUR);
-    assert_int_equal(expiry_clock_now_ns(&timeline, 5000), 100 * HOUR);
-    expiry_clock_update(&timeline, 6000, 101 * HOUR); /* set ahead */
-    assert_int_equal(expiry_clock_now_ns(&timeline, 6000), 100 * HOUR + SECOND);
-    expiry_clock_update(&timeline, 7000, 99 * HOUR); /* set back */
-    assert_int_equal(expiry_clock_now_ns(&timeline, 7000), 100 * HOUR + 2 * SECOND);
+    struct expiry_clock clock = expiry_clock_start(5000, 100 * HOUR);
+    assert_int_equal(expiry_clock_now_ns(&clock, 5000), 100 * HOUR);
+    expiry_clock_update(&clock, 6000, 101 * HOUR); /* stepped forward */
+    assert_int_equal(expiry_clock_now_ns(&clock, 6000), 100 * HOUR + SECOND);
+    expiry_clock_update(&clock, 7000, 99 * HOUR); /* stepped back */
+    assert_int_equal(expiry_clock_now_ns(&clock, 7000), 100 * HOUR + 2 * SECOND);
 }
 
-static void what_expires_is_shown_by_the_wall_clock_as_it_is_now(void **state)
+static void wall_offset_tracks_wall_clock_steps(void **state)
 {
     (void)state;
-    struct expiry_clock timeline = expiry_clock_start(0, 100 * HOUR);
-    expiry_clock_update(&timeline, 1000, 100 * HOUR + SECOND + 900000); /* read one after the other */
-    assert_int_equal(timeline.wall_offset_ns, 0);
-    expiry_clock_update(&timeline, 1000, 101 * HOUR + SECOND);
-    assert_int_equal(timeline.wall_offset_ns, HOUR);
-    expiry_clock_update(&timeline, 2000, 100 * HOUR + 2 * SECOND);
-    assert_int_equal(timeline.wall_offset_ns, 0);
+    struct expiry_clock clock = expiry_clock_start(0, 100 * HOUR);
+    /* jitter between the two clock reads is ignored */
+    expiry_clock_update(&clock, 1000, 100 * HOUR + SECOND + 900000);
+    assert_int_equal(clock.wall_offset_ns, 0);
+    expiry_clock_update(&clock, 1000, 101 * HOUR + SECOND);
+    assert_int_equal(clock.wall_offset_ns, HOUR);
+    expiry_clock_update(&clock, 2000, 100 * HOUR + 2 * SECOND);
+    assert_int_equal(clock.wall_offset_ns, 0);
 }
 
-/* The clocks of one machine: a run begins with CLOCK_BOOTTIME at 0. */
-static void a_restart_goes_on_exactly_while_the_machine_runs(void **state)
+/* The boot id is unchanged, so CLOCK_BOOTTIME has kept counting. */
+static void restart_without_reboot_resumes_exactly(void **state)
 {
     (void)state;
-    struct expiry_checkpoint anchor = {7, expiry_clock_start(5000, 100 * HOUR), 0};
-    struct expiry_clock timeline = expiry_clock_resume(&anchor, 7, 65000, 200 * HOUR, 100 * HOUR);
-    assert_int_equal(expiry_clock_now_ns(&timeline, 65000), 100 * HOUR + 60 * SECOND);
-    assert_int_equal(timeline.wall_offset_ns, 100 * HOUR - 60 * SECOND);
+    struct expiry_checkpoint checkpoint = {7, expiry_clock_start(5000, 100 * HOUR), 0};
+    struct expiry_clock clock = expiry_clock_resume(&checkpoint, 7, 65000, 200 * HOUR, 100 * HOUR);
+    assert_int_equal(expiry_clock_now_ns(&clock, 65000), 100 * HOUR + 60 * SECOND);
+    assert_int_equal(clock.wall_offset_ns, 100 * HOUR - 60 * SECOND);
 }
 
-static void after_a_reboot_the_wall_clock_tells_what_has_passed(void **state)
+static void after_a_reboot_elapsed_time_comes_from_the_wall_clock(void **state)
 {
     (void)state;
-    /* it was an hour ahead, and set right: */
-    struct expiry_checkpoint anchor = {7, expiry_clock_start(5000, 101 * HOUR), 0};
-    expiry_clock_update(&anchor.clock, 6000, 100 * HOUR + SECOND);
-    for (uint64_t run = 0; run <= 8; run += 8) {
-        struct expiry_clock timeline = expiry_clock_resume(&anchor, run, 10, 102 * HOUR, 100 * HOUR);
-        assert_int_equal(expiry_clock_now_ns(&timeline, 10), 103 * HOUR);
+    /* The wall clock was an hour ahead and was then corrected. */
+    struct expiry_checkpoint checkpoint = {7, expiry_clock_start(5000, 101 * HOUR), 0};
+    expiry_clock_update(&checkpoint.clock, 6000, 100 * HOUR + SECOND);
+    for (uint64_t boot_id = 0; boot_id <= 8; boot_id += 8) {
+        struct expiry_clock clock = expiry_clock_resume(&checkpoint, boot_id, 10, 102 * HOUR, 100 * HOUR);
+        assert_int_equal(expiry_clock_now_ns(&clock, 10), 103 * HOUR);
     }
 }
 
-/* The battery of the hardware clock is empty: 1970. A key that had ten minutes left has them still. */
-static void a_clock_that_has_lost_its_time_prolongs_no_life(void **state)
+/* A dead battery resets the hardware clock to 1970. A key that had ten minutes left still has ten minutes. */
+static void reset_hardware_clock_does_not_extend_ttls(void **state)
 {
     (void)state;
-    struct expiry_checkpoint anchor = {7, expiry_clock_start(5000, 100 * HOUR), 0};
-    struct expiry_clock timeline = expiry_clock_resume(&anchor, 8, 10, SECOND, 100 * HOUR + 60 * SECOND);
-    assert_int_equal(expiry_clock_now_ns(&timeline, 10), 100 * HOUR + 60 * SECOND);
-    expiry_clock_update(&timeline, 1010, 105 * HOUR); /* NTP has come */
-    assert_int_equal(expiry_clock_now_ns(&timeline, 1010), 100 * HOUR + 61 * SECOND);
+    struct expiry_checkpoint checkpoint = {7, expiry_clock_start(5000, 100 * HOUR), 0};
+    struct expiry_clock clock = expiry_clock_resume(&checkpoint, 8, 10, SECOND, 100 * HOUR + 60 * SECOND);
+    assert_int_equal(expiry_clock_now_ns(&clock, 10), 100 * HOUR + 60 * SECOND);
+    expiry_clock_update(&clock, 1010, 105 * HOUR); /* NTP corrects the wall clock */
+    assert_int_equal(expiry_clock_now_ns(&clock, 1010), 100 * HOUR + 61 * SECOND);
 }
 
-static void a_change_is_later_than_the_one_before(void **state)
+static void write_timestamps_increase_strictly(void **state)
 {
     (void)state;
     assert_int_equal(expiry_clock_write_time(HOUR, HOUR + 1), HOUR + 1);
@@ -74,38 +75,39 @@ static void a_change_is_later_than_the_one_before(void **state)
     assert_int_equal(expiry_clock_write_time(HOUR, HOUR - 5 * SECOND), HOUR + 1);
 }
 
-static void a_clock_that_was_ahead_is_forgotten_at_the_next_change(void **state)
+static void write_timestamps_follow_a_large_backward_step(void **state)
 {
     (void)state;
     assert_int_equal(expiry_clock_write_time(2 * HOUR, HOUR), HOUR);
     assert_int_equal(expiry_clock_write_time(HOUR, HOUR + SECOND), HOUR + SECOND);
 }
 
-static void a_replica_goes_by_the_timeline_of_its_primary(void **state)
+static void replica_syncs_to_the_clock_of_its_primary(void **state)
 {
     (void)state;
-    struct expiry_clock timeline = expiry_clock_start(5000, 100 * HOUR);
-    assert_true(expiry_clock_sync(&timeline, 101 * HOUR, 6000));
-    assert_int_equal(expiry_clock_now_ns(&timeline, 6000), 101 * HOUR);
-    assert_false(expiry_clock_sync(&timeline, 101 * HOUR + SECOND / 2, 7000)); /* that message took half a second */
-    assert_int_equal(expiry_clock_now_ns(&timeline, 7000), 101 * HOUR + SECOND);
-    assert_true(expiry_clock_sync(&timeline, 100 * HOUR, 8000));
-    assert_int_equal(expiry_clock_now_ns(&timeline, 8000), 100 * HOUR);
-    expiry_clock_update(&timeline, 8000, 100 * HOUR + 3 * SECOND);
-    assert_int_equal(timeline.wall_offset_ns, 3 * SECOND);
+    struct expiry_clock clock = expiry_clock_start(5000, 100 * HOUR);
+    assert_true(expiry_clock_sync(&clock, 101 * HOUR, 6000));
+    assert_int_equal(expiry_clock_now_ns(&clock, 6000), 101 * HOUR);
+    /* this message was delayed by half a second */
+    assert_false(expiry_clock_sync(&clock, 101 * HOUR + SECOND / 2, 7000));
+    assert_int_equal(expiry_clock_now_ns(&clock, 7000), 101 * HOUR + SECOND);
+    assert_true(expiry_clock_sync(&clock, 100 * HOUR, 8000));
+    assert_int_equal(expiry_clock_now_ns(&clock, 8000), 100 * HOUR);
+    expiry_clock_update(&clock, 8000, 100 * HOUR + 3 * SECOND);
+    assert_int_equal(clock.wall_offset_ns, 3 * SECOND);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_timeline_begins_on_the_wall_and_goes_on_by_itself),
-        cmocka_unit_test(what_expires_is_shown_by_the_wall_clock_as_it_is_now),
-        cmocka_unit_test(a_restart_goes_on_exactly_while_the_machine_runs),
-        cmocka_unit_test(after_a_reboot_the_wall_clock_tells_what_has_passed),
-        cmocka_unit_test(a_clock_that_has_lost_its_time_prolongs_no_life),
-        cmocka_unit_test(a_replica_goes_by_the_timeline_of_its_primary),
-        cmocka_unit_test(a_change_is_later_than_the_one_before),
-        cmocka_unit_test(a_clock_that_was_ahead_is_forgotten_at_the_next_change),
+        cmocka_unit_test(clock_starts_at_wall_time_and_ignores_steps),
+        cmocka_unit_test(wall_offset_tracks_wall_clock_steps),
+        cmocka_unit_test(restart_without_reboot_resumes_exactly),
+        cmocka_unit_test(after_a_reboot_elapsed_time_comes_from_the_wall_clock),
+        cmocka_unit_test(reset_hardware_clock_does_not_extend_ttls),
+        cmocka_unit_test(replica_syncs_to_the_clock_of_its_primary),
+        cmocka_unit_test(write_timestamps_increase_strictly),
+        cmocka_unit_test(write_timestamps_follow_a_large_backward_step),
     };
-    return cmocka_run_group_tests_name("timeline", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("expiry_clock", tests, NULL, NULL);
 }

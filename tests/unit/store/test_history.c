@@ -1,5 +1,6 @@
-/* Tests the history of changes behind a real store. A mirror that knows only the events must have the same keys. A
- * reader that resumes anywhere must get the same events as one without a pause. */
+/* Tests the change history of a real store. A mirror built only from the events must have the same keys as the store. A
+ * reader that resumes at any index must get the same events as one that read continuously.
+ */
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
@@ -18,22 +19,22 @@
 
 enum { OPERATIONS = 20000, EVENTS_MAX = 4 * OPERATIONS, MIRROR_MAX = 4096 };
 
-/* An event as it was told at once. */
-struct told {
+/* An event as read immediately after its request. */
+struct recorded_event {
     uint64_t index;
     char text[200];
 };
 
 struct fixture {
-    struct clock clock; /* first: the clock is cast to its fixture */
+    struct clock clock; /* must be first: callbacks cast the clock to its fixture */
     int64_t now_ns;
     struct store store;
     struct store_sink sink;
     struct session session;
     struct kv_reply reply;
     struct history history;
-    struct told *told;
-    size_t told_count;
+    struct recorded_event *recorded;
+    size_t recorded_count;
     char *mirror[MIRROR_MAX];
     size_t mirror_count;
 };
@@ -58,12 +59,12 @@ static int setup(void **state)
     struct store_options options = {
         .memory_bytes_max = UINT64_MAX, .hash_seed = 7, .root_mode = 0755, .clock = &fixture.clock, .mode = "test"};
     assert_int_equal(store_init(&fixture.store, &options), 0);
-    assert_int_equal(history_init(&fixture.history, 1), 0); /* as small as there is */
+    assert_int_equal(history_init(&fixture.history, 1), 0); /* minimum size */
     fixture.sink = (struct store_sink){.on_effect = on_effect, .on_end = on_end};
     store_add_sink(&fixture.store, &fixture.sink);
     store_session_begin(&fixture.store, &fixture.session);
-    fixture.told = calloc(EVENTS_MAX, sizeof *fixture.told);
-    assert_non_null(fixture.told);
+    fixture.recorded = calloc(EVENTS_MAX, sizeof *fixture.recorded);
+    assert_non_null(fixture.recorded);
     *state = &fixture;
     return 0;
 }
@@ -76,7 +77,7 @@ static int teardown(void **state)
     history_close(&fixture->history);
     for (size_t i = 0; i < fixture->mirror_count; i++)
         free(fixture->mirror[i]);
-    free(fixture->told);
+    free(fixture->recorded);
     return 0;
 }
 
@@ -88,12 +89,12 @@ static int run(struct fixture *fixture, const struct kv_request *request)
 
 static int op(struct fixture *fixture, enum kv_op code, const char *key, const char *to, uint64_t options)
 {
-    struct kv_ref node = kv_ref_key(bytes_of(key));
-    struct kv_request request = {.op = code, .options = options, .inode = node, .value = bytes_of("value")};
+    struct kv_ref inode = kv_ref_key(bytes_of(key));
+    struct kv_request request = {.op = code, .options = options, .inode = inode, .value = bytes_of("value")};
     if (to)
         request.target = kv_ref_key(bytes_of(to));
     if (code == KV_OP_DEL) {
-        request.inodes = &node;
+        request.inodes = &inode;
         request.inode_count = 1;
     }
     if (options & KV_OPT_MODE)
@@ -109,16 +110,16 @@ static void describe(const struct history_event *event, char *text, size_t text_
              (int)event->key.len, event->key.data, event->to.len ? " -> " : "", (int)event->to.len, event->to.data);
 }
 
-/* All that has come after `since`, as one text. */
+/* Returns the events after `since` that match `prefix`, as one string. */
 static const char *events_after(struct fixture *fixture, uint64_t since, const char *prefix)
 {
     static char all[4096];
-    struct history_cursor place;
+    struct history_cursor cursor;
     struct history_event event;
     size_t len = 0;
     all[0] = '\0';
-    assert_int_equal(history_find(&fixture->history, since, &place), 0);
-    while (history_next(&fixture->history, &place, &event) > 0) {
+    assert_int_equal(history_find(&fixture->history, since, &cursor), 0);
+    while (history_next(&fixture->history, &cursor, &event) > 0) {
         char text[200];
         if (!history_event_matches(&event, bytes_of(prefix)))
             continue;
@@ -173,7 +174,7 @@ static void mirror_apply(struct fixture *fixture, const struct history_event *ev
     snprintf(key, sizeof key, "%.*s", (int)event->key.len, event->key.data);
     snprintf(to, sizeof to, "%.*s", (int)event->to.len, event->to.data);
     switch (event->kind) {
-    case HISTORY_MARKER: /* only a cluster has these */
+    case HISTORY_MARKER: /* occurs only in a cluster */
         fail();
         break;
     case HISTORY_CREATE:
@@ -238,27 +239,27 @@ static void expect_mirror_is_the_store(struct fixture *fixture)
 
 /* --- random operations --- */
 
-static const char *random_key(struct rng *chance)
+static const char *random_key(struct rng *rng)
 {
     static char keys[4][64];
     static unsigned next;
     char *key = keys[next++ % 4];
     size_t len = 0;
-    for (uint64_t depth = 1 + rng_below(chance, 3); depth > 0; depth--)
-        len += (size_t)snprintf(key + len, sizeof keys[0] - len, "%s%c", len ? "/" : "",
-                                (char)('a' + rng_below(chance, 5)));
+    for (uint64_t depth = 1 + rng_below(rng, 3); depth > 0; depth--)
+        len +=
+            (size_t)snprintf(key + len, sizeof keys[0] - len, "%s%c", len ? "/" : "", (char)('a' + rng_below(rng, 5)));
     return key;
 }
 
-static void random_operation(struct fixture *fixture, struct rng *chance)
+static void random_operation(struct fixture *fixture, struct rng *rng)
 {
     static const enum kv_op ops[] = {KV_OP_SET,    KV_OP_SET,    KV_OP_SET,     KV_OP_APPEND, KV_OP_DEL,
                                      KV_OP_RENAME, KV_OP_RENAME, KV_OP_RENAME,  KV_OP_MKDIR,  KV_OP_RMDIR,
                                      KV_OP_LINK,   KV_OP_EXPIRE, KV_OP_SETATTR, KV_OP_UNLINK};
-    enum kv_op code = ops[rng_below(chance, sizeof ops / sizeof ops[0])];
-    const char *key = random_key(chance), *to = random_key(chance);
+    enum kv_op code = ops[rng_below(rng, sizeof ops / sizeof ops[0])];
+    const char *key = random_key(rng), *to = random_key(rng);
     uint32_t options = 0;
-    if (code == KV_OP_RENAME && rng_below(chance, 3) == 0)
+    if (code == KV_OP_RENAME && rng_below(rng, 3) == 0)
         options = KV_OPT_EXCHANGE;
     if (code == KV_OP_SETATTR)
         options = KV_OPT_MODE;
@@ -271,69 +272,69 @@ static void random_operation(struct fixture *fixture, struct rng *chance)
     }
 }
 
-/* What the request has told, in order: noted, and carried out on the mirror. */
-static void follow(struct fixture *fixture, uint64_t since)
+/* Records the events after `since` and applies them to the mirror. */
+static void consume_events(struct fixture *fixture, uint64_t since)
 {
-    struct history_cursor place;
+    struct history_cursor cursor;
     struct history_event event;
-    assert_int_equal(history_find(&fixture->history, since, &place), 0);
-    while (history_next(&fixture->history, &place, &event) > 0) {
-        assert_true(fixture->told_count < EVENTS_MAX);
-        struct told *told = &fixture->told[fixture->told_count++];
-        told->index = event.index;
+    assert_int_equal(history_find(&fixture->history, since, &cursor), 0);
+    while (history_next(&fixture->history, &cursor, &event) > 0) {
+        assert_true(fixture->recorded_count < EVENTS_MAX);
+        struct recorded_event *recorded = &fixture->recorded[fixture->recorded_count++];
+        recorded->index = event.index;
         assert_true(event.index > since && event.index <= fixture->store.state.index);
-        describe(&event, told->text, sizeof told->text);
+        describe(&event, recorded->text, sizeof recorded->text);
         mirror_apply(fixture, &event);
     }
 }
 
-/* From `since` to the end it reads what was told. */
+/* Asserts that reading from `since` returns the recorded events. */
 static void expect_resumes(struct fixture *fixture, uint64_t since)
 {
-    struct history_cursor place;
+    struct history_cursor cursor;
     struct history_event event;
     size_t at = 0;
-    while (at < fixture->told_count && fixture->told[at].index <= since)
+    while (at < fixture->recorded_count && fixture->recorded[at].index <= since)
         at++;
-    assert_int_equal(history_find(&fixture->history, since, &place), 0);
-    while (history_next(&fixture->history, &place, &event) > 0) {
+    assert_int_equal(history_find(&fixture->history, since, &cursor), 0);
+    while (history_next(&fixture->history, &cursor, &event) > 0) {
         char text[200];
         describe(&event, text, sizeof text);
-        assert_true(at < fixture->told_count);
-        assert_int_equal(event.index, fixture->told[at].index);
-        assert_string_equal(text, fixture->told[at++].text);
+        assert_true(at < fixture->recorded_count);
+        assert_int_equal(event.index, fixture->recorded[at].index);
+        assert_string_equal(text, fixture->recorded[at++].text);
     }
-    assert_int_equal(at, fixture->told_count);
+    assert_int_equal(at, fixture->recorded_count);
 }
 
 static void a_mirror_that_follows_the_events_has_the_same_keys(void **state)
 {
     struct fixture *fixture = *state;
-    struct rng chance = rng_start("history");
-    struct history_cursor place;
+    struct rng rng = rng_start("history");
+    struct history_cursor cursor;
     for (int i = 0; i < OPERATIONS; i++) {
         uint64_t since = fixture->store.state.index;
-        random_operation(fixture, &chance);
+        random_operation(fixture, &rng);
         store_expire(&fixture->store, 1000);
-        follow(fixture, since);
+        consume_events(fixture, since);
         if (i % 500 == 0)
             expect_mirror_is_the_store(fixture);
     }
-    follow(fixture, fixture->told[fixture->told_count - 1].index);
+    consume_events(fixture, fixture->recorded[fixture->recorded_count - 1].index);
     expect_mirror_is_the_store(fixture);
 
     uint64_t floor = fixture->history.floor, index = fixture->store.state.index;
-    assert_true(floor > 0); /* the oldest have gone */
+    assert_true(floor > 0); /* the oldest events were dropped */
     assert_true(history_memory_bytes(&fixture->history) <= 2 * 65536 + 64);
-    assert_int_equal(history_find(&fixture->history, floor - 1, &place), -ERANGE);
-    assert_int_equal(history_find(&fixture->history, index + 1, &place), -ERANGE);
+    assert_int_equal(history_find(&fixture->history, floor - 1, &cursor), -ERANGE);
+    assert_int_equal(history_find(&fixture->history, index + 1, &cursor), -ERANGE);
     expect_resumes(fixture, floor);
     expect_resumes(fixture, index);
     for (int i = 0; i < 20; i++)
-        expect_resumes(fixture, floor + rng_below(&chance, index - floor));
+        expect_resumes(fixture, floor + rng_below(&rng, index - floor));
 }
 
-static void one_request_tells_each_thing_once(void **state)
+static void one_request_emits_each_event_once(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/b")), .value = bytes_of("v")};
@@ -341,7 +342,7 @@ static void one_request_tells_each_thing_once(void **state)
     request.ttl_ms = 5000;
     assert_int_equal(run(fixture, &request), 0);
     assert_string_equal(events_after(fixture, 0, ""), "create/ a; create a/b");
-    assert_int_equal(set(fixture, "a/b"), 0); /* its expiry ends, too */
+    assert_int_equal(set(fixture, "a/b"), 0); /* also clears the TTL */
     assert_string_equal(events_after(fixture, 1, ""), "change a/b");
 }
 
@@ -357,7 +358,7 @@ static void a_file_with_two_names_changes_under_both(void **state)
     assert_string_equal(events_after(fixture, since, "a"), "change a/x");
 }
 
-static void who_watches_a_key_is_told_when_a_directory_above_moves(void **state)
+static void rename_of_an_ancestor_matches_a_watched_key(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a/b/c");
@@ -373,7 +374,7 @@ static void who_watches_a_key_is_told_when_a_directory_above_moves(void **state)
     assert_string_equal(events_after(fixture, since, "ab"), "change ab");
 }
 
-static void expiry_is_told_as_such(void **state)
+static void expiry_emits_an_expire_event(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a");
@@ -384,29 +385,29 @@ static void expiry_is_told_as_such(void **state)
     assert_string_equal(events_after(fixture, 0, ""), "create a; attr a; expire a");
 }
 
-static void more_than_an_answer_can_hold_is_gone_at_once(void **state)
+static void index_with_more_events_than_fit_a_reply_is_dropped(void **state)
 {
     struct fixture *fixture = *state;
-    struct history_cursor place;
+    struct history_cursor cursor;
     struct effect effect = {.kind = EFFECT_UNLINK, .version = 1, .dir = ROOT_ID, .name = bytes_of("x")};
     history_close(&fixture->history);
     assert_int_equal(history_init(&fixture->history, 64 << 20), 0);
     for (int i = 0; i <= HISTORY_EVENTS_OF_INDEX_MAX; i++)
         history_record(&fixture->history, fixture->store.state.tree, &effect);
     history_end(&fixture->history, 1);
-    assert_int_equal(history_find(&fixture->history, 0, &place), -ERANGE);
-    assert_int_equal(history_find(&fixture->history, 1, &place), 0);
+    assert_int_equal(history_find(&fixture->history, 0, &cursor), -ERANGE);
+    assert_int_equal(history_find(&fixture->history, 1, &cursor), 0);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(a_mirror_that_follows_the_events_has_the_same_keys, setup, teardown),
-        cmocka_unit_test_setup_teardown(one_request_tells_each_thing_once, setup, teardown),
+        cmocka_unit_test_setup_teardown(one_request_emits_each_event_once, setup, teardown),
         cmocka_unit_test_setup_teardown(a_file_with_two_names_changes_under_both, setup, teardown),
-        cmocka_unit_test_setup_teardown(who_watches_a_key_is_told_when_a_directory_above_moves, setup, teardown),
-        cmocka_unit_test_setup_teardown(expiry_is_told_as_such, setup, teardown),
-        cmocka_unit_test_setup_teardown(more_than_an_answer_can_hold_is_gone_at_once, setup, teardown),
+        cmocka_unit_test_setup_teardown(rename_of_an_ancestor_matches_a_watched_key, setup, teardown),
+        cmocka_unit_test_setup_teardown(expiry_emits_an_expire_event, setup, teardown),
+        cmocka_unit_test_setup_teardown(index_with_more_events_than_fit_a_reply_is_dropped, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

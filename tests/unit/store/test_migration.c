@@ -1,4 +1,4 @@
-/* Tests moves of slots and renames between two shards, one rule at a time. */
+/* Tests slot migration and renames between two shards, one rule at a time. */
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/persist/snapshot/snapshot.h"
@@ -10,23 +10,23 @@
 
 #include <xxhash.h>
 
-/* --- the copy is equal --- */
+/* --- migration preserves the data --- */
 
-/* All that a client can see of a node and of what is below it. */
-static void describe(struct buf *out, const struct inode *node)
+/* Appends all client-visible state of an inode and its descendants. */
+static void describe(struct buf *out, const struct inode *inode)
 {
     struct bytes name, value;
     struct dir_scan_entry found[512];
     uint64_t bytes, hash = 0;
-    for (uint64_t at = 0; inode_is_file(node) && tree_value(node, at, UINT64_MAX, &value, 1, &bytes); at += bytes)
+    for (uint64_t at = 0; inode_is_file(inode) && tree_value(inode, at, UINT64_MAX, &value, 1, &bytes); at += bytes)
         for (size_t i = 0; i < value.len; i++)
             hash += value.data[i] ? XXH3_64bits_withSeed(&value.data[i], 1, at + i) : 0;
-    buf_printf(out, "%lu v%lu %o %u:%u n%u %lu m%ld c%ld a%ld b%ld %lx\n", node->id, node->version, node->mode,
-               node->uid, node->gid, inode_nlink(node), inode_size(node), node->mtime_ns, inode_ctime_ns(node),
-               inode_atime_ns(node), node->btime_ns, hash);
-    for (size_t at = 0; inode_ext(node) && xattrs_next(inode_ext(node)->xattrs, &at, &name, &value);)
+    buf_printf(out, "%lu v%lu %o %u:%u n%u %lu m%ld c%ld a%ld b%ld %lx\n", inode->id, inode->version, inode->mode,
+               inode->uid, inode->gid, inode_nlink(inode), inode_size(inode), inode->mtime_ns, inode_ctime_ns(inode),
+               inode_atime_ns(inode), inode->btime_ns, hash);
+    for (size_t at = 0; inode_ext(inode) && xattrs_next(inode_ext(inode)->xattrs, &at, &name, &value);)
         buf_printf(out, " %.*s=%.*s\n", (int)name.len, name.data, (int)value.len, value.data);
-    size_t count = inode_is_dir(node) ? dir_scan(inode_dir(node), 0, found, 512) : 0;
+    size_t count = inode_is_dir(inode) ? dir_scan(inode_dir(inode), 0, found, 512) : 0;
     for (size_t i = 0; i < count; i++) {
         buf_printf(out, "%.*s %lu: ", found[i].dentry->name_len, found[i].dentry->name, found[i].cookie);
         describe(out, dentry_inode(found[i].dentry));
@@ -36,22 +36,22 @@ static void describe(struct buf *out, const struct inode *node)
 static char *describe_key(const struct side *side, const char *name)
 {
     struct buf out = {0};
-    const struct inode *node = tree_lookup(side->store.state.tree->root, bytes_of(name));
-    if (node)
-        describe(&out, node);
+    const struct inode *inode = tree_lookup(side->store.state.tree->root, bytes_of(name));
+    if (inode)
+        describe(&out, inode);
     assert_int_equal(buf_append(&out, "", 1), 0);
     return out.data;
 }
 
-static void random_key(struct rng *chance, char key[32])
+static void random_key(struct rng *rng, char key[32])
 {
     static const char *const tops[] = {"m", "m", "m", "m", "{m}2", "stays", "far"};
-    size_t len = (size_t)sprintf(key, "%s", tops[rng_below(chance, 7)]);
-    for (uint64_t depth = rng_below(chance, 4); depth; depth--)
-        len += (size_t)sprintf(key + len, "/%c", 'a' + (int)rng_below(chance, 4));
+    size_t len = (size_t)sprintf(key, "%s", tops[rng_below(rng, 7)]);
+    for (uint64_t depth = rng_below(rng, 4); depth; depth--)
+        len += (size_t)sprintf(key + len, "/%c", 'a' + (int)rng_below(rng, 4));
 }
 
-static void random_change(struct pair *pair, struct rng *chance)
+static void random_change(struct pair *pair, struct rng *rng)
 {
     static const enum kv_op ops[] = {KV_OP_SET,      KV_OP_SET,      KV_OP_SET,    KV_OP_APPEND,
                                      KV_OP_SETRANGE, KV_OP_MKDIR,    KV_OP_RENAME, KV_OP_RENAME,
@@ -59,40 +59,40 @@ static void random_change(struct pair *pair, struct rng *chance)
                                      KV_OP_SETATTR,  KV_OP_SETXATTR, KV_OP_COPY,   KV_OP_FALLOCATE};
     static char data[1200000];
     char key[32], target[32];
-    random_key(chance, key);
-    random_key(chance, target);
-    struct kv_request request = on_keys(ops[rng_below(chance, sizeof ops / sizeof ops[0])], key, target);
-    bool is_long = rng_below(chance, 8) == 0 && request.op != KV_OP_SETXATTR;
-    request.value = bytes_make(data, rng_below(chance, !is_long ? 300 : rng_below(chance, 10) ? 100000 : sizeof data));
+    random_key(rng, key);
+    random_key(rng, target);
+    struct kv_request request = on_keys(ops[rng_below(rng, sizeof ops / sizeof ops[0])], key, target);
+    bool is_long = rng_below(rng, 8) == 0 && request.op != KV_OP_SETXATTR;
+    request.value = bytes_make(data, rng_below(rng, !is_long ? 300 : rng_below(rng, 10) ? 100000 : sizeof data));
     for (size_t i = 0; i < request.value.len; i += 1 + i / 4)
-        data[i] = (char)('a' + rng_below(chance, 26));
+        data[i] = (char)('a' + rng_below(rng, 26));
     request.name = bytes_of("user.x");
-    request.offset = rng_below(chance, is_long ? 300000 : 100);
-    request.target_offset = rng_below(chance, 2) ? request.offset : 0;
-    request.size = request.length = 1 + rng_below(chance, 200000);
-    request.options = kv_op_info(request.op)->options & rng_next(chance) &
+    request.offset = rng_below(rng, is_long ? 300000 : 100);
+    request.target_offset = rng_below(rng, 2) ? request.offset : 0;
+    request.size = request.length = 1 + rng_below(rng, 200000);
+    request.options = kv_op_info(request.op)->options & rng_next(rng) &
                       (KV_OPT_SIZE | KV_OPT_ATIME_NOW | KV_OPT_HOLE | KV_OPT_HOLD | KV_OPT_EXCHANGE | KV_OPT_PARENTS);
     if (request.op == KV_OP_LINK && key_slot(request.inode.name) != key_slot(request.target.name))
         return;
     run_routed(pair, request);
 }
 
-/* When the target has all, both trees still have the slots. */
-static void slots_that_change_while_they_move_arrive_equal(void **state)
+/* Compares the source at the freeze with the target after the migration. */
+static void slots_written_during_migration_arrive_intact(void **state)
 {
     struct pair *pair = *state;
-    struct rng chance = rng_start("moves");
+    struct rng rng = rng_start("migration");
     unsigned compared = 0;
     migrate_key(pair, "far");
     for (int round = 0; round < 60; round++) {
         struct side *from = owner_of(pair, "m"), *to = &pair->sides[from == pair->sides];
         for (int i = 0; i < 60; i++)
-            random_change(pair, &chance);
+            random_change(pair, &rng);
         start_migration(pair, "m");
         for (; from->store.state.ownership.migration && from->store.state.ownership.stage == STAGE_NONE;
              pair_step(pair))
-            for (uint64_t left = rng_below(&chance, 12); left && !from->store.runtime.is_freezing; left--)
-                random_change(pair, &chance);
+            for (uint64_t left = rng_below(&rng, 12); left && !from->store.runtime.is_freezing; left--)
+                random_change(pair, &rng);
         char *expected = describe_key(from, "m");
         bool is_frozen = from->store.state.ownership.stage == STAGE_FROZEN;
         pair_run_until_idle(pair);
@@ -104,7 +104,7 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
         compared += is_frozen;
         free(expected);
         free(found);
-        if (owner_of(pair, "m") == from) { /* a renamed name has tied the slots */
+        if (owner_of(pair, "m") == from) { /* a renamed hard link now spans two slots */
             struct kv_request expire = on_key(KV_OP_EXPIRE, "m");
             run_routed(pair, expire);
         }
@@ -112,7 +112,7 @@ static void slots_that_change_while_they_move_arrive_equal(void **state)
     assert_true(compared > 10);
 }
 
-static void a_file_that_is_saved_into_moving_slots_replaces_the_copy(void **state)
+static void rename_into_a_migrating_slot_replaces_the_copied_file(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m", "old");
@@ -125,7 +125,7 @@ static void a_file_that_is_saved_into_moving_slots_replaces_the_copy(void **stat
     expect_contents(pair, "m", "new");
 }
 
-static void an_id_that_stays_behind_is_not_given_again(void **state)
+static void id_of_an_inode_left_on_the_source_is_not_reused(void **state)
 {
     struct pair *pair = *state;
     migrate_key(pair, "m");
@@ -133,13 +133,13 @@ static void an_id_that_stays_behind_is_not_given_again(void **state)
     start_migration(pair, "m");
     pair_step(pair);
     assert_int_equal(run_routed(pair, on_key(KV_OP_TMPFILE, "m")), 0);
-    uint64_t nameless = pair->reply.attr.id;
+    uint64_t tmpfile_id = pair->reply.attr.id;
     pair_run_until_idle(pair);
     put(pair, "m/b", "x");
-    assert_true(attr_of(pair, "m/b").id > nameless);
+    assert_true(attr_of(pair, "m/b").id > tmpfile_id);
 }
 
-static void the_source_keeps_nothing_and_names_the_owner(void **state)
+static void source_purges_the_slot_and_redirects_to_the_owner(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m/deep/down", "1");
@@ -155,7 +155,7 @@ static void the_source_keeps_nothing_and_names_the_owner(void **state)
     expect_contents(pair, "m/deep/down", "1");
 }
 
-static void versions_and_ids_only_rise_across_moves(void **state)
+static void versions_and_ids_increase_across_migrations(void **state)
 {
     struct pair *pair = *state;
     struct kv_attr before = {0};
@@ -171,7 +171,7 @@ static void versions_and_ids_only_rise_across_moves(void **state)
     }
 }
 
-static void a_sparse_file_does_not_grow_by_a_move(void **state)
+static void sparse_file_stays_sparse_after_migration(void **state)
 {
     struct pair *pair = *state;
     struct kv_request write = on_key(KV_OP_WRITE, "m");
@@ -184,7 +184,7 @@ static void a_sparse_file_does_not_grow_by_a_move(void **state)
     assert_in_range(attr_of(pair, "m").stored, 1, stored);
 }
 
-static void slots_come_back_from_a_shard_whose_ids_began_lower(void **state)
+static void slots_migrate_back_from_a_shard_with_a_lower_base_sequence(void **state)
 {
     struct pair *pair = *state;
     pair->sides[1].store.state.tree->base_sequence = 2;
@@ -196,7 +196,7 @@ static void slots_come_back_from_a_shard_whose_ids_began_lower(void **state)
     expect_contents(pair, "m", "y");
 }
 
-static void a_time_to_live_stays_although_the_clocks_differ(void **state)
+static void ttl_is_preserved_despite_clock_skew(void **state)
 {
     struct pair *pair = *state;
     struct kv_request expire = on_key(KV_OP_EXPIRE, "m/a");
@@ -211,7 +211,7 @@ static void a_time_to_live_stays_although_the_clocks_differ(void **state)
     assert_in_range(pair->reply.integer, 59000, 60000);
 }
 
-/* The copy is under way for so long that the key's time to live ends much later at the target. */
+/* The copy is in flight for so long that the TTL would end much later on the target. */
 static void a_key_that_has_expired_at_the_source_does_not_return_at_the_target(void **state)
 {
     struct pair *pair = *state;
@@ -229,7 +229,7 @@ static void a_key_that_has_expired_at_the_source_does_not_return_at_the_target(v
     assert_int_equal(run_routed(pair, on_key(KV_OP_GET, "m")), -ENOENT);
 }
 
-static void nobody_sees_slots_that_are_arriving(void **state)
+static void importing_slots_are_invisible(void **state)
 {
     struct pair *pair = *state;
     struct side *target = &pair->sides[1];
@@ -245,7 +245,7 @@ static void nobody_sees_slots_that_are_arriving(void **state)
     assert_int_equal(pair->reply.count, 0);
 }
 
-static void a_root_is_listed_only_for_who_knows_its_slots(void **state)
+static void listing_the_root_requires_a_current_slot_map(void **state)
 {
     struct pair *pair = *state;
     struct kv_request ls = {.op = KV_OP_LS, .options = KV_OPT_MAP, .map_version = pair->map->version};
@@ -257,7 +257,7 @@ static void a_root_is_listed_only_for_who_knows_its_slots(void **state)
     assert_int_equal(run_at(pair->sides, ls), 0);
 }
 
-static void a_symlink_to_another_shard_names_the_key(void **state)
+static void symlink_to_another_shard_redirects_to_the_resolved_key(void **state)
 {
     struct pair *pair = *state;
     struct kv_request link = on_key(KV_OP_SYMLINK, "current");
@@ -273,18 +273,18 @@ static void a_symlink_to_another_shard_names_the_key(void **state)
     expect_contents(pair, "stays", "x");
 }
 
-/* --- moves that cannot be done --- */
+/* --- cancelled migrations --- */
 
-static void expect_cancelled(struct pair *pair, const char *words)
+static void expect_cancelled(struct pair *pair, const char *reason)
 {
     pair_run_until_idle(pair);
     assert_ptr_equal(owner_of(pair, "m"), pair->sides);
-    assert_non_null(strstr(pair->sides[0].store.runtime.failure, words));
+    assert_non_null(strstr(pair->sides[0].store.runtime.failure, reason));
     assert_int_equal(pair->sides[1].store.state.tree->inode_count, 1);
     expect_contents(pair, "m/a", "x");
 }
 
-static void a_hard_link_to_a_slot_that_stays_cancels_the_move(void **state)
+static void hard_link_to_a_remaining_slot_cancels_the_migration(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m/a", "x");
@@ -296,7 +296,7 @@ static void a_hard_link_to_a_slot_that_stays_cancels_the_move(void **state)
     expect_cancelled(pair, "hard links");
 }
 
-static void a_full_target_cancels_the_move(void **state)
+static void full_target_cancels_the_migration(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m/a", "x");
@@ -305,13 +305,13 @@ static void a_full_target_cancels_the_move(void **state)
     expect_cancelled(pair, "the store is full");
 }
 
-static int admit_a_few_bytes(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
+static int admit_a_few_bytes(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
 {
-    (void)backing, (void)reply;
+    (void)storage, (void)reply;
     return need->record_bytes > 1000 ? -ENOSPC : 0;
 }
 
-static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_move(void **state)
+static void failure_to_log_expirations_cancels_the_migration(void **state)
 {
     static struct store_storage full = {.admit = admit_a_few_bytes};
     struct pair *pair = *state;
@@ -330,7 +330,7 @@ static void a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_mov
     expect_cancelled(pair, "expired keys");
 }
 
-static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state)
+static void lock_of_a_non_resumable_session_cancels_the_migration(void **state)
 {
     struct pair *pair = *state;
     put(pair, "m/a", "x");
@@ -341,7 +341,7 @@ static void a_lock_of_a_session_that_does_not_last_cancels_the_move(void **state
 
 /* --- locks --- */
 
-static void a_lock_goes_along_with_its_slot_and_with_its_file(void **state)
+static void lock_follows_slot_migration_and_cross_shard_rename(void **state)
 {
     struct pair *pair = *state;
     struct side *first = pair->sides, *second = first + 1;
@@ -359,7 +359,7 @@ static void a_lock_goes_along_with_its_slot_and_with_its_file(void **state)
 
 /* --- renames --- */
 
-static void a_file_replaces_one_of_another_shard_and_keeps_its_id(void **state)
+static void cross_shard_rename_replaces_the_target_and_keeps_the_id(void **state)
 {
     struct pair *pair = *state;
     migrate_key(pair, "config");
@@ -375,7 +375,7 @@ static void a_file_replaces_one_of_another_shard_and_keeps_its_id(void **state)
     assert_int_equal(pair->sides[0].store.state.tree->inode_count + pair->sides[1].store.state.tree->inode_count, 3);
 }
 
-static void a_refused_rename_leaves_both_files(void **state)
+static void rejected_rename_leaves_both_files(void **state)
 {
     struct pair *pair = *state;
     struct kv_request rename = on_keys(KV_OP_RENAME, "a", "m/dir/b");
@@ -407,7 +407,7 @@ static void readers_of_the_old_name_and_its_directory_wait(void **state)
     assert_int_equal(run_at(pair->sides, on_key(KV_OP_GET, "d/b")), 0);
 }
 
-static void a_rename_keeps_to_its_file_while_the_way_there_changes(void **state)
+static void rename_keeps_its_source_when_a_symlink_in_the_path_changes(void **state)
 {
     struct pair *pair = *state;
     struct side *side = pair->sides;
@@ -425,7 +425,7 @@ static void a_rename_keeps_to_its_file_while_the_way_there_changes(void **state)
     expect_contents(pair, "m", "1");
 }
 
-static void a_late_file_from_a_removed_shard_is_not_taken_again(void **state)
+static void delayed_rename_from_a_removed_shard_is_not_applied_twice(void **state)
 {
     struct pair *pair = *state;
     struct buf late = {0};
@@ -447,13 +447,13 @@ static void a_late_file_from_a_removed_shard_is_not_taken_again(void **state)
 
 /* --- snapshots --- */
 
-static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
+static void snapshot_excludes_slots_imported_after_its_start(void **state)
 {
     struct pair *pair = *state;
     struct tree *tree = pair->sides[0].store.state.tree, *loaded;
     struct disk *disk = disk_sim_new(1);
     struct snapshot_info info = {.index = 1};
-    struct log_corruption damage;
+    struct log_corruption corruption;
     struct snapshot *snapshot;
     char name[LOG_NAME_BYTES];
     put(pair, "m/a", "x");
@@ -466,7 +466,7 @@ static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
     assert_int_equal(snapshot_write(snapshot), 1);
     snapshot_end(snapshot);
     snapshot_name(1, name);
-    assert_int_equal(snapshot_load(disk, name, NULL, &loaded, &info, &damage), 0);
+    assert_int_equal(snapshot_load(disk, name, NULL, &loaded, &info, &corruption), 0);
     char *found = tree_dump(loaded);
     assert_int_equal(tree_dump_compare(expected, found), 0);
     free(expected);
@@ -475,26 +475,26 @@ static void a_snapshot_leaves_out_what_arrives_meanwhile(void **state)
     disk_free(disk);
 }
 
-static void expect_same_after_notes(const struct slot_ownership *placement)
+static void expect_ownership_round_trips(const struct slot_ownership *ownership)
 {
     struct slot_ownership read = {0};
-    struct buf notes = {0}, again = {0};
-    assert_int_equal(slot_ownership_save(placement, &notes), 0);
-    struct bytes rest = buf_bytes(&notes);
+    struct buf metadata = {0}, again = {0};
+    assert_int_equal(slot_ownership_save(ownership, &metadata), 0);
+    struct bytes rest = buf_bytes(&metadata);
     assert_int_equal(slot_ownership_load(&read, &rest), 0);
     assert_int_equal(rest.len, 0);
     assert_int_equal(slot_ownership_save(&read, &again), 0);
-    assert_true(notes.len == again.len && read.stage == placement->stage &&
-                read.version_offset == placement->version_offset && read.since == placement->since &&
-                read.join_version == placement->join_version && read.renames_received == placement->renames_received &&
-                read.intent_count == placement->intent_count && read.commit_count == placement->commit_count);
-    assert_memory_equal(&read.open, &placement->open, sizeof read.open);
+    assert_true(metadata.len == again.len && read.stage == ownership->stage &&
+                read.version_offset == ownership->version_offset && read.since == ownership->since &&
+                read.join_version == ownership->join_version && read.renames_received == ownership->renames_received &&
+                read.intent_count == ownership->intent_count && read.commit_count == ownership->commit_count);
+    assert_memory_equal(&read.open, &ownership->open, sizeof read.open);
     slot_ownership_close(&read);
-    buf_close(&notes);
+    buf_close(&metadata);
     buf_close(&again);
 }
 
-static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
+static void snapshot_metadata_restores_every_migration_stage(void **state)
 {
     struct pair *pair = *state;
     migrate_key(pair, "far");
@@ -503,31 +503,31 @@ static void the_notes_of_a_snapshot_rebuild_every_stage(void **state)
     put(pair, "a", "x");
     run_at(pair->sides, on_keys(KV_OP_RENAME, "a", "far"));
     for (start_migration(pair, "m"); !pair_is_idle(pair); pair_step(pair)) {
-        expect_same_after_notes(&pair->sides[0].store.state.ownership);
-        expect_same_after_notes(&pair->sides[1].store.state.ownership);
+        expect_ownership_round_trips(&pair->sides[0].store.state.ownership);
+        expect_ownership_round_trips(&pair->sides[1].store.state.ownership);
     }
     assert_int_equal(pair->sides[1].store.state.ownership.renames_received, 2);
 }
 
-/* --- damaged messages --- */
+/* --- corrupt messages --- */
 
 static void remove_far_instead(struct side *to, struct buf *message)
 {
-    struct migrate_request carry;
+    struct migrate_request request;
     struct buf effects = {0}, other = {0};
     (void)to;
-    assert_int_equal(migrate_request_decode(buf_bytes(message), &carry), 0);
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &request), 0);
     assert_int_equal(
         inode_stream_put(&effects, &(struct effect){.kind = EFFECT_UNLINK, .dir = ROOT_ID, .name = bytes_of("far")}),
         0);
-    carry.effects = buf_bytes(&effects);
-    assert_int_equal(migrate_request_encode(&other, &carry), 0);
+    request.effects = buf_bytes(&effects);
+    assert_int_equal(migrate_request_encode(&other, &request), 0);
     buf_close(&effects);
     buf_close(message);
     *message = other;
 }
 
-static void a_stream_that_names_another_slot_is_refused(void **state)
+static void stream_that_touches_another_slot_is_rejected(void **state)
 {
     struct pair *pair = *state;
     put(pair, "far", "mine");
@@ -538,27 +538,27 @@ static void a_stream_that_names_another_slot_is_refused(void **state)
     expect_contents(pair, "far", "mine");
 }
 
-static struct rng damage_chance;
+static struct rng corruption_rng;
 
-static void damage_effects(struct side *to, struct buf *message)
+static void corrupt_effects(struct side *to, struct buf *message)
 {
-    struct migrate_request carry;
+    struct migrate_request request;
     (void)to;
-    assert_int_equal(migrate_request_decode(buf_bytes(message), &carry), 0);
-    size_t skipped = 40; /* the alignment, which no check could tell from a right one */
-    if (carry.effects.len > skipped && rng_below(&damage_chance, 2))
-        message->data[message->len - 1 - rng_below(&damage_chance, carry.effects.len - skipped)] ^=
-            (char)(1 << rng_below(&damage_chance, 8));
+    assert_int_equal(migrate_request_decode(buf_bytes(message), &request), 0);
+    size_t skipped = 40; /* spare the alignment, whose corruption no check could detect */
+    if (request.effects.len > skipped && rng_below(&corruption_rng, 2))
+        message->data[message->len - 1 - rng_below(&corruption_rng, request.effects.len - skipped)] ^=
+            (char)(1 << rng_below(&corruption_rng, 8));
 }
 
-static void a_damaged_stream_leaves_a_valid_tree(void **state)
+static void corrupt_stream_leaves_a_valid_tree(void **state)
 {
     struct pair *pair = *state;
-    damage_chance = rng_start("damage");
+    corruption_rng = rng_start("corruption");
     put(pair, "far/a", "mine");
     migrate_key(pair, "far");
     char *expected = describe_key(&pair->sides[1], "far");
-    pair->on_message = damage_effects;
+    pair->on_message = corrupt_effects;
     for (int round = 0; round < 200; round++) {
         struct kv_request set = on_key(KV_OP_SET, "m/a/b");
         run_routed(pair, set);
@@ -571,7 +571,7 @@ static void a_damaged_stream_leaves_a_valid_tree(void **state)
     free(found);
 }
 
-static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **state)
+static void serving_shard_pauses_between_purge_steps(void **state)
 {
     struct pair *pair = *state;
     struct side *source = pair->sides;
@@ -590,33 +590,33 @@ static void a_shard_that_serves_pauses_between_the_steps_of_its_sweep(void **sta
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        PAIR_TEST(slots_that_change_while_they_move_arrive_equal),
-        PAIR_TEST(a_file_that_is_saved_into_moving_slots_replaces_the_copy),
-        PAIR_TEST(an_id_that_stays_behind_is_not_given_again),
-        PAIR_TEST(the_source_keeps_nothing_and_names_the_owner),
-        PAIR_TEST(versions_and_ids_only_rise_across_moves),
-        PAIR_TEST(a_sparse_file_does_not_grow_by_a_move),
-        PAIR_TEST(slots_come_back_from_a_shard_whose_ids_began_lower),
-        PAIR_TEST(a_time_to_live_stays_although_the_clocks_differ),
+        PAIR_TEST(slots_written_during_migration_arrive_intact),
+        PAIR_TEST(rename_into_a_migrating_slot_replaces_the_copied_file),
+        PAIR_TEST(id_of_an_inode_left_on_the_source_is_not_reused),
+        PAIR_TEST(source_purges_the_slot_and_redirects_to_the_owner),
+        PAIR_TEST(versions_and_ids_increase_across_migrations),
+        PAIR_TEST(sparse_file_stays_sparse_after_migration),
+        PAIR_TEST(slots_migrate_back_from_a_shard_with_a_lower_base_sequence),
+        PAIR_TEST(ttl_is_preserved_despite_clock_skew),
         PAIR_TEST(a_key_that_has_expired_at_the_source_does_not_return_at_the_target),
-        PAIR_TEST(nobody_sees_slots_that_are_arriving),
-        PAIR_TEST(a_root_is_listed_only_for_who_knows_its_slots),
-        PAIR_TEST(a_symlink_to_another_shard_names_the_key),
-        PAIR_TEST(a_hard_link_to_a_slot_that_stays_cancels_the_move),
-        PAIR_TEST(a_full_target_cancels_the_move),
-        PAIR_TEST(a_source_that_cannot_log_the_removal_of_expired_keys_cancels_the_move),
-        PAIR_TEST(a_lock_of_a_session_that_does_not_last_cancels_the_move),
-        PAIR_TEST(a_lock_goes_along_with_its_slot_and_with_its_file),
-        PAIR_TEST(a_file_replaces_one_of_another_shard_and_keeps_its_id),
-        PAIR_TEST(a_refused_rename_leaves_both_files),
+        PAIR_TEST(importing_slots_are_invisible),
+        PAIR_TEST(listing_the_root_requires_a_current_slot_map),
+        PAIR_TEST(symlink_to_another_shard_redirects_to_the_resolved_key),
+        PAIR_TEST(hard_link_to_a_remaining_slot_cancels_the_migration),
+        PAIR_TEST(full_target_cancels_the_migration),
+        PAIR_TEST(failure_to_log_expirations_cancels_the_migration),
+        PAIR_TEST(lock_of_a_non_resumable_session_cancels_the_migration),
+        PAIR_TEST(lock_follows_slot_migration_and_cross_shard_rename),
+        PAIR_TEST(cross_shard_rename_replaces_the_target_and_keeps_the_id),
+        PAIR_TEST(rejected_rename_leaves_both_files),
         PAIR_TEST(readers_of_the_old_name_and_its_directory_wait),
-        PAIR_TEST(a_rename_keeps_to_its_file_while_the_way_there_changes),
-        PAIR_TEST(a_late_file_from_a_removed_shard_is_not_taken_again),
-        PAIR_TEST(a_snapshot_leaves_out_what_arrives_meanwhile),
-        PAIR_TEST(the_notes_of_a_snapshot_rebuild_every_stage),
-        PAIR_TEST(a_stream_that_names_another_slot_is_refused),
-        PAIR_TEST(a_damaged_stream_leaves_a_valid_tree),
-        PAIR_TEST(a_shard_that_serves_pauses_between_the_steps_of_its_sweep),
+        PAIR_TEST(rename_keeps_its_source_when_a_symlink_in_the_path_changes),
+        PAIR_TEST(delayed_rename_from_a_removed_shard_is_not_applied_twice),
+        PAIR_TEST(snapshot_excludes_slots_imported_after_its_start),
+        PAIR_TEST(snapshot_metadata_restores_every_migration_stage),
+        PAIR_TEST(stream_that_touches_another_slot_is_rejected),
+        PAIR_TEST(corrupt_stream_leaves_a_valid_tree),
+        PAIR_TEST(serving_shard_pauses_between_purge_steps),
     };
-    return cmocka_run_group_tests_name("moves", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("migration", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests the store: requests in, replies out, on a clock that the test sets. */
+/* Tests the store's operations through store_execute, with a mock clock. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/lifecycle.h"
@@ -14,7 +14,7 @@
 #include <cmocka.h>
 
 struct fixture {
-    struct clock clock; /* first: the clock is cast to its fixture */
+    struct clock clock; /* must be first: callbacks cast the clock to its fixture */
     int64_t now_ns;
     struct store store;
     struct session session;
@@ -90,7 +90,7 @@ static int op(struct fixture *fixture, enum kv_op code, const char *key)
     return run(fixture, &request);
 }
 
-static void a_set_makes_the_directories_above_and_they_belong_to_the_owner_above(void **state)
+static void set_creates_parent_directories_that_inherit_the_owner(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "a/b/c", "v", 0), 0);
@@ -103,7 +103,7 @@ static void a_set_makes_the_directories_above_and_they_belong_to_the_owner_above
     assert_int_equal(set(fixture, "a/b/c/d", "v", 0), -ENOTDIR);
 }
 
-static void bad_keys_are_refused_with_the_reason(void **state)
+static void invalid_keys_are_rejected_with_a_reason(void **state)
 {
     struct fixture *fixture = *state;
     char long_name[257], long_key[KEY_BYTES_MAX + 2];
@@ -127,7 +127,7 @@ static void bad_keys_are_refused_with_the_reason(void **state)
     assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
-static void set_heeds_nx_xx_and_if_version(void **state)
+static void set_honors_nx_xx_and_if_version(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "k", "1", KV_OPT_XX), -ENOENT);
@@ -145,11 +145,11 @@ static void set_heeds_nx_xx_and_if_version(void **state)
     assert_true(fixture->reply.uint > version);
     expect_contents(fixture, "k", "3");
     request = on_key(KV_OP_SET, "new");
-    request.options = KV_OPT_IF_VERSION; /* version 0: it must not be there */
+    request.options = KV_OPT_IF_VERSION; /* version 0 requires the key to be absent */
     assert_int_equal(run(fixture, &request), 0);
 }
 
-static void only_an_owner_changes_what_the_asker_must_own(void **state)
+static void if_owner_rejects_a_different_owner(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = on_key(KV_OP_SET, "dir/k");
@@ -170,7 +170,7 @@ static void only_an_owner_changes_what_the_asker_must_own(void **state)
     assert_int_equal(run(fixture, &request), -EPERM);
 }
 
-static void setgid_is_for_who_belongs_to_the_group(void **state)
+static void setgid_requires_group_membership(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = on_key(KV_OP_SET, "k");
@@ -188,7 +188,7 @@ static void setgid_is_for_who_belongs_to_the_group(void **state)
     assert_int_equal(fixture->reply.attr.mode, S_IFREG | 0755);
 }
 
-static void a_key_is_gone_the_moment_its_time_comes(void **state)
+static void key_expires_exactly_at_its_deadline(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = on_key(KV_OP_SET, "k");
@@ -207,7 +207,7 @@ static void a_key_is_gone_the_moment_its_time_comes(void **state)
     assert_int_equal(fixture->store.expired, 1);
 }
 
-static void a_set_without_a_time_to_live_takes_an_old_one_away(void **state)
+static void set_without_ttl_clears_the_old_ttl(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = on_key(KV_OP_SET, "k");
@@ -219,7 +219,7 @@ static void a_set_without_a_time_to_live_takes_an_old_one_away(void **state)
     expect_contents(fixture, "k", "v");
 }
 
-static void the_timers_slice_removes_no_more_than_it_may(void **state)
+static void expiry_slice_respects_its_limit(void **state)
 {
     struct fixture *fixture = *state;
     for (int i = 0; i < 50; i++) {
@@ -236,7 +236,7 @@ static void the_timers_slice_removes_no_more_than_it_may(void **state)
     assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
-static void incr_counts_and_refuses_what_is_no_number(void **state)
+static void incr_adds_and_rejects_non_integers(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request request = on_key(KV_OP_INCR, "n");
@@ -277,7 +277,7 @@ static void incr_counts_and_refuses_what_is_no_number(void **state)
     }
 }
 
-static void getrange_counts_as_redis_does(void **state)
+static void getrange_indexes_like_redis(void **state)
 {
     struct fixture *fixture = *state;
     static const struct {
@@ -298,13 +298,13 @@ static void getrange_counts_as_redis_does(void **state)
 
 static int mset(struct fixture *fixture, const char *key_a, const char *key_b)
 {
-    struct kv_ref nodes[] = {kv_ref_key(bytes_of(key_a)), kv_ref_key(bytes_of(key_b))};
+    struct kv_ref inodes[] = {kv_ref_key(bytes_of(key_a)), kv_ref_key(bytes_of(key_b))};
     struct bytes values[] = {bytes_of("1"), bytes_of("2")};
-    struct kv_request request = {.op = KV_OP_MSET, .inodes = nodes, .values = values, .inode_count = 2};
+    struct kv_request request = {.op = KV_OP_MSET, .inodes = inodes, .values = values, .inode_count = 2};
     return run(fixture, &request);
 }
 
-static void mset_changes_all_or_nothing(void **state)
+static void mset_is_atomic(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(mset(fixture, "a", "b"), 0);
@@ -315,7 +315,7 @@ static void mset_changes_all_or_nothing(void **state)
     assert_int_equal(op(fixture, KV_OP_GET, "d/one"), -ENOENT);
 }
 
-static void a_full_store_refuses_growth_and_still_deletes(void **state)
+static void full_store_rejects_growth_but_allows_deletes(void **state)
 {
     struct fixture *fixture = *state;
     static char big[100000];
@@ -333,7 +333,7 @@ static void a_full_store_refuses_growth_and_still_deletes(void **state)
     assert_int_equal(op(fixture, KV_OP_GET, "a"), -ENOENT);
 }
 
-static void with_a_policy_a_full_store_gives_up_what_was_not_used(void **state)
+static void full_store_with_lru_evicts_idle_keys(void **state)
 {
     struct fixture *fixture = *state;
     char key[16];
@@ -351,11 +351,11 @@ static void with_a_policy_a_full_store_gives_up_what_was_not_used(void **state)
     assert_true(fixture->store.evicted > 1000);
     assert_int_equal(op(fixture, KV_OP_GET, "k0"), -ENOENT);
     assert_int_equal(op(fixture, KV_OP_GET, "k1999"), 0);
-    fixture->store.options.memory_bytes_max = 1; /* nothing that could go is enough */
+    fixture->store.options.memory_bytes_max = 1; /* no amount of eviction is enough */
     assert_int_equal(set(fixture, "one/more", value, 0), -ENOSPC);
 }
 
-static void a_held_node_outlives_its_name_until_the_session_lets_go(void **state)
+static void held_inode_survives_unlink_until_released(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "k", "value", 0), 0);
@@ -372,10 +372,10 @@ static void a_held_node_outlives_its_name_until_the_session_lets_go(void **state
     struct kv_request release = {.op = KV_OP_RELEASE, .inodes = ids, .inode_count = 1};
     assert_int_equal(run(fixture, &release), 0);
     assert_int_equal(run(fixture, &read), -ESTALE);
-    assert_int_equal(run(fixture, &release), 0); /* sent again, it does no harm */
+    assert_int_equal(run(fixture, &release), 0); /* release is idempotent */
 }
 
-static void the_end_of_a_session_releases_all_it_held(void **state)
+static void ending_a_session_releases_its_holds(void **state)
 {
     struct fixture *fixture = *state;
     struct session other;
@@ -389,7 +389,7 @@ static void the_end_of_a_session_releases_all_it_held(void **state)
     assert_int_equal(fixture->store.state.tree->inode_count, 1);
 }
 
-static void changes_never_share_a_time_even_if_the_clock_stands_still(void **state)
+static void timestamps_increase_even_if_the_clock_goes_back(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "k", "1", 0), 0);
@@ -401,7 +401,7 @@ static void changes_never_share_a_time_even_if_the_clock_stands_still(void **sta
     assert_true(fixture->reply.attr.mtime_ns > before);
 }
 
-static void a_short_listing_tells_ids_and_types_and_no_more(void **state)
+static void short_listing_returns_only_ids_and_types(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "dir/file", "value", 0), 0);
@@ -438,7 +438,7 @@ static void keys_follow_symlinks_and_names_do_not(void **state)
     expect_contents(fixture, "real", "v");
 }
 
-static void virtual_xattrs_show_and_set_what_the_store_knows(void **state)
+static void virtual_xattrs_expose_store_metadata(void **state)
 {
     struct fixture *fixture = *state;
     assert_int_equal(set(fixture, "k", "v", 0), 0);
@@ -458,7 +458,7 @@ static void virtual_xattrs_show_and_set_what_the_store_knows(void **state)
     assert_int_equal(run(fixture, &request), -EPERM);
 }
 
-static void without_the_password_only_hello_is_answered(void **state)
+static void requests_fail_until_the_session_authenticates(void **state)
 {
     struct fixture *fixture = *state;
     store_session_end(&fixture->store, &fixture->session);
@@ -473,16 +473,16 @@ static void without_the_password_only_hello_is_answered(void **state)
     assert_int_equal(set(fixture, "k", "v", 0), 0);
 }
 
-static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace(void **state)
+static void every_operation_rejects_a_stale_id_without_side_effects(void **state)
 {
     struct fixture *fixture = *state;
-    static const enum kv_op without_node[] = {KV_OP_HELLO,     KV_OP_BYE,  KV_OP_CLIENTS, KV_OP_PING,
-                                              KV_OP_CANCEL,    KV_OP_INFO, KV_OP_STATFS,  KV_OP_SLOT_MAP,
-                                              KV_OP_SLOT_LIST, KV_OP_TIES, KV_OP_WHOAMI};
+    static const enum kv_op without_inode[] = {KV_OP_HELLO,     KV_OP_BYE,  KV_OP_CLIENTS, KV_OP_PING,
+                                               KV_OP_CANCEL,    KV_OP_INFO, KV_OP_STATFS,  KV_OP_SLOT_MAP,
+                                               KV_OP_SLOT_LIST, KV_OP_TIES, KV_OP_WHOAMI};
     for (int code = 0; code < KV_OP_COUNT; code++) {
         bool skip = false;
-        for (size_t i = 0; i < sizeof without_node / sizeof without_node[0]; i++)
-            skip |= without_node[i] == (enum kv_op)code;
+        for (size_t i = 0; i < sizeof without_inode / sizeof without_inode[0]; i++)
+            skip |= without_inode[i] == (enum kv_op)code;
         const char *args = kv_op_info((enum kv_op)code)->args;
         if (skip || strchr(args, 'N') || strchr(args, 'P'))
             continue;
@@ -496,7 +496,7 @@ static void every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace
     }
 }
 
-/* --- ranges of files --- */
+/* --- file ranges --- */
 
 static int write_at(struct fixture *fixture, const char *key, uint64_t offset, struct bytes value)
 {
@@ -515,7 +515,7 @@ static int allocate(struct fixture *fixture, const char *key, uint64_t offset, u
     return run(fixture, &request);
 }
 
-/* The reply's number, or the error. */
+/* Returns the number of bytes copied, or the error. */
 static int64_t copy(struct fixture *fixture, const char *from, uint64_t offset, const char *to, uint64_t to_offset,
                     uint64_t length)
 {
@@ -541,7 +541,7 @@ static uint64_t size_of(struct fixture *fixture, const char *key)
     return fixture->reply.attr.size;
 }
 
-static void a_range_is_made_zeroed_or_punched(void **state)
+static void fallocate_extends_zeroes_or_punches_a_range(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a", "hello", 0);
@@ -565,7 +565,7 @@ static void a_range_is_made_zeroed_or_punched(void **state)
     assert_int_equal(seek(fixture, "", 0, 0), -EISDIR);
 }
 
-static void a_copy_moves_the_times_of_the_target_alone(void **state)
+static void copy_updates_only_the_targets_timestamps(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a", "hello", 0);
@@ -589,7 +589,7 @@ static void a_copy_moves_the_times_of_the_target_alone(void **state)
     assert_int_equal(fixture->store.state.index, index);
 }
 
-static void a_copy_is_refused_by_the_rules_of_copy_file_range(void **state)
+static void copy_fails_like_copy_file_range(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a", "hello", 0);
@@ -605,7 +605,7 @@ static void a_copy_is_refused_by_the_rules_of_copy_file_range(void **state)
     expect_contents(fixture, "a", "hello");
 }
 
-static void a_copy_does_so_much_at_once_that_the_rest_can_be_shared_again(void **state)
+static void partial_copy_stops_at_a_chunk_boundary(void **state)
 {
     struct fixture *fixture = *state;
     set(fixture, "a", "", 0);
@@ -621,8 +621,8 @@ static void a_copy_does_so_much_at_once_that_the_rest_can_be_shared_again(void *
     assert_int_equal(size_of(fixture, "b"), 2ull * COPY_BYTES_MAX);
 }
 
-/* Whoever changes what is shared takes memory for it, and is asked. */
-static void what_a_copy_shares_is_admitted_when_it_is_written(void **state)
+/* Writing to shared chunks allocates memory, so such a write must pass admission. */
+static void copy_on_write_is_checked_against_maxmemory(void **state)
 {
     (void)state;
     enum { LEN = 64 * CHUNK_BYTES };
@@ -642,17 +642,18 @@ static void what_a_copy_shares_is_admitted_when_it_is_written(void **state)
     set_all.value = bytes_make(bytes, LEN);
     assert_int_equal(run(&fixture, &set_all), -ENOSPC);
     assert_int_equal(copy(&fixture, "a", 0, "b", 1, LEN), -ENOSPC);
-    assert_int_equal(allocate(&fixture, "b", LEN, LEN, 0), 0); /* only what it has not yet, and it has as much */
+    /* needs only the missing bytes, and the file already stores this many */
+    assert_int_equal(allocate(&fixture, "b", LEN, LEN, 0), 0);
     assert_int_equal(allocate(&fixture, "b", 0, 4 * LEN, 0), -ENOSPC);
 
     fixture.store.options.memory_bytes_max = fixture.store.state.tree->mem.used;
     assert_int_equal(allocate(&fixture, "b", 2 * CHUNK_BYTES + 1, 5, KV_OPT_HOLE), -ENOSPC);
-    struct kv_request cut = on_key(KV_OP_SETATTR, "b");
-    cut.options = KV_OPT_SIZE;
-    cut.size = 2 * CHUNK_BYTES + 1;
-    assert_int_equal(run(&fixture, &cut), -ENOSPC);
-    cut.size = 2 * CHUNK_BYTES;
-    assert_int_equal(run(&fixture, &cut), 0);
+    struct kv_request shrink = on_key(KV_OP_SETATTR, "b");
+    shrink.options = KV_OPT_SIZE;
+    shrink.size = 2 * CHUNK_BYTES + 1;
+    assert_int_equal(run(&fixture, &shrink), -ENOSPC);
+    shrink.size = 2 * CHUNK_BYTES;
+    assert_int_equal(run(&fixture, &shrink), 0);
     assert_int_equal(write_at(&fixture, "b", 7, bytes_make(bytes, 100)), 0);
     assert_int_equal(op(&fixture, KV_OP_UNLINK, "a"), 0);
     tree_verify(fixture.store.state.tree);
@@ -665,32 +666,32 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(a_set_makes_the_directories_above_and_they_belong_to_the_owner_above),
-        TEST(bad_keys_are_refused_with_the_reason),
-        TEST(set_heeds_nx_xx_and_if_version),
-        TEST(only_an_owner_changes_what_the_asker_must_own),
-        TEST(setgid_is_for_who_belongs_to_the_group),
-        TEST(a_key_is_gone_the_moment_its_time_comes),
-        TEST(a_set_without_a_time_to_live_takes_an_old_one_away),
-        TEST(the_timers_slice_removes_no_more_than_it_may),
-        TEST(incr_counts_and_refuses_what_is_no_number),
-        TEST(getrange_counts_as_redis_does),
-        TEST(mset_changes_all_or_nothing),
-        TEST(a_full_store_refuses_growth_and_still_deletes),
-        TEST(with_a_policy_a_full_store_gives_up_what_was_not_used),
-        TEST(a_held_node_outlives_its_name_until_the_session_lets_go),
-        TEST(the_end_of_a_session_releases_all_it_held),
-        TEST(changes_never_share_a_time_even_if_the_clock_stands_still),
-        TEST(a_short_listing_tells_ids_and_types_and_no_more),
+        TEST(set_creates_parent_directories_that_inherit_the_owner),
+        TEST(invalid_keys_are_rejected_with_a_reason),
+        TEST(set_honors_nx_xx_and_if_version),
+        TEST(if_owner_rejects_a_different_owner),
+        TEST(setgid_requires_group_membership),
+        TEST(key_expires_exactly_at_its_deadline),
+        TEST(set_without_ttl_clears_the_old_ttl),
+        TEST(expiry_slice_respects_its_limit),
+        TEST(incr_adds_and_rejects_non_integers),
+        TEST(getrange_indexes_like_redis),
+        TEST(mset_is_atomic),
+        TEST(full_store_rejects_growth_but_allows_deletes),
+        TEST(full_store_with_lru_evicts_idle_keys),
+        TEST(held_inode_survives_unlink_until_released),
+        TEST(ending_a_session_releases_its_holds),
+        TEST(timestamps_increase_even_if_the_clock_goes_back),
+        TEST(short_listing_returns_only_ids_and_types),
         TEST(keys_follow_symlinks_and_names_do_not),
-        TEST(virtual_xattrs_show_and_set_what_the_store_knows),
-        TEST(without_the_password_only_hello_is_answered),
-        TEST(every_operation_refuses_a_stale_id_and_a_missing_key_without_a_trace),
-        TEST(a_range_is_made_zeroed_or_punched),
-        TEST(a_copy_moves_the_times_of_the_target_alone),
-        TEST(a_copy_is_refused_by_the_rules_of_copy_file_range),
-        TEST(a_copy_does_so_much_at_once_that_the_rest_can_be_shared_again),
-        TEST(what_a_copy_shares_is_admitted_when_it_is_written),
+        TEST(virtual_xattrs_expose_store_metadata),
+        TEST(requests_fail_until_the_session_authenticates),
+        TEST(every_operation_rejects_a_stale_id_without_side_effects),
+        TEST(fallocate_extends_zeroes_or_punches_a_range),
+        TEST(copy_updates_only_the_targets_timestamps),
+        TEST(copy_fails_like_copy_file_range),
+        TEST(partial_copy_stops_at_a_chunk_boundary),
+        TEST(copy_on_write_is_checked_against_maxmemory),
     };
     return cmocka_run_group_tests_name("store", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests waiting watchers: each is woken by every change that concerns it, and by no other. */
+/* Tests that a waiting watcher is woken by every matching write and by no other. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
@@ -16,14 +16,14 @@
 enum { WATCHERS = 40, OPERATIONS = 3000 };
 
 struct fixture {
-    struct clock clock; /* first: the clock is cast to its fixture */
+    struct clock clock; /* must be first: callbacks cast the clock to its fixture */
     int64_t now_ns;
     struct store store;
     struct session session;
     struct kv_reply reply;
     struct watches watches;
     char prefixes[WATCHERS][64];
-    struct deferred *waiting[WATCHERS]; /* NULL: it is not */
+    struct deferred *waiting[WATCHERS]; /* NULL if the watcher is not waiting */
     uint64_t since[WATCHERS];
 };
 
@@ -53,15 +53,15 @@ static int teardown(void **state)
     return 0;
 }
 
-/* What was answered later belongs to a watcher by its number. */
-static void on_answer(struct deferred *deferred, struct kv_reply *reply)
+/* Does nothing: the tests identify the watcher by deferred->id. */
+static void on_reply(struct deferred *deferred, struct kv_reply *reply)
 {
     (void)deferred;
     (void)reply;
 }
 
-/* Asks; true: the answer comes later. */
-static bool ask(struct fixture *fixture, uint32_t number, uint64_t options)
+/* Sends a watch request. Returns whether its reply is deferred. */
+static bool start_watch(struct fixture *fixture, uint32_t number, uint64_t options)
 {
     struct kv_ref key = kv_ref_key(bytes_of(fixture->prefixes[number]));
     struct kv_request request = {.op = KV_OP_WATCH,
@@ -73,89 +73,89 @@ static bool ask(struct fixture *fixture, uint32_t number, uint64_t options)
     struct deferred *deferred = store_execute(&fixture->store, &fixture->session, &request, &fixture->reply).deferred;
     assert_int_equal(fixture->reply.error, 0);
     if (deferred) {
-        deferred->on_reply = on_answer;
+        deferred->on_reply = on_reply;
         deferred->id = number;
     }
     fixture->waiting[number] = deferred;
     return deferred;
 }
 
-static const char *random_key(struct rng *chance, char *key, size_t bytes)
+static const char *random_key(struct rng *rng, char *key, size_t bytes)
 {
     size_t len = 0;
-    for (uint64_t depth = 1 + rng_below(chance, 3); depth > 0; depth--)
-        len += (size_t)snprintf(key + len, bytes - len, "%s%c", len ? "/" : "", (char)('a' + rng_below(chance, 4)));
+    for (uint64_t depth = 1 + rng_below(rng, 3); depth > 0; depth--)
+        len += (size_t)snprintf(key + len, bytes - len, "%s%c", len ? "/" : "", (char)('a' + rng_below(rng, 4)));
     return key;
 }
 
-static void random_operation(struct fixture *fixture, struct rng *chance)
+static void random_operation(struct fixture *fixture, struct rng *rng)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_UNLINK, KV_OP_RENAME, KV_OP_RENAME, KV_OP_RMDIR};
     char from[64], to[64];
-    struct kv_request request = {.op = ops[rng_below(chance, 6)],
-                                 .inode = kv_ref_key(bytes_of(random_key(chance, from, sizeof from))),
-                                 .target = kv_ref_key(bytes_of(random_key(chance, to, sizeof to))),
+    struct kv_request request = {.op = ops[rng_below(rng, 6)],
+                                 .inode = kv_ref_key(bytes_of(random_key(rng, from, sizeof from))),
+                                 .target = kv_ref_key(bytes_of(random_key(rng, to, sizeof to))),
                                  .value = bytes_of("v")};
-    if (request.op == KV_OP_RENAME && rng_below(chance, 3) == 0)
+    if (request.op == KV_OP_RENAME && rng_below(rng, 3) == 0)
         request.options = KV_OPT_EXCHANGE;
     fixture->now_ns += 1000;
     store_execute(&fixture->store, &fixture->session, &request, &fixture->reply);
 }
 
-/* Is anything that followed the index news for this watcher? */
-static bool has_news(struct fixture *fixture, uint32_t number, uint64_t since)
+/* Returns whether any event after `since` matches the watcher's prefix. */
+static bool has_events(struct fixture *fixture, uint32_t number, uint64_t since)
 {
-    struct history_cursor place;
+    struct history_cursor cursor;
     struct history_event event;
-    assert_int_equal(history_find(&fixture->store.state.history, since, &place), 0);
-    while (history_next(&fixture->store.state.history, &place, &event) > 0)
+    assert_int_equal(history_find(&fixture->store.state.history, since, &cursor), 0);
+    while (history_next(&fixture->store.state.history, &cursor, &event) > 0)
         if (history_event_matches(&event, bytes_of(fixture->prefixes[number])))
             return true;
     return false;
 }
 
-/* Answers those who are ready; each must have an event to tell. Returns a bit for each watcher. */
-static uint64_t answer_ready(struct fixture *fixture)
+/* Builds all ready replies, each of which must have an event. Returns a bit mask of their watchers. */
+static uint64_t reply_to_ready(struct fixture *fixture)
 {
     struct deferred *deferred;
-    uint64_t answered = 0;
+    uint64_t replied = 0;
     while ((deferred = deferred_queue_next(&fixture->store.deferred))) {
         deferred_build_reply(deferred, &fixture->reply);
         assert_int_equal(fixture->reply.error, 0);
         assert_true(fixture->reply.count > 2);
-        answered |= 1ull << deferred->id;
+        replied |= 1ull << deferred->id;
         fixture->waiting[deferred->id] = NULL;
         deferred_free(deferred);
     }
-    return answered;
+    return replied;
 }
 
-static void each_change_wakes_exactly_those_whom_it_concerns(void **state)
+static void each_write_wakes_exactly_the_matching_watchers(void **state)
 {
     struct fixture *fixture = *state;
-    struct rng chance = rng_start("watches");
-    for (uint32_t i = 1; i < WATCHERS; i++) /* the first watches everything */
-        random_key(&chance, fixture->prefixes[i], sizeof fixture->prefixes[i]);
+    struct rng rng = rng_start("watches");
+    for (uint32_t i = 1; i < WATCHERS; i++) /* watcher 0 watches everything */
+        random_key(&rng, fixture->prefixes[i], sizeof fixture->prefixes[i]);
     for (int operation = 0; operation < OPERATIONS; operation++) {
         uint64_t before = fixture->store.state.index;
         for (uint32_t i = 0; i < WATCHERS; i++) {
             fixture->since[i] = before;
             if (!fixture->waiting[i])
-                assert_true(ask(fixture, i, KV_OPT_SINCE | KV_OPT_HISTORY));
+                assert_true(start_watch(fixture, i, KV_OPT_SINCE | KV_OPT_HISTORY));
         }
-        random_operation(fixture, &chance);
-        uint64_t answered = answer_ready(fixture);
+        random_operation(fixture, &rng);
+        uint64_t replied = reply_to_ready(fixture);
         for (uint32_t i = 0; i < WATCHERS; i++)
-            assert_int_equal(answered >> i & 1, has_news(fixture, i, before));
+            assert_int_equal(replied >> i & 1, has_events(fixture, i, before));
     }
 }
 
-static void who_waits_in_vain_learns_how_far_the_store_is(void **state)
+static void idle_watcher_gets_a_progress_reply(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("busy")), .value = bytes_of("v")};
     snprintf(fixture->prefixes[1], sizeof fixture->prefixes[1], "quiet");
-    assert_true(ask(fixture, 1, KV_OPT_SINCE));
+    assert_true(start_watch(fixture, 1, KV_OPT_SINCE));
     store_execute(&fixture->store, &fixture->session, &set, &fixture->reply);
     assert_null(deferred_queue_next(&fixture->store.deferred));
     fixture->now_ns += 11000000000;
@@ -168,7 +168,7 @@ static void who_waits_in_vain_learns_how_far_the_store_is(void **state)
     deferred_free(deferred);
 }
 
-static void who_watches_a_key_is_told_when_a_directory_above_expires(void **state)
+static void expiry_of_an_ancestor_wakes_the_watcher(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("a/b/c")), .value = bytes_of("v")};
@@ -178,14 +178,14 @@ static void who_watches_a_key_is_told_when_a_directory_above_expires(void **stat
     assert_int_equal(fixture->reply.error, 0);
     snprintf(fixture->prefixes[1], sizeof fixture->prefixes[1], "a/b");
     fixture->since[1] = fixture->store.state.index;
-    assert_true(ask(fixture, 1, KV_OPT_SINCE));
+    assert_true(start_watch(fixture, 1, KV_OPT_SINCE));
     fixture->now_ns += 20000000;
     store_expire(&fixture->store, 10);
-    assert_int_equal(answer_ready(fixture), 2);
+    assert_int_equal(reply_to_ready(fixture), 2);
 }
 
-/* ... and a client may still have all of it, from a node that told it whole. */
-static void the_number_of_the_history_fits_a_double(void **state)
+/* The full 64-bit id is accepted too, because a client may have it from a node that sent it unmasked. */
+static void history_id_fits_a_double(void **state)
 {
     struct fixture *fixture = *state;
     struct kv_request watch = {.op = KV_OP_WATCH};
@@ -202,7 +202,7 @@ static void the_number_of_the_history_fits_a_double(void **state)
     }
 }
 
-static void what_all_who_wait_have_asked_for_is_bounded(void **state)
+static void total_size_of_watched_keys_is_bounded(void **state)
 {
     struct fixture *fixture = *state;
     char key[KEY_BYTES_MAX];
@@ -224,8 +224,8 @@ static void what_all_who_wait_have_asked_for_is_bounded(void **state)
     assert_int_equal(fixture->reply.error, 0);
 }
 
-/* Who is told of a change and looks must not find the old in a cache. */
-static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
+/* A watcher that reads a key after an event must not get stale data from a cache. */
+static void events_wait_until_recalls_are_acknowledged(void **state)
 {
     struct fixture *fixture = *state;
     struct store *store = &fixture->store;
@@ -233,13 +233,13 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
     struct coherence coherence;
     struct buf messages;
     struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of("key")), .value = bytes_of("v")};
-    struct kv_request look = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, bytes_of("key"))};
+    struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, bytes_of("key"))};
     assert_int_equal(coherence_init(&coherence, 10000, 3, &fixture->clock), 0);
     store->coherence = &coherence;
     store_session_begin(store, &mount);
     assert_int_equal(coherence_join(&coherence, &mount.lease_client), 0);
     store_execute(store, &fixture->session, &set, &fixture->reply);
-    store_execute(store, &mount, &look, &fixture->reply);
+    store_execute(store, &mount, &stat, &fixture->reply);
     assert_true(fixture->reply.attr.leased);
     assert_null(coherence_deferred_wait(&coherence));
 
@@ -265,12 +265,12 @@ static void news_wait_until_every_cache_has_let_go_of_the_old(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(each_change_wakes_exactly_those_whom_it_concerns, setup, teardown),
-        cmocka_unit_test_setup_teardown(who_waits_in_vain_learns_how_far_the_store_is, setup, teardown),
-        cmocka_unit_test_setup_teardown(who_watches_a_key_is_told_when_a_directory_above_expires, setup, teardown),
-        cmocka_unit_test_setup_teardown(the_number_of_the_history_fits_a_double, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_all_who_wait_have_asked_for_is_bounded, setup, teardown),
-        cmocka_unit_test_setup_teardown(news_wait_until_every_cache_has_let_go_of_the_old, setup, teardown),
+        cmocka_unit_test_setup_teardown(each_write_wakes_exactly_the_matching_watchers, setup, teardown),
+        cmocka_unit_test_setup_teardown(idle_watcher_gets_a_progress_reply, setup, teardown),
+        cmocka_unit_test_setup_teardown(expiry_of_an_ancestor_wakes_the_watcher, setup, teardown),
+        cmocka_unit_test_setup_teardown(history_id_fits_a_double, setup, teardown),
+        cmocka_unit_test_setup_teardown(total_size_of_watched_keys_is_bounded, setup, teardown),
+        cmocka_unit_test_setup_teardown(events_wait_until_recalls_are_acknowledged, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
