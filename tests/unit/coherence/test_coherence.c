@@ -1,4 +1,4 @@
-/* Tests which writes wait for which mounts. Only the store, on a clock that the test sets. */
+/* Tests which writes wait for which mounts, using only the store and a mock clock. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/exec/store.h"
@@ -12,7 +12,7 @@
 
 #include <cmocka.h>
 
-enum { TERM_MS = 10000 };
+enum { LEASE_MS = 10000 };
 
 static struct {
     struct clock clock;
@@ -38,7 +38,7 @@ static int setup(void **state)
     f.now_ms = 1000000;
     const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
     assert_int_equal(store_init(&f.store, &options), 0);
-    assert_int_equal(coherence_init(&f.coherence, TERM_MS, 7, &f.clock), 0);
+    assert_int_equal(coherence_init(&f.coherence, LEASE_MS, 7, &f.clock), 0);
     f.store.coherence = &f.coherence;
     store_session_begin(&f.store, &f.client);
     store_session_begin(&f.store, &f.mount);
@@ -61,7 +61,7 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Runs a request that must succeed. True: its reply waits for a recall. */
+/* Runs a request that must succeed. Returns whether its reply waits for a recall. */
 static bool waits(struct session *session, struct kv_request request)
 {
     struct store_outcome outcome = store_execute(&f.store, session, &request, &f.reply);
@@ -95,14 +95,14 @@ static void create_keys(const char *first, const char *second)
     assert_false(set_waits(second));
 }
 
-/* Leases the entry, whether or not the name exists, or the inode. */
+/* Takes a lease on an inode, or on a directory entry whether or not the name exists. */
 static void lease(struct session *mount, struct kv_ref ref)
 {
     store_execute(&f.store, mount, &(struct kv_request){.op = KV_OP_STAT, .inode = ref}, &f.reply);
     assert_true(f.reply.error ? f.reply.leased : f.reply.attr.leased);
 }
 
-/* Returns how many replies have stopped waiting. */
+/* Frees the replies that no longer wait, and returns their count. */
 static unsigned take_replies(void)
 {
     unsigned count = 0;
@@ -117,7 +117,7 @@ static void send_recalls(void)
         buf_close(&messages);
 }
 
-/* The mount acknowledges all recalls. Returns how many replies that releases. */
+/* Acknowledges all recalls of the mount. Returns the number of replies released. */
 static unsigned acknowledge(struct session *mount)
 {
     send_recalls();
@@ -232,17 +232,17 @@ TEST(a_write_waits_for_the_writers_own_outdated_listing)
 
 TEST(after_a_failover_a_write_below_a_new_name_waits_for_a_mount_that_may_lack_it)
 {
-    struct lease_scope cover = LEASE_SCOPE_EMPTY;
+    struct lease_scope scope = LEASE_SCOPE_EMPTY;
     assert_false(set_waits("old/file"));
-    lease_scope_add(&cover, ROOT_ID);
+    lease_scope_add(&scope, ROOT_ID);
     coherence_leave(&f.coherence, &f.mount.lease_client);
-    assert_int_equal(coherence_await_reclaim(&f.coherence, &f.mount.lease_client, &cover, TERM_MS), 0);
+    assert_int_equal(coherence_await_reclaim(&f.coherence, &f.mount.lease_client, &scope, LEASE_MS), 0);
     assert_true(set_waits("new/file"));
     assert_true(set_waits("new/file"));
     assert_false(set_waits("old/file"));
     coherence_leave(&f.coherence, &f.mount.lease_client);
     assert_int_equal(take_replies(), 2);
-    lease_scope_close(&cover);
+    lease_scope_close(&scope);
 }
 
 TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_last_write)
@@ -262,7 +262,7 @@ TEST(a_replayed_reply_waits_for_the_newest_recall_and_not_only_for_that_of_the_l
     assert_int_equal(acknowledge(&f.mount), 2);
 }
 
-/* The mount resolves own/file as a kernel does. */
+/* Makes the mount resolve own/file as the kernel would. */
 static void traverse_root(void)
 {
     create_keys("own/file", "other/file");
@@ -271,8 +271,8 @@ static void traverse_root(void)
     lease(&f.mount, entry("", "own"));
 }
 
-/* Lets time pass in which no session is lost. Returns how many replies that releases. */
-static unsigned pass(int64_t ms)
+/* Advances the clock, asserting that no session expires. Returns the number of replies released. */
+static unsigned advance_ms(int64_t ms)
 {
     send_recalls();
     f.now_ms += ms;
@@ -287,8 +287,8 @@ TEST(new_top_level_keys_wait_only_briefly_for_a_mount_that_traverses_the_root)
     assert_true(set_waits("second"));
     assert_non_null(coherence_deferred_wait(&f.coherence));
     assert_false(set_waits("first"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS - 1), 0);
-    assert_int_equal(pass(1), 3);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS - 1), 0);
+    assert_int_equal(advance_ms(1), 3);
     assert_false(set_waits("third/file"));
     assert_false(rename_waits(&f.client, key("first"), key("moved"), 0));
     assert_null(coherence_deferred_wait(&f.coherence));
@@ -298,7 +298,7 @@ TEST(a_mount_that_responds_again_is_waited_for_again)
 {
     traverse_root();
     assert_true(set_waits("first"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 1);
     assert_int_equal(acknowledge(&f.mount), 0);
     traverse_root();
     assert_true(set_waits("second"));
@@ -311,13 +311,13 @@ TEST(a_traversal_lease_still_protects_names_and_permissions)
     traverse_root();
     lease(&f.mount, entry("", "missing"));
     assert_true(set_waits("first"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 1);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 1);
     assert_true(set_waits("missing"));
     assert_true(waits(&f.client, (struct kv_request){.op = KV_OP_UNLINK, .inode = key("missing")}));
     assert_true(waits(&f.client, chmod));
     assert_non_null(coherence_deferred_wait(&f.coherence));
     assert_false(set_waits("second"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 4);
 }
 
@@ -326,7 +326,7 @@ TEST(a_listing_ends_a_traversal_lease)
     traverse_root();
     assert_false(waits(&f.mount, (struct kv_request){.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID)}));
     assert_true(set_waits("new"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 1);
 }
 
@@ -337,7 +337,7 @@ TEST(a_traversal_lease_is_not_renewed_by_an_ordinary_stat)
     assert_int_equal(acknowledge(&f.mount), 1);
     lease(&f.mount, kv_ref_id(ROOT_ID));
     assert_true(set_waits("second"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 1);
 }
 
@@ -347,7 +347,7 @@ TEST(a_name_whose_lease_was_recalled_with_the_whole_directory_is_waited_for)
     lease(&f.mount, entry("", "missing"));
     coherence_recall_root(&f.coherence);
     assert_true(set_waits("missing"));
-    assert_int_equal(pass(ADVISORY_TIMEOUT_MS), 0);
+    assert_int_equal(advance_ms(ADVISORY_TIMEOUT_MS), 0);
     assert_int_equal(acknowledge(&f.mount), 1);
 }
 

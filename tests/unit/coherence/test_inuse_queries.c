@@ -1,5 +1,6 @@
-/* Tests farewells against a naive model with random operations: a batch is done when every party that was asked has
- * answered or left. */
+/* Tests in-use queries against a naive model with random operations. A batch is complete when every queried client has
+ * replied or left.
+ */
 #include "kvcore/coherence/inuse_queries.h"
 
 #include "kvcore/base/error.h"
@@ -12,46 +13,46 @@
 
 #include <cmocka.h>
 
-enum { PARTIES = 4, BATCHES = 4000, STEPS = 50000, TERM_MS = 100 };
+enum { CLIENTS = 4, BATCHES = 4000, STEPS = 50000, LEASE_MS = 100 };
 
 struct model {
-    bool joined[PARTIES];
-    bool awaited[BATCHES][PARTIES]; /* by number */
-    uint64_t ids[BATCHES];          /* how many are in each; the first is the batch's number times 1000 */
-    uint64_t asked, done;
+    bool joined[CLIENTS];
+    bool awaited[BATCHES][CLIENTS]; /* indexed by batch number */
+    uint64_t ids[BATCHES];          /* number of ids in each batch; the first id is the batch number times 1000 */
+    uint64_t sealed, done;
 };
 
 static bool is_awaited(const struct model *model, uint64_t number)
 {
-    for (int i = 0; i < PARTIES; i++)
+    for (int i = 0; i < CLIENTS; i++)
         if (model->awaited[number][i])
             return true;
     return false;
 }
 
-static void forget_awaited(struct model *model, int party, uint64_t up_to)
+static void clear_awaited(struct model *model, int client, uint64_t up_to)
 {
     for (uint64_t number = 1; number <= up_to; number++)
-        model->awaited[number][party] = false;
+        model->awaited[number][client] = false;
 }
 
-static void seal(struct model *model, struct inuse_queries *farewells)
+static void seal(struct model *model, struct inuse_queries *queries)
 {
-    bool any = model->ids[model->asked + 1];
-    const struct inuse_batch *sealed = inuse_queries_seal(farewells);
+    bool any = model->ids[model->sealed + 1];
+    const struct inuse_batch *sealed = inuse_queries_seal(queries);
     assert_int_equal(sealed != NULL, any);
     if (!any)
         return;
-    assert_int_equal(sealed->number, ++model->asked);
-    assert_int_equal(inuse_batch_count(sealed), model->ids[model->asked]);
-    memcpy(model->awaited[model->asked], model->joined, sizeof model->joined);
+    assert_int_equal(sealed->number, ++model->sealed);
+    assert_int_equal(inuse_batch_count(sealed), model->ids[model->sealed]);
+    memcpy(model->awaited[model->sealed], model->joined, sizeof model->joined);
 }
 
-static void expect_done(struct model *model, struct inuse_queries *farewells)
+static void expect_done(struct model *model, struct inuse_queries *queries)
 {
     uint64_t first;
-    bool expected = model->done < model->asked && !is_awaited(model, model->done + 1);
-    struct inuse_batch *done = inuse_queries_next_done(farewells, 0, TERM_MS);
+    bool expected = model->done < model->sealed && !is_awaited(model, model->done + 1);
+    struct inuse_batch *done = inuse_queries_next_done(queries, 0, LEASE_MS);
     assert_int_equal(done != NULL, expected);
     if (!done)
         return;
@@ -61,94 +62,94 @@ static void expect_done(struct model *model, struct inuse_queries *farewells)
     inuse_batch_free(done);
 }
 
-/* What one that is back has to be asked again. */
-static void expect_unanswered(const struct model *model, const struct inuse_queries *farewells,
-                              const struct inuse_client *party, int i)
+/* Checks the batches that must be resent to a client that reconnects. */
+static void expect_pending(const struct model *model, const struct inuse_queries *queries,
+                           const struct inuse_client *client, int i)
 {
-    const struct inuse_batch *farewell = NULL;
-    for (uint64_t number = model->done + 1; number <= model->asked; number++)
+    const struct inuse_batch *batch = NULL;
+    for (uint64_t number = model->done + 1; number <= model->sealed; number++)
         if (model->awaited[number][i]) {
-            farewell = inuse_queries_next_pending(farewells, party, farewell);
-            assert_non_null(farewell);
-            assert_int_equal(farewell->number, number);
+            batch = inuse_queries_next_pending(queries, client, batch);
+            assert_non_null(batch);
+            assert_int_equal(batch->number, number);
         }
-    assert_null(inuse_queries_next_pending(farewells, party, farewell));
+    assert_null(inuse_queries_next_pending(queries, client, batch));
 }
 
-static void batch_is_done_when_all_that_were_asked_have_answered_or_left(void **state)
+static void batch_completes_when_every_queried_client_has_replied_or_left(void **state)
 {
     (void)state;
     struct model *model = calloc(1, sizeof *model);
-    struct inuse_queries farewells;
-    struct inuse_client parties[PARTIES] = {0};
-    struct rng chance = rng_start("farewells");
-    inuse_queries_init(&farewells);
-    for (int step = 0; step < STEPS && model->asked < BATCHES - 2; step++) {
-        int i = (int)rng_below(&chance, PARTIES);
-        uint64_t number = model->asked - (model->asked ? rng_below(&chance, model->asked < 4 ? model->asked : 4) : 0);
-        switch (rng_below(&chance, 8)) {
+    struct inuse_queries queries;
+    struct inuse_client clients[CLIENTS] = {0};
+    struct rng rng = rng_start("inuse_queries");
+    inuse_queries_init(&queries);
+    for (int step = 0; step < STEPS && model->sealed < BATCHES - 2; step++) {
+        int i = (int)rng_below(&rng, CLIENTS);
+        uint64_t number = model->sealed - (model->sealed ? rng_below(&rng, model->sealed < 4 ? model->sealed : 4) : 0);
+        switch (rng_below(&rng, 8)) {
         case 0:
             if (model->joined[i]) {
-                inuse_queries_leave(&farewells, &parties[i]);
-                forget_awaited(model, i, model->asked);
+                inuse_queries_leave(&queries, &clients[i]);
+                clear_awaited(model, i, model->sealed);
             } else {
-                inuse_queries_join(&farewells, &parties[i]);
+                inuse_queries_join(&queries, &clients[i]);
             }
             model->joined[i] = !model->joined[i];
             break;
         case 1:
         case 2:
             assert_int_equal(
-                inuse_queries_add(&farewells, (model->asked + 1) * 1000 + model->ids[model->asked + 1], 5, 0), 0);
-            model->ids[model->asked + 1]++;
+                inuse_queries_add(&queries, (model->sealed + 1) * 1000 + model->ids[model->sealed + 1], 5, 0), 0);
+            model->ids[model->sealed + 1]++;
             break;
         case 3:
-            seal(model, &farewells);
+            seal(model, &queries);
             break;
         case 4:
         case 5:
             if (!model->joined[i])
                 break;
-            assert_int_equal(inuse_queries_record_reply(&farewells, &parties[i], number), 0);
-            forget_awaited(model, i, number);
+            assert_int_equal(inuse_queries_record_reply(&queries, &clients[i], number), 0);
+            clear_awaited(model, i, number);
             break;
         case 6:
             if (model->joined[i])
-                expect_unanswered(model, &farewells, &parties[i], i);
+                expect_pending(model, &queries, &clients[i], i);
             break;
         default:
-            expect_done(model, &farewells);
+            expect_done(model, &queries);
         }
     }
-    assert_int_equal(inuse_queries_record_reply(&farewells, &parties[0], model->asked + 1), -EINVAL);
-    inuse_queries_close(&farewells);
+    assert_int_equal(inuse_queries_record_reply(&queries, &clients[0], model->sealed + 1), -EINVAL);
+    inuse_queries_close(&queries);
     free(model);
 }
 
-static void who_does_not_answer_is_not_waited_for_for_ever(void **state)
+static void batch_times_out_on_an_unresponsive_client(void **state)
 {
     (void)state;
-    struct inuse_queries farewells;
-    struct inuse_client silent = {0};
-    inuse_queries_init(&farewells);
-    inuse_queries_join(&farewells, &silent);
-    assert_int_equal(inuse_queries_add(&farewells, 7, 100, 1000), 0);
-    assert_int_equal(inuse_queries_add(&farewells, 8, 100, 1001), 0);
-    assert_non_null(inuse_queries_seal(&farewells));
-    assert_int_equal(farewells.bytes, 200);
-    assert_null(inuse_queries_next_done(&farewells, 1000 + INUSE_TIMEOUT_LEASES * TERM_MS - 1, TERM_MS));
-    struct inuse_batch *done = inuse_queries_next_done(&farewells, 1000 + INUSE_TIMEOUT_LEASES * TERM_MS, TERM_MS);
+    struct inuse_queries queries;
+    struct inuse_client unresponsive = {0};
+    inuse_queries_init(&queries);
+    inuse_queries_join(&queries, &unresponsive);
+    assert_int_equal(inuse_queries_add(&queries, 7, 100, 1000), 0);
+    assert_int_equal(inuse_queries_add(&queries, 8, 100, 1001), 0);
+    assert_non_null(inuse_queries_seal(&queries));
+    assert_int_equal(queries.bytes, 200);
+    assert_null(inuse_queries_next_done(&queries, 1000 + INUSE_TIMEOUT_LEASES * LEASE_MS - 1, LEASE_MS));
+    struct inuse_batch *done = inuse_queries_next_done(&queries, 1000 + INUSE_TIMEOUT_LEASES * LEASE_MS, LEASE_MS);
     assert_non_null(done);
-    assert_int_equal(farewells.bytes, 0);
+    assert_int_equal(queries.bytes, 0);
     inuse_batch_free(done);
-    inuse_queries_close(&farewells);
+    inuse_queries_close(&queries);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(batch_is_done_when_all_that_were_asked_have_answered_or_left),
-        cmocka_unit_test(who_does_not_answer_is_not_waited_for_for_ever),
+        cmocka_unit_test(batch_completes_when_every_queried_client_has_replied_or_left),
+        cmocka_unit_test(batch_times_out_on_an_unresponsive_client),
     };
-    return cmocka_run_group_tests_name("farewells", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("inuse_queries", tests, NULL, NULL);
 }

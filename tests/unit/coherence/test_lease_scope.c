@@ -1,5 +1,7 @@
-/* Tests covers against a naive set, and what a new primary holds back for a mount that is not back. A store leads, and
- * a second one applies its records and takes over. The model is the list of all leases and locks that were granted. */
+/* Tests lease scopes against a naive set, and which requests a new primary delays for a mount that has not reconnected.
+ * One store is the primary; the others apply its records and take over in turn. The model is the list of all granted
+ * leases and locks.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/engine/writer/record_builder.h"
@@ -21,84 +23,84 @@
 
 #include <cmocka.h>
 
-enum { TERM_MS = 10000, NODES = 3, WHOLE = EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID };
+enum { LEASE_MS = 10000, NODES = 3, CLEAN_FAILOVER = EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID };
 
-/* --- the set --- */
+/* --- set operations --- */
 
 static uint64_t any_id(void) { return id_make((unsigned)random() % 40, 1 + (uint64_t)random() % 6); }
 
-static bool naive_has(const uint64_t *areas, size_t count, uint64_t id)
+static bool naive_has(const uint64_t *entries, size_t count, uint64_t id)
 {
     for (size_t i = 0; i < count; i++)
-        if (areas[i] == id || (id_sequence(areas[i]) == 0 && id_slot(areas[i]) == id_slot(id)))
+        if (entries[i] == id || (id_sequence(entries[i]) == 0 && id_slot(entries[i]) == id_slot(id)))
             return true;
     return false;
 }
 
-static void a_cover_has_what_a_list_has_and_meets_each_footprint_with_such_a_node(void **state)
+static void scope_membership_and_intersection_match_a_naive_list(void **state)
 {
     (void)state;
     for (int round = 0; round < 2000; round++) {
-        struct lease_scope cover = LEASE_SCOPE_EMPTY;
-        struct write_set footprint = WRITE_SET_EMPTY;
-        uint64_t areas[16];
+        struct lease_scope scope = LEASE_SCOPE_EMPTY;
+        struct write_set write_set = WRITE_SET_EMPTY;
+        uint64_t entries[16];
         size_t count = (size_t)random() % 16, changes = (size_t)random() % 9;
-        bool meets = false;
+        bool intersects = false;
         for (size_t i = 0; i < count; i++) {
-            areas[i] = random() % 2 ? any_id() : lease_scope_slot_entry(any_id());
-            lease_scope_add(&cover, areas[i]);
+            entries[i] = random() % 2 ? any_id() : lease_scope_slot_entry(any_id());
+            lease_scope_add(&scope, entries[i]);
         }
         for (size_t i = 0; i < changes; i++) {
             uint64_t id = any_id();
-            assert_int_equal(lease_scope_has(&cover, id), naive_has(areas, count, id));
-            meets |= naive_has(areas, count, id);
-            write_set_add(&footprint, id);
+            assert_int_equal(lease_scope_has(&scope, id), naive_has(entries, count, id));
+            intersects |= naive_has(entries, count, id);
+            write_set_add(&write_set, id);
         }
-        if (meets || changes <= WRITE_SET_ENTRIES_MAX)
-            assert_int_equal(lease_scope_intersects(&cover, &footprint), meets);
-        lease_scope_close(&cover);
+        if (intersects || changes <= WRITE_SET_ENTRIES_MAX)
+            assert_int_equal(lease_scope_intersects(&scope, &write_set), intersects);
+        lease_scope_close(&scope);
     }
 }
 
-static void a_cover_that_is_too_large_or_cut_short_has_everything(void **state)
+static void oversized_or_truncated_scope_is_unbounded(void **state)
 {
-    struct lease_scope cover = LEASE_SCOPE_EMPTY;
+    struct lease_scope scope = LEASE_SCOPE_EMPTY;
     char code[LEASE_SCOPE_ENCODED_BYTES_MAX];
     (void)state;
     for (unsigned i = 0; i < SCOPE_ENTRIES_MAX; i++)
-        lease_scope_add(&cover, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
-    const char *end = lease_scope_encode(code, &cover, true);
+        lease_scope_add(&scope, id_make(SLOTS - 1 - i, ID_SEQUENCE_MAX));
+    const char *end = lease_scope_encode(code, &scope, true);
     for (const char *cut = end; cut >= code; cut -= cut > end - 30 || cut < code + 200 ? 1 : 97) {
         struct lease_scope read = LEASE_SCOPE_EMPTY;
         struct decode decode = {code, cut, false};
         lease_scope_decode(&read, &decode);
-        assert_true(cut == end ? lease_scope_equal(&read, &cover) : !read.bounded);
+        assert_true(cut == end ? lease_scope_equal(&read, &scope) : !read.bounded);
         lease_scope_close(&read);
         if (cut == code)
             break;
     }
-    assert_false(lease_scope_has(&cover, ROOT_ID));
-    lease_scope_add(&cover, lease_scope_slot_entry(ROOT_ID));
-    assert_true(lease_scope_has(&cover, id_make(5, 5)));
+    assert_false(lease_scope_has(&scope, ROOT_ID));
+    lease_scope_add(&scope, lease_scope_slot_entry(ROOT_ID));
+    assert_true(lease_scope_has(&scope, id_make(5, 5)));
 }
 
-/* --- a shard --- */
+/* --- failover --- */
 
 struct member_store {
     struct store store;
     struct coherence coherence;
-    struct record_builder recorder;
+    struct record_builder builder;
     struct session writer;
 };
 
 static struct {
     struct clock clock;
-    struct store_storage backing;
+    struct store_storage storage;
     int64_t now_ms;
     struct member_store nodes[NODES], *primary;
     struct kv_reply reply;
-    struct store_outcome outcome; /* of the last request */
-    uint64_t key;                 /* of the last hello */
+    struct store_outcome outcome; /* outcome of the last request */
+    uint64_t key;                 /* session key from the last hello */
     unsigned records;
 } f;
 
@@ -110,9 +112,9 @@ static int64_t real_ns(struct clock *clock)
 
 static int64_t mono_ms(struct clock *clock) { return real_ns(clock) / 1000000; }
 
-static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
 {
-    (void)backing, (void)need, (void)reply;
+    (void)storage, (void)need, (void)reply;
     return 0;
 }
 
@@ -124,10 +126,10 @@ static void apply_from(struct member_store *first, struct bytes bytes)
         assert_int_equal(apply_record(&node->store.state, &record, NULL), 0);
 }
 
-static void on_record(struct record_builder *recorder, uint64_t index, struct bytes bytes)
+static void on_record(struct record_builder *builder, uint64_t index, struct bytes bytes)
 {
     (void)index;
-    if (recorder != &f.primary->recorder)
+    if (builder != &f.primary->builder)
         return;
     f.records++;
     apply_from(f.primary + 1, bytes);
@@ -138,18 +140,18 @@ static int setup(void **state)
     (void)state;
     memset(&f, 0, sizeof f);
     f.clock = (struct clock){real_ns, mono_ms};
-    f.backing.admit = admit;
+    f.storage.admit = admit;
     f.now_ms = 1000000;
     f.primary = f.nodes;
     const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
     for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
         assert_int_equal(store_init(&node->store, &options), 0);
-        assert_int_equal(coherence_init(&node->coherence, TERM_MS, 7, &f.clock), 0);
+        assert_int_equal(coherence_init(&node->coherence, LEASE_MS, 7, &f.clock), 0);
         node->store.coherence = &node->coherence;
-        node->store.storage = &f.backing;
+        node->store.storage = &f.storage;
         node->store.is_replicated = true;
         node->store.is_replica = node != f.primary;
-        record_builder_open(&node->recorder, &node->store, 1, on_record);
+        record_builder_open(&node->builder, &node->store, 1, on_record);
         store_session_begin(&node->store, &node->writer);
     }
     return 0;
@@ -160,7 +162,7 @@ static int teardown(void **state)
     (void)state;
     f.primary = f.nodes + NODES - 1;
     for (struct member_store *node = f.nodes; node < f.nodes + NODES; node++) {
-        record_builder_close(&node->recorder);
+        record_builder_close(&node->builder);
         store_become_replica(&node->store, "");
         store_session_end(&node->store, &node->writer);
         store_close(&node->store);
@@ -179,7 +181,7 @@ static void fail_over(unsigned flags)
     store_become_primary(&f.primary->store);
 }
 
-/* NULL: by a key client. */
+/* Runs a request on the primary. A NULL `session` means a key-value client. */
 static int run(struct session *session, struct kv_request request)
 {
     f.outcome = store_execute(&f.primary->store, session ? session : &f.primary->writer, &request, &f.reply);
@@ -210,8 +212,8 @@ static bool set_waits(struct session *session, const char *text)
     return f.outcome.recalls;
 }
 
-/* True: the answer is leased. */
-static bool look(struct session *mount, const char *text)
+/* Stats the key by inode id. Returns whether the reply grants a lease. */
+static bool stat_leased(struct session *mount, const char *text)
 {
     assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(id_of(text))}), 0);
     return f.reply.attr.leased;
@@ -222,7 +224,7 @@ static int lock(struct session *session, const char *text)
     return run(session, (struct kv_request){.op = KV_OP_LOCK, .inode = key(text)});
 }
 
-static void pass(int64_t ms)
+static void advance_ms(int64_t ms)
 {
     f.now_ms += ms;
     while (store_next_session_to_close(&f.primary->store))
@@ -231,7 +233,7 @@ static void pass(int64_t ms)
     (void)store_end_grace_if_due(&f.primary->store);
 }
 
-static unsigned answers_leave(void)
+static unsigned take_replies(void)
 {
     struct wait *wait;
     unsigned count = 0;
@@ -240,41 +242,42 @@ static unsigned answers_leave(void)
     return count;
 }
 
-/* A mount that has cached the root, the directories in it, and a/x. */
+/* Returns a mount that has cached the root, its subdirectories, and a/x. */
 static struct session *mount_of_a(void)
 {
     set_waits(NULL, "a/x");
     set_waits(NULL, "b/sub/x");
     struct session *mount = hello(0);
-    assert_true(look(mount, "") && look(mount, "a") && look(mount, "b") && look(mount, "a/x"));
+    assert_true(stat_leased(mount, "") && stat_leased(mount, "a") && stat_leased(mount, "b") &&
+                stat_leased(mount, "a/x"));
     return mount;
 }
 
-static void only_changes_of_what_a_dead_mount_may_have_cached_wait_and_those_for_a_term(void **state)
+static void only_writes_in_a_dead_mounts_scope_wait_for_one_lease(void **state)
 {
     (void)state;
     mount_of_a();
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     assert_false(set_waits(NULL, "b/sub/x"));
     assert_false(set_waits(NULL, "b/sub/new"));
     assert_true(set_waits(NULL, "a/x"));
     assert_true(set_waits(NULL, "b/new"));
     assert_true(set_waits(NULL, "new"));
-    pass(TERM_MS - 1); /* although it was on the host of the last primary */
-    assert_int_equal(answers_leave(), 0);
-    pass(1);
-    assert_int_equal(answers_leave(), 3);
+    advance_ms(LEASE_MS - 1); /* a full lease, although the mount ran on the old primary's host */
+    assert_int_equal(take_replies(), 0);
+    advance_ms(1);
+    assert_int_equal(take_replies(), 3);
 }
 
-static void the_first_look_waits_for_one_record_and_later_ones_make_none(void **state)
+static void only_the_first_lease_in_a_slot_logs_a_record(void **state)
 {
     (void)state;
     set_waits(NULL, "b/sub/y");
     struct session *mount = mount_of_a();
     unsigned before = f.records;
-    look(mount, "b/sub/x");
+    stat_leased(mount, "b/sub/x");
     assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
-    look(mount, "b/sub/y");
+    stat_leased(mount, "b/sub/y");
     assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
     assert_int_equal(f.outcome.commit_wait.level, DURABILITY_REPLICATED);
     assert_int_equal(f.records, before + 1);
@@ -286,42 +289,42 @@ static void without_replicas_nothing_is_recorded(void **state)
     f.primary->store.is_replicated = false;
     struct session *mount = mount_of_a();
     assert_int_equal(lock(mount, "a/x"), 0);
-    pass(TERM_MS / 2);
+    advance_ms(LEASE_MS / 2);
     assert_int_equal(f.records, 3); /* two keys and a session */
     f.primary->store.is_replicated = true;
-    pass(1);
-    fail_over(WHOLE);
+    advance_ms(1);
+    fail_over(CLEAN_FAILOVER);
     assert_false(set_waits(NULL, "b/sub/x"));
     assert_true(set_waits(NULL, "a/x"));
 }
 
-static void covers_hold_through_a_second_failover_and_a_snapshot(void **state)
+static void scopes_survive_a_snapshot_and_a_second_failover(void **state)
 {
     struct sessions *sessions = &f.nodes[2].store.state.sessions;
     struct buf saved = {0};
     (void)state;
     mount_of_a();
-    fail_over(WHOLE);
-    pass(TERM_MS / 2);
+    fail_over(CLEAN_FAILOVER);
+    advance_ms(LEASE_MS / 2);
     assert_int_equal(session_log_encode(&saved, sessions_any(sessions)), 0);
     sessions_remove(sessions, sessions_any(sessions));
     assert_int_equal(session_log_decode(sessions, buf_bytes(&saved)), 0);
     buf_close(&saved);
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     assert_false(set_waits(NULL, "b/sub/x"));
     assert_true(set_waits(NULL, "a/x"));
 }
 
-static void after_an_epoch_with_a_loss_or_of_an_older_kvfs_everything_waits(void **state)
+static void all_writes_wait_after_an_epoch_without_valid_scopes(void **state)
 {
     (void)state;
     mount_of_a();
     fail_over(0);
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     assert_true(set_waits(NULL, "b/sub/x"));
 }
 
-static void a_repeated_change_waits_only_if_it_concerns_the_dead_mount(void **state)
+static void replayed_write_waits_only_if_in_the_dead_mounts_scope(void **state)
 {
     (void)state;
     mount_of_a();
@@ -330,7 +333,7 @@ static void a_repeated_change_waits_only_if_it_concerns_the_dead_mount(void **st
     set_waits(writer, "b/sub/x");
     writer->message = 0x10001;
     set_waits(writer, "a/x");
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     writer = hello(f.key);
     assert_true(set_waits(NULL, "a/x"));
     writer->message = 0x10000;
@@ -341,20 +344,20 @@ static void a_repeated_change_waits_only_if_it_concerns_the_dead_mount(void **st
     assert_true(f.outcome.replayed.len > 0);
 }
 
-static void only_locks_that_a_dead_mount_may_claim_wait(void **state)
+static void only_locks_that_a_dead_mount_may_reclaim_wait(void **state)
 {
     (void)state;
     assert_int_equal(lock(mount_of_a(), "a/x"), 0);
     assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
-    pass(TERM_MS - 1);
-    fail_over(WHOLE);
+    advance_ms(LEASE_MS - 1);
+    fail_over(CLEAN_FAILOVER);
     assert_int_equal(lock(NULL, "b/sub/x"), 0);
     assert_null(f.outcome.deferred);
     assert_int_equal(lock(NULL, "a/x"), 0);
     assert_non_null(f.outcome.deferred);
-    pass(TERM_MS - 1);
+    advance_ms(LEASE_MS - 1);
     assert_int_equal(f.primary->store.locks.held, 1);
-    pass(1);
+    advance_ms(1);
     assert_int_equal(f.primary->store.locks.held, 2);
 }
 
@@ -374,21 +377,22 @@ static void claim(struct session *session, uint64_t options)
     assert_int_equal(run(session, (struct kv_request){.op = KV_OP_CLAIM, .options = options}), 0);
 }
 
-/* A mount has locked a/x and b/sub/x, and expired. Another client has held a/x since. Returns the resumed session. */
+/* A mount locks a/x and b/sub/x, and its session expires. Another client then locks and unlocks a/x. Returns the
+ * resumed session. */
 static struct session *mount_that_lost_a(void)
 {
     struct session *mount = mount_of_a();
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(lock(mount, "b/sub/x"), 0);
-    pass(TERM_MS + 1);
+    advance_ms(LEASE_MS + 1);
     assert_int_equal(lock(NULL, "a/x"), 0);
-    /* the grant waits for the expiry's record */
+    /* The grant waits until the session's expiry is committed. */
     assert_int_equal(f.outcome.commit_wait.index, f.primary->store.state.index);
     assert_int_equal(run(NULL, (struct kv_request){.op = KV_OP_UNLOCK, .inode = key("a/x")}), 0);
     return hello(f.key);
 }
 
-static void an_expired_session_reclaims_only_what_no_other_has_held(void **state)
+static void expired_session_reclaims_only_locks_not_granted_since(void **state)
 {
     (void)state;
     struct session *mount = mount_that_lost_a();
@@ -400,7 +404,7 @@ static void an_expired_session_reclaims_only_what_no_other_has_held(void **state
     assert_int_equal(lock(NULL, "b/sub/x"), -EAGAIN);
 }
 
-static void expired_locks_that_are_not_reclaimed_end_with_the_claim(void **state)
+static void unreclaimed_locks_are_dropped_when_reclaim_completes(void **state)
 {
     (void)state;
     struct session *mount = mount_that_lost_a();
@@ -409,12 +413,12 @@ static void expired_locks_that_are_not_reclaimed_end_with_the_claim(void **state
     assert_int_equal(reclaim(mount, "b/sub/x"), KV_LOCKLOST);
 }
 
-static void a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss(void **state)
+static void new_primary_rejects_reclaims_until_the_client_has_checked_its_locks(void **state)
 {
     (void)state;
     claim(mount_that_lost_a(), 0);
     for (int i = 1; i < NODES; i++) {
-        fail_over(WHOLE);
+        fail_over(CLEAN_FAILOVER);
         struct session *mount = hello(f.key);
         claim(mount, KV_OPT_CHECKED); /* too early: the grace period is not over */
         assert_int_equal(reclaim(mount, "a/x"), KV_LOCKLOST);
@@ -429,7 +433,7 @@ static void a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary(v
     assert_int_equal(reclaim(mount, "b/sub/x"), 0);
     claim(mount, 0);
     claim(mount, KV_OPT_CHECKED);
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     mount = hello(f.key);
     assert_int_equal(reclaim(mount, "b/sub/x"), 0);
     assert_int_equal(write_locked(mount, "b/sub/x"), 0);
@@ -455,7 +459,7 @@ static void after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file(void 
     assert_int_equal(lock(mount, "b/sub/x"), 0);
     assert_int_equal(lock_byte(hello(0), 0, 4), 0);
     uint64_t second_key = f.key;
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     assert_int_equal(lock_byte(hello(second_key), KV_OPT_RECLAIM, 0), 0);
     mount = hello(first_key);
     assert_int_equal(lock_byte(mount, KV_OPT_RECLAIM, 0), KV_LOCKLOST);
@@ -466,54 +470,54 @@ static void after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file(void 
     assert_int_equal(write_locked(mount, "b/sub/x"), 0);
 }
 
-static void a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks(void **state)
+static void scope_shrinks_after_a_recall_but_keeps_held_locks(void **state)
 {
     struct buf messages;
     (void)state;
     struct session *mount = mount_of_a();
-    const struct resumable_session *known = sessions_any(&f.nodes[1].store.state.sessions);
+    const struct resumable_session *replicated = sessions_any(&f.nodes[1].store.state.sessions);
     assert_int_equal(lock(mount, "b/sub/x"), 0);
     assert_true(set_waits(NULL, "a/x"));
     assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
     buf_close(&messages);
-    f.now_ms += TERM_MS;
+    f.now_ms += LEASE_MS;
     store_review_scopes(&f.primary->store);
-    assert_true(lease_scope_has(&known->lease_scope, id_of("a/x")));
+    assert_true(lease_scope_has(&replicated->lease_scope, id_of("a/x")));
     assert_int_equal(coherence_acknowledge(&f.primary->coherence, &mount->lease_client, 1), 0);
-    f.now_ms += TERM_MS;
+    f.now_ms += LEASE_MS;
     store_review_scopes(&f.primary->store);
-    assert_false(lease_scope_has(&known->lease_scope, id_of("a/x")));
-    assert_true(lease_scope_has(&known->lock_scope, id_of("b/sub/x")));
+    assert_false(lease_scope_has(&replicated->lease_scope, id_of("a/x")));
+    assert_true(lease_scope_has(&replicated->lock_scope, id_of("b/sub/x")));
 }
 
-static void while_changes_are_refused_covers_grow_and_hold_at_a_failover(void **state)
+static void scopes_grow_while_read_only_and_survive_failover(void **state)
 {
     (void)state;
     struct store *store = &f.primary->store;
     struct session *mount = mount_of_a();
     store->committed = store->state.index;
     store->readonly_reason = "too few members are in sync";
-    assert_true(look(mount, "b/sub/x"));
+    assert_true(stat_leased(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(f.outcome.commit_wait.index, store->committed + 2);
     assert_int_equal(store_session_only_end(store), store->committed + 2);
-    fail_over(WHOLE);
+    fail_over(CLEAN_FAILOVER);
     assert_int_equal(lock(NULL, "a/x"), 0);
     assert_non_null(f.outcome.deferred);
 }
 
-static void a_lock_cover_outlasts_idle_terms(void **state)
+static void lock_scope_outlasts_idle_lease_periods(void **state)
 {
     (void)state;
     struct session *mount = mount_of_a();
     assert_int_equal(lock(mount, "a/x"), 0);
     assert_int_equal(run(mount, (struct kv_request){.op = KV_OP_UNLOCK, .inode = key("a/x")}), 0);
-    f.now_ms += 2 * TERM_MS;
+    f.now_ms += 2 * LEASE_MS;
     store_review_scopes(&f.primary->store);
     assert_true(lease_scope_has(&mount->resumable->lock_scope, id_of("a/x")));
 }
 
-static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked(void **state)
+static void scopes_cannot_grow_after_a_write_that_lacks_replicas(void **state)
 {
     (void)state;
     struct session *mount = mount_of_a();
@@ -522,19 +526,19 @@ static void behind_a_change_that_waits_for_members_nothing_new_is_leased_or_lock
     assert_int_equal(store_session_only_end(&f.primary->store), f.primary->store.committed);
     f.primary->store.readonly_reason = "too few members are in sync";
     unsigned before = f.records;
-    assert_true(look(mount, "a/x"));
-    assert_false(look(mount, "b/sub/x"));
+    assert_true(stat_leased(mount, "a/x"));
+    assert_false(stat_leased(mount, "b/sub/x"));
     assert_int_equal(lock(mount, "a/x"), -ENOLCK);
     assert_int_equal(f.records, before);
 }
 
-static int admit_requests_only(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
+static int admit_requests_only(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
 {
-    (void)backing, (void)need;
+    (void)storage, (void)need;
     return reply ? 0 : -ENOSPC;
 }
 
-static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
+static void renamed_entry_is_recalled_if_the_scope_cannot_grow(void **state)
 {
     struct buf messages;
     (void)state;
@@ -542,7 +546,7 @@ static void a_renamed_entry_that_cannot_be_covered_is_taken_back(void **state)
     uint64_t dir = id_of("b/sub");
     const struct kv_request rename = {
         .op = KV_OP_RENAME, .inode = kv_ref_name(dir, bytes_of("x")), .target = kv_ref_name(dir, bytes_of("moved"))};
-    f.backing.admit = admit_requests_only;
+    f.storage.admit = admit_requests_only;
     assert_int_equal(run(mount, rename), 0);
     assert_non_null(coherence_next_output(&f.primary->coherence, &messages));
     assert_non_null(memmem(messages.data, messages.len, "moved", 5));
@@ -556,7 +560,7 @@ static const char *any_key(char *text)
     return text;
 }
 
-static void change_at_random(void)
+static void random_write(void)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_RENAME, KV_OP_LINK, KV_OP_UNLINK, KV_OP_RMDIR};
     char one[16], other[16];
@@ -566,43 +570,43 @@ static void change_at_random(void)
                                         .value = bytes_of("v")});
 }
 
-/* The sum of the versions of these nodes, which differs after any change of one. */
+/* Returns the sum of the inodes' versions, which changes whenever one of them is modified. */
 static uint64_t versions_of(const uint64_t *ids, size_t count)
 {
     uint64_t sum = 0;
     for (size_t i = 0; i < count; i++) {
-        const struct inode *node = tree_find(f.primary->store.state.tree, ids[i]);
-        sum += node ? node->version : 0;
+        const struct inode *inode = tree_find(f.primary->store.state.tree, ids[i]);
+        sum += inode ? inode->version : 0;
     }
     return sum;
 }
 
-static void whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered(void **state)
+static void writes_to_cached_inodes_wait_after_random_renames_and_links(void **state)
 {
-    unsigned free_changes = 0;
+    unsigned undelayed_writes = 0;
     for (int round = 0; round < 200; round++) {
         uint64_t cached[3];
         size_t count = 0;
         char text[16];
         struct session *mount = hello(0);
         for (int step = 0; step < 60; step++) {
-            change_at_random();
+            random_write();
             if (step % 20 == 19 && (cached[count] = id_of(any_key(text))))
-                count += look(mount, text);
-            f.now_ms += TERM_MS / 4;
+                count += stat_leased(mount, text);
+            f.now_ms += LEASE_MS / 4;
             store_review_scopes(&f.primary->store);
         }
-        fail_over(WHOLE);
+        fail_over(CLEAN_FAILOVER);
         for (int step = 0; step < 60; step++) {
             uint64_t before = versions_of(cached, count);
-            change_at_random();
+            random_write();
             assert_true(f.outcome.recalls || versions_of(cached, count) == before);
-            free_changes += count && !f.reply.error && !f.outcome.recalls;
+            undelayed_writes += count && !f.reply.error && !f.outcome.recalls;
         }
         teardown(state);
         setup(state);
     }
-    assert_true(free_changes > 200);
+    assert_true(undelayed_writes > 200);
 }
 
 #define IN_SHARD(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
@@ -610,26 +614,26 @@ static void whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_cover_has_what_a_list_has_and_meets_each_footprint_with_such_a_node),
-        cmocka_unit_test(a_cover_that_is_too_large_or_cut_short_has_everything),
-        IN_SHARD(only_changes_of_what_a_dead_mount_may_have_cached_wait_and_those_for_a_term),
-        IN_SHARD(the_first_look_waits_for_one_record_and_later_ones_make_none),
+        cmocka_unit_test(scope_membership_and_intersection_match_a_naive_list),
+        cmocka_unit_test(oversized_or_truncated_scope_is_unbounded),
+        IN_SHARD(only_writes_in_a_dead_mounts_scope_wait_for_one_lease),
+        IN_SHARD(only_the_first_lease_in_a_slot_logs_a_record),
         IN_SHARD(without_replicas_nothing_is_recorded),
-        IN_SHARD(covers_hold_through_a_second_failover_and_a_snapshot),
-        IN_SHARD(after_an_epoch_with_a_loss_or_of_an_older_kvfs_everything_waits),
-        IN_SHARD(a_repeated_change_waits_only_if_it_concerns_the_dead_mount),
-        IN_SHARD(only_locks_that_a_dead_mount_may_claim_wait),
-        IN_SHARD(an_expired_session_reclaims_only_what_no_other_has_held),
-        IN_SHARD(expired_locks_that_are_not_reclaimed_end_with_the_claim),
-        IN_SHARD(a_new_primary_rejects_the_reclaims_of_a_client_that_may_not_know_of_its_loss),
+        IN_SHARD(scopes_survive_a_snapshot_and_a_second_failover),
+        IN_SHARD(all_writes_wait_after_an_epoch_without_valid_scopes),
+        IN_SHARD(replayed_write_waits_only_if_in_the_dead_mounts_scope),
+        IN_SHARD(only_locks_that_a_dead_mount_may_reclaim_wait),
+        IN_SHARD(expired_session_reclaims_only_locks_not_granted_since),
+        IN_SHARD(unreclaimed_locks_are_dropped_when_reclaim_completes),
+        IN_SHARD(new_primary_rejects_reclaims_until_the_client_has_checked_its_locks),
         IN_SHARD(a_client_that_has_checked_its_locks_reclaims_them_at_a_new_primary),
         IN_SHARD(after_a_failed_reclaim_a_session_reclaims_nothing_on_that_file),
-        IN_SHARD(a_cover_shrinks_when_the_recall_is_acknowledged_and_keeps_held_locks),
-        IN_SHARD(while_changes_are_refused_covers_grow_and_hold_at_a_failover),
-        IN_SHARD(a_lock_cover_outlasts_idle_terms),
-        IN_SHARD(behind_a_change_that_waits_for_members_nothing_new_is_leased_or_locked),
-        IN_SHARD(a_renamed_entry_that_cannot_be_covered_is_taken_back),
-        IN_SHARD(whatever_is_renamed_or_linked_no_change_of_a_cached_node_is_answered),
+        IN_SHARD(scope_shrinks_after_a_recall_but_keeps_held_locks),
+        IN_SHARD(scopes_grow_while_read_only_and_survive_failover),
+        IN_SHARD(lock_scope_outlasts_idle_lease_periods),
+        IN_SHARD(scopes_cannot_grow_after_a_write_that_lacks_replicas),
+        IN_SHARD(renamed_entry_is_recalled_if_the_scope_cannot_grow),
+        IN_SHARD(writes_to_cached_inodes_wait_after_random_renames_and_links),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

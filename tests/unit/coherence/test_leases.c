@@ -1,5 +1,6 @@
-/* Tests the table of leases against a naive model with random operations, its bound, damping and memory, and the
- * answers that wait for recalls. */
+/* Tests the lease table against a naive model with random operations. Also tests its size limit, throttling and memory
+ * use, and the replies that wait for recalls.
+ */
 #include "kvcore/base/limits.h"
 #include "kvcore/coherence/leases.h"
 #include "kvcore/coherence/waits.h"
@@ -12,35 +13,36 @@
 
 #include <cmocka.h>
 
-enum { LESSEES = 4, NODES = 5, NAMES = 4, KEYS = NODES * (NAMES + 1), STEPS = 100000 };
+enum { HOLDERS = 4, INODES = 5, NAMES = 4, KEYS = INODES * (NAMES + 1), STEPS = 100000 };
 
-/* A key of the model: a node (name 0), or a name in it. */
+/* Each key of the model is an inode (name 0) or an entry in that inode. */
 struct model {
-    bool has[LESSEES][KEYS];
-    uint64_t ticket[LESSEES][NODES]; /* of the last recall that concerns the node */
-    uint64_t open[LESSEES], acknowledged[LESSEES];
+    bool has[HOLDERS][KEYS];
+    uint64_t recall_seq[HOLDERS][INODES]; /* last recall that affected the inode */
+    uint64_t open[HOLDERS], acknowledged[HOLDERS];
 };
 
-/* What was told of the last change. */
+/* The callbacks that the last leases_recall made. */
 static struct {
-    bool told[LESSEES];
-    uint64_t ticket[LESSEES]; /* 0: nothing was told */
+    bool recalled[HOLDERS];
+    uint64_t recall_seq[HOLDERS]; /* 0 if there was no callback */
     enum kv_invalidation_kind kind;
     uint64_t id;
-} heard;
+} last_recall;
 
-static struct lease_holder lessees[LESSEES];
+static struct lease_holder holders[HOLDERS];
 
-static void on_tell(void *user, struct lease_holder *lessee, const struct kv_invalidation *change, uint64_t ticket)
+static void on_recall(void *user, struct lease_holder *holder, const struct kv_invalidation *invalidation,
+                      uint64_t recall_seq)
 {
     (void)user;
-    size_t i = (size_t)(lessee - lessees);
-    assert_int_equal(heard.ticket[i], 0);
-    heard.told[i] = change;
-    heard.ticket[i] = ticket;
-    if (change) {
-        heard.kind = change->kind;
-        heard.id = change->id;
+    size_t i = (size_t)(holder - holders);
+    assert_int_equal(last_recall.recall_seq[i], 0);
+    last_recall.recalled[i] = invalidation;
+    last_recall.recall_seq[i] = recall_seq;
+    if (invalidation) {
+        last_recall.kind = invalidation->kind;
+        last_recall.id = invalidation->id;
     }
 }
 
@@ -50,38 +52,38 @@ static struct bytes name_of(unsigned name)
     return bytes_of(names[name]);
 }
 
-static struct kv_invalidation change_of(unsigned node, unsigned name)
+static struct kv_invalidation invalidation_of(unsigned inode, unsigned name)
 {
-    return (struct kv_invalidation){.id = node + 1,
-                                    .kind = name       ? KV_INVAL_ENTRY
-                                            : node % 2 ? KV_INVAL_ATTR
-                                                       : KV_INVAL_DATA,
+    return (struct kv_invalidation){.id = inode + 1,
+                                    .kind = name        ? KV_INVAL_ENTRY
+                                            : inode % 2 ? KV_INVAL_ATTR
+                                                        : KV_INVAL_DATA,
                                     .name = name_of(name)};
 }
 
-static void expect_recall(struct model *model, struct leases *leases, unsigned node, unsigned name, int by,
+static void expect_recall(struct model *model, struct leases *leases, unsigned inode, unsigned name, int by,
                           int64_t now_ms)
 {
-    struct kv_invalidation change = change_of(node, name);
-    memset(&heard, 0, sizeof heard);
-    leases_recall(leases, &change, by < 0 ? NULL : &lessees[by], now_ms);
-    for (int i = 0; i < LESSEES; i++) {
-        bool *has = &model->has[i][node * (NAMES + 1) + name];
-        bool told = i != by && *has;
-        bool waits = i != by && !told && model->ticket[i][node] > model->acknowledged[i];
-        if (told) {
+    struct kv_invalidation invalidation = invalidation_of(inode, name);
+    memset(&last_recall, 0, sizeof last_recall);
+    leases_recall(leases, &invalidation, by < 0 ? NULL : &holders[by], now_ms);
+    for (int i = 0; i < HOLDERS; i++) {
+        bool *has = &model->has[i][inode * (NAMES + 1) + name];
+        bool recalled = i != by && *has;
+        bool waits = i != by && !recalled && model->recall_seq[i][inode] > model->acknowledged[i];
+        if (recalled) {
             *has = false;
-            model->ticket[i][node] = model->open[i];
+            model->recall_seq[i][inode] = model->open[i];
         }
-        assert_int_equal(heard.told[i], told);
-        assert_int_equal(heard.ticket[i], told || waits ? model->ticket[i][node] : 0);
+        assert_int_equal(last_recall.recalled[i], recalled);
+        assert_int_equal(last_recall.recall_seq[i], recalled || waits ? model->recall_seq[i][inode] : 0);
     }
 }
 
 static size_t model_count(const struct model *model)
 {
     size_t count = 0;
-    for (int i = 0; i < LESSEES; i++)
+    for (int i = 0; i < HOLDERS; i++)
         for (int k = 0; k < KEYS; k++)
             count += model->has[i][k];
     return count;
@@ -89,56 +91,56 @@ static size_t model_count(const struct model *model)
 
 static void rejoin(struct model *model, struct leases *leases, int i)
 {
-    leases_leave(leases, &lessees[i]);
-    assert_int_equal(leases_join(leases, &lessees[i]), 0);
+    leases_leave(leases, &holders[i]);
+    assert_int_equal(leases_join(leases, &holders[i]), 0);
     memset(model->has[i], 0, sizeof model->has[i]);
-    memset(model->ticket[i], 0, sizeof model->ticket[i]);
+    memset(model->recall_seq[i], 0, sizeof model->recall_seq[i]);
     model->open[i] = 1;
     model->acknowledged[i] = 0;
 }
 
-static void table_does_what_the_naive_model_does(void **state)
+static void table_matches_a_naive_model(void **state)
 {
     (void)state;
     static struct model model;
     struct leases leases;
     int64_t now_ms = 0;
     struct rng rng = rng_start("test_leases");
-    assert_int_equal(leases_init(&leases, rng_next(&rng), on_tell, NULL), 0);
-    for (int i = 0; i < LESSEES; i++) {
-        assert_int_equal(leases_join(&leases, &lessees[i]), 0);
+    assert_int_equal(leases_init(&leases, rng_next(&rng), on_recall, NULL), 0);
+    for (int i = 0; i < HOLDERS; i++) {
+        assert_int_equal(leases_join(&leases, &holders[i]), 0);
         model.open[i] = 1;
     }
     for (int step = 0; step < STEPS; step++) {
-        int i = (int)(rng_next(&rng) % LESSEES);
-        unsigned node = (unsigned)(rng_next(&rng) % NODES), name = (unsigned)(rng_next(&rng) % (NAMES + 1));
-        now_ms += LEASE_THROTTLE_MS; /* so that nothing is damped */
+        int i = (int)(rng_next(&rng) % HOLDERS);
+        unsigned inode = (unsigned)(rng_next(&rng) % INODES), name = (unsigned)(rng_next(&rng) % (NAMES + 1));
+        now_ms += LEASE_THROTTLE_MS; /* avoids throttling */
         switch (rng_next(&rng) % 8) {
         default:
-            assert_true(name ? leases_grant_entry(&leases, &lessees[i], node + 1, name_of(name), false, now_ms)
-                             : leases_grant(&leases, &lessees[i], node + 1, false, now_ms));
-            model.has[i][node * (NAMES + 1) + name] = true;
+            assert_true(name ? leases_grant_entry(&leases, &holders[i], inode + 1, name_of(name), false, now_ms)
+                             : leases_grant(&leases, &holders[i], inode + 1, false, now_ms));
+            model.has[i][inode * (NAMES + 1) + name] = true;
             break;
         case 4:
         case 5:
-            expect_recall(&model, &leases, node, name, (int)(rng_next(&rng) % (LESSEES + 1)) - 1, now_ms);
+            expect_recall(&model, &leases, inode, name, (int)(rng_next(&rng) % (HOLDERS + 1)) - 1, now_ms);
             break;
         case 6:
-            leases_advance_seq(&lessees[i]);
+            leases_advance_seq(&holders[i]);
             model.open[i]++;
             break;
         case 7:
             if (rng_next(&rng) % 50 == 0)
                 rejoin(&model, &leases, i);
             model.acknowledged[i] += rng_next(&rng) % (model.open[i] - model.acknowledged[i]);
-            assert_true(leases_acknowledge(&leases, &lessees[i], model.acknowledged[i]));
-            assert_false(leases_acknowledge(&leases, &lessees[i], model.open[i]));
+            assert_true(leases_acknowledge(&leases, &holders[i], model.acknowledged[i]));
+            assert_false(leases_acknowledge(&leases, &holders[i], model.open[i]));
             break;
         }
         assert_int_equal(leases.count, model_count(&model));
     }
-    for (int i = 0; i < LESSEES; i++)
-        leases_leave(&leases, &lessees[i]);
+    for (int i = 0; i < HOLDERS; i++)
+        leases_leave(&leases, &holders[i]);
     assert_int_equal(leases.count, 0);
     assert_int_equal(leases.record_count, 0);
     leases_close(&leases);
@@ -149,86 +151,87 @@ static void one_million_leases_take_at_most_64_bytes_each(void **state)
     (void)state;
     enum { FILES = 500000 };
     struct leases leases;
-    assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
-    assert_int_equal(leases_join(&leases, &lessees[0]), 0);
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
     for (unsigned i = 0; i < FILES; i++) {
         char name[16];
         snprintf(name, sizeof name, "%u", i);
-        assert_true(leases_grant_entry(&leases, &lessees[0], 1 + i / 1000, bytes_of(name), false, 0));
-        assert_true(leases_grant(&leases, &lessees[0], 1000000 + i, false, 0));
+        assert_true(leases_grant_entry(&leases, &holders[0], 1 + i / 1000, bytes_of(name), false, 0));
+        assert_true(leases_grant(&leases, &holders[0], 1000000 + i, false, 0));
     }
     assert_int_equal(leases.count, 2 * FILES);
     assert_in_range(leases.memory_bytes / leases.count, 1, 64);
-    leases_leave(&leases, &lessees[0]);
+    leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
 
-static void at_the_bound_the_oldest_is_recalled_whole(void **state)
+static void full_table_recalls_all_leases_on_the_oldest_inode(void **state)
 {
     (void)state;
     struct leases leases;
-    assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
-    assert_int_equal(leases_join(&leases, &lessees[0]), 0);
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
     leases.max = 3;
-    assert_true(leases_grant_entry(&leases, &lessees[0], 7, bytes_of("a"), false, 0));
-    assert_true(leases_grant(&leases, &lessees[0], 7, false, 0));
-    assert_true(leases_grant(&leases, &lessees[0], 8, false, 0));
-    memset(&heard, 0, sizeof heard);
-    assert_true(leases_grant(&leases, &lessees[0], 9, false, 0));
-    assert_true(heard.told[0]);
-    assert_int_equal(heard.kind, KV_INVAL_ALL);
-    assert_int_equal(heard.id, 7);
+    assert_true(leases_grant_entry(&leases, &holders[0], 7, bytes_of("a"), false, 0));
+    assert_true(leases_grant(&leases, &holders[0], 7, false, 0));
+    assert_true(leases_grant(&leases, &holders[0], 8, false, 0));
+    memset(&last_recall, 0, sizeof last_recall);
+    assert_true(leases_grant(&leases, &holders[0], 9, false, 0));
+    assert_true(last_recall.recalled[0]);
+    assert_int_equal(last_recall.kind, KV_INVAL_ALL);
+    assert_int_equal(last_recall.id, 7);
     assert_int_equal(leases.count, 2);
-    leases_leave(&leases, &lessees[0]);
+    leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
 
-static void what_is_recalled_often_is_not_leased_for_a_while(void **state)
+static void frequently_recalled_inode_is_throttled(void **state)
 {
     (void)state;
     struct leases leases;
-    struct kv_invalidation change = {.id = 7, .kind = KV_INVAL_DATA};
-    assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
-    assert_int_equal(leases_join(&leases, &lessees[0]), 0);
+    struct kv_invalidation invalidation = {.id = 7, .kind = KV_INVAL_DATA};
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
     for (int i = 0; i < LEASE_THROTTLE_RECALLS; i++) {
-        assert_true(leases_grant(&leases, &lessees[0], 7, false, i));
-        memset(&heard, 0, sizeof heard);
-        leases_recall(&leases, &change, NULL, i);
+        assert_true(leases_grant(&leases, &holders[0], 7, false, i));
+        memset(&last_recall, 0, sizeof last_recall);
+        leases_recall(&leases, &invalidation, NULL, i);
     }
-    assert_false(leases_grant(&leases, &lessees[0], 7, false, LEASE_THROTTLE_RECALLS));
-    assert_int_equal(leases_join(&leases, &lessees[1]), 0); /* from whom nothing was recalled */
-    assert_true(leases_grant(&leases, &lessees[1], 7, false, LEASE_THROTTLE_RECALLS));
-    leases_leave(&leases, &lessees[1]);
-    assert_true(leases_grant(&leases, &lessees[0], 7, true, LEASE_THROTTLE_RECALLS)); /* who has to be told */
-    assert_true(leases_grant(&leases, &lessees[0], 8, false, LEASE_THROTTLE_RECALLS));
-    assert_true(leases_grant(&leases, &lessees[0], 7, false, LEASE_THROTTLE_RECALLS + LEASE_THROTTLE_MS));
-    leases_leave(&leases, &lessees[0]);
+    assert_false(leases_grant(&leases, &holders[0], 7, false, LEASE_THROTTLE_RECALLS));
+    assert_int_equal(leases_join(&leases, &holders[1]), 0); /* a holder that had no recalls */
+    assert_true(leases_grant(&leases, &holders[1], 7, false, LEASE_THROTTLE_RECALLS));
+    leases_leave(&leases, &holders[1]);
+    /* a forced grant bypasses throttling */
+    assert_true(leases_grant(&leases, &holders[0], 7, true, LEASE_THROTTLE_RECALLS));
+    assert_true(leases_grant(&leases, &holders[0], 8, false, LEASE_THROTTLE_RECALLS));
+    assert_true(leases_grant(&leases, &holders[0], 7, false, LEASE_THROTTLE_RECALLS + LEASE_THROTTLE_MS));
+    leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
 
-static void name_stays_leased_when_only_the_rights_of_its_node_have_changed(void **state)
+static void entry_lease_survives_a_permission_change(void **state)
 {
     (void)state;
     struct leases leases;
-    struct kv_invalidation rights = {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("a")};
+    struct kv_invalidation perms = {.id = 7, .kind = KV_INVAL_PERMS, .name = bytes_of("a")};
     struct kv_invalidation entry = {.id = 7, .kind = KV_INVAL_ENTRY, .name = bytes_of("a")};
-    assert_int_equal(leases_init(&leases, 1, on_tell, NULL), 0);
-    assert_int_equal(leases_join(&leases, &lessees[0]), 0);
-    assert_true(leases_grant_entry(&leases, &lessees[0], 7, bytes_of("a"), false, 0));
+    assert_int_equal(leases_init(&leases, 1, on_recall, NULL), 0);
+    assert_int_equal(leases_join(&leases, &holders[0]), 0);
+    assert_true(leases_grant_entry(&leases, &holders[0], 7, bytes_of("a"), false, 0));
     for (int i = 0; i < 2 * LEASE_THROTTLE_RECALLS; i++) {
-        memset(&heard, 0, sizeof heard);
-        leases_recall(&leases, &rights, NULL, 0);
-        assert_true(heard.told[0]);
+        memset(&last_recall, 0, sizeof last_recall);
+        leases_recall(&leases, &perms, NULL, 0);
+        assert_true(last_recall.recalled[0]);
     }
-    memset(&heard, 0, sizeof heard);
+    memset(&last_recall, 0, sizeof last_recall);
     leases_recall(&leases, &entry, NULL, 0);
-    assert_true(heard.told[0]);
+    assert_true(last_recall.recalled[0]);
     assert_int_equal(leases.count, 0);
-    leases_leave(&leases, &lessees[0]);
+    leases_leave(&leases, &holders[0]);
     leases_close(&leases);
 }
 
-static void an_answer_leaves_when_all_have_acknowledged_or_are_gone(void **state)
+static void reply_is_released_when_all_holders_acknowledge_or_leave(void **state)
 {
     (void)state;
     struct waits waits;
@@ -265,7 +268,7 @@ static void an_answer_leaves_when_all_have_acknowledged_or_are_gone(void **state
     waits_close(&waits);
 }
 
-static void an_answer_whose_owner_is_gone_is_not_sent(void **state)
+static void reply_without_an_owner_is_not_sent(void **state)
 {
     (void)state;
     struct waits waits;
@@ -293,13 +296,13 @@ static void an_answer_whose_owner_is_gone_is_not_sent(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(table_does_what_the_naive_model_does),
+        cmocka_unit_test(table_matches_a_naive_model),
         cmocka_unit_test(one_million_leases_take_at_most_64_bytes_each),
-        cmocka_unit_test(at_the_bound_the_oldest_is_recalled_whole),
-        cmocka_unit_test(what_is_recalled_often_is_not_leased_for_a_while),
-        cmocka_unit_test(name_stays_leased_when_only_the_rights_of_its_node_have_changed),
-        cmocka_unit_test(an_answer_leaves_when_all_have_acknowledged_or_are_gone),
-        cmocka_unit_test(an_answer_whose_owner_is_gone_is_not_sent),
+        cmocka_unit_test(full_table_recalls_all_leases_on_the_oldest_inode),
+        cmocka_unit_test(frequently_recalled_inode_is_throttled),
+        cmocka_unit_test(entry_lease_survives_a_permission_change),
+        cmocka_unit_test(reply_is_released_when_all_holders_acknowledge_or_leave),
+        cmocka_unit_test(reply_without_an_owner_is_not_sent),
     };
     return cmocka_run_group_tests_name("leases", tests, NULL, NULL);
 }

@@ -1,10 +1,12 @@
-/* Tests the store's side of the reports of inodes in use. tests/mount/shared/open_inodes.bats has real mounts. */
+/* Tests how the store handles the mounts' reports of open inodes. tests/mount/shared/open_inodes.bats covers real
+ * mounts.
+ */
 #include "kvcore/rpc/message.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
 #include "tests/support/authz_fixture.h"
 
-static struct authz_env site;
+static struct authz_env env;
 static uint64_t dir, file;
 
 #define REPORT(session, ...)                                                                                           \
@@ -12,24 +14,24 @@ static uint64_t dir, file;
 
 static int report(struct session *session, const struct kv_ref *refs, size_t count)
 {
-    return env_run(&site, session, (struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
+    return env_run(&env, session, (struct kv_request){.op = KV_OP_INUSE, .inodes = refs, .inode_count = count});
 }
 
-static bool has(uint64_t id) { return open_inodes_has(&site.store, id); }
+static bool has(uint64_t id) { return open_inodes_has(&env.store, id); }
 
 static uint64_t put(const char *key)
 {
     const struct kv_request set = {.op = KV_OP_SET, .inode = key_ref(key), .value = bytes_of("v")};
-    assert_int_equal(env_run(&site, site.root, set), 0);
-    return env_id(&site, key);
+    assert_int_equal(env_run(&env, env.root, set), 0);
+    return env_id(&env, key);
 }
 
-/* Was the session sent exactly one query since the last call? Any other message fails the test. */
+/* Returns whether the session was sent exactly one query since the last call. Any other message fails the test. */
 static bool was_queried(const struct session *session)
 {
     struct buf sent = {0};
     struct message message;
-    env_deliver(&site, session, &sent);
+    env_deliver(&env, session, &sent);
     if (!sent.len)
         return false;
     struct frame_scan scan = {0};
@@ -46,23 +48,23 @@ static bool was_queried(const struct session *session)
 static int setup(void **state)
 {
     (void)state;
-    env_open(&site);
-    env_set_users(&site, "al read=ro write=rw");
+    env_open(&env);
+    env_set_users(&env, "al read=ro write=rw");
     file = put("rw/f");
-    dir = env_id(&site, "rw");
+    dir = env_id(&env, "rw");
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    env_close(&site);
+    env_close(&env);
     return 0;
 }
 
 static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
 {
-    struct session *a = env_mount(&site, NULL, 0), *b = env_mount(&site, NULL, 0);
+    struct session *a = env_mount(&env, NULL, 0), *b = env_mount(&env, NULL, 0);
     (void)state;
     assert_int_equal(REPORT(a, kv_ref_id(dir), kv_ref_id(file), kv_ref_id(file)), 0);
     assert_int_equal(REPORT(b, kv_ref_id(dir)), 0);
@@ -70,78 +72,78 @@ static void a_report_replaces_only_its_own_sessions_previous_one(void **state)
     assert_int_equal(report(a, NULL, 0), 0);
     assert_true(has(dir) && !has(file));
     b->resumable->is_closing = true;
-    store_session_disconnect(&site.store, b);
+    store_session_disconnect(&env.store, b);
     assert_false(has(dir));
-    assert_int_equal(site.store.open_inodes.mem.used, 0);
+    assert_int_equal(env.store.open_inodes.mem.used, 0);
 }
 
 static void a_mount_that_has_never_reported_is_not_queried(void **state)
 {
-    struct session *old = env_mount(&site, NULL, 0), *new = env_mount(&site, NULL, 0);
+    struct session *old = env_mount(&env, NULL, 0), *new = env_mount(&env, NULL, 0);
     (void)state;
     assert_int_equal(report(new, NULL, 0), 0);
-    open_inodes_query(&site.store);
+    open_inodes_query(&env.store);
     assert_false(was_queried(old));
 }
 
 static void queries_are_rate_limited_and_an_idle_store_queries_only_when_nearly_full(void **state)
 {
-    struct session *mount = env_mount(&site, NULL, 0);
+    struct session *mount = env_mount(&env, NULL, 0);
     (void)state;
     assert_int_equal(report(mount, NULL, 0), 0);
-    for (int i = 0; i < 100; i++, site.now_ms++)
-        open_inodes_query(&site.store);
+    for (int i = 0; i < 100; i++, env.now_ms++)
+        open_inodes_query(&env.store);
     assert_true(was_queried(mount));
-    open_inodes_query(&site.store);
+    open_inodes_query(&env.store);
     assert_true(was_queried(mount));
 
-    site.now_ms += 2000;
-    site.store.options.memory_bytes_max = 2 * store_used(&site.store);
-    open_inodes_refresh(&site.store);
+    env.now_ms += 2000;
+    env.store.options.memory_bytes_max = 2 * store_used(&env.store);
+    open_inodes_refresh(&env.store);
     assert_false(was_queried(mount));
-    site.store.options.memory_bytes_max = store_used(&site.store);
-    open_inodes_refresh(&site.store);
+    env.store.options.memory_bytes_max = store_used(&env.store);
+    open_inodes_refresh(&env.store);
     assert_true(was_queried(mount));
-    site.now_ms += 1999;
-    open_inodes_refresh(&site.store);
+    env.now_ms += 1999;
+    open_inodes_refresh(&env.store);
     assert_false(was_queried(mount));
 }
 
 static void a_user_protects_only_visible_directories_and_writable_files(void **state)
 {
     uint64_t readable = put("ro/f"), hidden = put("hid/f"), unknown = hidden + 1000;
-    struct session *mount = env_mount(&site, "al", 0);
+    struct session *mount = env_mount(&env, "al", 0);
     (void)state;
     assert_int_equal(REPORT(mount, kv_ref_id(file), kv_ref_id(readable), kv_ref_id(hidden), kv_ref_id(unknown),
                             key_ref("ro"), key_ref("hid")),
                      0);
-    assert_true(has(file) && has(env_id(&site, "ro")));
-    assert_false(has(readable) || has(hidden) || has(unknown) || has(env_id(&site, "hid")));
+    assert_true(has(file) && has(env_id(&env, "ro")));
+    assert_false(has(readable) || has(hidden) || has(unknown) || has(env_id(&env, "hid")));
 }
 
 static void invalid_reports_protect_nothing(void **state)
 {
     static struct kv_ref many[OPEN_INODES_MAX + 1];
-    struct session *mount = env_mount(&site, NULL, 0);
+    struct session *mount = env_mount(&env, NULL, 0);
     (void)state;
-    assert_int_equal(REPORT(site.root, kv_ref_id(dir)), -EINVAL);
+    assert_int_equal(REPORT(env.root, kv_ref_id(dir)), -EINVAL);
     for (size_t i = 0; i < OPEN_INODES_MAX + 1; i++)
         many[i] = kv_ref_id(dir);
     assert_int_equal(report(mount, many, OPEN_INODES_MAX + 1), -E2BIG);
     assert_int_equal(REPORT(mount, key_ref("rw/f"), key_ref("rw/f/below"), key_ref("missing"), key_ref("rw//deleted"),
                             kv_ref_name(dir, bytes_of("f")), kv_ref_id(0)),
                      0);
-    assert_int_equal(site.store.open_inodes.total, 0);
+    assert_int_equal(env.store.open_inodes.total, 0);
 }
 
 static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_reported(void **state)
 {
-    uint64_t keys[] = {env_mount(&site, NULL, 0)->resumable->key, env_mount(&site, NULL, 0)->resumable->key};
+    uint64_t keys[] = {env_mount(&env, NULL, 0)->resumable->key, env_mount(&env, NULL, 0)->resumable->key};
     (void)state;
-    store_become_replica(&site.store, "");
-    store_become_primary(&site.store);
+    store_become_replica(&env.store, "");
+    store_become_primary(&env.store);
     for (size_t i = 0; i < 2; i++) {
-        struct session *mount = env_mount(&site, NULL, keys[i]);
+        struct session *mount = env_mount(&env, NULL, keys[i]);
         assert_true(has(dir) && !has(file));
         assert_int_equal(report(mount, NULL, 0), 0);
     }
@@ -150,13 +152,13 @@ static void after_a_failover_every_directory_is_in_use_until_all_mounts_have_rep
 
 static void a_mount_that_cannot_report_is_awaited_only_for_the_grace_period(void **state)
 {
-    uint64_t key = env_mount(&site, NULL, 0)->resumable->key;
+    uint64_t key = env_mount(&env, NULL, 0)->resumable->key;
     (void)state;
-    store_become_replica(&site.store, "");
-    store_become_primary(&site.store);
-    struct session *mount = env_mount(&site, NULL, key);
+    store_become_replica(&env.store, "");
+    store_become_primary(&env.store);
+    struct session *mount = env_mount(&env, NULL, key);
     assert_true(has(dir));
-    assert_int_equal(env_run(&site, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_int_equal(env_run(&env, mount, (struct kv_request){.op = KV_OP_CLAIM}), 0);
     assert_false(has(dir));
 }
 

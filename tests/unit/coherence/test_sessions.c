@@ -1,4 +1,4 @@
-/* Tests the table of lasting sessions against a plain list that is searched completely each time. */
+/* Tests the table of resumable sessions against a plain list with linear search. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/engine/writer/session_walk.h"
@@ -11,131 +11,135 @@
 
 #include <cmocka.h>
 
-enum { SESSIONS = 12, MESSAGES = 8, STEPS = 20000, TERM_MS = 1000 };
+enum { SESSIONS = 12, MESSAGES = 8, STEPS = 20000, LEASE_MS = 1000 };
 
-struct known {
-    struct resumable_session *lasting; /* NULL: forgotten */
+struct model_session {
+    struct resumable_session *resumable; /* NULL if removed */
     uint64_t key;
-    bool away, lapsed;
+    bool disconnected, expired;
     int64_t since_ms;
-    unsigned answers[MESSAGES]; /* to the message of generation n in slot i; 0: none */
+    unsigned replies[MESSAGES]; /* cached reply in each reply slot, or 0 */
     unsigned generations[MESSAGES];
 };
 
 struct fixture {
     struct sessions sessions;
-    struct known known[SESSIONS];
-    struct rng chance;
+    struct model_session model[SESSIONS];
+    struct rng rng;
     int64_t now_ms;
     uint64_t next_key;
 };
 
-static uint32_t message_of(const struct known *known, unsigned slot) { return known->generations[slot] << 16 | slot; }
-
-static void forget(struct fixture *f, struct known *known)
+static uint32_t message_of(const struct model_session *model, unsigned slot)
 {
-    sessions_remove(&f->sessions, known->lasting);
-    assert_null(sessions_find(&f->sessions, known->key));
-    *known = (struct known){0};
+    return model->generations[slot] << 16 | slot;
 }
 
-static void begin(struct fixture *f, struct known *known)
+static void remove_session(struct fixture *f, struct model_session *model)
 {
-    struct resumable_session *lasting;
+    sessions_remove(&f->sessions, model->resumable);
+    assert_null(sessions_find(&f->sessions, model->key));
+    *model = (struct model_session){0};
+}
+
+static void add_session(struct fixture *f, struct model_session *model)
+{
+    struct resumable_session *resumable;
     f->next_key++;
-    int rc = sessions_add(&f->sessions, f->next_key * 0x9e3779b97f4a7c15ull, f->next_key, f->now_ms, &lasting);
+    int rc = sessions_add(&f->sessions, f->next_key * 0x9e3779b97f4a7c15ull, f->next_key, f->now_ms, &resumable);
     unsigned count = 0;
-    for (struct known *at = f->known; at < f->known + SESSIONS; at++)
-        count += at->lasting != NULL;
+    for (struct model_session *at = f->model; at < f->model + SESSIONS; at++)
+        count += at->resumable != NULL;
     assert_int_equal(rc, count == f->sessions.max ? KV_BUSY : 0);
     if (rc == 0)
-        *known = (struct known){.lasting = lasting, .key = lasting->key, .since_ms = f->now_ms};
+        *model = (struct model_session){.resumable = resumable, .key = resumable->key, .since_ms = f->now_ms};
 }
 
-static void come_or_go(struct fixture *f, struct known *known)
+static void toggle_connection(struct fixture *f, struct model_session *model)
 {
-    known->away = !known->away;
-    known->since_ms = f->now_ms;
-    known->lapsed = known->lapsed && known->away;
-    (known->away ? sessions_disconnect : sessions_resume)(&f->sessions, known->lasting, f->now_ms);
+    model->disconnected = !model->disconnected;
+    model->since_ms = f->now_ms;
+    model->expired = model->expired && model->disconnected;
+    (model->disconnected ? sessions_disconnect : sessions_resume)(&f->sessions, model->resumable, f->now_ms);
 }
 
-/* A change, a change that fails, or the last one again. */
-static void ask(struct fixture *f, struct known *known)
+/* Simulates a successful write, a failed write, or a retry of the slot's last request. */
+static void random_request(struct fixture *f, struct model_session *model)
 {
-    unsigned slot = (unsigned)rng_below(&f->chance, MESSAGES);
+    unsigned slot = (unsigned)rng_below(&f->rng, MESSAGES);
     char text[16];
-    if (rng_below(&f->chance, 3)) {
-        known->generations[slot]++;
-        known->answers[slot] = 0;
+    if (rng_below(&f->rng, 3)) {
+        model->generations[slot]++;
+        model->replies[slot] = 0;
     }
-    uint32_t message = message_of(known, slot);
-    const struct cached_reply *answered =
-        known->generations[slot] ? session_find_reply(&f->sessions, known->lasting, message) : NULL;
-    assert_int_equal(answered != NULL, known->answers[slot] != 0);
-    if (answered) {
-        snprintf(text, sizeof text, "%u", known->answers[slot]);
-        assert_true(bytes_equal(buf_bytes(&answered->encoded), bytes_of(text)));
+    uint32_t message = message_of(model, slot);
+    const struct cached_reply *cached =
+        model->generations[slot] ? session_find_reply(&f->sessions, model->resumable, message) : NULL;
+    assert_int_equal(cached != NULL, model->replies[slot] != 0);
+    if (cached) {
+        snprintf(text, sizeof text, "%u", model->replies[slot]);
+        assert_true(bytes_equal(buf_bytes(&cached->encoded), bytes_of(text)));
         return;
     }
-    if (!known->generations[slot] || !rng_below(&f->chance, 4))
+    if (!model->generations[slot] || !rng_below(&f->rng, 4))
         return;
-    assert_int_equal(session_reserve_reply(&f->sessions, known->lasting, message), 0);
-    if (!rng_below(&f->chance, 4))
+    assert_int_equal(session_reserve_reply(&f->sessions, model->resumable, message), 0);
+    if (!rng_below(&f->rng, 4))
         return;
-    struct cached_reply *put = session_reply_slot(known->lasting, message);
-    known->answers[slot] = 1 + (unsigned)rng_below(&f->chance, 1000000);
-    assert_int_equal(buf_printf(&put->encoded, "%u", known->answers[slot]), 0);
+    struct cached_reply *put = session_reply_slot(model->resumable, message);
+    model->replies[slot] = 1 + (unsigned)rng_below(&f->rng, 1000000);
+    assert_int_equal(buf_printf(&put->encoded, "%u", model->replies[slot]), 0);
     put->message = message;
 }
 
-static bool is_over(const struct fixture *f, const struct known *known)
+static bool is_timed_out(const struct fixture *f, const struct model_session *model)
 {
-    int64_t away_ms = f->now_ms - known->since_ms;
-    return known->lasting && known->away && away_ms >= (known->lapsed ? SESSION_RETENTION_MS : TERM_MS);
+    int64_t disconnected_ms = f->now_ms - model->since_ms;
+    return model->resumable && model->disconnected &&
+           disconnected_ms >= (model->expired ? SESSION_RETENTION_MS : LEASE_MS);
 }
 
-static void let_time_pass(struct fixture *f)
+static void advance_time(struct fixture *f)
 {
-    struct resumable_session *lasting;
-    f->now_ms += (int64_t)rng_below(&f->chance, rng_below(&f->chance, 20) ? TERM_MS / 2 : SESSION_RETENTION_MS);
-    while ((lasting = sessions_next_timed_out(&f->sessions, f->now_ms, TERM_MS))) {
-        struct known *known = f->known;
-        while (known->lasting != lasting)
-            known++;
-        assert_true(is_over(f, known));
-        if (known->lapsed)
-            forget(f, known);
+    struct resumable_session *resumable;
+    f->now_ms += (int64_t)rng_below(&f->rng, rng_below(&f->rng, 20) ? LEASE_MS / 2 : SESSION_RETENTION_MS);
+    while ((resumable = sessions_next_timed_out(&f->sessions, f->now_ms, LEASE_MS))) {
+        struct model_session *model = f->model;
+        while (model->resumable != resumable)
+            model++;
+        assert_true(is_timed_out(f, model));
+        if (model->expired)
+            remove_session(f, model);
         else
-            known->lapsed = lasting->expired = true;
+            model->expired = resumable->expired = true;
     }
-    for (struct known *known = f->known; known < f->known + SESSIONS; known++)
-        assert_false(is_over(f, known));
+    for (struct model_session *model = f->model; model < f->model + SESSIONS; model++)
+        assert_false(is_timed_out(f, model));
 }
 
-static void table_does_what_a_list_does(void **state)
+static void table_matches_a_naive_list(void **state)
 {
     static struct fixture f;
     (void)state;
-    f.chance = rng_start("sessions");
+    f.rng = rng_start("sessions");
     sessions_init(&f.sessions);
     f.sessions.max = SESSIONS - 2;
     for (int step = 0; step < STEPS; step++) {
-        struct known *known = &f.known[rng_below(&f.chance, SESSIONS)];
-        if (!rng_below(&f.chance, 20))
-            let_time_pass(&f);
-        else if (!known->lasting)
-            begin(&f, known);
-        else if (!rng_below(&f.chance, 30))
-            forget(&f, known);
-        else if (!rng_below(&f.chance, 4))
-            come_or_go(&f, known);
+        struct model_session *model = &f.model[rng_below(&f.rng, SESSIONS)];
+        if (!rng_below(&f.rng, 20))
+            advance_time(&f);
+        else if (!model->resumable)
+            add_session(&f, model);
+        else if (!rng_below(&f.rng, 30))
+            remove_session(&f, model);
+        else if (!rng_below(&f.rng, 4))
+            toggle_connection(&f, model);
         else
-            ask(&f, known);
+            random_request(&f, model);
     }
-    for (struct known *known = f.known; known < f.known + SESSIONS; known++)
-        if (known->lasting)
-            forget(&f, known);
+    for (struct model_session *model = f.model; model < f.model + SESSIONS; model++)
+        if (model->resumable)
+            remove_session(&f, model);
     assert_null(sessions_any(&f.sessions));
     assert_int_equal(f.sessions.mem.used, 0);
     assert_int_equal(f.sessions.reply_slots, 0);
@@ -150,21 +154,21 @@ static void encode_all(struct sessions *sessions, struct buf *out)
     session_walk_stop(&walk);
 }
 
-/* What the log and a snapshot say, put together again. */
-static void all_that_a_restart_is_to_know_comes_back(void **state)
+/* Replaying the log must give the same sessions that a snapshot encodes. */
+static void sessions_are_restored_from_log_and_snapshot(void **state)
 {
     struct sessions sessions, again;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     struct buf bytes = {0}, same = {0}, event = {0};
     struct record record = {.header = {.session = 9, .message = 0x10002, .index = 77}, .result = bytes_of("answer")};
     (void)state;
     sessions_init(&sessions);
     sessions_init(&again);
-    assert_int_equal(sessions_add(&sessions, 0xfedcba9876543210ull, 9, 0, &lasting), 0);
-    snprintf(lasting->session.client, sizeof lasting->session.client, "a client");
-    lasting->same_host = true;
-    lasting->lease_ms = 10000;
-    assert_int_equal(session_log_encode_event(&event, SESSION_STARTED, lasting), 0);
+    assert_int_equal(sessions_add(&sessions, 0xfedcba9876543210ull, 9, 0, &resumable), 0);
+    snprintf(resumable->session.client, sizeof resumable->session.client, "a client");
+    resumable->same_host = true;
+    resumable->lease_ms = 10000;
+    assert_int_equal(session_log_encode_event(&event, SESSION_STARTED, resumable), 0);
     assert_int_equal(session_log_replay(&sessions, &record, 0, NULL), 0);
     encode_all(&sessions, &bytes);
 
@@ -176,7 +180,7 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     assert_true(bytes_equal(buf_bytes(&bytes), buf_bytes(&same)));
     sessions_remove(&again, sessions_any(&again));
 
-    for (size_t len = 0; len <= bytes.len; len++) { /* cut anywhere: nothing, or what there is */
+    for (size_t len = 0; len <= bytes.len; len++) { /* every truncation decodes without error */
         assert_int_equal(session_log_decode(&again, bytes_make(bytes.data, len)), 0);
         struct resumable_session *found = sessions_find(&again, 0xfedcba9876543210ull);
         assert_true(found || len < bytes.len);
@@ -191,97 +195,97 @@ static void all_that_a_restart_is_to_know_comes_back(void **state)
     buf_close(&event);
 }
 
-static void answer(struct sessions *sessions, struct resumable_session *lasting, uint32_t message)
+static void cache_reply(struct sessions *sessions, struct resumable_session *resumable, uint32_t message)
 {
-    assert_null(session_find_reply(sessions, lasting, message));
-    assert_int_equal(session_reserve_reply(sessions, lasting, message), 0);
-    struct cached_reply *answered = session_reply_slot(lasting, message);
-    assert_int_equal(buf_append(&answered->encoded, &message, sizeof message), 0);
-    answered->message = message;
+    assert_null(session_find_reply(sessions, resumable, message));
+    assert_int_equal(session_reserve_reply(sessions, resumable, message), 0);
+    struct cached_reply *cached = session_reply_slot(resumable, message);
+    assert_int_equal(buf_append(&cached->encoded, &message, sizeof message), 0);
+    cached->message = message;
 }
 
-static void a_walk_has_all_sessions_as_they_were_when_it_began(void **state)
+static void walk_captures_the_sessions_as_of_its_start(void **state)
 {
     enum { COUNT = 200, SLOT_BITS = 3 };
     struct sessions sessions, loaded;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     struct session_walk walk;
     struct buf before = {0}, after = {0};
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     uint32_t generation = 1;
     (void)state;
     sessions_init(&sessions);
     sessions_init(&loaded);
     for (uint64_t id = 1; id <= COUNT; id++) {
-        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
-        answer(&sessions, lasting, generation << 16 | (uint32_t)(id & ((1 << SLOT_BITS) - 1)));
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &resumable), 0);
+        cache_reply(&sessions, resumable, generation << 16 | (uint32_t)(id & ((1 << SLOT_BITS) - 1)));
     }
     encode_all(&sessions, &before);
 
     session_walk_start(&walk, &sessions);
-    for (uint64_t born = COUNT + 1; session_walk_slice(&walk, walk.out.len + 1) == 0; born++) {
-        assert_int_equal(sessions_add(&sessions, born, born, 0, &lasting), 0);
-        answer(&sessions, lasting, 1 << 16);
-        lasting = sessions_by_id(&sessions, 1 + rng_below(&chance, COUNT));
-        if (lasting && rng_below(&chance, 3) == 0)
-            sessions_remove(&sessions, lasting);
-        else if (lasting)
-            answer(&sessions, lasting, ++generation << 16 | (uint32_t)rng_below(&chance, 1 << SLOT_BITS));
+    for (uint64_t new_id = COUNT + 1; session_walk_slice(&walk, walk.out.len + 1) == 0; new_id++) {
+        assert_int_equal(sessions_add(&sessions, new_id, new_id, 0, &resumable), 0);
+        cache_reply(&sessions, resumable, 1 << 16);
+        resumable = sessions_by_id(&sessions, 1 + rng_below(&rng, COUNT));
+        if (resumable && rng_below(&rng, 3) == 0)
+            sessions_remove(&sessions, resumable);
+        else if (resumable)
+            cache_reply(&sessions, resumable, ++generation << 16 | (uint32_t)rng_below(&rng, 1 << SLOT_BITS));
     }
     assert_int_equal(session_log_decode(&loaded, buf_bytes(&walk.out)), 0);
     session_walk_stop(&walk);
     encode_all(&loaded, &after);
     assert_true(bytes_equal(buf_bytes(&before), buf_bytes(&after)));
 
-    while ((lasting = sessions_any(&sessions)))
-        sessions_remove(&sessions, lasting);
-    while ((lasting = sessions_any(&loaded)))
-        sessions_remove(&loaded, lasting);
+    while ((resumable = sessions_any(&sessions)))
+        sessions_remove(&sessions, resumable);
+    while ((resumable = sessions_any(&loaded)))
+        sessions_remove(&loaded, resumable);
     buf_close(&before);
     buf_close(&after);
 }
 
-static void room_for_answers_is_bounded_however_few_there_are(void **state)
+static void reply_slots_are_bounded_even_if_mostly_empty(void **state)
 {
     enum { LAST_SLOT = 0x1ffff, TABLES = CACHED_REPLIES_MAX / 65536 };
     struct sessions sessions;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     (void)state;
     sessions_init(&sessions);
     for (uint64_t id = 1; id <= TABLES; id++) {
-        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
-        assert_int_equal(session_reserve_reply(&sessions, lasting, LAST_SLOT), 0);
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &resumable), 0);
+        assert_int_equal(session_reserve_reply(&sessions, resumable, LAST_SLOT), 0);
     }
-    assert_int_equal(sessions_add(&sessions, TABLES + 1, TABLES + 1, 0, &lasting), 0);
-    assert_int_equal(session_reserve_reply(&sessions, lasting, 0x10000), KV_BUSY);
+    assert_int_equal(sessions_add(&sessions, TABLES + 1, TABLES + 1, 0, &resumable), 0);
+    assert_int_equal(session_reserve_reply(&sessions, resumable, 0x10000), KV_BUSY);
     sessions_remove(&sessions, sessions_find(&sessions, 1));
-    assert_int_equal(session_reserve_reply(&sessions, lasting, 0x10000), 0);
-    while ((lasting = sessions_any(&sessions)))
-        sessions_remove(&sessions, lasting);
+    assert_int_equal(session_reserve_reply(&sessions, resumable, 0x10000), 0);
+    while ((resumable = sessions_any(&sessions)))
+        sessions_remove(&sessions, resumable);
     assert_int_equal(sessions.reply_slots, 0);
 }
 
-static void who_says_bye_is_not_found_again(void **state)
+static void closing_session_cannot_be_found(void **state)
 {
     struct sessions sessions;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     (void)state;
     sessions_init(&sessions);
-    assert_int_equal(sessions_add(&sessions, 7, 1, 0, &lasting), 0);
-    assert_ptr_equal(sessions_find(&sessions, 7), lasting);
-    lasting->is_closing = true;
+    assert_int_equal(sessions_add(&sessions, 7, 1, 0, &resumable), 0);
+    assert_ptr_equal(sessions_find(&sessions, 7), resumable);
+    resumable->is_closing = true;
     assert_null(sessions_find(&sessions, 7));
-    sessions_remove(&sessions, lasting);
+    sessions_remove(&sessions, resumable);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(table_does_what_a_list_does),
-        cmocka_unit_test(all_that_a_restart_is_to_know_comes_back),
-        cmocka_unit_test(a_walk_has_all_sessions_as_they_were_when_it_began),
-        cmocka_unit_test(room_for_answers_is_bounded_however_few_there_are),
-        cmocka_unit_test(who_says_bye_is_not_found_again),
+        cmocka_unit_test(table_matches_a_naive_list),
+        cmocka_unit_test(sessions_are_restored_from_log_and_snapshot),
+        cmocka_unit_test(walk_captures_the_sessions_as_of_its_start),
+        cmocka_unit_test(reply_slots_are_bounded_even_if_mostly_empty),
+        cmocka_unit_test(closing_session_cannot_be_found),
     };
     return cmocka_run_group_tests_name("sessions", tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
-/* Tests what happens to a lasting session's leases, nodes and requests while its client is away, and when the store
- * restarts. Only the store, on a clock that the test sets. */
+/* Tests what happens to the leases, held inodes and requests of a resumable session when its client disconnects or the
+ * store restarts. Uses only the store and a mock clock.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/writer/session_log.h"
 #include "kvcore/engine/writer/session_walk.h"
@@ -20,17 +21,17 @@
 
 #include <cmocka.h>
 
-enum { TERM_MS = 10000 };
+enum { LEASE_MS = 10000 };
 
 struct fixture {
-    struct clock clock; /* first: the clock is cast to its fixture */
+    struct clock clock; /* must be first: callbacks cast the clock to its fixture */
     int64_t now_ms;
     struct store store;
     struct coherence coherence;
     struct session writer, opener;
     struct kv_reply reply;
-    struct store_outcome outcome; /* of the last request */
-    uint64_t key;                 /* of the last hello */
+    struct store_outcome outcome; /* outcome of the last request */
+    uint64_t key;                 /* session key from the last hello */
 };
 
 static int64_t real_ns(struct clock *clock) { return ((struct fixture *)clock)->now_ms * 1000000; }
@@ -42,7 +43,7 @@ static int setup(void **state)
     f = (struct fixture){.clock = {real_ns, mono_ms}, .now_ms = 1000000};
     const struct store_options options = {.memory_bytes_max = UINT64_MAX, .root_mode = 0755, .clock = &f.clock};
     assert_int_equal(store_init(&f.store, &options), 0);
-    assert_int_equal(coherence_init(&f.coherence, TERM_MS, 7, &f.clock), 0);
+    assert_int_equal(coherence_init(&f.coherence, LEASE_MS, 7, &f.clock), 0);
     f.store.coherence = &f.coherence;
     store_session_begin(&f.store, &f.writer);
     store_session_begin(&f.store, &f.opener);
@@ -74,7 +75,7 @@ static int run(struct fixture *f, struct session *session, const struct kv_reque
     return f->reply.error;
 }
 
-/* Over a new connection; 0: a new session. */
+/* Resumes session `key` on a new connection, or opens a new session if `key` is 0. */
 static struct session *hello(struct fixture *f, uint64_t key, const char *host)
 {
     const struct kv_request hello = {.op = KV_OP_HELLO,
@@ -84,28 +85,28 @@ static struct session *hello(struct fixture *f, uint64_t key, const char *host)
     assert_int_equal(run(f, &f->opener, &hello), 0);
     assert_non_null(f->outcome.session);
     f->key = f->outcome.session->key;
-    f->outcome.session->session.connection = f; /* any will do */
+    f->outcome.session->session.connection = f; /* any non-NULL pointer */
     return &f->outcome.session->session;
 }
 
-/* The mount has seen this name, and may show it. */
-static void look(struct fixture *f, struct session *session, const char *name)
+/* Gives the session a lease on an entry of the root. */
+static void lease_name(struct fixture *f, struct session *session, const char *name)
 {
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(ROOT_ID, bytes_of(name))};
     assert_int_equal(run(f, session, &stat), 0);
     assert_true(f->reply.attr.leased);
 }
 
-/* True: the answer has to wait. */
-static bool change_waits(struct fixture *f, const char *name)
+/* Sets the key. Returns whether the reply waits for a recall. */
+static bool write_waits(struct fixture *f, const char *name)
 {
     const struct kv_request set = {.op = KV_OP_SET, .inode = kv_ref_key(bytes_of(name)), .value = bytes_of("v")};
     assert_int_equal(run(f, &f->writer, &set), 0);
     return f->outcome.recalls;
 }
 
-/* How many answers need not wait any more. */
-static unsigned answers_leave(struct fixture *f)
+/* Frees the replies that no longer wait, and returns their count. */
+static unsigned take_replies(struct fixture *f)
 {
     struct wait *wait;
     unsigned count = 0;
@@ -114,14 +115,14 @@ static unsigned answers_leave(struct fixture *f)
     return count;
 }
 
-static void pass(struct fixture *f, int64_t ms)
+static void advance_ms(struct fixture *f, int64_t ms)
 {
     f->now_ms += ms;
     while (store_next_session_to_close(&f->store))
         continue;
 }
 
-static void only_who_lasts_is_asked_what_is_open(void **state)
+static void only_resumable_sessions_get_inuse_queries(void **state)
 {
     struct fixture *f = *state;
     const struct kv_request old = {.op = KV_OP_HELLO, .options = KV_OPT_LEASE};
@@ -137,7 +138,7 @@ static void only_who_lasts_is_asked_what_is_open(void **state)
     assert_int_equal(f->coherence.inuse_queries.client_count, 1);
 }
 
-static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **state)
+static void root_recall_does_not_overtake_the_hello_reply(void **state)
 {
     struct fixture *f = *state;
     struct lease_client *mount = &hello(f, 0, "elsewhere")->lease_client;
@@ -151,84 +152,84 @@ static void a_recall_of_the_root_does_not_overtake_the_answer_to_hello(void **st
     buf_close(&messages);
 }
 
-static void a_session_whose_kernel_may_show_the_old_makes_no_room(void **state)
+static void session_with_live_leases_is_not_evicted_for_a_new_one(void **state)
 {
     struct fixture *f = *state;
     const struct kv_request another = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION};
-    change_waits(f, "seen");
+    write_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
-    look(f, mount, "seen");
+    lease_name(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
     f->store.state.sessions.max = 1;
     assert_int_equal(run(f, &f->opener, &another), KV_BUSY);
-    assert_true(change_waits(f, "seen"));
-    pass(f, TERM_MS);
-    assert_int_equal(answers_leave(f), 1);
+    assert_true(write_waits(f, "seen"));
+    advance_ms(f, LEASE_MS);
+    assert_int_equal(take_replies(f), 1);
     assert_int_equal(run(f, &f->opener, &another), 0);
 }
 
-static void a_session_that_is_away_keeps_its_leases_until_it_is_back(void **state)
+static void disconnected_session_keeps_its_leases_until_it_resumes(void **state)
 {
     struct fixture *f = *state;
-    change_waits(f, "seen");
+    write_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
-    look(f, mount, "seen");
+    lease_name(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
-    assert_false(change_waits(f, "unseen"));
-    assert_true(change_waits(f, "seen"));
-    pass(f, TERM_MS / 2);
-    assert_int_equal(answers_leave(f), 0);
+    assert_false(write_waits(f, "unseen"));
+    assert_true(write_waits(f, "seen"));
+    advance_ms(f, LEASE_MS / 2);
+    assert_int_equal(take_replies(f), 0);
     assert_ptr_equal(hello(f, f->key, "elsewhere"), mount);
-    assert_int_equal(answers_leave(f), 1);
-    assert_false(change_waits(f, "seen"));
+    assert_int_equal(take_replies(f), 1);
+    assert_false(write_waits(f, "seen"));
 }
 
-static void nobody_waits_for_it_longer_than_a_term(void **state)
+static void writes_wait_at_most_one_lease_for_a_disconnected_session(void **state)
 {
     struct fixture *f = *state;
-    change_waits(f, "seen");
+    write_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
-    look(f, mount, "seen");
+    lease_name(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
-    assert_true(change_waits(f, "seen"));
-    pass(f, TERM_MS);
-    assert_int_equal(answers_leave(f), 1);
-    /* Its answers are kept: it can come back still. */
+    assert_true(write_waits(f, "seen"));
+    advance_ms(f, LEASE_MS);
+    assert_int_equal(take_replies(f), 1);
+    /* The reply cache is kept, so the session can still resume. */
     assert_ptr_equal(hello(f, f->key, "elsewhere"), mount);
 }
 
-static void of_one_on_this_host_for_a_moment_only(void **state)
+static void writes_wait_only_briefly_for_a_disconnected_local_session(void **state)
 {
     struct fixture *f = *state;
-    change_waits(f, "seen");
+    write_waits(f, "seen");
     struct session *mount = hello(f, 0, host_boot_id());
-    look(f, mount, "seen");
+    lease_name(f, mount, "seen");
     store_session_disconnect(&f->store, mount);
-    assert_true(change_waits(f, "seen"));
-    pass(f, SESSION_SAME_HOST_MS);
-    assert_int_equal(answers_leave(f), 1);
+    assert_true(write_waits(f, "seen"));
+    advance_ms(f, SESSION_SAME_HOST_MS);
+    assert_int_equal(take_replies(f), 1);
 }
 
-static void who_said_bye_is_not_waited_for(void **state)
+static void writes_do_not_wait_for_a_closed_session(void **state)
 {
     struct fixture *f = *state;
     const struct kv_request bye = {.op = KV_OP_BYE};
-    change_waits(f, "seen");
+    write_waits(f, "seen");
     struct session *mount = hello(f, 0, "elsewhere");
-    look(f, mount, "seen");
+    lease_name(f, mount, "seen");
     assert_int_equal(run(f, mount, &bye), 0);
     store_session_disconnect(&f->store, mount);
-    assert_false(change_waits(f, "seen"));
+    assert_false(write_waits(f, "seen"));
     assert_null(sessions_find(&f->store.state.sessions, f->key));
 }
 
-static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state)
+static void replayed_reply_also_waits_for_recalls(void **state)
 {
     struct fixture *f = *state;
     const struct kv_request append = {
         .op = KV_OP_APPEND, .inode = kv_ref_key(bytes_of("seen")), .value = bytes_of("v")};
-    change_waits(f, "seen");
-    look(f, hello(f, 0, "elsewhere"), "seen");
+    write_waits(f, "seen");
+    lease_name(f, hello(f, 0, "elsewhere"), "seen");
     struct session *mount = hello(f, 0, "elsewhere");
     mount->message = 0x10000;
     assert_int_equal(run(f, mount, &append), 0);
@@ -239,8 +240,8 @@ static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state
     assert_int_equal(run(f, mount, &append), 0);
     assert_true(f->outcome.replayed.len > 0);
     assert_non_null(f->outcome.recalls);
-    pass(f, TERM_MS);
-    assert_int_equal(answers_leave(f), 2);
+    advance_ms(f, LEASE_MS);
+    assert_int_equal(take_replies(f), 2);
     assert_int_equal(run(f, mount, &append), 0);
     assert_null(f->outcome.recalls);
     const struct kv_request get = {.op = KV_OP_GET, .inode = kv_ref_key(bytes_of("seen"))};
@@ -248,7 +249,7 @@ static void an_answer_that_is_given_again_waits_for_the_recalls_too(void **state
     assert_int_equal(f->reply.bytes, 2);
 }
 
-/* All pages of them. */
+/* Counts the clients on all pages, and checks that their ids increase. */
 static size_t count_clients_in_order(struct fixture *f)
 {
     struct kv_request request = {.op = KV_OP_CLIENTS, .options = KV_OPT_SINCE};
@@ -263,7 +264,7 @@ static size_t count_clients_in_order(struct fixture *f)
     return rows;
 }
 
-static void clients_are_told_of_page_by_page_each_once(void **state)
+static void paginated_client_list_has_each_client_once(void **state)
 {
     enum { MANY = 2 * LISTING_MAX + 7 };
     struct fixture *f = *state;
@@ -276,19 +277,19 @@ static void clients_are_told_of_page_by_page_each_once(void **state)
     free(clients);
 }
 
-/* The store as it is after a restart: it knows of the session what the log says. */
-static void start_anew(struct fixture *f, uint64_t key)
+/* Simulates a restart that recovers one disconnected session from the log. */
+static void simulate_restart(struct fixture *f, uint64_t key)
 {
     struct sessions sessions;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     sessions_init(&sessions);
-    assert_int_equal(sessions_add(&sessions, key, 99, 0, &lasting), 0);
-    lasting->lease_ms = TERM_MS;
-    sessions_disconnect(&sessions, lasting, 0);
+    assert_int_equal(sessions_add(&sessions, key, 99, 0, &resumable), 0);
+    resumable->lease_ms = LEASE_MS;
+    sessions_disconnect(&sessions, resumable, 0);
     store_restore_sessions(&f->store, &sessions);
 }
 
-static void a_snapshot_has_the_name_that_its_client_had_when_it_began(void **state)
+static void snapshot_has_the_client_name_as_of_its_start(void **state)
 {
     struct fixture *f = *state;
     struct session_walk walk;
@@ -304,40 +305,40 @@ static void a_snapshot_has_the_name_that_its_client_had_when_it_began(void **sta
     session_walk_stop(&walk);
 }
 
-static void after_a_restart_every_change_waits_for_those_who_had_leases(void **state)
+static void after_a_restart_writes_wait_for_former_lease_holders(void **state)
 {
     struct fixture *f = *state;
-    start_anew(f, 5);
-    assert_true(change_waits(f, "any"));
+    simulate_restart(f, 5);
+    assert_true(write_waits(f, "any"));
     assert_false(store_end_grace_if_due(&f->store));
     const struct kv_request get = {.op = KV_OP_GET, .inode = kv_ref_key(bytes_of("any"))};
     assert_int_equal(run(f, &f->writer, &get), 0);
     assert_null(f->outcome.recalls);
     struct session *mount = hello(f, 5, "elsewhere");
-    assert_int_equal(answers_leave(f), 1);
-    assert_false(change_waits(f, "any"));
+    assert_int_equal(take_replies(f), 1);
+    assert_false(write_waits(f, "any"));
     assert_false(store_end_grace_if_due(&f->store));
     const struct kv_request claim = {.op = KV_OP_CLAIM};
     assert_int_equal(run(f, mount, &claim), 0);
     assert_true(store_end_grace_if_due(&f->store));
 }
 
-static void after_a_restart_each_session_has_a_number_of_its_own(void **state)
+static void session_ids_are_unique_after_a_restart(void **state)
 {
     struct fixture *f = *state;
     struct sessions sessions;
-    struct resumable_session *lasting;
+    struct resumable_session *resumable;
     sessions_init(&sessions);
-    for (uint64_t id = 2; id <= 4; id++) { /* the fixture's two have 1 and 2 */
-        assert_int_equal(sessions_add(&sessions, id, id, 0, &lasting), 0);
-        sessions_disconnect(&sessions, lasting, 0);
+    for (uint64_t id = 2; id <= 4; id++) { /* the fixture's two sessions have ids 1 and 2 */
+        assert_int_equal(sessions_add(&sessions, id, id, 0, &resumable), 0);
+        sessions_disconnect(&sessions, resumable, 0);
     }
     store_restore_sessions(&f->store, &sessions);
     assert_int_equal(count_clients_in_order(f), 5);
     assert_int_equal(f->store.session_count, 5);
 }
 
-/* A file without a name, held by a session of the last run: only the tree knows it now. */
+/* Creates an unlinked file and drops the record of its holder, as a restart would. */
 static uint64_t leave_orphan(struct fixture *f)
 {
     const struct kv_request tmpfile = {.op = KV_OP_TMPFILE, .inode = kv_ref_id(ROOT_ID)};
@@ -347,11 +348,11 @@ static uint64_t leave_orphan(struct fixture *f)
     return f->reply.attr.id;
 }
 
-static void what_is_claimed_stays_and_the_rest_goes(void **state)
+static void only_reclaimed_orphans_survive_the_grace_period(void **state)
 {
     struct fixture *f = *state;
     uint64_t claimed = leave_orphan(f), second = leave_orphan(f), left = leave_orphan(f);
-    start_anew(f, 5);
+    simulate_restart(f, 5);
     struct session *mount = hello(f, 5, "elsewhere");
     const struct kv_ref ids[] = {kv_ref_id(claimed), kv_ref_id(claimed + 1000)};
     const struct kv_ref more = kv_ref_id(second);
@@ -368,23 +369,23 @@ static void what_is_claimed_stays_and_the_rest_goes(void **state)
     assert_non_null(tree_find(f->store.state.tree, second));
     assert_null(tree_find(f->store.state.tree, left));
     store_session_disconnect(&f->store, mount);
-    pass(f, TERM_MS);
+    advance_ms(f, LEASE_MS);
     assert_null(tree_find(f->store.state.tree, claimed));
 }
 
 enum { STORED_MESSAGE = 0x10003 };
 
-/* A mount that is back after a restart and has claimed nothing. Its stored answer is that of the change which has left
- * `id` without a name. */
-static struct session *return_to(struct fixture *f, uint64_t id, struct bytes answer)
+/* Returns a mount that has resumed after a restart and reclaimed nothing. Its reply cache has `reply`, for the write
+ * that unlinked inode `id`. */
+static struct session *resume_with_reply(struct fixture *f, uint64_t id, struct bytes reply)
 {
     struct sessions sessions;
-    struct resumable_session *lasting;
-    const struct record record = {.header = {.session = 99, .message = STORED_MESSAGE}, .result = answer};
+    struct resumable_session *resumable;
+    const struct record record = {.header = {.session = 99, .message = STORED_MESSAGE}, .result = reply};
     sessions_init(&sessions);
-    assert_int_equal(sessions_add(&sessions, 5, 99, 0, &lasting), 0);
-    lasting->lease_ms = TERM_MS;
-    sessions_disconnect(&sessions, lasting, 0);
+    assert_int_equal(sessions_add(&sessions, 5, 99, 0, &resumable), 0);
+    resumable->lease_ms = LEASE_MS;
+    sessions_disconnect(&sessions, resumable, 0);
     assert_int_equal(session_log_replay(&sessions, &record, id, NULL), 0);
     store_restore_sessions(&f->store, &sessions);
     struct session *mount = hello(f, 5, "elsewhere");
@@ -393,9 +394,12 @@ static struct session *return_to(struct fixture *f, uint64_t id, struct bytes an
     return mount;
 }
 
-static struct session *return_to_answer(struct fixture *f, uint64_t id) { return return_to(f, id, bytes_of("answer")); }
+static struct session *resume_with_cached_reply(struct fixture *f, uint64_t id)
+{
+    return resume_with_reply(f, id, bytes_of("answer"));
+}
 
-static void ask_again(struct fixture *f, struct session *mount, struct kv_request request)
+static void retry_request(struct fixture *f, struct session *mount, struct kv_request request)
 {
     mount->message = STORED_MESSAGE;
     assert_int_equal(run(f, mount, &request), 0);
@@ -403,16 +407,16 @@ static void ask_again(struct fixture *f, struct session *mount, struct kv_reques
     mount->message = 0;
 }
 
-static void stay_for_a_term(struct fixture *f, struct session *mount)
+static void renew_for_one_lease(struct fixture *f, struct session *mount)
 {
     for (int half = 0; half < 2; half++) {
-        f->now_ms += TERM_MS / 2;
+        f->now_ms += LEASE_MS / 2;
         coherence_renew(&f->coherence, &mount->lease_client);
         assert_null(store_next_session_to_close(&f->store));
     }
 }
 
-static void expect_release_ends(struct fixture *f, struct session *mount, uint64_t id)
+static void expect_release_frees(struct fixture *f, struct session *mount, uint64_t id)
 {
     const struct kv_ref ref = kv_ref_id(id);
     assert_non_null(tree_find(f->store.state.tree, id));
@@ -420,60 +424,60 @@ static void expect_release_ends(struct fixture *f, struct session *mount, uint64
     assert_null(tree_find(f->store.state.tree, id));
 }
 
-static void what_an_answer_that_was_lost_tells_of_stays(void **state)
+static void replayed_reply_keeps_its_inode_held(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    struct session *mount = return_to_answer(f, id);
-    ask_again(f, mount, (struct kv_request){.op = KV_OP_UNLINK, .options = KV_OPT_HOLD});
-    stay_for_a_term(f, mount);
-    expect_release_ends(f, mount, id);
+    struct session *mount = resume_with_cached_reply(f, id);
+    retry_request(f, mount, (struct kv_request){.op = KV_OP_UNLINK, .options = KV_OPT_HOLD});
+    renew_for_one_lease(f, mount);
+    expect_release_frees(f, mount, id);
 }
 
-static void a_release_that_is_sent_again_ends_the_node_of_a_stored_answer(void **state)
+static void retried_release_frees_the_inode_of_a_cached_reply(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    expect_release_ends(f, return_to_answer(f, id), id);
+    expect_release_frees(f, resume_with_cached_reply(f, id), id);
 }
 
-static void the_node_of_an_answer_that_nobody_asks_for_again_goes(void **state)
+static void inode_of_a_reply_that_is_never_replayed_is_freed(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    stay_for_a_term(f, return_to_answer(f, id));
+    renew_for_one_lease(f, resume_with_cached_reply(f, id));
     assert_null(tree_find(f->store.state.tree, id));
 }
 
-static void a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold(void **state)
+static void replayed_write_without_hold_keeps_no_inode(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    struct session *mount = return_to_answer(f, id);
-    ask_again(f, mount, (struct kv_request){.op = KV_OP_UNLINK});
-    stay_for_a_term(f, mount);
+    struct session *mount = resume_with_cached_reply(f, id);
+    retry_request(f, mount, (struct kv_request){.op = KV_OP_UNLINK});
+    renew_for_one_lease(f, mount);
     assert_null(tree_find(f->store.state.tree, id));
 }
 
-static void a_repeated_rename_does_not_hold_an_expired_target_that_its_answer_omits(void **state)
+static void replayed_rename_does_not_hold_an_expired_target_missing_from_its_reply(void **state)
 {
     struct fixture *f = *state;
-    struct buf answer = {0};
+    struct buf reply = {0};
     uint64_t id = leave_orphan(f);
-    assert_int_equal(encode_reply(&answer, STORED_MESSAGE, &(struct kv_reply){.kind = KV_REPLY_UINT}), 0);
-    struct session *mount = return_to(f, id, buf_bytes(&answer));
-    buf_close(&answer);
-    ask_again(f, mount, (struct kv_request){.op = KV_OP_RENAME, .options = KV_OPT_HOLD});
-    stay_for_a_term(f, mount);
+    assert_int_equal(encode_reply(&reply, STORED_MESSAGE, &(struct kv_reply){.kind = KV_REPLY_UINT}), 0);
+    struct session *mount = resume_with_reply(f, id, buf_bytes(&reply));
+    buf_close(&reply);
+    retry_request(f, mount, (struct kv_request){.op = KV_OP_RENAME, .options = KV_OPT_HOLD});
+    renew_for_one_lease(f, mount);
     assert_null(tree_find(f->store.state.tree, id));
 }
 
-static void the_node_of_a_stored_answer_goes_with_its_session(void **state)
+static void inode_of_a_cached_reply_is_freed_with_its_session(void **state)
 {
     struct fixture *f = *state;
     uint64_t id = leave_orphan(f);
-    store_session_disconnect(&f->store, return_to_answer(f, id));
-    pass(f, TERM_MS);
+    store_session_disconnect(&f->store, resume_with_cached_reply(f, id));
+    advance_ms(f, LEASE_MS);
     assert_null(tree_find(f->store.state.tree, id));
 }
 
@@ -482,25 +486,25 @@ static void the_node_of_a_stored_answer_goes_with_its_session(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(only_who_lasts_is_asked_what_is_open),
-        TEST(a_recall_of_the_root_does_not_overtake_the_answer_to_hello),
-        TEST(a_session_whose_kernel_may_show_the_old_makes_no_room),
-        TEST(a_session_that_is_away_keeps_its_leases_until_it_is_back),
-        TEST(nobody_waits_for_it_longer_than_a_term),
-        TEST(of_one_on_this_host_for_a_moment_only),
-        TEST(who_said_bye_is_not_waited_for),
-        TEST(an_answer_that_is_given_again_waits_for_the_recalls_too),
-        TEST(clients_are_told_of_page_by_page_each_once),
-        TEST(a_snapshot_has_the_name_that_its_client_had_when_it_began),
-        TEST(after_a_restart_every_change_waits_for_those_who_had_leases),
-        TEST(after_a_restart_each_session_has_a_number_of_its_own),
-        TEST(what_is_claimed_stays_and_the_rest_goes),
-        TEST(what_an_answer_that_was_lost_tells_of_stays),
-        TEST(a_release_that_is_sent_again_ends_the_node_of_a_stored_answer),
-        TEST(the_node_of_an_answer_that_nobody_asks_for_again_goes),
-        TEST(a_repeated_change_holds_no_node_that_it_has_not_asked_to_hold),
-        TEST(a_repeated_rename_does_not_hold_an_expired_target_that_its_answer_omits),
-        TEST(the_node_of_a_stored_answer_goes_with_its_session),
+        TEST(only_resumable_sessions_get_inuse_queries),
+        TEST(root_recall_does_not_overtake_the_hello_reply),
+        TEST(session_with_live_leases_is_not_evicted_for_a_new_one),
+        TEST(disconnected_session_keeps_its_leases_until_it_resumes),
+        TEST(writes_wait_at_most_one_lease_for_a_disconnected_session),
+        TEST(writes_wait_only_briefly_for_a_disconnected_local_session),
+        TEST(writes_do_not_wait_for_a_closed_session),
+        TEST(replayed_reply_also_waits_for_recalls),
+        TEST(paginated_client_list_has_each_client_once),
+        TEST(snapshot_has_the_client_name_as_of_its_start),
+        TEST(after_a_restart_writes_wait_for_former_lease_holders),
+        TEST(session_ids_are_unique_after_a_restart),
+        TEST(only_reclaimed_orphans_survive_the_grace_period),
+        TEST(replayed_reply_keeps_its_inode_held),
+        TEST(retried_release_frees_the_inode_of_a_cached_reply),
+        TEST(inode_of_a_reply_that_is_never_replayed_is_freed),
+        TEST(replayed_write_without_hold_keeps_no_inode),
+        TEST(replayed_rename_does_not_hold_an_expired_target_missing_from_its_reply),
+        TEST(inode_of_a_cached_reply_is_freed_with_its_session),
     };
-    return cmocka_run_group_tests_name("the store's sessions", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("store_sessions", tests, NULL, NULL);
 }
