@@ -1,4 +1,4 @@
-/* The machine's disk behind the seam, and the checksum of what is written there. */
+/* Tests the disk interface on a real file system, and CRC-32C. */
 #include "kvcore/base/crc32c.h"
 #include "kvcore/os/disk.h"
 
@@ -12,22 +12,22 @@
 
 #include <cmocka.h>
 
-static char folder[] = "/tmp/kvfs-disk-XXXXXX";
+static char directory[] = "/tmp/kvfs-disk-XXXXXX";
 
-static int make_folder(void **state)
+static int setup(void **state)
 {
     struct disk *disk;
-    strcpy(folder, "/tmp/kvfs-disk-XXXXXX");
-    if (!mkdtemp(folder) || disk_system(folder, &disk) < 0)
+    strcpy(directory, "/tmp/kvfs-disk-XXXXXX");
+    if (!mkdtemp(directory) || disk_system(directory, &disk) < 0)
         return -1;
     *state = disk;
     return 0;
 }
 
-static int remove_folder(void **state)
+static int teardown(void **state)
 {
     disk_free(*state);
-    return rmdir(folder);
+    return rmdir(directory);
 }
 
 static void count_name(const char *name, void *user)
@@ -36,7 +36,7 @@ static void count_name(const char *name, void *user)
     ++*(int *)user;
 }
 
-static void checksum_is_the_one_of_the_standards(void **state)
+static void crc32c_matches_the_standard_check_value(void **state)
 {
     (void)state;
     assert_int_equal(crc32c(0, "123456789", 9), 0xe3069283);
@@ -44,7 +44,7 @@ static void checksum_is_the_one_of_the_standards(void **state)
     assert_int_equal(crc32c(0, "", 0), 0);
 }
 
-static void what_is_written_is_read_up_to_the_end(void **state)
+static void reads_return_written_data_up_to_eof(void **state)
 {
     struct disk *disk = *state;
     struct disk_file *file;
@@ -84,7 +84,7 @@ static void renamed_file_replaces_and_is_listed_once(void **state)
     assert_int_equal(disk_remove(disk, "b"), -ENOENT);
 }
 
-static int64_t born(struct disk *disk, const char *name)
+static int64_t birth_time(struct disk *disk, const char *name)
 {
     struct disk_file *file;
     int64_t time_ns = -1;
@@ -94,37 +94,37 @@ static int64_t born(struct disk *disk, const char *name)
     return time_ns;
 }
 
-static void file_keeps_its_birth_under_another_name(void **state)
+static void rename_preserves_the_birth_time(void **state)
 {
     struct disk *disk = *state;
-    int64_t first = born(disk, "a");
+    int64_t first = birth_time(disk, "a");
     assert_true(first >= 0);
     assert_int_equal(disk_rename(disk, "a", "b"), 0);
-    assert_int_equal(born(disk, "b"), first);
-    while (first > 0 && born(disk, "a") == first) /* its clock goes by milliseconds */
+    assert_int_equal(birth_time(disk, "b"), first);
+    while (first > 0 && birth_time(disk, "a") == first) /* birth times have millisecond granularity */
         disk_remove(disk, "a");
     disk_remove(disk, "a");
     disk_remove(disk, "b");
 }
 
-static void run_of_the_machine_stays_the_same(void **state)
+static void boot_id_is_stable(void **state)
 {
     struct disk *again;
-    uint64_t run = disk_boot_id(*state);
-    assert_int_not_equal(run, 0);
-    assert_int_equal(disk_system(folder, &again), 0);
-    assert_int_equal(disk_boot_id(again), run);
+    uint64_t boot_id = disk_boot_id(*state);
+    assert_int_not_equal(boot_id, 0);
+    assert_int_equal(disk_system(directory, &again), 0);
+    assert_int_equal(disk_boot_id(again), boot_id);
     disk_free(again);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(checksum_is_the_one_of_the_standards),
-        cmocka_unit_test_setup_teardown(what_is_written_is_read_up_to_the_end, make_folder, remove_folder),
-        cmocka_unit_test_setup_teardown(file_keeps_its_birth_under_another_name, make_folder, remove_folder),
-        cmocka_unit_test_setup_teardown(run_of_the_machine_stays_the_same, make_folder, remove_folder),
-        cmocka_unit_test_setup_teardown(renamed_file_replaces_and_is_listed_once, make_folder, remove_folder),
+        cmocka_unit_test(crc32c_matches_the_standard_check_value),
+        cmocka_unit_test_setup_teardown(reads_return_written_data_up_to_eof, setup, teardown),
+        cmocka_unit_test_setup_teardown(rename_preserves_the_birth_time, setup, teardown),
+        cmocka_unit_test_setup_teardown(boot_id_is_stable, setup, teardown),
+        cmocka_unit_test_setup_teardown(renamed_file_replaces_and_is_listed_once, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

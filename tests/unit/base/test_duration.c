@@ -8,7 +8,7 @@
 
 #include <errno.h>
 
-static void durations_mean_what_they_say(void **state)
+static void valid_durations_are_parsed(void **state)
 {
     (void)state;
     static const struct {
@@ -26,7 +26,7 @@ static void durations_mean_what_they_say(void **state)
     }
 }
 
-static void anything_else_is_refused(void **state)
+static void invalid_durations_are_rejected(void **state)
 {
     (void)state;
     static const char *const bad[] = {"",      "s",    "-1",
@@ -46,8 +46,8 @@ static void anything_else_is_refused(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(durations_mean_what_they_say),
-        cmocka_unit_test(anything_else_is_refused),
+        cmocka_unit_test(valid_durations_are_parsed),
+        cmocka_unit_test(invalid_durations_are_rejected),
     };
     return cmocka_run_group_tests_name("duration", tests, NULL, NULL);
 }

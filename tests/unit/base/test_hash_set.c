@@ -16,20 +16,20 @@ static void agrees_with_a_naive_model_under_random_operations(void **state)
 {
     (void)state;
     struct hash_set *set = NULL;
-    bool there[HASHES] = {false};
+    bool present[HASHES] = {false};
     uint32_t count = 0;
-    struct rng chance = rng_start("hash_set");
+    struct rng rng = rng_start("hash_set");
     for (int step = 0; step < STEPS; step++) {
-        size_t i = rng_below(&chance, HASHES);
-        bool filling = step % (STEPS / 4) < STEPS / 8, adds = rng_below(&chance, 4) == 0 ? !filling : filling;
-        assert_int_equal(hash_set_has(set, hash_of(i)), there[i]);
+        size_t i = rng_below(&rng, HASHES);
+        bool filling = step % (STEPS / 4) < STEPS / 8, adds = rng_below(&rng, 4) == 0 ? !filling : filling;
+        assert_int_equal(hash_set_has(set, hash_of(i)), present[i]);
         if (adds)
             assert_true(hash_set_add(&set, hash_of(i)));
         else
             hash_set_remove(&set, hash_of(i));
-        count += adds && !there[i];
-        count -= !adds && there[i];
-        there[i] = adds;
+        count += adds && !present[i];
+        count -= !adds && present[i];
+        present[i] = adds;
         assert_int_equal(set ? set->count : 0, count);
     }
     for (size_t i = 0; i < HASHES; i++)

@@ -14,7 +14,7 @@ enum { INTERVALS = 200, POINTS = 300, RANKS = 12, STEPS = 10000, MANY = 1 << 14 
 static struct interval intervals[MANY];
 static bool is_present[INTERVALS], is_matched[INTERVALS];
 
-static bool note_match(struct interval_query *query, struct interval *interval)
+static bool record_match(struct interval_query *query, struct interval *interval)
 {
     (void)query;
     assert_false(is_matched[interval - intervals]);
@@ -22,15 +22,15 @@ static bool note_match(struct interval_query *query, struct interval *interval)
     return false;
 }
 
-static void run_random_query(struct rng *chance, struct interval *root, uint64_t pass, bool *expected)
+static void run_random_query(struct rng *rng, struct interval *root, uint64_t pass, bool *expected)
 {
-    struct interval_query query = {.start = rng_below(chance, POINTS),
-                                   .rank_below = rng_below(chance, RANKS),
-                                   .skipped_rank = rng_below(chance, RANKS),
-                                   .prefers_high = rng_below(chance, 2),
+    struct interval_query query = {.start = rng_below(rng, POINTS),
+                                   .rank_below = rng_below(rng, RANKS),
+                                   .skipped_rank = rng_below(rng, RANKS),
+                                   .prefers_high = rng_below(rng, 2),
                                    .pass = pass,
-                                   .accept = note_match};
-    query.last = query.start + rng_below(chance, POINTS / 2);
+                                   .accept = record_match};
+    query.last = query.start + rng_below(rng, POINTS / 2);
     for (size_t i = 0; i < INTERVALS; i++)
         expected[i] |= is_present[i] && intervals[i].start <= query.last && intervals[i].last >= query.start &&
                        intervals[i].rank != query.skipped_rank &&
@@ -39,26 +39,26 @@ static void run_random_query(struct rng *chance, struct interval *root, uint64_t
     assert_memory_equal(is_matched, expected, sizeof is_matched);
 }
 
-static void queries_match_what_a_scan_matches_and_a_pass_matches_it_once(void **state)
+static void queries_agree_with_a_scan_and_match_once_per_pass(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct interval *root = NULL;
     for (uint64_t step = 1; step < STEPS; step++) {
-        size_t i = rng_below(&chance, INTERVALS);
+        size_t i = rng_below(&rng, INTERVALS);
         if (is_present[i]) {
             interval_remove(&root, &intervals[i]);
         } else {
-            intervals[i].start = rng_below(&chance, POINTS);
-            intervals[i].last = intervals[i].start + rng_below(&chance, 20);
-            intervals[i].rank = 1 + rng_below(&chance, RANKS);
+            intervals[i].start = rng_below(&rng, POINTS);
+            intervals[i].last = intervals[i].start + rng_below(&rng, 20);
+            intervals[i].rank = 1 + rng_below(&rng, RANKS);
             interval_insert(&root, &intervals[i]);
         }
         is_present[i] = !is_present[i];
         bool expected[INTERVALS] = {0};
         memset(is_matched, 0, sizeof is_matched);
         for (int queries = step % 2 ? 1 : 4; queries > 0; queries--)
-            run_random_query(&chance, root, step % 2 ? 0 : step, expected);
+            run_random_query(&rng, root, step % 2 ? 0 : step, expected);
     }
 }
 
@@ -79,7 +79,7 @@ static void a_query_takes_logarithmic_steps_after_insertions_in_order(void **sta
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(queries_match_what_a_scan_matches_and_a_pass_matches_it_once),
+        cmocka_unit_test(queries_agree_with_a_scan_and_match_once_per_pass),
         cmocka_unit_test(a_query_takes_logarithmic_steps_after_insertions_in_order),
     };
     return cmocka_run_group_tests_name("interval_tree", tests, NULL, NULL);

@@ -1,4 +1,4 @@
-/* Long copies and checksums call the observer, and small copies never do. */
+/* Tests that large copies and checksums call the liveness observer, and that small copies never do. */
 #include "kvcore/base/buf.h"
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/liveness.h"

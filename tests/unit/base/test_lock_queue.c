@@ -1,4 +1,6 @@
-/* Tests the queue of waiting lock requests against its rules, applied naively, and counts the work of long queues. */
+/* Tests the queue of waiting lock requests against a naive implementation of its rules, and bounds the work done for
+ * long queues.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/locks/locks.h"
 #include "tests/support/rng.h"
@@ -14,15 +16,15 @@ enum { SESSIONS = 3, OWNERS = 3, FILES = 2, BYTES = 8, WAITS = 12, HELD_MAX = 25
 enum { MANY = 4096, STEPS_EACH_MAX = 100 };
 
 struct request {
-    struct lock_wait wait; /* first */
-    struct lock_spec claim;
-    uint64_t node;
-    uint64_t arrival; /* 0: it does not wait */
+    struct lock_wait wait; /* must be first */
+    struct lock_spec spec;
+    uint64_t inode;
+    uint64_t arrival; /* arrival order, or 0 if not waiting */
 };
 
 struct held {
-    uint64_t node;
-    struct lock_spec claim;
+    uint64_t inode;
+    struct lock_spec spec;
 };
 
 static struct {
@@ -55,12 +57,12 @@ static int teardown(void **state)
 
 /* --- the rules --- */
 
-static bool add_held(void *user, uint64_t node, const struct lock_spec *claim, bool waits)
+static bool add_held(void *user, uint64_t inode, const struct lock_spec *spec, bool waits)
 {
     (void)user;
     assert_true(f.held_count < HELD_MAX);
     if (!waits)
-        f.held[f.held_count++] = (struct held){node, *claim};
+        f.held[f.held_count++] = (struct held){inode, *spec};
     return true;
 }
 
@@ -75,45 +77,45 @@ static bool is_same_owner(const struct lock_spec *a, const struct lock_spec *b)
     return a->locker == b->locker && a->owner == b->owner;
 }
 
-static bool conflict(uint64_t node, const struct lock_spec *a, uint64_t other_node, const struct lock_spec *b)
+static bool conflict(uint64_t inode, const struct lock_spec *a, uint64_t other_inode, const struct lock_spec *b)
 {
-    return node == other_node && (a->kind == LOCK_FLOCK) == (b->kind == LOCK_FLOCK) && !is_same_owner(a, b) &&
+    return inode == other_inode && (a->kind == LOCK_FLOCK) == (b->kind == LOCK_FLOCK) && !is_same_owner(a, b) &&
            !(a->shared && b->shared) && a->start <= b->last && b->start <= a->last;
 }
 
-static bool is_blocked(uint64_t node, const struct lock_spec *claim)
+static bool is_blocked(uint64_t inode, const struct lock_spec *spec)
 {
     for (size_t i = 0; i < f.held_count; i++)
-        if (conflict(node, claim, f.held[i].node, &f.held[i].claim))
+        if (conflict(inode, spec, f.held[i].inode, &f.held[i].spec))
             return true;
     return false;
 }
 
-static bool is_queued_behind(uint64_t node, const struct lock_spec *claim, uint64_t arrival)
+static bool is_queued_behind(uint64_t inode, const struct lock_spec *spec, uint64_t arrival)
 {
     for (size_t i = 0; i < f.held_count; i++)
-        if (f.held[i].claim.locker == claim->locker && (f.held[i].claim.pid == claim->pid || !f.held[i].claim.pid))
+        if (f.held[i].spec.locker == spec->locker && (f.held[i].spec.pid == spec->pid || !f.held[i].spec.pid))
             return false;
     for (const struct request *other = f.requests; other < f.requests + WAITS; other++)
-        if (other->arrival && other->arrival < arrival && conflict(node, claim, other->node, &other->claim))
+        if (other->arrival && other->arrival < arrival && conflict(inode, spec, other->inode, &other->spec))
             return true;
     return false;
 }
 
-static bool leads_to(uint64_t node, const struct lock_spec *claim, const struct lock_spec *goal, bool *visited)
+static bool leads_to(uint64_t inode, const struct lock_spec *spec, const struct lock_spec *goal, bool *visited)
 {
     for (const struct held *held = f.held; held < f.held + f.held_count; held++) {
-        if (!conflict(node, claim, held->node, &held->claim))
+        if (!conflict(inode, spec, held->inode, &held->spec))
             continue;
-        if (is_same_owner(&held->claim, goal))
+        if (is_same_owner(&held->spec, goal))
             return true;
         for (size_t i = 0; i < WAITS; i++) {
             const struct request *next = &f.requests[i];
-            if (visited[i] || !next->arrival || next->claim.kind != LOCK_POSIX ||
-                !is_same_owner(&next->claim, &held->claim))
+            if (visited[i] || !next->arrival || next->spec.kind != LOCK_POSIX ||
+                !is_same_owner(&next->spec, &held->spec))
                 continue;
             visited[i] = true;
-            if (leads_to(next->node, &next->claim, goal, visited))
+            if (leads_to(next->inode, &next->spec, goal, visited))
                 return true;
         }
     }
@@ -129,36 +131,36 @@ static void on_granted(struct lock_wait *wait, int error)
     f.grants++;
 }
 
-static int take(struct request *request, uint64_t node, struct lock_spec claim)
+static int acquire(struct request *request, uint64_t inode, struct lock_spec spec)
 {
-    *request = (struct request){.wait.on_granted = on_granted, .claim = claim, .node = node};
-    int rc = locks_acquire(&f.locks, node, &claim, &request->wait);
+    *request = (struct request){.wait.on_granted = on_granted, .spec = spec, .inode = inode};
+    int rc = locks_acquire(&f.locks, inode, &spec, &request->wait);
     request->arrival = rc == 1 ? ++f.arrivals : 0;
     return rc;
 }
 
-static struct lock_spec random_claim(struct rng *chance)
+static struct lock_spec random_spec(struct rng *rng)
 {
-    struct lock_spec claim = {.locker = &f.lockers[rng_below(chance, SESSIONS)],
-                              .owner = rng_below(chance, OWNERS),
-                              .last = UINT64_MAX,
-                              .kind = (enum lock_kind)rng_below(chance, 3),
-                              .shared = rng_below(chance, 2)};
-    claim.pid = (uint32_t)claim.owner;
-    if (claim.kind != LOCK_FLOCK) {
-        claim.start = rng_below(chance, BYTES);
-        claim.last = claim.start + rng_below(chance, BYTES / 2);
+    struct lock_spec spec = {.locker = &f.lockers[rng_below(rng, SESSIONS)],
+                             .owner = rng_below(rng, OWNERS),
+                             .last = UINT64_MAX,
+                             .kind = (enum lock_kind)rng_below(rng, 3),
+                             .shared = rng_below(rng, 2)};
+    spec.pid = (uint32_t)spec.owner;
+    if (spec.kind != LOCK_FLOCK) {
+        spec.start = rng_below(rng, BYTES);
+        spec.last = spec.start + rng_below(rng, BYTES / 2);
     }
-    return claim;
+    return spec;
 }
 
-static void take_as_the_rules_say(struct request *request, uint64_t node, struct lock_spec claim)
+static void acquire_and_check(struct request *request, uint64_t inode, struct lock_spec spec)
 {
-    bool visited[WAITS] = {0}, converts = claim.kind == LOCK_FLOCK && locks_has_own(&f.locks, node, &claim);
-    int expected = is_blocked(node, &claim) || is_queued_behind(node, &claim, UINT64_MAX);
-    if (claim.kind == LOCK_POSIX && leads_to(node, &claim, &claim, visited))
+    bool visited[WAITS] = {0}, converts = spec.kind == LOCK_FLOCK && locks_has_own(&f.locks, inode, &spec);
+    int expected = is_blocked(inode, &spec) || is_queued_behind(inode, &spec, UINT64_MAX);
+    if (spec.kind == LOCK_POSIX && leads_to(inode, &spec, &spec, visited))
         expected = -EDEADLK;
-    int rc = take(request, node, claim);
+    int rc = acquire(request, inode, spec);
     if (!converts)
         assert_int_equal(rc, expected);
 }
@@ -166,37 +168,37 @@ static void take_as_the_rules_say(struct request *request, uint64_t node, struct
 static void no_locks_conflict_and_no_request_waits_without_a_reason(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int step = 0; step < STEPS; step++) {
-        struct lock_spec claim = random_claim(&chance);
-        struct request *request = &f.requests[rng_below(&chance, WAITS)];
-        uint64_t node = 1 + rng_below(&chance, FILES), action = rng_below(&chance, 40);
+        struct lock_spec spec = random_spec(&rng);
+        struct request *request = &f.requests[rng_below(&rng, WAITS)];
+        uint64_t inode = 1 + rng_below(&rng, FILES), action = rng_below(&rng, 40);
         if (action == 0) {
             for (size_t i = 0; i < WAITS; i++)
-                if (f.requests[i].claim.locker == claim.locker)
+                if (f.requests[i].spec.locker == spec.locker)
                     f.requests[i].arrival = 0;
-            locks_cancel_all(&f.locks, claim.locker);
-            locks_drop_all(&f.locks, claim.locker);
+            locks_cancel_all(&f.locks, spec.locker);
+            locks_drop_all(&f.locks, spec.locker);
         } else if (action < 16 && f.held_count) {
-            const struct held *held = &f.held[rng_below(&chance, f.held_count)];
-            assert_int_equal(locks_release(&f.locks, held->node, action < 5 ? &claim : &held->claim), 0);
+            const struct held *held = &f.held[rng_below(&rng, f.held_count)];
+            assert_int_equal(locks_release(&f.locks, held->inode, action < 5 ? &spec : &held->spec), 0);
         } else if (!request->arrival) {
-            take_as_the_rules_say(request, node, claim);
+            acquire_and_check(request, inode, spec);
         } else if (action < 20) {
             request->arrival = 0;
             locks_cancel(&f.locks, &request->wait);
         }
         list_held();
         for (size_t i = 0; i < f.held_count; i++)
-            assert_false(is_blocked(f.held[i].node, &f.held[i].claim));
+            assert_false(is_blocked(f.held[i].inode, &f.held[i].spec));
         for (request = f.requests; request < f.requests + WAITS; request++)
-            assert_true(!request->arrival || is_blocked(request->node, &request->claim) ||
-                        is_queued_behind(request->node, &request->claim, request->arrival));
+            assert_true(!request->arrival || is_blocked(request->inode, &request->spec) ||
+                        is_queued_behind(request->inode, &request->spec, request->arrival));
     }
     assert_true(f.grants > STEPS / 50);
 }
 
-/* --- work --- */
+/* --- complexity --- */
 
 static struct lock_spec record(size_t session, uint64_t owner, uint64_t start, uint64_t last, bool shared)
 {
@@ -205,12 +207,12 @@ static struct lock_spec record(size_t session, uint64_t owner, uint64_t start, u
 
 static void assert_linear_work(void) { assert_in_range(f.locks.steps, MANY, MANY * STEPS_EACH_MAX); }
 
-static void the_end_of_many_holders_grants_each_waiting_request_in_a_few_steps(void **state)
+static void dropping_many_locks_grants_each_waiter_in_a_few_steps(void **state)
 {
     (void)state;
     for (size_t session = 0; session < 2; session++)
         for (uint64_t i = 0; i < MANY; i++)
-            assert_int_equal(take(&f.requests[i], 1, record(session, i, 2 * i, 2 * i, false)), session);
+            assert_int_equal(acquire(&f.requests[i], 1, record(session, i, 2 * i, 2 * i, false)), session);
     locks_drop_all(&f.locks, &f.lockers[0]);
     assert_int_equal(f.grants, MANY);
     assert_linear_work();
@@ -219,11 +221,11 @@ static void the_end_of_many_holders_grants_each_waiting_request_in_a_few_steps(v
 static void pass_one_lock_along(size_t sessions)
 {
     for (uint64_t i = 0; i < MANY; i++)
-        assert_int_equal(take(&f.requests[i], 1, record(i % sessions, i, 0, 9, sessions > 1 && i % 2)), i > 0);
+        assert_int_equal(acquire(&f.requests[i], 1, record(i % sessions, i, 0, 9, sessions > 1 && i % 2)), i > 0);
     for (uint64_t i = 0; i < MANY; i++) {
         assert_int_equal(f.grants, i);
         assert_false(f.requests[i].arrival);
-        assert_int_equal(locks_release(&f.locks, 1, &f.requests[i].claim), 0);
+        assert_int_equal(locks_release(&f.locks, 1, &f.requests[i].spec), 0);
     }
     assert_linear_work();
 }
@@ -234,7 +236,7 @@ static void owners_of_one_session_get_a_lock_in_order_and_in_a_few_steps_each(vo
     pass_one_lock_along(1);
 }
 
-static void so_do_readers_and_writers_of_many_sessions(void **state)
+static void many_sessions_get_a_lock_in_order_and_in_a_few_steps_each(void **state)
 {
     (void)state;
     pass_one_lock_along(MANY);
@@ -244,24 +246,24 @@ static void a_deadlock_search_visits_each_lock_once_although_it_blocks_every_req
 {
     (void)state;
     for (uint64_t i = 0; i < MANY; i++) {
-        assert_int_equal(take(&f.requests[0], 1, record(0, i, 0, 0, true)), 0);
-        assert_int_equal(take(&f.requests[0], 2, record(1, i, 0, 0, true)), 0);
+        assert_int_equal(acquire(&f.requests[0], 1, record(0, i, 0, 0, true)), 0);
+        assert_int_equal(acquire(&f.requests[0], 2, record(1, i, 0, 0, true)), 0);
     }
-    assert_int_equal(take(&f.requests[0], 3, record(2, 0, 0, 0, false)), 0);
+    assert_int_equal(acquire(&f.requests[0], 3, record(2, 0, 0, 0, false)), 0);
     for (uint64_t i = 0; i < 64; i++)
-        assert_int_equal(take(&f.requests[i], 2, record(0, i, 0, 0, false)), 1);
+        assert_int_equal(acquire(&f.requests[i], 2, record(0, i, 0, 0, false)), 1);
     f.locks.steps = 0;
-    assert_int_equal(take(&f.requests[MANY], 1, record(2, 0, 0, 0, false)), 1);
+    assert_int_equal(acquire(&f.requests[MANY], 1, record(2, 0, 0, 0, false)), 1);
     assert_in_range(f.locks.steps, MANY, 4 * MANY);
 }
 
-static void abandoned_locks_conflict_until_they_are_swept(void **state)
+static void abandoned_locks_conflict_until_they_are_purged(void **state)
 {
     (void)state;
     for (uint64_t i = 0; i < 30; i++)
-        assert_int_equal(take(&f.requests[0], 1, record(0, i % 3, 2 * i, 2 * i, false)), 0);
+        assert_int_equal(acquire(&f.requests[0], 1, record(0, i % 3, 2 * i, 2 * i, false)), 0);
     struct lock_spec all = record(1, 0, 0, UINT64_MAX, false);
-    assert_int_equal(take(&f.requests[0], 1, all), 1);
+    assert_int_equal(acquire(&f.requests[0], 1, all), 1);
     locks_abandon(&f.locks, &f.lockers[0], 5);
     list_held();
     assert_true(f.locks.held == 25 && f.lockers[0].count == 0 && f.held_count == 0);
@@ -277,11 +279,11 @@ int main(void)
 #define ENTRY(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         ENTRY(no_locks_conflict_and_no_request_waits_without_a_reason),
-        ENTRY(the_end_of_many_holders_grants_each_waiting_request_in_a_few_steps),
+        ENTRY(dropping_many_locks_grants_each_waiter_in_a_few_steps),
         ENTRY(owners_of_one_session_get_a_lock_in_order_and_in_a_few_steps_each),
-        ENTRY(so_do_readers_and_writers_of_many_sessions),
+        ENTRY(many_sessions_get_a_lock_in_order_and_in_a_few_steps_each),
         ENTRY(a_deadlock_search_visits_each_lock_once_although_it_blocks_every_request),
-        ENTRY(abandoned_locks_conflict_until_they_are_swept),
+        ENTRY(abandoned_locks_conflict_until_they_are_purged),
     };
     return cmocka_run_group_tests_name("lock_queue", tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* Tests the gate, which lets each waiting answer out once and in order, and the rules that say when a snapshot is
- * due. */
+/* Tests the commit queue, which releases each waiting reply once and in order, and the rules that trigger snapshots. */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/store_config.h"
 #include "kvcore/engine/writer/commit_queue.h"
@@ -13,103 +12,103 @@ enum { WAITS = 5 };
 
 struct waiter {
     struct commit_wait wait;
-    int told, error;
+    int releases, error;
 };
 
 static struct waiter waiters[WAITS];
 static int order[WAITS], order_count;
 
-static void on_open(struct commit_wait *wait, int error)
+static void on_release(struct commit_wait *wait, int error)
 {
     struct waiter *waiter = (struct waiter *)wait;
-    waiter->told++;
+    waiter->releases++;
     waiter->error = error;
     order[order_count++] = (int)(waiter - waiters);
 }
 
-static void park(struct commit_queue *gate, int i, uint64_t index, bool reads)
+static void park(struct commit_queue *queue, int i, uint64_t index, bool reads)
 {
-    waiters[i] = (struct waiter){.wait = {.on_release = on_open, .index = index, .reads = reads}};
-    commit_queue_add(gate, &waiters[i].wait);
+    waiters[i] = (struct waiter){.wait = {.on_release = on_release, .index = index, .reads = reads}};
+    commit_queue_add(queue, &waiters[i].wait);
 }
 
-static int begin(void **state)
+static int setup(void **state)
 {
     (void)state;
     order_count = 0;
     return 0;
 }
 
-static void opens_in_order_of_index_then_of_arrival(void **state)
+static void waiters_are_released_by_index_then_by_arrival(void **state)
 {
     (void)state;
-    struct commit_queue gate = {0};
-    park(&gate, 0, 10, false);
-    park(&gate, 1, 12, false);
-    park(&gate, 2, 10, true);
-    park(&gate, 3, 11, true);
-    commit_queue_release(&gate, 9);
+    struct commit_queue queue = {0};
+    park(&queue, 0, 10, false);
+    park(&queue, 1, 12, false);
+    park(&queue, 2, 10, true);
+    park(&queue, 3, 11, true);
+    commit_queue_release(&queue, 9);
     assert_int_equal(order_count, 0);
-    commit_queue_release(&gate, 11);
+    commit_queue_release(&queue, 11);
     assert_int_equal(order_count, 3);
     assert_int_equal(order[0], 0);
     assert_int_equal(order[1], 2);
     assert_int_equal(order[2], 3);
-    assert_int_equal(gate.count, 1);
-    commit_queue_release(&gate, 100);
+    assert_int_equal(queue.count, 1);
+    commit_queue_release(&queue, 100);
     assert_int_equal(order[3], 1);
-    assert_null(gate.first);
-    assert_null(gate.last);
+    assert_null(queue.first);
+    assert_null(queue.last);
 }
 
-static void failure_tells_writes_and_lets_reads_go(void **state)
+static void failure_fails_writes_and_releases_reads(void **state)
 {
     (void)state;
-    struct commit_queue gate = {0};
-    park(&gate, 0, 1, false);
-    park(&gate, 1, 2, true);
-    commit_queue_fail(&gate, -EIO);
+    struct commit_queue queue = {0};
+    park(&queue, 0, 1, false);
+    park(&queue, 1, 2, true);
+    commit_queue_fail(&queue, -EIO);
     assert_int_equal(waiters[0].error, -EIO);
     assert_int_equal(waiters[1].error, 0);
-    assert_int_equal(waiters[1].told, 1);
-    assert_int_equal(gate.count, 0);
+    assert_int_equal(waiters[1].releases, 1);
+    assert_int_equal(queue.count, 0);
 }
 
-static struct commit_queue again;
+static struct commit_queue retry_queue;
 
 static void wait_again(struct commit_wait *wait, int error)
 {
-    on_open(wait, error);
-    commit_queue_add(&again, wait);
+    on_release(wait, error);
+    commit_queue_add(&retry_queue, wait);
 }
 
-static void who_waits_again_keeps_nobody_from_hearing_of_a_failure(void **state)
+static void requeued_waiter_does_not_hide_a_failure_from_others(void **state)
 {
     (void)state;
-    again = (struct commit_queue){0};
+    retry_queue = (struct commit_queue){0};
     for (int i = 0; i < WAITS; i++)
-        park(&again, i, (uint64_t)i, false);
+        park(&retry_queue, i, (uint64_t)i, false);
     waiters[0].wait.on_release = waiters[1].wait.on_release = wait_again;
-    commit_queue_fail(&again, -EIO);
+    commit_queue_fail(&retry_queue, -EIO);
     assert_int_equal(order_count, WAITS);
-    assert_int_equal(again.count, 2);
+    assert_int_equal(retry_queue.count, 2);
     for (int i = 0; i < WAITS; i++)
-        assert_int_equal(waiters[i].told, 1);
+        assert_int_equal(waiters[i].releases, 1);
 }
 
-static void who_leaves_is_told_nothing(void **state)
+static void removed_waiter_gets_no_callback(void **state)
 {
     (void)state;
-    struct commit_queue gate = {0};
+    struct commit_queue queue = {0};
     for (int i = 0; i < WAITS; i++)
-        park(&gate, i, (uint64_t)i, false);
+        park(&queue, i, (uint64_t)i, false);
     commit_queue_remove(&waiters[0].wait);
     commit_queue_remove(&waiters[2].wait);
     commit_queue_remove(&waiters[4].wait);
-    commit_queue_release(&gate, 100);
+    commit_queue_release(&queue, 100);
     assert_int_equal(order_count, 2);
-    assert_int_equal(waiters[2].told, 0);
-    assert_int_equal(waiters[1].told + waiters[3].told, 2);
+    assert_int_equal(waiters[2].releases, 0);
+    assert_int_equal(waiters[1].releases + waiters[3].releases, 2);
 }
 
 static struct snapshot_policy policy_of(const char *rules)
@@ -120,7 +119,7 @@ static struct snapshot_policy policy_of(const char *rules)
     return policy;
 }
 
-static void a_rule_needs_its_time_and_its_changes(void **state)
+static void save_rule_needs_both_its_interval_and_its_writes(void **state)
 {
     (void)state;
     struct snapshot_policy policy = policy_of("900 1 60:100");
@@ -136,7 +135,7 @@ static void a_rule_needs_its_time_and_its_changes(void **state)
     assert_int_equal(snapshots_due(&policy, &at, INT64_MAX / 2), SNAPSHOT_NOT_DUE);
 }
 
-static void growth_demand_and_a_broken_log_make_one_due(void **state)
+static void log_growth_request_or_log_failure_triggers_a_snapshot(void **state)
 {
     (void)state;
     struct snapshot_policy policy = policy_of("");
@@ -154,7 +153,7 @@ static void growth_demand_and_a_broken_log_make_one_due(void **state)
     assert_int_equal(snapshots_due(&policy, &at, 10 + SNAPSHOTS_RETRY_MS), SNAPSHOT_REPAIR);
 }
 
-static void wrong_words_are_refused_with_a_sentence(void **state)
+static void invalid_settings_are_rejected_with_a_message(void **state)
 {
     (void)state;
     static const char *const wrong[][2] = {{"save", "900"},         {"save", "0 1"},           {"save", "900 x"},
@@ -169,7 +168,7 @@ static void wrong_words_are_refused_with_a_sentence(void **state)
     }
 }
 
-static void snapshots_alone_take_a_last_one_unless_told_not_to(void **state)
+static void snapshot_persistence_saves_at_exit_by_default(void **state)
 {
     (void)state;
     struct store_config config;
@@ -186,14 +185,14 @@ static void snapshots_alone_take_a_last_one_unless_told_not_to(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup(opens_in_order_of_index_then_of_arrival, begin),
-        cmocka_unit_test_setup(failure_tells_writes_and_lets_reads_go, begin),
-        cmocka_unit_test_setup(who_waits_again_keeps_nobody_from_hearing_of_a_failure, begin),
-        cmocka_unit_test_setup(who_leaves_is_told_nothing, begin),
-        cmocka_unit_test(a_rule_needs_its_time_and_its_changes),
-        cmocka_unit_test(growth_demand_and_a_broken_log_make_one_due),
-        cmocka_unit_test(wrong_words_are_refused_with_a_sentence),
-        cmocka_unit_test(snapshots_alone_take_a_last_one_unless_told_not_to),
+        cmocka_unit_test_setup(waiters_are_released_by_index_then_by_arrival, setup),
+        cmocka_unit_test_setup(failure_fails_writes_and_releases_reads, setup),
+        cmocka_unit_test_setup(requeued_waiter_does_not_hide_a_failure_from_others, setup),
+        cmocka_unit_test_setup(removed_waiter_gets_no_callback, setup),
+        cmocka_unit_test(save_rule_needs_both_its_interval_and_its_writes),
+        cmocka_unit_test(log_growth_request_or_log_failure_triggers_a_snapshot),
+        cmocka_unit_test(invalid_settings_are_rejected_with_a_message),
+        cmocka_unit_test(snapshot_persistence_saves_at_exit_by_default),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

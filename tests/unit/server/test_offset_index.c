@@ -1,4 +1,4 @@
-/* The table of places where records begin. */
+/* Tests the index of record offsets in the log. */
 #include "kvcore/persist/aof/offset_index.h"
 
 #include <setjmp.h>
@@ -6,41 +6,41 @@
 
 #include <cmocka.h>
 
-static uint64_t picked(const struct offset_index *hints, uint64_t epoch, uint64_t index)
+static uint64_t find_index(const struct offset_index *offsets, uint64_t epoch, uint64_t index)
 {
-    return offset_index_find(hints, (struct log_end){epoch, index}, (struct log_end){9, 5000}).record.index;
+    return offset_index_find(offsets, (struct log_end){epoch, index}, (struct log_end){9, 5000}).record.index;
 }
 
-static void a_hint_is_kept_for_each_segment_and_step(void **state)
+static void one_entry_is_kept_per_segment_and_step(void **state)
 {
     (void)state;
-    struct offset_index hints = {0};
-    assert_int_equal(picked(&hints, 1, 1), 0);
-    offset_index_add(&hints, (struct offset_entry){{1, 1}, {1, 48}});
-    offset_index_add(&hints, (struct offset_entry){{1, 2}, {1, 100}});
-    offset_index_add(&hints, (struct offset_entry){{1, 3}, {1, 48 + OFFSET_INDEX_STEP_BYTES}});
-    offset_index_add(&hints, (struct offset_entry){{2, 4}, {4, 48}});
-    offset_index_add(&hints, (struct offset_entry){{2, 6000}, {6000, 48}});
-    assert_int_equal(picked(&hints, 1, 2), 1);
-    assert_int_equal(picked(&hints, 1, 9), 3);    /* the replica has no record of epoch 2 */
-    assert_int_equal(picked(&hints, 2, 7000), 4); /* our log is fed up to 5000 */
+    struct offset_index offsets = {0};
+    assert_int_equal(find_index(&offsets, 1, 1), 0);
+    offset_index_add(&offsets, (struct offset_entry){{1, 1}, {1, 48}});
+    offset_index_add(&offsets, (struct offset_entry){{1, 2}, {1, 100}});
+    offset_index_add(&offsets, (struct offset_entry){{1, 3}, {1, 48 + OFFSET_INDEX_STEP_BYTES}});
+    offset_index_add(&offsets, (struct offset_entry){{2, 4}, {4, 48}});
+    offset_index_add(&offsets, (struct offset_entry){{2, 6000}, {6000, 48}});
+    assert_int_equal(find_index(&offsets, 1, 2), 1);
+    assert_int_equal(find_index(&offsets, 1, 9), 3);    /* the replica has no record of epoch 2 */
+    assert_int_equal(find_index(&offsets, 2, 7000), 4); /* the primary streams only up to index 5000 */
 }
 
-static void the_oldest_hints_make_way(void **state)
+static void oldest_entries_are_overwritten(void **state)
 {
     (void)state;
-    struct offset_index hints = {0};
+    struct offset_index offsets = {0};
     for (uint64_t i = 1; i <= 1000; i++)
-        offset_index_add(&hints, (struct offset_entry){{1, i}, {i, 48}});
+        offset_index_add(&offsets, (struct offset_entry){{1, i}, {i, 48}});
     for (uint64_t i = 1; i <= 1000; i++)
-        assert_int_equal(picked(&hints, 1, i), i > 1000 - OFFSET_INDEX_ENTRIES ? i : 0);
+        assert_int_equal(find_index(&offsets, 1, i), i > 1000 - OFFSET_INDEX_ENTRIES ? i : 0);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_hint_is_kept_for_each_segment_and_step),
-        cmocka_unit_test(the_oldest_hints_make_way),
+        cmocka_unit_test(one_entry_is_kept_per_segment_and_step),
+        cmocka_unit_test(oldest_entries_are_overwritten),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Tests records: decoding gives what was encoded, and an incomplete or damaged record is never accepted. */
+/* Tests that log records round-trip, and that an incomplete or corrupt record is never accepted. */
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/varint.h"
@@ -14,7 +14,7 @@
 
 #include <cmocka.h>
 
-static const struct record_header some_head = {
+static const struct record_header sample_header = {
     .epoch = 7,
     .index = 300,
     .time_ns = 1700000000123456789,
@@ -23,7 +23,7 @@ static const struct record_header some_head = {
     .slot = 16383,
 };
 
-/* Applies what the record holds. */
+/* Applies the effects of an encoded record. */
 static void replay(struct tree *tree, struct bytes bytes)
 {
     struct record record;
@@ -36,21 +36,21 @@ static void replay(struct tree *tree, struct bytes bytes)
     assert_int_equal(count, record.effect_count);
 }
 
-/* One record of up to four random effects, those that the tree takes. */
-static void random_record(struct model *model, struct tree *tree, struct rng *chance, struct record_header *head,
+/* Generates up to four random effects, and encodes those that the tree accepts as one record. */
+static void random_record(struct model *model, struct tree *tree, struct rng *rng, struct record_header *header,
                           struct buf *out)
 {
-    const struct model_params taste = {.names_max = 150, .long_value_period = 40};
+    const struct model_params params = {.names_max = 150, .long_value_period = 40};
     size_t start;
-    head->index++;
-    head->time_ns += (int64_t)rng_below(chance, 1000);
-    assert_int_equal(record_begin(out, head, &start), 0);
-    for (uint64_t left = rng_below(chance, 5); left; left--) {
+    header->index++;
+    header->time_ns += (int64_t)rng_below(rng, 1000);
+    assert_int_equal(record_begin(out, header, &start), 0);
+    for (uint64_t left = rng_below(rng, 5); left; left--) {
         struct effect effect;
-        model_random_effect(model, tree, chance, &taste, &effect);
-        if (rng_below(chance, 2)) {
-            effect.version = head->index;
-            effect.time_ns = head->time_ns;
+        model_random_effect(model, tree, rng, &params, &effect);
+        if (rng_below(rng, 2)) {
+            effect.version = header->index;
+            effect.time_ns = header->time_ns;
         }
         int rc = tree_apply(tree, &effect);
         model_check_effect(model, tree, &effect, rc);
@@ -63,19 +63,19 @@ static void random_record(struct model *model, struct tree *tree, struct rng *ch
 static void replayed_records_give_an_equal_tree(void **state)
 {
     (void)state;
-    enum { RECORDS = 8000, RECORDS_A_LOOK = 200 };
+    enum { RECORDS = 8000, RECORDS_PER_CHECK = 200 };
     static struct model model;
-    struct rng chance = rng_start(__func__);
-    uint64_t seed = rng_next(&chance);
+    struct rng rng = rng_start(__func__);
+    uint64_t seed = rng_next(&rng);
     struct tree *written = tree_new(seed, 10, 20, 0755, 1000), *replayed = tree_new(seed, 10, 20, 0755, 1000);
-    struct record_header head = {.epoch = 1};
+    struct record_header header = {.epoch = 1};
     struct buf out = {0};
     model_init(&model, written);
     for (unsigned i = 1; i <= RECORDS; i++) {
         out.len = 0;
-        random_record(&model, written, &chance, &head, &out);
+        random_record(&model, written, &rng, &header, &out);
         replay(replayed, buf_bytes(&out));
-        if (i % RECORDS_A_LOOK == 0)
+        if (i % RECORDS_PER_CHECK == 0)
             model_expect_equal(&model, replayed);
     }
     buf_close(&out);
@@ -84,46 +84,46 @@ static void replayed_records_give_an_equal_tree(void **state)
     tree_free(replayed);
 }
 
-/* A record with a creation and a rename, and a result. */
+/* Encodes a record with a create, a rename and a result. */
 static void make_record(struct buf *out)
 {
     size_t start;
     struct effect create = {.kind = EFFECT_CREATE, .dir = ROOT_ID, .name = bytes_of("a"), .mode = S_IFREG | 0640};
     create.id = id_make(5, 9);
     create.value = bytes_of("hello");
-    create.version = some_head.index;
+    create.version = sample_header.index;
     create.time_ns = -1;
     struct effect rename = {.kind = EFFECT_RENAME, .dir = ROOT_ID, .name = bytes_of("a"), .to_dir = ROOT_ID};
     rename.to_name = bytes_of("b");
     rename.flags = EFFECT_NOREPLACE;
     rename.version = 4;
-    rename.time_ns = some_head.time_ns;
-    assert_int_equal(record_begin(out, &some_head, &start), 0);
+    rename.time_ns = sample_header.time_ns;
+    assert_int_equal(record_begin(out, &sample_header, &start), 0);
     assert_int_equal(record_add(out, start, &create), 0);
     assert_int_equal(record_add(out, start, &rename), 0);
     assert_int_equal(record_end(out, start, bytes_of("result")), 0);
 }
 
-static void what_stands_before_the_effects_comes_back(void **state)
+static void header_effects_and_result_round_trip(void **state)
 {
     (void)state;
     struct buf out = {0};
     struct record record;
     struct effect effect;
     size_t at = 0;
-    assert_int_equal(buf_append(&out, "xyz", 3), 0); /* it begins where the buffer ends */
+    assert_int_equal(buf_append(&out, "xyz", 3), 0); /* the record is appended to existing data */
     make_record(&out);
     assert_int_equal(record_read(bytes_make(out.data + 3, out.len - 3), &record), 0);
-    assert_int_equal(record.header.epoch, some_head.epoch);
-    assert_int_equal(record.header.index, some_head.index);
-    assert_int_equal(record.header.time_ns, some_head.time_ns);
-    assert_int_equal(record.header.session, some_head.session);
-    assert_int_equal(record.header.message, some_head.message);
-    assert_int_equal(record.header.slot, some_head.slot);
+    assert_int_equal(record.header.epoch, sample_header.epoch);
+    assert_int_equal(record.header.index, sample_header.index);
+    assert_int_equal(record.header.time_ns, sample_header.time_ns);
+    assert_int_equal(record.header.session, sample_header.session);
+    assert_int_equal(record.header.message, sample_header.message);
+    assert_int_equal(record.header.slot, sample_header.slot);
     assert_int_equal(record.effect_count, 2);
     assert_true(bytes_equal(record.result, bytes_of("result")));
     assert_int_equal(record_next(&record, &at, &effect), 1);
-    assert_int_equal(effect.version, some_head.index);
+    assert_int_equal(effect.version, sample_header.index);
     assert_int_equal(effect.time_ns, -1);
     assert_true(bytes_equal(effect.value, bytes_of("hello")));
     assert_int_equal(record_next(&record, &at, &effect), 1);
@@ -133,7 +133,7 @@ static void what_stands_before_the_effects_comes_back(void **state)
     buf_close(&out);
 }
 
-/* A copy of its own, so that a sanitizer sees every byte read too far. */
+/* Decodes from an exact-size copy, so that a sanitizer detects any overread. */
 static int read_copy(const char *bytes, size_t len)
 {
     char *copy = malloc(len ? len : 1);
@@ -144,7 +144,7 @@ static int read_copy(const char *bytes, size_t len)
     return rc;
 }
 
-static void a_part_of_a_record_is_not_enough(void **state)
+static void truncated_record_is_rejected(void **state)
 {
     (void)state;
     struct buf out = {0};
@@ -155,7 +155,7 @@ static void a_part_of_a_record_is_not_enough(void **state)
     buf_close(&out);
 }
 
-static void a_flipped_bit_is_seen(void **state)
+static void flipped_bit_is_detected(void **state)
 {
     (void)state;
     struct buf out = {0};
@@ -169,80 +169,80 @@ static void a_flipped_bit_is_seen(void **state)
     buf_close(&out);
 }
 
-/* What no writer of ours writes, under a good checksum: read or refused, applied or refused; never a crash, and the
- * tree stays sound. */
-static void nonsense_under_a_good_checksum_is_refused(void **state)
+/* Corrupts records and recomputes their checksums. Decoding and applying may fail, but must not crash or leave an
+ * invalid tree. */
+static void garbage_with_a_valid_checksum_is_handled_safely(void **state)
 {
     (void)state;
     enum { RECORDS = 20000 };
     static struct model model;
-    unsigned refused = 0, applied = 0;
-    struct rng chance = rng_start(__func__);
-    struct tree *tree = tree_new(rng_next(&chance), 10, 20, 0755, 1000);
-    struct tree *other = tree_new(rng_next(&chance), 10, 20, 0755, 1000);
-    struct record_header head = {.epoch = 1};
+    unsigned rejected = 0, applied = 0;
+    struct rng rng = rng_start(__func__);
+    struct tree *tree = tree_new(rng_next(&rng), 10, 20, 0755, 1000);
+    struct tree *other = tree_new(rng_next(&rng), 10, 20, 0755, 1000);
+    struct record_header header = {.epoch = 1};
     struct buf out = {0};
     model_init(&model, tree);
     for (unsigned i = 1; i <= RECORDS; i++) {
         out.len = 0;
-        random_record(&model, tree, &chance, &head, &out);
-        for (uint64_t flips = 1 + rng_below(&chance, 3); flips; flips--)
-            out.data[FRAME_HEADER_BYTES + rng_below(&chance, out.len - FRAME_HEADER_BYTES)] ^=
-                (char)(1 << rng_below(&chance, 8));
+        random_record(&model, tree, &rng, &header, &out);
+        for (uint64_t flips = 1 + rng_below(&rng, 3); flips; flips--)
+            out.data[FRAME_HEADER_BYTES + rng_below(&rng, out.len - FRAME_HEADER_BYTES)] ^=
+                (char)(1 << rng_below(&rng, 8));
         frame_seal(out.data, out.len, FRAME_RECORD, 0);
         struct record record;
         struct effect effect;
         size_t at = 0;
         int rc = record_read(buf_bytes(&out), &record);
         while (rc == 0 && (rc = record_next(&record, &at, &effect)) > 0) {
-            bool is_far = effect.kind == EFFECT_COPY && effect.length > 1u << 20; /* would only take long */
-            rc = is_far ? 0 : tree_apply(other, &effect);
+            bool is_huge = effect.kind == EFFECT_COPY && effect.length > 1u << 20; /* valid, but too slow */
+            rc = is_huge ? 0 : tree_apply(other, &effect);
             applied += rc == 0;
             rc = 0;
         }
-        refused += rc < 0;
+        rejected += rc < 0;
     }
     tree_verify(other);
-    assert_true(refused > RECORDS / 100 && applied > RECORDS / 100);
+    assert_true(rejected > RECORDS / 100 && applied > RECORDS / 100);
     buf_close(&out);
     model_close(&model);
     tree_free(tree);
     tree_free(other);
 }
 
-static void a_mark_holds_only_where_it_stands(void **state)
+static void sync_marker_is_valid_only_at_its_own_offset(void **state)
 {
     (void)state;
-    char mark[MARKER_BYTES];
+    char marker[MARKER_BYTES];
     struct segment_frame frame;
-    segment_marker_encode(0x1234567890, 4711, 99, mark);
-    assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4711, &frame), 0);
+    segment_marker_encode(0x1234567890, 4711, 99, marker);
+    assert_int_equal(segment_frame_read(bytes_make(marker, sizeof marker), 4711, &frame), 0);
     assert_int_equal(frame.kind, FRAME_MARKER);
     assert_int_equal(frame.synced_index, 99);
     assert_int_equal(frame.salt, 0x1234567890);
-    assert_int_equal(segment_frame_read(bytes_make(mark, sizeof mark), 4712, &frame), -EBADMSG);
-    for (size_t len = 0; len < sizeof mark; len++)
-        assert_int_equal(segment_frame_read(bytes_make(mark, len), 4711, &frame), -ENODATA);
+    assert_int_equal(segment_frame_read(bytes_make(marker, sizeof marker), 4712, &frame), -EBADMSG);
+    for (size_t len = 0; len < sizeof marker; len++)
+        assert_int_equal(segment_frame_read(bytes_make(marker, len), 4711, &frame), -ENODATA);
 }
 
-static void a_header_is_refused_when_damaged_or_newer(void **state)
+static void truncated_or_corrupt_segment_header_is_rejected(void **state)
 {
     (void)state;
     char bytes[SEGMENT_HEADER_BYTES];
     const struct segment_header header = {.epoch = 3, .first_index = 1000, .synced_index = 998, .salt = 0x1234567890};
-    struct segment_header again;
+    struct segment_header decoded;
     segment_header_encode(&header, bytes);
-    assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &again), 0);
-    assert_memory_equal(&again, &header, sizeof header);
-    assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes - 1), &again), -ENODATA);
+    assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &decoded), 0);
+    assert_memory_equal(&decoded, &header, sizeof header);
+    assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes - 1), &decoded), -ENODATA);
     for (size_t bit = 0; bit < 8 * sizeof bytes; bit++) {
         bytes[bit / 8] ^= (char)(1 << bit % 8);
-        assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &again), -EBADMSG);
+        assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &decoded), -EBADMSG);
         bytes[bit / 8] ^= (char)(1 << bit % 8);
     }
 }
 
-static void a_header_of_a_newer_format_is_told_from_damage(void **state)
+static void newer_format_is_distinguished_from_corruption(void **state)
 {
     (void)state;
     char bytes[SEGMENT_HEADER_BYTES];
@@ -253,7 +253,7 @@ static void a_header_of_a_newer_format_is_told_from_damage(void **state)
     assert_int_equal(segment_header_decode(bytes_make(bytes, sizeof bytes), &header), KV_VERSION);
 }
 
-static void only_what_segment_name_gives_is_a_segments_name(void **state)
+static void only_canonical_segment_names_are_parsed(void **state)
 {
     (void)state;
     static const char *const others[] = {"log-1.aof",
@@ -279,14 +279,14 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(replayed_records_give_an_equal_tree),
-        cmocka_unit_test(what_stands_before_the_effects_comes_back),
-        cmocka_unit_test(a_part_of_a_record_is_not_enough),
-        cmocka_unit_test(a_flipped_bit_is_seen),
-        cmocka_unit_test(nonsense_under_a_good_checksum_is_refused),
-        cmocka_unit_test(a_mark_holds_only_where_it_stands),
-        cmocka_unit_test(a_header_is_refused_when_damaged_or_newer),
-        cmocka_unit_test(a_header_of_a_newer_format_is_told_from_damage),
-        cmocka_unit_test(only_what_segment_name_gives_is_a_segments_name),
+        cmocka_unit_test(header_effects_and_result_round_trip),
+        cmocka_unit_test(truncated_record_is_rejected),
+        cmocka_unit_test(flipped_bit_is_detected),
+        cmocka_unit_test(garbage_with_a_valid_checksum_is_handled_safely),
+        cmocka_unit_test(sync_marker_is_valid_only_at_its_own_offset),
+        cmocka_unit_test(truncated_or_corrupt_segment_header_is_rejected),
+        cmocka_unit_test(newer_format_is_distinguished_from_corruption),
+        cmocka_unit_test(only_canonical_segment_names_are_parsed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
-/* Tests how the server treats a connection for which it has no memory or no place. The Makefile wraps calloc, so that
- * it can fail. */
+/* Tests how the server handles new connections when it is out of memory or at its connection limit. The Makefile wraps
+ * calloc so that it can fail.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/server/server.h"
@@ -89,20 +90,20 @@ static int client_connect(void)
     return fd;
 }
 
-static void turn_loop(void)
+static void run_loop(void)
 {
     for (int i = 0; i < 50; i++)
         uv_run(&f.loop, UV_RUN_NOWAIT);
 }
 
-/* Does the server answer? `get` of a node that is not there will do. */
+/* Returns whether the server replies to a `get` with anything but BUSY. */
 static bool is_served(int fd)
 {
     static const char request[] = "\x94\x00\x01\xa3get\x91\x01";
     char reply[512];
     if (send(fd, request, sizeof request - 1, MSG_NOSIGNAL) < 0)
         return false;
-    turn_loop();
+    run_loop();
     ssize_t len = recv(fd, reply, sizeof reply, 0);
     return len > 0 && !memmem(reply, (size_t)len, "BUSY", 4);
 }
@@ -122,7 +123,7 @@ static void connections_without_memory_are_closed_and_later_ones_served(void **s
     failures = 0;
     for (int i = 0; i < CLIENTS; i++)
         fds[i] = client_connect();
-    turn_loop();
+    run_loop();
     out_of_memory = false;
     assert_true(failures > 0);
     for (int i = 0; i < CLIENTS; i++) {
@@ -130,12 +131,12 @@ static void connections_without_memory_are_closed_and_later_ones_served(void **s
         close(fds[i]);
     }
     int late = client_connect();
-    turn_loop();
+    run_loop();
     assert_true(is_served(late));
     close(late);
 }
 
-static void server_closes_while_it_turns_connections_away(void **state)
+static void server_can_close_while_rejecting_connections(void **state)
 {
     (void)state;
     int fds[CLIENTS];
@@ -153,13 +154,13 @@ static void connections_past_the_limit_are_closed_and_counted(void **state)
     int fds[CLIENTS];
     for (int i = 0; i < CLIENTS; i++)
         fds[i] = client_connect();
-    turn_loop();
+    run_loop();
     for (int i = 0; i < CLIENTS; i++)
         assert_int_equal(is_served(fds[i]), i < 2);
     close(fds[0]);
-    turn_loop();
+    run_loop();
     int late = client_connect();
-    turn_loop();
+    run_loop();
     assert_true(is_served(late));
     close(late);
     for (int i = 1; i < CLIENTS; i++)
@@ -170,7 +171,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(connections_without_memory_are_closed_and_later_ones_served, setup, teardown),
-        cmocka_unit_test_setup_teardown(server_closes_while_it_turns_connections_away, setup, teardown),
+        cmocka_unit_test_setup_teardown(server_can_close_while_rejecting_connections, setup, teardown),
         cmocka_unit_test_setup_teardown(connections_past_the_limit_are_closed_and_counted, setup_for_two, teardown),
     };
     return cmocka_run_group_tests_name("server", tests, NULL, NULL);
