@@ -5,7 +5,7 @@
 #include "kvcore/containers/dir.h"
 #include "kvcore/containers/xattr.h"
 #include "kvcore/store/lifecycle.h"
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 #include "tests/support/tree_dump.h"
 
 struct ballast {

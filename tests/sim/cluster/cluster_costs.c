@@ -1,5 +1,5 @@
 /* Counts messages and memory in a cluster of any size, without faults. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
 

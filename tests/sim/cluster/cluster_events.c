@@ -1,5 +1,5 @@
 /* Virtual time: a binary heap of events, in the order of their times and then of their making. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 #include <stdarg.h>
 

@@ -1,6 +1,6 @@
 /* The faults of a storm. Each ends by itself, and hosts are cut off so seldom that no mount loses its session. Lost and
- * late messages are in cluster_lines.c and cluster_operator.c. */
-#include "tests/sim/cluster/cluster_parts.h"
+ * late messages are in cluster_conns.c and cluster_operator.c. */
+#include "tests/sim/cluster/cluster_internal.h"
 
 enum { CUT_MS = 800, CUT_PAUSE_MS = 1500 };
 

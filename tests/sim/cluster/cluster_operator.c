@@ -1,6 +1,6 @@
 /* The register, and somebody who runs `kv cluster` at random. The register is linearizable, but a call may take effect
  * after its caller was told that it has failed. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 enum { SHARDS_EVER_MAX = 8, CLUSTER_ID = 77 };
 

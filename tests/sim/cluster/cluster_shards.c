@@ -8,7 +8,7 @@
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/role.h"
 #include "kvcore/store/session/session_auth.h"
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 static const int64_t YEAR_2026_MS = 1767225600000;
 

@@ -1,6 +1,6 @@
 /* Snapshots of primaries, taken so slowly that nodes arrive and leave meanwhile. Each must be the tree of its start. */
 #include "kvcore/persist/snapshot/snapshot.h"
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/tree_dump.h"
 

@@ -1,7 +1,7 @@
 /* Users make one call at a time, at random, and note each with its answer for the model. Mounts also keep what `stat`
  * has leased, and take locks. */
 #include "kvcore/store/session/session_auth.h"
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
 

@@ -1,4 +1,4 @@
-/* Runs many clusters under virtual time (cluster_world.h), on all cores, and says what that has covered.
+/* Runs many clusters under virtual time (cluster_sim.h), on all cores, and says what that has covered.
  *
  *     simulate_cluster [SEEDS [FIRST_SEED]]      a violation is printed with its seed, and makes the exit status 1
  *     simulate_cluster --seed SEED [FLAW]        the history of one, perhaps with a planted flaw
@@ -7,7 +7,7 @@
  *
  * Each world has a process of its own, so that a crash is one more violation.
  */
-#include "tests/sim/cluster/cluster_world.h"
+#include "tests/sim/cluster/cluster_sim.h"
 
 #include <inttypes.h>
 #include <stdatomic.h>
@@ -117,7 +117,7 @@ static enum cluster_flaw flaw_named(const char *symbol)
     for (enum cluster_flaw flaw = CLUSTER_SOUND; flaw < CLUSTER_FLAWS; flaw++)
         if (strcmp(cluster_flaw_info(flaw)->symbol, symbol) == 0)
             return flaw;
-    fprintf(stderr, "simulate_cluster: there is no flaw %s; tests/sim/cluster/cluster_world.h lists them\n", symbol);
+    fprintf(stderr, "simulate_cluster: there is no flaw %s; tests/sim/cluster/cluster_sim.h lists them\n", symbol);
     exit(2);
 }
 

@@ -1,6 +1,6 @@
-/* Whole clusters under virtual time (cluster_world.h): sound code survives every seed, and each planted flaw is
+/* Whole clusters under virtual time (cluster_sim.h): sound code survives every seed, and each planted flaw is
  * found. */
-#include "tests/sim/cluster/cluster_world.h"
+#include "tests/sim/cluster/cluster_sim.h"
 #include "tests/support/rng.h"
 
 #include <setjmp.h>

@@ -1,6 +1,6 @@
-/* What the files of the simulated cluster (cluster_world.h) share. */
-#ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_PARTS_H
-#define KV_TESTS_SIM_CLUSTER_CLUSTER_PARTS_H
+/* What the files of the simulated cluster (cluster_sim.h) share. */
+#ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_INTERNAL_H
+#define KV_TESTS_SIM_CLUSTER_CLUSTER_INTERNAL_H
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -9,7 +9,7 @@
 #include "kvcore/rpc/message.h"
 #include "replica/migrate/migrator.h"
 #include "tests/sim/cluster/cluster_model.h"
-#include "tests/sim/cluster/cluster_world.h"
+#include "tests/sim/cluster/cluster_sim.h"
 #include "tests/support/rng.h"
 
 #include <inttypes.h>
@@ -176,7 +176,7 @@ static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&u
 static inline bool sim_strikes(unsigned one_in) { return universe.is_stormy && sim_below(one_in) == 0; }
 static inline bool sim_has_failed(void) { return universe.result.violation[0]; }
 
-/* --- cluster_lines.c --- */
+/* --- cluster_conns.c --- */
 
 struct line *line_open(struct host *host, struct primary *primary, void (*on_message)(struct line *, struct bytes),
                        void *owner);
@@ -192,7 +192,7 @@ typedef void line_on_reply(void *user, uint64_t tag, const struct kv_reply *repl
 void line_ask(struct host *host, struct primary *primary, const struct kv_request *request, line_on_reply *on_reply,
               void *user, uint64_t tag);
 
-/* --- cluster_serving.c: what kvcore/server does --- */
+/* --- cluster_server.c: what kvcore/server does --- */
 
 void primary_receive(struct line *line, struct bytes message);
 void primary_hang_up(struct line *line);
@@ -231,7 +231,7 @@ void faults_start(void);
 void taking_begin(struct primary *primary);
 void taking_drop(struct primary *primary);
 
-/* --- cluster_legs.c --- */
+/* --- cluster_backends.c --- */
 
 void user_open(struct actor *user, unsigned number, bool is_mount);
 void user_close(struct actor *user);

@@ -1,6 +1,6 @@
 /* What kvcore/client does for one shard, under a real router: it resumes the session over a new line, claims what the
  * user has, sends again what has no answer, and gives up a line that is silent. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
 

@@ -8,7 +8,7 @@
 #include "kvcore/store/session/exec_scope.h"
 #include "kvcore/store/session/exec_session.h"
 #include "kvcore/store/session/session_auth.h"
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 enum { TICK_MS = 25, SLICE = 100 };
 

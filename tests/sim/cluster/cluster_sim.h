@@ -17,8 +17,8 @@
  * that its source has frozen; nothing is left where it does not belong; a store equals the one that its records make,
  * and a snapshot the store of its start.
  */
-#ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_WORLD_H
-#define KV_TESTS_SIM_CLUSTER_CLUSTER_WORLD_H
+#ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
+#define KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
 
 #include <stdbool.h>
 #include <stdint.h>

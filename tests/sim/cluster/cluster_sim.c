@@ -1,5 +1,5 @@
 /* The course of one world, and what its seed chooses. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 enum { STORM_MS = 3000, CALM_MS = 300 };
 

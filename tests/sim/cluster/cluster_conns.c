@@ -1,6 +1,6 @@
 /* Connections. Each end learns by itself that the other has closed, so a request may be carried out long after its
  * sender has given up. */
-#include "tests/sim/cluster/cluster_parts.h"
+#include "tests/sim/cluster/cluster_internal.h"
 
 enum direction { TO_PRIMARY, TO_CLIENT };
 
