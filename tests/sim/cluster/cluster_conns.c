@@ -1,117 +1,118 @@
-/* Connections. Each end learns by itself that the other has closed, so a request may be carried out long after its
- * sender has given up. */
+/* Simulated connections. Each end notices a close independently, so a request may be executed long after its sender has
+ * timed out.
+ */
 #include "tests/sim/cluster/cluster_internal.h"
 
 enum direction { TO_PRIMARY, TO_CLIENT };
 
-struct question {
-    struct line *line;
+struct rpc {
+    struct sim_conn *conn;
     enum kv_op op;
-    line_on_reply *on_reply; /* NULL: it has been answered */
+    sim_conn_on_reply *on_reply; /* NULL once completed */
     void *user;
     uint64_t tag;
 };
 
-struct line *line_open(struct host *host, struct primary *primary, void (*on_message)(struct line *, struct bytes),
-                       void *owner)
+struct sim_conn *sim_conn_open(struct host *host, struct primary *primary,
+                               void (*on_message)(struct sim_conn *, struct bytes), void *owner)
 {
-    struct line *line = sim_alloc(sizeof *line);
-    *line = (struct line){.host = host, .primary = primary, .on_message = on_message, .owner = owner};
-    return line;
+    struct sim_conn *conn = sim_alloc(sizeof *conn);
+    *conn = (struct sim_conn){.host = host, .primary = primary, .on_message = on_message, .owner = owner};
+    return conn;
 }
 
 static void on_arrival(void *subject, uint64_t direction, struct bytes message)
 {
-    struct line *line = subject;
+    struct sim_conn *conn = subject;
     if (direction == TO_PRIMARY)
-        primary_receive(line, message);
-    else if (line->on_message)
-        line->on_message(line, message);
+        primary_receive(conn, message);
+    else if (conn->on_message)
+        conn->on_message(conn, message);
 }
 
 static int64_t later(int64_t one_ms, int64_t other_ms) { return one_ms > other_ms ? one_ms : other_ms; }
 
-static void transmit(struct line *line, enum direction direction, struct bytes message)
+static void transmit(struct sim_conn *conn, enum direction direction, struct bytes message)
 {
-    int64_t due_ms = later(universe.now_ms, later(line->host->cut_until_ms, line->primary->shard->host.cut_until_ms));
-    due_ms += 1 + sim_below(universe.delay_ms) + (sim_strikes(200) ? sim_below(150) : 0);
-    line->due_ms[direction] = later(due_ms, line->due_ms[direction]);
-    universe.result.counts.messages += message.len > 0;
-    sim_after(line->due_ms[direction] - universe.now_ms, on_arrival, line, direction, message);
+    int64_t due_ms = later(cluster.now_ms, later(conn->host->cut_until_ms, conn->primary->shard->host.cut_until_ms));
+    due_ms += 1 + sim_below(cluster.delay_ms) + (sim_fault_occurs(200) ? sim_below(150) : 0);
+    conn->due_ms[direction] = later(due_ms, conn->due_ms[direction]);
+    cluster.result.counts.messages += message.len > 0;
+    sim_post(conn->due_ms[direction] - cluster.now_ms, on_arrival, conn, direction, message);
 }
 
-void line_to_primary(struct line *line, struct bytes message) { transmit(line, TO_PRIMARY, message); }
+void sim_conn_to_primary(struct sim_conn *conn, struct bytes message) { transmit(conn, TO_PRIMARY, message); }
 
-void line_to_client(struct line *line, struct bytes message) { transmit(line, TO_CLIENT, message); }
+void sim_conn_to_client(struct sim_conn *conn, struct bytes message) { transmit(conn, TO_CLIENT, message); }
 
-void line_request(struct line *line, uint32_t id, const struct kv_request *request)
+void sim_conn_request(struct sim_conn *conn, uint32_t id, const struct kv_request *request)
 {
     struct buf message = {0};
     CHECK((id ? encode_request(&message, id, request) : encode_notification(&message, request)) == 0);
-    line_to_primary(line, buf_bytes(&message));
+    sim_conn_to_primary(conn, buf_bytes(&message));
     buf_close(&message);
 }
 
-void line_close(struct line *line)
+void sim_conn_close(struct sim_conn *conn)
 {
-    line->on_message = NULL;
-    line_to_primary(line, (struct bytes){0});
+    conn->on_message = NULL;
+    sim_conn_to_primary(conn, (struct bytes){0});
 }
 
-/* What is on its way to a client is lost, too. */
-void lines_break(struct primary *primary)
+/* Messages in flight to the client are lost too. */
+void sim_conns_break(struct primary *primary)
 {
-    universe_say("lines of shard %u break", primary->shard->number);
-    for (struct line *line = LIST_FIRST(&primary->lines), *next; line; line = next) {
-        next = LIST_NEXT(line, of_primary);
-        if (line->on_message && sim_below(2))
-            line->on_message(line, (struct bytes){0});
+    cluster_trace("connections to shard %u break", primary->shard->number);
+    for (struct sim_conn *conn = LIST_FIRST(&primary->conns), *next; conn; conn = next) {
+        next = LIST_NEXT(conn, of_primary);
+        if (conn->on_message && sim_below(2))
+            conn->on_message(conn, (struct bytes){0});
     }
 }
 
-/* --- single questions --------------------------------------------------------------------------------------------- */
+/* --- one-shot calls --- */
 
-static void conclude(struct question *question, const struct kv_reply *reply)
+static void complete_rpc(struct rpc *rpc, const struct kv_reply *reply)
 {
-    line_on_reply *on_reply = question->on_reply;
+    sim_conn_on_reply *on_reply = rpc->on_reply;
     if (!on_reply)
         return;
-    question->on_reply = NULL;
-    if (question->line)
-        line_close(question->line);
-    on_reply(question->user, question->tag, reply);
+    rpc->on_reply = NULL;
+    if (rpc->conn)
+        sim_conn_close(rpc->conn);
+    on_reply(rpc->user, rpc->tag, reply);
 }
 
-static void on_silence(void *subject, uint64_t number, struct bytes bytes)
+static void on_rpc_timeout(void *subject, uint64_t number, struct bytes bytes)
 {
     (void)number, (void)bytes;
-    conclude(subject, &(struct kv_reply){.error = -ETIMEDOUT, .text = "no answer"});
+    complete_rpc(subject, &(struct kv_reply){.error = -ETIMEDOUT, .text = "timed out"});
 }
 
-static void on_answer(struct line *line, struct bytes message)
+static void on_rpc_reply(struct sim_conn *conn, struct bytes message)
 {
-    struct question *question = line->owner;
+    struct rpc *rpc = conn->owner;
     struct kv_reply reply = {.error = KV_UNCERTAIN, .text = "the connection broke"};
     struct message decoded;
-    if (message.len && !sim_strikes(25))
-        CHECK(message_decode(universe.decoder, message, &decoded) == 0 &&
-              decode_result(universe.decoder, question->op, 0, &reply) == 0);
-    conclude(question, &reply);
+    if (message.len && !sim_fault_occurs(25))
+        CHECK(message_decode(cluster.decoder, message, &decoded) == 0 &&
+              decode_result(cluster.decoder, rpc->op, 0, &reply) == 0);
+    complete_rpc(rpc, &reply);
 }
 
-void line_ask(struct host *host, struct primary *primary, const struct kv_request *request, line_on_reply *on_reply,
-              void *user, uint64_t tag)
+void sim_conn_call(struct host *host, struct primary *primary, const struct kv_request *request,
+                   sim_conn_on_reply *on_reply, void *user, uint64_t tag)
 {
-    struct question *question = sim_alloc(sizeof *question);
-    *question = (struct question){NULL, request->op, on_reply, user, tag};
-    if (!primary || sim_strikes(50)) {
-        sim_later(1 + sim_below(50), on_silence, question);
+    struct rpc *rpc = sim_alloc(sizeof *rpc);
+    *rpc = (struct rpc){NULL, request->op, on_reply, user, tag};
+    if (!primary || sim_fault_occurs(50)) {
+        sim_later(1 + sim_below(50), on_rpc_timeout, rpc);
         return;
     }
-    question->line = line_open(host, primary, on_answer, question);
-    bool is_late = sim_strikes(40);
+    rpc->conn = sim_conn_open(host, primary, on_rpc_reply, rpc);
+    bool is_late = sim_fault_occurs(40);
     if (is_late)
-        question->line->due_ms[TO_PRIMARY] = universe.now_ms + sim_below(2000);
-    line_request(question->line, 1, request);
-    sim_later(is_late ? 1 + sim_below(50) : 2 * SIM_PATIENCE_MS, on_silence, question);
+        rpc->conn->due_ms[TO_PRIMARY] = cluster.now_ms + sim_below(2000);
+    sim_conn_request(rpc->conn, 1, request);
+    sim_later(is_late ? 1 + sim_below(50) : 2 * SIM_TIMEOUT_MS, on_rpc_timeout, rpc);
 }

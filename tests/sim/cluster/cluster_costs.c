@@ -1,4 +1,4 @@
-/* Counts messages and memory in a cluster of any size, without faults. */
+/* Measures messages and memory in a cluster of any size, without faults. */
 #include "tests/sim/cluster/cluster_internal.h"
 
 #include "kvcore/base/container_of.h"
@@ -15,7 +15,7 @@ static uint64_t heap_bytes(void)
     return info.uordblks + info.hblkhd;
 }
 
-static uint64_t messages(void) { return universe.result.counts.messages + 2 * universe.result.counts.consults; }
+static uint64_t messages(void) { return cluster.result.counts.messages + 2 * cluster.result.counts.register_calls; }
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
@@ -28,17 +28,17 @@ static struct kv_ref key_of(unsigned number, char name[16])
     return kv_ref_key(bytes_make(name, (size_t)snprintf(name, 16, "key%u", number)));
 }
 
-static void ask(enum kv_op op, unsigned number, unsigned other)
+static void call_sync(enum kv_op op, unsigned number, unsigned other)
 {
     char names[2][16];
-    struct actor *user = universe.users;
+    struct actor *user = cluster.users;
     const struct kv_request request = {
         .op = op, .inode = key_of(number, names[0]), .target = key_of(other, names[1]), .value = bytes_of("value")};
     user->is_busy = true;
     user->pending = (struct kv_call){.on_reply = on_reply};
     CHECK(!backend_submit(router_backend(user->router), &request, &user->pending));
-    for (int64_t end_ms = universe.now_ms + SIM_TERM_MS; user->is_busy; sim_run(1))
-        CHECK(universe.now_ms < end_ms && !sim_has_failed());
+    for (int64_t end_ms = cluster.now_ms + SIM_LEASE_MS; user->is_busy; sim_run(1))
+        CHECK(cluster.now_ms < end_ms && !sim_has_failed());
     CHECK(last_error == 0);
 }
 
@@ -50,63 +50,63 @@ static unsigned slot_of(unsigned number)
 
 static double measure_renames(void)
 {
-    uint64_t before = universe.result.counts.messages;
+    uint64_t before = cluster.result.counts.messages;
     for (unsigned number = 1, other = REQUESTS; number <= RENAMES; number++) {
-        while (universe.map->owners[slot_of(++other)] == universe.map->owners[slot_of(number)])
+        while (cluster.map->owners[slot_of(++other)] == cluster.map->owners[slot_of(number)])
             continue;
-        ask(KV_OP_RENAME, number, other);
+        call_sync(KV_OP_RENAME, number, other);
     }
-    return (double)(universe.result.counts.messages - before) / RENAMES;
+    return (double)(cluster.result.counts.messages - before) / RENAMES;
 }
 
-static uint64_t carriers_consults(uint32_t from, uint32_t to)
+static uint64_t count_register_calls(uint32_t from, uint32_t to)
 {
-    return universe.shards[from]->consults + universe.shards[to]->consults;
+    return cluster.shards[from]->register_calls + cluster.shards[to]->register_calls;
 }
 
-static double measure_move(void)
+static double measure_migration(void)
 {
-    uint32_t from = universe.map->owners[slot_of(0)], to = from == 1 ? 2 : 1;
-    uint64_t before = universe.result.counts.messages + 2 * carriers_consults(from, to);
+    uint32_t from = cluster.map->owners[slot_of(0)], to = from == 1 ? 2 : 1;
+    uint64_t before = cluster.result.counts.messages + 2 * count_register_calls(from, to);
     struct slot_set slots = {0};
     slot_set_add(&slots, slot_of(0));
-    CHECK(operator_begin_move(from, to, &slots));
-    while (!slot_set_has(&universe.shards[to]->primary->store.state.ownership.open, slot_of(0)) && !sim_has_failed())
+    CHECK(operator_start_migration(from, to, &slots));
+    while (!slot_set_has(&cluster.shards[to]->primary->store.state.ownership.open, slot_of(0)) && !sim_has_failed())
         sim_run(1);
-    return (double)(universe.result.counts.messages + 2 * carriers_consults(from, to) - before);
+    return (double)(cluster.result.counts.messages + 2 * count_register_calls(from, to) - before);
 }
 
-void cluster_world_measure(unsigned shards, struct cluster_costs *ret_costs)
+void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs)
 {
     struct cluster_costs costs;
     CHECK(shards >= 2 && shards <= SIM_SHARDS_MAX);
-    sim_begin(1, CLUSTER_SOUND, false);
-    universe.is_measuring = true;
+    sim_begin(1, CLUSTER_NO_BUG, false);
+    cluster.is_measuring = true;
     uint64_t before = heap_bytes();
     for (unsigned number = 1; number <= shards; number++)
         sim_shard_new(number);
-    operator_found(shards);
-    sim_run(SIM_TERM_MS);
+    operator_bootstrap(shards);
+    sim_run(SIM_LEASE_MS);
     costs.node_bytes = (heap_bytes() - before) / shards;
-    costs.map_bytes = universe.map_bytes.len;
+    costs.map_bytes = cluster.map_bytes.len;
 
     before = messages();
     sim_run(1000 * IDLE_S);
     costs.idle_messages = (double)(messages() - before) / shards / IDLE_S;
 
-    user_open(universe.users, 0, false);
+    user_open(cluster.users, 0, false);
     for (unsigned number = 0; number < REQUESTS; number++)
-        ask(KV_OP_SET, number, 0);
-    before = universe.result.counts.messages;
+        call_sync(KV_OP_SET, number, 0);
+    before = cluster.result.counts.messages;
     for (unsigned number = 0; number < REQUESTS; number++)
-        ask(number % 2 ? KV_OP_SET : KV_OP_GET, number, 0);
-    costs.request_messages = (double)(universe.result.counts.messages - before) / REQUESTS;
+        call_sync(number % 2 ? KV_OP_SET : KV_OP_GET, number, 0);
+    costs.request_messages = (double)(cluster.result.counts.messages - before) / REQUESTS;
     costs.rename_messages = measure_renames();
-    costs.move_messages = measure_move();
+    costs.migration_messages = measure_migration();
 
     before = heap_bytes();
-    router_free(universe.users->router);
-    universe.users->router = NULL;
+    router_free(cluster.users->router);
+    cluster.users->router = NULL;
     costs.client_bytes = before - heap_bytes();
     CHECK(!sim_has_failed());
     sim_end();

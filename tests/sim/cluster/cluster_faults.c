@@ -1,49 +1,50 @@
-/* The faults of a storm. Each ends by itself, and hosts are cut off so seldom that no mount loses its session. Lost and
- * late messages are in cluster_conns.c and cluster_operator.c. */
+/* Fault injection. Every fault ends by itself, and hosts are cut off so rarely that no mount loses its session. Lost
+ * and delayed messages are injected in cluster_conns.c and cluster_operator.c.
+ */
 #include "tests/sim/cluster/cluster_internal.h"
 
 enum { CUT_MS = 800, CUT_PAUSE_MS = 1500 };
 
-/* Mostly one that is in a move. */
-static struct sim_shard *victim(void)
+/* Prefers a shard that takes part in a migration. */
+static struct sim_shard *pick_victim(void)
 {
-    if (universe.map->migration_count && sim_below(3)) {
-        const struct map_migration *move = &universe.map->migrations[sim_below(universe.map->migration_count)];
-        return universe.shards[sim_below(2) ? move->from : move->to];
+    if (cluster.map->migration_count && sim_below(3)) {
+        const struct map_migration *migration = &cluster.map->migrations[sim_below(cluster.map->migration_count)];
+        return cluster.shards[sim_below(2) ? migration->from : migration->to];
     }
-    return universe.shards[universe.map->shards[sim_below(universe.map->shard_count)].number];
+    return cluster.shards[cluster.map->shards[sim_below(cluster.map->shard_count)].number];
 }
 
 static void cut(struct host *host, const char *kind, unsigned number)
 {
-    if (universe.now_ms < universe.next_cut_ms)
+    if (cluster.now_ms < cluster.next_cut_ms)
         return;
-    host->cut_until_ms = universe.now_ms + sim_below(CUT_MS);
-    universe.next_cut_ms = host->cut_until_ms + CUT_PAUSE_MS;
-    universe_say("%s %u is cut off until %" PRId64, kind, number, host->cut_until_ms);
+    host->cut_until_ms = cluster.now_ms + sim_below(CUT_MS);
+    cluster.next_cut_ms = host->cut_until_ms + CUT_PAUSE_MS;
+    cluster_trace("%s %u is cut off until %" PRId64, kind, number, host->cut_until_ms);
 }
 
 static void on_fail_over(void *subject, uint64_t number, struct bytes bytes)
 {
     struct sim_shard *shard = subject;
     (void)number, (void)bytes;
-    if (shard->primary && universe.is_stormy)
+    if (shard->primary && cluster.injects_faults)
         sim_shard_fail_over(shard);
 }
 
 static void stall(struct sim_shard *shard, unsigned length_ms)
 {
-    shard->stalled_until_ms = universe.now_ms + length_ms;
-    universe_say("shard %u commits nothing until %" PRId64, shard->number, shard->stalled_until_ms);
+    shard->stalled_until_ms = cluster.now_ms + length_ms;
+    cluster_trace("shard %u commits nothing until %" PRId64, shard->number, shard->stalled_until_ms);
 }
 
-static void strike(struct sim_shard *shard)
+static void inject_fault(struct sim_shard *shard)
 {
     unsigned choice = sim_below(12), length_ms = 1 + sim_below(150), user = sim_below(SIM_USERS);
-    universe.result.counts.faults += choice > 5;
+    cluster.result.counts.faults += choice > 5;
     if (choice < 2) {
         sim_shard_fail_over(shard);
-    } else if (choice < 5) { /* so that the failover loses much */
+    } else if (choice < 5) { /* the failover then loses many uncommitted records */
         stall(shard, length_ms);
         sim_later(length_ms - 1, on_fail_over, shard);
     } else if (choice == 5) {
@@ -53,26 +54,26 @@ static void strike(struct sim_shard *shard)
     } else if (choice == 7) {
         cut(&shard->host, "shard", shard->number);
     } else if (choice == 8) {
-        cut(&universe.users[user].host, "user", user);
+        cut(&cluster.users[user].host, "user", user);
     } else if (choice == 9) {
-        universe.register_silent_until_ms = universe.now_ms + 5 * length_ms;
-        universe_say("the register is silent until %" PRId64, universe.register_silent_until_ms);
+        cluster.register_down_until_ms = cluster.now_ms + 5 * length_ms;
+        cluster_trace("the register is unresponsive until %" PRId64, cluster.register_down_until_ms);
     } else {
-        lines_break(shard->primary);
+        sim_conns_break(shard->primary);
     }
 }
 
 static void on_fault(void *subject, uint64_t number, struct bytes bytes)
 {
-    struct sim_shard *shard = victim();
+    struct sim_shard *shard = pick_victim();
     (void)subject, (void)number, (void)bytes;
-    if (!universe.is_stormy)
+    if (!cluster.injects_faults)
         return;
     if (shard->primary && sim_below(5) == 0)
-        taking_begin(shard->primary);
+        snapshot_job_start(shard->primary);
     else if (shard->primary)
-        strike(shard);
+        inject_fault(shard);
     faults_start();
 }
 
-void faults_start(void) { sim_later(1 + sim_below(2 * universe.fault_ms), on_fault, NULL); }
+void faults_start(void) { sim_later(1 + sim_below(2 * cluster.fault_ms), on_fault, NULL); }

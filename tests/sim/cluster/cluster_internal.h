@@ -1,4 +1,4 @@
-/* What the files of the simulated cluster (cluster_sim.h) share. */
+/* Private declarations of the cluster simulator (cluster_sim.h). */
 #ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_INTERNAL_H
 #define KV_TESTS_SIM_CLUSTER_CLUSTER_INTERNAL_H
 
@@ -19,80 +19,81 @@ enum {
     SIM_SHARDS_MAX = 300,
     SIM_USERS = 4,
     SIM_TOPS = 16,
-    SIM_TERM_MS = 5000, /* longer than any run of faults keeps a mount from a primary */
-    SIM_PATIENCE_MS = 700,
+    SIM_LEASE_MS = 5000, /* longer than any series of faults can disconnect a mount */
+    SIM_TIMEOUT_MS = 700,
 };
 
 struct host {
-    int64_t cut_until_ms; /* its messages are held back until then */
+    int64_t cut_until_ms; /* messages from and to the host are delayed until then */
 };
 
-/* A connection from a client to a primary. It keeps the order, and loses messages only by breaking. */
-struct line {
+/* A connection from a client to a primary. It preserves order, and loses messages only when it breaks. */
+struct sim_conn {
     struct host *host;
     struct primary *primary;
-    int64_t due_ms[2]; /* when the last message in each direction arrives */
-    /* The client's end; on_message is NULL once that is closed. An empty message: the line has broken. */
-    void (*on_message)(struct line *line, struct bytes message);
+    int64_t due_ms[2]; /* the arrival time of the last message in each direction */
+    /* The client's end. on_message is NULL once it is closed. An empty message means that the connection has broken. */
+    void (*on_message)(struct sim_conn *conn, struct bytes message);
     void *owner;
-    /* The primary's end; `session` is NULL unless that is open. */
+    /* The primary's end. `session` is NULL unless it is open. */
     struct session *session, own;
     struct wait *waits;
     bool is_refused;
-    LIST_ENTRY(line) of_primary;
+    LIST_ENTRY(sim_conn) of_primary;
 };
 
-/* A message that waits at a primary: an answer for its record, or a parked request. */
-struct kept {
-    struct line *line;
+/* A message queued at a primary: a reply that waits for a commit, or a parked request. */
+struct queued_message {
+    struct sim_conn *conn;
     uint64_t index;
     struct buf message;
-    STAILQ_ENTRY(kept) list;
+    STAILQ_ENTRY(queued_message) list;
 };
 
-STAILQ_HEAD(kept_list, kept);
+STAILQ_HEAD(message_queue, queued_message);
 
 struct primary {
     struct sim_shard *shard;
     struct store store;
     struct coherence coherence;
-    struct store_storage backing;
-    struct record_builder recorder;
-    struct migrator *mover;
+    struct store_storage storage;
+    struct record_builder builder;
+    struct migrator *migrator;
     struct migrator_host io;
-    struct taking *taking; /* the snapshot under way; NULL: none */
-    struct buf log;        /* the records that are not committed */
-    struct kept_list answers, parked;
-    LIST_HEAD(, line) lines;
-    bool is_deposed, is_dead, is_committing, is_mover_due;
-    uint64_t placed, probed; /* placement.changes at the last look of the server, and of the checks */
-    int64_t mover_ms;
+    struct snapshot_job *snapshot_job; /* the snapshot in progress, or NULL */
+    struct buf log;                    /* the uncommitted records */
+    struct message_queue replies, parked;
+    LIST_HEAD(, sim_conn) conns;
+    bool is_deposed, is_dead, is_committing, is_migrator_due;
+    /* the slot ownership's generation as last seen by the server and by the checks */
+    uint64_t unparked_generation, checked_generation;
+    int64_t migrator_ms;
 };
 
 struct sim_shard {
     uint32_t number;
     struct host host;
     struct clock clock;
-    int64_t born_ms, skew_ms, stalled_until_ms;
-    uint64_t hash_seed, first_sequence, epoch, consults;
+    int64_t created_ms, skew_ms, stalled_until_ms;
+    uint64_t hash_seed, first_sequence, epoch, register_calls;
     struct buf log;          /* the committed records */
-    struct primary *primary; /* NULL: it is failing over */
-    struct primary *former;  /* the last one that was deposed */
+    struct primary *primary; /* NULL during a failover */
+    struct primary *former;  /* the most recently deposed primary */
     bool has_joined;
 };
 
-/* A user's backend for one shard, as kvcore/client has it: a lasting session, and a line that is made again. */
-struct leg {
+/* A user's backend for one shard, as in kvcore/client: a resumable session and a connection that is re-established. */
+struct shard_backend {
     struct backend backend;
     struct actor *user;
     struct sim_shard *shard;
     struct router_shard *entry;
-    struct line *line;
+    struct sim_conn *conn;
     bool is_up, is_closed;
-    int64_t heard_ms;
+    int64_t last_recv_ms;
     uint32_t generation;
-    TAILQ_HEAD(, flight) flights;
-    LIST_ENTRY(leg) of_user;
+    TAILQ_HEAD(, pending_request) in_flight;
+    LIST_ENTRY(shard_backend) of_user;
 };
 
 struct actor {
@@ -100,126 +101,129 @@ struct actor {
     struct host host;
     struct router *router;
     int64_t wake_ms;
-    LIST_HEAD(, leg) legs;
+    LIST_HEAD(, shard_backend) links;
     bool is_mount, is_busy;
     bool holds; /* the call has the option `hold` */
     struct call call;
     struct kv_call pending;
-    uint64_t held, locked; /* a file without a name; one whose lock it has; 0: none */
-    int64_t locked_ms;     /* when the answer came that gave it the lock */
-    bool knows_loss;       /* a check has found the lock lost, so the user no longer reclaims it */
-    int64_t superseded_ms; /* when the lock was first seen to be lost; 0: it was not */
+    uint64_t held, locked; /* an unlinked inode that the user holds, and an inode that it has locked; 0 if none */
+    int64_t locked_ms;     /* when the reply that granted the lock arrived */
+    bool saw_lock_loss;    /* a check has found the lock lost, so the user no longer reclaims it */
+    int64_t superseded_ms; /* when the lock was first seen to be lost; 0 if never */
     struct kv_call probe;  /* checks the lock after a reconnect */
-    uint64_t probed;       /* the file of the probe in flight; 0: none */
+    uint64_t probed;       /* the inode of the probe in flight; 0 if none */
     int64_t probed_ms;     /* when the probe was sent */
-    bool probes_again;     /* the user has reconnected since */
+    bool probes_again;     /* the user has reconnected since the probe was sent */
     struct cached {
-        struct leg *from; /* NULL: nothing is cached */
+        struct shard_backend *from; /* NULL if nothing is cached */
         enum call_outcome outcome;
-        struct sight sight;
-    } cache[TOP_PLACES];
+        struct stat_result stat;
+    } cache[TOP_PATHS];
 };
 
-extern struct universe {
+extern struct cluster_sim {
     struct rng chance;
-    enum cluster_flaw flaw;
-    bool tells, is_stormy, is_working, is_measuring;
+    enum cluster_bug bug;
+    bool traces, injects_faults, is_working, is_measuring;
     int64_t now_ms;
     struct cluster_result result;
     struct decoder *decoder;
     struct buf events, blocks;
     uint64_t event_count;
-    /* What the seed has chosen. */
+    /* Parameters derived from the seed. */
     unsigned delay_ms, commit_ms, fault_ms, pause_ms, shards_max, skew_ms;
     unsigned weights[CALL_KINDS];
-    bool hurries;     /* after the storm the shards are told the map, and need not wait for their next look at it */
-    unsigned looking; /* percent of the first mount's calls that are `stat` besides */
+    /* in the recovery phase, the operator sends the map, so shards need not wait for their next poll */
+    bool pushes_map;
+    unsigned stat_percent; /* the percentage of the first mount's calls that are turned into `stat` */
     /* The register. */
     struct slot_map *map;
     struct buf map_bytes;
     uint64_t map_request;
-    int64_t register_silent_until_ms, next_cut_ms, move_begun_ms;
+    int64_t register_down_until_ms, next_cut_ms, migration_started_ms;
     struct host operator_host;
-    struct sim_shard *shards[SIM_SHARDS_MAX + 2]; /* by number; NULL behind the last */
-    struct sim_shard *servers[SIM_TOPS];          /* where each name in the root was last served */
+    struct sim_shard *shards[SIM_SHARDS_MAX + 2]; /* indexed by number; NULL-terminated */
+    struct sim_shard *servers[SIM_TOPS];          /* the shard that last served each name in the root */
     struct {
-        uint64_t move;
+        uint64_t migration;
         uint32_t digest;
-    } frozen[SIM_TOPS]; /* what the source had below each name when it last froze that */
+    } frozen[SIM_TOPS]; /* the digest of each name's subtree when a source last froze it */
     struct actor users[SIM_USERS];
-    struct users *table; /* NULL: everybody may do everything */
+    struct users *table; /* NULL if all users have all permissions */
     uint64_t dir_ids[DIRS];
-    struct buf calls, births, ballast;
+    struct buf calls, seen_ids, static_files;
     uint64_t last_number;
-} universe;
+} cluster;
 
 /* --- cluster_events.c --- */
 
 typedef void sim_action(void *subject, uint64_t number, struct bytes bytes);
 
-void sim_begin(uint64_t seed, enum cluster_flaw flaw, bool tells);
+void sim_begin(uint64_t seed, enum cluster_bug bug, bool traces);
 void sim_end(void);
 /* Copies the bytes. */
-void sim_after(int64_t delay_ms, sim_action *action, void *subject, uint64_t number, struct bytes bytes);
+void sim_post(int64_t delay_ms, sim_action *action, void *subject, uint64_t number, struct bytes bytes);
 static inline void sim_later(int64_t delay_ms, sim_action *action, void *subject)
 {
-    sim_after(delay_ms, action, subject, 0, (struct bytes){0});
+    sim_post(delay_ms, action, subject, 0, (struct bytes){0});
 }
-/* Both stop at a violation. sim_await fails with `what` unless the condition holds in time. */
+/* Both stop at a violation. sim_await reports `what` as a violation unless the condition holds in time. */
 void sim_run(int64_t length_ms);
 void sim_await(bool (*holds)(void), const char *what);
-/* Zeroed, and freed by sim_end: so an event may refer to what is dead. */
+/* Returns zeroed memory that lives until sim_end, so that events may refer to dead objects. */
 void *sim_alloc(size_t bytes);
-void universe_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
-void universe_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
-static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&universe.chance, below); }
-static inline bool sim_strikes(unsigned one_in) { return universe.is_stormy && sim_below(one_in) == 0; }
-static inline bool sim_has_failed(void) { return universe.result.violation[0]; }
+void cluster_trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
+void cluster_violation(const char *format, ...) __attribute__((format(printf, 1, 2)));
+static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&cluster.chance, below); }
+static inline bool sim_fault_occurs(unsigned one_in) { return cluster.injects_faults && sim_below(one_in) == 0; }
+static inline bool sim_has_failed(void) { return cluster.result.violation[0]; }
 
 /* --- cluster_conns.c --- */
 
-struct line *line_open(struct host *host, struct primary *primary, void (*on_message)(struct line *, struct bytes),
-                       void *owner);
-/* An empty message closes that end. */
-void line_to_primary(struct line *line, struct bytes message);
-void line_to_client(struct line *line, struct bytes message);
-void line_request(struct line *line, uint32_t id, const struct kv_request *request); /* id 0: a notification */
-void line_close(struct line *line);
-/* About half of the primary's clients find their lines broken. */
-void lines_break(struct primary *primary);
-/* One request over a line of its own. One answer follows: the primary's, or an error. `primary` may be NULL. */
-typedef void line_on_reply(void *user, uint64_t tag, const struct kv_reply *reply);
-void line_ask(struct host *host, struct primary *primary, const struct kv_request *request, line_on_reply *on_reply,
-              void *user, uint64_t tag);
+struct sim_conn *sim_conn_open(struct host *host, struct primary *primary,
+                               void (*on_message)(struct sim_conn *, struct bytes), void *owner);
+/* An empty message closes the sender's end. */
+void sim_conn_to_primary(struct sim_conn *conn, struct bytes message);
+void sim_conn_to_client(struct sim_conn *conn, struct bytes message);
+/* id 0 sends a notification */
+void sim_conn_request(struct sim_conn *conn, uint32_t id, const struct kv_request *request);
+void sim_conn_close(struct sim_conn *conn);
+/* Breaks about half of the primary's connections. */
+void sim_conns_break(struct primary *primary);
+/* Sends one request on a connection of its own. on_reply is called once, with the primary's reply or an error.
+ * `primary` may be NULL. */
+typedef void sim_conn_on_reply(void *user, uint64_t tag, const struct kv_reply *reply);
+void sim_conn_call(struct host *host, struct primary *primary, const struct kv_request *request,
+                   sim_conn_on_reply *on_reply, void *user, uint64_t tag);
 
-/* --- cluster_server.c: what kvcore/server does --- */
+/* --- cluster_server.c: a model of kvcore/server --- */
 
-void primary_receive(struct line *line, struct bytes message);
-void primary_hang_up(struct line *line);
-/* Does all that is due after anything has happened to the primary. */
-void primary_settle(struct primary *primary);
-/* Called whenever the primary begins to lead. */
+void primary_receive(struct sim_conn *conn, struct bytes message);
+void primary_disconnect(struct sim_conn *conn);
+/* Runs all pending work. Call after every event at the primary. */
+void primary_flush(struct primary *primary);
+/* Called whenever the node becomes primary. */
 void primary_start_timers(struct primary *primary, bool is_first);
 
 /* --- cluster_shards.c --- */
 
 struct sim_shard *sim_shard_new(uint32_t number);
 void sim_shard_close(struct sim_shard *shard);
-/* A store that follows, made of the shard's committed records. */
+/* Builds a replica's store from the shard's committed records. */
 void sim_shard_load(struct sim_shard *shard, struct store *ret_store);
 void sim_shard_fail_over(struct sim_shard *shard);
-/* The primary steps down, and leads again with the same store and mover. */
+/* Makes the primary step down and become primary again, with the same store and migrator. */
 void sim_shard_resume(struct sim_shard *shard);
-/* Runs a request outside of any line. The reply is borrowed. */
+/* Executes a request without a connection. The reply is borrowed. */
 struct store_outcome primary_execute(struct primary *primary, const struct kv_request *request, struct kv_reply *reply);
 
 /* --- cluster_operator.c: the register, and `kv cluster` --- */
 
-void operator_found(unsigned shards);
-int operator_consult(struct primary *primary, uint64_t expected, const struct register_value *value);
-bool operator_begin_move(uint32_t from, uint32_t to, const struct slot_set *slots);
+void operator_bootstrap(unsigned shards);
+int operator_call_register(struct primary *primary, uint64_t expected, const struct register_value *value);
+bool operator_start_migration(uint32_t from, uint32_t to, const struct slot_set *slots);
 void operator_start(void);
-/* Do all primaries go by the register's map, which has no move? */
+/* Returns whether the register's map has no migration and all primaries use that map. */
 bool operator_is_done(void);
 
 /* --- cluster_faults.c --- */
@@ -228,8 +232,8 @@ void faults_start(void);
 
 /* --- cluster_snapshots.c --- */
 
-void taking_begin(struct primary *primary);
-void taking_drop(struct primary *primary);
+void snapshot_job_start(struct primary *primary);
+void snapshot_job_abort(struct primary *primary);
 
 /* --- cluster_backends.c --- */
 
@@ -238,34 +242,34 @@ void user_close(struct actor *user);
 
 /* --- cluster_users.c --- */
 
-/* The names in the root; the first TOP_PLACES are places. */
+/* The names in the root. The first TOP_PATHS are paths of the model. */
 extern const char *const sim_tops[SIM_TOPS];
 
-/* Gives all users but the second rights for some places only. The ballast must be loaded. */
+/* Restricts all users except the second to some of the paths. The static files must be loaded. */
 void users_restrict(struct primary *primary);
-/* NULL: it is no client's host, or one that may do everything. */
+/* Returns NULL if the host is not a client's, or if its user is unrestricted. */
 const struct user *users_login_of(const struct host *host);
-/* As fsd/locks/lock_check.h: checks the lock of a mount that has reconnected, then calls user_confirm_lock. */
+/* Like fsd/locks/lock_check.h: checks the lock of a mount that has reconnected, then calls user_confirm_lock. */
 void user_check_lock(struct actor *user);
 void user_confirm_lock(struct actor *user);
 void user_start(struct actor *user);
-/* `leg` has an answer that may be cached. */
-void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply);
-/* NULL: all that the leg has leased. */
-void user_forget(struct leg *leg, const struct kv_invalidation *change);
+/* Called when `link` has received a reply that may be cached. */
+void user_cache_reply(struct shard_backend *link, const struct kv_request *request, const struct kv_reply *reply);
+/* If `invalidation` is NULL, drops everything that was leased through `link`. */
+void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation);
 bool users_are_idle(void);
 void users_check_calls(void);
-/* Files that had not expired so many ms ago may live that much longer. */
+/* Allows the files that had not expired `ms` ago to live that much longer. */
 void users_prolong(int64_t ms);
 
 /* --- cluster_checks.c --- */
 
-void checks_load_ballast(struct primary *primary);
-/* Called when the primary's placement has changed. */
+void checks_load_static_files(struct primary *primary);
+/* Called when the primary's slot ownership has changed. */
 void checks_copy(const struct primary *primary);
 void checks_probe(bool is_final);
-void checks_birth(const struct kv_attr *attr);
+void checks_unique_id(const struct kv_attr *attr);
 void checks_replay(struct sim_shard *shard);
-bool checks_is_swept(void);
+bool checks_is_purged(void);
 
 #endif

@@ -1,4 +1,4 @@
-/* A depth-first search, which remembers each pair of a state and a set of calls that has led nowhere. */
+/* A depth-first search that memoizes each dead end, as a pair of a state and a set of calls. */
 #include "tests/sim/cluster/cluster_model.h"
 
 #include <stdlib.h>
@@ -8,18 +8,18 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/hash_set.h"
 
-/* Each name of a file has a copy. It has no padding. */
+/* Each hard link has its own copy. The struct is hashed, so it must have no padding. */
 struct file {
-    uint64_t names; /* a bit for each place; 0: there is no file */
+    uint64_t names; /* a bit for each path; 0 if there is no file */
     uint64_t cells[CELLS], size, mode, xattr, expiry;
     uint64_t id, times; /* 0: not seen yet */
-    uint64_t version;   /* the least that it can have; exact while `times` is known */
+    uint64_t version;   /* a lower bound; exact while `times` is known */
 };
 
 struct state {
-    struct file files[PLACES];
+    struct file files[PATHS];
     uint64_t counters[COUNTERS];
-    uint64_t dirs; /* a bit for each place */
+    uint64_t dirs; /* a bit for each path */
 };
 
 const char *call_name(enum call_kind kind)
@@ -34,9 +34,9 @@ const char *call_name(enum call_kind kind)
 
 static void put(struct state *state, struct file file)
 {
-    for (unsigned place = 0; place < PLACES; place++)
-        if (file.names >> place & 1)
-            state->files[place] = file;
+    for (unsigned path = 0; path < PATHS; path++)
+        if (file.names >> path & 1)
+            state->files[path] = file;
 }
 
 static void change(struct state *state, struct file file)
@@ -46,21 +46,18 @@ static void change(struct state *state, struct file file)
     put(state, file);
 }
 
-/* Takes the names `from` and gives the names `to`, which are free. */
+/* Removes the names `from` and adds the names `to`, which must be unused. */
 static void rename_file(struct state *state, struct file file, uint64_t from, uint64_t to)
 {
-    for (unsigned place = 0; place < PLACES; place++)
-        if (from >> place & 1)
-            state->files[place] = (struct file){0};
+    for (unsigned path = 0; path < PATHS; path++)
+        if (from >> path & 1)
+            state->files[path] = (struct file){0};
     file.names = (file.names & ~from) | to;
     file.times = 0;
     put(state, file);
 }
 
-static void unlink_place(struct state *state, unsigned place)
-{
-    rename_file(state, state->files[place], 1u << place, 0);
-}
+static void unlink_path(struct state *state, unsigned path) { rename_file(state, state->files[path], 1u << path, 0); }
 
 static uint64_t end_of(unsigned cell) { return cells[cell].offset + cells[cell].length; }
 
@@ -81,46 +78,46 @@ static void exchange(struct state *state, unsigned one, unsigned other)
     struct file file = state->files[one];
     state->files[one] = state->files[other];
     state->files[other] = file;
-    for (unsigned place = 0; place < PLACES; place++)
-        state->files[place].names = swapped(state->files[place].names, one, other);
+    for (unsigned path = 0; path < PATHS; path++)
+        state->files[path].names = swapped(state->files[path].names, one, other);
     state->dirs = swapped(state->dirs, one, other);
 }
 
-static bool see(struct state *state, struct file file, const struct sight *sight)
+static bool match_stat(struct state *state, struct file file, const struct stat_result *stat)
 {
-    if (sight->size != file.size || sight->mode != file.mode || sight->expires != (file.expiry != 0) ||
-        sight->nlink != (unsigned)__builtin_popcountll(file.names) || (file.id && sight->id != file.id))
+    if (stat->size != file.size || stat->mode != file.mode || stat->expires != (file.expiry != 0) ||
+        stat->nlink != (unsigned)__builtin_popcountll(file.names) || (file.id && stat->id != file.id))
         return false;
-    if (file.times ? sight->times != file.times || sight->version != file.version : sight->version < file.version)
+    if (file.times ? stat->times != file.times || stat->version != file.version : stat->version < file.version)
         return false;
-    file.id = sight->id;
-    file.times = sight->times;
-    file.version = sight->version;
+    file.id = stat->id;
+    file.times = stat->times;
+    file.version = stat->version;
     put(state, file);
     return true;
 }
 
 static struct file file_of(const struct state *state, const struct call *call)
 {
-    if (call->kind != CALL_FIND && call->kind != CALL_LAPSE)
-        return state->files[call->place];
-    for (const struct file *file = state->files; file < state->files + PLACES; file++)
+    if (call->kind != CALL_FIND && call->kind != CALL_EXPIRED)
+        return state->files[call->path];
+    for (const struct file *file = state->files; file < state->files + PATHS; file++)
         if (call->kind == CALL_FIND ? file->id == call->id : file->expiry == call->number)
             return *file;
     return (struct file){0};
 }
 
-/* A file with several names has the best right among them, by each name that the user can see. */
-static bool may_change(const struct call *call, unsigned place, const struct file *file)
+/* A file with several hard links has the highest permission among them, through every link that the user can see. */
+static bool can_write(const struct call *call, unsigned path, const struct file *file)
 {
-    return !(call->hidden >> place & 1) && (file->names | 1u << place) & ~(call->hidden | call->read_only);
+    return !(call->hidden >> path & 1) && (file->names | 1u << path) & ~(call->hidden | call->read_only);
 }
 
 static bool is_permitted(const struct state *state, const struct call *call, const struct file *file)
 {
-    unsigned barred = call->hidden | call->read_only, here = 1u << call->place, there = 1u << call->other;
+    unsigned barred = call->hidden | call->read_only, here = 1u << call->path, there = 1u << call->other;
     switch (call->kind) {
-    case CALL_LAPSE:
+    case CALL_EXPIRED:
     case CALL_FIND:
     case CALL_INCR:
         return true;
@@ -130,7 +127,7 @@ static bool is_permitted(const struct state *state, const struct call *call, con
     case CALL_EXISTS:
         return !(call->hidden & here);
     case CALL_COPY:
-        return !(call->hidden & here) && may_change(call, call->other, &state->files[call->other]);
+        return !(call->hidden & here) && can_write(call, call->other, &state->files[call->other]);
     case CALL_EXPIRE:
         return !(barred & (here | file->names));
     case CALL_UNLINK:
@@ -143,9 +140,9 @@ static bool is_permitted(const struct state *state, const struct call *call, con
     case CALL_EXCHANGE:
         return !(barred & (here | there));
     case CALL_LINK:
-        return may_change(call, call->place, file) && !(barred & there);
+        return can_write(call, call->path, file) && !(barred & there);
     default:
-        return may_change(call, call->place, file);
+        return can_write(call, call->path, file);
     }
 }
 
@@ -155,14 +152,14 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     switch (call->kind) {
     case CALL_SET:
     case CALL_INCR:
-    case CALL_LAPSE:
+    case CALL_EXPIRED:
     case CALL_EXCHANGE:
         return true;
     case CALL_PUBLISH:
         return !file->names;
     case CALL_MKDIR:
     case CALL_RMDIR:
-        return (state->dirs >> call->place & 1) == (call->kind == CALL_RMDIR);
+        return (state->dirs >> call->path & 1) == (call->kind == CALL_RMDIR);
     case CALL_FIND:
         return file->names & ~call->hidden;
     case CALL_GETXATTR:
@@ -177,25 +174,25 @@ static bool succeeds(const struct state *state, const struct call *call, const s
     }
 }
 
-/* Does what a call that succeeds does. False: it would have had another answer. */
+/* Applies a successful call. Returns false if the call would have had a different result. */
 static bool apply(struct state *state, const struct call *call, struct file file)
 {
     switch (call->kind) {
     case CALL_SET:
-        if (call->answer <= file.version && file.times)
+        if (call->result <= file.version && file.times)
             return false;
         if (!file.names)
-            file = (struct file){.names = 1u << call->place, .mode = 0644};
+            file = (struct file){.names = 1u << call->path, .mode = 0644};
         memset(file.cells, 0, sizeof file.cells);
         file.size = file.expiry = 0;
-        file.version = call->answer - 1;
+        file.version = call->result - 1;
         write_cell(state, file, 0, call->number);
         return true;
     case CALL_WRITE:
         write_cell(state, file, call->cell, call->number);
         return true;
     case CALL_READ:
-        return call->answer == (file.size < end_of(call->cell) ? UINT64_MAX : file.cells[call->cell]);
+        return call->result == (file.size < end_of(call->cell) ? UINT64_MAX : file.cells[call->cell]);
     case CALL_TRUNCATE:
         for (unsigned cell = call->cell + 1; cell < CELLS; cell++)
             file.cells[cell] = 0;
@@ -215,38 +212,38 @@ static bool apply(struct state *state, const struct call *call, struct file file
         change(state, file);
         return true;
     case CALL_GETXATTR:
-        return call->answer == file.xattr;
-    case CALL_LAPSE:
+        return call->result == file.xattr;
+    case CALL_EXPIRED:
         rename_file(state, file, file.names, 0);
         return true;
     case CALL_UNLINK:
-        unlink_place(state, call->place);
+        unlink_path(state, call->path);
         return true;
     case CALL_RENAME:
     case CALL_NOREPLACE:
         if (file.names >> call->other & 1)
             return true;
-        unlink_place(state, call->other);
-        rename_file(state, file, 1u << call->place, 1u << call->other);
+        unlink_path(state, call->other);
+        rename_file(state, file, 1u << call->path, 1u << call->other);
         return true;
     case CALL_LINK:
         rename_file(state, file, 0, 1u << call->other);
         return true;
     case CALL_PUBLISH:
-        put(state, (struct file){.names = 1u << call->place, .mode = 0644, .id = call->id});
+        put(state, (struct file){.names = 1u << call->path, .mode = 0644, .id = call->id});
         return true;
     case CALL_EXCHANGE:
-        exchange(state, call->place, call->other);
+        exchange(state, call->path, call->other);
         return true;
     case CALL_MKDIR:
     case CALL_RMDIR:
-        state->dirs ^= 1u << call->place;
+        state->dirs ^= 1u << call->path;
         return true;
     case CALL_INCR:
-        return call->answer == ++state->counters[call->place];
+        return call->result == ++state->counters[call->path];
     case CALL_STAT:
     case CALL_FIND:
-        return see(state, file, &call->sight);
+        return match_stat(state, file, &call->stat);
     default:
         return true;
     }
@@ -256,18 +253,18 @@ static bool step(struct state *state, const struct call *call)
 {
     struct file file = file_of(state, call);
     bool must_work = call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE || call->kind == CALL_PUBLISH;
-    /* The shard of the source may meet another error before that of the target is asked. */
+    /* The source's shard may fail with another error before the target's shard is contacted. */
     bool has_two_ends = call->kind == CALL_COPY || (call->kind >= CALL_RENAME && call->kind <= CALL_EXCHANGE);
     bool fails_early = has_two_ends && (call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV);
-    if (!fails_early && is_permitted(state, call, &file) == (call->outcome == CALL_REFUSED))
+    if (!fails_early && is_permitted(state, call, &file) == (call->outcome == CALL_DENIED))
         return false;
-    if (call->outcome == CALL_REFUSED)
+    if (call->outcome == CALL_DENIED)
         return true;
     if (call->outcome == CALL_EXDEV)
-        return !must_work || call->meets_move || __builtin_popcountll(file.names) > 1;
+        return !must_work || call->overlaps_migration || __builtin_popcountll(file.names) > 1;
     if (call->outcome == CALL_UNCERTAIN) {
         struct call done = *call;
-        done.answer = 1 + (call->kind == CALL_INCR ? state->counters[call->place] : file.version);
+        done.result = 1 + (call->kind == CALL_INCR ? state->counters[call->path] : file.version);
         return succeeds(state, call, &file) && apply(state, &done, file);
     }
     if (succeeds(state, call, &file) != (call->outcome == CALL_DONE))
@@ -285,22 +282,22 @@ struct order {
     const struct call *furthest; /* the latest call that had to be placed next */
 };
 
-/* Such a call can be placed as soon as it fits. */
+/* A call that changes nothing can be placed as soon as its result matches. */
 static bool changes_nothing(const struct state *state, const struct call *call)
 {
     if (call->outcome == CALL_DONE && (call->kind == CALL_STAT || call->kind == CALL_FIND))
         return file_of(state, call).times;
-    return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->outcome == CALL_REFUSED ||
+    return call->outcome == CALL_FAILED || call->outcome == CALL_EXDEV || call->outcome == CALL_DENIED ||
            call->kind == CALL_READ || call->kind == CALL_GETXATTR || call->kind == CALL_EXISTS;
 }
 
-static bool go_on(struct order *order, const struct state *state, size_t first, uint64_t placed);
+static bool extend_order(struct order *order, const struct state *state, size_t first, uint64_t placed);
 
-/* 1: the order is complete; 0: the call fits here, but that leads nowhere; -1: it does not fit. */
+/* Returns 1 if the order is complete, 0 if the call matches but leads to a dead end, and -1 if it does not match. */
 static int try_next(struct order *order, const struct state *state, size_t first, uint64_t placed, size_t next)
 {
     const struct call *call = &order->calls[next];
-    struct state *after = order->is_placed[next] ? NULL : malloc(sizeof *after); /* the stack would not hold them all */
+    struct state *after = order->is_placed[next] ? NULL : malloc(sizeof *after); /* too large for the stack */
     int rc = -1;
     if (!after)
         return rc;
@@ -308,16 +305,16 @@ static int try_next(struct order *order, const struct state *state, size_t first
     placed ^= XXH3_64bits(&next, sizeof next);
     order->is_placed[next] = true;
     if (step(after, call))
-        rc = go_on(order, after, first, placed);
+        rc = extend_order(order, after, first, placed);
     if (rc != 1 && call->outcome == CALL_UNCERTAIN)
-        rc = go_on(order, state, first, placed);
+        rc = extend_order(order, state, first, placed);
     order->is_placed[next] = false;
     free(after);
     return rc;
 }
 
-/* `placed`: a hash of the calls that have led to this state, among which are all before `first`. */
-static bool go_on(struct order *order, const struct state *state, size_t first, uint64_t placed)
+/* `placed` is a hash of the calls that have led to this state, which include all calls before `first`. */
+static bool extend_order(struct order *order, const struct state *state, size_t first, uint64_t placed)
 {
     const struct call *calls = order->calls;
     while (first < order->count && order->is_placed[first])
@@ -329,7 +326,7 @@ static bool go_on(struct order *order, const struct state *state, size_t first, 
         return false;
     CHECK(hash_set_add(&order->tried, hash));
     size_t due = first, end = first;
-    for (; end < order->count && calls[end].begun_ms <= calls[due].ended_ms; end++)
+    for (; end < order->count && calls[end].started_ms <= calls[due].ended_ms; end++)
         if (!order->is_placed[end] && calls[end].ended_ms < calls[due].ended_ms)
             due = end;
     if (!order->furthest || calls[due].ended_ms > order->furthest->ended_ms ||
@@ -348,9 +345,9 @@ static bool go_on(struct order *order, const struct state *state, size_t first, 
     return false;
 }
 
-static int by_beginning(const void *one, const void *other)
+static int by_start_time(const void *one, const void *other)
 {
-    int64_t one_ms = ((const struct call *)one)->begun_ms, other_ms = ((const struct call *)other)->begun_ms;
+    int64_t one_ms = ((const struct call *)one)->started_ms, other_ms = ((const struct call *)other)->started_ms;
     return (one_ms > other_ms) - (one_ms < other_ms);
 }
 
@@ -359,8 +356,8 @@ const struct call *cluster_model_check(struct call *calls, size_t count)
     struct order order = {.calls = calls, .count = count, .is_placed = calloc(count + 1, sizeof(bool))};
     CHECK(order.is_placed);
     if (count)
-        qsort(calls, count, sizeof *calls, by_beginning);
-    bool is_complete = go_on(&order, &(struct state){0}, 0, 0);
+        qsort(calls, count, sizeof *calls, by_start_time);
+    bool is_complete = extend_order(&order, &(struct state){0}, 0, 0);
     hash_set_free(&order.tried);
     free(order.is_placed);
     return is_complete ? NULL : order.furthest;

@@ -1,124 +1,127 @@
-/* The register, and somebody who runs `kv cluster` at random. The register is linearizable, but a call may take effect
- * after its caller was told that it has failed. */
+/* The register, and an operator who runs random `kv cluster` commands. The register is linearizable, but a call may
+ * take effect after it has returned an error.
+ */
 #include "tests/sim/cluster/cluster_internal.h"
 
 enum { SHARDS_EVER_MAX = 8, CLUSTER_ID = 77 };
 
 /* --- the register ------------------------------------------------------------------------------------------------- */
 
-static void tell_map(const char *who)
+static void trace_map(const char *author)
 {
     char owners[SIM_TOPS * 16] = "";
-    for (size_t i = 0, at = 0; universe.tells && i < SIM_TOPS; i++)
+    for (size_t i = 0, at = 0; cluster.traces && i < SIM_TOPS; i++)
         at += (size_t)snprintf(owners + at, sizeof owners - at, " %s:%u", sim_tops[i],
-                               universe.map->owners[key_slot(bytes_of(sim_tops[i]))]);
-    universe_say("map %" PRIu64 " by %s, %u shards;%s", universe.map->version, who, universe.map->shard_count, owners);
-    for (const struct map_migration *move = universe.map->migrations;
-         move < universe.map->migrations + universe.map->migration_count; move++)
-        universe_say("  with move %" PRIu64 " from %u to %u", move->number, move->from, move->to);
+                               cluster.map->owners[key_slot(bytes_of(sim_tops[i]))]);
+    cluster_trace("map %" PRIu64 " by %s, %u shards;%s", cluster.map->version, author, cluster.map->shard_count,
+                  owners);
+    for (const struct map_migration *migration = cluster.map->migrations;
+         migration < cluster.map->migrations + cluster.map->migration_count; migration++)
+        cluster_trace("  with migration %" PRIu64 " from %u to %u", migration->number, migration->from, migration->to);
 }
 
-/* Takes the map. */
-static void store_map(struct slot_map *map, uint64_t request, const char *who)
+/* Takes ownership of the map. */
+static void store_map(struct slot_map *map, uint64_t request, const char *author)
 {
-    universe.result.counts.moved += universe.map && memcmp(map->owners, universe.map->owners, sizeof map->owners) != 0;
-    slot_map_free(universe.map);
-    universe.map = map;
-    universe.map_request = request;
-    universe.map_bytes.len = 0;
-    CHECK(slot_map_encode(&universe.map_bytes, map) == 0);
-    tell_map(who);
+    cluster.result.counts.migrated += cluster.map && memcmp(map->owners, cluster.map->owners, sizeof map->owners) != 0;
+    slot_map_free(cluster.map);
+    cluster.map = map;
+    cluster.map_request = request;
+    cluster.map_bytes.len = 0;
+    CHECK(slot_map_encode(&cluster.map_bytes, map) == 0);
+    trace_map(author);
 }
 
-struct consultation {
-    struct primary *primary; /* NULL: it has been answered */
+struct register_call {
+    struct primary *primary; /* NULL once completed */
     uint32_t shard;
     uint64_t expected;
-    struct register_value value; /* without its bytes: what is to be stored, then what is */
+    struct register_value value; /* without its bytes: first the proposed value, then the stored one */
 };
 
-static void on_consulted(void *subject, uint64_t has_failed, struct bytes bytes)
+static void on_register_reply(void *subject, uint64_t has_failed, struct bytes bytes)
 {
-    struct consultation *call = subject;
+    struct register_call *call = subject;
     struct primary *primary = call->primary;
     call->primary = NULL;
     if (!primary || primary->is_dead)
         return;
     struct register_value value = {call->value.version, call->value.request, bytes};
-    migrator_handle_register_reply(primary->mover, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value,
-                                   universe.now_ms);
-    primary->is_mover_due = true;
-    primary_settle(primary);
+    migrator_handle_register_reply(primary->migrator, has_failed ? -ETIMEDOUT : 0, has_failed ? NULL : &value,
+                                   cluster.now_ms);
+    primary->is_migrator_due = true;
+    primary_flush(primary);
 }
 
-static int64_t way_ms(const struct consultation *call)
+static int64_t latency_ms(const struct register_call *call)
 {
-    int64_t cut_ms = universe.shards[call->shard]->host.cut_until_ms - universe.now_ms;
-    return (cut_ms > 0 ? cut_ms : 0) + 1 + sim_below(3 * universe.delay_ms) + (sim_strikes(15) ? sim_below(1500) : 0);
+    int64_t cut_ms = cluster.shards[call->shard]->host.cut_until_ms - cluster.now_ms;
+    return (cut_ms > 0 ? cut_ms : 0) + 1 + sim_below(3 * cluster.delay_ms) +
+           (sim_fault_occurs(15) ? sim_below(1500) : 0);
 }
 
 static void on_call(void *subject, uint64_t number, struct bytes bytes)
 {
-    struct consultation *call = subject;
+    struct register_call *call = subject;
     struct slot_map *map;
-    char who[32];
+    char author[32];
     (void)number;
-    if (universe.now_ms < universe.register_silent_until_ms)
+    if (cluster.now_ms < cluster.register_down_until_ms)
         return;
-    if (bytes.len && (call->expected == universe.map->version || universe.flaw == CLUSTER_SWAPS_ANY_VERSION)) {
+    if (bytes.len && (call->expected == cluster.map->version || cluster.bug == CLUSTER_SWAPS_ANY_VERSION)) {
         if (slot_map_decode(bytes, &map) < 0) {
-            universe_fail("shard %u has written a map that is not valid", call->shard);
+            cluster_violation("shard %u has written an invalid map", call->shard);
             return;
         }
         CHECK(map->version == call->value.version && map->version > call->expected);
-        map->version = map->version > universe.map->version ? map->version : universe.map->version + 1;
-        snprintf(who, sizeof who, "shard %u", call->shard);
-        store_map(map, call->value.request, who);
+        map->version = map->version > cluster.map->version ? map->version : cluster.map->version + 1;
+        snprintf(author, sizeof author, "shard %u", call->shard);
+        store_map(map, call->value.request, author);
     }
-    call->value = (struct register_value){.version = universe.map->version, .request = universe.map_request};
-    if (!sim_strikes(15))
-        sim_after(way_ms(call), on_consulted, call, false, buf_bytes(&universe.map_bytes));
+    call->value = (struct register_value){.version = cluster.map->version, .request = cluster.map_request};
+    if (!sim_fault_occurs(15))
+        sim_post(latency_ms(call), on_register_reply, call, false, buf_bytes(&cluster.map_bytes));
 }
 
-int operator_consult(struct primary *primary, uint64_t expected, const struct register_value *value)
+int operator_call_register(struct primary *primary, uint64_t expected, const struct register_value *value)
 {
-    struct consultation *call = sim_alloc(sizeof *call);
+    struct register_call *call = sim_alloc(sizeof *call);
     *call =
-        (struct consultation){primary, primary->shard->number, expected, value ? *value : (struct register_value){0}};
-    universe.result.counts.consults++;
-    primary->shard->consults++;
-    sim_after(way_ms(call), on_call, call, 0, call->value.bytes);
-    sim_after(sim_strikes(10) ? 1 : SIM_PATIENCE_MS, on_consulted, call, true, (struct bytes){0});
+        (struct register_call){primary, primary->shard->number, expected, value ? *value : (struct register_value){0}};
+    cluster.result.counts.register_calls++;
+    primary->shard->register_calls++;
+    sim_post(latency_ms(call), on_call, call, 0, call->value.bytes);
+    sim_post(sim_fault_occurs(10) ? 1 : SIM_TIMEOUT_MS, on_register_reply, call, true, (struct bytes){0});
     return 0;
 }
 
 /* --- kv cluster --------------------------------------------------------------------------------------------------- */
 
-static void on_told(void *user, uint64_t joins, const struct kv_reply *reply)
+static void on_map_sent(void *user, uint64_t joins, const struct kv_reply *reply)
 {
     struct sim_shard *shard = user;
     if (reply->error && reply->error != -ETIMEDOUT && reply->error != KV_UNCERTAIN)
-        universe_fail("shard %u refuses the map: %s", shard->number, reply->text);
+        cluster_violation("shard %u rejects the map: %s", shard->number, reply->text);
     shard->has_joined |= joins && !reply->error;
 }
 
-static void tell(struct sim_shard *shard)
+static void send_map(struct sim_shard *shard)
 {
     const struct kv_request request = {.op = KV_OP_JOIN,
-                                       .value = buf_bytes(&universe.map_bytes),
+                                       .value = buf_bytes(&cluster.map_bytes),
                                        .options = shard->has_joined ? 0 : KV_OPT_SHARD,
                                        .shard = shard->number};
-    line_ask(&universe.operator_host, shard->primary, &request, on_told, shard, !shard->has_joined);
+    sim_conn_call(&cluster.operator_host, shard->primary, &request, on_map_sent, shard, !shard->has_joined);
 }
 
 static struct slot_map *next_map(void)
 {
-    struct slot_map *map = slot_map_next(universe.map);
+    struct slot_map *map = slot_map_next(cluster.map);
     CHECK(map);
     return map;
 }
 
-static void swap(struct slot_map *map) { store_map(map, rng_next(&universe.chance), "the operator"); }
+static void swap(struct slot_map *map) { store_map(map, rng_next(&cluster.chance), "the operator"); }
 
 static uint32_t add_to(struct slot_map *map)
 {
@@ -132,14 +135,14 @@ static uint32_t add_to(struct slot_map *map)
 
 static bool have_joined(void)
 {
-    for (uint32_t i = 0; i < universe.map->shard_count; i++)
-        if (!universe.shards[universe.map->shards[i].number]->has_joined)
+    for (uint32_t i = 0; i < cluster.map->shard_count; i++)
+        if (!cluster.shards[cluster.map->shards[i].number]->has_joined)
             return false;
     return true;
 }
 
-/* The shards must exist. Several get equal shares of the slots. */
-void operator_found(unsigned shards)
+/* The shards must exist. Each gets an equal share of the slots. */
+void operator_bootstrap(unsigned shards)
 {
     struct slot_map *map = slot_map_new(CLUSTER_ID);
     CHECK(map);
@@ -149,85 +152,86 @@ void operator_found(unsigned shards)
         map->owners[slot] = (uint16_t)(1 + slot * shards / SLOTS);
     swap(map);
     for (unsigned number = 1; number <= shards; number++)
-        tell(universe.shards[number]);
+        send_map(cluster.shards[number]);
     sim_await(have_joined, "a shard does not join");
 }
 
-bool operator_begin_move(uint32_t from, uint32_t to, const struct slot_set *slots)
+bool operator_start_migration(uint32_t from, uint32_t to, const struct slot_set *slots)
 {
     struct slot_map *map = next_map();
-    if (!universe.shards[to]->has_joined || slot_map_begin_migration(map, from, to, slots) < 0) {
+    if (!cluster.shards[to]->has_joined || slot_map_begin_migration(map, from, to, slots) < 0) {
         slot_map_free(map);
         return false;
     }
-    universe.result.counts.moves++;
-    universe.move_begun_ms = universe.now_ms;
+    cluster.result.counts.migrations++;
+    cluster.migration_started_ms = cluster.now_ms;
     swap(map);
-    tell(universe.shards[from]);
-    tell(universe.shards[to]);
+    send_map(cluster.shards[from]);
+    send_map(cluster.shards[to]);
     return true;
 }
 
-static uint32_t any_shard(void) { return universe.map->shards[sim_below(universe.map->shard_count)].number; }
+static uint32_t any_shard(void) { return cluster.map->shards[sim_below(cluster.map->shard_count)].number; }
 
-/* All slots of a shard, or some of those that are in use. */
-static void begin_move(void)
+/* Migrates all slots of a shard, or some of the slots in use. */
+static void start_migration(void)
 {
-    uint32_t from = universe.map->owners[key_slot(bytes_of(sim_tops[sim_below(SIM_TOPS)]))];
+    uint32_t from = cluster.map->owners[key_slot(bytes_of(sim_tops[sim_below(SIM_TOPS)]))];
     struct slot_set slots = {0};
     if (sim_below(6) == 0)
-        slot_map_slots_of(universe.map, from, &slots);
+        slot_map_slots_of(cluster.map, from, &slots);
     for (unsigned i = 0; i <= SIM_TOPS; i++) {
         unsigned slot = i < SIM_TOPS ? key_slot(bytes_of(sim_tops[i])) : 0;
-        if (universe.map->owners[slot] == from && sim_below(5) < 2)
+        if (cluster.map->owners[slot] == from && sim_below(5) < 2)
             slot_set_add(&slots, slot);
     }
-    operator_begin_move(from, any_shard(), &slots);
+    operator_start_migration(from, any_shard(), &slots);
 }
 
-static void cancel_move(void)
+static void cancel_migration(void)
 {
-    struct map_migration move = universe.map->migrations[sim_below(universe.map->migration_count)];
+    struct map_migration migration = cluster.map->migrations[sim_below(cluster.map->migration_count)];
     struct slot_map *map = next_map();
-    slot_map_end_migration(map, move.from, false);
+    slot_map_end_migration(map, migration.from, false);
     swap(map);
-    if (sim_below(3) == 0 && operator_begin_move(move.from, move.to, &move.slots))
+    if (sim_below(3) == 0 && operator_start_migration(migration.from, migration.to, &migration.slots))
         return;
-    tell(universe.shards[move.from]);
-    tell(universe.shards[move.to]);
+    send_map(cluster.shards[migration.from]);
+    send_map(cluster.shards[migration.to]);
 }
 
 static void add_shard(void)
 {
     struct slot_map *map = next_map();
     struct sim_shard *shard = sim_shard_new(add_to(map));
-    universe.result.counts.added++;
-    if (sim_below(4) == 0) /* its tree gets another hash seed meanwhile */
-        taking_begin(shard->primary);
+    cluster.result.counts.added++;
+    if (sim_below(4) == 0) /* the tree's hash seed changes during this snapshot */
+        snapshot_job_start(shard->primary);
     swap(map);
-    tell(shard);
+    send_map(shard);
 }
 
-static bool is_settled(const struct sim_shard *shard)
+static bool has_current_map(const struct sim_shard *shard)
 {
     const struct primary *primary = shard->primary;
     const struct slot_map *map = primary ? primary->store.state.ownership.map : NULL;
-    return map && map->version == universe.map->version;
+    return map && map->version == cluster.map->version;
 }
 
-/* As `kv cluster remove` makes sure: no rename waits for the shard's answer, and none to it can begin. */
+/* The same check as in `kv cluster remove`: no rename waits for a reply from the shard, and no rename to it can
+ * start. */
 static bool is_unneeded(uint32_t number)
 {
-    for (uint32_t other = 1; universe.shards[other]; other++) {
-        const struct primary *primary = universe.shards[other]->primary;
-        const struct slot_ownership *placement = primary ? &primary->store.state.ownership : NULL;
+    for (uint32_t other = 1; cluster.shards[other]; other++) {
+        const struct primary *primary = cluster.shards[other]->primary;
+        const struct slot_ownership *ownership = primary ? &primary->store.state.ownership : NULL;
         struct slot_set slots = {0};
-        if (placement && placement->map)
-            slot_map_slots_of(placement->map, number, &slots);
-        if (!placement || slot_set_count(&slots) || placement->intent_count || (primary->log.len && other != number))
+        if (ownership && ownership->map)
+            slot_map_slots_of(ownership->map, number, &slots);
+        if (!ownership || slot_set_count(&slots) || ownership->intent_count || (primary->log.len && other != number))
             return false;
     }
-    return universe.shards[number]->has_joined;
+    return cluster.shards[number]->has_joined;
 }
 
 static bool remove_shard(void)
@@ -238,46 +242,46 @@ static bool remove_shard(void)
         slot_map_free(map);
         return false;
     }
-    universe.result.counts.removed++;
+    cluster.result.counts.removed++;
     swap(map);
-    tell(universe.shards[number]);
+    send_map(cluster.shards[number]);
     return true;
 }
 
 bool operator_is_done(void)
 {
-    for (uint32_t i = 0; i < universe.map->shard_count; i++)
-        if (!is_settled(universe.shards[universe.map->shards[i].number]))
+    for (uint32_t i = 0; i < cluster.map->shard_count; i++)
+        if (!has_current_map(cluster.shards[cluster.map->shards[i].number]))
             return false;
-    return !universe.map->migration_count && have_joined();
+    return !cluster.map->migration_count && have_joined();
 }
 
 static void act(void)
 {
     unsigned choice = sim_below(20);
-    bool may_add = universe.map->shard_count < universe.shards_max && universe.map->next_number <= SHARDS_EVER_MAX;
-    if (may_add && (choice < 4 || universe.map->shard_count == 1))
+    bool may_add = cluster.map->shard_count < cluster.shards_max && cluster.map->next_number <= SHARDS_EVER_MAX;
+    if (may_add && (choice < 4 || cluster.map->shard_count == 1))
         add_shard();
-    else if (choice < 7 && universe.map->shard_count > 2 && remove_shard())
+    else if (choice < 7 && cluster.map->shard_count > 2 && remove_shard())
         return;
-    else if (choice >= 16 && universe.map->migration_count)
-        cancel_move();
+    else if (choice >= 16 && cluster.map->migration_count)
+        cancel_migration();
     else
-        begin_move();
+        start_migration();
 }
 
-static void on_turn(void *subject, uint64_t number, struct bytes bytes)
+static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
 {
     (void)subject, (void)number, (void)bytes;
-    for (uint32_t i = 0; i < universe.map->shard_count; i++) {
-        struct sim_shard *shard = universe.shards[universe.map->shards[i].number];
+    for (uint32_t i = 0; i < cluster.map->shard_count; i++) {
+        struct sim_shard *shard = cluster.shards[cluster.map->shards[i].number];
         if (!shard->has_joined ||
-            (!universe.is_stormy && universe.hurries && !universe.map->migration_count && !is_settled(shard)))
-            tell(shard);
+            (!cluster.injects_faults && cluster.pushes_map && !cluster.map->migration_count && !has_current_map(shard)))
+            send_map(shard);
     }
-    if (universe.is_stormy && universe.now_ms >= universe.register_silent_until_ms)
+    if (cluster.injects_faults && cluster.now_ms >= cluster.register_down_until_ms)
         act();
-    sim_later(1 + sim_below(universe.pause_ms), on_turn, NULL);
+    sim_later(1 + sim_below(cluster.pause_ms), on_next_action, NULL);
 }
 
-void operator_start(void) { sim_later(1, on_turn, NULL); }
+void operator_start(void) { sim_later(1, on_next_action, NULL); }

@@ -1,5 +1,6 @@
-/* A shard is its committed records, and a primary that adds to them. A failover commits some of the records that were
- * not committed yet, and makes a new store of all of them. */
+/* A simulated shard is its committed records and a primary that appends to them. A failover commits some of the
+ * uncommitted records, and builds a new store from the log.
+ */
 #include "kvcore/base/container_of.h"
 #include "kvcore/engine/apply.h"
 #include "kvcore/persist/aof/epoch.h"
@@ -15,12 +16,12 @@ static const int64_t YEAR_2026_MS = 1767225600000;
 static int64_t mono_ms(struct clock *clock)
 {
     (void)clock;
-    return universe.now_ms;
+    return cluster.now_ms;
 }
 
 static int64_t real_ns(struct clock *clock)
 {
-    return (YEAR_2026_MS + universe.now_ms + container_of(clock, struct sim_shard, clock)->skew_ms) * 1000000;
+    return (YEAR_2026_MS + cluster.now_ms + container_of(clock, struct sim_shard, clock)->skew_ms) * 1000000;
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -34,11 +35,11 @@ static struct record record_at(const struct buf *log, size_t at)
 
 static void commit(struct primary *primary, uint64_t index)
 {
-    struct log_end place;
+    struct log_end position;
     size_t end = 0;
     for (size_t length; end < primary->log.len; end += length) {
-        CHECK(record_peek(bytes_make(primary->log.data + end, primary->log.len - end), &place, &length) == 0);
-        if (place.index > index)
+        CHECK(record_peek(bytes_make(primary->log.data + end, primary->log.len - end), &position, &length) == 0);
+        if (position.index > index)
             break;
     }
     if (!end)
@@ -56,87 +57,89 @@ static void on_committed(void *subject, uint64_t index, struct bytes bytes)
     primary->is_committing = false;
     if (primary->is_deposed || primary->is_dead)
         return;
-    if (universe.now_ms >= primary->shard->stalled_until_ms) {
+    if (cluster.now_ms >= primary->shard->stalled_until_ms) {
         commit(primary, index);
         primary->store.committed = index;
     }
     if (primary->log.len) {
         commit_soon(primary);
-    } else if (primary->probed != primary->store.state.ownership.generation) {
-        primary->probed = primary->store.state.ownership.generation;
+    } else if (primary->checked_generation != primary->store.state.ownership.generation) {
+        primary->checked_generation = primary->store.state.ownership.generation;
         checks_probe(false);
     }
-    primary_settle(primary);
+    primary_flush(primary);
 }
 
 static void commit_up_to(struct primary *primary, uint64_t index)
 {
-    int64_t stall_ms = primary->shard->stalled_until_ms - universe.now_ms;
+    int64_t stall_ms = primary->shard->stalled_until_ms - cluster.now_ms;
     if (primary->is_committing)
         return;
     primary->is_committing = true;
-    sim_after((stall_ms > 0 ? stall_ms : 0) + 1 + sim_below(universe.commit_ms), on_committed, primary, index,
-              (struct bytes){0});
+    sim_post((stall_ms > 0 ? stall_ms : 0) + 1 + sim_below(cluster.commit_ms), on_committed, primary, index,
+             (struct bytes){0});
 }
 
 static void commit_soon(struct primary *primary) { commit_up_to(primary, primary->store.state.index); }
 
-static void on_record(struct record_builder *recorder, uint64_t index, struct bytes record)
+static void on_record(struct record_builder *builder, uint64_t index, struct bytes record)
 {
-    struct primary *primary = container_of(recorder, struct primary, recorder);
+    struct primary *primary = container_of(builder, struct primary, builder);
     CHECK(record.len && buf_append(&primary->log, record.data, record.len) == 0);
     commit_up_to(primary, index);
 }
 
-static int admit(struct store_storage *backing, const struct storage_need *need, struct kv_reply *reply)
+static int admit(struct store_storage *storage, const struct storage_need *need, struct kv_reply *reply)
 {
-    (void)backing, (void)need, (void)reply;
+    (void)storage, (void)need, (void)reply;
     return 0;
 }
 
-static uint64_t room(struct store_storage *backing)
+static uint64_t free_bytes(struct store_storage *storage)
 {
-    (void)backing;
+    (void)storage;
     return UINT64_MAX;
 }
 
-/* --- what the mover asks for -------------------------------------------------------------------------------------- */
+/* --- the migrator's host --- */
 
-static void on_carried(void *user, uint64_t tag, const struct kv_reply *reply)
+static void on_migrate_reply(void *user, uint64_t tag, const struct kv_reply *reply)
 {
     struct primary *primary = user;
     if (primary->is_dead)
         return;
-    universe_say("  shard %u hears of carry %" PRIu64 ": %s", primary->shard->number, tag,
-                 reply->error ? reply->text : "ok");
-    migrator_handle_reply(primary->mover, tag, reply, universe.now_ms);
-    primary->is_mover_due = true;
-    primary_settle(primary);
+    cluster_trace("  shard %u gets the reply to migrate request %" PRIu64 ": %s", primary->shard->number, tag,
+                  reply->error ? reply->text : "ok");
+    migrator_handle_reply(primary->migrator, tag, reply, cluster.now_ms);
+    primary->is_migrator_due = true;
+    primary_flush(primary);
 }
 
-static int carry(void *user, const struct map_shard *entry, struct bytes message, bool syncs, uint64_t tag)
+static int send_migrate_request(void *user, const struct map_shard *entry, struct bytes message, bool syncs,
+                                uint64_t tag)
 {
     struct primary *primary = user;
-    const struct sim_shard *target = universe.shards[entry->number];
+    const struct sim_shard *target = cluster.shards[entry->number];
     const struct kv_request request = {.op = KV_OP_CARRY,
                                        .value = message,
                                        .options = syncs ? KV_OPT_DURABILITY : 0,
                                        .durability = bytes_of("synced")};
-    bool is_misled = target->former && !target->former->is_dead && sim_below(2);
-    universe_say("  shard %u%s sends carry %" PRIu64 " to shard %u, %zu bytes", primary->shard->number,
-                 primary->is_deposed ? " (deposed)" : "", tag, entry->number, message.len);
-    line_ask(&primary->shard->host, is_misled ? target->former : target->primary, &request, on_carried, primary, tag);
+    bool goes_to_deposed = target->former && !target->former->is_dead && sim_below(2);
+    cluster_trace("  shard %u%s sends migrate request %" PRIu64 " to shard %u, %zu bytes", primary->shard->number,
+                  primary->is_deposed ? " (deposed)" : "", tag, entry->number, message.len);
+    sim_conn_call(&primary->shard->host, goes_to_deposed ? target->former : target->primary, &request, on_migrate_reply,
+                  primary, tag);
     return 0;
 }
 
-static int consult(void *user, uint64_t expected, const struct register_value *value)
+static int call_register(void *user, uint64_t expected, const struct register_value *value)
 {
-    return operator_consult(user, expected, value);
+    return operator_call_register(user, expected, value);
 }
 
 static bool is_safe(void *user, uint64_t index)
 {
-    return index <= ((struct primary *)user)->store.committed || universe.flaw == CLUSTER_ALWAYS_SAFE;
+    return index <= ((struct primary *)user)->store.committed || cluster.bug == CLUSTER_ALWAYS_SAFE;
 }
 
 /* --- primaries ---------------------------------------------------------------------------------------------------- */
@@ -149,38 +152,38 @@ void sim_shard_load(struct sim_shard *shard, struct store *ret_store)
                                           .clock = &shard->clock,
                                           .mode = "server",
                                           .durability = DURABILITY_REPLICATED};
-    int64_t now_ms = universe.now_ms;
-    universe.now_ms = shard->born_ms; /* the root has this time on every member */
+    int64_t now_ms = cluster.now_ms;
+    cluster.now_ms = shard->created_ms; /* the root has the same creation time on every member */
     CHECK(store_init(ret_store, &options) == 0);
-    universe.now_ms = now_ms;
+    cluster.now_ms = now_ms;
     tree_set_base_sequence(ret_store->state.tree, shard->first_sequence);
     ret_store->is_replica = true;
     for (size_t at = 0; at < shard->log.len;) {
         struct record record = record_at(&shard->log, at);
         int rc = apply_record(&ret_store->state, &record, NULL);
         if (rc < 0) {
-            universe_fail("record %" PRIu64 " of shard %u cannot be applied: %s", record.header.index, shard->number,
-                          error_text(rc));
+            cluster_violation("record %" PRIu64 " of shard %u cannot be applied: %s", record.header.index,
+                              shard->number, error_text(rc));
             return;
         }
         at += record.length;
     }
 }
 
-static void lead(struct primary *primary, bool is_first)
+static void become_primary(struct primary *primary, bool is_first)
 {
     struct store *store = &primary->store;
     struct store_state *state = &store->state;
     struct buf first = {0};
-    primary->recorder.epoch = ++primary->shard->epoch;
-    CHECK(epoch_encode_record(&first, primary->recorder.epoch, state->index + 1, state->last_time_ns, state->index,
+    primary->builder.epoch = ++primary->shard->epoch;
+    CHECK(epoch_encode_record(&first, primary->builder.epoch, state->index + 1, state->last_time_ns, state->index,
                               state->tree->first_sequence, EPOCH_TAKEN_OVER | EPOCH_SCOPES_VALID) == 0);
     struct record record = record_at(&first, 0);
     CHECK(apply_record(state, &record, NULL) == 0);
-    on_record(&primary->recorder, state->index, buf_bytes(&first));
+    on_record(&primary->builder, state->index, buf_bytes(&first));
     buf_close(&first);
     store_become_primary(store);
-    primary->is_mover_due = true;
+    primary->is_migrator_due = true;
     primary_start_timers(primary, is_first);
 }
 
@@ -191,28 +194,28 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     struct store *store = &primary->store;
     (void)number, (void)bytes;
     primary->shard = shard;
-    primary->backing = (struct store_storage){.admit = admit, .free_bytes = room};
-    primary->io = (struct migrator_host){carry, consult, is_safe, primary};
-    STAILQ_INIT(&primary->answers);
+    primary->storage = (struct store_storage){.admit = admit, .free_bytes = free_bytes};
+    primary->io = (struct migrator_host){send_migrate_request, call_register, is_safe, primary};
+    STAILQ_INIT(&primary->replies);
     STAILQ_INIT(&primary->parked);
     sim_shard_load(shard, store);
-    CHECK(coherence_init(&primary->coherence, SIM_TERM_MS, shard->hash_seed, &shard->clock) == 0);
+    CHECK(coherence_init(&primary->coherence, SIM_LEASE_MS, shard->hash_seed, &shard->clock) == 0);
     store->coherence = &primary->coherence;
-    store->storage = &primary->backing;
+    store->storage = &primary->storage;
     store->is_replicated = true;
-    store_set_users(store, universe.table);
-    record_builder_open(&primary->recorder, store, 0, on_record);
-    CHECK((primary->mover = migrator_new(store, &primary->io, rng_next(&universe.chance))));
-    universe_say("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
-    lead(primary, true);
+    store_set_users(store, cluster.table);
+    record_builder_open(&primary->builder, store, 0, on_record);
+    CHECK((primary->migrator = migrator_new(store, &primary->io, rng_next(&cluster.chance))));
+    cluster_trace("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
+    become_primary(primary, true);
 }
 
 static void step_down(struct primary *primary)
 {
     store_become_replica(&primary->store, "");
-    while (!LIST_EMPTY(&primary->lines))
-        primary_hang_up(LIST_FIRST(&primary->lines));
-    migrator_step(primary->mover, universe.now_ms);
+    while (!LIST_EMPTY(&primary->conns))
+        primary_disconnect(LIST_FIRST(&primary->conns));
+    migrator_step(primary->migrator, cluster.now_ms);
 }
 
 static void on_death(void *subject, uint64_t number, struct bytes bytes)
@@ -223,12 +226,12 @@ static void on_death(void *subject, uint64_t number, struct bytes bytes)
         return;
     step_down(primary);
     primary->is_dead = true;
-    primary_settle(primary);
+    primary_flush(primary);
     for (struct wait *wait; (wait = waits_next_ready(&primary->coherence.waits));)
         wait_free(wait);
-    taking_drop(primary);
-    migrator_free(primary->mover);
-    record_builder_close(&primary->recorder);
+    snapshot_job_abort(primary);
+    migrator_free(primary->migrator);
+    record_builder_close(&primary->builder);
     store_close(&primary->store);
     coherence_close(&primary->coherence);
     buf_close(&primary->log);
@@ -248,28 +251,28 @@ void sim_shard_fail_over(struct sim_shard *shard)
     uint64_t committed = primary->store.committed, end = primary->store.state.index;
     on_death(shard->former, 0, (struct bytes){0});
     uint64_t kept = sim_below(2) || !committed ? committed : committed + sim_below(end - committed + 1);
-    universe_say("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
-                 committed, kept, end);
+    cluster_trace("shard %u loses its primary: %" PRIu64 " committed, %" PRIu64 " kept of %" PRIu64, shard->number,
+                  committed, kept, end);
     commit(primary, kept);
     if (!primary->log.len && sim_below(4) == 0)
         checks_replay(shard);
-    if (universe.flaw == CLUSTER_LOSES_RECORD)
+    if (cluster.bug == CLUSTER_LOSES_RECORD)
         lose_last_record(shard);
     primary->is_deposed = true;
     shard->former = primary;
     shard->primary = NULL;
-    universe.result.counts.failovers++;
-    lines_break(primary);
+    cluster.result.counts.failovers++;
+    sim_conns_break(primary);
     sim_later(sim_below(2) ? 0 : sim_below(1200), on_death, primary);
     sim_later(1 + sim_below(sim_below(2) ? 10 : 400), on_elected, shard);
 }
 
 void sim_shard_resume(struct sim_shard *shard)
 {
-    universe_say("the primary of shard %u steps down, and leads again", shard->number);
-    universe.result.counts.failovers++;
+    cluster_trace("the primary of shard %u steps down and becomes primary again", shard->number);
+    cluster.result.counts.failovers++;
     step_down(shard->primary);
-    lead(shard->primary, false);
+    become_primary(shard->primary, false);
 }
 
 struct store_outcome primary_execute(struct primary *primary, const struct kv_request *request, struct kv_reply *reply)
@@ -285,14 +288,14 @@ struct store_outcome primary_execute(struct primary *primary, const struct kv_re
 
 struct sim_shard *sim_shard_new(uint32_t number)
 {
-    struct sim_shard *shard = universe.shards[number] = sim_alloc(sizeof *shard);
+    struct sim_shard *shard = cluster.shards[number] = sim_alloc(sizeof *shard);
     *shard = (struct sim_shard){.number = number,
                                 .clock = {real_ns, mono_ms},
-                                .born_ms = universe.now_ms,
-                                .skew_ms = sim_below(universe.skew_ms + 1),
-                                .hash_seed = rng_next(&universe.chance),
-                                .first_sequence = 1000 + sim_below(3)}; /* so that ids meet if they can */
-    if (universe.is_measuring) /* these shards get slots without a move, which would align them */
+                                .created_ms = cluster.now_ms,
+                                .skew_ms = sim_below(cluster.skew_ms + 1),
+                                .hash_seed = rng_next(&cluster.chance),
+                                .first_sequence = 1000 + sim_below(3)}; /* close together, to provoke id collisions */
+    if (cluster.is_measuring) /* these shards get their slots without a migration, which would align the values */
         shard->hash_seed = shard->first_sequence = 1000;
     on_elected(shard, 0, (struct bytes){0});
     return shard;

@@ -1,21 +1,27 @@
-/* A cluster in one process under virtual time. All of it comes from one seed.
+/* A deterministic simulator of a cluster, in one process and under virtual time. A seed determines the whole run.
  *
- *   users ──> router ──> lines ──> primaries: store, leases, recorder, mover <──> the register <── an operator
+ *    users ──> router ──> connections ──> primaries: store, leases, records, migrator <──> register <── operator
  *
- * Router, codec, store, leases, records and mover are the product's. Modelled are the connections, what kvcore/server
- * does around a store, replication (a record is committed a little later; shard_sim.h has the real thing), the
- * register and `kv cluster`. Each world begins as one node with data, and has two parts:
+ * The router, codec, store, leases, records and migrator are the real code. The connections, kvcore/server, the
+ * register and `kv cluster` are models. So is replication: a record is committed after a short delay (shard_sim.h
+ * simulates the real protocol). A run starts with one node that has data, and has two phases:
  *
- *   STORM   users work; slots move, moves are cancelled, shards come and go; primaries fail and go on for a while
- *           without a lease; lines break, hosts are cut off, the register is late or silent
- *   CALM    no faults: all calls are answered, all moves end, and then one more move succeeds
+ * 1. Fault phase: users make calls. Slots migrate, migrations are cancelled, and shards are added and removed.
+ *    Primaries fail, and keep running for a while without a lease. Connections break, hosts are cut off, and the
+ *    register is slow or unresponsive.
+ * 2. Recovery phase: no faults. All calls must get a reply, all migrations must end, and one more migration must
+ *    succeed.
  *
- * In worlds with an odd seed, three of the four users may write some places, read others, and not see the rest.
+ * If the seed is odd, three of the four users can write some paths, can read others, and cannot see the rest.
  *
- * CHECKED: all answers, also those from caches, are those of one store (cluster_model.h); no lock and no id is given
- * twice; a slot is served by at most one shard, and in the end by one; a move's target has every attribute and byte
- * that its source has frozen; nothing is left where it does not belong; a store equals the one that its records make,
- * and a snapshot the store of its start.
+ * Invariants:
+ *
+ * - All replies, including reads from caches, are consistent with a single store (cluster_model.h).
+ * - No lock is granted twice, and no id is allocated twice.
+ * - A slot is served by at most one shard, and at the end by exactly one.
+ * - A migration's target has every attribute and byte that its source has frozen.
+ * - No shard keeps data of slots that it does not own.
+ * - Replaying a shard's records reproduces its store, and a snapshot equals the store at the snapshot's start.
  */
 #ifndef KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
 #define KV_TESTS_SIM_CLUSTER_CLUSTER_SIM_H
@@ -23,52 +29,52 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Each flaw breaks one promise that the product's code relies on. The number is a seed that finds it;
- * `simulate_cluster --flaws` prints new ones. */
-#define CLUSTER_FLAW_LIST(X)                                                                                           \
-    X(ANSWERS_EARLY, 2, "a client is answered before the record is committed")                                         \
-    X(CARRIES_EARLY, 2, "another shard is answered before the record is committed")                                    \
-    X(ALWAYS_SAFE, 2, "the mover is told that a freeze or an intent is safe at once")                                  \
+/* Injected bugs. Each breaks one guarantee that the real code relies on. The number is a seed that detects the bug;
+ * `simulate_cluster --bugs` prints new seeds. */
+#define CLUSTER_BUG_LIST(X)                                                                                            \
+    X(REPLIES_EARLY, 2, "a client gets its reply before the record is committed")                                      \
+    X(PEER_REPLIES_EARLY, 2, "another shard gets its reply before the record is committed")                            \
+    X(ALWAYS_SAFE, 2, "the migrator treats a freeze or an intent as committed immediately")                            \
     X(LOSES_RECORD, 2, "a new primary lacks committed records")                                                        \
-    X(SWAPS_ANY_VERSION, 2, "the register takes a swap that expects an older version")                                 \
+    X(SWAPS_ANY_VERSION, 2, "the register accepts a swap that expects an older version")                               \
     X(DROPS_RECALLS, 1, "a mount acknowledges a recall and keeps its cache")                                           \
-    X(REPEATS_AS_NEW, 1, "a change without an answer is sent again under a new id")                                    \
-    X(CLAIMS_NO_LOCK, 6, "a mount does not claim its lock at a new primary")                                           \
-    X(NO_STAMP, 2, "ESTALE comes without its stamp, so that nobody seeks")                                             \
-    X(NEVER_UNPARKS, 2, "a request that waits for a slot is not run again")                                            \
-    X(CARRIES_NO_USER, 5, "the target of a rename between shards is not told whose it is")                             \
-    X(FORGETS_USER, 1, "a new primary lets a user do everything")
+    X(REPEATS_AS_NEW, 1, "a write without a reply is resent under a new id")                                           \
+    X(NO_LOCK_RECLAIM, 6, "a mount does not reclaim its lock at a new primary")                                        \
+    X(NO_ROUTING_VERSION, 2, "ESTALE lacks the routing version, so the router does not search")                        \
+    X(NEVER_UNPARKS, 2, "a request that waits for a slot is never retried")                                            \
+    X(RENAME_OMITS_USER, 5, "the target of a cross-shard rename does not receive the user")                            \
+    X(FORGETS_USER, 1, "a new primary gives a user all permissions")
 
-enum cluster_flaw {
-    CLUSTER_SOUND,
+enum cluster_bug {
+    CLUSTER_NO_BUG,
 #define X(symbol, seed, text) CLUSTER_##symbol,
-    CLUSTER_FLAW_LIST(X)
+    CLUSTER_BUG_LIST(X)
 #undef X
-        CLUSTER_FLAWS
+        CLUSTER_BUGS
 };
 
-struct cluster_flaw_info {
+struct cluster_bug_info {
     const char *symbol, *text;
     uint64_t seed;
 };
 
 #define CLUSTER_COUNT_LIST(X)                                                                                          \
     X(virtual_ms, "ms of virtual time")                                                                                \
-    X(calls, "calls answered and checked")                                                                             \
+    X(calls, "calls checked")                                                                                          \
     X(cached, "of them from a cache")                                                                                  \
-    X(renames, "renames between shards")                                                                               \
-    X(refused, "calls refused for lack of a right")                                                                    \
+    X(renames, "cross-shard renames")                                                                                  \
+    X(denied, "calls denied for lack of permission")                                                                   \
     X(locks, "locks granted")                                                                                          \
     X(parked, "requests that waited for a slot or a file")                                                             \
-    X(moves, "moves begun")                                                                                            \
-    X(moved, "moves completed")                                                                                        \
+    X(migrations, "migrations started")                                                                                \
+    X(migrated, "migrations completed")                                                                                \
     X(added, "shards added")                                                                                           \
     X(removed, "shards removed")                                                                                       \
     X(failovers, "changes of primary")                                                                                 \
     X(snapshots, "snapshots compared")                                                                                 \
     X(faults, "other faults")                                                                                          \
     X(messages, "messages between hosts")                                                                              \
-    X(consults, "calls of the register")
+    X(register_calls, "calls to the register")
 
 struct cluster_counts {
 #define X(field, text) uint64_t field;
@@ -77,25 +83,27 @@ struct cluster_counts {
 };
 
 struct cluster_result {
-    char violation[300]; /* "": none */
+    char violation[300]; /* "" if there is none */
     struct cluster_counts counts;
 };
 
-/* Runs one world. With `tells` its history is printed. */
-void cluster_world_run(uint64_t seed, enum cluster_flaw flaw, bool tells, struct cluster_result *ret_result);
+/* Runs one simulation. With `traces`, prints its history. */
+void cluster_sim_run(uint64_t seed, enum cluster_bug bug, bool traces, struct cluster_result *ret_result);
 
-const struct cluster_flaw_info *cluster_flaw_info(enum cluster_flaw flaw);
+const struct cluster_bug_info *cluster_bug_info(enum cluster_bug bug);
 
-/* What a cluster without faults costs. Bytes are those of the heap. */
+/* The costs of a cluster without faults. Bytes are heap bytes. */
 struct cluster_costs {
-    double request_messages; /* for each get or set of a client that knows the map, the answer included */
-    double rename_messages;  /* for each rename between two shards */
-    double idle_messages;    /* for each node and second, to the register and back included */
-    double move_messages;    /* for one move of a slot with one key */
-    uint64_t node_bytes, client_bytes,
-        map_bytes; /* an empty node; a router that has used every shard; the encoded map */
+    double request_messages;   /* per get or set of a client that has the map, including the reply */
+    double rename_messages;    /* per cross-shard rename */
+    double idle_messages;      /* per node and second, including calls to the register and their replies */
+    double migration_messages; /* for migrating one slot with one key */
+    /* the encoded map */
+    uint64_t node_bytes;   /* an empty node */
+    uint64_t client_bytes; /* a router that has used every shard */
+    uint64_t map_bytes;
 };
 
-void cluster_world_measure(unsigned shards, struct cluster_costs *ret_costs);
+void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs);
 
 #endif

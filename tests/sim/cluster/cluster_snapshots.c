@@ -1,18 +1,20 @@
-/* Snapshots of primaries, taken so slowly that nodes arrive and leave meanwhile. Each must be the tree of its start. */
+/* Takes snapshots of primaries so slowly that inodes migrate in and out during the snapshot. Each snapshot must equal
+ * the tree at its start.
+ */
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/sim/cluster/cluster_internal.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/tree_dump.h"
 
-struct taking {
+struct snapshot_job {
     struct disk *disk;
     struct snapshot *snapshot;
     uint64_t index;
     char *expected;
 };
 
-/* The lines of a dump before its first node are about ids that are yet to be given. */
-static const char *nodes_of(char *dump)
+/* Strips the first line and the "slot" lines of a dump, which describe ids that are not allocated yet. */
+static const char *inodes_of(char *dump)
 {
     char *end = dump;
     for (char *line = strchr(dump, '\n') + 1, *next; *line; line = next) {
@@ -24,67 +26,67 @@ static const char *nodes_of(char *dump)
     return dump;
 }
 
-static void compare(const struct primary *primary, struct taking *taking)
+static void compare(const struct primary *primary, struct snapshot_job *job)
 {
     char name[LOG_NAME_BYTES];
     struct tree *tree;
     struct snapshot_info info;
-    struct log_corruption damage;
-    snapshot_name(taking->index, name);
-    if (snapshot_load(taking->disk, name, NULL, &tree, &info, &damage) < 0) {
-        universe_fail("a snapshot of shard %u cannot be loaded", primary->shard->number);
+    struct log_corruption corruption;
+    snapshot_name(job->index, name);
+    if (snapshot_load(job->disk, name, NULL, &tree, &info, &corruption) < 0) {
+        cluster_violation("a snapshot of shard %u cannot be loaded", primary->shard->number);
         return;
     }
     char *found = tree_dump(tree);
-    if (tree_dump_compare(nodes_of(taking->expected), nodes_of(found)))
-        universe_fail("a snapshot of shard %u is not its tree at index %" PRIu64, primary->shard->number,
-                      taking->index);
-    universe.result.counts.snapshots++;
+    if (tree_dump_compare(inodes_of(job->expected), inodes_of(found)))
+        cluster_violation("a snapshot of shard %u differs from its tree at index %" PRIu64, primary->shard->number,
+                          job->index);
+    cluster.result.counts.snapshots++;
     free(found);
     tree_free(tree);
 }
 
-void taking_drop(struct primary *primary)
+void snapshot_job_abort(struct primary *primary)
 {
-    struct taking *taking = primary->taking;
-    if (!taking)
+    struct snapshot_job *job = primary->snapshot_job;
+    if (!job)
         return;
-    snapshot_end(taking->snapshot);
-    disk_free(taking->disk);
-    free(taking->expected);
-    primary->taking = NULL;
+    snapshot_end(job->snapshot);
+    disk_free(job->disk);
+    free(job->expected);
+    primary->snapshot_job = NULL;
 }
 
 static void on_slice(void *subject, uint64_t number, struct bytes bytes)
 {
     struct primary *primary = subject;
-    struct taking *taking = primary->taking;
+    struct snapshot_job *job = primary->snapshot_job;
     (void)number, (void)bytes;
-    if (!taking)
+    if (!job)
         return;
-    int rc = snapshot_slice(taking->snapshot, universe.is_stormy ? 1 + sim_below(100) : 1 << 20);
+    int rc = snapshot_slice(job->snapshot, cluster.injects_faults ? 1 + sim_below(100) : 1 << 20);
     if (rc >= 0)
-        rc = snapshot_write(taking->snapshot);
+        rc = snapshot_write(job->snapshot);
     if (rc == 0) {
         sim_later(1 + sim_below(60), on_slice, primary);
         return;
     }
     if (rc < 0)
-        universe_fail("a snapshot of shard %u fails: %s", primary->shard->number, error_text(rc));
+        cluster_violation("a snapshot of shard %u fails: %s", primary->shard->number, error_text(rc));
     else
-        compare(primary, taking);
-    taking_drop(primary);
+        compare(primary, job);
+    snapshot_job_abort(primary);
 }
 
-void taking_begin(struct primary *primary)
+void snapshot_job_start(struct primary *primary)
 {
     const struct store_state *state = &primary->store.state;
-    const struct snapshot_info info = {primary->recorder.epoch, state->index, state->last_time_ns, 0, 0};
-    if (primary->taking)
+    const struct snapshot_info info = {primary->builder.epoch, state->index, state->last_time_ns, 0, 0};
+    if (primary->snapshot_job)
         return;
-    struct taking *taking = primary->taking = sim_alloc(sizeof *taking);
-    *taking = (struct taking){.disk = disk_sim_new(1), .index = state->index, .expected = tree_dump(state->tree)};
-    universe_say("shard %u begins a snapshot at index %" PRIu64, primary->shard->number, state->index);
-    CHECK(snapshot_start(state->tree, taking->disk, &info, &taking->snapshot) == 0);
+    struct snapshot_job *job = primary->snapshot_job = sim_alloc(sizeof *job);
+    *job = (struct snapshot_job){.disk = disk_sim_new(1), .index = state->index, .expected = tree_dump(state->tree)};
+    cluster_trace("shard %u starts a snapshot at index %" PRIu64, primary->shard->number, state->index);
+    CHECK(snapshot_start(state->tree, job->disk, &info, &job->snapshot) == 0);
     sim_later(1 + sim_below(200), on_slice, primary);
 }

@@ -1,5 +1,6 @@
-/* Users make one call at a time, at random, and note each with its answer for the model. Mounts also keep what `stat`
- * has leased, and take locks. */
+/* Simulated users. Each makes one random call at a time, and records the call and its result for the model. Mounts also
+ * cache leased `stat` results, and take locks.
+ */
 #include "kvcore/store/session/session_auth.h"
 #include "tests/sim/cluster/cluster_internal.h"
 
@@ -7,68 +8,68 @@
 
 #include <xxhash.h>
 
-enum { LINKED_TOP = 0, LINKED_DEEP = DEEP_PLACE + 1, KNOWN_IDS = 6, THINK_MS = 12, EXPIRY_SLACK_MS = 30 };
-enum { BALLAST_TOPS = 3 }; /* the last of sim_tops; no restricted user sees them */
+enum { LINKED_TOP = 0, LINKED_DEEP = DEEP_PATH + 1, KNOWN_IDS = 6, THINK_MS = 12, EXPIRY_SLACK_MS = 30 };
+enum { STATIC_TOPS = 3 }; /* the last of sim_tops; no restricted user sees them */
 
 const char *const sim_tops[SIM_TOPS] = {"f0", "f1", "f2", "f3", "f4", "f5", "d0", "d1",
                                         "d2", "l0", "l1", "c0", "c1", "b0", "b1", "b2"};
-static const char *const places[PLACES] = {"f0",   "f1",   "f2",   "f3",       "f4",       "f5",
-                                           "d0/a", "d1/a", "d2/a", "d0/s/t/b", "d1/s/t/b", "d2/s/t/b"};
-static const char *const dirs[PLACES] = {[TOP_PLACES] = "d0/e", "d1/e", "d2/e", "d0/s/t/e", "d1/s/t/e", "d2/s/t/e"};
-static const char *const subtrees[PLACES] = {[DEEP_PLACE] = "d0/s", "d1/s", "d2/s"};
+static const char *const paths[PATHS] = {"f0",   "f1",   "f2",   "f3",       "f4",       "f5",
+                                         "d0/a", "d1/a", "d2/a", "d0/s/t/b", "d1/s/t/b", "d2/s/t/b"};
+static const char *const dirs[PATHS] = {[TOP_PATHS] = "d0/e", "d1/e", "d2/e", "d0/s/t/e", "d1/s/t/e", "d2/s/t/e"};
+static const char *const subtrees[PATHS] = {[DEEP_PATH] = "d0/s", "d1/s", "d2/s"};
 static const char *const counters[COUNTERS] = {"c0", "c1", "d2/c"};
 
-static void on_turn(void *subject, uint64_t number, struct bytes bytes);
+static void on_next_action(void *subject, uint64_t number, struct bytes bytes);
 
-static struct call *calls(void) { return (struct call *)(void *)universe.calls.data; }
+static struct call *calls(void) { return (struct call *)(void *)cluster.calls.data; }
 
-static size_t call_count(void) { return universe.calls.len / sizeof(struct call); }
+static size_t call_count(void) { return cluster.calls.len / sizeof(struct call); }
 
-static uint32_t owner_of(unsigned place) { return universe.map->owners[key_slot(bytes_of(places[place]))]; }
+static uint32_t owner_of(unsigned path) { return cluster.map->owners[key_slot(bytes_of(paths[path]))]; }
 
 static const char *describe(const struct call *call)
 {
     static char text[256];
-    static const char *const outcomes[] = {"done", "failed", "EXDEV", "uncertain", "refused"};
+    static const char *const outcomes[] = {"done", "failed", "EXDEV", "uncertain", "denied"};
     snprintf(text, sizeof text,
              "user %u, %" PRId64 " to %" PRId64 ": %s %s (%s, cell %u, number %" PRIu64 ", id %" PRIx64 ") %s: %" PRId64
              ", id %" PRIx64 " version %" PRIu64 " size %" PRIu64 " nlink %u times %04x",
-             call->client, call->begun_ms, call->ended_ms, call_name(call->kind), places[call->place],
-             places[call->other], call->cell, call->number, call->id, outcomes[call->outcome], (int64_t)call->answer,
-             call->sight.id, call->sight.version, call->sight.size, call->sight.nlink, (uint16_t)call->sight.times);
+             call->client, call->started_ms, call->ended_ms, call_name(call->kind), paths[call->path],
+             paths[call->other], call->cell, call->number, call->id, outcomes[call->outcome], (int64_t)call->result,
+             call->stat.id, call->stat.version, call->stat.size, call->stat.nlink, (uint16_t)call->stat.times);
     return text;
 }
 
-static void note(const struct call *call)
+static void record_call(const struct call *call)
 {
-    if (universe.tells)
-        universe_say("%s", describe(call));
-    CHECK(buf_append(&universe.calls, call, sizeof *call) == 0);
+    if (cluster.traces)
+        cluster_trace("%s", describe(call));
+    CHECK(buf_append(&cluster.calls, call, sizeof *call) == 0);
 }
 
-/* --- rights ------------------------------------------------------------------------------------------------------- */
+/* --- permissions --- */
 
-/* A letter for each place: write, read, or hidden. */
-static const char *const rights[SIM_USERS] = {"wwwwr-w-rwwr", NULL, "r-wwww-ww-ww", "wr-rww-r-rww"};
+/* One letter for each path: w (write), r (read) or - (hidden). */
+static const char *const permissions[SIM_USERS] = {"wwwwr-w-rwwr", NULL, "r-wwww-ww-ww", "wr-rww-r-rww"};
 
-/* The places with this letter. */
-static unsigned places_of(const struct actor *user, char letter)
+/* Returns the bit set of the paths that have this letter. */
+static unsigned paths_of(const struct actor *user, char letter)
 {
     unsigned bits = 0;
-    for (unsigned place = 0; universe.table && rights[user->number] && place < PLACES; place++)
-        bits |= (unsigned)(rights[user->number][place] == letter) << place;
+    for (unsigned path = 0; cluster.table && permissions[user->number] && path < PATHS; path++)
+        bits |= (unsigned)(permissions[user->number][path] == letter) << path;
     return bits;
 }
 
-static void add_rights(struct buf *text, unsigned place, const char *right)
+static void add_permissions(struct buf *text, unsigned path, const char *permission)
 {
-    unsigned dir = place % DIRS;
-    if (place < TOP_PLACES)
-        CHECK(buf_printf(text, " %s=%s", right, places[place]) == 0);
-    else if (place < DEEP_PLACE)
-        CHECK(buf_printf(text, " %s=d%u/a %s=d%u/e", right, dir, right, dir) == 0);
+    unsigned dir = path % DIRS;
+    if (path < TOP_PATHS)
+        CHECK(buf_printf(text, " %s=%s", permission, paths[path]) == 0);
+    else if (path < DEEP_PATH)
+        CHECK(buf_printf(text, " %s=d%u/a %s=d%u/e", permission, dir, permission, dir) == 0);
     else
-        CHECK(buf_printf(text, " %s=d%u/s", right, dir) == 0);
+        CHECK(buf_printf(text, " %s=d%u/s", permission, dir) == 0);
 }
 
 void users_restrict(struct primary *primary)
@@ -78,22 +79,22 @@ void users_restrict(struct primary *primary)
     for (unsigned number = 0; number < SIM_USERS; number++) {
         CHECK(buf_printf(&text, "\nuser%u $1$$0123456789012345678901 read=l* write=c* write=d2/c write=d0/x write=d1/x",
                          number) == 0);
-        for (unsigned place = 0; rights[number] && place < PLACES; place++)
-            if (rights[number][place] != '-')
-                add_rights(&text, place, rights[number][place] == 'w' ? "write" : "read");
+        for (unsigned path = 0; permissions[number] && path < PATHS; path++)
+            if (permissions[number][path] != '-')
+                add_permissions(&text, path, permissions[number][path] == 'w' ? "write" : "read");
     }
-    CHECK(users_parse(buf_bytes(&text), &universe.table, &errmsg) == 0);
+    CHECK(users_parse(buf_bytes(&text), &cluster.table, &errmsg) == 0);
     buf_close(&text);
-    store_set_users(&primary->store, universe.table);
+    store_set_users(&primary->store, cluster.table);
     for (unsigned dir = 0; dir < DIRS; dir++)
-        universe.dir_ids[dir] = tree_lookup(primary->store.state.tree->root, bytes_of(sim_tops[TOP_PLACES + dir]))->id;
+        cluster.dir_ids[dir] = tree_lookup(primary->store.state.tree->root, bytes_of(sim_tops[TOP_PATHS + dir]))->id;
 }
 
 const struct user *users_login_of(const struct host *host)
 {
     for (unsigned number = 0; number < SIM_USERS; number++)
-        if (host == &universe.users[number].host && rights[number])
-            return users_at(universe.table, number);
+        if (host == &cluster.users[number].host && permissions[number])
+            return users_at(cluster.table, number);
     return NULL;
 }
 
@@ -109,14 +110,15 @@ static struct bytes repeated(uint64_t number, uint64_t length)
 
 static struct kv_ref key(const char *text) { return kv_ref_key(bytes_of(text)); }
 
-/* By key, as a mount names it, or through a symlink where the operation follows one. */
-static struct kv_ref ref_of(const struct actor *user, unsigned place, bool follows)
+/* Refers to the file by key, by parent and name as a mount does, or through a symlink if the operation follows
+ * symlinks. */
+static struct kv_ref ref_of(const struct actor *user, unsigned path, bool follows)
 {
-    if (follows && (place == LINKED_TOP || place == LINKED_DEEP) && sim_below(2))
-        return key(place == LINKED_TOP ? "l0" : "l1");
-    const char *name = places[place];
-    if (universe.table && user->is_mount && place >= TOP_PLACES && place < DEEP_PLACE)
-        return kv_ref_name(universe.dir_ids[place % DIRS], bytes_of("a"));
+    if (follows && (path == LINKED_TOP || path == LINKED_DEEP) && sim_below(2))
+        return key(path == LINKED_TOP ? "l0" : "l1");
+    const char *name = paths[path];
+    if (cluster.table && user->is_mount && path >= TOP_PATHS && path < DEEP_PATH)
+        return kv_ref_name(cluster.dir_ids[path % DIRS], bytes_of("a"));
     return user->is_mount && !strchr(name, '/') ? kv_ref_name(ROOT_ID, bytes_of(name)) : key(name);
 }
 
@@ -148,7 +150,7 @@ static struct kv_request request_for(const struct actor *user, const struct call
 {
     if (call->kind == CALL_CHURN)
         return churn();
-    struct kv_request request = {.inode = ref_of(user, call->place, call->kind == CALL_SET || call->kind == CALL_READ),
+    struct kv_request request = {.inode = ref_of(user, call->path, call->kind == CALL_SET || call->kind == CALL_READ),
                                  .target = ref_of(user, call->other, false),
                                  .offset = cells[call->cell].offset,
                                  .target_offset = cells[call->cell].offset,
@@ -193,13 +195,13 @@ static struct kv_request request_for(const struct actor *user, const struct call
     if (call->kind == CALL_READ)
         request.last = (int64_t)request.size - 1;
     if (call->kind == CALL_EXPIRE)
-        request.ttl_ms = (int64_t)call->answer;
+        request.ttl_ms = (int64_t)call->result;
     if (call->kind == CALL_INCR)
-        request.delta = 1, request.inode = key(counters[call->place]);
+        request.delta = 1, request.inode = key(counters[call->path]);
     if (call->kind == CALL_EXCHANGE)
-        request.inode = key(subtrees[call->place]), request.target = key(subtrees[call->other]);
+        request.inode = key(subtrees[call->path]), request.target = key(subtrees[call->other]);
     if (call->kind == CALL_MKDIR || call->kind == CALL_RMDIR)
-        request.inode = key(dirs[call->place]);
+        request.inode = key(dirs[call->path]);
     if (call->kind == CALL_PUBLISH || call->kind == CALL_LIST)
         request.inode = key("");
     if (call->kind == CALL_LIST && user->is_mount)
@@ -216,14 +218,15 @@ static void submit(struct actor *user, const struct kv_request *request)
         user->pending.on_reply(&user->pending, reply);
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies --- */
 
-static struct sight sight_of(const struct kv_attr *attr)
+static struct stat_result stat_result_of(const struct kv_attr *attr)
 {
     const int64_t times[] = {attr->atime_ns, attr->mtime_ns, attr->ctime_ns, attr->btime_ns};
-    checks_birth(attr);
-    return (struct sight){attr->id,           attr->version, attr->size,           XXH3_64bits(times, sizeof times) | 1,
-                          attr->mode & 07777, attr->nlink,   attr->expires_ns != 0};
+    checks_unique_id(attr);
+    return (struct stat_result){
+        attr->id,           attr->version, attr->size,           XXH3_64bits(times, sizeof times) | 1,
+        attr->mode & 07777, attr->nlink,   attr->expires_ns != 0};
 }
 
 static uint64_t number_in(const struct kv_reply *reply, uint64_t length)
@@ -233,21 +236,21 @@ static uint64_t number_in(const struct kv_reply *reply, uint64_t length)
     if (bytes.len >= sizeof number)
         memcpy(&number, bytes.data, sizeof number);
     if (bytes.len && !bytes_equal(bytes, repeated(number, length)))
-        universe_fail("a value has bytes that nobody has written");
+        cluster_violation("a value contains bytes that no client has written");
     return number;
 }
 
-/* Sets a bit of the call's answer for each name, and asks for the next page. */
-static void take_page(struct actor *user, const struct kv_reply *reply)
+/* Sets a bit in the call's result for each name, and requests the next page. */
+static void handle_page(struct actor *user, const struct kv_reply *reply)
 {
     struct kv_request request = request_for(user, &user->call);
     for (size_t i = 0; i < reply->count; i++) {
         unsigned top = 0;
         while (top < SIM_TOPS && !bytes_equal(reply->entries[i].name, bytes_of(sim_tops[top])))
             top++;
-        if (top == SIM_TOPS || user->call.answer >> top & 1)
-            universe_fail("the root's listing has a name twice, or a foreign one");
-        user->call.answer |= 1u << top;
+        if (top == SIM_TOPS || user->call.result >> top & 1)
+            cluster_violation("the root's listing has a duplicate or unknown name");
+        user->call.result |= 1u << top;
     }
     request.options |= request.op == KV_OP_LS ? KV_OPT_AFTER : 0;
     request.after = reply->entries[reply->count - 1].name;
@@ -255,44 +258,43 @@ static void take_page(struct actor *user, const struct kv_reply *reply)
     submit(user, &request);
 }
 
-static void note_listing(struct call call)
+static void record_listing(struct call call)
 {
-    uint64_t listed = call.answer;
-    unsigned shown = call.hidden ? SIM_TOPS - BALLAST_TOPS : SIM_TOPS;
-    if (listed >> TOP_PLACES != (1u << (shown - TOP_PLACES)) - 1)
-        universe_fail("the root's listing lacks a name that was always there, or shows a hidden one");
+    uint64_t listed = call.result;
+    unsigned shown = call.hidden ? SIM_TOPS - STATIC_TOPS : SIM_TOPS;
+    if (listed >> TOP_PATHS != (1u << (shown - TOP_PATHS)) - 1)
+        cluster_violation("the root's listing lacks a permanent name, or shows a hidden one");
     call.kind = CALL_EXISTS;
-    for (call.place = 0; call.place < TOP_PLACES; call.place++) {
-        call.outcome = listed >> call.place & 1        ? CALL_DONE
-                       : call.hidden >> call.place & 1 ? CALL_REFUSED
-                                                       : CALL_FAILED;
-        note(&call);
+    for (call.path = 0; call.path < TOP_PATHS; call.path++) {
+        call.outcome = listed >> call.path & 1 ? CALL_DONE : call.hidden >> call.path & 1 ? CALL_DENIED : CALL_FAILED;
+        record_call(&call);
     }
 }
 
 /* --- locks -------------------------------------------------------------------------------------------------------- */
 
-/* Only a restricted user can lose a lock, by a rename out of its reach. It keeps reclaiming the lock until a check
- * tells it of the loss, and must never get it back. */
+/* Only a restricted user can lose a lock, when the file is renamed to a path that the user cannot access. The user
+ * keeps reclaiming the lock until a check reports the loss, and must never get the lock back. */
 static void supersede(struct actor *loser, const struct actor *winner)
 {
     if (!users_login_of(&loser->host))
-        universe_fail("users %u and %u have the lock of %" PRIx64, loser->number, winner->number, loser->locked);
+        cluster_violation("users %u and %u both hold the lock of %" PRIx64, loser->number, winner->number,
+                          loser->locked);
     if (!loser->superseded_ms)
-        loser->superseded_ms = universe.now_ms;
+        loser->superseded_ms = cluster.now_ms;
 }
 
-static void note_lock(struct actor *user)
+static void record_lock(struct actor *user)
 {
     user->locked = user->call.id;
-    user->locked_ms = universe.now_ms;
+    user->locked_ms = cluster.now_ms;
     user->superseded_ms = 0;
-    user->knows_loss = false;
-    universe.result.counts.locks++;
-    for (struct actor *other = universe.users; other < universe.users + SIM_USERS; other++) {
+    user->saw_lock_loss = false;
+    cluster.result.counts.locks++;
+    for (struct actor *other = cluster.users; other < cluster.users + SIM_USERS; other++) {
         if (other == user || other->locked != user->locked)
             continue;
-        if (other->locked_ms < user->call.begun_ms || !users_login_of(&user->host))
+        if (other->locked_ms < user->call.started_ms || !users_login_of(&user->host))
             supersede(other, user);
         else if (!users_login_of(&other->host)) /* the replies have crossed, and the other user cannot lose its lock */
             supersede(user, other);
@@ -309,9 +311,9 @@ static void check_probe(const struct actor *user, int64_t sent_ms, const struct 
 {
     bool is_loss = reply->error == KV_LOCKLOST || reply->error == -EACCES;
     if (!reply->error && user->superseded_ms && user->superseded_ms < sent_ms)
-        universe_fail("user %u has its lost lock of %" PRIx64 " again", user->number, user->locked);
+        cluster_violation("user %u has regained its lost lock of %" PRIx64, user->number, user->locked);
     else if (reply->error && reply->error != -ESTALE && !(is_loss && users_login_of(&user->host)))
-        universe_fail("user %u has lost the lock of %" PRIx64 ": %s", user->number, user->locked, reply->text);
+        cluster_violation("user %u has lost the lock of %" PRIx64 ": %s", user->number, user->locked, reply->text);
 }
 
 static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
@@ -322,8 +324,8 @@ static void on_probe(struct kv_call *probe, const struct kv_reply *reply)
     if (user->locked == user->probed && user->locked_ms <= user->probed_ms) {
         check_probe(user, user->probed_ms, reply);
         if (reply->error && !user->superseded_ms)
-            user->superseded_ms = universe.now_ms;
-        user->knows_loss = reply->error;
+            user->superseded_ms = cluster.now_ms;
+        user->saw_lock_loss = reply->error;
     }
     user->probed = 0;
     if (user->probes_again)
@@ -338,74 +340,74 @@ void user_check_lock(struct actor *user)
     user->probes_again = user->probed;
     if (user->probed)
         return;
-    if (!user->locked || user->knows_loss) {
+    if (!user->locked || user->saw_lock_loss) {
         user_confirm_lock(user);
         return;
     }
     user->probed = user->locked;
-    user->probed_ms = universe.now_ms;
+    user->probed_ms = cluster.now_ms;
     user->probe = (struct kv_call){.on_reply = on_probe};
     CHECK(!backend_submit(router_backend(user->router), &request, &user->probe));
 }
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply);
 
-/* A probe precedes each unlock, and stands for the holder's last write. */
+/* A probe precedes each unlock, and represents the holder's last write. */
 static void on_last_probe(struct kv_call *pending, const struct kv_reply *reply)
 {
     struct actor *user = container_of(pending, struct actor, pending);
     if (reply->error == -ECANCELED)
         return;
-    check_probe(user, user->call.begun_ms, reply);
+    check_probe(user, user->call.started_ms, reply);
     const struct kv_request unlock = request_for(user, &user->call);
     user->locked = 0;
     user->pending.on_reply = on_reply;
     submit(user, &unlock);
 }
 
-/* --- expiry, and the end of a call -------------------------------------------------------------------------------- */
+/* --- expiry and completion --- */
 
-/* The clocks of two shards differ, and so may the time at which a file expires. */
-static void note_lapse(struct call call)
+/* The clocks of two shards differ, so the expiry time is an interval. */
+static void record_expiry(struct call call)
 {
-    call.kind = CALL_LAPSE;
-    call.begun_ms += (int64_t)call.answer - universe.skew_ms - 1;
-    call.ended_ms += (int64_t)call.answer + universe.skew_ms + EXPIRY_SLACK_MS;
-    note(&call);
+    call.kind = CALL_EXPIRED;
+    call.started_ms += (int64_t)call.result - cluster.skew_ms - 1;
+    call.ended_ms += (int64_t)call.result + cluster.skew_ms + EXPIRY_SLACK_MS;
+    record_call(&call);
 }
 
 void users_prolong(int64_t ms)
 {
-    struct call *calls = (struct call *)(void *)universe.calls.data;
-    for (size_t i = 0; i < universe.calls.len / sizeof *calls; i++)
-        if (calls[i].kind == CALL_LAPSE && calls[i].ended_ms >= universe.now_ms - ms - universe.skew_ms)
+    struct call *calls = (struct call *)(void *)cluster.calls.data;
+    for (size_t i = 0; i < cluster.calls.len / sizeof *calls; i++)
+        if (calls[i].kind == CALL_EXPIRED && calls[i].ended_ms >= cluster.now_ms - ms - cluster.skew_ms)
             calls[i].ended_ms += ms;
 }
 
-static void take_answer(struct actor *user, struct call *call, const struct kv_reply *reply)
+static void apply_reply(struct actor *user, struct call *call, const struct kv_reply *reply)
 {
     if (call->kind == CALL_SET || call->kind == CALL_INCR)
-        call->answer = reply->uint;
+        call->result = reply->uint;
     else if (call->kind == CALL_READ || call->kind == CALL_GETXATTR)
-        call->answer = number_in(reply, call->kind == CALL_READ ? cells[call->cell].length : 8);
+        call->result = number_in(reply, call->kind == CALL_READ ? cells[call->cell].length : 8);
     else if (call->kind == CALL_STAT || (call->kind == CALL_FIND && reply->attr.nlink))
-        call->sight = sight_of(&reply->attr);
+        call->stat = stat_result_of(&reply->attr);
     else if (call->kind == CALL_FIND || (call->kind == CALL_EXPIRE && !reply->uint))
         call->outcome = CALL_FAILED;
     else if (call->kind == CALL_EXPIRE)
-        note_lapse(*call);
+        record_expiry(*call);
     else if (call->kind == CALL_LIST)
-        note_listing(*call);
+        record_listing(*call);
     else if (call->kind == CALL_LOCK)
-        note_lock(user);
+        record_lock(user);
     else if (call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE)
-        universe.result.counts.renames += owner_of(call->place) != owner_of(call->other);
+        cluster.result.counts.renames += owner_of(call->path) != owner_of(call->other);
 }
 
 static bool is_expected(const struct call *call, int error)
 {
     if (error == KV_UNCERTAIN)
-        return universe.result.counts.removed && call->ended_ms - call->begun_ms >= CLIENT_REMOVED_MS;
+        return cluster.result.counts.removed && call->ended_ms - call->started_ms >= CLIENT_REMOVED_MS;
     if (error == -EACCES)
         return call->hidden && call->kind != CALL_LIST;
     if (call->kind == CALL_CHURN)
@@ -421,8 +423,8 @@ static bool is_expected(const struct call *call, int error)
 static void end_call(struct actor *user)
 {
     user->is_busy = false;
-    universe.result.counts.calls++;
-    sim_later(1 + sim_below(THINK_MS), on_turn, user);
+    cluster.result.counts.calls++;
+    sim_later(1 + sim_below(THINK_MS), on_next_action, user);
 }
 
 static void on_released(struct kv_call *pending, const struct kv_reply *reply)
@@ -439,14 +441,14 @@ static void release(struct actor *user)
     submit(user, &(struct kv_request){.op = KV_OP_RELEASE, .inodes = &held, .inode_count = 1});
 }
 
-static bool is_any_move_known(void)
+static bool is_any_migration_known(void)
 {
-    for (unsigned number = 1; universe.shards[number]; number++) {
-        const struct primary *primary = universe.shards[number]->primary;
+    for (unsigned number = 1; cluster.shards[number]; number++) {
+        const struct primary *primary = cluster.shards[number]->primary;
         if (!primary || (primary->store.state.ownership.map && primary->store.state.ownership.map->migration_count))
             return true;
     }
-    return universe.map->migration_count;
+    return cluster.map->migration_count;
 }
 
 static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
@@ -458,33 +460,33 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
     if (call->kind == CALL_PUBLISH && !user->held && !reply->error) {
         user->held = call->id = reply->attr.id;
         submit(user, &(struct kv_request){
-                         .op = KV_OP_LINK, .inode = kv_ref_id(user->held), .target = ref_of(user, call->place, false)});
+                         .op = KV_OP_LINK, .inode = kv_ref_id(user->held), .target = ref_of(user, call->path, false)});
         return;
     }
     if (call->kind == CALL_LIST && !reply->error && reply->count) {
-        take_page(user, reply);
+        handle_page(user, reply);
         return;
     }
-    call->ended_ms = universe.now_ms;
-    call->meets_move |= universe.move_begun_ms >= call->begun_ms;
+    call->ended_ms = cluster.now_ms;
+    call->overlaps_migration |= cluster.migration_started_ms >= call->started_ms;
     call->outcome = !reply->error ? CALL_DONE : reply->error == -EXDEV ? CALL_EXDEV : CALL_FAILED;
     if (reply->error == -EACCES && call->kind != CALL_FIND)
-        call->outcome = CALL_REFUSED;
-    universe.result.counts.refused += call->outcome == CALL_REFUSED;
+        call->outcome = CALL_DENIED;
+    cluster.result.counts.denied += call->outcome == CALL_DENIED;
     if (reply->error == KV_UNCERTAIN)
         call->outcome = CALL_UNCERTAIN;
     if (reply->error == KV_UNCERTAIN && call->kind == CALL_EXPIRE)
-        note_lapse(*call);
+        record_expiry(*call);
     if (reply->error && !is_expected(call, reply->error))
-        universe_fail("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
+        cluster_violation("%s; %s: %s", describe(call), error_name(reply->error), reply->text);
     if (!reply->error)
-        take_answer(user, call, reply);
+        apply_reply(user, call, reply);
     if (!reply->error && user->holds)
         user->held = reply->uint;
     if (call->kind < CALL_LIST)
-        note(call);
-    else if (universe.tells)
-        universe_say("%s", describe(call));
+        record_call(call);
+    else if (cluster.traces)
+        cluster_trace("%s", describe(call));
     if (user->held)
         release(user);
     else
@@ -493,53 +495,53 @@ static void on_reply(struct kv_call *pending, const struct kv_reply *reply)
 
 /* --- caches ------------------------------------------------------------------------------------------------------- */
 
-void user_note_lease(struct leg *leg, const struct kv_request *request, const struct kv_reply *reply)
+void user_cache_reply(struct shard_backend *link, const struct kv_request *request, const struct kv_reply *reply)
 {
     if (request->inode.kind != KV_REF_NAME || (!reply->error && reply->attr.expires_ns))
         return;
-    for (unsigned place = 0; place < TOP_PLACES; place++)
-        if (bytes_equal(request->inode.name, bytes_of(places[place])))
-            leg->user->cache[place] = reply->error ? (struct cached){leg, CALL_FAILED, {0}}
-                                                   : (struct cached){leg, CALL_DONE, sight_of(&reply->attr)};
+    for (unsigned path = 0; path < TOP_PATHS; path++)
+        if (bytes_equal(request->inode.name, bytes_of(paths[path])))
+            link->user->cache[path] = reply->error ? (struct cached){link, CALL_FAILED, {0}}
+                                                   : (struct cached){link, CALL_DONE, stat_result_of(&reply->attr)};
 }
 
-void user_forget(struct leg *leg, const struct kv_invalidation *change)
+void user_invalidate(struct shard_backend *link, const struct kv_invalidation *invalidation)
 {
-    for (unsigned place = 0; place < TOP_PLACES; place++) {
-        struct cached *cached = &leg->user->cache[place];
-        bool is_meant = !change ? cached->from == leg
-                        : change->id != ROOT_ID
-                            ? change->id == cached->sight.id
-                            : change->kind == KV_INVAL_ALL || (kv_invalidation_has_name(change) &&
-                                                               bytes_equal(change->name, bytes_of(places[place])));
+    for (unsigned path = 0; path < TOP_PATHS; path++) {
+        struct cached *cached = &link->user->cache[path];
+        bool is_meant = !invalidation                 ? cached->from == link
+                        : invalidation->id != ROOT_ID ? invalidation->id == cached->stat.id
+                                                      : invalidation->kind == KV_INVAL_ALL ||
+                                                            (kv_invalidation_has_name(invalidation) &&
+                                                             bytes_equal(invalidation->name, bytes_of(paths[path])));
         if (is_meant)
             cached->from = NULL;
     }
 }
 
-/* A cache may show the state from before any change that has not returned yet. */
+/* A cache may show the state before any write that is still in flight. */
 static void read_cache(struct actor *user, struct call *call)
 {
-    for (const struct actor *other = universe.users; other < universe.users + SIM_USERS; other++)
-        if (other->is_busy && other->call.begun_ms < call->begun_ms)
-            call->begun_ms = other->call.begun_ms;
-    call->ended_ms = universe.now_ms;
-    call->outcome = user->cache[call->place].outcome;
-    call->sight = user->cache[call->place].sight;
-    note(call);
-    universe.result.counts.cached++;
+    for (const struct actor *other = cluster.users; other < cluster.users + SIM_USERS; other++)
+        if (other->is_busy && other->call.started_ms < call->started_ms)
+            call->started_ms = other->call.started_ms;
+    call->ended_ms = cluster.now_ms;
+    call->outcome = user->cache[call->path].outcome;
+    call->stat = user->cache[call->path].stat;
+    record_call(call);
+    cluster.result.counts.cached++;
     end_call(user);
 }
 
-/* --- choosing ----------------------------------------------------------------------------------------------------- */
+/* --- choosing calls --- */
 
-/* One that `stat` has told of lately. 0: there is none. */
+/* Returns an id from a recent `stat` result, or 0 if there is none. */
 static uint64_t known_id(void)
 {
     unsigned skipped = sim_below(KNOWN_IDS);
     for (size_t i = call_count(); i-- > 0;)
-        if (calls()[i].sight.id && calls()[i].ended_ms < universe.now_ms && skipped-- == 0)
-            return calls()[i].sight.id;
+        if (calls()[i].stat.id && calls()[i].ended_ms < cluster.now_ms && skipped-- == 0)
+            return calls()[i].stat.id;
     return 0;
 }
 
@@ -547,35 +549,36 @@ static enum call_kind any_kind(void)
 {
     unsigned sum = 0, kind = 0;
     for (unsigned i = 0; i < CALL_KINDS; i++)
-        sum += universe.weights[i];
-    for (unsigned left = sim_below(sum); left >= universe.weights[kind]; kind++)
-        left -= universe.weights[kind];
+        sum += cluster.weights[i];
+    for (unsigned left = sim_below(sum); left >= cluster.weights[kind]; kind++)
+        left -= cluster.weights[kind];
     return kind;
 }
 
-static unsigned any_place(void) { return sim_below(sim_below(2) ? TOP_PLACES : PLACES); }
+static unsigned any_path(void) { return sim_below(sim_below(2) ? TOP_PATHS : PATHS); }
 
-/* A lock that somebody has is the one most worth asking for. */
+/* Prefers a lock that is already held, to provoke conflicts. */
 static uint64_t id_to_lock(void)
 {
-    uint64_t id = universe.users[sim_below(SIM_USERS)].locked;
+    uint64_t id = cluster.users[sim_below(SIM_USERS)].locked;
     return id ? id : known_id();
 }
 
 static struct call choose(struct actor *user)
 {
-    struct call call = {.kind = any_kind(), .client = user->number, .begun_ms = universe.now_ms};
-    if (user->number == 0 && sim_below(100) < universe.looking) /* so that its cache lives long */
+    struct call call = {.kind = any_kind(), .client = user->number, .started_ms = cluster.now_ms};
+    /* few writes, so that this mount's cache lives long */
+    if (user->number == 0 && sim_below(100) < cluster.stat_percent)
         call.kind = CALL_STAT;
-    call.hidden = places_of(user, '-');
-    call.read_only = places_of(user, 'r');
-    call.place = any_place();
-    call.other = any_place();
+    call.hidden = paths_of(user, '-');
+    call.read_only = paths_of(user, 'r');
+    call.path = any_path();
+    call.other = any_path();
     call.cell = sim_below(2) ? 0 : sim_below(CELLS);
-    call.number = ++universe.last_number;
-    call.meets_move = is_any_move_known();
-    bool keeps_lock = user->superseded_ms && !user->knows_loss; /* so that a failover may come first */
-    if (user->locked && (!universe.is_working || (call.kind == CALL_LOCK && !keeps_lock && sim_below(3) == 0))) {
+    call.number = ++cluster.last_number;
+    call.overlaps_migration = is_any_migration_known();
+    bool keeps_lock = user->superseded_ms && !user->saw_lock_loss; /* gives a failover time to happen first */
+    if (user->locked && (!cluster.is_working || (call.kind == CALL_LOCK && !keeps_lock && sim_below(3) == 0))) {
         call.kind = CALL_UNLOCK;
         call.id = user->locked;
     } else if (call.kind == CALL_LOCK || call.kind == CALL_FIND) {
@@ -585,34 +588,34 @@ static struct call choose(struct actor *user)
     } else if (call.kind == CALL_PUBLISH && !user->is_mount) {
         call.kind = CALL_SET;
     } else if (call.kind == CALL_EXCHANGE) {
-        call.place = DEEP_PLACE + sim_below(DIRS);
-        call.other = DEEP_PLACE + sim_below(DIRS);
+        call.path = DEEP_PATH + sim_below(DIRS);
+        call.other = DEEP_PATH + sim_below(DIRS);
     } else if (call.kind == CALL_MKDIR || call.kind == CALL_RMDIR) {
-        call.place = TOP_PLACES + sim_below(2 * DIRS);
+        call.path = TOP_PATHS + sim_below(2 * DIRS);
     } else if (call.kind == CALL_INCR) {
-        call.place = sim_below(COUNTERS);
+        call.path = sim_below(COUNTERS);
     } else if (call.kind == CALL_CHMOD) {
         call.number = 0600 + sim_below(0100);
     } else if (call.kind == CALL_EXPIRE) {
-        call.answer = 5 + sim_below(300);
+        call.result = 5 + sim_below(300);
     }
     return call;
 }
 
-static void on_turn(void *subject, uint64_t number, struct bytes bytes)
+static void on_next_action(void *subject, uint64_t number, struct bytes bytes)
 {
     struct actor *user = subject;
     (void)number, (void)bytes;
-    if (!universe.is_working && !user->locked)
+    if (!cluster.is_working && !user->locked)
         return;
     user->call = choose(user);
-    if (user->call.kind == CALL_STAT && user->call.place < TOP_PLACES && user->cache[user->call.place].from) {
+    if (user->call.kind == CALL_STAT && user->call.path < TOP_PATHS && user->cache[user->call.path].from) {
         read_cache(user, &user->call);
         return;
     }
     bool unlocks = user->call.kind == CALL_UNLOCK;
     const struct kv_request request = unlocks ? probe_of(user->locked) : request_for(user, &user->call);
-    if (kv_op_info(request.op)->flags & KV_OP_W) /* a session's own changes recall nothing */
+    if (kv_op_info(request.op)->flags & KV_OP_W) /* a session's own writes cause no recall */
         memset(user->cache, 0, sizeof user->cache);
     user->is_busy = true;
     user->holds = request.options & KV_OPT_HOLD;
@@ -620,32 +623,33 @@ static void on_turn(void *subject, uint64_t number, struct bytes bytes)
     submit(user, &request);
 }
 
-void user_start(struct actor *user) { sim_later(1, on_turn, user); }
+void user_start(struct actor *user) { sim_later(1, on_next_action, user); }
 
 bool users_are_idle(void)
 {
-    for (const struct actor *user = universe.users; user < universe.users + SIM_USERS; user++)
+    for (const struct actor *user = cluster.users; user < cluster.users + SIM_USERS; user++)
         if (user->is_busy || user->locked)
             return false;
     return true;
 }
 
-/* A rename that is under way may bring a file that has expired on its way. So it lapses only after that. */
-static void extend_lapses(void)
+/* A rename in flight may deliver a file that has expired in transit, so the expiry may take effect as late as the end
+ * of that rename. */
+static void extend_expiries(void)
 {
-    for (struct call *lapse = calls(); lapse < calls() + call_count(); lapse++) {
-        int64_t due_ms = lapse->ended_ms;
-        for (const struct call *call = calls(); lapse->kind == CALL_LAPSE && call < calls() + call_count(); call++)
-            if ((call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE) && call->begun_ms <= due_ms &&
-                call->ended_ms > lapse->ended_ms)
-                lapse->ended_ms = call->ended_ms;
+    for (struct call *expiry = calls(); expiry < calls() + call_count(); expiry++) {
+        int64_t due_ms = expiry->ended_ms;
+        for (const struct call *call = calls(); expiry->kind == CALL_EXPIRED && call < calls() + call_count(); call++)
+            if ((call->kind == CALL_RENAME || call->kind == CALL_NOREPLACE) && call->started_ms <= due_ms &&
+                call->ended_ms > expiry->ended_ms)
+                expiry->ended_ms = call->ended_ms;
     }
 }
 
 void users_check_calls(void)
 {
-    extend_lapses();
+    extend_expiries();
     const struct call *call = cluster_model_check(calls(), call_count());
     if (call)
-        universe_fail("no order explains %s", describe(call));
+        cluster_violation("no order explains %s", describe(call));
 }

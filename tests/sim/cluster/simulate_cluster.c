@@ -1,11 +1,11 @@
-/* Runs many clusters under virtual time (cluster_sim.h), on all cores, and says what that has covered.
+/* Runs many cluster simulations (cluster_sim.h) on all cores, and prints statistics.
  *
- *     simulate_cluster [SEEDS [FIRST_SEED]]      a violation is printed with its seed, and makes the exit status 1
- *     simulate_cluster --seed SEED [FLAW]        the history of one, perhaps with a planted flaw
- *     simulate_cluster --flaws [SEEDS [FLAW]]    for each flaw, how often it is found, and the seed to note
- *     simulate_cluster --costs                   messages and memory with 3 to 300 shards
+ *      simulate_cluster [SEEDS [FIRST_SEED]]    prints each violation with its seed; exits with 1 if there was any
+ *      simulate_cluster --seed SEED [BUG]       prints the history of one run, optionally with an injected bug
+ *      simulate_cluster --bugs [SEEDS [BUG]]    prints how often each bug is detected, and a seed for CLUSTER_BUG_LIST
+ *      simulate_cluster --costs                 prints messages and memory for 3 to 300 shards
  *
- * Each world has a process of its own, so that a crash is one more violation.
+ * Each run has its own process, so that a crash counts as one violation.
  */
 #include "tests/sim/cluster/cluster_sim.h"
 
@@ -18,7 +18,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { WORLD_S = 120 };
+enum { RUN_TIMEOUT_S = 120 };
 
 /* Shared by all processes. */
 struct sums {
@@ -30,42 +30,42 @@ struct sums {
 
 static struct sums *sums;
 
-static void note_violation(uint64_t seed, enum cluster_flaw flaw, const char *violation)
+static void record_violation(uint64_t seed, enum cluster_bug bug, const char *violation)
 {
     sums->violations++;
     if (!sums->first_seed)
         sums->first_seed = seed;
-    if (!flaw)
+    if (!bug)
         printf("seed %" PRIu64 ": %s\n", seed, violation);
 }
 
-static void run_one(uint64_t seed, enum cluster_flaw flaw)
+static void run_one(uint64_t seed, enum cluster_bug bug)
 {
     struct cluster_result result;
     int status = 0;
     pid_t child = fork();
     if (child == 0) {
-        alarm(WORLD_S);
-        cluster_world_run(seed, flaw, false, &result);
+        alarm(RUN_TIMEOUT_S);
+        cluster_sim_run(seed, bug, false, &result);
 #define X(field, text) sums->field += result.counts.field;
         CLUSTER_COUNT_LIST(X)
 #undef X
         if (result.violation[0])
-            note_violation(seed, flaw, result.violation);
+            record_violation(seed, bug, result.violation);
         exit(0);
     }
-    if (child < 0 || waitpid(child, &status, 0) < 0 || (status && !flaw))
-        note_violation(seed, flaw, "the process has crashed, or does not end");
+    if (child < 0 || waitpid(child, &status, 0) < 0 || (status && !bug))
+        record_violation(seed, bug, "the process has crashed or timed out");
 }
 
-static void run_all(uint64_t seeds, uint64_t first, enum cluster_flaw flaw)
+static void run_all(uint64_t seeds, uint64_t first, enum cluster_bug bug)
 {
     uint64_t cores = (uint64_t)sysconf(_SC_NPROCESSORS_ONLN);
     memset(sums, 0, sizeof *sums);
     for (uint64_t core = 0; core < cores; core++) {
         pid_t worker = fork();
         for (uint64_t seed = first + core; worker <= 0 && seed < first + seeds; seed += cores)
-            run_one(seed, flaw);
+            run_one(seed, bug);
         if (worker == 0)
             _exit(0);
     }
@@ -83,14 +83,14 @@ static int report(uint64_t seeds)
     return sums->violations != 0;
 }
 
-static int hunt(uint64_t seeds, enum cluster_flaw named)
+static int find_seeds(uint64_t seeds, enum cluster_bug named)
 {
     bool finds_all = true;
-    for (enum cluster_flaw flaw = CLUSTER_SOUND + 1; flaw < CLUSTER_FLAWS; flaw++) {
-        if (named && flaw != named)
+    for (enum cluster_bug bug = CLUSTER_NO_BUG + 1; bug < CLUSTER_BUGS; bug++) {
+        if (named && bug != named)
             continue;
-        run_all(seeds, 1, flaw);
-        printf("%s: seed %" PRIu64 "; found in %" PRIu64 " of %" PRIu64 " worlds\n", cluster_flaw_info(flaw)->symbol,
+        run_all(seeds, 1, bug);
+        printf("%s: seed %" PRIu64 "; detected in %" PRIu64 " of %" PRIu64 " runs\n", cluster_bug_info(bug)->symbol,
                (uint64_t)sums->first_seed, (uint64_t)sums->violations, seeds);
         finds_all &= sums->violations > 0;
     }
@@ -104,40 +104,40 @@ static int print_costs(void)
     printf("        messages for each                               bytes for each\n"
            "shards  request  rename  move  idle node and second     node   router      map\n");
     for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
-        cluster_world_measure(sizes[i], &costs);
+        cluster_sim_measure(sizes[i], &costs);
         printf("%6u %8.2f %7.2f %5.0f %21.2f %8" PRIu64 " %8" PRIu64 " %8" PRIu64 "\n", sizes[i],
-               costs.request_messages, costs.rename_messages, costs.move_messages, costs.idle_messages,
+               costs.request_messages, costs.rename_messages, costs.migration_messages, costs.idle_messages,
                costs.node_bytes, costs.client_bytes, costs.map_bytes);
     }
     return 0;
 }
 
-static enum cluster_flaw flaw_named(const char *symbol)
+static enum cluster_bug bug_named(const char *symbol)
 {
-    for (enum cluster_flaw flaw = CLUSTER_SOUND; flaw < CLUSTER_FLAWS; flaw++)
-        if (strcmp(cluster_flaw_info(flaw)->symbol, symbol) == 0)
-            return flaw;
-    fprintf(stderr, "simulate_cluster: there is no flaw %s; tests/sim/cluster/cluster_sim.h lists them\n", symbol);
+    for (enum cluster_bug bug = CLUSTER_NO_BUG; bug < CLUSTER_BUGS; bug++)
+        if (strcmp(cluster_bug_info(bug)->symbol, symbol) == 0)
+            return bug;
+    fprintf(stderr, "simulate_cluster: unknown bug %s; tests/sim/cluster/cluster_sim.h lists the bugs\n", symbol);
     exit(2);
 }
 
 int main(int argc, char **argv)
 {
     struct cluster_result result;
-    enum cluster_flaw named = argc > 3 ? flaw_named(argv[3]) : CLUSTER_SOUND;
+    enum cluster_bug named = argc > 3 ? bug_named(argv[3]) : CLUSTER_NO_BUG;
     setvbuf(stdout, NULL, _IOLBF, 0);
     sums = mmap(NULL, sizeof *sums, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (sums == MAP_FAILED)
         return 2;
     if (argc > 2 && strcmp(argv[1], "--seed") == 0) {
-        cluster_world_run(strtoull(argv[2], NULL, 0), named, true, &result);
+        cluster_sim_run(strtoull(argv[2], NULL, 0), named, true, &result);
         return result.violation[0] != '\0';
     }
-    if (argc > 1 && strcmp(argv[1], "--flaws") == 0)
-        return hunt(argc > 2 ? strtoull(argv[2], NULL, 0) : 100, named);
+    if (argc > 1 && strcmp(argv[1], "--bugs") == 0)
+        return find_seeds(argc > 2 ? strtoull(argv[2], NULL, 0) : 100, named);
     if (argc > 1 && strcmp(argv[1], "--costs") == 0)
         return print_costs();
     uint64_t seeds = argc > 1 ? strtoull(argv[1], NULL, 0) : 1000;
-    run_all(seeds, argc > 2 ? strtoull(argv[2], NULL, 0) : 1, CLUSTER_SOUND);
+    run_all(seeds, argc > 2 ? strtoull(argv[2], NULL, 0) : 1, CLUSTER_NO_BUG);
     return report(seeds);
 }
