@@ -4,7 +4,7 @@
 #include "kvcore/persist/recovery/full_sync.h"
 #include "kvcore/persist/recovery/log_reader.h"
 #include "kvcore/persist/recovery/log_truncate.h"
-#include "tests/sim/node/send_copy.h"
+#include "tests/sim/node/send_full_sync.h"
 #include "tests/support/loop_sim.h"
 #include "tests/support/tree_dump.h"
 

@@ -1,4 +1,4 @@
-#include "tests/sim/node/send_copy.h"
+#include "tests/sim/node/send_full_sync.h"
 
 #include "kvcore/persist/recovery/full_sync.h"
 

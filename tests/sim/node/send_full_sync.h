@@ -1,7 +1,7 @@
 /* Sends a whole copy of a store from one disk to another, as a primary and its replica do
  * (kvcore/persist/recovery/full_sync.h). */
-#ifndef KV_TESTS_SIM_NODE_SEND_COPY_H
-#define KV_TESTS_SIM_NODE_SEND_COPY_H
+#ifndef KV_TESTS_SIM_NODE_SEND_FULL_SYNC_H
+#define KV_TESTS_SIM_NODE_SEND_FULL_SYNC_H
 
 #include "kvcore/os/disk.h"
 

@@ -9,7 +9,7 @@
 #include "kvcore/persist/recovery/temp_files.h"
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "tests/sim/node/members.h"
-#include "tests/sim/node/send_copy.h"
+#include "tests/sim/node/send_full_sync.h"
 #include "tests/support/disk_sim.h"
 #include "tests/support/loop_sim.h"
 #include "tests/support/sample_log.h"
