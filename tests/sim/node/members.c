@@ -19,20 +19,20 @@ struct engine *members_engine(struct members *members, unsigned nth) { return &m
 
 struct node_sim *members_primary(struct members *members) { return &members->nodes[members->primary]; }
 
-static const struct cached_reply *answer_of(const struct resumable_session *lasting, unsigned slot)
+static const struct cached_reply *cached_reply_of(const struct resumable_session *resumable, unsigned slot)
 {
-    const struct cached_reply *answered = slot < lasting->slot_count ? lasting->slots[slot] : NULL;
-    return answered && answered->message ? answered : NULL;
+    const struct cached_reply *cached = slot < resumable->slot_count ? resumable->slots[slot] : NULL;
+    return cached && cached->message ? cached : NULL;
 }
 
-/* --- records from log to log -------------------------------------------------------------------------------------- */
+/* --- replicating records --- */
 
 struct names {
     uint64_t first[SEGMENTS_MAX];
     size_t count;
 };
 
-static void note_segment(const char *name, void *user)
+static void collect_segment(const char *name, void *user)
 {
     struct names *names = user;
     assert_true(names->count < SEGMENTS_MAX);
@@ -60,18 +60,18 @@ static void read_segment(struct disk *disk, uint64_t first_index, uint64_t after
 void members_read_log(struct disk *disk, uint64_t after, struct buf *out)
 {
     struct names names = {0};
-    assert_int_equal(disk_list(disk, note_segment, &names), 0);
+    assert_int_equal(disk_list(disk, collect_segment, &names), 0);
     qsort(names.first, names.count, sizeof *names.first, compare);
     for (size_t i = 0; i < names.count; i++)
         read_segment(disk, names.first[i], after, out);
 }
 
-void members_feed(struct members *members, unsigned nth)
+void members_replicate(struct members *members, unsigned nth)
 {
     struct engine *engine = members_engine(members, nth);
     struct buf records = {0};
     struct record record;
-    node_sim_turn(members_primary(members)); /* it writes its log */
+    node_sim_step(members_primary(members)); /* lets the primary write its log */
     members_read_log(members_primary(members)->disk, engine_log_end(engine).index, &records);
     for (size_t at = 0, from = 0; at < records.len;) {
         assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
@@ -87,25 +87,25 @@ void members_feed(struct members *members, unsigned nth)
 
 void members_catch_up(struct members *members, unsigned nth)
 {
-    members_feed(members, nth);
+    members_replicate(members, nth);
     assert_int_equal(engine_apply(members_engine(members, nth), UINT64_MAX), 0);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 void members_start(struct members *members, unsigned nth)
 {
     node_sim_start(&members->nodes[nth]);
-    members->runs[nth] = true;
+    members->is_running[nth] = true;
 }
 
 void members_stop(struct members *members, unsigned nth)
 {
     node_sim_stop(&members->nodes[nth]);
-    members->runs[nth] = false;
+    members->is_running[nth] = false;
 }
 
-static void lead(struct members *members, unsigned nth)
+static void promote(struct members *members, unsigned nth)
 {
     uint64_t index = 0;
     members->primary = nth;
@@ -131,16 +131,16 @@ void members_begin(struct members *members, uint64_t seed, uint32_t lease_ms)
     }
     for (unsigned i = 0; i < MEMBERS; i++)
         members_start(members, i);
-    lead(members, 0);
-    /* A copied store begins its first epoch far behind the original's. */
+    promote(members, 0);
+    /* A copied data directory starts its first epoch far beyond the original's index. */
     for (unsigned i = 1; i <= MEMBERS; i++)
-        members_hand_over(members, i % MEMBERS);
+        members_switch_over(members, i % MEMBERS);
 }
 
 void members_end(struct members *members)
 {
     for (unsigned i = 0; i < MEMBERS; i++) {
-        if (members->runs[i])
+        if (members->is_running[i])
             members_stop(members, i);
         if (members->nodes[i].disk)
             node_sim_free(&members->nodes[i]);
@@ -152,26 +152,26 @@ void members_end(struct members *members)
     *members = (struct members){0};
 }
 
-void members_hand_over(struct members *members, unsigned next)
+void members_switch_over(struct members *members, unsigned next)
 {
-    members_feed(members, next);
-    members_take_over(members, next);
+    members_replicate(members, next);
+    members_fail_over(members, next);
 }
 
-/* Forgets the changes of this mount that the new primary does not know. */
-static void lose(struct mount *mount, const struct sessions *sessions)
+/* Forgets the mount's writes that the new primary lacks. */
+static void forget_lost_writes(struct mount *mount, const struct sessions *sessions)
 {
-    const struct resumable_session *lasting = sessions_find(sessions, mount->session);
+    const struct resumable_session *resumable = sessions_find(sessions, mount->session);
     for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
-        const struct cached_reply *answered = lasting ? answer_of(lasting, slot) : NULL;
-        if (!answered || answered->message != mount->last[slot])
+        const struct cached_reply *cached = resumable ? cached_reply_of(resumable, slot) : NULL;
+        if (!cached || cached->message != mount->last[slot])
             mount->last[slot] = 0;
     }
-    if (!lasting)
+    if (!resumable)
         mount->session = 0;
 }
 
-void members_take_over(struct members *members, unsigned next)
+void members_fail_over(struct members *members, unsigned next)
 {
     const struct engine *before = members_engine(members, members->primary), *after = members_engine(members, next);
     bool loses = engine_log_end(before).index > engine_log_end(after).index;
@@ -179,9 +179,9 @@ void members_take_over(struct members *members, unsigned next)
     for (unsigned i = 0; i < MOUNTS; i++)
         if (members->mounts[i].connected)
             mount_disconnect(members, &members->mounts[i]);
-    lead(members, next);
+    promote(members, next);
     for (unsigned i = 0; loses && i < MOUNTS; i++)
-        lose(&members->mounts[i], &after->store.state.sessions);
+        forget_lost_writes(&members->mounts[i], &after->store.state.sessions);
 }
 
 void members_crash(struct members *members, bool power)
@@ -190,37 +190,37 @@ void members_crash(struct members *members, bool power)
     struct log_end end_a = engine_log_end(members_engine(members, a)),
                    end_b = engine_log_end(members_engine(members, b));
     node_sim_kill(&members->nodes[before], power);
-    members->runs[before] = false;
+    members->is_running[before] = false;
     for (unsigned i = 0; i < MOUNTS; i++)
         if (members->mounts[i].connected) {
             client_sim_close(&members->mounts[i].client);
             members->mounts[i].connected = false;
         }
-    lead(members, end_a.epoch > end_b.epoch || (end_a.epoch == end_b.epoch && end_a.index > end_b.index) ? a : b);
+    promote(members, end_a.epoch > end_b.epoch || (end_a.epoch == end_b.epoch && end_a.index > end_b.index) ? a : b);
     for (unsigned i = 0; i < MOUNTS; i++)
-        lose(&members->mounts[i], &members_engine(members, members->primary)->store.state.sessions);
+        forget_lost_writes(&members->mounts[i], &members_engine(members, members->primary)->store.state.sessions);
 }
 
-/* --- loading again ------------------------------------------------------------------------------------------------ */
+/* --- reloading --- */
 
 struct reload {
     int (*prepare)(struct reload *reload, struct disk *disk, struct errmsg *errmsg);
     struct log_end end;
     struct disk *from;
-    bool needs_copy; /* the log could not be cut there */
+    bool needs_full_sync; /* the log could not be truncated there */
     bool done;
 };
 
-static int cut(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
+static int truncate_log(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
     int rc = log_truncate(disk, reload->end, errmsg);
-    reload->needs_copy = rc == -ENODATA;
-    return reload->needs_copy ? 0 : rc;
+    reload->needs_full_sync = rc == -ENODATA;
+    return reload->needs_full_sync ? 0 : rc;
 }
 
-static int copy(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
+static int install_full_sync(struct reload *reload, struct disk *disk, struct errmsg *errmsg)
 {
-    int rc = send_copy(reload->from, disk, PIECE_BYTES);
+    int rc = send_full_sync(reload->from, disk, PIECE_BYTES);
     return rc < 0 ? rc : full_sync_install(disk, errmsg);
 }
 
@@ -230,52 +230,52 @@ static int prepare(void *user, struct disk *disk, struct errmsg *errmsg)
     return reload->prepare(reload, disk, errmsg);
 }
 
-static void on_loaded(void *user, int rc, const char *why)
+static void on_loaded(void *user, int rc, const char *errmsg)
 {
     struct reload *reload = user;
     reload->done = true;
     if (rc < 0)
-        fail_msg("%s", why);
+        fail_msg("%s", errmsg);
 }
 
 static void reload_now(struct members *members, unsigned nth, struct reload *reload)
 {
     engine_reload(members_engine(members, nth), prepare, on_loaded, reload);
     assert_false(reload->done);
-    node_sim_settle(&members->nodes[nth]);
+    node_sim_run_until_idle(&members->nodes[nth]);
     assert_true(reload->done);
 }
 
-void members_reload_cut(struct members *members, unsigned nth)
+void members_truncate(struct members *members, unsigned nth)
 {
     const struct engine *primary = members_engine(members, members->primary), *engine = members_engine(members, nth);
     enum catchup start = CATCHUP_TRUNCATE;
-    struct log_reader *feed;
+    struct log_reader *reader;
     while (start == CATCHUP_TRUNCATE) {
-        struct reload reload = {.prepare = cut};
+        struct reload reload = {.prepare = truncate_log};
         assert_int_equal(log_reader_open(members_primary(members)->disk, engine_log_end(engine),
-                                         engine_log_end(primary), NULL, &feed, &start, &reload.end),
+                                         engine_log_end(primary), NULL, &reader, &start, &reload.end),
                          0);
         if (start == CATCHUP_TRUNCATE)
             reload_now(members, nth, &reload);
     }
     assert_int_equal(start, CATCHUP_CONTINUE);
-    log_reader_close(feed);
+    log_reader_close(reader);
 }
 
-void members_reload_copy(struct members *members, unsigned nth, unsigned from)
+void members_full_sync(struct members *members, unsigned nth, unsigned from)
 {
-    struct reload reload = {.prepare = copy, .from = members->nodes[from].disk};
+    struct reload reload = {.prepare = install_full_sync, .from = members->nodes[from].disk};
     reload_now(members, nth, &reload);
 }
 
-static void copy_now(struct members *members, unsigned nth)
+static void full_sync_now(struct members *members, unsigned nth)
 {
     struct node_sim *primary = members_primary(members);
     snapshots_request(&primary->engine.snapshots);
     loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
-    node_sim_settle(primary);
-    members_reload_copy(members, nth, members->primary);
+    node_sim_run_until_idle(primary);
+    members_full_sync(members, nth, members->primary);
 }
 
 void members_rejoin(struct members *members, unsigned nth)
@@ -283,19 +283,19 @@ void members_rejoin(struct members *members, unsigned nth)
     const struct engine *engine = members_engine(members, nth);
     enum catchup start = CATCHUP_TRUNCATE;
     while (start != CATCHUP_CONTINUE) {
-        struct reload reload = {.prepare = cut};
-        struct log_reader *feed;
-        node_sim_turn(members_primary(members));
+        struct reload reload = {.prepare = truncate_log};
+        struct log_reader *reader;
+        node_sim_step(members_primary(members));
         assert_int_equal(log_reader_open(members_primary(members)->disk, engine_log_end(engine),
-                                         engine_log_end(members_engine(members, members->primary)), NULL, &feed, &start,
-                                         &reload.end),
+                                         engine_log_end(members_engine(members, members->primary)), NULL, &reader,
+                                         &start, &reload.end),
                          0);
         if (start == CATCHUP_CONTINUE)
-            log_reader_close(feed);
+            log_reader_close(reader);
         if (start == CATCHUP_TRUNCATE)
             reload_now(members, nth, &reload);
-        if (start == CATCHUP_FULL_SYNC || reload.needs_copy)
-            copy_now(members, nth);
+        if (start == CATCHUP_FULL_SYNC || reload.needs_full_sync)
+            full_sync_now(members, nth);
     }
 }
 
@@ -316,16 +316,16 @@ void mount_connect(struct members *members, struct mount *mount)
                                      .options = KV_OPT_SESSION | KV_OPT_CLIENT | (primary->lease_ms ? KV_OPT_LEASE : 0),
                                      .name = bytes_of(rng_below(&members->chance, 2) ? "mount" : "other"),
                                      .session = mount->session};
-    const struct kv_request claim = {.op = KV_OP_CLAIM};
+    const struct kv_request reclaim = {.op = KV_OP_CLAIM};
     client_sim_open(&mount->client, primary);
     mount->connected = true;
-    mount->client.id = MOUNT_SLOTS; /* a slot of their own for the first requests */
-    assert_int_equal(client_sim_ask(&mount->client, primary, &hello), 0);
+    mount->client.id = MOUNT_SLOTS; /* the first requests use a separate reply slot */
+    assert_int_equal(client_sim_call(&mount->client, primary, &hello), 0);
     assert_int_equal(field(&mount->client.reply, "resumed"), mount->session != 0);
     mount->session = field(&mount->client.reply, "session");
     mount->client.id = (++mount->requests << 16 | MOUNT_SLOTS) - 1;
     if (field(&mount->client.reply, "restarted"))
-        assert_int_equal(client_sim_ask(&mount->client, primary, &claim), 0);
+        assert_int_equal(client_sim_call(&mount->client, primary, &reclaim), 0);
 }
 
 void mount_disconnect(struct members *members, struct mount *mount)
@@ -333,7 +333,7 @@ void mount_disconnect(struct members *members, struct mount *mount)
     client_sim_close(&mount->client);
     mount->connected = false;
     for (int i = 0; i < 3; i++)
-        node_sim_turn(members_primary(members));
+        node_sim_step(members_primary(members));
 }
 
 static struct kv_ref key_of(struct rng *chance, char *text, size_t text_bytes)
@@ -343,7 +343,7 @@ static struct kv_ref key_of(struct rng *chance, char *text, size_t text_bytes)
     return kv_ref_key(bytes_of(text));
 }
 
-static void ask(struct members *members, struct mount *mount)
+static void send_random_request(struct members *members, struct mount *mount)
 {
     static const enum kv_op ops[] = {KV_OP_SET,   KV_OP_SET,     KV_OP_APPEND, KV_OP_INCR,    KV_OP_RENAME,
                                      KV_OP_LINK,  KV_OP_UNLINK,  KV_OP_UNLINK, KV_OP_EXPIRE,  KV_OP_CREATE,
@@ -365,13 +365,13 @@ static void ask(struct members *members, struct mount *mount)
     if (request.op == KV_OP_UNLINK && rng_below(chance, 2))
         request.options = KV_OPT_HOLD;
     mount->client.id = (++mount->requests << 16 | slot) - 1;
-    (void)client_sim_ask(&mount->client, members_primary(members), &request);
+    (void)client_sim_call(&mount->client, members_primary(members), &request);
     const struct sessions *sessions = &members_engine(members, members->primary)->store.state.sessions;
-    const struct cached_reply *answered = answer_of(sessions_find(sessions, mount->session), slot);
-    mount->last[slot] = answered ? answered->message : 0;
+    const struct cached_reply *cached = cached_reply_of(sessions_find(sessions, mount->session), slot);
+    mount->last[slot] = cached ? cached->message : 0;
 }
 
-void members_act(struct members *members)
+void members_random_step(struct members *members)
 {
     struct mount *mount = &members->mounts[rng_below(&members->chance, MOUNTS)];
     if (!mount->connected)
@@ -379,17 +379,17 @@ void members_act(struct members *members)
     else if (rng_below(&members->chance, 20) == 0)
         mount_disconnect(members, mount);
     else
-        ask(members, mount);
+        send_random_request(members, mount);
 }
 
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
-/* An answer may be kept for longer here than there: no record says that a client has had it. */
-static void compare_answers(const struct mount *mount, const struct resumable_session *expected,
+/* One member may cache a reply longer than another, because no record shows that the client has received it. */
+static void compare_replies(const struct mount *mount, const struct resumable_session *expected,
                             const struct resumable_session *found)
 {
     for (unsigned slot = 0; slot < MOUNT_SLOTS; slot++) {
-        const struct cached_reply *a = answer_of(expected, slot), *b = answer_of(found, slot);
+        const struct cached_reply *a = cached_reply_of(expected, slot), *b = cached_reply_of(found, slot);
         if (mount && mount->last[slot])
             assert_true(a && b && a->message == mount->last[slot]);
         if (a && b && a->message == b->message) {
@@ -399,10 +399,10 @@ static void compare_answers(const struct mount *mount, const struct resumable_se
     }
 }
 
-static const struct mount *mount_of(const struct members *members, const struct resumable_session *lasting)
+static const struct mount *mount_of(const struct members *members, const struct resumable_session *resumable)
 {
     for (unsigned i = 0; i < MOUNTS; i++)
-        if (members->mounts[i].session == lasting->key)
+        if (members->mounts[i].session == resumable->key)
             return &members->mounts[i];
     return NULL;
 }
@@ -410,21 +410,21 @@ static const struct mount *mount_of(const struct members *members, const struct 
 static void compare_sessions(const struct members *members, const struct sessions *expected,
                              const struct sessions *found)
 {
-    const struct resumable_session *lasting;
+    const struct resumable_session *resumable;
     uint64_t id;
     assert_int_equal(found->by_id.count, expected->by_id.count);
-    for (uint64_t from = 0; (lasting = radix_next(&expected->by_id, from, &id)); from = id + 1) {
+    for (uint64_t from = 0; (resumable = radix_next(&expected->by_id, from, &id)); from = id + 1) {
         const struct resumable_session *other = sessions_by_id(found, id);
         assert_non_null(other);
-        assert_int_equal(other->key, lasting->key);
-        assert_int_equal(other->expired, lasting->expired);
-        assert_int_equal(other->lease_ms, lasting->lease_ms);
-        assert_string_equal(other->session.client, lasting->session.client);
-        compare_answers(mount_of(members, lasting), lasting, other);
+        assert_int_equal(other->key, resumable->key);
+        assert_int_equal(other->expired, resumable->expired);
+        assert_int_equal(other->lease_ms, resumable->lease_ms);
+        assert_string_equal(other->session.client, resumable->session.client);
+        compare_replies(mount_of(members, resumable), resumable, other);
     }
 }
 
-/* Compares the events that both still have. */
+/* Compares the events that both histories still have. */
 static void compare_history(struct history *expected, struct history *found)
 {
     struct history_cursor here, there;
@@ -432,7 +432,7 @@ static void compare_history(struct history *expected, struct history *found)
     uint64_t since = expected->floor > found->floor ? expected->floor : found->floor;
     assert_int_equal(found->index, expected->index);
     if (history_find(expected, since, &here) < 0)
-        return; /* it lies between two epochs */
+        return; /* the index is in the gap between two epochs */
     assert_int_equal(history_find(found, since, &there), 0);
     while (history_next(expected, &here, &a) > 0) {
         assert_int_equal(history_next(found, &there, &b), 1);

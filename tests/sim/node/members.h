@@ -1,5 +1,6 @@
-/* A few members of a shard without the shard: nodes that a test tells which of them leads, when records go from log to
- * log, and when they are applied. */
+/* The nodes of a shard without the replication protocol. The test decides which node is primary, when records are
+ * copied between logs, and when they are applied.
+ */
 #ifndef KV_TESTS_SIM_NODE_MEMBERS_H
 #define KV_TESTS_SIM_NODE_MEMBERS_H
 
@@ -9,64 +10,64 @@
 
 enum { MEMBERS = 3, MOUNTS = 3, MOUNT_SLOTS = 4 };
 
-/* A client whose session outlives its connections. */
+/* A client with a resumable session. */
 struct mount {
     struct client_sim client;
     bool connected;
     uint64_t session;
     uint32_t requests;
-    uint64_t last[MOUNT_SLOTS]; /* the last request of each slot if it has changed something; else 0 */
+    uint64_t last[MOUNT_SLOTS]; /* the message id of each reply slot's last request if that was a write, else 0 */
 };
 
 struct members {
     struct node_sim nodes[MEMBERS];
-    bool runs[MEMBERS];
+    bool is_running[MEMBERS];
     unsigned primary;
     uint64_t epoch;
     struct mount mounts[MOUNTS];
     struct rng chance;
 };
 
-/* Starts them with equal, empty stores. The first one leads. `lease_ms`: term of the mounts' leases; 0: none. */
+/* Starts the members with identical, empty stores. The first is the primary. `lease_ms` is the duration of the mounts'
+ * leases; 0 disables leases. */
 void members_begin(struct members *members, uint64_t seed, uint32_t lease_ms);
-/* Also where the test has failed. */
+/* Safe to call after a test has failed. */
 void members_end(struct members *members);
 
 struct engine *members_engine(struct members *members, unsigned nth);
 struct node_sim *members_primary(struct members *members);
 
-/* Puts the whole records of one log behind `after` into `out`. */
+/* Appends the log's complete records after index `after` to `out`. */
 void members_read_log(struct disk *disk, uint64_t after, struct buf *out);
-/* Brings the primary's records to this member, in pieces of any length; applies none. */
-void members_feed(struct members *members, unsigned nth);
-/* The same, and applies them. */
+/* Copies the primary's records to this member's log, in batches of random size, without applying them. */
+void members_replicate(struct members *members, unsigned nth);
+/* Like members_replicate, and applies the records. */
 void members_catch_up(struct members *members, unsigned nth);
 
-/* The primary steps down; `next` has all its records and leads. */
-void members_hand_over(struct members *members, unsigned next);
-/* The same, but `next` has only what it was fed. */
-void members_take_over(struct members *members, unsigned next);
-/* The primary's process is killed, or its power fails. Of the others the one that is further on leads then. */
+/* Replicates all records to `next`, demotes the primary, and promotes `next`. */
+void members_switch_over(struct members *members, unsigned next);
+/* Like members_switch_over, but `next` has only the records that were replicated earlier. */
+void members_fail_over(struct members *members, unsigned next);
+/* Kills the primary's process, or cuts its power, and promotes the member with the most recent log. */
 void members_crash(struct members *members, bool power);
 void members_stop(struct members *members, unsigned nth);
 void members_start(struct members *members, unsigned nth);
 
-/* Loads a member again: what the primary does not have is cut off its log before, or all is replaced by a copy of
- * `from`. */
-void members_reload_cut(struct members *members, unsigned nth);
-void members_reload_copy(struct members *members, unsigned nth, unsigned from);
+/* Both reload a member: after truncating the records that the primary lacks, or after a full sync from `from`. */
+void members_truncate(struct members *members, unsigned nth);
+void members_full_sync(struct members *members, unsigned nth, unsigned from);
 
-/* Brings a member to where its log can go on as the primary's does, however they have parted. */
+/* Truncates or fully syncs a member until it can continue from the primary's log, however the logs have diverged. */
 void members_rejoin(struct members *members, unsigned nth);
 
-/* One random request of a mount, or one begins or loses its connection. */
-void members_act(struct members *members);
+/* Makes a random mount connect, disconnect or send one random request. */
+void members_random_step(struct members *members);
 void mount_connect(struct members *members, struct mount *mount);
 void mount_disconnect(struct members *members, struct mount *mount);
 
-/* Do both have the same tree, sessions, answers and history? */
+/* Asserts that both states have the same tree, sessions, cached replies and history. */
 void members_compare(struct members *members, const struct store_state *expected, const struct store_state *found);
-/* Does a restart load the same as this member has? */
+/* Asserts that a restart would load the member's current state. */
 void members_compare_restart(struct members *members, unsigned nth);
 
 #endif

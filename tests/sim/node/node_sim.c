@@ -13,7 +13,7 @@
 
 #include <cmocka.h>
 
-enum { SETTLED_TURNS = 4, TURNS_MAX = 20000, READ_BYTES = 1 << 16 };
+enum { IDLE_ITERATIONS = 4, ITERATIONS_MAX = 20000, READ_BYTES = 1 << 16 };
 
 /* --- the node ---------------------------------------------------------------------------------------------------- */
 
@@ -33,13 +33,13 @@ static void socket_of(const struct node_sim *node, struct sockaddr_un *address)
     snprintf(address->sun_path, sizeof address->sun_path, "/tmp/kvfs-test-node-%ld-%u", (long)getpid(), node->number);
 }
 
-void node_sim_turn(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); }
+void node_sim_step(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); }
 
-void node_sim_settle(struct node_sim *node)
+void node_sim_run_until_idle(struct node_sim *node)
 {
-    for (int quiet = 0; quiet < SETTLED_TURNS; quiet++) {
+    for (int quiet = 0; quiet < IDLE_ITERATIONS; quiet++) {
         uint64_t requests = node->engine.store.requests;
-        node_sim_turn(node);
+        node_sim_step(node);
         if (loop_sim_work(0) || node->engine.store.requests != requests) /* requests run in time slices */
             quiet = 0;
     }
@@ -55,13 +55,13 @@ static void on_server_closed(void *user)
 
 static void finish(struct node_sim *node)
 {
-    for (int turns = 0; !node->closed; turns++) {
-        assert_true(turns < TURNS_MAX);
-        node_sim_turn(node);
+    for (int iterations = 0; !node->closed; iterations++) {
+        assert_true(iterations < ITERATIONS_MAX);
+        node_sim_step(node);
         loop_sim_work(0);
-        loop_sim_advance(50); /* so that no timer is spared */
+        loop_sim_advance(50); /* so that pending timers fire */
     }
-    node_sim_turn(node);
+    node_sim_step(node);
     assert_int_equal(loop_sim_waiting(), 0);
     assert_int_equal(uv_loop_close(&node->loop), 0);
 }
@@ -115,14 +115,14 @@ void node_sim_kill(struct node_sim *node, bool power)
         disk_sim_restart(node->disk);
 }
 
-int node_sim_be_quiet(void **state)
+int node_sim_setup_logging(void **state)
 {
     (void)state;
     log_open("node", getenv("KV_TEST_LOG") ? LOG_LEVEL_DEBUG : LOG_LEVEL_NONE);
     return 0;
 }
 
-/* --- its clients ------------------------------------------------------------------------------------------------- */
+/* --- clients --- */
 
 void client_sim_open(struct client_sim *client, struct node_sim *node)
 {
@@ -132,7 +132,7 @@ void client_sim_open(struct client_sim *client, struct node_sim *node)
     client->decoder = decoder_new();
     assert_non_null(client->decoder);
     assert_int_equal(connect(client->fd, (struct sockaddr *)&address, sizeof address), 0);
-    node_sim_turn(node);
+    node_sim_step(node);
 }
 
 void client_sim_close(struct client_sim *client)
@@ -154,11 +154,11 @@ void client_sim_send_times(struct client_sim *client, const struct kv_request *r
         assert_int_equal(encode_request(&out, ++client->id, request), 0);
     assert_int_equal(send(client->fd, out.data, out.len, MSG_NOSIGNAL), out.len);
     buf_close(&out);
-    client->waits = true;
+    client->is_waiting = true;
     client->op = request->op;
 }
 
-/* The next whole message, taken off the front. False: there is none yet. */
+/* Reads the next complete message. Returns false if there is none yet. */
 static bool next_message(struct client_sim *client, struct message *ret_message)
 {
     struct frame_scan scan = {0};
@@ -176,7 +176,7 @@ static bool next_message(struct client_sim *client, struct message *ret_message)
     return true;
 }
 
-bool client_sim_hears(struct client_sim *client)
+bool client_sim_receive(struct client_sim *client)
 {
     struct message message;
     while (next_message(client, &message)) {
@@ -186,18 +186,18 @@ bool client_sim_hears(struct client_sim *client)
         }
         assert_int_equal(message.type, MESSAGE_RESPONSE);
         assert_int_equal(decode_result(client->decoder, client->op, 0, &client->reply), 0);
-        client->waits = message.id != client->id;
+        client->is_waiting = message.id != client->id;
         return true;
     }
     return false;
 }
 
-int client_sim_ask(struct client_sim *client, struct node_sim *node, const struct kv_request *request)
+int client_sim_call(struct client_sim *client, struct node_sim *node, const struct kv_request *request)
 {
     client_sim_send(client, request);
-    for (int turns = 0; !client_sim_hears(client); turns++) {
-        assert_true(turns < TURNS_MAX);
-        node_sim_turn(node);
+    for (int iterations = 0; !client_sim_receive(client); iterations++) {
+        assert_true(iterations < ITERATIONS_MAX);
+        node_sim_step(node);
         loop_sim_work(0);
     }
     return client->reply.error;

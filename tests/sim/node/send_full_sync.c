@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-int send_copy(struct disk *from, struct disk *to, size_t piece_bytes)
+int send_full_sync(struct disk *from, struct disk *to, size_t piece_bytes)
 {
     static char piece[3 << 20];
     struct full_sync_source source;

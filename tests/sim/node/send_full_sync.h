@@ -1,11 +1,11 @@
-/* Sends a whole copy of a store from one disk to another, as a primary and its replica do
+/* Performs a full sync from one disk to another, as a primary and its replica do
  * (kvcore/persist/recovery/full_sync.h). */
 #ifndef KV_TESTS_SIM_NODE_SEND_FULL_SYNC_H
 #define KV_TESTS_SIM_NODE_SEND_FULL_SYNC_H
 
 #include "kvcore/os/disk.h"
 
-/* 0: the copy is complete, and full_sync_install puts it in place; an error of `to`. */
-int send_copy(struct disk *from, struct disk *to, size_t piece_bytes);
+/* Returns 0 if the transfer is complete and ready for full_sync_install, or an error of the disk `to`. */
+int send_full_sync(struct disk *from, struct disk *to, size_t piece_bytes);
 
 #endif

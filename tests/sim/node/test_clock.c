@@ -1,4 +1,4 @@
-/* A node whose wall clock is wrong for a while: keys expire in time all the same, also after a reboot. */
+/* Tests that keys expire on time, also after a reboot, although the wall clock was temporarily wrong. */
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
 
@@ -21,7 +21,7 @@ static void start(void)
 static void pass_a_second(void)
 {
     loop_sim_advance(1000);
-    node_sim_settle(&node);
+    node_sim_run_until_idle(&node);
 }
 
 static void reboot(void)
@@ -36,16 +36,16 @@ static void set(const char *key, int64_t ttl_ms)
     struct kv_request request = request_set(key, bytes_of("x"), "synced");
     request.options |= ttl_ms ? KV_OPT_TTL : 0;
     request.ttl_ms = ttl_ms;
-    assert_int_equal(client_sim_ask(&client, &node, &request), 0);
+    assert_int_equal(client_sim_call(&client, &node, &request), 0);
 }
 
 static int get(const char *key)
 {
     struct kv_request request = request_get(key);
-    return client_sim_ask(&client, &node, &request);
+    return client_sim_call(&client, &node, &request);
 }
 
-static void a_change_made_while_the_clock_was_ahead_ends_no_key_at_a_reboot(void **state)
+static void a_write_while_the_clock_was_ahead_expires_no_key_after_a_reboot(void **state)
 {
     (void)state;
     loop_sim_begin();
@@ -71,7 +71,7 @@ static void a_change_made_while_the_clock_was_ahead_ends_no_key_at_a_reboot(void
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_change_made_while_the_clock_was_ahead_ends_no_key_at_a_reboot),
+        cmocka_unit_test(a_write_while_the_clock_was_ahead_expires_no_key_after_a_reboot),
     };
-    return cmocka_run_group_tests_name("clock", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("clock", tests, node_sim_setup_logging, NULL);
 }

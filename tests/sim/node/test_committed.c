@@ -1,9 +1,9 @@
-/* Tests that nobody sees what a shard has not committed, whatever the order of commits, syncs, lost leases, closed
- * connections and step-downs.
+/* Tests that no client sees uncommitted data, in any order of commits, syncs, lost leases, closed connections and
+ * step-downs.
  *
- * The test plays the shard of a real node: it says how far the members have the log, and whether the lease holds. A
- * naive model keeps what each key was after each change. Every answer must be the state after some change that is
- * committed, and not before a change that anybody knew of when the request was sent.
+ * The test stands in for the shard of a real node: it sets the commit index, and decides whether the primary has its
+ * lease. A naive model records each key's version after each write. Every reply must show the state after some
+ * committed write, no older than any write that a client had seen when the request was sent.
  */
 #include "kvcore/base/error.h"
 #include "tests/sim/node/node_sim.h"
@@ -18,62 +18,62 @@ enum { CLIENTS = 5, KEYS = 3, STEPS = 400, INDEXES_MAX = 2 * STEPS * CLIENTS, NO
 
 static const char *const names[KEYS] = {"a", "b", "c"};
 
-/* One client with one request at a time. */
+/* A client with at most one request in flight. */
 struct actor {
     struct client_sim client;
     enum kv_op op;
     unsigned key;
     bool synced, retries;
-    uint64_t known;  /* the newest change that anybody knew of when the request was sent */
+    uint64_t seen;   /* the newest write that any client had seen when the request was sent */
     uint64_t leases; /* f.leases at that time */
 };
 
 static struct fixture {
     struct node_sim node;
     struct store_sink sink;
-    uint64_t states[INDEXES_MAX][KEYS]; /* after each index: each key's version; NOTHING: there is no such key */
+    uint64_t states[INDEXES_MAX][KEYS]; /* each key's version after each index; NOTHING if the key is absent */
     uint64_t index;
     struct actor users[CLIENTS];
-    uint64_t committed, synced; /* what the node was told */
-    uint64_t begun;             /* what it inherited counts as committed when all of that is */
-    uint64_t known;             /* the newest change that an answer has told of */
-    uint64_t leases;            /* how often the lease was given or lost: odd while it holds */
-    uint64_t answers;
+    uint64_t committed, synced; /* as reported to the node */
+    uint64_t inherited;         /* the inherited records count as committed only once this index is */
+    uint64_t seen;              /* the newest write that a reply has revealed */
+    uint64_t leases;            /* the number of times the lease was gained or lost; odd while it is held */
+    uint64_t replies;
 } f;
 
 static void on_end(struct store_sink *sink, uint64_t index)
 {
     (void)sink;
     assert_true(index < INDEXES_MAX);
-    while (f.index < index) { /* a new epoch leaves some out */
+    while (f.index < index) { /* a new epoch skips indexes */
         f.index++;
         memcpy(f.states[f.index], f.states[f.index - 1], sizeof f.states[0]);
     }
     for (int key = 0; key < KEYS; key++) {
-        const struct inode *node = tree_lookup(f.node.engine.store.state.tree->root, bytes_of(names[key]));
-        f.states[index][key] = node ? node->version : NOTHING;
+        const struct inode *inode = tree_lookup(f.node.engine.store.state.tree->root, bytes_of(names[key]));
+        f.states[index][key] = inode ? inode->version : NOTHING;
     }
 }
 
-static bool holds(void *user)
+static bool has_lease(void *user)
 {
     (void)user;
     return f.leases % 2;
 }
 
-static void lead(void)
+static void promote(void)
 {
     aof_writer_set_replicated(&f.node.engine.writer, true);
     f.committed = f.synced = 0;
-    f.begun = f.index;
+    f.inherited = f.index;
 }
 
-/* The members have more of the log, and more of that on disk. */
+/* Advances the shard's commit index and synced index. */
 static void commit(struct rng *chance, bool all)
 {
     struct aof *aof = f.node.engine.writer.aof;
     uint64_t written = aof_written(aof), synced = aof_synced(aof);
-    uint64_t from = f.committed > f.begun ? f.committed : f.begun;
+    uint64_t from = f.committed > f.inherited ? f.committed : f.inherited;
     if (written < from)
         return;
     f.committed = all ? written : from + rng_below(chance, written - from + 1);
@@ -83,23 +83,23 @@ static void commit(struct rng *chance, bool all)
     aof_writer_set_committed(&f.node.engine.writer, f.committed, f.synced);
 }
 
-static void send_something(struct actor *user, struct rng *chance)
+static void send_random_request(struct actor *user, struct rng *chance)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_DEL, KV_OP_STAT, KV_OP_STAT, KV_OP_STAT};
     user->op = ops[rng_below(chance, sizeof ops / sizeof ops[0])];
     user->key = (unsigned)rng_below(chance, KEYS);
     user->synced = user->op == KV_OP_SET && rng_below(chance, 3) == 0;
-    user->known = f.known;
+    user->seen = f.seen;
     user->leases = f.leases;
-    struct kv_ref node = kv_ref_key(bytes_of(names[user->key]));
+    struct kv_ref inode = kv_ref_key(bytes_of(names[user->key]));
     struct kv_request request = request_set(names[user->key], bytes_of("v"), user->synced ? "synced" : NULL);
     if (user->op != KV_OP_SET)
-        request = (struct kv_request){.op = user->op, .inode = node, .inodes = &node, .inode_count = 1};
+        request = (struct kv_request){.op = user->op, .inode = inode, .inodes = &inode, .inode_count = 1};
     client_sim_send(&user->client, &request);
 }
 
-/* The version of the key that the answer tells of. */
-static uint64_t version_told(const struct actor *user)
+/* Returns the version of the key that the reply shows. */
+static uint64_t version_in_reply(const struct actor *user)
 {
     const struct kv_reply *reply = &user->client.reply;
     if (user->op == KV_OP_DEL || reply->error == -ENOENT)
@@ -107,30 +107,30 @@ static uint64_t version_told(const struct actor *user)
     return user->op == KV_OP_SET ? reply->uint : reply->attr.version;
 }
 
-static void check_answer(struct actor *user)
+static void check_reply(struct actor *user)
 {
     const struct kv_reply *reply = &user->client.reply;
-    if (reply->error && reply->error != -ENOENT) { /* the log was broken */
+    if (reply->error && reply->error != -ENOENT) { /* the log had failed */
         assert_true(reply->error == -EIO || reply->error == -ENOSPC);
         return;
     }
-    uint64_t version = version_told(user), most = user->synced ? f.synced : f.committed, index = user->known;
+    uint64_t version = version_in_reply(user), most = user->synced ? f.synced : f.committed, index = user->seen;
     if (user->leases == f.leases && f.leases % 2 == 0)
-        fail_msg("%s was answered without a lease", kv_op_info(user->op)->name);
+        fail_msg("%s got a reply without the primary lease", kv_op_info(user->op)->name);
     while (index <= most && f.states[index][user->key] != version)
         index++;
     if (index > most)
-        fail_msg("%s %s tells of version %llu, but from %llu to %llu it had another", kv_op_info(user->op)->name,
-                 names[user->key], (unsigned long long)version, (unsigned long long)user->known,
-                 (unsigned long long)most);
-    f.known = index > f.known ? index : f.known;
-    f.answers++;
+        fail_msg("%s %s returned version %llu, which the key did not have between indexes %llu and %llu",
+                 kv_op_info(user->op)->name, names[user->key], (unsigned long long)version,
+                 (unsigned long long)user->seen, (unsigned long long)most);
+    f.seen = index > f.seen ? index : f.seen;
+    f.replies++;
 }
 
-static void hear(struct actor *user)
+static void poll_reply(struct actor *user)
 {
-    if (client_sim_hears(&user->client))
-        check_answer(user);
+    if (client_sim_receive(&user->client))
+        check_reply(user);
 }
 
 static void reopen(struct actor *user)
@@ -139,15 +139,15 @@ static void reopen(struct actor *user)
     client_sim_open(&user->client, &f.node);
 }
 
-/* Another node leads, and then this one again, with the same log. What had come before is heard first. */
+/* Simulates a step-down and a new promotion with the same log. Replies that have already arrived are checked first. */
 static void step_down(void)
 {
     for (int i = 0; i < CLIENTS; i++)
-        hear(&f.users[i]);
+        poll_reply(&f.users[i]);
     server_close_clients(f.node.server);
-    lead();
+    promote();
     for (int i = 0; i < CLIENTS; i++) {
-        assert_false(client_sim_hears(&f.users[i].client));
+        assert_false(client_sim_receive(&f.users[i].client));
         reopen(&f.users[i]);
     }
 }
@@ -162,8 +162,8 @@ static void change_lease(void)
 static void step(struct rng *chance)
 {
     struct actor *user = &f.users[rng_below(chance, CLIENTS)];
-    if (!user->client.waits)
-        send_something(user, chance);
+    if (!user->client.is_waiting)
+        send_random_request(user, chance);
     if (rng_below(chance, 4) == 0)
         commit(chance, false);
     if (rng_below(chance, 3) == 0)
@@ -177,16 +177,16 @@ static void step(struct rng *chance)
     if (rng_below(chance, 200) == 0)
         disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + rng_below(chance, 3), -EIO, false);
     loop_sim_advance(rng_below(chance, 30) ? rng_below(chance, 20) : SNAPSHOTS_RETRY_MS);
-    node_sim_turn(&f.node);
-    hear(user);
+    node_sim_step(&f.node);
+    poll_reply(user);
 }
 
-static void nobody_sees_what_is_not_committed(void **state)
+static void no_client_sees_an_uncommitted_write(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 100;
-    uint64_t answers = 0;
+    uint64_t replies = 0;
     loop_sim_begin();
     for (unsigned seed = 0; seed < seeds; seed++) {
         memset(&f, 0, sizeof f);
@@ -195,35 +195,35 @@ static void nobody_sees_what_is_not_committed(void **state)
         f.sink.on_end = on_end;
         store_add_sink(&f.node.engine.store, &f.sink);
         f.leases = 1;
-        server_use_lease(f.node.server, holds, NULL);
-        lead();
+        server_use_lease(f.node.server, has_lease, NULL);
+        promote();
         for (int i = 0; i < CLIENTS; i++)
             client_sim_open(&f.users[i].client, &f.node);
         for (int steps = 0; steps < STEPS; steps++)
             step(&chance);
         if (f.leases % 2 == 0)
             change_lease();
-        for (int i = 0; i < 5; i++) { /* the log is mended if it has to be */
+        for (int i = 0; i < 5; i++) { /* repairs the log if necessary */
             loop_sim_advance(SNAPSHOTS_RETRY_MS);
-            node_sim_settle(&f.node);
+            node_sim_run_until_idle(&f.node);
             commit(&chance, true);
         }
-        node_sim_settle(&f.node);
+        node_sim_run_until_idle(&f.node);
         for (int i = 0; i < CLIENTS; i++) {
-            hear(&f.users[i]);
-            assert_false(f.users[i].client.waits);
+            poll_reply(&f.users[i]);
+            assert_false(f.users[i].client.is_waiting);
         }
-        answers += f.answers;
+        replies += f.replies;
         node_sim_stop(&f.node);
         for (int i = 0; i < CLIENTS; i++)
             client_sim_close(&f.users[i].client);
         node_sim_free(&f.node);
     }
-    assert_true(answers > (uint64_t)seeds * STEPS / 8);
+    assert_true(replies > (uint64_t)seeds * STEPS / 8);
 }
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(nobody_sees_what_is_not_committed)};
-    return cmocka_run_group_tests_name("committed", tests, node_sim_be_quiet, NULL);
+    const struct CMUnitTest tests[] = {cmocka_unit_test(no_client_sees_an_uncommitted_write)};
+    return cmocka_run_group_tests_name("committed", tests, node_sim_setup_logging, NULL);
 }

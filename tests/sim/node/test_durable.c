@@ -1,9 +1,9 @@
-/* Tests that acknowledged changes survive a failing disk, and a machine that loses its power.
+/* Tests that acknowledged writes survive disk errors and power loss.
  *
- * Each client sets its own keys, with values that count up. Meanwhile calls of the disk fail, snapshots are taken, the
- * pool works at random times, and time goes on. Then the process or the power ends. After the next start each key must
- * have a value that is not older than the last one acknowledged as safe, and not newer than the last one sent. The
- * other tests each cover one way in which this has gone wrong before.
+ * Each client sets its own keys to increasing values. Concurrently, disk calls fail, snapshots are taken, the thread
+ * pool runs at random moments, and time advances. Then the process is killed or the power is cut. After the restart,
+ * each key's value must be no older than the last one acknowledged as durable, and no newer than the last one sent. The
+ * other tests are regression tests for single cases.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/segment.h"
@@ -14,18 +14,18 @@
 
 #include <cmocka.h>
 
-enum { CLIENTS = 3, KEYS = 4 /* of each */, VALUE_BYTES_LIMIT = 20000, STEPS = 250, LIVES = 3 };
+enum { CLIENTS = 3, KEYS = 4 /* per client */, VALUE_BYTES_LIMIT = 20000, STEPS = 250, RUNS = 3 };
 
-/* What must be there of a key: something from `at_least` to `at_most`. */
+/* The range of values that a key may have after a restart. */
 struct key_model {
-    uint64_t at_least[DURABILITY_SYNCED + 1]; /* by what is left when the end comes: nothing, the machine, the disk */
+    uint64_t at_least[DURABILITY_SYNCED + 1]; /* indexed by the durability level that survives the crash */
     uint64_t at_most;
 };
 
 struct writer {
     struct client_sim client;
     struct key_model keys[KEYS];
-    unsigned key; /* that it writes or reads now */
+    unsigned key; /* the key of the current request */
     uint64_t number;
     enum durability level;
 };
@@ -35,46 +35,46 @@ static void key_name(const struct writer *writer, const struct writer *writers, 
     snprintf(name, 16, "%d/%u", (int)(writer - writers), key);
 }
 
-/* The number, and so many bytes behind it that it can be told when one is missing. */
-static struct bytes value_of(uint64_t number, char *room)
+/* Returns the number followed by padding whose length depends on the number, so that a missing byte is detected. */
+static struct bytes value_of(uint64_t number, char *buffer)
 {
-    int len = snprintf(room, 32, "%llu ", (unsigned long long)number);
+    int len = snprintf(buffer, 32, "%llu ", (unsigned long long)number);
     size_t more = number * 7919 % 5 ? number % 100 : number * 7919 % VALUE_BYTES_LIMIT;
-    memset(room + len, 'a' + (int)(number % 26), more);
-    return bytes_make(room, (size_t)len + more);
+    memset(buffer + len, 'a' + (int)(number % 26), more);
+    return bytes_make(buffer, (size_t)len + more);
 }
 
 static uint64_t number_of(struct bytes value)
 {
-    static char room[VALUE_BYTES_LIMIT + 32];
+    static char buffer[VALUE_BYTES_LIMIT + 32];
     char digits[32] = "";
     memcpy(digits, value.data, value.len < 31 ? value.len : 31);
     uint64_t number = strtoull(digits, NULL, 10);
-    assert_true(bytes_equal(value, value_of(number, room)));
+    assert_true(bytes_equal(value, value_of(number, buffer)));
     return number;
 }
 
-static void send_something(struct writer *writer, const struct writer *writers, const struct node_sim *node,
-                           struct rng *chance)
+static void send_random_write(struct writer *writer, const struct writer *writers, const struct node_sim *node,
+                              struct rng *chance)
 {
-    static char room[VALUE_BYTES_LIMIT + 32];
+    static char buffer[VALUE_BYTES_LIMIT + 32];
     char name[16];
     bool synced = rng_below(chance, 4) == 0;
     writer->key = (unsigned)rng_below(chance, KEYS);
     writer->number = ++writer->keys[writer->key].at_most;
     writer->level = synced ? DURABILITY_SYNCED : node->config.durability;
     key_name(writer, writers, writer->key, name);
-    struct kv_request request = request_set(name, value_of(writer->number, room), synced ? "synced" : NULL);
+    struct kv_request request = request_set(name, value_of(writer->number, buffer), synced ? "synced" : NULL);
     client_sim_send(&writer->client, &request);
 }
 
-static void note_answer(struct writer *writer)
+static void record_reply(struct writer *writer)
 {
     for (int level = 0; writer->client.reply.error == 0 && level <= (int)writer->level; level++)
         writer->keys[writer->key].at_least[level] = writer->number;
 }
 
-static void fail_something(struct node_sim *node, struct rng *chance)
+static void inject_disk_error(struct node_sim *node, struct rng *chance)
 {
     static const unsigned calls[] = {DISK_SIM_WRITE, DISK_SIM_SYNC,       DISK_SIM_WRITE | DISK_SIM_SYNC,
                                      DISK_SIM_OPEN,  DISK_SIM_SYNC_NAMES, DISK_SIM_ALL};
@@ -82,28 +82,28 @@ static void fail_something(struct node_sim *node, struct rng *chance)
                   rng_below(chance, 4) ? -EIO : -ENOSPC, false);
 }
 
-static void live(struct node_sim *node, struct writer *writers, struct rng *chance)
+static void run_workload(struct node_sim *node, struct writer *writers, struct rng *chance)
 {
     for (int i = 0; i < CLIENTS; i++)
         client_sim_open(&writers[i].client, node);
     for (uint64_t steps = rng_below(chance, 2 * STEPS); steps; steps--) {
         struct writer *writer = &writers[rng_below(chance, CLIENTS)];
-        if (client_sim_hears(&writer->client))
-            note_answer(writer);
-        else if (!writer->client.waits)
-            send_something(writer, writers, node, chance);
+        if (client_sim_receive(&writer->client))
+            record_reply(writer);
+        else if (!writer->client.is_waiting)
+            send_random_write(writer, writers, node, chance);
         if (rng_below(chance, 40) == 0)
-            fail_something(node, chance);
+            inject_disk_error(node, chance);
         if (rng_below(chance, 30) == 0)
             snapshots_request(&node->engine.snapshots);
         if (rng_below(chance, 3) == 0)
             loop_sim_work(rng_below(chance, loop_sim_waiting() + 1));
         loop_sim_advance(rng_below(chance, 50) ? rng_below(chance, 40) : SNAPSHOTS_RETRY_MS);
-        node_sim_turn(node);
+        node_sim_step(node);
     }
     for (int i = 0; i < CLIENTS; i++)
-        if (client_sim_hears(&writers[i].client))
-            note_answer(&writers[i]);
+        if (client_sim_receive(&writers[i].client))
+            record_reply(&writers[i]);
 }
 
 static void expect_all(struct node_sim *node, struct writer *writers, enum durability left)
@@ -116,11 +116,11 @@ static void expect_all(struct node_sim *node, struct writer *writers, enum durab
             char name[16];
             key_name(writer, writers, key, name);
             struct kv_request request = request_get(name);
-            int rc = client_sim_ask(&reader, node, &request);
+            int rc = client_sim_call(&reader, node, &request);
             assert_true(rc == 0 || rc == -ENOENT);
             uint64_t number = rc == 0 ? number_of(kv_reply_bytes(&reader.reply)) : 0;
             if (number < model->at_least[left] || number > model->at_most)
-                fail_msg("%s is %llu, not %llu to %llu", name, (unsigned long long)number,
+                fail_msg("%s is %llu, expected %llu to %llu", name, (unsigned long long)number,
                          (unsigned long long)model->at_least[left], (unsigned long long)model->at_most);
             *model = (struct key_model){{number, number, number}, number};
         }
@@ -133,8 +133,8 @@ static void expect_no_broken_snapshot(const char *name, void *user)
     assert_false(strncmp(name, "snapshot-", 9) == 0 && strstr(name, ".tmp"));
 }
 
-/* The power goes off while it starts, perhaps more than once. False: it did not. */
-static bool start_with_trouble(struct node_sim *node, struct rng *chance)
+/* Starts the node, with zero or more power losses during startup. Returns whether there was any. */
+static bool start_with_power_losses(struct node_sim *node, struct rng *chance)
 {
     struct errmsg errmsg;
     bool went_off = false;
@@ -150,12 +150,12 @@ static bool start_with_trouble(struct node_sim *node, struct rng *chance)
     return went_off;
 }
 
-static void what_was_acknowledged_survives_failures_and_the_end(void **state)
+static void acknowledged_writes_survive_disk_errors_and_crashes(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 150;
-    uint64_t mended = 0;
+    uint64_t repaired = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
         struct writer writers[CLIENTS] = {0};
@@ -163,24 +163,24 @@ static void what_was_acknowledged_survives_failures_and_the_end(void **state)
         node_sim_init(&node, rng_next(&chance));
         node.config.durability = rng_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
         node_sim_start(&node);
-        for (int lives = LIVES; lives; lives--) {
-            live(&node, writers, &chance);
-            mended += node.engine.snapshots.taken > 0 && node.engine.writer.errors > 0;
+        for (int runs = RUNS; runs; runs--) {
+            run_workload(&node, writers, &chance);
+            repaired += node.engine.snapshots.taken > 0 && node.engine.writer.errors > 0;
             bool power = rng_below(&chance, 2);
             node_sim_kill(&node, power);
             for (int client = 0; client < CLIENTS; client++)
                 client_sim_close(&writers[client].client);
-            power |= start_with_trouble(&node, &chance);
+            power |= start_with_power_losses(&node, &chance);
             assert_int_equal(disk_list(node.disk, expect_no_broken_snapshot, NULL), 0);
             expect_all(&node, writers, power ? DURABILITY_SYNCED : DURABILITY_WRITTEN);
         }
         node_sim_stop(&node);
         node_sim_free(&node);
     }
-    assert_true(mended > seeds / 8);
+    assert_true(repaired > seeds / 8);
 }
 
-/* --- one by one --------------------------------------------------------------------------------------------------- */
+/* --- single cases --- */
 
 struct fixture {
     struct node_sim node;
@@ -200,7 +200,7 @@ static void begin(uint32_t lease_ms, enum durability durability)
     client_sim_open(&f.client, &f.node);
 }
 
-/* Also where the test has failed: the next one begins anew. */
+/* Also runs after a failure, so that the next test starts from scratch. */
 static int end(void **state)
 {
     (void)state;
@@ -214,24 +214,24 @@ static int set(const char *key, size_t bytes)
 {
     static char value[VALUE_BYTES_LIMIT];
     struct kv_request request = request_set(key, bytes_make(value, bytes), NULL);
-    return client_sim_ask(&f.client, &f.node, &request);
+    return client_sim_call(&f.client, &f.node, &request);
 }
 
-/* The same, and the pool does nothing meanwhile. */
+/* Like set, but does not run the thread pool. */
 static int set_without_pool(const char *key, size_t bytes)
 {
     static char value[VALUE_BYTES_LIMIT];
     struct kv_request request = request_set(key, bytes_make(value, bytes), NULL);
     client_sim_send(&f.client, &request);
-    while (!client_sim_hears(&f.client))
-        node_sim_turn(&f.node);
+    while (!client_sim_receive(&f.client))
+        node_sim_step(&f.node);
     return f.client.reply.error;
 }
 
-static int ask(enum kv_op op, const char *key)
+static int call(enum kv_op op, const char *key)
 {
     struct kv_request request = {.op = op, .inode = kv_ref_key(bytes_of(key))};
-    return client_sim_ask(&f.client, &f.node, &request);
+    return client_sim_call(&f.client, &f.node, &request);
 }
 
 static void lose_power_and_start(void)
@@ -242,106 +242,107 @@ static void lose_power_and_start(void)
     client_sim_open(&f.client, &f.node);
 }
 
-static void let_a_snapshot_begin(void)
+static void await_snapshot_start(void)
 {
     loop_sim_advance(SNAPSHOTS_PERIOD_MS);
-    node_sim_turn(&f.node);
+    node_sim_step(&f.node);
     assert_non_null(f.node.engine.snapshots.current);
 }
 
-static void a_snapshot_begun_before_the_log_broke_does_not_mend_it(void **state)
+static void a_snapshot_started_before_the_log_failed_does_not_repair_it(void **state)
 {
     (void)state;
-    const struct aof_writer *journal = &f.node.engine.writer;
+    const struct aof_writer *writer = &f.node.engine.writer;
     begin(0, DURABILITY_WRITTEN);
     assert_int_equal(set("before", 5), 0);
     snapshots_request(&f.node.engine.snapshots);
-    let_a_snapshot_begin();
+    await_snapshot_start();
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, false);
     assert_int_equal(set_without_pool("during", 5), -EIO);
-    node_sim_settle(&f.node);
+    node_sim_run_until_idle(&f.node);
     assert_int_equal(f.node.engine.snapshots.taken, 1);
-    assert_int_equal(aof_writer_error(journal), -EIO);
+    assert_int_equal(aof_writer_error(writer), -EIO);
     assert_int_equal(set("refused", 5), -EIO);
-    let_a_snapshot_begin();
-    node_sim_settle(&f.node);
-    assert_int_equal(aof_writer_error(journal), 0);
+    await_snapshot_start();
+    node_sim_run_until_idle(&f.node);
+    assert_int_equal(aof_writer_error(writer), 0);
     assert_int_equal(set("after", 5), 0);
-    assert_int_equal(ask(KV_OP_SYNC, ""), 0);
+    assert_int_equal(call(KV_OP_SYNC, ""), 0);
     lose_power_and_start();
-    assert_int_equal(ask(KV_OP_GET, "before"), 0);
-    assert_int_equal(ask(KV_OP_GET, "during"), 0); /* an error said that nobody knows; others may have read it */
-    assert_int_equal(ask(KV_OP_GET, "refused"), -ENOENT);
-    assert_int_equal(ask(KV_OP_GET, "after"), 0);
+    assert_int_equal(call(KV_OP_GET, "before"), 0);
+    /* the error left the outcome uncertain; other clients may have read the value */
+    assert_int_equal(call(KV_OP_GET, "during"), 0);
+    assert_int_equal(call(KV_OP_GET, "refused"), -ENOENT);
+    assert_int_equal(call(KV_OP_GET, "after"), 0);
 }
 
-static void a_sync_on_a_broken_log_fails_at_once(void **state)
+static void a_sync_on_a_failed_log_fails_immediately(void **state)
 {
     (void)state;
     begin(0, DURABILITY_WRITTEN);
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_OPEN, 1, -EIO, true);
     assert_int_equal(set("a", 5), -EIO);
-    assert_int_equal(ask(KV_OP_SYNC, ""), -EIO);
-    assert_int_equal(ask(KV_OP_SYNC, ""), -EIO);
-    assert_int_equal(ask(KV_OP_GET, "a"), 0);
+    assert_int_equal(call(KV_OP_SYNC, ""), -EIO);
+    assert_int_equal(call(KV_OP_SYNC, ""), -EIO);
+    assert_int_equal(call(KV_OP_GET, "a"), 0);
 }
 
-/* Another session has what it was told of `key` in its cache. */
-static void let_cache(struct client_sim *mount, const char *key)
+/* Opens another session, which takes a lease on `key`. */
+static void open_caching_mount(struct client_sim *mount, const char *key)
 {
     struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_LEASE};
     struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(1, bytes_of(key))};
     client_sim_open(mount, &f.node);
-    assert_int_equal(client_sim_ask(mount, &f.node, &hello), 0);
-    assert_int_equal(client_sim_ask(mount, &f.node, &stat), 0);
+    assert_int_equal(client_sim_call(mount, &f.node, &hello), 0);
+    assert_int_equal(client_sim_call(mount, &f.node, &stat), 0);
     assert_true(mount->reply.attr.leased);
 }
 
-static void nobody_is_told_of_a_change_before_it_is_written(void **state)
+static void no_reply_reveals_a_write_before_it_is_logged(void **state)
 {
     (void)state;
     struct client_sim mount;
     begin(10000, DURABILITY_WRITTEN);
     assert_int_equal(set("x", 5), 0);
-    let_cache(&mount, "x");
-    struct kv_request change = request_set("x", bytes_of("new"), NULL), look = request_get("x");
-    client_sim_send(&f.client, &change); /* its answer waits for the mount */
-    client_sim_send(&f.client, &look);
-    while (!client_sim_hears(&f.client))
-        node_sim_turn(&f.node);
+    open_caching_mount(&mount, "x");
+    struct kv_request change = request_set("x", bytes_of("new"), NULL), get = request_get("x");
+    client_sim_send(&f.client, &change); /* the reply waits for the mount's recall */
+    client_sim_send(&f.client, &get);
+    while (!client_sim_receive(&f.client))
+        node_sim_step(&f.node);
     assert_true(bytes_equal(kv_reply_bytes(&f.client.reply), bytes_of("new")));
     assert_int_equal(f.node.engine.coherence.waits.count, 1);
     assert_int_equal(aof_written(f.node.engine.writer.aof), aof_appended(f.node.engine.writer.aof));
     client_sim_close(&mount);
 }
 
-static void answers_that_wait_for_recalls_are_bounded(void **state)
+static void replies_that_wait_for_recalls_are_bounded(void **state)
 {
     (void)state;
     enum { MANY = 8000, MOST = 6000 };
     struct client_sim mount;
     begin(1000000, DURABILITY_WRITTEN);
     assert_int_equal(set("x", 5), 0);
-    let_cache(&mount, "x");
+    open_caching_mount(&mount, "x");
     struct kv_request change = request_set("x", bytes_of("new"), NULL);
     client_sim_send_times(&f.client, &change, MANY);
-    node_sim_settle(&f.node);
+    node_sim_run_until_idle(&f.node);
     assert_in_range(f.node.engine.coherence.waits.count, 100, MOST);
-    int answers = client_sim_hears(&f.client);
-    assert_int_equal(answers, 0);
-    client_sim_hears(&mount);
+    int replies = client_sim_receive(&f.client);
+    assert_int_equal(replies, 0);
+    client_sim_receive(&mount);
     struct kv_request recalled = {.op = KV_OP_RECALLED, .ticket = mount.recall_ticket};
-    assert_int_equal(client_sim_ask(&mount, &f.node, &recalled), 0);
-    for (node_sim_settle(&f.node); client_sim_hears(&f.client); answers++)
-        node_sim_turn(&f.node);
-    assert_int_equal(answers, MANY);
+    assert_int_equal(client_sim_call(&mount, &f.node, &recalled), 0);
+    for (node_sim_run_until_idle(&f.node); client_sim_receive(&f.client); replies++)
+        node_sim_step(&f.node);
+    assert_int_equal(replies, MANY);
     client_sim_close(&mount);
 }
 
 static void on_end(struct store_sink *sink, uint64_t index)
 {
     (void)sink;
-    assert_true(f.node.engine.has_writer); /* else nothing records it */
+    assert_true(f.node.engine.has_writer); /* otherwise the write would not be logged */
     assert_true(index > 0);
 }
 
@@ -352,7 +353,7 @@ static void on_effect(struct store_sink *sink, const struct session *from, const
     (void)effect;
 }
 
-static void time_changes_nothing_once_the_log_has_ended(void **state)
+static void no_key_expires_after_the_log_is_closed(void **state)
 {
     (void)state;
     begin(0, DURABILITY_WRITTEN);
@@ -364,7 +365,7 @@ static void time_changes_nothing_once_the_log_has_ended(void **state)
         struct kv_request request = request_set(key, bytes_of("v"), NULL);
         request.options |= KV_OPT_TTL;
         request.ttl_ms = i * 25;
-        assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+        assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
     }
 }
 
@@ -384,8 +385,8 @@ static unsigned snapshots_on_disk(void)
 static void take_a_snapshot(void)
 {
     snapshots_request(&f.node.engine.snapshots);
-    let_a_snapshot_begin();
-    node_sim_settle(&f.node);
+    await_snapshot_start();
+    node_sim_run_until_idle(&f.node);
 }
 
 static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
@@ -400,7 +401,7 @@ static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
         take_a_snapshot();
     }
     assert_int_equal(snapshots_on_disk(), 2);
-    assert_int_equal(ask(KV_OP_SYNC, ""), 0); /* gives back what the ended segments had taken ahead */
+    assert_int_equal(call(KV_OP_SYNC, ""), 0); /* frees the space that the closed segments had preallocated */
     disk_sim_set_budget(f.node.disk, (16 << 20) + 4096);
     int rc = 0;
     for (; rc == 0; count++) {
@@ -414,18 +415,18 @@ static void a_full_disk_keeps_only_the_newest_snapshot(void **state)
         struct kv_request request = {.op = KV_OP_DEL, .inodes = &node, .inode_count = 1};
         snprintf(key, sizeof key, "%d", i);
         node.name = bytes_of(key);
-        assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+        assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
     }
     for (int i = 0; i < 5; i++) {
         loop_sim_advance(SNAPSHOTS_RETRY_MS);
-        node_sim_settle(&f.node);
+        node_sim_run_until_idle(&f.node);
     }
     assert_int_equal(snapshots_on_disk(), 1);
     assert_int_equal(set("again", VALUE_BYTES_LIMIT), 0);
 }
 
-/* Writes keys of so many bytes anew, in no order that a snapshot has, while one is being taken. Returns the most memory
- * that this has cost beside the data. */
+/* Overwrites the keys, in an order unrelated to the snapshot's, while a snapshot is in progress. Returns the snapshot's
+ * peak memory overhead. */
 static uint64_t outrun_the_disk(int keys, size_t bytes)
 {
     struct snapshots *snapshots = &f.node.engine.snapshots;
@@ -441,7 +442,7 @@ static uint64_t outrun_the_disk(int keys, size_t bytes)
     return most;
 }
 
-static void changes_that_outrun_the_disk_cost_no_more_memory_than_they_may(void **state)
+static void snapshot_memory_stays_bounded_when_writes_outrun_the_disk(void **state)
 {
     (void)state;
     enum { MANY = 4000 };
@@ -454,25 +455,25 @@ static void changes_that_outrun_the_disk_cost_no_more_memory_than_they_may(void 
         snprintf(key, sizeof key, "%d", i);
         assert_int_equal(set(key, VALUE_BYTES_LIMIT), 0);
     }
-    /* Slow: the snapshot is whole all the same. */
+    /* A slow disk: the snapshot still completes. */
     snapshots_request(snapshots);
-    let_a_snapshot_begin();
+    await_snapshot_start();
     loop_sim_set_pool_ms(20);
     assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
-    node_sim_settle(&f.node);
+    node_sim_run_until_idle(&f.node);
     assert_int_equal(snapshots->taken, 1);
-    /* As good as dead: it is given up, and changes go on. */
+    /* A stalled disk: the snapshot is aborted, and writes continue. */
     snapshots_request(snapshots);
-    let_a_snapshot_begin();
+    await_snapshot_start();
     loop_sim_set_pool_ms(1 << 30);
     assert_in_range(outrun_the_disk(MANY, VALUE_BYTES_LIMIT), 10 << 20, snapshots_overhead_max(snapshots) + (1 << 20));
-    node_sim_settle(&f.node);
+    node_sim_run_until_idle(&f.node);
     assert_int_equal(snapshots->taken, 1);
     assert_int_equal(snapshots->failed, 1);
     assert_null(snapshots->current);
 }
 
-static void the_snapshot_at_the_end_has_everything(void **state)
+static void the_shutdown_snapshot_contains_all_writes(void **state)
 {
     (void)state;
     begin(0, DURABILITY_MEMORY);
@@ -483,7 +484,7 @@ static void the_snapshot_at_the_end_has_everything(void **state)
         client_sim_close(&f.client);
         node_sim_start(&f.node);
         client_sim_open(&f.client, &f.node);
-        assert_int_equal(ask(KV_OP_GET, "a"), run > 1 ? 0 : -ENOENT);
+        assert_int_equal(call(KV_OP_GET, "a"), run > 1 ? 0 : -ENOENT);
         if (run > 0)
             assert_int_equal(set("a", 5 + (size_t)run), 0);
     }
@@ -492,7 +493,7 @@ static void the_snapshot_at_the_end_has_everything(void **state)
 
 static void remove_file(const char *name) { assert_int_equal(disk_remove(f.node.disk, name), 0); }
 
-static void a_log_that_was_taken_away_is_missed(void **state)
+static void a_missing_log_is_detected(void **state)
 {
     (void)state;
     char first[LOG_NAME_BYTES];
@@ -500,7 +501,7 @@ static void a_log_that_was_taken_away_is_missed(void **state)
     segment_name(1, first);
     begin(0, DURABILITY_WRITTEN);
     assert_int_equal(set("a", 5), 0);
-    take_a_snapshot(); /* behind it, the log goes on in another segment */
+    take_a_snapshot(); /* after the snapshot, the log continues in a new segment */
     assert_int_equal(set("b", 5), 0);
     node_sim_stop(&f.node);
     client_sim_close(&f.client);
@@ -509,28 +510,28 @@ static void a_log_that_was_taken_away_is_missed(void **state)
     remove_file(first);
     assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
     assert_non_null(strstr(errmsg.text, "the log is missing"));
-    f.node.config.persistence = PERSISTENCE_SNAPSHOTS; /* also where none is to be kept any more */
+    f.node.config.persistence = PERSISTENCE_SNAPSHOTS; /* also if the node is no longer configured to write a log */
     assert_int_equal(node_sim_try_start(&f.node, &errmsg), -EBADMSG);
     remove_file(NODECONF_NAME);
     node_sim_start(&f.node);
     client_sim_open(&f.client, &f.node);
-    assert_int_equal(ask(KV_OP_GET, "a"), 0);
-    assert_int_equal(ask(KV_OP_GET, "b"), -ENOENT);
+    assert_int_equal(call(KV_OP_GET, "a"), 0);
+    assert_int_equal(call(KV_OP_GET, "b"), -ENOENT);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_acknowledged_survives_failures_and_the_end),
-        cmocka_unit_test_teardown(a_snapshot_begun_before_the_log_broke_does_not_mend_it, end),
-        cmocka_unit_test_teardown(a_sync_on_a_broken_log_fails_at_once, end),
-        cmocka_unit_test_teardown(nobody_is_told_of_a_change_before_it_is_written, end),
-        cmocka_unit_test_teardown(answers_that_wait_for_recalls_are_bounded, end),
-        cmocka_unit_test_teardown(time_changes_nothing_once_the_log_has_ended, end),
+        cmocka_unit_test(acknowledged_writes_survive_disk_errors_and_crashes),
+        cmocka_unit_test_teardown(a_snapshot_started_before_the_log_failed_does_not_repair_it, end),
+        cmocka_unit_test_teardown(a_sync_on_a_failed_log_fails_immediately, end),
+        cmocka_unit_test_teardown(no_reply_reveals_a_write_before_it_is_logged, end),
+        cmocka_unit_test_teardown(replies_that_wait_for_recalls_are_bounded, end),
+        cmocka_unit_test_teardown(no_key_expires_after_the_log_is_closed, end),
         cmocka_unit_test_teardown(a_full_disk_keeps_only_the_newest_snapshot, end),
-        cmocka_unit_test_teardown(a_log_that_was_taken_away_is_missed, end),
-        cmocka_unit_test_teardown(the_snapshot_at_the_end_has_everything, end),
-        cmocka_unit_test_teardown(changes_that_outrun_the_disk_cost_no_more_memory_than_they_may, end),
+        cmocka_unit_test_teardown(a_missing_log_is_detected, end),
+        cmocka_unit_test_teardown(the_shutdown_snapshot_contains_all_writes, end),
+        cmocka_unit_test_teardown(snapshot_memory_stays_bounded_when_writes_outrun_the_disk, end),
     };
-    return cmocka_run_group_tests_name("durable", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("durable", tests, node_sim_setup_logging, NULL);
 }

@@ -1,6 +1,6 @@
-/* A node on a disk that is small, or becomes full. Whatever is written, deleted and copied, and whatever room others
- * take, the next snapshot can be written, or changes are refused. Deletes always work, and a store that fits goes
- * on.
+/* Tests a node on a disk that is small or fills up. Under any workload, and however much space other programs take,
+ * either the next snapshot fits or writes are rejected. Deletes always succeed, and a store whose data fits accepts
+ * writes again.
  */
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
@@ -11,127 +11,127 @@
 
 #include <cmocka.h>
 
-enum { KEYS = 150, VALUE_BYTES_LIMIT = 150000, STEPS = 600, MB = 1 << 20, PATIENCE = 60 };
+enum { KEYS = 150, VALUE_BYTES_LIMIT = 150000, STEPS = 600, MB = 1 << 20, TRIES_MAX = 60 };
 
-struct life {
+struct fixture {
     struct node_sim node;
     struct client_sim client;
     struct rng chance;
-    uint64_t sizes[KEYS]; /* 0: there is none */
+    uint64_t sizes[KEYS]; /* 0 if the key is absent */
     uint64_t disk_bytes;
-    bool has_replica; /* which is away, and needs all of the log */
+    bool has_replica; /* a disconnected replica, which needs the whole log */
 };
 
 static char value[VALUE_BYTES_LIMIT];
 
 static void key_name(unsigned key, char name[16]) { snprintf(name, 16, "%u", key); }
 
-static uint64_t stored(const struct life *life)
+static uint64_t stored(const struct fixture *fixture)
 {
     uint64_t bytes = 0;
     for (int i = 0; i < KEYS; i++)
-        bytes += life->sizes[i];
+        bytes += fixture->sizes[i];
     return bytes;
 }
 
-static int set(struct life *life, unsigned key, size_t size)
+static int set(struct fixture *fixture, unsigned key, size_t size)
 {
     char name[16];
     key_name(key, name);
     struct kv_request request = request_set(name, bytes_make(value, size), NULL);
-    int rc = client_sim_ask(&life->client, &life->node, &request);
+    int rc = client_sim_call(&fixture->client, &fixture->node, &request);
     assert_true(rc == 0 || rc == -ENOSPC);
     if (rc == 0)
-        life->sizes[key] = size;
+        fixture->sizes[key] = size;
     return rc;
 }
 
-static void delete (struct life *life, unsigned key)
+static void delete (struct fixture *fixture, unsigned key)
 {
     char name[16];
     key_name(key, name);
     struct kv_ref node = kv_ref_key(bytes_of(name));
     struct kv_request request = {.op = KV_OP_DEL, .inodes = &node, .inode_count = 1};
-    assert_int_equal(client_sim_ask(&life->client, &life->node, &request), 0);
-    life->sizes[key] = 0;
+    assert_int_equal(client_sim_call(&fixture->client, &fixture->node, &request), 0);
+    fixture->sizes[key] = 0;
 }
 
-static void pass_time(struct life *life, uint64_t ms)
+static void pass_time(struct fixture *fixture, uint64_t ms)
 {
     loop_sim_advance(ms);
-    node_sim_turn(&life->node);
+    node_sim_step(&fixture->node);
 }
 
-static void start(struct life *life)
+static void start(struct fixture *fixture)
 {
-    node_sim_start(&life->node);
-    client_sim_open(&life->client, &life->node);
-    if (life->has_replica)
-        aof_retain_from(life->node.engine.writer.aof, 1);
+    node_sim_start(&fixture->node);
+    client_sim_open(&fixture->client, &fixture->node);
+    if (fixture->has_replica)
+        aof_retain_from(fixture->node.engine.writer.aof, 1);
 }
 
-static void expect_all(struct life *life)
+static void expect_all(struct fixture *fixture)
 {
     for (unsigned key = 0; key < KEYS; key++) {
         char name[16];
         key_name(key, name);
         struct kv_request request = request_get(name);
-        int rc = client_sim_ask(&life->client, &life->node, &request);
-        assert_int_equal(rc, life->sizes[key] ? 0 : -ENOENT);
+        int rc = client_sim_call(&fixture->client, &fixture->node, &request);
+        assert_int_equal(rc, fixture->sizes[key] ? 0 : -ENOENT);
         if (rc == 0)
-            assert_int_equal(kv_reply_bytes(&life->client.reply).len, life->sizes[key]);
+            assert_int_equal(kv_reply_bytes(&fixture->client.reply).len, fixture->sizes[key]);
     }
 }
 
-/* There is room for the next snapshot, or for the rest of the one that is being written. */
-static void expect_room(struct life *life)
+/* Asserts that there is space for the next snapshot, or for the rest of the one in progress. */
+static void expect_snapshot_space(struct fixture *fixture)
 {
-    struct snapshots *snapshots = &life->node.engine.snapshots;
+    struct snapshots *snapshots = &fixture->node.engine.snapshots;
     snapshots_update_budget(snapshots);
     const struct disk_budget *budget = &snapshots->budget;
     if (snapshots->working && !snapshots->current)
-        return; /* old files are just being removed */
+        return; /* old files are being removed */
     if (budget->free + budget->reclaimable < budget->reserved)
-        fail_msg("%llu bytes are free, %llu old, and a snapshot may need %llu%s", (unsigned long long)budget->free,
-                 (unsigned long long)budget->reclaimable, (unsigned long long)budget->reserved,
-                 snapshots->current ? " more than it has" : "");
+        fail_msg("%llu bytes are free and %llu reclaimable, but a snapshot may need %llu%s",
+                 (unsigned long long)budget->free, (unsigned long long)budget->reclaimable,
+                 (unsigned long long)budget->reserved, snapshots->current ? " more" : "");
 }
 
-static void act(struct life *life)
+static void run_random_step(struct fixture *fixture)
 {
-    unsigned key = (unsigned)rng_below(&life->chance, KEYS);
-    if (rng_below(&life->chance, 5) == 0)
-        delete (life, key);
-    else if (set(life, key, 1 + rng_below(&life->chance, VALUE_BYTES_LIMIT)) == 0)
-        expect_room(life);
-    if (rng_below(&life->chance, 3) == 0)
-        loop_sim_work(rng_below(&life->chance, loop_sim_waiting() + 1));
-    if (rng_below(&life->chance, 100) == 0)
-        snapshots_request(&life->node.engine.snapshots);
-    pass_time(life, rng_below(&life->chance, 60));
+    unsigned key = (unsigned)rng_below(&fixture->chance, KEYS);
+    if (rng_below(&fixture->chance, 5) == 0)
+        delete (fixture, key);
+    else if (set(fixture, key, 1 + rng_below(&fixture->chance, VALUE_BYTES_LIMIT)) == 0)
+        expect_snapshot_space(fixture);
+    if (rng_below(&fixture->chance, 3) == 0)
+        loop_sim_work(rng_below(&fixture->chance, loop_sim_waiting() + 1));
+    if (rng_below(&fixture->chance, 100) == 0)
+        snapshots_request(&fixture->node.engine.snapshots);
+    pass_time(fixture, rng_below(&fixture->chance, 60));
 }
 
-/* What is stored fits: then it is not refused for long. */
-static void expect_to_go_on(struct life *life)
+/* Deletes keys until the data fits, and asserts that writes are soon accepted again. */
+static void expect_writable(struct fixture *fixture)
 {
     int tries = 0;
-    while (4 * stored(life) + 8 * MB > life->disk_bytes)
-        delete (life, (unsigned)rng_below(&life->chance, KEYS));
-    for (; set(life, 0, 1000) < 0 || set(life, 1, VALUE_BYTES_LIMIT) < 0; tries++) {
-        const struct disk_budget *budget = &life->node.engine.snapshots.budget;
-        if (tries == PATIENCE)
-            fail_msg(
-                "of %llu bytes %llu are free, the log has %llu (%llu ahead, %llu new), snapshots have %llu, data may "
-                "take %llu",
-                (unsigned long long)life->disk_bytes, (unsigned long long)budget->free, (unsigned long long)budget->log,
-                (unsigned long long)budget->preallocated, (unsigned long long)budget->new_log,
-                (unsigned long long)budget->snapshots, (unsigned long long)budget->data);
-        pass_time(life, 1000);
-        node_sim_settle(&life->node);
+    while (4 * stored(fixture) + 8 * MB > fixture->disk_bytes)
+        delete (fixture, (unsigned)rng_below(&fixture->chance, KEYS));
+    for (; set(fixture, 0, 1000) < 0 || set(fixture, 1, VALUE_BYTES_LIMIT) < 0; tries++) {
+        const struct disk_budget *budget = &fixture->node.engine.snapshots.budget;
+        if (tries == TRIES_MAX)
+            fail_msg("of %llu bytes %llu are free, the log has %llu (%llu preallocated, %llu new), snapshots have "
+                     "%llu, data may take %llu",
+                     (unsigned long long)fixture->disk_bytes, (unsigned long long)budget->free,
+                     (unsigned long long)budget->log, (unsigned long long)budget->preallocated,
+                     (unsigned long long)budget->new_log, (unsigned long long)budget->snapshots,
+                     (unsigned long long)budget->data);
+        pass_time(fixture, 1000);
+        node_sim_run_until_idle(&fixture->node);
     }
 }
 
-static void a_snapshot_always_has_room_and_the_store_goes_on(void **state)
+static void a_snapshot_always_fits_and_the_store_stays_writable(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 12;
@@ -139,96 +139,96 @@ static void a_snapshot_always_has_room_and_the_store_goes_on(void **state)
     uint64_t taken = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
-        static struct life life;
-        life = (struct life){.chance = {rng_next(&chance)}, .has_replica = i % 2};
-        life.disk_bytes = (12 + rng_below(&life.chance, 30)) * MB;
-        node_sim_init(&life.node, rng_next(&life.chance));
-        disk_sim_set_budget(life.node.disk, life.disk_bytes);
-        start(&life);
+        static struct fixture fixture;
+        fixture = (struct fixture){.chance = {rng_next(&chance)}, .has_replica = i % 2};
+        fixture.disk_bytes = (12 + rng_below(&fixture.chance, 30)) * MB;
+        node_sim_init(&fixture.node, rng_next(&fixture.chance));
+        disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+        start(&fixture);
         for (int step = 0; step < STEPS; step++)
-            act(&life);
-        expect_to_go_on(&life);
-        taken += life.node.engine.snapshots.taken;
-        assert_int_equal(life.node.engine.writer.errors, 0);
-        node_sim_kill(&life.node, false);
-        client_sim_close(&life.client);
-        start(&life);
-        expect_all(&life);
-        expect_to_go_on(&life);
-        node_sim_stop(&life.node);
-        client_sim_close(&life.client);
-        node_sim_free(&life.node);
+            run_random_step(&fixture);
+        expect_writable(&fixture);
+        taken += fixture.node.engine.snapshots.taken;
+        assert_int_equal(fixture.node.engine.writer.errors, 0);
+        node_sim_kill(&fixture.node, false);
+        client_sim_close(&fixture.client);
+        start(&fixture);
+        expect_all(&fixture);
+        expect_writable(&fixture);
+        node_sim_stop(&fixture.node);
+        client_sim_close(&fixture.client);
+        node_sim_free(&fixture.node);
     }
     assert_true(taken > seeds);
 }
 
-/* Somebody else fills the disk to the last byte; the store is started on it. */
-static void a_start_on_a_full_disk_gets_out_of_it(void **state)
+/* Another program fills the disk completely, and then the node is started. */
+static void a_node_starts_on_a_full_disk_and_recovers(void **state)
 {
     (void)state;
-    static struct life life;
-    life = (struct life){.chance = {1}, .disk_bytes = 40 * MB};
+    static struct fixture fixture;
+    fixture = (struct fixture){.chance = {1}, .disk_bytes = 40 * MB};
     loop_sim_begin();
-    node_sim_init(&life.node, 1);
-    disk_sim_set_budget(life.node.disk, life.disk_bytes);
-    start(&life);
+    node_sim_init(&fixture.node, 1);
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+    start(&fixture);
     for (unsigned i = 0; i < 300; i++)
-        assert_int_equal(set(&life, i % 50, VALUE_BYTES_LIMIT), 0);
-    node_sim_kill(&life.node, false);
-    client_sim_close(&life.client);
-    disk_sim_set_budget(life.node.disk, life.disk_bytes - disk_free_bytes(life.node.disk));
-    start(&life);
-    expect_all(&life);
-    assert_int_equal(set(&life, 0, 1000), -ENOSPC);
-    delete (&life, 1);
-    disk_sim_set_budget(life.node.disk, life.disk_bytes);
-    expect_to_go_on(&life);
-    node_sim_stop(&life.node);
-    client_sim_close(&life.client);
-    node_sim_free(&life.node);
+        assert_int_equal(set(&fixture, i % 50, VALUE_BYTES_LIMIT), 0);
+    node_sim_kill(&fixture.node, false);
+    client_sim_close(&fixture.client);
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes - disk_free_bytes(fixture.node.disk));
+    start(&fixture);
+    expect_all(&fixture);
+    assert_int_equal(set(&fixture, 0, 1000), -ENOSPC);
+    delete (&fixture, 1);
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+    expect_writable(&fixture);
+    node_sim_stop(&fixture.node);
+    client_sim_close(&fixture.client);
+    node_sim_free(&fixture.node);
 }
 
-/* The disk takes long to sync a snapshot, and the log has less room than a snapshot takes. All changes together wait
- * for only so long, since nobody else is served meanwhile. */
+/* Syncing the snapshot takes long, and the log has less space than a snapshot needs. The total stall of all writes is
+ * limited, because no other client is served during a stall. */
 static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
 {
     (void)state;
-    enum { CHANGES = 20 };
-    static struct life life;
-    life = (struct life){.chance = {1}, .disk_bytes = 40 * MB};
+    enum { WRITES = 20 };
+    static struct fixture fixture;
+    fixture = (struct fixture){.chance = {1}, .disk_bytes = 40 * MB};
     loop_sim_begin();
-    node_sim_init(&life.node, 1);
-    disk_sim_set_budget(life.node.disk, life.disk_bytes);
-    start(&life);
+    node_sim_init(&fixture.node, 1);
+    disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
+    start(&fixture);
     for (unsigned i = 0; i < 90; i++)
-        assert_int_equal(set(&life, i, VALUE_BYTES_LIMIT), 0);
-    node_sim_settle(&life.node);
-    struct snapshots *snapshots = &life.node.engine.snapshots;
+        assert_int_equal(set(&fixture, i, VALUE_BYTES_LIMIT), 0);
+    node_sim_run_until_idle(&fixture.node);
+    struct snapshots *snapshots = &fixture.node.engine.snapshots;
     snapshots_request(snapshots);
     for (int i = 0; i < 1000 && snapshots->walk != SNAPSHOT_WALKED; i++)
-        pass_time(&life, 10);
+        pass_time(&fixture, 10);
     assert_non_null(snapshots->current);
     loop_sim_set_pool_ms(1 << 30);
-    uint64_t begun = uv_hrtime();
+    uint64_t started_ns = uv_hrtime();
     struct kv_request request = request_set("0", bytes_make(value, 100), NULL);
-    client_sim_send_times(&life.client, &request, CHANGES);
-    while (life.client.waits) {
-        node_sim_turn(&life.node);
-        client_sim_hears(&life.client);
+    client_sim_send_times(&fixture.client, &request, WRITES);
+    while (fixture.client.is_waiting) {
+        node_sim_step(&fixture.node);
+        client_sim_receive(&fixture.client);
     }
-    uint64_t ms = (uv_hrtime() - begun) / 1000000;
-    node_sim_stop(&life.node);
-    client_sim_close(&life.client);
-    node_sim_free(&life.node);
+    uint64_t ms = (uv_hrtime() - started_ns) / 1000000;
+    node_sim_stop(&fixture.node);
+    client_sim_close(&fixture.client);
+    node_sim_free(&fixture.node);
     assert_in_range(ms, SNAPSHOTS_STALL_MS, SNAPSHOTS_TOTAL_STALL_MS + 100);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_snapshot_always_has_room_and_the_store_goes_on),
+        cmocka_unit_test(a_snapshot_always_fits_and_the_store_stays_writable),
         cmocka_unit_test(a_slow_sync_of_a_snapshot_does_not_stop_the_store),
-        cmocka_unit_test(a_start_on_a_full_disk_gets_out_of_it),
+        cmocka_unit_test(a_node_starts_on_a_full_disk_and_recovers),
     };
-    return cmocka_run_group_tests_name("full_disk", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("full_disk", tests, node_sim_setup_logging, NULL);
 }

@@ -1,5 +1,6 @@
-/* A whole copy of a store is sent and installed. Whatever fails or is lost on the way, the next start finds the old
- * store or the new one, whole. */
+/* Tests sending and installing a full sync. After any failure or power loss, the next start finds either the complete
+ * old store or the complete new one.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/engine/clock_checkpoint.h"
 #include "kvcore/persist/aof/aof.h"
@@ -18,7 +19,7 @@
 
 #include <cmocka.h>
 
-/* The old log goes on behind the copy: nothing of it may be taken for the rest of the new store. */
+/* The old log extends beyond the full sync's index. None of it may be mistaken for a continuation of the new store. */
 enum { OLD_INDEX = 350, NEW_INDEX = 300, NODE = 7, PROMISED = 5 };
 
 static struct disk *primary; /* has a snapshot */
@@ -36,12 +37,12 @@ static int drop_primary(void **state)
     return sample_log_teardown(state);
 }
 
-/* A store with a snapshot, a log and all else that a node leaves. */
+/* Returns a disk with a snapshot, a log and a clock checkpoint. */
 static struct disk *old_store(void)
 {
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
     const struct aof_end end = {0};
-    const struct expiry_checkpoint anchor = {.boot_id = 1};
+    const struct expiry_checkpoint checkpoint = {.boot_id = 1};
     struct disk *disk = disk_sim_new(2);
     struct aof *aof;
     assert_int_equal(aof_open(disk, &options, &end, &aof), 0);
@@ -51,14 +52,14 @@ static struct disk *old_store(void)
     }
     assert_int_equal(aof_close(aof), 0);
     assert_int_equal(sample_log_snapshot(disk, OLD_INDEX / 2), 1);
-    clock_checkpoint_save(disk, &anchor);
+    clock_checkpoint_save(disk, &checkpoint);
     struct disk *synced = disk_sim_clone(disk);
     disk_free(disk);
     return synced;
 }
 
-/* Another disk with the same, on which a loss of power takes other parts. */
-static struct disk *another(struct disk *old)
+/* Returns a clone of the disk, on which a power loss destroys different data. */
+static struct disk *clone_disk(struct disk *old)
 {
     disk_sim_power_on(old);
     return disk_sim_clone(old);
@@ -72,12 +73,12 @@ static struct disk *synced_store(struct disk *old)
                                   .sequence_limit = 9,
                                   .last_index = 3,
                                   .boot_id = 4};
-    struct disk *disk = another(old);
+    struct disk *disk = clone_disk(old);
     assert_int_equal(nodeconf_save(disk, &conf), 0);
     return disk;
 }
 
-static void note_old(const char *name, void *user)
+static void detect_old_file(const char *name, void *user)
 {
     uint64_t index;
     *(bool *)user |= segment_index_of(name, &index) || strcmp(name, CLOCK_CHECKPOINT_NAME) == 0 ||
@@ -85,7 +86,7 @@ static void note_old(const char *name, void *user)
                      strstr(name, ".tmp");
 }
 
-/* Starts as a node does. Returns whether that is the new store. */
+/* Recovers as a starting node does. Returns whether the result is the new store. */
 static bool start_store(struct disk *disk)
 {
     struct errmsg errmsg;
@@ -101,12 +102,12 @@ static bool start_store(struct disk *disk)
     sample_log_expect_recovered(disk, is_new ? NEW_INDEX : OLD_INDEX, is_new ? NEW_INDEX : OLD_INDEX, &recovery);
     assert_int_equal(conf.last_segment, is_new ? 0 : 1);
     assert_int_equal(conf.sequence_limit, is_new ? 0 : 9);
-    assert_int_equal(disk_list(disk, note_old, &has_old), 0);
+    assert_int_equal(disk_list(disk, detect_old_file, &has_old), 0);
     assert_int_equal(has_old, !is_new);
     return is_new;
 }
 
-static void a_copy_replaces_the_store(void **state)
+static void a_full_sync_replaces_the_store(void **state)
 {
     (void)state;
     static const size_t pieces[] = {1000, 4096, 1 << 20, 3 << 20};
@@ -115,7 +116,7 @@ static void a_copy_replaces_the_store(void **state)
         struct disk *disk = synced_store(old);
         struct errmsg errmsg;
         assert_int_equal(full_sync_install(disk, &errmsg), 0);
-        assert_int_equal(send_copy(primary, disk, pieces[i]), 0);
+        assert_int_equal(send_full_sync(primary, disk, pieces[i]), 0);
         assert_true(start_store(disk));
         assert_int_equal(full_sync_install(disk, &errmsg), 0);
         disk_free(disk);
@@ -123,8 +124,8 @@ static void a_copy_replaces_the_store(void **state)
     disk_free(old);
 }
 
-/* Interrupts the copy in each call in turn, and the start after that as well. */
-static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
+/* Cuts the power in each disk call of the full sync in turn, and again during the following start. */
+static void a_power_loss_leaves_the_old_store_or_the_new_one(void **state)
 {
     (void)state;
     struct disk *old = old_store();
@@ -135,7 +136,7 @@ static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
             struct disk *disk = synced_store(old);
             struct errmsg errmsg;
             disk_sim_power_off(disk, nth);
-            int rc = send_copy(primary, disk, 1 << 20);
+            int rc = send_full_sync(primary, disk, 1 << 20);
             if (rc == 0)
                 (void)full_sync_install(disk, &errmsg);
             interrupted = disk_sim_is_off(disk);
@@ -155,7 +156,7 @@ static void a_loss_of_power_leaves_the_old_store_or_the_new_one(void **state)
     disk_free(old);
 }
 
-static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
+static void a_disk_error_leaves_the_old_store_or_the_new_one(void **state)
 {
     (void)state;
     struct disk *old = old_store();
@@ -164,7 +165,7 @@ static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
         struct disk *disk = synced_store(old);
         struct errmsg errmsg = {0};
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
-        int rc = send_copy(primary, disk, 1 << 20);
+        int rc = send_full_sync(primary, disk, 1 << 20);
         if (rc == 0 && full_sync_install(disk, &errmsg) < 0)
             assert_true(errmsg.text[0]);
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
@@ -175,15 +176,15 @@ static void a_call_that_fails_leaves_the_old_store_or_the_new_one(void **state)
     disk_free(old);
 }
 
-/* Sends what the source has, with one byte changed, and perhaps fewer or more bytes; `said`: how many were
- * announced. */
+/* Sends the source's snapshot with the byte at offset `change` flipped, and with `more` extra bytes (fewer if
+ * negative). `announced` is the size that the target is given. */
 static int send_changed(struct disk *disk, struct full_sync_source *source, uint64_t change, int64_t more,
-                        uint64_t said)
+                        uint64_t announced)
 {
     struct full_sync_target *target;
     uint64_t length = source->bytes + (uint64_t)more;
     char bytes[4096] = {0};
-    int rc = full_sync_begin(disk, source->end.index, said, &target);
+    int rc = full_sync_begin(disk, source->end.index, announced, &target);
     assert_int_equal(rc, 0);
     for (uint64_t at = 0; rc == 0 && at < length; at += sizeof bytes) {
         assert_true(full_sync_source_read(source, at, bytes, sizeof bytes) >= 0);
@@ -197,34 +198,34 @@ static int send_changed(struct disk *disk, struct full_sync_source *source, uint
     return rc;
 }
 
-static void a_copy_that_is_damaged_or_of_another_length_is_refused(void **state)
+static void a_full_sync_that_is_corrupt_or_has_the_wrong_length_is_rejected(void **state)
 {
     (void)state;
     struct full_sync_source source;
     struct full_sync_target *target;
     struct disk *old = old_store(), *disk = synced_store(old);
     assert_int_equal(full_sync_source_open(primary, &source), 0);
-    const uint64_t said = source.bytes;
+    const uint64_t announced = source.bytes;
     for (uint64_t change = 0; change < source.bytes; change += 1 + source.bytes / 500)
-        assert_int_equal(send_changed(disk, &source, change, 0, said), -EBADMSG);
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -1, said - 1), -EBADMSG);
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -5000, said), -EBADMSG);
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said + 1), -EBADMSG);
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, said), -EBADMSG);
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said + 1), -EBADMSG);
+        assert_int_equal(send_changed(disk, &source, change, 0, announced), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -1, announced - 1), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, -5000, announced), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, announced + 1), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 1, announced), -EBADMSG);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, announced + 1), -EBADMSG);
     assert_int_equal(full_sync_begin(disk, source.end.index, 10, &target), 0);
     assert_int_equal(full_sync_write(target, bytes_make("KVFSRDB\n...", 11)), -EBADMSG);
     full_sync_abort(target);
     assert_int_equal(full_sync_begin(disk, source.end.index, source.bytes, &target), 0);
     assert_int_equal(full_sync_end(target), -EBADMSG);
     assert_false(start_store(disk));
-    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, said), 0);
+    assert_int_equal(send_changed(disk, &source, UINT64_MAX, 0, announced), 0);
     full_sync_source_close(&source);
     disk_free(disk);
     disk_free(old);
 }
 
-static void a_copy_without_room_is_refused_at_once(void **state)
+static void a_full_sync_without_disk_space_is_rejected_immediately(void **state)
 {
     (void)state;
     struct full_sync_target *target;
@@ -236,17 +237,17 @@ static void a_copy_without_room_is_refused_at_once(void **state)
     disk_free(old);
 }
 
-/* As when a backup is put back: the original may still be running. */
+/* This happens when a backup is restored: the original node may still be running. */
 static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
 {
     (void)state;
     struct disk *old = old_store(), *original = synced_store(old);
     for (uint64_t nth = 1; nth < 500; nth++) {
-        struct disk *disk = another(original);
+        struct disk *disk = clone_disk(original);
         struct recovery recovery;
         struct nodeconf conf;
         struct errmsg errmsg;
-        assert_int_equal(send_copy(primary, disk, 1 << 20), 0);
+        assert_int_equal(send_full_sync(primary, disk, 1 << 20), 0);
         disk_sim_power_off(disk, 1 + nth % 125);
         (void)full_sync_install(disk, &errmsg);
         disk_sim_power_on(disk);
@@ -261,7 +262,7 @@ static void a_copied_directory_does_not_keep_the_id_of_its_node(void **state)
     disk_free(old);
 }
 
-static void the_source_is_the_newest_good_snapshot(void **state)
+static void the_source_is_the_newest_valid_snapshot(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(3);
@@ -283,7 +284,7 @@ static void the_source_is_the_newest_good_snapshot(void **state)
     disk_free(disk);
 }
 
-/* --- a node that gets one ----------------------------------------------------------------------------------------- */
+/* --- a member that receives a full sync --- */
 
 static struct members f;
 
@@ -294,58 +295,60 @@ static int end_members(void **state)
     return 0;
 }
 
-static void act(int requests)
+static void run_steps(int requests)
 {
     for (; requests; requests--) {
-        members_act(&f);
+        members_random_step(&f);
         loop_sim_advance(1);
     }
 }
 
-/* Feeds a member from the primary's segments. */
-static void feed_member(unsigned nth)
+/* Replicates to a member from the primary's segments. */
+static void replicate_to(unsigned nth)
 {
     struct engine *from = members_engine(&f, f.primary), *to = members_engine(&f, nth);
-    struct log_reader *feed;
+    struct log_reader *reader;
     enum catchup start;
     struct log_end common;
     struct buf records = {0};
     uint64_t index = 1;
-    node_sim_settle(&f.nodes[f.primary]);
-    assert_int_equal(log_reader_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &feed,
+    node_sim_run_until_idle(&f.nodes[f.primary]);
+    assert_int_equal(log_reader_open(f.nodes[f.primary].disk, engine_log_end(to), engine_log_end(from), NULL, &reader,
                                      &start, &common),
                      0);
     assert_int_equal(start, CATCHUP_CONTINUE);
     while (index) {
         records.len = 0;
-        assert_int_equal(log_reader_read(feed, engine_log_end(from).index, 5000, &records, &index), 0);
+        assert_int_equal(log_reader_read(reader, engine_log_end(from).index, 5000, &records, &index), 0);
         assert_int_equal(engine_append(to, buf_bytes(&records)), 0);
     }
     assert_int_equal(engine_apply(to, UINT64_MAX), 0);
-    log_reader_close(feed);
+    log_reader_close(reader);
     buf_close(&records);
 }
 
-static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
+static void a_member_replicates_after_a_full_sync_and_can_become_primary(void **state)
 {
     (void)state;
     members_begin(&f, rng_start(__func__).state, 0);
-    act(300);
+    run_steps(300);
     snapshots_request(&members_engine(&f, 0)->snapshots);
     loop_sim_advance(2000);
-    node_sim_settle(&f.nodes[0]);
-    act(300);
-    assert_int_equal(send_copy(f.nodes[0].disk, f.nodes[1].disk, 10000), 0);
+    node_sim_run_until_idle(&f.nodes[0]);
+    run_steps(300);
+    assert_int_equal(send_full_sync(f.nodes[0].disk, f.nodes[1].disk, 10000), 0);
     members_stop(&f, 1);
     members_start(&f, 1);
-    assert_false(engine_is_complete(members_engine(&f, 1))); /* it may have acknowledged more than the copy has */
-    feed_member(1);
+    /* the member may have acknowledged more than the snapshot contains */
+    assert_false(engine_is_complete(members_engine(&f, 1)));
+    replicate_to(1);
     members_compare(&f, &members_engine(&f, 0)->store.state, &members_engine(&f, 1)->store.state);
     uint64_t index = engine_log_end(members_engine(&f, 0)).index;
-    members_hand_over(&f, 1);
-    assert_int_equal(engine_log_end(members_engine(&f, 1)).index, index + 1); /* nothing is lost, no index left out */
-    act(300);
-    feed_member(0);
+    members_switch_over(&f, 1);
+    /* nothing was lost, so no index is skipped */
+    assert_int_equal(engine_log_end(members_engine(&f, 1)).index, index + 1);
+    run_steps(300);
+    replicate_to(0);
     members_compare(&f, &members_engine(&f, 1)->store.state, &members_engine(&f, 0)->store.state);
     members_compare_restart(&f, 1);
 }
@@ -353,15 +356,15 @@ static void a_member_goes_on_behind_its_copy_and_can_lead(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_copy_replaces_the_store),
-        cmocka_unit_test(a_loss_of_power_leaves_the_old_store_or_the_new_one),
-        cmocka_unit_test(a_call_that_fails_leaves_the_old_store_or_the_new_one),
-        cmocka_unit_test(a_copy_that_is_damaged_or_of_another_length_is_refused),
-        cmocka_unit_test(a_copy_without_room_is_refused_at_once),
+        cmocka_unit_test(a_full_sync_replaces_the_store),
+        cmocka_unit_test(a_power_loss_leaves_the_old_store_or_the_new_one),
+        cmocka_unit_test(a_disk_error_leaves_the_old_store_or_the_new_one),
+        cmocka_unit_test(a_full_sync_that_is_corrupt_or_has_the_wrong_length_is_rejected),
+        cmocka_unit_test(a_full_sync_without_disk_space_is_rejected_immediately),
         cmocka_unit_test(a_copied_directory_does_not_keep_the_id_of_its_node),
-        cmocka_unit_test(the_source_is_the_newest_good_snapshot),
-        cmocka_unit_test_teardown(a_member_goes_on_behind_its_copy_and_can_lead, end_members),
+        cmocka_unit_test(the_source_is_the_newest_valid_snapshot),
+        cmocka_unit_test_teardown(a_member_replicates_after_a_full_sync_and_can_become_primary, end_members),
     };
-    node_sim_be_quiet(NULL);
+    node_sim_setup_logging(NULL);
     return cmocka_run_group_tests(tests, make_primary, drop_primary);
 }

@@ -1,5 +1,6 @@
-/* The log of a replica is cut where the primary has other records. Whatever fails or is lost on the way, the next start
- * finds the log whole or cut, and no record is gone that is not in a file. */
+/* Tests truncating a replica's log where it diverges from the primary's. After any failure or power loss, the next
+ * start finds the log either intact or truncated, and every removed record is saved in a file.
+ */
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof.h"
 #include "kvcore/persist/aof/nodeconf.h"
@@ -23,7 +24,7 @@ static struct errmsg errmsg;
 
 static struct log_end at(uint64_t index) { return (struct log_end){1, index}; }
 
-/* A log up to ALL with snapshots on both sides of CUT. */
+/* Returns a log up to ALL, with snapshots before and after CUT. */
 static struct disk *make_store(void)
 {
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
@@ -46,8 +47,8 @@ static struct disk *make_store(void)
     return synced_disk;
 }
 
-/* Another disk with the same, on which a loss of power takes other parts. */
-static struct disk *another(struct disk *store)
+/* Returns a clone of the disk, on which a power loss destroys different data. */
+static struct disk *clone_disk(struct disk *store)
 {
     const struct nodeconf conf = {.node_id = NODE,
                                   .last_segment = 1,
@@ -61,7 +62,7 @@ static struct disk *another(struct disk *store)
     return disk;
 }
 
-static void note_cut(const char *name, void *user)
+static void find_saved_file(const char *name, void *user)
 {
     uint64_t index;
     assert_null(strstr(name, ".tmp"));
@@ -69,15 +70,15 @@ static void note_cut(const char *name, void *user)
         strcpy(user, name);
 }
 
-/* Expects a file with the story's records from CUT + 1 on. */
-static void expect_kept(struct disk *disk)
+/* Expects a file that contains the records from CUT + 1 to ALL. */
+static void expect_saved(struct disk *disk)
 {
     struct segment_reader reader;
     struct segment_header header;
     struct segment_frame frame;
     char name[LOG_NAME_BYTES] = "";
     uint64_t index = CUT;
-    assert_int_equal(disk_list(disk, note_cut, name), 0);
+    assert_int_equal(disk_list(disk, find_saved_file, name), 0);
     assert_string_equal(name, "cut-00000000000000000081.aof");
     assert_int_equal(segment_reader_open(&reader, disk, name), 0);
     assert_int_equal(segment_reader_header(&reader, &header), 0);
@@ -88,7 +89,7 @@ static void expect_kept(struct disk *disk)
     segment_reader_close(&reader);
 }
 
-/* Starts as a node does. Returns whether the log is cut. */
+/* Recovers as a starting node does. Returns whether the log is truncated. */
 static bool start_store(struct disk *disk)
 {
     struct recovery recovery;
@@ -99,23 +100,23 @@ static bool start_store(struct disk *disk)
     assert_int_equal(nodeconf_load(disk, &conf, &errmsg), 0);
     assert_int_equal(conf.node_id, NODE);
     assert_true(conf.clean_shutdown);
-    bool is_cut = conf.last_index == CUT;
-    sample_log_expect_recovered(disk, is_cut ? CUT : ALL, is_cut ? CUT : ALL, &recovery);
+    bool is_truncated = conf.last_index == CUT;
+    sample_log_expect_recovered(disk, is_truncated ? CUT : ALL, is_truncated ? CUT : ALL, &recovery);
     assert_int_equal(recovery.torn_bytes, 0);
-    if (is_cut) {
-        expect_kept(disk);
+    if (is_truncated) {
+        expect_saved(disk);
     } else {
-        assert_int_equal(disk_list(disk, note_cut, name), 0);
+        assert_int_equal(disk_list(disk, find_saved_file, name), 0);
         assert_string_equal(name, "");
     }
-    return is_cut;
+    return is_truncated;
 }
 
-static void records_that_are_cut_off_are_in_a_file(void **state)
+static void truncated_records_are_saved_in_a_file(void **state)
 {
     (void)state;
-    struct disk *store = make_store(), *disk = another(store);
-    assert_int_equal(log_truncate(disk, at(ALL), &errmsg), 0); /* there is nothing to cut */
+    struct disk *store = make_store(), *disk = clone_disk(store);
+    assert_int_equal(log_truncate(disk, at(ALL), &errmsg), 0); /* there is nothing to truncate */
     assert_false(start_store(disk));
     assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
     assert_true(start_store(disk));
@@ -125,16 +126,16 @@ static void records_that_are_cut_off_are_in_a_file(void **state)
     disk_free(store);
 }
 
-/* Interrupts the cut in each call in turn, and the start after that as well. */
-static void a_loss_of_power_leaves_the_log_whole_or_cut(void **state)
+/* Cuts the power in each disk call of the truncation in turn, and again during the following start. */
+static void a_power_loss_leaves_the_log_intact_or_truncated(void **state)
 {
     (void)state;
     struct disk *store = make_store();
-    unsigned was_cut = 0, was_whole = 0;
+    unsigned was_truncated = 0, was_intact = 0;
     bool interrupted = true;
     for (uint64_t nth = 1; interrupted; nth++)
         for (uint64_t again = 0; again < 60; again += 5) {
-            struct disk *disk = another(store);
+            struct disk *disk = clone_disk(store);
             disk_sim_power_off(disk, nth);
             int rc = log_truncate(disk, at(CUT), &errmsg);
             interrupted = disk_sim_is_off(disk);
@@ -144,23 +145,23 @@ static void a_loss_of_power_leaves_the_log_whole_or_cut(void **state)
                 (void)log_truncate_resume(disk, &errmsg);
                 disk_sim_power_on(disk);
             }
-            bool is_cut = start_store(disk);
-            assert_true(is_cut || rc < 0);
-            was_cut += is_cut;
-            was_whole += !is_cut;
+            bool is_truncated = start_store(disk);
+            assert_true(is_truncated || rc < 0);
+            was_truncated += is_truncated;
+            was_intact += !is_truncated;
             disk_free(disk);
         }
-    assert_true(was_cut > 50 && was_whole > 50);
+    assert_true(was_truncated > 50 && was_intact > 50);
     disk_free(store);
 }
 
-static void a_call_that_fails_leaves_the_log_whole_or_cut(void **state)
+static void a_disk_error_leaves_the_log_intact_or_truncated(void **state)
 {
     (void)state;
     struct disk *store = make_store();
     uint64_t calls = 1;
     for (uint64_t nth = 1; nth <= calls; nth++) {
-        struct disk *disk = another(store);
+        struct disk *disk = clone_disk(store);
         calls = disk_sim_calls(disk, DISK_SIM_ALL);
         errmsg.text[0] = '\0';
         disk_sim_fail(disk, DISK_SIM_ALL, nth, nth % 2 ? -EIO : -ENOSPC, nth % 3 == 0);
@@ -174,11 +175,11 @@ static void a_call_that_fails_leaves_the_log_whole_or_cut(void **state)
     disk_free(store);
 }
 
-static void a_second_file_of_the_same_index_gets_a_name_of_its_own(void **state)
+static void a_second_file_for_the_same_index_gets_a_suffix(void **state)
 {
     (void)state;
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
-    struct disk *store = make_store(), *disk = another(store);
+    struct disk *store = make_store(), *disk = clone_disk(store);
     struct aof *aof;
     uint64_t index;
     size_t len;
@@ -208,7 +209,7 @@ static void records_without_effects_leave_no_file(void **state)
     (void)state;
     const struct aof_options options = {.segment_bytes = 4096, .epoch = 1};
     const struct record_header head = {.epoch = 1, .index = ALL + 1, .session = 1};
-    struct disk *store = make_store(), *disk = another(store);
+    struct disk *store = make_store(), *disk = clone_disk(store);
     struct recovery recovery;
     struct buf record = {0};
     struct aof *aof;
@@ -224,7 +225,7 @@ static void records_without_effects_leave_no_file(void **state)
 
     assert_int_equal(log_truncate(disk, at(ALL), &errmsg), 0);
 
-    assert_int_equal(disk_list(disk, note_cut, name), 0);
+    assert_int_equal(disk_list(disk, find_saved_file, name), 0);
     assert_string_equal(name, "");
     sample_log_expect_recovered(disk, ALL, ALL, &recovery);
     buf_close(&record);
@@ -232,31 +233,31 @@ static void records_without_effects_leave_no_file(void **state)
     disk_free(store);
 }
 
-static void what_does_not_lead_up_to_the_place_needs_a_copy(void **state)
+static void a_store_that_cannot_be_rebuilt_up_to_the_position_needs_a_full_sync(void **state)
 {
     (void)state;
-    struct disk *store = make_store(), *disk = another(store);
+    struct disk *store = make_store(), *disk = clone_disk(store);
     char name[LOG_NAME_BYTES];
     size_t len;
     snapshot_name(CUT / 2, name);
-    disk_sim_bytes(disk, name, &len)[len / 2] ^= 1; /* the log alone leads there, too */
+    disk_sim_bytes(disk, name, &len)[len / 2] ^= 1; /* the log alone also reaches CUT */
     assert_int_equal(log_truncate(disk, at(CUT), &errmsg), 0);
     disk_free(disk);
-    disk = another(store);
+    disk = clone_disk(store);
     disk_sim_bytes(disk, name, &len)[len / 2] ^= 1;
     segment_name(1, name);
     assert_int_equal(disk_remove(disk, name), 0);
     assert_int_equal(log_truncate(disk, at(CUT), &errmsg), -ENODATA);
     assert_non_null(strstr(errmsg.text, "full sync"));
     disk_free(disk);
-    disk = another(store);
+    disk = clone_disk(store);
     assert_int_equal(log_truncate(disk, at(CUT / 2), &errmsg), 0);
     assert_int_equal(log_truncate(disk, at(0), &errmsg), 0);
     disk_free(disk);
     disk_free(store);
 }
 
-/* --- logs that part ----------------------------------------------------------------------------------------------- */
+/* --- diverged logs --- */
 
 static struct log_end end_on(struct disk *disk)
 {
@@ -267,50 +268,51 @@ static struct log_end end_on(struct disk *disk)
     return (struct log_end){recovery.last_epoch, recovery.index};
 }
 
-static void a_log_is_cut_until_it_leads_into_the_other(void **state)
+static void a_diverged_log_is_truncated_to_the_common_prefix(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    unsigned cuts = 0;
+    unsigned truncations = 0;
     for (int i = 0; i < 1000; i++) {
         struct log_model nodes[LOG_MODELS] = {0};
-        log_models_live(nodes, &chance);
+        log_models_generate(nodes, &chance);
         const struct log_model *ours = &nodes[0], *theirs = &nodes[1];
         size_t common = log_model_common(ours, theirs);
         if (common == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
         struct disk *disk = disk_sim_new(rng_next(&chance)), *replica = disk_sim_new(rng_next(&chance));
-        struct log_reader *feed = NULL;
+        struct log_reader *reader = NULL;
         enum catchup start = CATCHUP_TRUNCATE;
         log_model_write(disk, ours, &chance);
         log_model_write(replica, theirs, &chance);
         while (start == CATCHUP_TRUNCATE) {
             struct log_end end;
-            assert_int_equal(log_reader_open(disk, end_on(replica), log_model_end(ours), NULL, &feed, &start, &end), 0);
+            assert_int_equal(log_reader_open(disk, end_on(replica), log_model_end(ours), NULL, &reader, &start, &end),
+                             0);
             if (start == CATCHUP_TRUNCATE && log_truncate(replica, end, &errmsg) < 0)
                 fail_msg("%s", errmsg.text);
-            cuts += start == CATCHUP_TRUNCATE;
+            truncations += start == CATCHUP_TRUNCATE;
         }
         assert_int_equal(start, CATCHUP_CONTINUE);
-        assert_true(log_end_equal(end_on(replica), ours->places[common - 1]));
-        log_reader_close(feed);
+        assert_true(log_end_equal(end_on(replica), ours->positions[common - 1]));
+        log_reader_close(reader);
         disk_free(disk);
         disk_free(replica);
     }
-    assert_true(cuts > 100);
+    assert_true(truncations > 100);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(records_that_are_cut_off_are_in_a_file),
-        cmocka_unit_test(a_loss_of_power_leaves_the_log_whole_or_cut),
-        cmocka_unit_test(a_call_that_fails_leaves_the_log_whole_or_cut),
-        cmocka_unit_test(a_second_file_of_the_same_index_gets_a_name_of_its_own),
+        cmocka_unit_test(truncated_records_are_saved_in_a_file),
+        cmocka_unit_test(a_power_loss_leaves_the_log_intact_or_truncated),
+        cmocka_unit_test(a_disk_error_leaves_the_log_intact_or_truncated),
+        cmocka_unit_test(a_second_file_for_the_same_index_gets_a_suffix),
         cmocka_unit_test(records_without_effects_leave_no_file),
-        cmocka_unit_test(what_does_not_lead_up_to_the_place_needs_a_copy),
-        cmocka_unit_test(a_log_is_cut_until_it_leads_into_the_other),
+        cmocka_unit_test(a_store_that_cannot_be_rebuilt_up_to_the_position_needs_a_full_sync),
+        cmocka_unit_test(a_diverged_log_is_truncated_to_the_common_prefix),
     };
-    node_sim_be_quiet(NULL);
+    node_sim_setup_logging(NULL);
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

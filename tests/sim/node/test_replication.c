@@ -1,4 +1,5 @@
-/* The stores of a shard's members are the same, whoever leads and whatever happens to one of them. */
+/* Tests that the members of a shard have identical stores, across role changes, restarts, truncations and full
+ * syncs. */
 #include "kvcore/base/error.h"
 #include "tests/sim/node/members.h"
 #include "tests/support/loop_sim.h"
@@ -8,7 +9,7 @@
 
 #include <cmocka.h>
 
-enum { REQUESTS = 2000, LOOK_EVERY = 50 };
+enum { REQUESTS = 2000, COMPARE_EVERY = 50 };
 
 static struct members f;
 static struct rng seeds;
@@ -30,33 +31,33 @@ static void compare_all(void)
     }
 }
 
-static void records_of_the_primary_make_the_same_store(void **state)
+static void the_primarys_records_reproduce_its_store(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
-        members_act(&f);
+        members_random_step(&f);
         loop_sim_advance(1);
         if (rng_below(&f.chance, 10) == 0)
             members_catch_up(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
-        if (i % LOOK_EVERY == 0)
+        if (i % COMPARE_EVERY == 0)
             compare_all();
     }
     compare_all();
     members_compare_restart(&f, (f.primary + 1) % MEMBERS);
 }
 
-static void a_store_that_steps_down_is_as_one_that_was_started_anew(void **state)
+static void a_demoted_store_equals_a_restarted_one(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 20; i++) {
         unsigned before = f.primary;
         for (int requests = 0; requests < 100; requests++) {
-            members_act(&f);
+            members_random_step(&f);
             loop_sim_advance(1);
         }
-        members_hand_over(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
+        members_switch_over(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
         members_compare_restart(&f, before);
         compare_all();
     }
@@ -68,51 +69,51 @@ static void restart(unsigned nth)
         members_stop(&f, nth);
     } else {
         node_sim_kill(&f.nodes[nth], rng_below(&f.chance, 2));
-        f.runs[nth] = false;
+        f.is_running[nth] = false;
     }
     members_start(&f, nth);
 }
 
-static void a_replica_goes_on_after_a_restart(void **state)
+static void a_replica_resumes_after_a_restart(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
         unsigned replica = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
-        members_act(&f);
+        members_random_step(&f);
         loop_sim_advance(1);
         if (rng_below(&f.chance, 10) == 0)
-            members_feed(&f, replica);
+            members_replicate(&f, replica);
         if (rng_below(&f.chance, 100) == 0)
             snapshots_request(&f.nodes[replica].engine.snapshots);
         if (rng_below(&f.chance, 10) == 0)
-            node_sim_settle(&f.nodes[replica]);
+            node_sim_run_until_idle(&f.nodes[replica]);
         if (rng_below(&f.chance, 50) == 0)
             restart(replica);
-        if (i % LOOK_EVERY == 0)
+        if (i % COMPARE_EVERY == 0)
             compare_all();
     }
 }
 
-/* The primary goes on alone, and is told then that another one leads, which has less. */
-static void what_only_one_member_has_is_cut_off(void **state)
+/* The primary writes records that are not replicated, and then a member without those records is promoted. */
+static void records_that_the_new_primary_lacks_are_truncated(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 30; i++) {
         unsigned next = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
         for (int requests = 0; requests < 50; requests++)
-            members_act(&f);
+            members_random_step(&f);
         compare_all();
         uint64_t common = members_engine(&f, next)->store.state.index;
         for (uint64_t requests = rng_below(&f.chance, 50); requests > 0; requests--)
-            members_act(&f);
-        members_take_over(&f, next);
+            members_random_step(&f);
+        members_fail_over(&f, next);
         for (unsigned other = 0; other < MEMBERS; other++) {
             const struct engine *engine = members_engine(&f, other);
             if (other == next || engine_log_end(engine).index <= common)
                 continue;
-            members_reload_cut(&f, other);
+            members_truncate(&f, other);
             assert_int_equal(engine_log_end(engine).index, common);
             assert_true(engine_is_complete(engine));
         }
@@ -120,20 +121,20 @@ static void what_only_one_member_has_is_cut_off(void **state)
     }
 }
 
-static void a_copy_takes_the_place_of_a_store(void **state)
+static void a_full_sync_replaces_a_replicas_store(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 10; i++) {
         for (int requests = 0; requests < 100; requests++)
-            members_act(&f);
+            members_random_step(&f);
         snapshots_request(&members_primary(&f)->engine.snapshots);
         loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
-        node_sim_settle(members_primary(&f));
-        members_act(&f);
+        node_sim_run_until_idle(members_primary(&f));
+        members_random_step(&f);
         for (unsigned replica = 0; replica < MEMBERS; replica++)
             if (replica != f.primary)
-                members_reload_copy(&f, replica, f.primary);
+                members_full_sync(&f, replica, f.primary);
         compare_all();
     }
 }
@@ -142,15 +143,15 @@ static void take_snapshot(unsigned nth)
 {
     snapshots_request(&members_engine(&f, nth)->snapshots);
     loop_sim_advance(2 * SNAPSHOTS_PERIOD_MS);
-    node_sim_settle(&f.nodes[nth]);
+    node_sim_run_until_idle(&f.nodes[nth]);
 }
 
-static void something_happens(void)
+static void run_random_event(void)
 {
     unsigned nth = (unsigned)rng_below(&f.chance, MEMBERS), before = f.primary;
     switch (rng_below(&f.chance, 40)) {
     case 0:
-        take_snapshot(nth); /* where the primary's log begins then, some need a copy */
+        take_snapshot(nth); /* if the primary's log now starts later, some replicas need a full sync */
         break;
     case 1:
         members_crash(&f, rng_below(&f.chance, 2));
@@ -158,7 +159,7 @@ static void something_happens(void)
         break;
     case 2:
         if (nth != f.primary)
-            members_take_over(&f, nth);
+            members_fail_over(&f, nth);
         break;
     case 3:
         if (nth == f.primary)
@@ -169,25 +170,26 @@ static void something_happens(void)
     case 5:
     case 6:
         if (nth != f.primary)
-            members_feed(&f, nth);
+            members_replicate(&f, nth);
         return;
     default:
-        members_act(&f);
+        members_random_step(&f);
         loop_sim_advance(1);
         return;
     }
-    for (unsigned i = 0; i < 2 * MEMBERS; i++) /* a snapshot for the last one may cut the others off */
+    /* the snapshot for one member's full sync may remove log that the others need */
+    for (unsigned i = 0; i < 2 * MEMBERS; i++)
         if (i % MEMBERS != f.primary)
             members_rejoin(&f, i % MEMBERS);
 }
 
-static void members_are_the_same_whatever_happens(void **state)
+static void members_converge_after_random_events(void **state)
 {
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
-        something_happens();
-        if (i % LOOK_EVERY == 0)
+        run_random_event();
+        if (i % COMPARE_EVERY == 0)
             compare_all();
     }
     compare_all();
@@ -197,12 +199,12 @@ int main(void)
 {
     seeds = rng_start("follow");
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(records_of_the_primary_make_the_same_store, clean),
-        cmocka_unit_test_teardown(a_store_that_steps_down_is_as_one_that_was_started_anew, clean),
-        cmocka_unit_test_teardown(a_replica_goes_on_after_a_restart, clean),
-        cmocka_unit_test_teardown(what_only_one_member_has_is_cut_off, clean),
-        cmocka_unit_test_teardown(a_copy_takes_the_place_of_a_store, clean),
-        cmocka_unit_test_teardown(members_are_the_same_whatever_happens, clean),
+        cmocka_unit_test_teardown(the_primarys_records_reproduce_its_store, clean),
+        cmocka_unit_test_teardown(a_demoted_store_equals_a_restarted_one, clean),
+        cmocka_unit_test_teardown(a_replica_resumes_after_a_restart, clean),
+        cmocka_unit_test_teardown(records_that_the_new_primary_lacks_are_truncated, clean),
+        cmocka_unit_test_teardown(a_full_sync_replaces_a_replicas_store, clean),
+        cmocka_unit_test_teardown(members_converge_after_random_events, clean),
     };
-    return cmocka_run_group_tests_name("follow", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("replication", tests, node_sim_setup_logging, NULL);
 }

@@ -1,4 +1,4 @@
-/* Which requests count as repetitions of one that was carried out before, also after the node was started anew. */
+/* Tests which requests the reply cache treats as retries of an executed request, also after a restart of the node. */
 #include "kvcore/base/error.h"
 #include "kvcore/client/pending.h"
 #include "tests/sim/node/node_sim.h"
@@ -25,12 +25,12 @@ static uint64_t field(const char *name)
     return 0;
 }
 
-/* Resumes the session on a new connection; the first time, begins it. */
-static void come(void)
+/* Resumes the session on a new connection. The first call creates the session. */
+static void connect_session(void)
 {
     const struct kv_request hello = {.op = KV_OP_HELLO, .options = KV_OPT_SESSION, .session = f.session};
     client_sim_open(&f.client, &f.node);
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &hello), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &hello), 0);
     assert_int_equal(field("resumed"), f.session != 0);
     assert_int_equal(field("rounds"), 1);
     f.session = field("session");
@@ -43,7 +43,7 @@ static int begin(void **state)
     node_sim_init(&f.node, 1);
     node_sim_start(&f.node);
     f.session = 0;
-    come();
+    connect_session();
     return 0;
 }
 
@@ -56,19 +56,19 @@ static int end(void **state)
     return 0;
 }
 
-static void start_anew(void)
+static void restart(void)
 {
     node_sim_kill(&f.node, false);
     client_sim_close(&f.client);
     node_sim_start(&f.node);
-    come();
+    connect_session();
 }
 
-/* Sends the request under this message id. */
-static int ask(uint32_t id, const struct kv_request *request)
+/* Sends the request with this message id. */
+static int call(uint32_t id, const struct kv_request *request)
 {
     f.client.id = id - 1;
-    return client_sim_ask(&f.client, &f.node, request);
+    return client_sim_call(&f.client, &f.node, request);
 }
 
 static int64_t count(uint32_t id, uint32_t round)
@@ -78,70 +78,70 @@ static int64_t count(uint32_t id, uint32_t round)
                                        .delta = 1,
                                        .options = round ? KV_OPT_ROUND : 0,
                                        .round = round};
-    assert_int_equal(ask(id, &request), 0);
+    assert_int_equal(call(id, &request), 0);
     return f.client.reply.integer;
 }
 
-static void a_request_that_comes_again_is_carried_out_once(void **state)
+static void a_retried_request_is_executed_once(void **state)
 {
     (void)state;
     assert_int_equal(count(FIRST, 0), 1);
     assert_int_equal(count(FIRST, 0), 1);
-    start_anew();
+    restart();
     assert_int_equal(count(FIRST, 0), 1);
     assert_int_equal(count(SECOND, 7), 2);
-    start_anew();
+    restart();
     assert_int_equal(count(SECOND, 7), 2);
 }
 
-/* Reads have followed the change in its slot, and the log does not know of them. */
-static void a_new_change_under_an_old_id_is_carried_out(void **state)
+/* Reads have followed the write in its reply slot, but reads are not logged. */
+static void a_new_write_with_a_reused_id_is_executed(void **state)
 {
     (void)state;
     const struct kv_request get = request_get("n");
     assert_int_equal(count(FIRST, 0), 1);
-    assert_int_equal(ask(SECOND, &get), 0);
-    start_anew();
+    assert_int_equal(call(SECOND, &get), 0);
+    restart();
     assert_int_equal(count(FIRST, 1), 2);
-    start_anew();
+    restart();
     assert_int_equal(count(FIRST, 2), 3);
     assert_int_equal(count(FIRST, 2), 3);
 }
 
-/* Both are sent beside changes that have no answer yet, by clients that give them small ids. */
-static void ping_and_claim_do_not_say_that_an_answer_has_come(void **state)
+/* Clients send both with small ids, in parallel with writes that have no reply yet. */
+static void ping_and_claim_do_not_evict_a_cached_reply(void **state)
 {
     (void)state;
     assert_int_equal(count(FIRST, 0), 1);
-    assert_int_equal(ask(SLOT, &(struct kv_request){.op = KV_OP_PING}), 0);
+    assert_int_equal(call(SLOT, &(struct kv_request){.op = KV_OP_PING}), 0);
     assert_int_equal(count(FIRST, 0), 1);
-    assert_int_equal(ask(SLOT, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
+    assert_int_equal(call(SLOT, &(struct kv_request){.op = KV_OP_CLAIM}), 0);
     assert_int_equal(count(FIRST, 0), 1);
 }
 
-static void a_log_with_two_changes_under_one_id_is_loaded(void **state)
+static void a_log_with_two_writes_of_the_same_id_is_loaded(void **state)
 {
     (void)state;
     const struct kv_request get = request_get("n");
     assert_int_equal(count(FIRST, 0), 1);
-    assert_int_equal(ask(SECOND, &get), 0);
+    assert_int_equal(call(SECOND, &get), 0);
     assert_int_equal(count(FIRST, 0), 2);
-    start_anew();
+    restart();
     assert_int_equal(count(FIRST, 0), 2);
 }
 
-static void a_read_is_never_answered_as_an_old_change(void **state)
+static void a_read_never_gets_the_cached_reply_of_a_write(void **state)
 {
     (void)state;
     const struct kv_request get = request_get("n");
     assert_int_equal(count(FIRST, 0), 1);
-    start_anew();
-    assert_int_equal(ask(FIRST, &get), 0);
+    restart();
+    assert_int_equal(call(FIRST, &get), 0);
     assert_true(bytes_equal(kv_reply_bytes(&f.client.reply), bytes_of("1")));
 }
 
 /* The client library never sends two changes with the same id and round in one slot. */
-static void the_client_counts_rounds(void **state)
+static void the_client_counts_wraps_of_its_message_ids(void **state)
 {
     (void)state;
     enum { USES = 3 * 65535 };
@@ -171,12 +171,12 @@ static void the_client_counts_rounds(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(a_request_that_comes_again_is_carried_out_once, begin, end),
-        cmocka_unit_test_setup_teardown(a_new_change_under_an_old_id_is_carried_out, begin, end),
-        cmocka_unit_test_setup_teardown(ping_and_claim_do_not_say_that_an_answer_has_come, begin, end),
-        cmocka_unit_test_setup_teardown(a_log_with_two_changes_under_one_id_is_loaded, begin, end),
-        cmocka_unit_test_setup_teardown(a_read_is_never_answered_as_an_old_change, begin, end),
-        cmocka_unit_test(the_client_counts_rounds),
+        cmocka_unit_test_setup_teardown(a_retried_request_is_executed_once, begin, end),
+        cmocka_unit_test_setup_teardown(a_new_write_with_a_reused_id_is_executed, begin, end),
+        cmocka_unit_test_setup_teardown(ping_and_claim_do_not_evict_a_cached_reply, begin, end),
+        cmocka_unit_test_setup_teardown(a_log_with_two_writes_of_the_same_id_is_loaded, begin, end),
+        cmocka_unit_test_setup_teardown(a_read_never_gets_the_cached_reply_of_a_write, begin, end),
+        cmocka_unit_test(the_client_counts_wraps_of_its_message_ids),
     };
-    return cmocka_run_group_tests_name("repeats", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("reply_cache", tests, node_sim_setup_logging, NULL);
 }

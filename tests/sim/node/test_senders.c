@@ -1,4 +1,5 @@
-/* What a primary sends to a replica, turn by turn of its loop. The replica is the other end of a socket pair. */
+/* Tests what a primary sends to a replica in each event-loop iteration. The replica is the other end of a socket
+ * pair. */
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "replica/sync/senders.h"
 #include "tests/support/disk_sim.h"
@@ -10,7 +11,7 @@
 
 #include <cmocka.h>
 
-enum { TURN_BYTES = 128 << 10 };
+enum { ITERATION_BYTES = 128 << 10 };
 
 static void on_message(struct conn *conn, const struct message *message) { (void)conn, (void)message; }
 static void on_close(struct conn *conn, int error) { (void)conn, (void)error; }
@@ -23,16 +24,16 @@ static void drain(int fd)
         ;
 }
 
-/* An empty tree, with notes that make the file long. */
+/* Writes a snapshot of an empty tree, with metadata that makes the file large. */
 static void write_snapshot(struct disk *disk)
 {
-    static const char notes[4 * TURN_BYTES];
+    static const char metadata[4 * ITERATION_BYTES];
     struct tree *tree = tree_new(1, 0, 0, 0755, 1);
     struct snapshot *snapshot;
     int rc;
     assert_int_equal(snapshot_start(tree, disk, &(struct snapshot_info){.epoch = 1, .index = 1}, &snapshot), 0);
     snapshot_begin_metadata(snapshot);
-    assert_true(snapshot_put_metadata(snapshot, bytes_make(notes, sizeof notes)) >= 0);
+    assert_true(snapshot_put_metadata(snapshot, bytes_make(metadata, sizeof metadata)) >= 0);
     snapshot_end_metadata(snapshot);
     do
         assert_true(snapshot_slice(snapshot, 1 << 20) >= 0);
@@ -42,14 +43,14 @@ static void write_snapshot(struct disk *disk)
     tree_free(tree);
 }
 
-/* Clients are served between two turns. */
-static void a_copy_is_sent_in_short_pieces(void **state)
+/* Clients are served between two iterations. */
+static void a_full_sync_is_sent_in_small_chunks(void **state)
 {
     static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
-    static const struct membership roster;
+    static const struct membership membership;
     struct disk *disk = disk_sim_new(1);
-    struct senders feeders;
-    struct conn_group hub;
+    struct senders senders;
+    struct conn_group group;
     struct conn conn = {0};
     uv_loop_t loop;
     int pair[2];
@@ -57,35 +58,35 @@ static void a_copy_is_sent_in_short_pieces(void **state)
     write_snapshot(disk);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     assert_int_equal(uv_loop_init(&loop), 0);
-    assert_int_equal(conn_group_init(&hub, &loop), 0);
-    assert_int_equal(conn_init(&conn, &hub, true, &handler, NULL), 0);
+    assert_int_equal(conn_group_init(&group, &loop), 0);
+    assert_int_equal(conn_init(&conn, &group, true, &handler, NULL), 0);
     assert_int_equal(uv_pipe_open(&conn.pipe, pair[0]), 0);
     assert_int_equal(conn_start(&conn), 0);
-    senders_open(&feeders, &loop, disk, &roster, on_nothing, NULL);
-    assert_int_equal(senders_add(&feeders, &conn, 1, &(struct sync_request){.node = 2}, NULL, 0), 0);
+    senders_open(&senders, &loop, disk, &membership, on_nothing, NULL);
+    assert_int_equal(senders_add(&senders, &conn, 1, &(struct sync_request){.node = 2}, NULL, 0), 0);
 
-    struct replica_link *feeder = feeders.first;
-    while (!feeder->sent) {
+    struct replica_link *link = senders.first;
+    while (!link->sent) {
         assert_false(conn.closing);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_true(feeder->snapshot_bytes > TURN_BYTES);
-    assert_in_range(feeder->sent, 1, TURN_BYTES);
-    while (feeder->sent < feeder->snapshot_bytes) {
+    assert_true(link->snapshot_bytes > ITERATION_BYTES);
+    assert_in_range(link->sent, 1, ITERATION_BYTES);
+    while (link->sent < link->snapshot_bytes) {
         assert_false(conn.closing);
         drain(pair[1]);
-        senders_handle_ack(feeder, &(struct ack){.received = feeder->sent},
+        senders_handle_ack(link, &(struct ack){.received = link->sent},
                            &(struct shard_times){SHARD_LEASE_MS, SHARD_TIMEOUT_MS}, 0);
         uv_run(&loop, UV_RUN_ONCE);
     }
-    assert_int_equal(feeder->sent, feeder->snapshot_bytes);
+    assert_int_equal(link->sent, link->snapshot_bytes);
 
-    senders_remove(feeder);
-    senders_close(&feeders, on_nothing);
+    senders_remove(link);
+    senders_close(&senders, on_nothing);
     close(pair[1]);
     conn_close(&conn, 0);
     uv_run(&loop, UV_RUN_DEFAULT);
-    conn_group_close(&hub);
+    conn_group_close(&group);
     uv_run(&loop, UV_RUN_DEFAULT);
     assert_int_equal(uv_loop_close(&loop), 0);
     disk_free(disk);
@@ -93,6 +94,6 @@ static void a_copy_is_sent_in_short_pieces(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(a_copy_is_sent_in_short_pieces)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(a_full_sync_is_sent_in_small_chunks)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

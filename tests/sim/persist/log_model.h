@@ -1,5 +1,6 @@
-/* The logs of a few nodes that have led one after the other, and have not always heard of each other: for tests of
- * where two logs part. */
+/* A model of the logs of a few nodes that were primary in turn and did not always replicate. Used to test diverged
+ * logs.
+ */
 #ifndef KV_TESTS_SIM_PERSIST_LOG_MODEL_H
 #define KV_TESTS_SIM_PERSIST_LOG_MODEL_H
 
@@ -9,23 +10,23 @@
 
 #include <stddef.h>
 
-enum { LOG_MODELS = 3, LOG_MODEL_PLACES = 60 };
+enum { LOG_MODELS = 3, LOG_MODEL_RECORDS = 60 };
 
-/* Where a log has records. */
+/* The positions of a log's records. */
 struct log_model {
-    struct log_end places[LOG_MODEL_PLACES];
+    struct log_end positions[LOG_MODEL_RECORDS];
     size_t count;
 };
 
-/* Lets them live from empty logs on: some node leads each epoch, and writes without caring whom it reaches; others may
- * take its log up to some record. */
-void log_models_live(struct log_model models[LOG_MODELS], struct rng *chance);
+/* Generates logs, starting from empty ones. In each epoch a random node is primary and appends records, and other nodes
+ * may copy a prefix of its log. */
+void log_models_generate(struct log_model models[LOG_MODELS], struct rng *chance);
 
 struct log_end log_model_end(const struct log_model *model);
-/* How many records both begin with. */
+/* Returns the length of the common prefix. */
 size_t log_model_common(const struct log_model *a, const struct log_model *b);
 
-/* Writes a log with such records, in segments of any length. */
+/* Writes a log with these records, in segments of random length. */
 void log_model_write(struct disk *disk, const struct log_model *model, struct rng *chance);
 
 #endif

@@ -1,9 +1,9 @@
-/* Tests the log and recovery on a disk that loses unsynced data.
+/* Tests the AOF and recovery on a disk that loses unsynced data.
  *
- * A run appends random records to a log with short segments, writes, syncs, prepares, rotates, takes snapshots and
- * removes old segments. It remembers which records counted as synced. Then the power goes off in some call, or a call
- * fails. Recovery must find all synced records, and of the others a prefix: the tree must be, byte for byte, the one
- * after some record N that was appended.
+ * A run appends random records to a log with short segments, and randomly writes, syncs, preallocates, rotates, takes
+ * snapshots and removes old segments. It tracks which records were reported as synced. Then the power is cut during
+ * some disk call, or a call fails. Recovery must find all synced records and a prefix of the others: the tree must be
+ * identical to the tree after some appended record.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof.h"
@@ -18,140 +18,140 @@
 
 enum { SEGMENT_BYTES = 4096 };
 
-/* One life of a log. */
-struct life {
+/* A log from aof_open to aof_close. */
+struct log_run {
     struct disk *disk;
     struct rng *chance;
     struct aof *aof;
-    uint64_t appended; /* taken by aof_append */
-    uint64_t tried;    /* handed to it */
-    uint64_t synced;   /* what aof_sync has promised */
+    uint64_t appended; /* the last index that aof_append accepted */
+    uint64_t tried;    /* the last index passed to aof_append */
+    uint64_t synced;   /* the last index that aof_sync reported */
     uint64_t written;
 };
 
-static int open_life(struct life *life, const struct recovery *recovery)
+static int open_run(struct log_run *run, const struct recovery *recovery)
 {
     const struct aof_options options = {.segment_bytes = SEGMENT_BYTES, .epoch = 1};
     const struct aof_end end = {recovery->index, recovery->segment[0] ? recovery->segment : NULL,
                                 recovery->segment_bytes, recovery->synced, &recovery->offsets};
-    life->aof = NULL;
-    int rc = aof_open(life->disk, &options, &end, &life->aof);
-    life->tried = life->appended = life->written = life->synced = recovery->index;
+    run->aof = NULL;
+    int rc = aof_open(run->disk, &options, &end, &run->aof);
+    run->tried = run->appended = run->written = run->synced = recovery->index;
     return rc;
 }
 
-/* A snapshot of now, a new segment behind it, and the segments before it are gone. */
-static int replace_log(struct life *life)
+/* Rotates the log, takes a snapshot, and removes the segments that the snapshot covers. */
+static int replace_log(struct log_run *run)
 {
-    uint64_t index = life->appended;
-    int rc = aof_rotate(life->aof);
+    uint64_t index = run->appended;
+    int rc = aof_rotate(run->aof);
     if (rc == 0)
-        rc = sample_log_snapshot(life->disk, index);
+        rc = sample_log_snapshot(run->disk, index);
     if (rc < 0)
         return rc;
-    life->synced = index;
-    return aof_remove_until(life->aof, index);
+    run->synced = index;
+    return aof_remove_until(run->aof, index);
 }
 
-static int live_a_step(struct life *life)
+static int run_step(struct log_run *run)
 {
     uint64_t index = 0;
     int rc = 0;
-    switch (rng_below(life->chance, 12)) {
+    switch (rng_below(run->chance, 12)) {
     case 0:
-        rc = aof_sync(life->aof, &index);
+        rc = aof_sync(run->aof, &index);
         if (rc == 0)
-            life->synced = index > life->synced ? index : life->synced;
+            run->synced = index > run->synced ? index : run->synced;
         return rc;
     case 1:
-        aof_prepare(life->aof);
+        aof_prepare(run->aof);
         return 0;
     case 2:
-        return rng_below(life->chance, 4) ? 0 : aof_rotate(life->aof);
+        return rng_below(run->chance, 4) ? 0 : aof_rotate(run->aof);
     case 6:
-        return rng_below(life->chance, 4) ? 0 : replace_log(life);
+        return rng_below(run->chance, 4) ? 0 : replace_log(run);
     case 3:
     case 4:
     case 5:
-        rc = aof_write(life->aof);
+        rc = aof_write(run->aof);
         if (rc == 0)
-            life->written = life->appended;
+            run->written = run->appended;
         return rc;
     default:
-        if (life->appended == SAMPLE_LOG_RECORDS)
+        if (run->appended == SAMPLE_LOG_RECORDS)
             return 0;
-        rc = aof_reserve(life->aof, sample_log_record(life->appended + 1).len);
+        rc = aof_reserve(run->aof, sample_log_record(run->appended + 1).len);
         if (rc < 0)
             return rc;
-        life->tried = life->appended + 1;
-        rc = aof_append(life->aof, life->tried, sample_log_record(life->tried));
-        life->appended += rc == 0;
+        run->tried = run->appended + 1;
+        rc = aof_append(run->aof, run->tried, sample_log_record(run->tried));
+        run->appended += rc == 0;
         return rc;
     }
 }
 
-/* Until something fails or `steps` are done. */
-static int live(struct life *life, unsigned steps)
+/* Runs `steps` random steps, or stops at the first error. */
+static int run_steps(struct log_run *run, unsigned steps)
 {
     int rc = 0;
     while (rc == 0 && steps--)
-        rc = live_a_step(life);
+        rc = run_step(run);
     return rc;
 }
 
-static void power_loss_takes_nothing_that_was_synced(void **state)
+static void synced_records_survive_a_power_loss(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 2000, rotated = 0;
     struct rng chance = rng_start(__func__);
     for (unsigned i = 0; i < seeds; i++) {
-        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
-        for (unsigned lives = 4; lives; lives--) {
+        for (unsigned runs = 4; runs; runs--) {
             uint64_t had = recovery.index;
-            disk_sim_power_off(life.disk, 1 + rng_below(&chance, 60));
-            int rc = open_life(&life, &recovery);
-            uint64_t promised = had; /* what a power loss has left is safe from the next */
+            disk_sim_power_off(run.disk, 1 + rng_below(&chance, 60));
+            int rc = open_run(&run, &recovery);
+            uint64_t promised = had; /* records that survived one power loss must survive the next */
             if (rc == 0) {
-                live(&life, 400);
-                promised = life.synced;
-                disk_sim_power_off(life.disk, 0);
-                aof_close(life.aof);
+                run_steps(&run, 400);
+                promised = run.synced;
+                disk_sim_power_off(run.disk, 0);
+                aof_close(run.aof);
             }
-            uint64_t tried = life.tried > had ? life.tried : had;
-            disk_sim_power_on(life.disk);
-            sample_log_expect_recovered(life.disk, promised, tried, &recovery);
+            uint64_t tried = run.tried > had ? run.tried : had;
+            disk_sim_power_on(run.disk);
+            sample_log_expect_recovered(run.disk, promised, tried, &recovery);
             uint64_t first;
             rotated += recovery.segment[0] && segment_index_of(recovery.segment, &first) && first > 1;
         }
-        disk_free(life.disk);
+        disk_free(run.disk);
     }
     assert_true(rotated > seeds / 4);
 }
 
-static void a_killed_process_loses_nothing_that_was_written(void **state)
+static void written_records_survive_a_killed_process(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
     struct rng chance = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
-        for (unsigned lives = 3; lives; lives--) {
-            assert_int_equal(open_life(&life, &recovery), 0);
-            assert_int_equal(live(&life, (unsigned)rng_below(&chance, 200)), 0);
-            disk_sim_power_off(life.disk, 0);
-            aof_close(life.aof);
-            disk_sim_restart(life.disk);
-            sample_log_expect_recovered(life.disk, life.written, life.tried, &recovery);
+        for (unsigned runs = 3; runs; runs--) {
+            assert_int_equal(open_run(&run, &recovery), 0);
+            assert_int_equal(run_steps(&run, (unsigned)rng_below(&chance, 200)), 0);
+            disk_sim_power_off(run.disk, 0);
+            aof_close(run.aof);
+            disk_sim_restart(run.disk);
+            sample_log_expect_recovered(run.disk, run.written, run.tried, &recovery);
         }
-        disk_free(life.disk);
+        disk_free(run.disk);
     }
 }
 
-/* Each call of a life fails in turn, once or for good: what was promised holds, and the log says that it is broken or
- * goes on as if nothing had been. */
-static void a_call_that_fails_takes_nothing_that_was_promised(void **state)
+/* Each disk call of a run fails in turn, once or permanently. Synced records must survive, and the log must either
+ * report that it has failed or continue normally. */
+static void synced_records_survive_a_disk_error(void **state)
 {
     (void)state;
     enum { SEEDS = 12 };
@@ -160,107 +160,106 @@ static void a_call_that_fails_takes_nothing_that_was_promised(void **state)
         uint64_t seed = rng_next(&chance);
         for (uint64_t nth = 1, calls = 2; nth < calls; nth++) {
             struct rng own = {seed | 1};
-            struct life life = {.disk = disk_sim_new(seed), .chance = &own};
+            struct log_run run = {.disk = disk_sim_new(seed), .chance = &own};
             struct recovery recovery = {0};
             int code = nth % 2 ? -EIO : -ENOSPC;
-            disk_sim_fail(life.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ, nth, code, nth % 3 == 0);
-            int rc = open_life(&life, &recovery);
+            disk_sim_fail(run.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ, nth, code, nth % 3 == 0);
+            int rc = open_run(&run, &recovery);
             if (rc == 0) {
                 for (unsigned more = 20; more; more--)
-                    live(&life, 20);
-                if (aof_error(life.aof) < 0) { /* it stays broken */
+                    run_steps(&run, 20);
+                if (aof_error(run.aof) < 0) { /* the failure is permanent */
                     uint64_t index;
-                    assert_int_equal(aof_write(life.aof), aof_error(life.aof));
-                    assert_int_equal(aof_sync(life.aof, &index), aof_error(life.aof));
+                    assert_int_equal(aof_write(run.aof), aof_error(run.aof));
+                    assert_int_equal(aof_sync(run.aof, &index), aof_error(run.aof));
                 }
-                disk_sim_power_off(life.disk, 0);
-                aof_close(life.aof);
+                disk_sim_power_off(run.disk, 0);
+                aof_close(run.aof);
             }
-            calls = disk_sim_calls(life.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ);
-            disk_sim_power_on(life.disk);
-            sample_log_expect_recovered(life.disk, rc < 0 ? 0 : life.synced, life.tried, &recovery);
-            disk_free(life.disk);
+            calls = disk_sim_calls(run.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ);
+            disk_sim_power_on(run.disk);
+            sample_log_expect_recovered(run.disk, rc < 0 ? 0 : run.synced, run.tried, &recovery);
+            disk_free(run.disk);
         }
     }
 }
 
-static void a_full_disk_refuses_by_room_and_goes_on_when_there_is_some(void **state)
+static void a_full_disk_fails_the_reservation_until_space_is_free(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     uint64_t index;
-    disk_sim_set_budget(life.disk, 3 * SEGMENT_BYTES);
-    assert_int_equal(open_life(&life, &recovery), 0);
-    uint64_t refused = 1;
-    for (; aof_reserve(life.aof, sample_log_record(refused).len) == 0; refused++) {
-        assert_int_equal(aof_append(life.aof, refused, sample_log_record(refused)), 0);
+    disk_sim_set_budget(run.disk, 3 * SEGMENT_BYTES);
+    assert_int_equal(open_run(&run, &recovery), 0);
+    uint64_t rejected = 1;
+    for (; aof_reserve(run.aof, sample_log_record(rejected).len) == 0; rejected++) {
+        assert_int_equal(aof_append(run.aof, rejected, sample_log_record(rejected)), 0);
         if (rng_below(&chance, 2))
-            assert_int_equal(aof_write(life.aof), 0);
+            assert_int_equal(aof_write(run.aof), 0);
         if (rng_below(&chance, 8) == 0)
-            aof_prepare(life.aof);
+            aof_prepare(run.aof);
     }
-    assert_int_equal(aof_reserve(life.aof, sample_log_record(refused).len), -ENOSPC);
-    life.appended = refused - 1;
-    assert_int_equal(aof_error(life.aof), 0);
-    assert_int_equal(aof_write(life.aof), 0); /* what it had room for goes through */
-    assert_int_equal(aof_sync(life.aof, &index), 0);
-    assert_int_equal(index, life.appended);
-    disk_sim_set_budget(life.disk, 0);
-    assert_int_equal(aof_reserve(life.aof, sample_log_record(refused).len), 0);
-    assert_int_equal(aof_append(life.aof, refused, sample_log_record(refused)), 0);
-    aof_close(life.aof);
-    sample_log_expect_recovered(life.disk, refused, refused, &recovery);
-    disk_free(life.disk);
+    assert_int_equal(aof_reserve(run.aof, sample_log_record(rejected).len), -ENOSPC);
+    run.appended = rejected - 1;
+    assert_int_equal(aof_error(run.aof), 0);
+    assert_int_equal(aof_write(run.aof), 0); /* the reserved records can still be written */
+    assert_int_equal(aof_sync(run.aof, &index), 0);
+    assert_int_equal(index, run.appended);
+    disk_sim_set_budget(run.disk, 0);
+    assert_int_equal(aof_reserve(run.aof, sample_log_record(rejected).len), 0);
+    assert_int_equal(aof_append(run.aof, rejected, sample_log_record(rejected)), 0);
+    aof_close(run.aof);
+    sample_log_expect_recovered(run.disk, rejected, rejected, &recovery);
+    disk_free(run.disk);
 }
 
-/* Where room cannot be taken ahead, a write itself may find the disk full: nothing is lost, and the next one tries
- * again. */
-static void a_write_without_room_is_tried_again(void **state)
+/* Without preallocation, the write itself may find the disk full. Nothing is lost, and the next write retries. */
+static void a_write_that_fails_with_enospc_is_retried(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
-    assert_int_equal(open_life(&life, &recovery), 0);
-    assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
-    disk_sim_fail(life.disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
-    assert_int_equal(aof_write(life.aof), -ENOSPC);
-    assert_int_equal(aof_reserve(life.aof, 1), -ENOSPC);
-    assert_int_equal(aof_written(life.aof), 0);
-    assert_int_equal(aof_write(life.aof), 0);
-    assert_int_equal(aof_reserve(life.aof, 1), 0);
-    assert_int_equal(aof_written(life.aof), 1);
-    aof_close(life.aof);
-    sample_log_expect_recovered(life.disk, 1, 1, &recovery);
-    disk_free(life.disk);
+    assert_int_equal(open_run(&run, &recovery), 0);
+    assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
+    disk_sim_fail(run.disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
+    assert_int_equal(aof_write(run.aof), -ENOSPC);
+    assert_int_equal(aof_reserve(run.aof, 1), -ENOSPC);
+    assert_int_equal(aof_written(run.aof), 0);
+    assert_int_equal(aof_write(run.aof), 0);
+    assert_int_equal(aof_reserve(run.aof, 1), 0);
+    assert_int_equal(aof_written(run.aof), 1);
+    aof_close(run.aof);
+    sample_log_expect_recovered(run.disk, 1, 1, &recovery);
+    disk_free(run.disk);
 }
 
-static void a_broken_log_is_mended_by_rotation(void **state)
+static void a_failed_log_is_repaired_after_a_snapshot(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     uint64_t index;
-    assert_int_equal(open_life(&life, &recovery), 0);
-    assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
-    assert_int_equal(aof_write(life.aof), 0);
-    disk_sim_fail(life.disk, DISK_SIM_SYNC, 1, -EIO, false);
-    assert_int_equal(aof_sync(life.aof, &index), -EIO);
-    assert_int_equal(aof_append(life.aof, 2, sample_log_record(2)), -EIO); /* its index counts all the same */
-    assert_int_equal(aof_rotate(life.aof), -EIO);
-    assert_int_equal(sample_log_snapshot(life.disk, 2), 1);
-    assert_int_equal(aof_repair(life.aof), 0);
-    assert_int_equal(aof_error(life.aof), 0);
-    assert_int_equal(aof_append(life.aof, 3, sample_log_record(3)), 0);
-    assert_int_equal(aof_write(life.aof), 0);
-    assert_int_equal(aof_sync(life.aof, &index), 0);
+    assert_int_equal(open_run(&run, &recovery), 0);
+    assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
+    assert_int_equal(aof_write(run.aof), 0);
+    disk_sim_fail(run.disk, DISK_SIM_SYNC, 1, -EIO, false);
+    assert_int_equal(aof_sync(run.aof, &index), -EIO);
+    assert_int_equal(aof_append(run.aof, 2, sample_log_record(2)), -EIO); /* the index is consumed anyway */
+    assert_int_equal(aof_rotate(run.aof), -EIO);
+    assert_int_equal(sample_log_snapshot(run.disk, 2), 1);
+    assert_int_equal(aof_repair(run.aof), 0);
+    assert_int_equal(aof_error(run.aof), 0);
+    assert_int_equal(aof_append(run.aof, 3, sample_log_record(3)), 0);
+    assert_int_equal(aof_write(run.aof), 0);
+    assert_int_equal(aof_sync(run.aof, &index), 0);
     assert_int_equal(index, 3);
-    aof_close(life.aof);
-    sample_log_expect_recovered(life.disk, 3, 3, &recovery);
-    disk_free(life.disk);
+    aof_close(run.aof);
+    sample_log_expect_recovered(run.disk, 3, 3, &recovery);
+    disk_free(run.disk);
 }
 
 static void count_segments(const char *name, void *user)
@@ -269,93 +268,93 @@ static void count_segments(const char *name, void *user)
     *(unsigned *)user += segment_index_of(name, &index);
 }
 
-static void segments_that_a_snapshot_holds_are_removed(void **state)
+static void segments_that_a_snapshot_covers_are_removed(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
     struct recovery recovery = {0};
     unsigned before = 0, after = 0;
-    assert_int_equal(open_life(&life, &recovery), 0);
+    assert_int_equal(open_run(&run, &recovery), 0);
     for (uint64_t i = 1; i <= SAMPLE_LOG_RECORDS; i++) {
-        assert_int_equal(aof_append(life.aof, i, sample_log_record(i)), 0);
-        assert_int_equal(aof_write(life.aof), 0);
+        assert_int_equal(aof_append(run.aof, i, sample_log_record(i)), 0);
+        assert_int_equal(aof_write(run.aof), 0);
     }
-    disk_list(life.disk, count_segments, &before);
-    assert_true(before > 5 && aof_bytes(life.aof) > 4 * SEGMENT_BYTES);
-    assert_int_equal(aof_remove_until(life.aof, 0), 0);
-    disk_list(life.disk, count_segments, &after);
+    disk_list(run.disk, count_segments, &before);
+    assert_true(before > 5 && aof_bytes(run.aof) > 4 * SEGMENT_BYTES);
+    assert_int_equal(aof_remove_until(run.aof, 0), 0);
+    disk_list(run.disk, count_segments, &after);
     assert_int_equal(after, before);
-    assert_int_equal(aof_rotate(life.aof), 0);
-    assert_int_equal(aof_remove_until(life.aof, SAMPLE_LOG_RECORDS), 0);
+    assert_int_equal(aof_rotate(run.aof), 0);
+    assert_int_equal(aof_remove_until(run.aof, SAMPLE_LOG_RECORDS), 0);
     after = 0;
-    disk_list(life.disk, count_segments, &after);
+    disk_list(run.disk, count_segments, &after);
     assert_int_equal(after, 1);
-    assert_int_equal(aof_bytes(life.aof), SEGMENT_HEADER_BYTES);
-    aof_close(life.aof);
-    disk_free(life.disk);
+    assert_int_equal(aof_bytes(run.aof), SEGMENT_HEADER_BYTES);
+    aof_close(run.aof);
+    disk_free(run.disk);
 }
 
-/* The pages are there as long as the machine runs, but no later sync writes them. */
-static void what_a_failed_sync_left_is_written_again_by_the_next_run(void **state)
+/* The pages stay in the page cache until a reboot, but no later sync writes them. */
+static void records_of_a_failed_sync_are_rewritten_at_the_next_start(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         uint64_t synced;
-        assert_int_equal(open_life(&life, &recovery), 0);
-        assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
-        assert_int_equal(aof_write(life.aof), 0);
-        disk_sim_fail(life.disk, DISK_SIM_SYNC, 1, -EIO, false);
-        assert_int_equal(aof_sync(life.aof, &synced), -EIO);
-        disk_sim_power_off(life.disk, 0);
-        aof_close(life.aof);
-        disk_sim_restart(life.disk);
-        sample_log_expect_recovered(life.disk, 1, 1, &recovery);
-        assert_int_equal(open_life(&life, &recovery), 0);
-        disk_sim_power_off(life.disk, 0);
-        aof_close(life.aof);
-        disk_sim_power_on(life.disk);
-        sample_log_expect_recovered(life.disk, 1, 1, &recovery);
-        disk_free(life.disk);
+        assert_int_equal(open_run(&run, &recovery), 0);
+        assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
+        assert_int_equal(aof_write(run.aof), 0);
+        disk_sim_fail(run.disk, DISK_SIM_SYNC, 1, -EIO, false);
+        assert_int_equal(aof_sync(run.aof, &synced), -EIO);
+        disk_sim_power_off(run.disk, 0);
+        aof_close(run.aof);
+        disk_sim_restart(run.disk);
+        sample_log_expect_recovered(run.disk, 1, 1, &recovery);
+        assert_int_equal(open_run(&run, &recovery), 0);
+        disk_sim_power_off(run.disk, 0);
+        aof_close(run.aof);
+        disk_sim_power_on(run.disk);
+        sample_log_expect_recovered(run.disk, 1, 1, &recovery);
+        disk_free(run.disk);
     }
 }
 
-/* node.conf asks for one. */
+/* node.conf requires a log. */
 static void power_loss_never_leaves_a_directory_without_a_log(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct life life = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
         struct recovery recovery = {0};
         unsigned segments = 0;
-        assert_int_equal(open_life(&life, &recovery), 0);
-        assert_int_equal(aof_append(life.aof, 1, sample_log_record(1)), 0);
-        assert_int_equal(aof_rotate(life.aof), 0);
-        assert_int_equal(aof_remove_until(life.aof, 1), 0);
-        disk_sim_power_off(life.disk, 0);
-        aof_close(life.aof);
-        disk_sim_power_on(life.disk);
-        disk_list(life.disk, count_segments, &segments);
+        assert_int_equal(open_run(&run, &recovery), 0);
+        assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
+        assert_int_equal(aof_rotate(run.aof), 0);
+        assert_int_equal(aof_remove_until(run.aof, 1), 0);
+        disk_sim_power_off(run.disk, 0);
+        aof_close(run.aof);
+        disk_sim_power_on(run.disk);
+        disk_list(run.disk, count_segments, &segments);
         assert_true(segments > 0);
-        disk_free(life.disk);
+        disk_free(run.disk);
     }
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(power_loss_takes_nothing_that_was_synced),
-        cmocka_unit_test(a_killed_process_loses_nothing_that_was_written),
-        cmocka_unit_test(a_call_that_fails_takes_nothing_that_was_promised),
-        cmocka_unit_test(a_full_disk_refuses_by_room_and_goes_on_when_there_is_some),
-        cmocka_unit_test(a_write_without_room_is_tried_again),
-        cmocka_unit_test(a_broken_log_is_mended_by_rotation),
-        cmocka_unit_test(segments_that_a_snapshot_holds_are_removed),
-        cmocka_unit_test(what_a_failed_sync_left_is_written_again_by_the_next_run),
+        cmocka_unit_test(synced_records_survive_a_power_loss),
+        cmocka_unit_test(written_records_survive_a_killed_process),
+        cmocka_unit_test(synced_records_survive_a_disk_error),
+        cmocka_unit_test(a_full_disk_fails_the_reservation_until_space_is_free),
+        cmocka_unit_test(a_write_that_fails_with_enospc_is_retried),
+        cmocka_unit_test(a_failed_log_is_repaired_after_a_snapshot),
+        cmocka_unit_test(segments_that_a_snapshot_covers_are_removed),
+        cmocka_unit_test(records_of_a_failed_sync_are_rewritten_at_the_next_start),
         cmocka_unit_test(power_loss_never_leaves_a_directory_without_a_log),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);

@@ -1,4 +1,4 @@
-/* A replica's log: what it takes, and what becomes of a replica whose disk or memory fails. */
+/* Tests appending to a replica's log: which records are accepted, and what happens when the disk or memory fails. */
 #include "kvcore/base/error.h"
 #include "kvcore/store/ops/execute.h"
 #include "kvcore/store/session/exec_session.h"
@@ -13,13 +13,13 @@
 enum { REPLICA = 1 };
 
 static struct members f;
-static struct buf records; /* that the replica does not have yet */
+static struct buf records; /* the records that the replica lacks */
 
-static void act(int requests)
+static void run_steps(int requests)
 {
     while (requests--)
-        members_act(&f);
-    node_sim_turn(members_primary(&f));
+        members_random_step(&f);
+    node_sim_step(members_primary(&f));
     records.len = 0;
     members_read_log(members_primary(&f)->disk, engine_log_end(members_engine(&f, REPLICA)).index, &records);
 }
@@ -28,7 +28,7 @@ static int begin(void **state)
 {
     (void)state;
     members_begin(&f, 1, 0);
-    act(100);
+    run_steps(100);
     return 0;
 }
 
@@ -42,7 +42,7 @@ static int end(void **state)
 
 static struct engine *replica(void) { return members_engine(&f, REPLICA); }
 
-static void expect_refused(struct bytes bytes, int error)
+static void expect_rejected(struct bytes bytes, int error)
 {
     struct log_end before = engine_log_end(replica());
     assert_int_equal(engine_append(replica(), bytes), error);
@@ -57,16 +57,16 @@ static void expect_same(void)
     members_compare_restart(&f, REPLICA);
 }
 
-static void records_are_taken_whole_and_in_order(void **state)
+static void only_complete_records_in_order_are_accepted(void **state)
 {
     (void)state;
     struct record first;
     assert_int_equal(record_read(buf_bytes(&records), &first), 0);
-    expect_refused(bytes_make(records.data, records.len - 1), -EBADMSG);
-    expect_refused(bytes_make(records.data + first.length, records.len - first.length), -EBADMSG);
+    expect_rejected(bytes_make(records.data, records.len - 1), -EBADMSG);
+    expect_rejected(bytes_make(records.data + first.length, records.len - first.length), -EBADMSG);
     for (size_t at = 0; at < records.len; at += records.len / 50) {
         records.data[at] ^= 1;
-        expect_refused(buf_bytes(&records), -EBADMSG);
+        expect_rejected(buf_bytes(&records), -EBADMSG);
         records.data[at] ^= 1;
     }
     uint64_t writes = disk_sim_calls(f.nodes[REPLICA].disk, DISK_SIM_WRITE), applied = replica()->store.state.index;
@@ -102,7 +102,7 @@ static void a_record_in_parts_is_logged_only_when_it_is_complete_and_valid(void 
     expect_same();
 }
 
-/* The primary writes such a record in three pieces. If one of them fails, it copies the record and tries again. */
+/* The primary writes such a record in three pieces. If one write fails, the primary copies the record and retries. */
 static void a_large_value_is_logged_from_the_request(void **state)
 {
     static char value[3 << 20];
@@ -116,18 +116,18 @@ static void a_large_value_is_logged_from_the_request(void **state)
         const struct kv_request request = {
             .op = ops[i], .inode = kv_ref_key(bytes_of("large")), .value = bytes_make(value, sizeof value)};
         memset(value, 'a' + (int)i, sizeof value);
-        node_sim_settle(members_primary(&f));
+        node_sim_run_until_idle(members_primary(&f));
         disk_sim_fail(members_primary(&f)->disk, DISK_SIM_WRITE, i == 1 ? 2 : 0, -ENOSPC, false);
         store_execute(store, &session, &request, &reply);
         assert_int_equal(reply.error, 0);
         memset(value, 0, sizeof value);
-        node_sim_turn(members_primary(&f));
+        node_sim_step(members_primary(&f));
         expect_same();
     }
     store_session_end(store, &session);
 }
 
-static void a_full_disk_takes_nothing_until_there_is_room(void **state)
+static void a_full_disk_rejects_records_until_space_is_free(void **state)
 {
     (void)state;
     const uint64_t large = 1ull << 40;
@@ -138,49 +138,49 @@ static void a_full_disk_takes_nothing_until_there_is_room(void **state)
     int rc = 0;
     while (rc == 0) {
         members_catch_up(&f, REPLICA);
-        act(1000);
+        run_steps(1000);
         rc = engine_append(replica(), buf_bytes(&records));
     }
     assert_int_equal(rc, -ENOSPC);
-    expect_refused(buf_bytes(&records), -ENOSPC);
+    expect_rejected(buf_bytes(&records), -ENOSPC);
     disk_sim_set_budget(disk, 0);
     expect_same();
 }
 
-static void what_waits_to_be_applied_is_bounded(void **state)
+static void unapplied_records_are_bounded(void **state)
 {
     (void)state;
-    replica()->role.pending_bytes = UNAPPLIED_BYTES_MAX; /* as if there were so many */
+    replica()->role.pending_bytes = UNAPPLIED_BYTES_MAX; /* simulates a full backlog */
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), -ENOMEM);
     replica()->role.pending_bytes = 0;
     expect_same();
 }
 
-static void a_failed_write_leaves_nothing(void **state)
+static void a_failed_write_leaves_the_log_unchanged(void **state)
 {
     (void)state;
     disk_sim_fail(f.nodes[REPLICA].disk, DISK_SIM_WRITE, 1, -ENOSPC, false);
-    expect_refused(buf_bytes(&records), -ENOSPC);
+    expect_rejected(buf_bytes(&records), -ENOSPC);
     expect_same();
 }
 
-/* A snapshot mends the log, and the replica goes on. */
-static void a_broken_log_is_mended(void **state)
+/* A snapshot repairs the log, and the replica continues. */
+static void a_failed_log_is_repaired(void **state)
 {
     (void)state;
     members_catch_up(&f, REPLICA);
-    act(100);
+    run_steps(100);
     disk_sim_fail(f.nodes[REPLICA].disk, DISK_SIM_WRITE, 1, -EIO, false);
-    expect_refused(buf_bytes(&records), -EIO);
-    expect_refused(buf_bytes(&records), -EIO);
+    expect_rejected(buf_bytes(&records), -EIO);
+    expect_rejected(buf_bytes(&records), -EIO);
     for (int i = 0; i < 10; i++) {
         loop_sim_advance(SNAPSHOTS_PERIOD_MS);
-        node_sim_settle(&f.nodes[REPLICA]);
+        node_sim_run_until_idle(&f.nodes[REPLICA]);
     }
     expect_same();
 }
 
-static void records_that_do_not_fit_end_in_loading_again(void **state)
+static void a_record_that_cannot_be_applied_forces_a_reload(void **state)
 {
     (void)state;
     const struct kv_request get = request_get("a"), hello = {.op = KV_OP_HELLO, .options = KV_OPT_REPLICA};
@@ -201,69 +201,69 @@ static void records_that_do_not_fit_end_in_loading_again(void **state)
     assert_true(engine_is_corrupt(replica()));
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), -ENOENT);
     client_sim_open(&client, &f.nodes[REPLICA]);
-    assert_int_equal(client_sim_ask(&client, &f.nodes[REPLICA], &hello), 0);
-    assert_int_equal(client_sim_ask(&client, &f.nodes[REPLICA], &get), KV_LOADING);
+    assert_int_equal(client_sim_call(&client, &f.nodes[REPLICA], &hello), 0);
+    assert_int_equal(client_sim_call(&client, &f.nodes[REPLICA], &get), KV_LOADING);
     client_sim_close(&client);
     members_catch_up(&f, 2);
     assert_int_equal(engine_promote(members_engine(&f, f.primary), ++f.epoch, false, &index), 0);
-    members_reload_cut(&f, REPLICA);
+    members_truncate(&f, REPLICA);
     assert_false(engine_is_corrupt(replica()));
     assert_true(engine_is_complete(replica()));
     expect_same();
 }
 
-static unsigned news;
+static unsigned callbacks;
 
 static void on_log(void *user)
 {
     (void)user;
-    news++;
+    callbacks++;
 }
 
-static void the_owner_hears_of_the_log_once_a_turn(void **state)
+static void the_log_callback_runs_once_per_loop_iteration(void **state)
 {
     (void)state;
     struct record record = {0};
     engine_watch_log(replica(), on_log, NULL);
-    news = 0;
+    callbacks = 0;
     for (size_t at = 0; at < records.len; at += record.length) {
         assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
         assert_int_equal(engine_append(replica(), bytes_make(records.data + at, record.length)), 0);
     }
-    assert_int_equal(news, 0);
-    node_sim_turn(&f.nodes[REPLICA]);
-    assert_int_equal(news, 1);
+    assert_int_equal(callbacks, 0);
+    node_sim_step(&f.nodes[REPLICA]);
+    assert_int_equal(callbacks, 1);
     assert_true(engine_log_synced(replica()) < record.header.index);
     engine_sync(replica());
-    node_sim_settle(&f.nodes[REPLICA]);
-    assert_int_equal(news, 2);
+    node_sim_run_until_idle(&f.nodes[REPLICA]);
+    assert_int_equal(callbacks, 2);
     assert_int_equal(engine_log_synced(replica()), record.header.index);
 }
 
-static void nobody_hears_of_the_log_who_has_left_within_the_turn(void **state)
+static void a_log_callback_that_was_removed_is_not_called(void **state)
 {
     (void)state;
     engine_watch_log(replica(), on_log, NULL);
-    news = 0;
+    callbacks = 0;
     assert_int_equal(engine_append(replica(), buf_bytes(&records)), 0);
     engine_watch_log(replica(), NULL, NULL);
-    node_sim_turn(&f.nodes[REPLICA]);
-    assert_int_equal(news, 0);
+    node_sim_step(&f.nodes[REPLICA]);
+    assert_int_equal(callbacks, 0);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(records_are_taken_whole_and_in_order, begin, end),
+        cmocka_unit_test_setup_teardown(only_complete_records_in_order_are_accepted, begin, end),
         cmocka_unit_test_setup_teardown(a_large_value_is_logged_from_the_request, begin, end),
         cmocka_unit_test_setup_teardown(a_record_in_parts_is_logged_only_when_it_is_complete_and_valid, begin, end),
-        cmocka_unit_test_setup_teardown(a_full_disk_takes_nothing_until_there_is_room, begin, end),
-        cmocka_unit_test_setup_teardown(what_waits_to_be_applied_is_bounded, begin, end),
-        cmocka_unit_test_setup_teardown(a_failed_write_leaves_nothing, begin, end),
-        cmocka_unit_test_setup_teardown(a_broken_log_is_mended, begin, end),
-        cmocka_unit_test_setup_teardown(records_that_do_not_fit_end_in_loading_again, begin, end),
-        cmocka_unit_test_setup_teardown(the_owner_hears_of_the_log_once_a_turn, begin, end),
-        cmocka_unit_test_setup_teardown(nobody_hears_of_the_log_who_has_left_within_the_turn, begin, end),
+        cmocka_unit_test_setup_teardown(a_full_disk_rejects_records_until_space_is_free, begin, end),
+        cmocka_unit_test_setup_teardown(unapplied_records_are_bounded, begin, end),
+        cmocka_unit_test_setup_teardown(a_failed_write_leaves_the_log_unchanged, begin, end),
+        cmocka_unit_test_setup_teardown(a_failed_log_is_repaired, begin, end),
+        cmocka_unit_test_setup_teardown(a_record_that_cannot_be_applied_forces_a_reload, begin, end),
+        cmocka_unit_test_setup_teardown(the_log_callback_runs_once_per_loop_iteration, begin, end),
+        cmocka_unit_test_setup_teardown(a_log_callback_that_was_removed_is_not_called, begin, end),
     };
-    return cmocka_run_group_tests_name("append", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("append", tests, node_sim_setup_logging, NULL);
 }

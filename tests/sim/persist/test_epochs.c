@@ -1,5 +1,6 @@
-/* A store comes back with less than it had, or with everything: an id, a version, a watcher's index or a position in a
- * listing that programs still know never means something else. */
+/* Tests that an id, version, watch index or readdir cookie that a client may still hold never gets a new meaning after
+ * a restart, whether or not data was lost.
+ */
 #include "kvcore/base/error.h"
 #include "tests/sim/node/node_sim.h"
 #include "tests/support/loop_sim.h"
@@ -9,39 +10,39 @@
 
 #include <cmocka.h>
 
-enum { LIVES = 6, FILES = 40, GIVEN_MAX = 2 * LIVES * FILES };
+enum { RUNS = 6, FILES = 40, ISSUED_MAX = 2 * RUNS * FILES };
 
-struct given {
+struct issued {
     uint64_t id, version;
 };
 
 static struct {
     struct node_sim node;
     struct client_sim client;
-    bool runs;
-    struct given given[GIVEN_MAX];
-    size_t given_count;
+    bool is_running;
+    struct issued issued[ISSUED_MAX];
+    size_t issued_count;
 } f;
 
 static void start(void)
 {
     node_sim_start(&f.node);
     client_sim_open(&f.client, &f.node);
-    f.runs = true;
+    f.is_running = true;
 }
 
 static void stop(void)
 {
     node_sim_stop(&f.node);
     client_sim_close(&f.client);
-    f.runs = false;
+    f.is_running = false;
 }
 
-static void be_killed(bool power)
+static void kill_node(bool power)
 {
     node_sim_kill(&f.node, power);
     client_sim_close(&f.client);
-    f.runs = false;
+    f.is_running = false;
 }
 
 static void begin(uint64_t seed, enum persistence persistence, enum durability durability)
@@ -51,19 +52,19 @@ static void begin(uint64_t seed, enum persistence persistence, enum durability d
     f.node.config.persistence = persistence;
     f.node.config.durability = durability;
     f.node.history_bytes = 1 << 20;
-    f.given_count = 0;
+    f.issued_count = 0;
     start();
 }
 
 static void end(void)
 {
-    if (f.runs)
+    if (f.is_running)
         stop();
     node_sim_free(&f.node);
     f.node.disk = NULL;
 }
 
-/* Also where the test has failed. */
+/* Also runs after a test has failed. */
 static int clean(void **state)
 {
     (void)state;
@@ -75,63 +76,63 @@ static int clean(void **state)
 static struct kv_attr create(const char *key)
 {
     const struct kv_request request = {.op = KV_OP_CREATE, .inode = kv_ref_key(bytes_of(key))};
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
     return f.client.reply.attr;
 }
 
-/* Creates files in one directory, and checks that none has an id or a version that was given before. */
-static void create_some(unsigned life)
+/* Creates files in one directory, and checks that no id or version is reused. */
+static void create_some(unsigned run)
 {
     for (int i = 0; i < FILES; i++) {
         char key[32];
-        snprintf(key, sizeof key, "{slot}%u-%d", life, i);
+        snprintf(key, sizeof key, "{slot}%u-%d", run, i);
         struct kv_attr attr = create(key);
-        for (size_t at = 0; at < f.given_count; at++)
-            if (f.given[at].id == attr.id || f.given[at].version == attr.version)
-                fail_msg("life %u: id %llu or version %llu was given before", life, (unsigned long long)attr.id,
+        for (size_t at = 0; at < f.issued_count; at++)
+            if (f.issued[at].id == attr.id || f.issued[at].version == attr.version)
+                fail_msg("run %u: id %llu or version %llu is reused", run, (unsigned long long)attr.id,
                          (unsigned long long)attr.version);
-        assert_true(f.given_count < GIVEN_MAX);
-        f.given[f.given_count++] = (struct given){attr.id, attr.version};
+        assert_true(f.issued_count < ISSUED_MAX);
+        f.issued[f.issued_count++] = (struct issued){attr.id, attr.version};
     }
 }
 
-static void live_and_lose(struct rng *chance, enum persistence persistence, enum durability durability, bool power)
+static void run_with_crashes(struct rng *chance, enum persistence persistence, enum durability durability, bool power)
 {
     begin(rng_next(chance), persistence, durability);
-    for (unsigned life = 0; life < LIVES; life++) {
-        create_some(life);
-        if (life == 2)
+    for (unsigned run = 0; run < RUNS; run++) {
+        create_some(run);
+        if (run == 2)
             snapshots_request(&f.node.engine.snapshots);
         if (rng_below(chance, 2))
-            node_sim_settle(&f.node);
-        if (life % 3 == 1)
+            node_sim_run_until_idle(&f.node);
+        if (run % 3 == 1)
             stop();
         else
-            be_killed(power);
+            kill_node(power);
         start();
     }
     end();
 }
 
-static void no_id_is_given_again_after_a_power_loss(void **state)
+static void no_id_is_reused_after_a_power_loss(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     for (int i = 0; i < 10; i++) {
-        live_and_lose(&chance, PERSISTENCE_BOTH, DURABILITY_WRITTEN, true);
-        live_and_lose(&chance, PERSISTENCE_LOG, DURABILITY_MEMORY, true);
+        run_with_crashes(&chance, PERSISTENCE_BOTH, DURABILITY_WRITTEN, true);
+        run_with_crashes(&chance, PERSISTENCE_LOG, DURABILITY_MEMORY, true);
     }
 }
 
-static void no_id_is_given_again_by_a_store_of_snapshots_alone(void **state)
+static void no_id_is_reused_with_snapshots_only(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
     for (int i = 0; i < 10; i++)
-        live_and_lose(&chance, PERSISTENCE_SNAPSHOTS, DURABILITY_WRITTEN, false);
+        run_with_crashes(&chance, PERSISTENCE_SNAPSHOTS, DURABILITY_WRITTEN, false);
 }
 
-static void no_id_is_given_again_by_a_store_that_lost_its_directory(void **state)
+static void no_id_is_reused_after_losing_the_data_directory(void **state)
 {
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
@@ -142,8 +143,8 @@ static void no_id_is_given_again_by_a_store_that_lost_its_directory(void **state
     end();
 }
 
-/* The original store has gone on since the backup, and mounts know what it gave. */
-static void no_id_is_given_again_by_a_backup_that_is_put_back(void **state)
+/* The original store has continued since the backup, and mounts still hold the ids that it issued. */
+static void no_id_is_reused_after_restoring_a_backup(void **state)
 {
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
@@ -167,8 +168,8 @@ static void expect_next(const struct kv_attr *before, const char *key)
     assert_int_equal(after.id, before->id + 1);
 }
 
-/* An orderly end is proof that nothing is lost, and so is the end of the process alone. */
-static void where_nothing_is_lost_indexes_go_on(void **state)
+/* After a clean shutdown, or if only the process was killed, nothing can have been lost. */
+static void indexes_are_contiguous_if_nothing_was_lost(void **state)
 {
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
@@ -177,54 +178,54 @@ static void where_nothing_is_lost_indexes_go_on(void **state)
     start();
     expect_next(&before, "{a}2");
     before = create("{a}3");
-    be_killed(false);
+    kill_node(false);
     start();
     expect_next(&before, "{a}4");
     end();
 }
 
-/* The client that makes the change gets an error, but others see the change until the process ends. `lasts`: for some
- * time nothing can be written, not even node.conf. */
-static void break_log_and_be_killed(bool lasts)
+/* The writing client gets an error, but other clients see the write until the process ends. With `lasts`, all disk
+ * writes fail for a while, including those to node.conf. */
+static void fail_log_and_kill_node(bool lasts)
 {
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     create("{a}1");
     disk_sim_fail(f.node.disk, DISK_SIM_WRITE, 1, -EIO, lasts);
     const struct kv_request request = {.op = KV_OP_CREATE, .inode = kv_ref_key(bytes_of("{a}2"))};
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of("{a}2"))};
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &request), -EIO);
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &request), -EIO);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &stat), 0);
     struct kv_attr lost = f.client.reply.attr;
     if (lasts) {
-        node_sim_settle(&f.node);
+        node_sim_run_until_idle(&f.node);
         disk_sim_fail(f.node.disk, 0, 0, 0, false);
         loop_sim_advance(RESERVATIONS_RETRY_MS);
-        node_sim_turn(&f.node);
+        node_sim_step(&f.node);
     }
-    while (loop_sim_work(0)) /* node.conf says so */
+    while (loop_sim_work(0)) /* writes the unclean flag to node.conf */
         continue;
-    be_killed(false);
+    kill_node(false);
     start();
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), -ENOENT);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &stat), -ENOENT);
     struct kv_attr attr = create("{a}3");
     assert_true(attr.id != lost.id && attr.version != lost.version);
     end();
 }
 
-static void what_a_broken_log_has_not_is_lost_with_the_process(void **state)
+static void no_id_is_reused_after_a_log_failure_and_a_kill(void **state)
 {
     (void)state;
-    break_log_and_be_killed(false);
+    fail_log_and_kill_node(false);
 }
 
-static void a_disk_that_fails_for_a_while_is_no_proof_either(void **state)
+static void no_id_is_reused_if_node_conf_was_temporarily_unwritable(void **state)
 {
     (void)state;
-    break_log_and_be_killed(true);
+    fail_log_and_kill_node(true);
 }
 
-/* After a failed sync the kernel may drop what was written, although the machine runs on (fsync(2)). */
-static void an_end_whose_last_sync_has_failed_is_no_proof(void **state)
+/* After a failed sync, the kernel may drop written data even without a reboot (fsync(2)). */
+static void a_shutdown_whose_last_sync_fails_is_unclean(void **state)
 {
     (void)state;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
@@ -237,7 +238,7 @@ static void an_end_whose_last_sync_has_failed_is_no_proof(void **state)
     end();
 }
 
-static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
+static void a_new_epoch_starts_on_a_full_disk(void **state)
 {
     const uint64_t large = 1ull << 40;
     (void)state;
@@ -245,21 +246,21 @@ static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
     const struct kv_request sync = {.op = KV_OP_SYNC, .inode = kv_ref_key(bytes_of(""))};
     const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of("{a}1"))};
     uint64_t id = create("{a}1").id;
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &sync), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &sync), 0);
     create("{a}2");
-    be_killed(true);
+    kill_node(true);
     disk_sim_set_budget(f.node.disk, large);
     disk_sim_set_budget(f.node.disk, large - disk_free_bytes(f.node.disk));
     start();
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &stat), 0);
     assert_int_equal(f.client.reply.attr.id, id);
     disk_sim_set_budget(f.node.disk, 0);
-    loop_sim_advance(2 * AOF_WRITER_SYNC_PERIOD_MS); /* the log tries again */
-    node_sim_settle(&f.node);
+    loop_sim_advance(2 * AOF_WRITER_SYNC_PERIOD_MS); /* the log retries */
+    node_sim_run_until_idle(&f.node);
     assert_true(create("{a}3").id > id + 2);
     stop();
     start();
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &stat), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &stat), 0);
     end();
 }
 
@@ -268,46 +269,46 @@ static void a_full_disk_keeps_no_store_from_beginning_an_epoch(void **state)
 static int watch(uint64_t since, uint64_t *ret_index)
 {
     const struct kv_request request = {.op = KV_OP_WATCH, .options = KV_OPT_SINCE, .offset = since};
-    int rc = client_sim_ask(&f.client, &f.node, &request);
+    int rc = client_sim_call(&f.client, &f.node, &request);
     for (size_t i = 0; rc == 0 && i < f.client.reply.count; i++)
         if (f.client.reply.fields[i].starts_row)
             *ret_index = f.client.reply.fields[i].number;
     return rc;
 }
 
-static void who_was_told_of_lost_changes_learns_it(void **state)
+static void a_watch_from_a_lost_index_fails(void **state)
 {
     (void)state;
     uint64_t index = 0;
     begin(1, PERSISTENCE_BOTH, DURABILITY_WRITTEN);
     uint64_t kept = create("kept").version;
     const struct kv_request sync = {.op = KV_OP_SYNC, .inode = kv_ref_key(bytes_of(""))};
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &sync), 0);
-    uint64_t told = 0;
+    assert_int_equal(client_sim_call(&f.client, &f.node, &sync), 0);
+    uint64_t seen = 0;
     for (int i = 0; i < 30; i++) {
         char key[16];
         snprintf(key, sizeof key, "%d", i);
-        told = create(key).version;
+        seen = create(key).version;
     }
-    be_killed(true);
+    kill_node(true);
     start();
-    uint64_t last = 0; /* the newest that is left */
+    uint64_t last = 0; /* the newest surviving version */
     for (int i = 0; i < 30; i++) {
         char key[16];
         snprintf(key, sizeof key, "%d", i);
         const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(key))};
-        if (client_sim_ask(&f.client, &f.node, &stat) == 0)
+        if (client_sim_call(&f.client, &f.node, &stat) == 0)
             last = f.client.reply.attr.version;
     }
-    assert_true(last < told);
+    assert_true(last < seen);
     for (int i = 0; i < 60; i++) { /* more than were lost */
         char key[16];
         snprintf(key, sizeof key, "new%d", i);
         create(key);
     }
-    assert_int_equal(watch(told, &index), -ERANGE);
+    assert_int_equal(watch(seen, &index), -ERANGE);
     assert_int_equal(watch(kept, &index), 0);
-    assert_true(index > told);
+    assert_true(index > seen);
     end();
 }
 
@@ -320,7 +321,7 @@ static void list(uint64_t *cookie, unsigned limit, int *seen)
                                        .offset = *cookie,
                                        .options = KV_OPT_LIMIT,
                                        .limit = limit};
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
     for (size_t i = 0; i < f.client.reply.count; i++) {
         const struct kv_entry *entry = &f.client.reply.entries[i];
         char name[16] = "";
@@ -333,11 +334,11 @@ static void list(uint64_t *cookie, unsigned limit, int *seen)
 static struct kv_attr root(void)
 {
     const struct kv_request request = {.op = KV_OP_STAT, .inode = kv_ref_key(bytes_of(""))};
-    assert_int_equal(client_sim_ask(&f.client, &f.node, &request), 0);
+    assert_int_equal(client_sim_call(&f.client, &f.node, &request), 0);
     return f.client.reply.attr;
 }
 
-static void a_listing_goes_on_across_a_restart(void **state)
+static void a_listing_continues_across_a_restart(void **state)
 {
     (void)state;
     enum { NAMES = 500, PAGE = 64 };
@@ -366,17 +367,17 @@ static void a_listing_goes_on_across_a_restart(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_teardown(no_id_is_given_again_after_a_power_loss, clean),
-        cmocka_unit_test_teardown(no_id_is_given_again_by_a_store_of_snapshots_alone, clean),
-        cmocka_unit_test_teardown(no_id_is_given_again_by_a_store_that_lost_its_directory, clean),
-        cmocka_unit_test_teardown(no_id_is_given_again_by_a_backup_that_is_put_back, clean),
-        cmocka_unit_test_teardown(where_nothing_is_lost_indexes_go_on, clean),
-        cmocka_unit_test_teardown(what_a_broken_log_has_not_is_lost_with_the_process, clean),
-        cmocka_unit_test_teardown(a_disk_that_fails_for_a_while_is_no_proof_either, clean),
-        cmocka_unit_test_teardown(an_end_whose_last_sync_has_failed_is_no_proof, clean),
-        cmocka_unit_test_teardown(a_full_disk_keeps_no_store_from_beginning_an_epoch, clean),
-        cmocka_unit_test_teardown(who_was_told_of_lost_changes_learns_it, clean),
-        cmocka_unit_test_teardown(a_listing_goes_on_across_a_restart, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_after_a_power_loss, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_with_snapshots_only, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_after_losing_the_data_directory, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_after_restoring_a_backup, clean),
+        cmocka_unit_test_teardown(indexes_are_contiguous_if_nothing_was_lost, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_after_a_log_failure_and_a_kill, clean),
+        cmocka_unit_test_teardown(no_id_is_reused_if_node_conf_was_temporarily_unwritable, clean),
+        cmocka_unit_test_teardown(a_shutdown_whose_last_sync_fails_is_unclean, clean),
+        cmocka_unit_test_teardown(a_new_epoch_starts_on_a_full_disk, clean),
+        cmocka_unit_test_teardown(a_watch_from_a_lost_index_fails, clean),
+        cmocka_unit_test_teardown(a_listing_continues_across_a_restart, clean),
     };
-    return cmocka_run_group_tests_name("epochs", tests, node_sim_be_quiet, NULL);
+    return cmocka_run_group_tests_name("epochs", tests, node_sim_setup_logging, NULL);
 }

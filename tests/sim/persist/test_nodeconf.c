@@ -1,4 +1,4 @@
-/* Tests that node.conf is complete after every power loss, and refused if it is damaged. */
+/* Tests that node.conf is complete after any power loss, and rejected if it is corrupt. */
 #include "kvcore/base/crc32c.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/varint.h"
@@ -18,7 +18,7 @@ static int save(struct disk *disk, uint64_t epoch, uint64_t log_index)
     return nodeconf_save(disk, &conf);
 }
 
-static void what_was_saved_is_there_after_every_power_loss(void **state)
+static void a_save_survives_any_power_loss(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
@@ -40,7 +40,7 @@ static void what_was_saved_is_there_after_every_power_loss(void **state)
     }
 }
 
-static void a_call_that_fails_is_told_and_leaves_the_one_before(void **state)
+static void a_disk_error_is_reported_and_leaves_a_valid_file(void **state)
 {
     (void)state;
     uint64_t failures = 0;
@@ -58,10 +58,10 @@ static void a_call_that_fails_is_told_and_leaves_the_one_before(void **state)
             break;
         failures++;
     }
-    assert_int_equal(failures, 5); /* open, write, sync, rename, sync of the names */
+    assert_int_equal(failures, 5); /* open, write, sync, rename, directory sync */
 }
 
-static void a_full_disk_has_room_for_the_next_one(void **state)
+static void a_save_succeeds_on_a_full_disk(void **state)
 {
     (void)state;
     for (uint64_t nth = 1; nth <= 3; nth++) { /* open, write, sync */
@@ -79,7 +79,7 @@ static void a_full_disk_has_room_for_the_next_one(void **state)
     }
 }
 
-static void damage_and_newer_formats_are_refused(void **state)
+static void corruption_and_newer_formats_are_rejected(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1);
@@ -101,7 +101,7 @@ static void damage_and_newer_formats_are_refused(void **state)
     disk_free(disk);
 }
 
-static void all_that_was_saved_comes_back(void **state)
+static void all_fields_round_trip(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1);
@@ -123,7 +123,7 @@ static void all_that_was_saved_comes_back(void **state)
     disk_free(disk);
 }
 
-static void a_copy_is_known_for_one(void **state)
+static void a_copied_file_is_detected(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1), *copy;
@@ -138,7 +138,7 @@ static void a_copy_is_known_for_one(void **state)
     disk_free(disk);
 }
 
-static void format_1_has_no_marks(void **state)
+static void format_1_has_no_reservations(void **state)
 {
     (void)state;
     char bytes[48] = "KVFSNODE\1";
@@ -161,13 +161,13 @@ static void format_1_has_no_marks(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_saved_is_there_after_every_power_loss),
-        cmocka_unit_test(a_call_that_fails_is_told_and_leaves_the_one_before),
-        cmocka_unit_test(a_full_disk_has_room_for_the_next_one),
-        cmocka_unit_test(damage_and_newer_formats_are_refused),
-        cmocka_unit_test(all_that_was_saved_comes_back),
-        cmocka_unit_test(a_copy_is_known_for_one),
-        cmocka_unit_test(format_1_has_no_marks),
+        cmocka_unit_test(a_save_survives_any_power_loss),
+        cmocka_unit_test(a_disk_error_is_reported_and_leaves_a_valid_file),
+        cmocka_unit_test(a_save_succeeds_on_a_full_disk),
+        cmocka_unit_test(corruption_and_newer_formats_are_rejected),
+        cmocka_unit_test(all_fields_round_trip),
+        cmocka_unit_test(a_copied_file_is_detected),
+        cmocka_unit_test(format_1_has_no_reservations),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

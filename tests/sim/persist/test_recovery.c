@@ -1,5 +1,6 @@
-/* Tests recovery of damaged directories. It must recover everything, or refuse with the place of the damage; never
- * crash, and never return wrong data. */
+/* Tests recovery of corrupt data directories. Recovery must either restore everything, or fail and report the position
+ * of the corruption. It must never crash or return wrong data.
+ */
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/persist/aof/aof.h"
@@ -15,7 +16,7 @@
 
 enum { RECORDS = 24, SEGMENTS = 4, FRAMES_MAX = 64 };
 
-/* A directory that was closed in order, in several segments, each synced in between. */
+/* Returns a cleanly closed log of several segments, with syncs inside each. */
 static struct disk *make_log(void)
 {
     struct disk *disk = disk_sim_new(1);
@@ -35,7 +36,7 @@ static struct disk *make_log(void)
     return disk;
 }
 
-/* Where the frames of a segment begin, the header as the first; and how many records end before each. */
+/* The offsets of a segment's frames, with the header as the first frame, and the number of records before each. */
 struct layout {
     char name[LOG_NAME_BYTES];
     uint64_t starts[FRAMES_MAX], records[FRAMES_MAX];
@@ -43,7 +44,7 @@ struct layout {
     uint64_t size;
 };
 
-static void lay_out(struct disk *disk, unsigned segment, struct layout *layout)
+static void read_layout(struct disk *disk, unsigned segment, struct layout *layout)
 {
     struct segment_reader reader;
     struct segment_header header;
@@ -84,52 +85,53 @@ static uint64_t next_offset(const struct layout *layout, uint64_t offset)
     return offset + (is_near ? 1 : NEAR_BYTES);
 }
 
-static void expect_refused_at(const struct layout *layout, uint64_t offset)
+static void expect_rejected_at(const struct layout *layout, uint64_t offset)
 {
-    char place[LOG_NAME_BYTES + 64];
-    snprintf(place, sizeof place, "%s is damaged at byte %llu:", layout->name, (unsigned long long)offset);
-    if (!strstr(sample_log_errmsg.text, place))
-        fail_msg("not '%s' but: %s", place, sample_log_errmsg.text);
+    char expected[LOG_NAME_BYTES + 64];
+    snprintf(expected, sizeof expected, "%s is damaged at byte %llu:", layout->name, (unsigned long long)offset);
+    if (!strstr(sample_log_errmsg.text, expected))
+        fail_msg("expected '%s', got: %s", expected, sample_log_errmsg.text);
     assert_non_null(strstr(sample_log_errmsg.text, "kv check"));
 }
 
-static void a_flipped_bit_anywhere_is_refused_where_it_is(void **state)
+static void a_flipped_bit_anywhere_is_reported_with_its_position(void **state)
 {
     (void)state;
     struct rng chance = rng_start(__func__);
-    struct disk *whole = make_log();
+    struct disk *intact = make_log();
     for (unsigned segment = 0; segment < SEGMENTS; segment++) {
         struct layout layout;
-        lay_out(whole, segment, &layout);
+        read_layout(intact, segment, &layout);
         for (uint64_t at = 0; at < layout.size; at = next_offset(&layout, at)) {
-            struct disk *disk = disk_sim_clone(whole);
+            struct disk *disk = disk_sim_clone(intact);
             struct recovery recovery;
             size_t len, frame = frame_at(&layout, at);
             disk_sim_bytes(disk, layout.name, &len)[at] ^= (char)(1 << rng_below(&chance, 8));
-            bool is_last_mark = segment == SEGMENTS - 1 && frame == layout.count - 1;
-            if (is_last_mark) {
+            bool is_last_marker = segment == SEGMENTS - 1 && frame == layout.count - 1;
+            if (is_last_marker) {
                 sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
                 assert_true(recovery.torn_bytes == MARKER_BYTES && recovery.report[0]);
             } else {
                 assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
-                expect_refused_at(&layout, layout.starts[frame]);
+                expect_rejected_at(&layout, layout.starts[frame]);
             }
             disk_free(disk);
         }
     }
-    disk_free(whole);
+    disk_free(intact);
 }
 
-/* The last segment: a torn end, since nothing behind says that more was there. Any other: the next one says so. */
-static void a_segment_cut_at_any_length_is_a_torn_end_or_refused(void **state)
+/* Truncating the last segment looks like a torn write, since nothing shows that more data existed. For any other
+ * segment, the next segment reveals the loss. */
+static void a_truncated_segment_is_a_torn_end_or_rejected(void **state)
 {
     (void)state;
-    struct disk *whole = make_log();
+    struct disk *intact = make_log();
     for (unsigned segment = 0; segment < SEGMENTS; segment++) {
         struct layout layout;
-        lay_out(whole, segment, &layout);
+        read_layout(intact, segment, &layout);
         for (uint64_t len = 0; len < layout.size; len = next_offset(&layout, len)) {
-            struct disk *disk = disk_sim_clone(whole);
+            struct disk *disk = disk_sim_clone(intact);
             struct disk_file *file;
             struct recovery recovery;
             size_t frame = frame_at(&layout, len);
@@ -150,11 +152,12 @@ static void a_segment_cut_at_any_length_is_a_torn_end_or_refused(void **state)
             disk_free(disk);
         }
     }
-    disk_free(whole);
+    disk_free(intact);
 }
 
-/* Appends a record whose value holds a mark of each version, valid for its offset in the segment `first_index`. */
-static void append_forged_marks(struct disk *disk, struct aof *aof, uint64_t first_index, uint64_t index)
+/* Appends a record whose value contains a sync marker of each version, valid for its offset in segment
+ * `first_index`. */
+static void append_forged_markers(struct disk *disk, struct aof *aof, uint64_t first_index, uint64_t index)
 {
     char name[LOG_NAME_BYTES], value[200] = {0};
     const struct record_header head = {.epoch = 1, .index = index};
@@ -172,7 +175,8 @@ static void append_forged_marks(struct disk *disk, struct aof *aof, uint64_t fir
     buf_close(&record);
 }
 
-/* Recovers a copy of the disk in which a segment has lost `bytes` bytes at `offset` (negative: from its end). */
+/* Recovers a copy of the disk in which `bytes` bytes of a segment are overwritten at `offset` (from the end if
+ * negative). */
 static int recover_with_hole(struct disk *disk, uint64_t first_index, int offset, size_t bytes, uint64_t *ret_index)
 {
     struct disk *copy = disk_sim_clone(disk);
@@ -203,20 +207,20 @@ static struct aof *reopen_log(struct disk *disk)
     return aof;
 }
 
-static void forged_marks_do_not_make_a_torn_end_corrupt(void **state)
+static void forged_sync_markers_do_not_make_a_torn_end_corrupt(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
     struct aof *aof = reopen_log(disk);
     uint64_t index = 0, synced;
     assert_int_equal(aof_rotate(aof), 0);
-    append_forged_marks(disk, aof, RECORDS + 1, RECORDS + 1);
+    append_forged_markers(disk, aof, RECORDS + 1, RECORDS + 1);
     assert_int_equal(recover_with_hole(disk, RECORDS + 1, -10, 10, &index), 0);
     assert_int_equal(index, RECORDS);
     assert_int_equal(recover_with_hole(disk, RECORDS + 1, 0, SEGMENT_HEADER_BYTES + 4, &index), 0);
     assert_int_equal(index, RECORDS);
 
-    /* A real mark still counts if the header with its salt is lost. */
+    /* A real sync marker still counts if the header with the salt is lost. */
     assert_int_equal(aof_sync(aof, &synced), 0);
     assert_int_equal(aof_write(aof), 0);
     assert_int_equal(recover_with_hole(disk, RECORDS + 1, 0, SEGMENT_HEADER_BYTES + 4, &index), -EBADMSG);
@@ -224,19 +228,19 @@ static void forged_marks_do_not_make_a_torn_end_corrupt(void **state)
     disk_free(disk);
 }
 
-/* A log of version 1: the records 1 and 2, and a mark that says they are synced. */
+/* Returns a log of version 1: records 1 and 2, and a sync marker that covers them. */
 static struct disk *make_unsalted_log(void)
 {
     struct disk *disk = disk_sim_new(1);
     struct disk_file *file;
     struct buf bytes = {0};
-    char name[LOG_NAME_BYTES], header[SEGMENT_HEADER_BYTES], mark[MARKER_UNSALTED_BYTES];
+    char name[LOG_NAME_BYTES], header[SEGMENT_HEADER_BYTES], marker[MARKER_UNSALTED_BYTES];
     segment_header_encode(&(struct segment_header){.epoch = 1, .first_index = 1}, header);
     assert_int_equal(buf_append(&bytes, header, sizeof header), 0);
     for (uint64_t index = 1; index <= 2; index++)
         assert_int_equal(buf_append(&bytes, sample_log_record(index).data, sample_log_record(index).len), 0);
-    segment_marker_encode(0, bytes.len, 2, mark);
-    assert_int_equal(buf_append(&bytes, mark, sizeof mark), 0);
+    segment_marker_encode(0, bytes.len, 2, marker);
+    assert_int_equal(buf_append(&bytes, marker, sizeof marker), 0);
     segment_name(1, name);
     assert_int_equal(disk_open(disk, name, DISK_WRITE | DISK_CREATE, &file), 0);
     assert_int_equal(disk_write(file, 0, bytes.data, bytes.len), 0);
@@ -252,7 +256,7 @@ static void a_log_of_version_1_continues_in_a_salted_segment(void **state)
     uint64_t index = 0;
     assert_int_equal(recover_with_hole(disk, 1, SEGMENT_HEADER_BYTES, 4, &index), -EBADMSG);
     struct aof *aof = reopen_log(disk);
-    append_forged_marks(disk, aof, 3, 3);
+    append_forged_markers(disk, aof, 3, 3);
     assert_int_equal(recover_with_hole(disk, 3, -10, 10, &index), 0);
     assert_int_equal(index, 2);
     aof_close(aof);
@@ -276,15 +280,15 @@ static void a_log_of_version_1_opens_on_a_full_disk(void **state)
     disk_free(disk);
 }
 
-static void a_missing_segment_is_refused(void **state)
+static void a_missing_segment_is_rejected(void **state)
 {
     (void)state;
-    struct disk *whole = make_log();
+    struct disk *intact = make_log();
     for (unsigned segment = 0; segment < SEGMENTS; segment++) {
-        struct disk *disk = disk_sim_clone(whole);
+        struct disk *disk = disk_sim_clone(intact);
         struct layout layout;
         struct recovery recovery;
-        lay_out(whole, segment, &layout);
+        read_layout(intact, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
         if (segment == SEGMENTS - 1)
             sample_log_expect_recovered(disk, layout.records[0], layout.records[0], &recovery);
@@ -292,24 +296,24 @@ static void a_missing_segment_is_refused(void **state)
             assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
         disk_free(disk);
     }
-    disk_free(whole);
+    disk_free(intact);
 }
 
-static void a_segment_under_anothers_name_is_refused(void **state)
+static void a_misnamed_segment_is_rejected(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
     struct layout from, to;
     struct recovery recovery;
-    lay_out(disk, 1, &from);
-    lay_out(disk, 2, &to);
+    read_layout(disk, 1, &from);
+    read_layout(disk, 2, &to);
     assert_int_equal(disk_rename(disk, from.name, to.name), 0);
     assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
     disk_free(disk);
 }
 
-/* Whole, under a good checksum, and wrong all the same. */
-static void a_record_out_of_order_is_not_taken(void **state)
+/* The record is complete and has a valid checksum, but the wrong index. */
+static void a_record_out_of_order_is_not_applied(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1);
@@ -341,7 +345,7 @@ static void flip(struct disk *disk, const char *name, size_t at)
     bytes[at] ^= 1;
 }
 
-static void a_snapshot_saves_the_log_before_it(void **state)
+static void segments_before_a_snapshot_are_not_needed(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
@@ -352,17 +356,17 @@ static void a_snapshot_saves_the_log_before_it(void **state)
     assert_int_equal(recovery.records, RECORDS - 15);
     assert_non_null(strstr(recovery.snapshot, "snapshot-"));
     for (unsigned segment = 0; segment < 2; segment++) { /* records 1 to 12 */
-        lay_out(disk, segment, &layout);
+        read_layout(disk, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
     }
     sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);
-    lay_out(disk, 2, &layout); /* records 13 to 18 */
+    read_layout(disk, 2, &layout); /* records 13 to 18 */
     assert_int_equal(disk_remove(disk, layout.name), 0);
     assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
     disk_free(disk);
 }
 
-static void a_damaged_snapshot_falls_back_if_the_log_is_all_there(void **state)
+static void a_corrupt_snapshot_is_skipped_if_the_log_covers_it(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
@@ -377,17 +381,17 @@ static void a_damaged_snapshot_falls_back_if_the_log_is_all_there(void **state)
     assert_non_null(strstr(recovery.report, name));
     assert_int_equal(recovery.records, RECORDS - 8);
 
-    struct disk *other = disk_sim_clone(disk); /* without the older one the log from the start serves too */
+    struct disk *other = disk_sim_clone(disk); /* without the older snapshot, the full log suffices */
     snapshot_name(8, name);
     flip(other, name, 60);
     sample_log_expect_recovered(other, RECORDS, RECORDS, &recovery);
-    lay_out(other, 0, &layout);
-    assert_int_equal(disk_remove(other, layout.name), 0); /* or not */
+    read_layout(other, 0, &layout);
+    assert_int_equal(disk_remove(other, layout.name), 0); /* unless the log is incomplete */
     assert_int_equal(sample_log_recover(other, &recovery), -EBADMSG);
     disk_free(other);
 
-    for (unsigned segment = 2; segment < SEGMENTS; segment++) { /* the log ends before the damaged one did */
-        lay_out(disk, segment, &layout);
+    for (unsigned segment = 2; segment < SEGMENTS; segment++) { /* the log ends before the corrupt snapshot's index */
+        read_layout(disk, segment, &layout);
         assert_int_equal(disk_remove(disk, layout.name), 0);
     }
     assert_int_equal(sample_log_recover(disk, &recovery), -EBADMSG);
@@ -395,8 +399,9 @@ static void a_damaged_snapshot_falls_back_if_the_log_is_all_there(void **state)
     disk_free(disk);
 }
 
-/* The log goes on behind the snapshot although its own end was lost, and the next start finds all. */
-static void a_snapshot_ahead_of_the_log_begins_a_new_segment(void **state)
+/* The end of the log was lost, but the snapshot covers it. The log continues after the snapshot, and the next start
+ * finds everything. */
+static void a_snapshot_ahead_of_the_log_starts_a_new_segment(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
@@ -413,7 +418,7 @@ static void a_snapshot_ahead_of_the_log_begins_a_new_segment(void **state)
     disk_free(disk);
 }
 
-static void every_read_that_fails_is_told_and_nothing_is_written(void **state)
+static void every_read_error_is_reported_and_nothing_is_written(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
@@ -435,40 +440,40 @@ static void every_read_that_fails_is_told_and_nothing_is_written(void **state)
     disk_free(disk);
 }
 
-struct watcher {
-    struct log_progress progress; /* first */
+struct observer {
+    struct log_progress progress; /* must be first */
     struct recovery_target target;
     uint64_t done, total, records;
 };
 
 static void on_progress(struct log_progress *progress, uint64_t done_bytes, uint64_t total_bytes)
 {
-    struct watcher *watcher = (struct watcher *)progress;
-    assert_true(done_bytes >= watcher->done && done_bytes <= total_bytes);
-    assert_true(watcher->total == 0 || watcher->total == total_bytes);
-    watcher->done = done_bytes;
-    watcher->total = total_bytes;
+    struct observer *observer = (struct observer *)progress;
+    assert_true(done_bytes >= observer->done && done_bytes <= total_bytes);
+    assert_true(observer->total == 0 || observer->total == total_bytes);
+    observer->done = done_bytes;
+    observer->total = total_bytes;
 }
 
 static int apply(struct recovery_target *target, struct tree *tree, const struct record *record)
 {
-    struct watcher *watcher = container_of(target, struct watcher, target);
+    struct observer *observer = container_of(target, struct observer, target);
     assert_non_null(tree);
-    assert_int_equal(record->header.index, ++watcher->records);
+    assert_int_equal(record->header.index, ++observer->records);
     return 0;
 }
 
-static void progress_and_records_are_told_in_order(void **state)
+static void progress_and_records_are_reported_in_order(void **state)
 {
     (void)state;
     struct disk *disk = make_log();
-    struct watcher watcher = {.progress = {on_progress}, .target = {.apply = apply}};
+    struct observer observer = {.progress = {on_progress}, .target = {.apply = apply}};
     const struct recovery_options options = {.log = true, .initial = {.hash_seed = 1, .mode = 0755}};
     struct recovery recovery;
-    assert_int_equal(recovery_run(disk, &options, &watcher.progress, &watcher.target, &recovery, &sample_log_errmsg),
+    assert_int_equal(recovery_run(disk, &options, &observer.progress, &observer.target, &recovery, &sample_log_errmsg),
                      0);
-    assert_int_equal(watcher.records, RECORDS);
-    assert_int_equal(watcher.done, watcher.total);
+    assert_int_equal(observer.records, RECORDS);
+    assert_int_equal(observer.done, observer.total);
     assert_int_equal(recovery.epoch, 1);
     tree_free(recovery.tree);
     disk_free(disk);
@@ -484,26 +489,26 @@ static void an_empty_directory_is_an_empty_tree(void **state)
     disk_free(disk);
 }
 
-static void what_no_mark_covers_is_torn(void **state)
+static void an_invalid_record_that_no_sync_marker_covers_is_torn(void **state)
 {
     (void)state;
     const struct {
         struct recovery_stop stop;
-        bool is_damage;
+        bool is_corrupt;
     } cases[] = {
         {{.bad_index = 5}, false},
         {{.bad_index = 5, .synced_index = 4}, false},
         {{.bad_index = 5, .synced_index = 5}, true},
-        {{.bad_index = 5, .snapshot_index = 9, .synced_index = 9}, false}, /* the snapshot has it */
+        {{.bad_index = 5, .snapshot_index = 9, .synced_index = 9}, false}, /* the snapshot covers the record */
         {{.bad_index = 5, .snapshot_index = 9, .synced_index = 10}, true},
         {{.bad_index = 5, .needed_index = 4}, false},
         {{.bad_index = 5, .needed_index = 5}, true},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++)
-        assert_int_equal(recovery_plan_is_corrupt(&cases[i].stop), cases[i].is_damage);
+        assert_int_equal(recovery_plan_is_corrupt(&cases[i].stop), cases[i].is_corrupt);
 }
 
-static void replay_begins_in_the_segment_behind_the_snapshot(void **state)
+static void replay_starts_in_the_segment_after_the_snapshot(void **state)
 {
     (void)state;
     const uint64_t segments[] = {81, 101, 140};
@@ -518,22 +523,22 @@ static void replay_begins_in_the_segment_behind_the_snapshot(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_flipped_bit_anywhere_is_refused_where_it_is),
-        cmocka_unit_test(a_segment_cut_at_any_length_is_a_torn_end_or_refused),
-        cmocka_unit_test(forged_marks_do_not_make_a_torn_end_corrupt),
+        cmocka_unit_test(a_flipped_bit_anywhere_is_reported_with_its_position),
+        cmocka_unit_test(a_truncated_segment_is_a_torn_end_or_rejected),
+        cmocka_unit_test(forged_sync_markers_do_not_make_a_torn_end_corrupt),
         cmocka_unit_test(a_log_of_version_1_continues_in_a_salted_segment),
         cmocka_unit_test(a_log_of_version_1_opens_on_a_full_disk),
-        cmocka_unit_test(a_missing_segment_is_refused),
-        cmocka_unit_test(a_segment_under_anothers_name_is_refused),
-        cmocka_unit_test(a_record_out_of_order_is_not_taken),
-        cmocka_unit_test(a_snapshot_saves_the_log_before_it),
-        cmocka_unit_test(a_damaged_snapshot_falls_back_if_the_log_is_all_there),
-        cmocka_unit_test(a_snapshot_ahead_of_the_log_begins_a_new_segment),
-        cmocka_unit_test(every_read_that_fails_is_told_and_nothing_is_written),
-        cmocka_unit_test(progress_and_records_are_told_in_order),
+        cmocka_unit_test(a_missing_segment_is_rejected),
+        cmocka_unit_test(a_misnamed_segment_is_rejected),
+        cmocka_unit_test(a_record_out_of_order_is_not_applied),
+        cmocka_unit_test(segments_before_a_snapshot_are_not_needed),
+        cmocka_unit_test(a_corrupt_snapshot_is_skipped_if_the_log_covers_it),
+        cmocka_unit_test(a_snapshot_ahead_of_the_log_starts_a_new_segment),
+        cmocka_unit_test(every_read_error_is_reported_and_nothing_is_written),
+        cmocka_unit_test(progress_and_records_are_reported_in_order),
         cmocka_unit_test(an_empty_directory_is_an_empty_tree),
-        cmocka_unit_test(what_no_mark_covers_is_torn),
-        cmocka_unit_test(replay_begins_in_the_segment_behind_the_snapshot),
+        cmocka_unit_test(an_invalid_record_that_no_sync_marker_covers_is_torn),
+        cmocka_unit_test(replay_starts_in_the_segment_after_the_snapshot),
     };
     return cmocka_run_group_tests(tests, sample_log_setup, sample_log_teardown);
 }

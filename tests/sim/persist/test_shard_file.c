@@ -1,4 +1,4 @@
-/* Tests that shard.conf is complete after every power loss, and refused if it is damaged. */
+/* Tests that shard.conf is complete after any power loss, and rejected if it is corrupt. */
 #include "kvcore/base/error.h"
 #include "replica/sync/shard_file.h"
 #include "tests/support/disk_sim.h"
@@ -28,7 +28,7 @@ static void the_promised_lease_is_saved(void **state)
     disk_free(disk);
 }
 
-static void what_was_saved_is_there_after_every_power_loss(void **state)
+static void a_save_survives_any_power_loss(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
@@ -78,7 +78,7 @@ static void the_commit_position_survives_a_kill_and_counts_until_the_next_save(v
     disk_free(disk);
 }
 
-static void a_first_save_that_is_broken_off_leaves_nothing(void **state)
+static void an_interrupted_first_save_leaves_no_partial_file(void **state)
 {
     (void)state;
     for (uint64_t seed = 1; seed <= 300; seed++) {
@@ -93,7 +93,7 @@ static void a_first_save_that_is_broken_off_leaves_nothing(void **state)
     }
 }
 
-static void a_full_disk_has_room_for_the_next_one(void **state)
+static void a_save_succeeds_on_a_full_disk(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1);
@@ -107,7 +107,7 @@ static void a_full_disk_has_room_for_the_next_one(void **state)
     disk_free(disk);
 }
 
-static void damage_is_refused_and_one_half_is_enough(void **state)
+static void loading_fails_only_if_both_halves_are_corrupt(void **state)
 {
     (void)state;
     struct disk *disk = disk_sim_new(1);
@@ -133,11 +133,11 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_promised_lease_is_saved),
-        cmocka_unit_test(what_was_saved_is_there_after_every_power_loss),
+        cmocka_unit_test(a_save_survives_any_power_loss),
         cmocka_unit_test(the_commit_position_survives_a_kill_and_counts_until_the_next_save),
-        cmocka_unit_test(a_first_save_that_is_broken_off_leaves_nothing),
-        cmocka_unit_test(a_full_disk_has_room_for_the_next_one),
-        cmocka_unit_test(damage_is_refused_and_one_half_is_enough),
+        cmocka_unit_test(an_interrupted_first_save_leaves_no_partial_file),
+        cmocka_unit_test(a_save_succeeds_on_a_full_disk),
+        cmocka_unit_test(loading_fails_only_if_both_halves_are_corrupt),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
