@@ -1,20 +1,15 @@
 #include "kvcore/os/random.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/random.h>
+#include <uv.h>
 
 void random_fill(void *ret_data, size_t len)
 {
-    for (size_t filled = 0; filled < len;) {
-        ssize_t got = getrandom((char *)ret_data + filled, len - filled, 0);
-        if (got >= 0) {
-            filled += (size_t)got;
-        } else if (errno != EINTR) {
-            perror("cannot get random numbers from the kernel: getrandom");
-            abort();
-        }
+    int rc = uv_random(NULL, NULL, ret_data, len, 0, NULL);
+    if (rc < 0) {
+        fprintf(stderr, "cannot get random numbers from getrandom(2) or /dev/urandom: %s\n", uv_strerror(rc));
+        abort();
     }
 }
 
@@ -25,3 +20,5 @@ uint64_t random_nonzero(void)
         random_fill(&number, sizeof number);
     return number;
 }
+
+uint32_t random_jitter(uint32_t max) { return (uint32_t)((uv_hrtime() * 0x9e3779b97f4a7c15ull >> 32) % (max + 1ull)); }

@@ -28,7 +28,7 @@ enum {
 static int64_t next_backoff_ms(struct client_node *node)
 {
     unsigned half = node->backoff_ms / 2;
-    int64_t wait_ms = half + (int64_t)(random_nonzero() % (half + 1));
+    int64_t wait_ms = half + random_jitter(half);
     node->backoff_ms *= 2;
     if (node->backoff_ms > CLIENT_BACKOFF_LAST_MS)
         node->backoff_ms = CLIENT_BACKOFF_LAST_MS;
