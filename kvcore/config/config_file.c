@@ -147,6 +147,7 @@ static int parse_section(struct file_parser *parser, const struct setting_ref *r
     struct config_lexer *lexer = &parser->lexer;
     const struct setting *setting = ref->setting;
     int line = lexer->line;
+    lexer->expects_value = true; /* the title is a value, so a leading '*' or '+' belongs to it */
     if (config_lexer_accept(lexer, "{") || config_lexer_accept(lexer, "="))
         return fail_at_name(parser, line, "expected a title after", setting->name);
     int rc = config_lexer_read_value(lexer, CONFIG_IN_TITLE, parser->errmsg);

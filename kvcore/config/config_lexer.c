@@ -102,14 +102,14 @@ bool config_lexer_next_statement(struct config_lexer *lexer) { return peek_past_
 
 bool config_lexer_accept(struct config_lexer *lexer, const char *punctuation)
 {
-    if (lexer->after_punctuation) /* a value may follow, and may start with '*' or '+' */
+    if (lexer->expects_value) /* a value may follow, and may start with '*' or '+' */
         peek(lexer);
     else
         peek_past_markers(lexer);
     if (!starts_with(lexer->next, punctuation))
         return false;
     lexer->next += strlen(punctuation);
-    lexer->after_punctuation = true;
+    lexer->expects_value = true;
     return true;
 }
 
@@ -141,12 +141,12 @@ static int decode_literal(struct config_lexer *lexer, size_t len)
     return buf_append(&lexer->token, lexer->next - len, len);
 }
 
-/* Expands ${NAME} or ${NAME:-DEFAULT}. A NAME that runs into the next line is an error, because the settings there
+/* Expands ${NAME} or ${NAME:-DEFAULT}. An expression that runs into the next line is an error, because the settings there
  * would be lost silently. At the very end of the file, an unclosed "${" is literal text. */
 static int decode_variable(struct config_lexer *lexer, struct errmsg *errmsg)
 {
     const char *end = strchr(lexer->next, '}');
-    if (lexer->next[strcspn(lexer->next, end ? ":}\n" : "\n")] == '\n')
+    if (lexer->next[strcspn(lexer->next, "}\n")] == '\n')
         return errmsg_set(errmsg, -EINVAL, "'${' is not closed; put a value that contains '${' in single quotes");
     if (!end)
         return decode_literal(lexer, strlen(lexer->next));
@@ -222,7 +222,7 @@ static bool is_quote(char byte) { return byte == '"' || byte == '\''; }
 
 static int finish_token(struct config_lexer *lexer, int rc, struct errmsg *errmsg)
 {
-    lexer->after_punctuation = false;
+    lexer->expects_value = false;
     if (rc == 0)
         rc = buf_append(&lexer->token, "", 1);
     return rc == -ENOMEM ? errmsg_set(errmsg, rc, "out of memory") : rc;

@@ -29,7 +29,7 @@ struct config_lexer {
     const char *start; /* start of the token that was last read or examined */
     int line;          /* line number of `start` */
     struct buf token;  /* the last name or value, decoded, with a terminating NUL */
-    bool after_punctuation;
+    bool expects_value;
 };
 
 /* Reads a whole file or pipe. On failure there is nothing to close. */

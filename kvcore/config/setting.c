@@ -199,8 +199,7 @@ int setting_set(const struct setting_ref *ref, const char *text, struct errmsg *
     const struct setting *setting = ref->setting;
     size_t index = setting->capacity ? *count_of(ref) : 0;
     if (setting->capacity && index == setting->capacity)
-        return errmsg_set(errmsg, -EINVAL, "%s has more than %zu entries%s%s", setting->name, setting->capacity,
-                          setting->help ? ": " : "", setting->help ? setting->help : "");
+        return errmsg_set(errmsg, -EINVAL, "%s has more than %zu entries", setting->name, setting->capacity);
     const struct setting_input input = {setting, ref->config, field_of(ref, index), text};
     int rc = setting->parse ? setting->parse(&input, errmsg) : setting_parse(&input, errmsg);
     if (rc < 0)

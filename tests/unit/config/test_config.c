@@ -205,6 +205,7 @@ static void syntax_error_is_reported_with_a_reason(void **state)
         {"\npassword = \"a b\nmaxmemory = 4gb\n", ":2: the quote that opens here is not closed"},
         {"\npassword = 'a\\'\n", ":2: the quote that opens here is not closed"},
         {"\npassword = a${b\nmaxmemory = 4gb\n", ":2: '${' is not closed"},
+        {"\npassword = ${a:b\nwatch-history = ${C:-1mb}\n", ":2: '${' is not closed"},
         {"\npassword = a${b\nlisten = {a:1}\n", ":2: '${' is not closed"},
         {"\xff\xfe", "not UTF-8 text"},
         {"\npassword = \"\\400\"\n", ":2: invalid octal escape"},

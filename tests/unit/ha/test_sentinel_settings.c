@@ -105,6 +105,7 @@ static void error_is_reported_with_its_line(void **state)
     expect_rejected(BASE "monitor m { down-after = 10ms }\n", ":3:", "from 200ms");
     expect_rejected(BASE "monitor m {\nnodes = a\n", ":3:", "has no matching '}'");
     expect_rejected(BASE "monitor m { nodes = {a}, quorum = 2 }\n", ":3:", "not separated by ','");
+    expect_rejected(BASE "monitor *m { nodes = a }\n", ":3:", "'*m' is not a valid monitor name");
     expect_rejected(BASE "monitor a+b { nodes = a }\n", ":3:", "'a+b' is not a valid monitor name");
     expect_rejected(BASE "monitor m { nodes = a }\nmonitor m { nodes = b }\n", ":4:", "duplicate");
     expect_rejected(BASE "monitor { nodes = a }\n", ":3:", "monitor NAME {");
