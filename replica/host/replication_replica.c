@@ -9,7 +9,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define NOT_ACCEPTED_TEXT "this node has not been accepted by"
+#define NOT_ACCEPTED_TEXT     "this node has not been accepted by"
+#define NOT_ACCEPTED_OLD_TEXT "this node was not let in by" /* from a node of the previous release */
 
 static void on_link_closed(struct primary_link *link)
 {
@@ -229,7 +230,8 @@ void replication_update_join_status(struct replication *replication)
     if (!replication->is_joining || !store->is_replica || !replication->primary_link)
         return;
     const char *reason = replication->primary_link->last_error;
-    if (strstr(reason, NOT_ACCEPTED_TEXT)) /* this node was redirected to itself, or to another empty node */
+    /* This node was redirected to itself, or to another empty node. */
+    if (strstr(reason, NOT_ACCEPTED_TEXT) || strstr(reason, NOT_ACCEPTED_OLD_TEXT))
         reason = "the shard's primary has lost its disk. Without sentinels, run `kv promote --force` at another member";
     snprintf(replication->join_status, sizeof replication->join_status, NOT_ACCEPTED_TEXT " %.80s yet: %.190s",
              replication->member.file.source, reason[0] ? reason : "no reply so far");
