@@ -29,7 +29,7 @@ struct config_lexer {
     const char *start; /* start of the token that was last read or examined */
     int line;          /* line number of `start` */
     struct buf token;  /* the last name or value, decoded, with a terminating NUL */
-    bool expects_value;
+    bool expects_value; /* set after punctuation, and by the parser before the title of a section */
 };
 
 /* Reads a whole file or pipe. On failure there is nothing to close. */
