@@ -166,13 +166,13 @@ crash: all
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' ROUNDS='$(ROUNDS)' KV_TEST_SEED='$(SEED)' KV_TEST_TIMEOUT_S=86400 \
 		tests/run tests/crash/crash.bats tests/crash/crash_mounted.bats
 
-# FAULTS="kill pause" selects faults from tests/failover/strikes.py. rounds.log shows the progress.
+# FAULTS="kill pause" selects faults from tests/failover/injection.py. rounds.log shows the progress.
 failover: all
 	@rm -rf '$(BUILD)/failover' && echo 'the logs are in $(BUILD)/failover'
 	@KV_BUILD='$(BUILD)' SAN='$(SAN)' KV_FAILOVER_ROUNDS='$(ROUNDS)' KV_FAILOVER_FAULTS='$(FAULTS)' KV_TEST_SEED='$(SEED)' \
 		KV_FAILOVER_TLS='$(filter-out no,$(TLS))' KV_FAILOVER_LOGS='$(CURDIR)/$(BUILD)/failover' \
 		KV_TEST_TIMEOUT_S=86400 tests/run tests/failover/failover.bats \
-		$(if $(filter-out no,$(TLS)),tests/failover/going_secure.bats) && \
+		$(if $(filter-out no,$(TLS)),tests/failover/tls_rollout.bats) && \
 		grep -hv '^kv: watch: ' '$(BUILD)'/failover/*/said
 
 # The same for a cluster on six hosts. The FAULTS are listed in tests/failover/sharded.py.

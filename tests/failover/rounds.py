@@ -3,7 +3,7 @@
     make failover ROUNDS=300 SEED=1 FAULTS="kill pause" TLS=yes
 
 failover.bats makes the hosts and runs this. Clients work all the time and check each answer (loads.py). Each round has one
-fault or two at once (strikes.py). Where the shard should bear them, most rounds wait for every client to get on while they
+fault or two at once (injection.py). Where the shard should bear them, most rounds wait for every client to get on while they
 last; the others mend them at a random moment, perhaps in the middle of a failover. Then the shard must become healthy, and each
 node must have all that was acknowledged. A seed gives the same faults again, though not their moments.
 """
