@@ -1,9 +1,11 @@
-"""Checks that flock(2) excludes processes on several hosts. A lock counts as held from the return of the call that took it
-to the start of the call that released it. Meanwhile no other process may hold a lock on the same file, unless both are
-shared."""
+"""Checks that flock(2) provides mutual exclusion across hosts.
+
+A lock counts as held from the return of the call that acquired it to the start of the call that released it. During
+that interval no other process may hold a lock on the same file, unless both locks are shared.
+"""
 from typing import NamedTuple
 
-FILE = "lock"  # beside the rounds' directories
+FILE = "lock"  # in the root, outside the rounds' directories
 
 
 class Held(NamedTuple):
@@ -18,25 +20,25 @@ def is_shared(call):
 
 
 def split(calls):
-    """(calls for search.py, those on locks)"""
+    """Returns (the calls for search.py, the lock and unlock calls)."""
     locks = [call for call in calls if call.what in ("lock", "unlock")]
     return [call for call in calls if call.what not in ("lock", "unlock")], locks
 
 
 def held(calls):
-    """In the order of their beginnings."""
-    had, found = {}, []
+    """Returns the intervals during which locks were held, sorted by start time."""
+    acquired, found = {}, []
     for call in sorted(calls, key=lambda call: call.start):
         if call.what == "lock" and not call.error:
-            had[call.who] = call
+            acquired[call.who] = call
         elif call.what == "unlock":
-            lock = had.pop(call.who)
+            lock = acquired.pop(call.who)
             found.append(Held(lock.end, call.start, call.who, is_shared(lock)))
     return sorted(found)
 
 
 def overlap(calls):
-    """Two that cannot have been held at once, or None."""
+    """Returns two conflicting locks that were held at the same time, or None."""
     current = []
     for lock in held(calls):
         current = [other for other in current if other.until > lock.since]

@@ -1,74 +1,80 @@
-"""What goes wrong while others act, one thing at a time. Each is over when its function returns.
+"""The faults that run.py injects while the workers run, one per round. Each method returns after recovery.
 
-    stop     a host stands still for a while: its processes rest and its daemon is stopped (SIGSTOP)
-    daemon   only the daemon is stopped, and programs go on: they may see the old, which kvfs(8) says; to look at that
-    cut      a mount's connection is cut (ss -K)
-    link     the network of a mount is gone for a while: it is in a namespace of its own
-    server   the server is killed and started again; it has a data directory
-    mount    a mount is killed, and mounted again
-    handover, primary, pause, replica      of a store with replicas:
-             the primary hands over; it is killed, or stopped for a while (SIGSTOP), and another promoted; a replica is
-             killed; whoever was killed is started again, and all are in sync at the end
-    host     the primary and a mount are killed together, and another node is promoted
-    frozen   the primary is killed while a mount's daemon is stopped, and another node is promoted
-    move     of a cluster: the slot of one of the round's names moves to another shard. Where this is among the faults, half
-             of the others have a move beside them
-    proxy    kvproxy is killed and started again
+    stop      a host is paused: its workers are suspended and its daemon is stopped (SIGSTOP)
+    daemon    only the daemon is stopped; programs continue and may see stale data, as kvfs(8) documents
+    cut       a mount's connection is reset (ss -K)
+    link      a mount's network link goes down for a while; the mount runs in its own network namespace
+    server    the server is killed and restarts from its data directory
+    mount     a mount is killed and mounted again
+    proxy     kvproxy is killed and restarted
 
-With sentinels nobody is promoted by hand: they fail the primary over.
+With replicas, where killed nodes are restarted and all nodes are in sync afterwards:
+
+    handover  a switchover
+    primary   the primary is killed, and a replica is promoted
+    pause     the primary is stopped (SIGSTOP) until a replica has been promoted
+    replica   a replica is killed
+    host      the primary and a mount are killed together, and a replica is promoted
+    frozen    the primary is killed while a mount's daemon is stopped, and a replica is promoted
+
+On a cluster:
+
+    move      the slot of one of the round's names migrates; half of the other faults then also overlap a migration
+
+With sentinels, the sentinels promote the replica instead of this module.
 """
 import random
 import signal
 import time
 
-from rig import await_for
+from harness import wait_until
 
 KINDS = ("stop", "daemon", "cut", "link", "server", "mount", "handover", "primary", "pause", "replica", "host", "frozen", "move",
          "proxy")
-KEEP_LOCKS = ("handover", "primary", "pause", "replica", "move")  # no mount is cut off from whichever node serves
+KEEP_LOCKS = ("handover", "primary", "pause", "replica", "move")  # every mount can still reach the current primary
 NEED_ROOT = ("cut", "link")
 
 
 class Faults:
-    def __init__(self, rig, kinds, seed):
-        self.rig, self.kinds, self.chance = rig, kinds, random.Random(f"{seed} faults")
+    def __init__(self, harness, kinds, seed):
+        self.harness, self.kinds, self.rng = harness, kinds, random.Random(f"{seed} faults")
 
-    def strike(self):
-        """One of them; says what it was."""
-        kind = self.chance.choice(self.kinds)
-        mounts = [mount for mount in self.rig.mounts if kind != "link" or mount.namespace]
+    def inject(self):
+        """Injects a random fault and returns its description."""
+        kind = self.rng.choice(self.kinds)
+        mounts = [mount for mount in self.harness.mounts if kind != "link" or mount.namespace]
         finish = None
-        if self.rig.shards:
-            self.rig.aim(self.chance)
-        if kind != "move" and "move" in self.kinds and self.chance.random() < 0.5:
-            finish = self.rig.move_beside(random.Random(self.chance.random()))
-        time.sleep(self.chance.uniform(0, 0.1))
-        said = getattr(self, kind)(self.chance.choice(mounts)) or ""
+        if self.harness.shards:
+            self.harness.select_shard(self.rng)
+        if kind != "move" and "move" in self.kinds and self.rng.random() < 0.5:
+            finish = self.harness.start_migration(random.Random(self.rng.random()))
+        time.sleep(self.rng.uniform(0, 0.1))
+        output = getattr(self, kind)(self.rng.choice(mounts)) or ""
         if finish:
             finish()
-        return f"{kind} {said}" + " beside a move" * bool(finish)
+        return f"{kind} {output}" + " during a migration" * bool(finish)
 
     def move(self, _):
-        return ", ".join(self.rig.move(self.chance) for _ in range(self.chance.randint(1, 3)))
+        return ", ".join(self.harness.move(self.rng) for _ in range(self.rng.randint(1, 3)))
 
     def proxy(self, _):
-        self.rig.proxy.kill()
-        self.rig.proxy.wait()
-        self.rig.start_proxy()
+        self.harness.proxy.kill()
+        self.harness.proxy.wait()
+        self.harness.start_proxy()
 
-    def a_while(self):
-        """Often less than a lease, often more."""
-        return self.chance.uniform(0, 2.5 * self.rig.lease_s)
+    def random_duration_s(self):
+        """Returns a random duration, which may be shorter or longer than a lease."""
+        return self.rng.uniform(0, 2.5 * self.harness.lease_s)
 
     def stop(self, mount):
-        with mount.at_rest():
+        with mount.suspended():
             self.daemon(mount)
-            mount.has_woken()
+            mount.wait_for_daemon()
         return mount.name
 
     def daemon(self, mount):
         mount.process.send_signal(signal.SIGSTOP)
-        time.sleep(self.a_while())
+        time.sleep(self.random_duration_s())
         mount.process.send_signal(signal.SIGCONT)
         return mount.name
 
@@ -78,83 +84,84 @@ class Faults:
 
     def link(self, mount):
         mount.link("down")
-        time.sleep(self.a_while())
+        time.sleep(self.random_duration_s())
         mount.link("up")
         return mount.name
 
     def server(self, _):
-        self.rig.nodes[0].kill()
-        time.sleep(self.chance.choice((0, self.chance.random())))
-        self.rig.nodes[0].start()
+        self.harness.nodes[0].kill()
+        time.sleep(self.rng.choice((0, self.rng.random())))
+        self.harness.nodes[0].start()
 
     def handover(self, _):
-        said, succeeded = self.rig.primary().ask("failover")
-        self.rig.await_all_in_sync()
-        return said.strip() if succeeded else f"refused: {said}"
+        output, succeeded = self.harness.primary().run_kv("failover")
+        self.harness.await_all_in_sync()
+        return output.strip() if succeeded else f"refused: {output}"
 
-    def promote(self, gone):
-        """One of the others has everything, since each change is with two of three."""
-        others = [node for node in self.rig.nodes if node is not gone]
-        if self.rig.watched:
-            await_for(lambda: self.rig.serving(others), "the sentinels do not fail over")
+    def promote(self, failed):
+        """Promotes a replica. At least one has every acknowledged write, since each write is on two of the three
+        nodes."""
+        others = [node for node in self.harness.nodes if node is not failed]
+        if self.harness.has_sentinels:
+            wait_until(lambda: self.harness.serving(others), "the sentinels do not fail over")
             return
-        self.chance.shuffle(others)
-        said = []
+        self.rng.shuffle(others)
+        output = []
 
         def succeeds(node):
-            text, succeeded = node.ask("promote")
-            said.append(f"{node.address}: {text}")
+            text, succeeded = node.run_kv("promote")
+            output.append(f"{node.address}: {text}")
             return succeeded
 
-        await_for(lambda: any(map(succeeds, others)), lambda: "nobody can be promoted:\n" + "".join(said[-4:]))
+        wait_until(lambda: any(map(succeeds, others)), lambda: "no replica can be promoted:\n" + "".join(output[-4:]))
 
     def primary(self, _):
-        self.replace(self.rig.primary())
+        self.replace(self.harness.primary())
 
     def replace(self, primary):
         primary.kill()
         self.promote(primary)
-        time.sleep(self.chance.choice((0, self.chance.random())))
+        time.sleep(self.rng.choice((0, self.rng.random())))
         primary.start()
-        self.rig.await_all_in_sync()
+        self.harness.await_all_in_sync()
 
     def pause(self, _):
-        primary = self.rig.primary()
+        primary = self.harness.primary()
         primary.process.send_signal(signal.SIGSTOP)
         self.promote(primary)
-        time.sleep(self.chance.choice((0, self.chance.random())))
+        time.sleep(self.rng.choice((0, self.rng.random())))
         primary.process.send_signal(signal.SIGCONT)
-        self.rig.await_all_in_sync()
+        self.harness.await_all_in_sync()
 
     def replica(self, _):
-        primary = self.rig.primary()
-        replica = self.chance.choice([node for node in self.rig.nodes if node is not primary])
+        primary = self.harness.primary()
+        replica = self.rng.choice([node for node in self.harness.nodes if node is not primary])
         replica.kill()
-        time.sleep(self.chance.choice((0, self.chance.random())))
+        time.sleep(self.rng.choice((0, self.rng.random())))
         replica.start()
-        self.rig.await_all_in_sync()
+        self.harness.await_all_in_sync()
 
     def mount(self, mount):
-        with mount.at_rest():
+        with mount.suspended():
             mount.kill()
             mount.start()
         return mount.name
 
     def host(self, mount):
-        primary = self.rig.primary()
-        with mount.at_rest():
-            primary.process.send_signal(signal.SIGSTOP)  # it is not to notice the mount's end
+        primary = self.harness.primary()
+        with mount.suspended():
+            primary.process.send_signal(signal.SIGSTOP)  # so that it does not see the mount disconnect
             mount.kill()
             self.replace(primary)
             mount.start()
         return mount.name
 
     def frozen(self, mount):
-        """The programs of that host go on before its daemon does, and read what their kernel has cached."""
-        primary = self.rig.primary()
-        with mount.at_rest():
+        """Lets the host's programs resume before its daemon, so that they read from their kernel's cache."""
+        primary = self.harness.primary()
+        with mount.suspended():
             mount.process.send_signal(signal.SIGSTOP)
             self.replace(primary)
-        time.sleep(self.a_while())
+        time.sleep(self.random_duration_s())
         mount.process.send_signal(signal.SIGCONT)
         return mount.name

@@ -1,4 +1,4 @@
-"""The nodes of a store and its mounts for run.py: started here, ended here."""
+"""Starts and stops the nodes, sentinels and mounts that run.py tests."""
 import contextlib
 import json
 import multiprocessing
@@ -17,36 +17,37 @@ from model import HELD, is_in_root, key_in
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 START_S = 30
-PASSWORD = "coherence"  # the server listens on more than loopback where there is a link to take down
+PASSWORD = "coherence"  # required because the server listens beyond loopback for the fault `link`
 
 
-def await_for(condition, what, patience_s=START_S):
-    """`what` failed: a text, or a function that finds out."""
-    give_up = time.monotonic() + patience_s
+def wait_until(condition, what, timeout_s=START_S):
+    """Polls the condition and exits on timeout. `what` describes the failure: a string, or a function that returns
+    one."""
+    deadline = time.monotonic() + timeout_s
     while not condition():
-        if time.monotonic() > give_up:
-            raise SystemExit(f"waited {patience_s} s in vain: {what() if callable(what) else what}")
+        if time.monotonic() > deadline:
+            raise SystemExit(f"timed out after {timeout_s} s: {what() if callable(what) else what}")
         time.sleep(0.005)
 
 
 class Mount:
-    def __init__(self, rig, name, namespace=None):
-        self.rig, self.name, self.path, self.namespace = rig, name, f"{rig.folder}/{name}", namespace
-        # 1: the processes on it are to make no calls; -1: they may again, and it has been killed before
-        self.resting = multiprocessing.Value("b", 0, lock=False)
+    def __init__(self, harness, name, namespace=None):
+        self.harness, self.name, self.path, self.namespace = harness, name, f"{harness.workdir}/{name}", namespace
+        # 1: the mount's workers must not start calls. -1: they may, and the mount has been killed before.
+        self.suspension = multiprocessing.Value("b", 0, lock=False)
         self.was_killed = False
-        self.user = users.user_of(len(rig.mounts)) if rig.has_users else ""
-        self.busy = []  # of each of them: it makes one
+        self.user = users.user_of(len(harness.mounts)) if harness.has_users else ""
+        self.busy = []  # one flag per worker: a call is in progress
         os.mkdir(self.path)
         self.start()
 
     def start(self):
-        device = os.stat(self.rig.folder).st_dev
-        command = [f"{BIN}/kvfs", "-f", self.rig.address_as(self.user, self.namespace), self.path]
-        if self.namespace:  # not `ip netns exec`, which has mounts of its own
+        device = os.stat(self.harness.workdir).st_dev
+        command = [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
+        if self.namespace:  # not `ip netns exec`, which creates a mount namespace
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.rig.log)
-        await_for(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
+        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log)
+        wait_until(lambda: os.stat(self.path).st_dev != device, f"nothing is mounted at {self.path}")
 
     def kill(self):
         self.was_killed = True
@@ -55,14 +56,14 @@ class Mount:
         subprocess.run(["fusermount3", "-u", "-z", self.path], check=True)
 
     @contextlib.contextmanager
-    def at_rest(self):
-        self.resting.value = 1
-        await_for(lambda: not any(busy.value for busy in self.busy), f"a call on {self.name} does not end")
+    def suspended(self):
+        self.suspension.value = 1
+        wait_until(lambda: not any(busy.value for busy in self.busy), f"a call on {self.name} does not end")
         yield
-        self.resting.value = -1 if self.was_killed else 0
+        self.suspension.value = -1 if self.was_killed else 0
 
-    def has_woken(self):
-        """Timers come first in its loop: once it answers, it knows whether its lease is over."""
+    def wait_for_daemon(self):
+        """Waits for a reply from the daemon. Its loop runs timers first, so by then it has noticed an expired lease."""
         with open(f"{self.path}/.kvfs/stats", encoding="ascii") as stats:
             stats.read()
 
@@ -72,14 +73,14 @@ class Mount:
         if ours:
             port = ours.split()[2].rpartition(":")[2]
             subprocess.run(["ss", "-K", "sport", "=", port], check=True, stdout=subprocess.DEVNULL,
-                           stderr=subprocess.DEVNULL)  # it complains of the protocols that have no connection of ours
+                           stderr=subprocess.DEVNULL)  # ss warns about protocols without a matching socket
 
     def link(self, state):
         subprocess.run(["ip", "link", "set", self.namespace.ours, state], check=True)
 
 
 class Namespace:
-    """A network namespace with one link to here."""
+    """A network namespace with a veth link to the current namespace."""
 
     def __init__(self, number=os.getpid() % 10_000):
         self.name, self.ours, theirs = f"kvcoh{number}", f"kvcoh{number}a", f"kvcoh{number}b"
@@ -94,27 +95,27 @@ class Namespace:
 
 
 class Node:
-    """A kvcored with a directory of its own. It listens at the same ports each time."""
+    """A kvcored with its own data directory. It keeps its ports across restarts."""
 
-    def __init__(self, rig, number, follows):
-        self.rig, self.number, self.follows, self.ports, self.process = rig, number, follows, [0, 0], None
+    def __init__(self, harness, number, is_replica):
+        self.harness, self.number, self.is_replica, self.ports, self.process = harness, number, is_replica, [0, 0], None
 
     @property
     def address(self):
         return f"127.0.0.1:{self.ports[0]}"
 
     def start(self):
-        rig = self.rig
-        command = [f"{BIN}/kvcored", "--listen", self.address, "--lease", f"{rig.lease_s * 1000:.0f}ms",
-                   "--dir", f"{rig.folder}/data{self.number}", "--password-file", f"{rig.folder}/password"]
-        command += rig.users_option()
-        if rig.namespace:
-            command += ["--listen", f"{rig.namespace.here}:{self.ports[1]}"]
-        if rig.replicas and not rig.watched:  # an acknowledged change is with two of them
+        harness = self.harness
+        command = [f"{BIN}/kvcored", "--listen", self.address, "--lease", f"{harness.lease_s * 1000:.0f}ms",
+                   "--dir", f"{harness.workdir}/data{self.number}", "--password-file", f"{harness.workdir}/password"]
+        command += harness.users_option()
+        if harness.namespace:
+            command += ["--listen", f"{harness.namespace.here}:{self.ports[1]}"]
+        if harness.replicas and not harness.has_sentinels:  # every acknowledged write is on two nodes
             command += ["--min-in-sync", "2"]
-        if self.follows:
-            command += ["--replica-of", rig.nodes[0].address]
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=rig.log, text=True)
+        if self.is_replica:
+            command += ["--replica-of", harness.nodes[0].address]
+        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=harness.log, text=True)
         ready = self.process.stdout.readline()
         if " ready: " not in ready:
             raise SystemExit("kvcored did not start")
@@ -124,34 +125,34 @@ class Node:
         self.process.kill()
         self.process.wait()
 
-    def ask(self, *command):
-        """What `kv` prints, and whether it succeeded."""
-        base = [f"{BIN}/kv", "-s", f"kv://{self.address}", "--password-file", f"{self.rig.folder}/password", "--timeout", "10s"]
+    def run_kv(self, *command):
+        """Runs `kv` against this node. Returns its output and whether it succeeded."""
+        base = [f"{BIN}/kv", "-s", f"kv://{self.address}", "--password-file", f"{self.harness.workdir}/password", "--timeout", "10s"]
         done = subprocess.run(base + list(command), check=False, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         return done.stdout + done.stderr, done.returncode == 0
 
     def members(self):
-        """As this node knows them."""
-        text, succeeded = self.ask("--json", "replicas")
+        """Returns the shard's members as this node reports them."""
+        text, succeeded = self.run_kv("--json", "replicas")
         return json.loads(text) if succeeded and text.strip() else []
 
 
-class Rig:
+class Harness:
     shards = ()  # see shards.py
     has_users = False  # see users.py
 
-    def __init__(self, mounts, lease_s, link=False, replicas=0, watched=False):
-        self.folder = tempfile.mkdtemp(prefix="kvfs-coherence.")
-        self.log = open(f"{self.folder}/log", "w+", encoding="utf-8")
+    def __init__(self, mounts, lease_s, link=False, replicas=0, has_sentinels=False):
+        self.workdir = tempfile.mkdtemp(prefix="kvfs-coherence.")
+        self.log = open(f"{self.workdir}/log", "w+", encoding="utf-8")
         self.wanted, self.lease_s = mounts, lease_s
         self.mounts, self.nodes, self.namespace, self.wants_link, self.replicas = [], [], None, link, replicas
-        self.watched, self.sentinels = watched, {}  # each process by its address
+        self.has_sentinels, self.sentinels = has_sentinels, {}  # address -> process
 
     def __enter__(self):
         try:
             self.namespace = Namespace() if self.wants_link else None
             self.start_nodes()
-            if self.watched:
+            if self.has_sentinels:
                 self.start_sentinels()
             for name in "ABCDEFGH"[: self.wanted]:
                 self.mounts.append(Mount(self, name, self.namespace if name == "A" else None))
@@ -161,53 +162,54 @@ class Rig:
         return self
 
     def write_password(self):
-        with open(f"{self.folder}/password", "w", encoding="ascii") as file:
+        with open(f"{self.workdir}/password", "w", encoding="ascii") as file:
             file.write(PASSWORD)
         if self.has_users:
-            users.write_file(f"{BIN}/kv", f"{self.folder}/users", PASSWORD)
+            users.write_file(f"{BIN}/kv", f"{self.workdir}/users", PASSWORD)
 
     def users_option(self):
-        return ["--users-file", f"{self.folder}/users"] * self.has_users
+        return ["--users-file", f"{self.workdir}/users"] * self.has_users
 
     def start_nodes(self):
         self.write_password()
         for number in range(1 + self.replicas):
-            node = Node(self, number, follows=number > 0)
+            node = Node(self, number, is_replica=number > 0)
             node.start()
             self.nodes.append(node)
         self.await_all_in_sync()
 
     def start_sentinels(self):
-        """They must know each other's ports before they start. On an address of our own nobody takes those meanwhile."""
+        """Starts three sentinels. Their ports must be known in advance, so they use a random loopback address, on which
+        no other process will take those ports."""
         host = "127." + ".".join(str(byte % 254 + 1) for byte in os.urandom(3))
         addresses = [f"{host}:{each.getsockname()[1]}" for each in [socket.create_server((host, 0)) for _ in range(3)]]
         for number, address in enumerate(addresses):
-            path = f"{self.folder}/sentinel{number}"
+            path = f"{self.workdir}/sentinel{number}"
             with open(f"{path}.conf", "w", encoding="ascii") as file:
                 file.write(f'listen = {{{address}}}\ndir = "{path}"\npassword = {PASSWORD}\n'
-                           + f'users-file = "{self.folder}/users"\n' * self.has_users +
+                           + f'users-file = "{self.workdir}/users"\n' * self.has_users +
                            f"sentinels = {{{','.join(addresses)}}}\n"
                            f"monitor cache {{\nnodes = {{{self.nodes[0].address}}}\n}}\n")
             self.sentinels[address] = subprocess.Popen([f"{BIN}/kvsentinel", "-c", f"{path}.conf"], stdin=subprocess.DEVNULL,
                                                        stdout=self.log, stderr=self.log)
-        await_for(lambda: all("monitor:cache" in node.ask("info", "replication")[0] for node in self.nodes),
-                  "the sentinels do not watch the shard")
+        wait_until(lambda: all("monitor:cache" in node.run_kv("info", "replication")[0] for node in self.nodes),
+                  "the sentinels do not monitor the shard")
 
     def await_all_in_sync(self):
-        await_for(lambda: not self.replicas or any(
+        wait_until(lambda: not self.replicas or any(
             [member["state"] == "serving" for member in node.members() if member["role"] == "primary"] and
             len(node.members()) == len(self.nodes) and all(member["in_sync"] for member in node.members())
             for node in self.nodes), lambda: "the replicas are not in sync:\n" + "\n".join(
-                f"{node.address}\n{node.ask('replicas')[0]}" for node in self.nodes))
+                f"{node.address}\n{node.run_kv('replicas')[0]}" for node in self.nodes))
 
     def primary(self):
-        """The node that serves, as soon as one does."""
+        """Waits until a node serves as primary, and returns it."""
         found = []
-        await_for(lambda: found.append(self.serving(self.nodes)) or found[-1], "no node serves")
+        wait_until(lambda: found.append(self.serving(self.nodes)) or found[-1], "no node serves")
         return found[-1]
 
     def serving(self, nodes):
-        """None: none of these does."""
+        """Returns the serving primary among these nodes, or None."""
         for node in nodes:
             for member in node.members():
                 if member["address"] == node.address and member["role"] == "primary" and member["state"] == "serving":
@@ -215,11 +217,11 @@ class Rig:
         return None
 
     def address_for(self, namespace):
-        """Of all sentinels or all nodes, for whoever follows the primary."""
+        """Returns the store's address for clients that follow the primary: all sentinels, or else all nodes."""
         if self.sentinels and not namespace:
             return f"kv+sentinel://:{PASSWORD}@{','.join(self.sentinels)}/cache"
-        places = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
-        return f"kv://:{PASSWORD}@" + ",".join(places)
+        addresses = (f"{namespace.here}:{node.ports[1]}" if namespace else node.address for node in self.nodes)
+        return f"kv://:{PASSWORD}@" + ",".join(addresses)
 
     def address_as(self, user, namespace):
         return self.address_for(namespace).replace("://:", f"://{user}:")
@@ -233,12 +235,12 @@ class Rig:
     def processes(self):
         return [node.process for node in self.all_nodes()[::-1]] + list(self.sentinels.values())
 
-    def make_folder(self, name):
-        """As model.py has it at the beginning."""
+    def create_round(self, name):
+        """Creates a round's directory and files in the initial state of model.py."""
         env = {**os.environ, "KV_STORE": self.address_for(None)}
         if not is_in_root(name):
             subprocess.run([f"{BIN}/kv", "mkdir", name], env=env, check=True)
-        for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_beside(name)] * self.has_users:
+        for key in [key_in(name, (held,)) for held in HELD] + [users.hidden_sibling(name)] * self.has_users:
             subprocess.run([f"{BIN}/kv", "set", key, ""], env=env, check=True, stdout=subprocess.DEVNULL)
 
     def __exit__(self, kind, error, trace):
@@ -257,4 +259,4 @@ class Rig:
         if kind:
             sys.stdout.write(self.log.read()[-4000:])
         self.log.close()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.workdir, ignore_errors=True)

@@ -1,20 +1,23 @@
-"""What calls on a small file system may do and may see: a naive one, in dictionaries.
+"""The reference model of the coherence checker: a small file system in dictionaries, with the rules for what each call
+may modify and observe.
 
-A *world* is one thing that may have become of the calls so far. Its facts:
+A `State` is one possible outcome of the calls so far. It consists of facts:
 
-    (directory, name) -> node      an entry; none: there is no such name
-    node -> Node                   its attributes; nodes are positive numbers
-    -node -> tokens                a file's bytes, a row of tokens: each write puts one there that nobody else uses;
-                                   none: whatever, it was written after its last name had gone
+    (directory, name) -> inode    a directory entry; absent if the name does not exist
+    inode -> Inode                the attributes; inodes are positive numbers
+    -inode -> tokens              the contents, as a tuple of tokens; each write stores a unique token;
+                                  absent if unknown, because the file was written after its last unlink
 
-A change is one moment: it happens, whole, at some time while its call runs. What a call SEES is judged fact by fact: it
-must have been so at some time while the call ran, or until a change whose own call had not returned when this one began.
-So no call may see the old state once a change has returned (kvfs(8), CONSISTENCY); while the change is in progress, one
-call may see the new state and a later one the old. That holds by key: when a change has returned, its path must lead to what
-it changed, even if the rename or create that made this path has not returned yet (`entries_used`).
+A mutation takes effect atomically at some instant during its call. Observations are checked fact by fact: the observed
+value must have been current at some time during the call, or have been replaced by a mutation that had not yet returned
+when the call started. So once a mutation has returned, no call may see the old value (CONSISTENCY in kvfs(8)). While
+the mutation is in progress, one call may see the new value and a later call the old one. The guarantee also holds by
+key: once a mutation has returned, its path must lead to the modified inode, even if the rename or create that produced
+the path has not returned yet (`entries_used`).
 
-Each attribute and each token of a file is a separate fact: a read(2) that overlaps a write may see a part of it (POSIX
-promises no more, and a kernel shows its own write before it is done; search.py says what more it does while it writes).
+Each attribute and each token of a file is a separate fact, so a read(2) that overlaps a write may see only part of the
+write. POSIX guarantees no more, and a kernel exposes a local write before it completes (see `mask_local_writes` in
+search.py).
 """
 import operator
 from typing import NamedTuple, Optional
@@ -22,17 +25,18 @@ from typing import NamedTuple, Optional
 ROOT = 0
 NAMES = ("a", "b", "c", "d")
 BELOW = "x"  # the only name in directories other than the root
-HELD = ("e", "f")  # files that are there from the start and keep their names, so that processes can hold them open
-BYTES = 8  # of a token
-MODE = 0o644  # of a new file
+HELD = ("e", "f")  # files that exist from the start and are never renamed, so workers can keep them open
+BYTES = 8  # size of a token
+MODE = 0o644  # mode of a new file
 HOLE = b"\0" * BYTES
-ANY = None  # in what was read: it tells nothing of the store
-OVER = 0  # the same at the end, where the store may have nothing yet
-UNKNOWN = "UNKNOWN"  # the error of a call that may have happened, or may yet
+ANY = None  # in a read's result: a token that reveals nothing about the store
+OVER = 0  # like ANY, but at the end of the result, where the store may have no token yet
+UNKNOWN = "UNKNOWN"  # the error of a call without a reply, which may take effect at any time
 
 
 def is_in_root(round_name):
-    """Such a round has no directory of its own: its name stands before each of its names, in the store's root."""
+    """Returns whether the round has no directory, and instead uses its name as a prefix for keys in the store's
+    root."""
     return round_name.endswith("-")
 
 
@@ -43,35 +47,38 @@ def key_in(round_name, path):
 
 
 class Call(NamedTuple):
-    """One call, when it has returned. `number` is positive and nobody else's; times are CLOCK_MONOTONIC, in ns."""
+    """A completed call. `number` is positive and unique. Times are CLOCK_MONOTONIC, in nanoseconds."""
 
     number: int
     who: str
     what: str
     path: tuple
     other: tuple = ()
-    token: Optional[bytes] = None  # what it writes
-    mode: int = 0  # what chmod sets
+    token: Optional[bytes] = None  # the token that the call writes
+    mode: int = 0  # the mode that chmod sets
     start: int = 0
     end: int = 0
     error: Optional[str] = None
     result: object = None
 
-    def changes(self):
-        return self.what in CHANGES and self.error in (None, UNKNOWN)
+    def is_mutation(self):
+        return self.what in MUTATIONS and self.error in (None, UNKNOWN)
 
 
-class Node(NamedTuple):
+class Inode(NamedTuple):
     kind: str  # "file" or "dir"
-    inode: Optional[int]  # None: not known, whoever made it was not told
+    inode: Optional[int]  # None if unknown, because the creating call did not return it
     links: int = 1
-    size: Optional[int] = 0  # in tokens; None: whatever
+    size: Optional[int] = 0  # in tokens; None if unknown
     mode: int = MODE
 
 
-class World:
-    """Immutable once it is made. `past`: fact -> {(value, until), ...}: who begins by then may still see the value, because
-    a change that ended it had not returned."""
+class State:
+    """An immutable state of the model.
+
+    `past` maps a fact to a set of (value, until) pairs. A call that starts no later than `until` may still see the
+    value, because the mutation that replaced it had not returned yet.
+    """
 
     __slots__ = ("facts", "past", "done")
 
@@ -82,7 +89,7 @@ class World:
         return frozenset(self.facts.items()), frozenset(self.past.items()), self.done
 
     def seen(self, fact, since):
-        """Every value of it that a call may see that began then."""
+        """Returns every value of the fact that a call may see if it started at `since`."""
         past, now = self.past.get(fact), self.facts.get(fact)
         return [now] + [value for value, until in past if until >= since] if past else [now]
 
@@ -95,7 +102,7 @@ class World:
             if fact in facts or isinstance(fact, tuple):
                 now, until = facts.get(fact), {}
                 for old, last in past.get(fact, ()):
-                    for seen, end in ((old, min(last, call.end)), (beside(old, now, value), last)):
+                    for seen, end in ((old, min(last, call.end)), (still_visible(old, now, value), last)):
                         until[seen] = max(end, until.get(seen, 0))
                 until[now] = max(call.end, until.get(now, 0))
                 until.pop(value, None)
@@ -104,55 +111,62 @@ class World:
                 facts.pop(fact, None)
             else:
                 facts[fact] = value
-        return World(facts, past, self.done | {call.number})
+        return State(facts, past, self.done | {call.number})
 
-    def later(self, returned, pending):
-        """When that call has returned and these go on: without what matters to nobody any more, so that fewer differ."""
+    def pruned(self, returned, pending):
+        """Returns the state after the call `returned` has completed. Drops old values that no pending call can see, so
+        that equivalent states compare equal."""
         if not self.past and returned.number not in self.done:
             return self
         past = {}
         for fact, old in self.past.items():
-            if old := frozenset(filter(None, (outlived(fact, value, until, returned.end, pending) for value, until in old))):
+            if old := frozenset(filter(None, (retained(fact, value, until, returned.end, pending) for value, until in old))):
                 past[fact] = old
         facts, named = self.facts, None
-        for node in [fact for fact, value in facts.items() if isinstance(value, Node) and not value.links]:
+        for inode in [fact for fact, value in facts.items() if isinstance(value, Inode) and not value.links]:
             if named is None:
                 facts = facts.copy()
                 named = {value for fact, old in past.items() if isinstance(fact, tuple) for value, _ in old}
-            if node not in named:
-                for fact in (node, -node):
+            if inode not in named:
+                for fact in (inode, -inode):
                     facts.pop(fact, None)
                     past.pop(fact, None)
-        return World(facts, past, self.done - {returned.number})
+        return State(facts, past, self.done - {returned.number})
 
 
 def entries_used(facts, call, changes):
-    """The entries on each path of the call that currently leads to something that the call changes. A mount may have
-    resolved a path by an outdated entry instead; such a change is ordered before the rename, and confirms nothing."""
+    """Yields the entries on each path of the call that currently leads to something that the call modifies.
+
+    A mount may have resolved a path through a stale entry instead. Such a mutation is ordered before the rename, and
+    confirms no entry.
+    """
     for path in (call.path, call.other):
-        entries, node = [], ROOT
+        entries, inode = [], ROOT
         for name in path:
-            entries.append((node, name))
-            node = facts.get(entries[-1])
-        if entries and (entries[-1] in changes or node in changes):
+            entries.append((inode, name))
+            inode = facts.get(entries[-1])
+        if entries and (entries[-1] in changes or inode in changes):
             yield from entries
 
 
-def beside(old, now, value):
-    """What may still be seen of an old value when another change, from `now` to `value`, has returned: the attributes, or
-    the tokens, that this one has left alone."""
-    if isinstance(value, Node) and isinstance(old, Node) and isinstance(now, Node):
-        return Node(*(before if was == new else new for before, was, new in zip(old, now, value)))
-    if not isinstance(value, tuple) or not isinstance(old, tuple) or not isinstance(now, tuple) or isinstance(value, Node):
+def still_visible(old, now, value):
+    """Returns the part of an old value that stays visible after a mutation from `now` to `value` has returned: the
+    attributes or tokens that this mutation did not modify."""
+    if isinstance(value, Inode) and isinstance(old, Inode) and isinstance(now, Inode):
+        return Inode(*(before if was == new else new for before, was, new in zip(old, now, value)))
+    if not isinstance(value, tuple) or not isinstance(old, tuple) or not isinstance(now, tuple) or isinstance(value, Inode):
         return value
     count = len(old) if len(now) == len(value) else len(value)
     left = [at < len(now) and now[at] == value[at] and at < len(old) for at in range(min(count, len(value)))]
     return tuple(old[at] if alone else value[at] for at, alone in enumerate(left))
 
 
-def outlived(fact, value, until, now, pending):
-    """How long an old value is to be kept: (value, until), or None. If the change that ended it has returned, only those
-    matter that began before, and might have seen it."""
+def retained(fact, value, until, now, pending):
+    """Returns (value, until) if an old value must be kept, or else None.
+
+    Once the mutation that replaced the value has returned, the value matters only to pending calls that started earlier
+    and could have seen it.
+    """
     if until >= now:
         return value, until
     since = max((call.start for call in pending if call.start <= until and may_see(call, fact, value)), default=None)
@@ -169,169 +183,169 @@ def may_see(call, fact, value):
     return (call.what in ("stat", "seek", "access") and not call.error) or call.error == "EXDEV"
 
 
-def beginning():
-    """A directory with nothing in it but empty files for each of HELD."""
-    facts = {ROOT: Node("dir", None)}
-    for node, name in enumerate(HELD, 1 << 50):
-        facts.update({(ROOT, name): node, node: Node("file", None), -node: ()})
-    return World(facts, {}, frozenset())
+def initial_state():
+    """Returns the initial state: a directory that contains only an empty file for each name in HELD."""
+    facts = {ROOT: Inode("dir", None)}
+    for inode, name in enumerate(HELD, 1 << 50):
+        facts.update({(ROOT, name): inode, inode: Inode("file", None), -inode: ()})
+    return State(facts, {}, frozenset())
 
 
-BEGINNING = beginning()
+INITIAL_STATE = initial_state()
 
 
-# --- where a path leads ---
+# --- path resolution ---
 
 
-def folders(world, call, path):
-    """The directories in which the last name may have been looked for."""
+def parents(state, call, path):
+    """Returns the directories in which the path's last name may have been looked up."""
     found = {ROOT}
     for name in path[:-1]:
-        found = {node for folder in found for node in world.seen((folder, name), call.start)
-                 if is_kind(world.facts, node, "dir")}
+        found = {inode for parent in found for inode in state.seen((parent, name), call.start)
+                 if is_kind(state.facts, inode, "dir")}
     return found
 
 
-def places(world, call, path):
-    return [(folder, path[-1]) for folder in folders(world, call, path)] if path else []
+def dentries(state, call, path):
+    return [(parent, path[-1]) for parent in parents(state, call, path)] if path else []
 
 
-def nodes(world, call, path):
+def inodes(state, call, path):
     if not path:
         return {ROOT}
-    return {node for place in places(world, call, path) for node in world.seen(place, call.start) if node is not None}
+    return {inode for dentry in dentries(state, call, path) for inode in state.seen(dentry, call.start) if inode is not None}
 
 
-def touched(world, call):
-    """The entries and nodes that decide what becomes of the call, or that it may change."""
+def facts_used(state, call):
+    """Returns the entries and inodes that determine the call's result, or that the call may modify."""
     facts = set()
     for path in (call.path, call.other):
         for depth in range(1, len(path) + 1):
-            facts.update(places(world, call, path[:depth]))
-        for node in nodes(world, call, path):
-            facts |= {node, (node, BELOW)}
+            facts.update(dentries(state, call, path[:depth]))
+        for inode in inodes(state, call, path):
+            facts |= {inode, (inode, BELOW)}
     if call.what == "list":
         facts.update((ROOT, name) for name in NAMES)
     facts.discard(ROOT)
     return facts
 
 
-# --- changes: for each way in which it can have happened now, the facts that are new ---
+# --- mutations: each function yields the new facts for every way in which the call can take effect now ---
 
 
-def is_kind(facts, node, kind):
-    return node is not None and facts[node].kind == kind
+def is_kind(facts, inode, kind):
+    return inode is not None and facts[inode].kind == kind
 
 
-def alive(facts, folder):
-    return folder in facts and facts[folder].links > 0
+def alive(facts, parent):
+    return parent in facts and facts[parent].links > 0
 
 
-def is_empty(facts, node):
-    return (node, BELOW) not in facts
+def is_empty(facts, inode):
+    return (inode, BELOW) not in facts
 
 
-def removed(facts, node):
-    """One name less."""
-    return {node: facts[node]._replace(links=facts[node].links - 1)}
+def unlinked(facts, inode):
+    """Returns the update that decrements the link count."""
+    return {inode: facts[inode]._replace(links=facts[inode].links - 1)}
 
 
-def new_file(call, place, inode, *tokens):
-    return {place: call.number, call.number: Node("file", inode, 1, len(tokens)), -call.number: tokens}
+def new_file(call, dentry, inode, *tokens):
+    return {dentry: call.number, call.number: Inode("file", inode, 1, len(tokens)), -call.number: tokens}
 
 
-def create(world, call):
-    for place in places(world, call, call.path):
-        if place not in world.facts and alive(world.facts, place[0]):
-            yield new_file(call, place, call.result)
+def create(state, call):
+    for dentry in dentries(state, call, call.path):
+        if dentry not in state.facts and alive(state.facts, dentry[0]):
+            yield new_file(call, dentry, call.result)
 
 
-def mkdir(world, call):
-    for place in places(world, call, call.path):
-        if place not in world.facts and alive(world.facts, place[0]):
-            yield {place: call.number, call.number: Node("dir", None)}
+def mkdir(state, call):
+    for dentry in dentries(state, call, call.path):
+        if dentry not in state.facts and alive(state.facts, dentry[0]):
+            yield {dentry: call.number, call.number: Inode("dir", None)}
 
 
-def replace(world, call):
-    """A new file, already written, is moved into the place."""
-    for place in places(world, call, call.path):
-        old = world.facts.get(place)
-        if alive(world.facts, place[0]) and not is_kind(world.facts, old, "dir"):
-            yield {**(removed(world.facts, old) if old else {}), **new_file(call, place, call.result, call.token)}
+def replace(state, call):
+    """A new file that has already been written is renamed to the path."""
+    for dentry in dentries(state, call, call.path):
+        old = state.facts.get(dentry)
+        if alive(state.facts, dentry[0]) and not is_kind(state.facts, old, "dir"):
+            yield {**(unlinked(state.facts, old) if old else {}), **new_file(call, dentry, call.result, call.token)}
 
 
-def set_key(world, call):
-    for place in places(world, call, call.path):
-        node = world.facts.get(place)
-        if node is None and alive(world.facts, place[0]):
-            yield new_file(call, place, None, call.token)
-        elif is_kind(world.facts, node, "file"):
-            yield written(world.facts, node, (call.token,))
+def set_key(state, call):
+    for dentry in dentries(state, call, call.path):
+        inode = state.facts.get(dentry)
+        if inode is None and alive(state.facts, dentry[0]):
+            yield new_file(call, dentry, None, call.token)
+        elif is_kind(state.facts, inode, "file"):
+            yield written(state.facts, inode, (call.token,))
 
 
-def written(facts, node, tokens):
-    return {node: facts[node]._replace(size=len(tokens)), -node: tokens}
+def written(facts, inode, tokens):
+    return {inode: facts[inode]._replace(size=len(tokens)), -inode: tokens}
 
 
 def rewrite(tokens_after):
-    """By the node that the path led to, which may have lost its name meanwhile."""
+    """Returns the mutation for a call that modifies the resolved inode, which may have been unlinked in between."""
 
-    def changes(world, call):
+    def changes(state, call):
         dead = {}
-        for node in nodes(world, call, call.path):
-            if alive(world.facts, node) and is_kind(world.facts, node, "file"):
-                yield written(world.facts, node, tokens_after(world.facts[-node], call))
-            elif is_kind(world.facts, node, "file"):
-                dead |= {node: world.facts[node]._replace(size=None), -node: None}
+        for inode in inodes(state, call, call.path):
+            if alive(state.facts, inode) and is_kind(state.facts, inode, "file"):
+                yield written(state.facts, inode, tokens_after(state.facts[-inode], call))
+            elif is_kind(state.facts, inode, "file"):
+                dead |= {inode: state.facts[inode]._replace(size=None), -inode: None}
         if dead:
             yield dead
 
     return changes
 
 
-def chmod(world, call):
-    for node in nodes(world, call, call.path):
-        yield {node: world.facts[node]._replace(mode=call.mode)} if is_kind(world.facts, node, "file") else {}
+def chmod(state, call):
+    for inode in inodes(state, call, call.path):
+        yield {inode: state.facts[inode]._replace(mode=call.mode)} if is_kind(state.facts, inode, "file") else {}
 
 
-def unlink(world, call):
-    for place in places(world, call, call.path):
-        node = world.facts.get(place)
-        if is_kind(world.facts, node, "file"):
-            yield {place: None, **removed(world.facts, node)}
+def unlink(state, call):
+    for dentry in dentries(state, call, call.path):
+        inode = state.facts.get(dentry)
+        if is_kind(state.facts, inode, "file"):
+            yield {dentry: None, **unlinked(state.facts, inode)}
 
 
-def rmdir(world, call):
-    for place in places(world, call, call.path):
-        node = world.facts.get(place)
-        if is_kind(world.facts, node, "dir") and is_empty(world.facts, node):
-            yield {place: None, **removed(world.facts, node)}
+def rmdir(state, call):
+    for dentry in dentries(state, call, call.path):
+        inode = state.facts.get(dentry)
+        if is_kind(state.facts, inode, "dir") and is_empty(state.facts, inode):
+            yield {dentry: None, **unlinked(state.facts, inode)}
 
 
-def link(world, call):
-    for node in nodes(world, call, call.path):
-        for place in places(world, call, call.other):
-            value = world.facts.get(node)
-            if value and value.kind == "file" and value.links and place not in world.facts and alive(world.facts, place[0]):
-                yield {place: node, node: value._replace(links=value.links + 1)}
+def link(state, call):
+    for inode in inodes(state, call, call.path):
+        for dentry in dentries(state, call, call.other):
+            value = state.facts.get(inode)
+            if value and value.kind == "file" and value.links and dentry not in state.facts and alive(state.facts, dentry[0]):
+                yield {dentry: inode, inode: value._replace(links=value.links + 1)}
 
 
-def rename(world, call):
-    facts = world.facts
-    if nodes(world, call, call.path) & nodes(world, call, call.other):
-        yield {}  # two names of one file: nothing happens
-    for source in places(world, call, call.path):
-        for target in places(world, call, call.other):
-            node, old = facts.get(source), facts.get(target)
-            if node is None or node == old or not alive(facts, target[0]) or node == target[0]:
+def rename(state, call):
+    facts = state.facts
+    if inodes(state, call, call.path) & inodes(state, call, call.other):
+        yield {}  # two links to one file: the rename does nothing
+    for source in dentries(state, call, call.path):
+        for target in dentries(state, call, call.other):
+            inode, old = facts.get(source), facts.get(target)
+            if inode is None or inode == old or not alive(facts, target[0]) or inode == target[0]:
                 continue
             if old is None:
-                yield {source: None, target: node}
-            elif facts[node].kind == facts[old].kind and is_empty(facts, old):
-                yield {source: None, target: node, **removed(facts, old)}
+                yield {source: None, target: inode}
+            elif facts[inode].kind == facts[old].kind and is_empty(facts, old):
+                yield {source: None, target: inode, **unlinked(facts, old)}
 
 
-CHANGES = {
+MUTATIONS = {
     "create": create,
     "mkdir": mkdir,
     "replace": replace,
@@ -347,11 +361,11 @@ CHANGES = {
 }
 
 
-# --- what is seen: does the world explain it? ---
+# --- observations: each function returns whether the state explains the call's result ---
 
 
-def stat(world, call):
-    return any(may_show(world.seen(node, call.start), call.result) for node in nodes(world, call, call.path))
+def stat(state, call):
+    return any(may_show(state.seen(inode, call.start), call.result) for inode in inodes(state, call, call.path))
 
 
 def may_show(seen, shown):
@@ -359,27 +373,27 @@ def may_show(seen, shown):
     if not seen or seen[0].kind != shown.kind or seen[0].inode not in (None, shown.inode):
         return False
     return shown.kind == "dir" or all(value in before or None in before
-                                      for value, before in zip(shown[2:], zip(*(node[2:] for node in seen))))
+                                      for value, before in zip(shown[2:], zip(*(inode[2:] for inode in seen))))
 
 
-def seek(world, call):
-    """To the end."""
+def seek(state, call):
+    """Checks a seek to the end of the file."""
     return any(before is not None and before.size in (None, call.result)
-               for node in nodes(world, call, call.path) for before in world.seen(node, call.start))
+               for inode in inodes(state, call, call.path) for before in state.seen(inode, call.start))
 
 
-def access(world, call):
-    """Was a user let in who is not the owner, but of the group?"""
+def access(state, call):
+    """Checks whether a member of the file's group, other than the owner, was allowed to open it."""
     return any(before is not None and bool(before.mode & 0o040) == call.result
-               for node in nodes(world, call, call.path) for before in world.seen(node, call.start))
+               for inode in inodes(state, call, call.path) for before in state.seen(inode, call.start))
 
 
-def read(world, call):
-    return any(may_read(world.seen(-node, call.start), call.result) for node in nodes(world, call, call.path))
+def read(state, call):
+    return any(may_read(state.seen(-inode, call.start), call.result) for inode in inodes(state, call, call.path))
 
 
 def may_read(seen, result):
-    """Where the length is that of before and the bytes are those of after, there are holes at the end."""
+    """Returns whether a read may return `result`. If it saw the old length with the new bytes, it ends in holes."""
     if result and result[-1] is OVER:
         return may_read(seen, result[:-1]) or may_read(seen, result[:-1] + (ANY,))
     if None in seen or result in seen:
@@ -389,45 +403,45 @@ def may_read(seen, result):
         for at, token in enumerate(result))
 
 
-def names(world, call):
-    """Each name for itself: what comes or goes while a listing is made may show or not."""
-    return any(all((name in call.result) in {node is not None for node in world.seen((folder, name), call.start)}
-                   for name in (NAMES if folder == ROOT else (BELOW,)))
-               for folder in nodes(world, call, call.path) if is_kind(world.facts, folder, "dir"))
+def listing(state, call):
+    """Checks each name separately: an entry created or removed during a listing may or may not appear."""
+    return any(all((name in call.result) in {inode is not None for inode in state.seen((parent, name), call.start)}
+                   for name in (NAMES if parent == ROOT else (BELOW,)))
+               for parent in inodes(state, call, call.path) if is_kind(state.facts, parent, "dir"))
 
 
-SIGHTS = {"stat": stat, "seek": seek, "access": access, "read": read, "list": names}
+OBSERVATIONS = {"stat": stat, "seek": seek, "access": access, "read": read, "list": listing}
 
 
 # --- errors ---
 
 
-def kinds_of(world, call, place):
-    """What may have been found there."""
-    for node in world.seen(place, call.start):
-        if node is None or node not in world.facts or not world.facts[node].links:
+def kinds_of(state, call, dentry):
+    """Yields each kind of inode that a lookup of this entry may have found."""
+    for inode in state.seen(dentry, call.start):
+        if inode is None or inode not in state.facts or not state.facts[inode].links:
             yield "none"
-        if node is not None and node in world.facts:
-            yield world.facts[node].kind
-            if any(before and before.links > 1 for before in world.seen(node, call.start)):
+        if inode is not None and inode in state.facts:
+            yield state.facts[inode].kind
+            if any(before and before.links > 1 for before in state.seen(inode, call.start)):
                 yield "linked"
-            if any(below is not None for below in world.seen((node, BELOW), call.start)):
+            if any(below is not None for below in state.seen((inode, BELOW), call.start)):
                 yield "full"
 
 
-def found(world, call, path):
-    """All that may have been found on the way to a path."""
-    sights = set()
+def lookup_results(state, call, path):
+    """Returns everything that may have been found while the path was resolved."""
+    results = set()
     for depth in range(1, len(path)):
-        for place in places(world, call, path[:depth]):
-            sights |= {kind + " on the way" for kind in kinds_of(world, call, place)}
-    for place in places(world, call, path):
-        sights.update(kinds_of(world, call, place))
-    return sights
+        for dentry in dentries(state, call, path[:depth]):
+            results |= {kind + " on the way" for kind in kinds_of(state, call, dentry)}
+    for dentry in dentries(state, call, path):
+        results.update(kinds_of(state, call, dentry))
+    return results
 
 
-MAKES = {"create", "mkdir", "replace", "set"}
-# What must have been found, at the path or (+) at the other; any of them will do.
+CREATES = {"create", "mkdir", "replace", "set"}
+# For each error, the lookup results that explain it; any one is enough. "+" marks a result for the second path.
 EXPLAINED_BY = {
     "ENOENT": {"none", "none on the way", "+none on the way"},
     "ESTALE": {"none", "none on the way", "+none", "+none on the way"},
@@ -437,21 +451,21 @@ EXPLAINED_BY = {
     "ENOTDIR": {"file", "+file", "file on the way", "+file on the way"},
     "EPERM": {"dir"},
 }
-# Between shards (shards.py says whether it was): a file with one name is renamed all the same.
-APART = {"rename": {"dir", "linked"}, "link": {"dir", "file"}}
-EXPLAINED_FOR_MAKES = {**EXPLAINED_BY, "ENOENT": {"none on the way"}, "EEXIST": {"file", "dir"}}
+# The same for EXDEV; shards.py checks that the call crossed shards. A file with one link can be renamed across shards.
+EXPLAINED_FOR_EXDEV = {"rename": {"dir", "linked"}, "link": {"dir", "file"}}
+EXPLAINED_FOR_CREATES = {**EXPLAINED_BY, "ENOENT": {"none on the way"}, "EEXIST": {"file", "dir"}}
 
 
-def error(world, call):
-    reasons = (EXPLAINED_FOR_MAKES if call.what in MAKES else EXPLAINED_BY).get(call.error)
+def error(state, call):
+    reasons = (EXPLAINED_FOR_CREATES if call.what in CREATES else EXPLAINED_BY).get(call.error)
     if call.error == "EXDEV":
-        reasons = APART.get(call.what)
+        reasons = EXPLAINED_FOR_EXDEV.get(call.what)
     if reasons is None:
-        return call.error == "EINVAL" and call.what == "rename"  # below itself
-    sights = found(world, call, call.path) | {"+" + sight for sight in found(world, call, call.other)}
-    return not reasons.isdisjoint(sights)
+        return call.error == "EINVAL" and call.what == "rename"  # a rename into the source's own subtree
+    results = lookup_results(state, call, call.path) | {"+" + result for result in lookup_results(state, call, call.other)}
+    return not reasons.isdisjoint(results)
 
 
-def explains(world, call):
-    """Of a call that changed nothing."""
-    return error(world, call) if call.error else SIGHTS[call.what](world, call)
+def explains(state, call):
+    """Returns whether the state explains a call that modified nothing."""
+    return error(state, call) if call.error else OBSERVATIONS[call.what](state, call)

@@ -1,27 +1,28 @@
-"""Can these calls have happened? Looks for an order of the changes that explains every result.
+"""The history checker: searches for an order of the mutations that explains the result of every call.
 
-A change is made only when something needs it: when its own call returns, or when another's result is not explained
-without it. (Lowe, "Testing for linearizability", 2017, calls that just-in-time linearization.) Until then it is pending
-and costs nothing. Where several orders are possible the search takes one, and comes back when a later result does not
-fit; what has been tried from a world (model.py) is not tried from the same one again. As few calls run at once, it hardly
-ever comes back far, and takes time in proportion to the history's length: so there is no need to part that by names,
-which rename and link join anyway.
+A mutation is applied only when it is needed: when its own call returns, or when another call's result cannot be
+explained without it. Lowe ("Testing for linearizability", 2017) calls this just-in-time linearization. Until then, the
+mutation is pending and costs nothing. If several orders are possible, the search picks one and backtracks when a later
+result does not fit. States (model.py) that have been visited are skipped.
+
+Few calls run concurrently, so the search rarely backtracks far and takes time linear in the length of the history.
+There is thus no need to partition the history by name, which rename and link would prevent anyway.
 """
 import time
 from typing import NamedTuple
 
-from model import ANY, BEGINNING, BYTES, CHANGES, HOLE, OVER, UNKNOWN, Call, explains, touched
+from model import ANY, INITIAL_STATE, BYTES, MUTATIONS, HOLE, OVER, UNKNOWN, Call, explains, facts_used
 
 FOREVER = 1 << 62
-TWIN = 1 << 40  # more than the number of any call
+TWIN = 1 << 40  # greater than the number of any call
 REWRITES = ("write", "append")
 UNREAD = b"unread".ljust(BYTES)
-DECIDE_S = 10  # of processor time; past that the search is given up
-THIN_S = 20  # the same, for what a person is to read
+DECIDE_S = 10  # CPU time after which the search is aborted
+MINIMIZE_S = 20  # CPU time for minimizing the report of a violation
 
 
 class Violation(Exception):
-    """No order of the calls explains what `call` returned, with all that returned before."""
+    """No order of the calls explains the result of `call` together with all earlier results."""
 
     def __init__(self, call):
         super().__init__(call)
@@ -29,21 +30,23 @@ class Violation(Exception):
 
 
 class Undecided(Exception):
-    """There were too many orders to try: it happens where many slow calls are after one name."""
+    """There were too many orders to try. This happens when many slow calls use the same name."""
 
 
 class Return(NamedTuple):
-    """A call returns."""
+    """The moment at which a call returns."""
 
     call: Call
-    others: list  # changes that are pending
-    pending: list  # calls that go on
+    others: list  # pending mutations
+    pending: list  # all calls in progress
 
 
-def by_the_way(calls):
-    """What calls may have done beside their result, if another host removes the file meanwhile. Linux finds it stale
-    (ESTALE) when it asks for the attributes of what it has just created, and creates it once more or finds another there,
-    all in one open(2). And bytes that it fails to write have been in its cache."""
+def hidden_effects(calls):
+    """Yields the hidden effects that calls may have had if another host concurrently removed the file.
+
+    Linux gets ESTALE when it fetches the attributes of the file it has just created. Within the same open(2), it then
+    creates the file again or finds another file. The bytes of a failed write have also been visible in the page cache.
+    """
     for call in calls:
         times = {None: 1, "EEXIST": 1, "ESTALE": 2}.get(call.error, 0) if call.what == "create" else \
             call.what in REWRITES and call.error == "ESTALE"
@@ -52,46 +55,48 @@ def by_the_way(calls):
 
 
 def check(calls):
-    """Raises Violation, or Undecided."""
-    give_up = time.process_time() + DECIDE_S
-    returns = list(returns_of(prepared(calls + list(by_the_way(calls)))))
-    tried, deepest, ways = set(), 0, [iter([BEGINNING])]
-    while ways:
-        world = next(ways[-1], None)
-        if world is None:
-            ways.pop()
+    """Checks a history. Raises Violation or Undecided."""
+    deadline = time.process_time() + DECIDE_S
+    returns = list(returns_of(prepared(calls + list(hidden_effects(calls)))))
+    tried, deepest, stack = set(), 0, [iter([INITIAL_STATE])]
+    while stack:
+        state = next(stack[-1], None)
+        if state is None:
+            stack.pop()
             continue
-        depth = len(ways) - 1
+        depth = len(stack) - 1
         if depth == len(returns):
             return
-        state = depth, world.key()
-        if state in tried:
+        visit = depth, state.key()
+        if visit in tried:
             continue
-        tried.add(state)
+        tried.add(visit)
         deepest = max(deepest, depth)
-        ways.append(returned(world, returns[depth], give_up))
+        stack.append(states_after(state, returns[depth], deadline))
     raise Violation(returns[deepest].call)
 
 
 def prepared(calls):
-    """What nobody has read is all the same, so that fewer worlds differ."""
+    """Replaces all tokens that no call has read with one token, so that more states compare equal."""
     read = {token for call in calls if call.what == "read" and not call.error for token in call.result}
     return [call._replace(end=FOREVER if call.error == UNKNOWN and call.number < TWIN else call.end,
-                          token=call.token if call.token in read else UNREAD) for call in by_its_kernel(calls)]
+                          token=call.token if call.token in read else UNREAD) for call in mask_local_writes(calls)]
 
 
-def by_its_kernel(calls):
-    """What a read tells of the store if another on the same host writes to a file meanwhile. Linux shows what is written
-    before the store has it; what is appended, where this host believes the end to be, and zeros before it if others
-    have just made the file shorter."""
+def mask_local_writes(calls):
+    """Masks the tokens of a read that may come from a concurrent write on the same host instead of from the store.
+
+    Linux exposes written bytes before the store has them. It shows appended bytes at the end of file that this host has
+    cached, preceded by zeros if another host has just truncated the file.
+    """
     busy = {}
     for call in calls:
         if call.what in REWRITES:
             busy.setdefault(host_of(call), []).append(call)
     for call in calls:
         if call.what == "read" and not call.error:
-            meanwhile = [change for change in busy.get(host_of(call), ()) if change.start < call.end and change.end > call.start]
-            result, tokens = call.result, {change.token: change.what for change in meanwhile}
+            concurrent = [change for change in busy.get(host_of(call), ()) if change.start < call.end and change.end > call.start]
+            result, tokens = call.result, {change.token: change.what for change in concurrent}
             result = tuple(ANY if tokens.get(token) == "append" else token for token in result)
             if "append" in tokens.values():
                 shown = len(result)
@@ -115,39 +120,40 @@ def returns_of(calls):
     for _, returns, number, call in moments:
         if returns:
             del pending[number]
-            yield Return(call, [other for other in pending.values() if other.changes()], list(pending.values()))
+            yield Return(call, [other for other in pending.values() if other.is_mutation()], list(pending.values()))
         else:
             pending[number] = call
 
 
-def returned(world, step, give_up):
-    """The worlds in which the call has had its result, those first that take the fewest of the others' changes."""
-    call, tried, waiting = step.call, set(), [world]
+def states_after(state, step, deadline):
+    """Yields the states in which the call has its result, starting with those that apply the fewest pending
+    mutations."""
+    call, tried, waiting = step.call, set(), [state]
     while waiting:
         further = []
-        for world in waiting:
-            if time.process_time() > give_up:
+        for state in waiting:
+            if time.process_time() > deadline:
                 raise Undecided
-            if call.error == UNKNOWN or call.number in world.done or not call.changes() and explains(world, call):
-                yield world.later(call, step.pending)
+            if call.error == UNKNOWN or call.number in state.done or not call.is_mutation() and explains(state, call):
+                yield state.pruned(call, step.pending)
                 continue
-            if call.changes():
-                for changes in CHANGES[call.what](world, call):
-                    yield world.after(call, changes).later(call, step.pending)
-            for other in concerned(world, call, step.others):
-                for changes in CHANGES[other.what](world, other):
-                    next_world = world.after(other, changes)
-                    key = next_world.key()
+            if call.is_mutation():
+                for changes in MUTATIONS[call.what](state, call):
+                    yield state.after(call, changes).pruned(call, step.pending)
+            for other in relevant_mutations(state, call, step.others):
+                for changes in MUTATIONS[other.what](state, other):
+                    next_state = state.after(other, changes)
+                    key = next_state.key()
                     if key not in tried:
                         tried.add(key)
-                        further.append(next_world)
+                        further.append(next_state)
         waiting = further
 
 
-def concerned(world, call, others):
-    """Those that can make a difference to the call: by what they change, or by way of another that does."""
-    left = [(other, touched(world, other)) for other in others if other.number not in world.done]
-    facts, found = touched(world, call), []
+def relevant_mutations(state, call, others):
+    """Returns the pending mutations that can affect the call, directly or through another pending mutation."""
+    left = [(other, facts_used(state, other)) for other in others if other.number not in state.done]
+    facts, found = facts_used(state, call), []
     while near := [pair for pair in left if not facts.isdisjoint(pair[1])]:
         left = [pair for pair in left if facts.isdisjoint(pair[1])]
         found += [other for other, _ in near]
@@ -155,19 +161,20 @@ def concerned(world, call, others):
     return found
 
 
-# --- for a person to read ---
+# --- reporting ---
 
 
 def excerpt(calls, violation, most=20):
-    """The last changes that the call may have seen something of, what others saw that says in which order they came, and
-    the call."""
-    violation = next(call for call in calls if call.number == violation.number)  # with its own token
+    """Returns the lines of a report: recent mutations that may have affected the violating call, the observations that
+    fix their order, and the call itself."""
+    # the original call, with its real token
+    violation = next(call for call in calls if call.number == violation.number)
     past = sorted((call for call in calls if call.start <= violation.end and call is not violation), key=lambda call: call.end)
-    telling = telling_looks(past, violation)
+    needed = minimal_observations(past, violation)
     names_touched, lines = set(violation.path[:1] + violation.other[:1]), []
     for call in reversed(past):
         names = set(call.path[:1] + call.other[:1])
-        if call not in telling and (not call.changes() or names_touched and not names & names_touched):
+        if call not in needed and (not call.is_mutation() or names_touched and not names & names_touched):
             continue
         if call.what in ("rename", "link"):
             names_touched |= names
@@ -175,26 +182,26 @@ def excerpt(calls, violation, most=20):
         if len(lines) == most:
             break
     zero = min([call.start for call in lines] + [violation.start])
-    return [line_of(call, zero) for call in reversed(lines)] + [line_of(violation, zero) + "   <-- cannot be"]
+    return [line_of(call, zero) for call in reversed(lines)] + [line_of(violation, zero) + "   <-- impossible"]
 
 
-def telling_looks(past, violation):
-    """Those without any one of which the violation could be explained. The others are left out, many at a time and then
-    fewer, as far as there is time."""
-    give_up = time.process_time() + THIN_S
-    looks = [call for call in past if not call.changes() and not any(by_the_way([call]))]
-    rest = [call for call in past if call not in looks] + [violation]
-    share = len(looks)
+def minimal_observations(past, violation):
+    """Returns a minimal set of observations that still proves the violation. Removes observations in shrinking batches
+    until the time limit."""
+    deadline = time.process_time() + MINIMIZE_S
+    observations = [call for call in past if not call.is_mutation() and not any(hidden_effects([call]))]
+    rest = [call for call in past if call not in observations] + [violation]
+    share = len(observations)
     while share:
         at = 0
-        while at < len(looks) and time.process_time() < give_up:
-            fewer = looks[:at] + looks[at + share :]
+        while at < len(observations) and time.process_time() < deadline:
+            fewer = observations[:at] + observations[at + share :]
             if is_impossible(rest + fewer, violation):
-                looks = fewer
+                observations = fewer
             else:
                 at += share
         share //= 2
-    return looks
+    return observations
 
 
 def is_impossible(calls, violation):
@@ -219,7 +226,7 @@ def line_of(call, zero):
 
 def result_of(call):
     if call.error:
-        return call.error if call.error != UNKNOWN else "no answer: it may have happened, at any time"
+        return call.error if call.error != UNKNOWN else "no reply: it may have happened, at any time"
     if call.what == "stat":
         node = call.result
         return f"{node.kind}, inode {node.inode}" + (
@@ -227,7 +234,7 @@ def result_of(call):
     if call.what == "seek":
         return f"{call.result} tokens"
     if call.what == "access":
-        return "let in" if call.result else "refused"
+        return "allowed" if call.result else "denied"
     if call.what == "read":
         return "[" + " ".join(text_of(token) for token in call.result) + "]"
     if call.what == "list":

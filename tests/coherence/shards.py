@@ -1,4 +1,4 @@
-"""A cluster for run.py: its nodes, its moves, and when a rename or a link may fail with EXDEV."""
+"""A cluster for run.py. Starts the nodes, migrates slots, and tracks when a rename or a link may fail with EXDEV."""
 import json
 import os
 import subprocess
@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 from exclusion import FILE
 from model import HELD, NAMES, key_in
-from rig import BIN, PASSWORD, START_S, Node, Rig, await_for
+from harness import BIN, PASSWORD, START_S, Node, Harness, wait_until
 
 FOREVER = 1 << 62
-LEARN_NS = 6 * 10 ** 9  # after a failover a primary may take so long to read that a move is over
+LEARN_NS = 6 * 10 ** 9  # after a failover, a primary may need this long to learn that a migration has ended
 
 
 class Period(NamedTuple):
-    """From `start` to `end` the top-level names are at these shards, save those that move."""
+    """From `start` to `end`, `owners` maps top-level names to shards. The names in `moving` are being migrated."""
 
     start: int
     end: int
@@ -23,11 +23,11 @@ class Period(NamedTuple):
     moving: frozenset = frozenset()
 
 
-class ClusterRig(Rig):
-    """`nodes` are the members of the shard that the next fault strikes."""
+class ClusterHarness(Harness):
+    """A harness whose `nodes` are the members of the shard that the next fault targets."""
 
     def __init__(self, options):
-        super().__init__(options.mounts, options.lease, replicas=options.replicas, watched=True)
+        super().__init__(options.mounts, options.lease, replicas=options.replicas, has_sentinels=True)
         self.shards, self.shard_count, self.wants_proxy = [], options.shards, options.proxy
         self.proxy, self.proxy_address, self.round, self.periods = None, "127.0.0.1:0", None, []
         self.moves = 0
@@ -37,21 +37,21 @@ class ClusterRig(Rig):
         for shard in range(self.shard_count):
             self.shards.append([])
             for member in range(1 + self.replicas):
-                node = Node(self, f"{shard + 1}{'abcdefgh'[member]}", follows=False)
+                node = Node(self, f"{shard + 1}{'abcdefgh'[member]}", is_replica=False)
                 node.start()
                 self.shards[-1].append(node)
         self.nodes = self.shards[0]
-        self.must("cluster", "create", *(",".join(node.address for node in shard) for shard in self.shards))
+        self.kv_checked("cluster", "create", *(",".join(node.address for node in shard) for shard in self.shards))
         self.await_all_in_sync()
         if self.wants_proxy:
             self.start_proxy()
 
     def start_sentinels(self):
-        """The nodes run them."""
+        """Does nothing, because the nodes of a cluster host the sentinels."""
 
     def start_proxy(self):
         self.proxy = subprocess.Popen([f"{BIN}/kvproxy", "--listen", self.proxy_address, "--password-file",
-                                       f"{self.folder}/password", *self.users_option(), self.direct()],
+                                       f"{self.workdir}/password", *self.users_option(), self.direct()],
                                       stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=self.log, text=True)
         ready = self.proxy.stdout.readline()
         if " ready: " not in ready:
@@ -77,45 +77,45 @@ class ClusterRig(Rig):
         return subprocess.run([f"{BIN}/kv", "-s", self.direct(), *command], check=False, text=True, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, timeout=4 * START_S)
 
-    def must(self, *command):
+    def kv_checked(self, *command):
         done = self.kv(*command)
         if done.returncode:
             raise SystemExit(f"kv {' '.join(command)}: {done.stdout}")
         return done.stdout
 
-    def aim(self, chance):
-        self.nodes = chance.choice(self.shards)
+    def select_shard(self, rng):
+        self.nodes = rng.choice(self.shards)
 
     def await_all_in_sync(self):
-        """The sentinels too, since the next failover needs two of them."""
+        """Also waits for the sentinels, since the next failover needs two of them."""
         def is_healthy():
             done = self.kv("--json", "cluster", "status")
             status = json.loads(done.stdout) if done.returncode == 0 else {}
             return status and all(each["state"] == "up" and not each["note"] for each in status["sentinels"]) and all(
                 shard["state"] == "ok" and len(shard["members"]) == 1 + self.replicas for shard in status["shards"])
 
-        await_for(is_healthy, lambda: "the cluster is not healthy:\n" + self.kv("cluster", "status").stdout)
+        wait_until(is_healthy, lambda: "the cluster is not healthy:\n" + self.kv("cluster", "status").stdout)
 
     def check(self):
-        self.must("cluster", "check")
+        self.kv_checked("cluster", "check")
 
-    # --- where the names of a round lie ---
+    # --- which shard owns the names of a round ---
 
     def owners(self):
         tops = sorted({top_of(self.round, (name,)) for name in NAMES + HELD} | {FILE})
-        return {line.split()[5]: int(line.split()[3]) for line in self.must("cluster", "locate", *tops).splitlines()}
+        return {line.split()[5]: int(line.split()[3]) for line in self.kv_checked("cluster", "locate", *tops).splitlines()}
 
-    def make_folder(self, name):
-        super().make_folder(name)
+    def create_round(self, name):
+        super().create_round(name)
         self.round = name
         self.periods = [period._replace(end=min(period.end, time.monotonic_ns())) for period in self.periods[-100:]]
         self.periods.append(Period(time.monotonic_ns(), FOREVER, self.owners()))
 
-    def move(self, chance):
-        """One of the round's names goes to another shard, with those that hard links tie to it."""
+    def move(self, rng):
+        """Migrates one of the round's names to another shard, together with its hard-link group."""
         before = self.periods[-1].owners
-        top = chance.choice(sorted(before))
-        to = chance.choice([shard for shard in range(1, self.shard_count + 1) if shard != before[top]])
+        top = rng.choice(sorted(before))
+        to = rng.choice([shard for shard in range(1, self.shard_count + 1) if shard != before[top]])
         start = time.monotonic_ns()
         done = self.kv("cluster", "move", "--to", str(to), "--key", top)
         if done.returncode and "link" not in done.stdout:
@@ -128,13 +128,13 @@ class ClusterRig(Rig):
         self.periods += [Period(start, end + LEARN_NS * (not is_clear), before, frozenset(moving)), Period(start, FOREVER, after)]
         return f"{top} to shard {to}" + " (refused)" * bool(done.returncode)
 
-    def move_beside(self, chance):
-        """Begins a move. The result waits for its end."""
+    def start_migration(self, rng):
+        """Starts a migration in the background. Returns a function that waits for it to finish."""
         failures = []
 
         def run():
             try:
-                self.move(chance)
+                self.move(rng)
             except SystemExit as failure:
                 failures.append(failure)
 
@@ -147,12 +147,12 @@ class ClusterRig(Rig):
         thread.start()
         return finish
 
-    def may_be_apart(self, name, call, calls):
-        """Were the two ends of the call on two shards, or did one move? Another rename may have taken an end elsewhere,
-        after the call had found it."""
+    def may_cross_shards(self, name, call, calls):
+        """Returns whether the call's two paths may have been on different shards, or migrating. A concurrent rename may
+        have moved a path to another shard after the call resolved it."""
         tops = {top_of(name, call.path), top_of(name, call.other)}
         for other in calls:
-            if other.what == "rename" and other.changes() and other.start < call.end and call.start < other.end:
+            if other.what == "rename" and other.is_mutation() and other.start < call.end and call.start < other.end:
                 ends = {top_of(name, other.path), top_of(name, other.other)}
                 tops |= ends if ends & tops else set()
         return len(tops) > 1 and any(

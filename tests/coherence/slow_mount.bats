@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Which writes wait for a mount whose process is stopped, and what that mount shows afterwards.
+# Tests which writes wait for a stopped mount, and what that mount shows afterwards.
 
 load ../lib/common
 load ../lib/expect
@@ -45,7 +45,7 @@ set_must_wait() {
     file_is "$3/$1" newest
 }
 
-@test "a write does not return before a slow mount knows that its key was renamed" {
+@test "a write waits until a slow mount has seen the rename of its key" {
     kv mset dir/file old dir/temporary renamed dir/unrelated old
     mount_leased "$KV_STORE" "$SLOW"
     file_is "$SLOW/dir/file" old
@@ -58,7 +58,7 @@ set_must_wait() {
     wait "$renamer"
 }
 
-@test "a write does not return before the mount that renamed its directory has finished that" {
+@test "a write waits until the mount that renamed its directory has completed the rename" {
     kv set dir/temporary/file renamed
     mount_leased "$KV_STORE" "$SLOW"
     mount_leased "$KV_STORE" "$FAST"
@@ -90,21 +90,21 @@ check_dead_mount() {
     is "below made1 made2 new2 new3 new4 new5 new6 own" sh -c "ls '$SLOW' | xargs"
 }
 
-@test "a dead mount does not hold up new top-level keys" { check_dead_mount; }
+@test "a dead mount does not delay new top-level keys" { check_dead_mount; }
 
-@test "... nor new keys in the directory that it has mounted" {
+@test "a dead subdirectory mount does not delay new keys in its directory" {
     start_node a --lease 60s
     KV_STORE=kv://$(address_of a)
     check_dead_mount cache
 }
 
-@test "... nor on a cluster" {
+@test "a dead mount of a cluster does not delay new top-level keys" {
     is_long
     start_cluster 3 0 --lease 60s
     check_dead_mount
 }
 
-@test "a new top-level key waits for a stopped mount only while that has a listing of the root" {
+@test "a new top-level key waits for a stopped mount only if the mount has cached the root's listing" {
     kv set own/file value
     mount_leased "$KV_STORE" "$SLOW"
     is own ls "$SLOW"
@@ -119,7 +119,7 @@ check_dead_mount() {
     is $'first\nown\nsecond' ls "$SLOW"
 }
 
-@test "a mount that responds shows the root's new link count at once" {
+@test "a responsive mount shows the root's new link count immediately" {
     local i
     mount_leased "$KV_STORE" "$FAST"
     for i in {1..10}; do
@@ -128,7 +128,7 @@ check_dead_mount() {
     done
 }
 
-@test "a chmod whose reply was delayed does not give the kernel the size from before another host's write" {
+@test "a delayed chmod reply does not give the kernel a size from before another host's write" {
     kv set file old
     mount_leased "$KV_STORE" "$SLOW"
     mount_leased "$KV_STORE" "$FAST"

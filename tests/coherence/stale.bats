@@ -1,10 +1,11 @@
 #!/usr/bin/env bats
-# Once a change has returned a mount shows it, whatever else happens to the file at that moment: stale.c looks for what is
-# old, for STALE_S seconds each (1). All on one processor, where threads come and go at the worst moments.
+# Once a write has returned, a mount must show it, regardless of concurrent operations on the file. stale.c checks for
+# stale data for STALE_S seconds per test (default 1). Everything runs on one CPU, so that threads are preempted at
+# awkward moments.
 
 load ../lib/common
 
-looks_at() {
+check_stale() {
     setup_kvfs
     start_server --lease 2s
     mount_kvfs "$KV_STORE" "$T/a"
@@ -18,25 +19,25 @@ looks_at() {
 
 setup() { :; }
 
-@test "an open file is read as it is, while others change its mode" { looks_at read; }
+@test "a read is never stale while other clients change the file's mode" { check_stale read; }
 
-@test "... while others append to it" { looks_at read-appended; }
+@test "a read is never stale while other clients append" { check_stale read-appended; }
 
-@test "... where the new data is as long as the old" { looks_at read-same-length; }
+@test "a read is never stale when the new data has the same length as the old" { check_stale read-same-length; }
 
-@test "... while others read it on the same mount" { looks_at read-beside-readers; }
+@test "a read is never stale while other threads read on the same mount" { check_stale read-beside-readers; }
 
-@test "... while another writes to it on the same mount" { looks_at read-beside-writer; }
+@test "a read is never stale while another thread writes on the same mount" { check_stale read-beside-writer; }
 
-@test "a file is opened as it is" { looks_at open; }
+@test "a newly opened file is never stale" { check_stale open; }
 
-@test "the end of a file is where it is" { looks_at seek; }
+@test "a seek to the end is never stale" { check_stale seek; }
 
-@test "who has lost the right to a file does not open it" {
+@test "a user cannot open a file after losing permission" {
     [ "$(id -u)" -eq 0 ] || skip "only root can be two users"
-    looks_at access
+    check_stale access
 }
 
-@test "a name that was moved away is gone, though its file's mode was changed just before" { looks_at moved; }
+@test "a renamed name disappears even if the file's mode changed just before" { check_stale moved; }
 
-@test "a directory is listed as it is, while others change it" { looks_at list; }
+@test "a listing is never stale while other clients modify the directory" { check_stale list; }

@@ -1,11 +1,11 @@
-/* Looks for old data on a mount after a change has returned. One file after another is made known to a mount, changed
- * by a key client, and looked at on the mount as soon as the change has returned. Other programs use the same file
- * meanwhile.
+/* Checks a mount for stale data. Each iteration makes the mount cache a file, modifies the file through a key-value
+ * client, and checks it on the mount as soon as the write has returned. Background threads use the same file
+ * concurrently.
  *
- *   stale SOCKET MOUNT OTHER SECONDS KIND      MOUNT is looked at, OTHER is another mount of the same server
+ *   stale SOCKET MOUNT OTHER SECONDS KIND      MOUNT is checked; OTHER is another mount of the same server
  *
- * Exit status 0: there was no old data; 1: there was, and the program prints how often; 2: the test could not run. The
- * result depends on which thread runs when, so all processes should share one processor (taskset(1)).
+ * Prints how often the data was stale. Exits with 0 if it never was, 1 if it was, and 2 if the test could not run. The
+ * result depends on thread scheduling, so all processes should share one CPU (taskset(1)).
  */
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
@@ -25,18 +25,18 @@
 enum { USER = 1000, PATH_BYTES = 512, BUSY_US = 2000 };
 
 #define OLD "old data"
-#define NEW "new data" /* of the same length */
+#define NEW "new data" /* same length as OLD */
 
 static const char *socket_path, *mount, *other;
-static int mount_fd; /* the user may not find the way to the mount */
+static int mount_fd; /* USER may be unable to traverse the path to the mount */
 
-static void __attribute__((noreturn)) give_up(const char *what)
+static void __attribute__((noreturn)) die(const char *what)
 {
     perror(what);
     exit(2);
 }
 
-/* --- a key client: one request at a time --- */
+/* --- a synchronous key-value client --- */
 
 static int key_connect(void)
 {
@@ -44,133 +44,134 @@ static int key_connect(void)
     int client = socket(AF_UNIX, SOCK_STREAM, 0);
     snprintf(address.sun_path, sizeof address.sun_path, "%s", socket_path);
     if (client < 0 || connect(client, (struct sockaddr *)&address, sizeof address) != 0)
-        give_up(socket_path);
+        die(socket_path);
     return client;
 }
 
-/* Has returned when it returns. The answer is [1, 1, error, result], and short. */
-static void key_ask(int client, const struct kv_request *request)
+/* Sends a request and waits for its reply, which must be short: [1, 1, error, result]. Exits on error. */
+static void key_call(int client, const struct kv_request *request)
 {
     enum { ERROR_AT = 3, NIL = 0xc0 };
     struct buf message = {0};
-    unsigned char answer[512];
+    unsigned char reply[512];
     if (encode_request(&message, 1, request) < 0 || write(client, message.data, message.len) != (ssize_t)message.len ||
-        read(client, answer, sizeof answer) <= ERROR_AT || answer[ERROR_AT] != NIL)
-        give_up("a request of the key client");
+        read(client, reply, sizeof reply) <= ERROR_AT || reply[ERROR_AT] != NIL)
+        die("a request of the key client");
     buf_close(&message);
 }
 
 static void key_set(int client, const char *key, const char *value)
 {
-    key_ask(client,
-            &(struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of(value)});
+    key_call(client,
+             &(struct kv_request){.op = KV_OP_SET, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of(value)});
 }
 
 static void key_append(int client, const char *key)
 {
-    key_ask(client,
-            &(struct kv_request){.op = KV_OP_APPEND, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of("+")});
+    key_call(client,
+             &(struct kv_request){.op = KV_OP_APPEND, .inode = kv_ref_key(bytes_of(key)), .value = bytes_of("+")});
 }
 
 static void key_chmod(int client, const char *key, uint32_t mode)
 {
-    key_ask(client, &(struct kv_request){
-                        .op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = kv_ref_key(bytes_of(key)), .mode = mode});
+    key_call(client,
+             &(struct kv_request){
+                 .op = KV_OP_SETATTR, .options = KV_OPT_MODE, .inode = kv_ref_key(bytes_of(key)), .mode = mode});
 }
 
 static void key_rename(int client, const char *key, const char *target)
 {
-    key_ask(client, &(struct kv_request){.op = KV_OP_RENAME,
-                                         .inode = kv_ref_key(bytes_of(key)),
-                                         .target = kv_ref_key(bytes_of(target))});
+    key_call(client, &(struct kv_request){.op = KV_OP_RENAME,
+                                          .inode = kv_ref_key(bytes_of(key)),
+                                          .target = kv_ref_key(bytes_of(target))});
 }
 
-/* --- the file, and what others do with it --- */
+/* --- the file and the background operations --- */
 
 struct file {
-    char key[32], path[PATH_BYTES], elsewhere[PATH_BYTES]; /* on the mount, on the other */
+    char key[32], path[PATH_BYTES], other_path[PATH_BYTES]; /* paths on MOUNT and OTHER */
     int fd;
-    atomic_bool changed; /* the change has returned */
+    atomic_bool changed; /* the write has returned */
 };
 
-static struct file files[2]; /* in turn */
+static struct file files[2]; /* used alternately */
 static _Atomic(struct file *) current;
-static atomic_int at_it; /* so many others */
+static atomic_int active_threads; /* number of background threads in an operation */
 
-typedef void others(int client, struct file *file, unsigned turn);
+typedef void background_op(int client, struct file *file, unsigned iteration);
 
-static void change_mode(int client, struct file *file, unsigned turn)
+static void change_mode(int client, struct file *file, unsigned iteration)
 {
-    if (turn & 1)
-        key_chmod(client, file->key, turn & 2 ? 0644 : 0645);
+    if (iteration & 1)
+        key_chmod(client, file->key, iteration & 2 ? 0644 : 0645);
     else
-        (void)!chmod(file->elsewhere, turn & 2 ? 0644 : 0645);
+        (void)!chmod(file->other_path, iteration & 2 ? 0644 : 0645);
 }
 
-static void append(int client, struct file *file, unsigned turn)
+static void append(int client, struct file *file, unsigned iteration)
 {
-    (void)turn;
+    (void)iteration;
     key_append(client, file->key);
 }
 
-static void replace_data(int client, struct file *file, unsigned turn)
+static void replace_data(int client, struct file *file, unsigned iteration)
 {
-    key_set(client, file->key, turn & 1 ? NEW : OLD);
+    key_set(client, file->key, iteration & 1 ? NEW : OLD);
 }
 
-static void read_here(int client, struct file *file, unsigned turn)
+static void read_here(int client, struct file *file, unsigned iteration)
 {
     char data[64];
     int fd = open(file->path, O_RDONLY);
-    (void)client, (void)turn;
+    (void)client, (void)iteration;
     for (int i = 0; i < 5 && fd >= 0; i++)
         (void)!pread(fd, data, sizeof data, 0);
     if (fd >= 0)
         close(fd);
 }
 
-static void write_here(int client, struct file *file, unsigned turn)
+static void write_here(int client, struct file *file, unsigned iteration)
 {
-    (void)client, (void)turn;
+    (void)client, (void)iteration;
     if (file->changed)
         (void)!pwrite(file->fd, NEW, strlen(NEW), 0);
 }
 
-static void create_beside(int client, struct file *file, unsigned turn)
+static void create_sibling(int client, struct file *file, unsigned iteration)
 {
     char key[64];
     (void)file;
-    snprintf(key, sizeof key, "beside%u", turn % 8);
+    snprintf(key, sizeof key, "beside%u", iteration % 8);
     key_set(client, key, "");
-    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(key))});
+    key_call(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(key))});
 }
 
-static void *run_others(void *user)
+static void *run_background(void *user)
 {
-    others *act = *(others **)user;
+    background_op *act = *(background_op **)user;
     int client = key_connect();
-    for (unsigned turn = 0;; turn++) {
-        at_it++;
+    for (unsigned iteration = 0;; iteration++) {
+        active_threads++;
         struct file *file = current;
         if (file)
-            act(client, file, turn);
-        at_it--;
+            act(client, file, iteration);
+        active_threads--;
         if (!file)
             usleep(20);
     }
     return NULL;
 }
 
-static void let_others_end(void)
+static void pause_background(void)
 {
     current = NULL;
-    while (at_it)
+    while (active_threads)
         usleep(20);
 }
 
-/* --- the looks: is it new? --- */
+/* --- checks: each modifies the file and returns whether the mount is current --- */
 
-typedef bool look(int client, struct file *file);
+typedef bool check_fn(int client, struct file *file);
 
 static bool is_new(int fd)
 {
@@ -211,13 +212,13 @@ static bool chmod_and_open(int client, struct file *file)
     return fd < 0;
 }
 
-/* When all are quiet: what is wrong then stays wrong. */
+/* Stops the background threads first, since a stale dentry at that point would stay stale. */
 static bool move_and_stat(int client, struct file *file)
 {
     char target[64];
     struct stat status;
     usleep(BUSY_US);
-    let_others_end();
+    pause_background();
     snprintf(target, sizeof target, "%s.moved", file->key);
     key_rename(client, file->key, target);
     return stat(file->path, &status) != 0;
@@ -233,17 +234,17 @@ static bool move_and_list(int client, struct file *file)
     for (const struct dirent *entry; dir && (entry = readdir(dir));)
         found |= strcmp(entry->d_name, target) == 0;
     if (!dir)
-        give_up(mount);
+        die(mount);
     closedir(dir);
-    key_ask(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(target))});
+    key_call(client, &(struct kv_request){.op = KV_OP_UNLINK, .inode = kv_ref_key(bytes_of(target))});
     return found;
 }
 
 static const struct kind {
     const char *name, *before;
-    look *look;
-    others *others[2];
-    bool one_file; /* for all turns */
+    check_fn *check;
+    background_op *background[2];
+    bool one_file; /* reuse the files in every iteration */
 } kinds[] = {
     {"read", "", set_and_read, {change_mode, change_mode}, false},
     {"read-appended", "", set_and_read, {append, append}, false},
@@ -254,10 +255,10 @@ static const struct kind {
     {"seek", "", set_and_seek, {change_mode, change_mode}, false},
     {"access", "", chmod_and_open, {replace_data, replace_data}, false},
     {"moved", "", move_and_stat, {change_mode, read_here}, false},
-    {"list", "", move_and_list, {create_beside, read_here}, false},
+    {"list", "", move_and_list, {create_sibling, read_here}, false},
 };
 
-/* --- */
+/* --- the main loop --- */
 
 static double now_s(void)
 {
@@ -266,37 +267,37 @@ static double now_s(void)
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
 
-/* The mount knows it as it is now. */
-static void make_known(int client, struct file *file, const struct kind *kind)
+/* Resets the file, opens it and makes the mount cache it. */
+static void warm_cache(int client, struct file *file, const struct kind *kind)
 {
     char data[64];
     file->changed = false;
     key_set(client, file->key, kind->before);
-    setfsuid(kind->look == chmod_and_open ? USER : 0); /* who will look */
-    file->fd = openat(mount_fd, file->key, kind->others[0] == write_here ? O_RDWR : O_RDONLY);
+    setfsuid(kind->check == chmod_and_open ? USER : 0); /* the user who will run the check */
+    file->fd = openat(mount_fd, file->key, kind->background[0] == write_here ? O_RDWR : O_RDONLY);
     setfsuid(0);
     if (file->fd < 0)
-        give_up(file->path);
+        die(file->path);
     (void)!pread(file->fd, data, sizeof data, 0);
 }
 
 static unsigned run(const struct kind *kind, double seconds, unsigned *ret_turns)
 {
     int client = key_connect();
-    unsigned stale = 0, turn = 0;
-    for (double end = now_s() + seconds; now_s() < end; turn++) {
-        struct file *file = &files[turn & 1];
-        unsigned number = kind->one_file ? turn & 1 : turn;
+    unsigned stale = 0, iteration = 0;
+    for (double end = now_s() + seconds; now_s() < end; iteration++) {
+        struct file *file = &files[iteration & 1];
+        unsigned number = kind->one_file ? iteration & 1 : iteration;
         snprintf(file->key, sizeof file->key, "file%u", number);
         snprintf(file->path, sizeof file->path, "%s/file%u", mount, number);
-        snprintf(file->elsewhere, sizeof file->elsewhere, "%s/file%u", other, number);
-        make_known(client, file, kind);
+        snprintf(file->other_path, sizeof file->other_path, "%s/file%u", other, number);
+        warm_cache(client, file, kind);
         current = file;
-        stale += !kind->look(client, file);
-        let_others_end();
+        stale += !kind->check(client, file);
+        pause_background();
         close(file->fd);
     }
-    *ret_turns = turn;
+    *ret_turns = iteration;
     return stale;
 }
 
@@ -311,13 +312,13 @@ int main(int argc, char **argv)
     }
     socket_path = argv[1], mount = argv[2], other = argv[3];
     if ((mount_fd = open(mount, O_PATH)) < 0)
-        give_up(mount);
+        die(mount);
     for (int i = 0; i < 2; i++) {
         pthread_t thread;
-        if (pthread_create(&thread, NULL, run_others, (void *)(uintptr_t)&kind->others[i]))
-            give_up("pthread_create");
+        if (pthread_create(&thread, NULL, run_background, (void *)(uintptr_t)&kind->background[i]))
+            die("pthread_create");
     }
     unsigned turns, stale = run(kind, atof(argv[4]), &turns);
-    printf("%s: the old was shown %u times of %u\n", kind->name, stale, turns);
+    printf("%s: stale %u times out of %u\n", kind->name, stale, turns);
     return stale > 0;
 }

@@ -1,8 +1,8 @@
-"""Tests search.py with histories written by hand: impossible ones must be refused, and possible ones accepted."""
+"""Tests search.py on fixed histories. It must reject the impossible ones and accept the possible ones."""
 import itertools
 
 from exclusion import overlap
-from model import BYTES, HOLE, Call, Node
+from model import BYTES, HOLE, Call, Inode
 from search import UNKNOWN, Violation, check, excerpt
 
 
@@ -10,8 +10,8 @@ HOSTS = itertools.count(1)
 
 
 def call(start, end, what, path, other=None, **more):
-    """Each by a host of its own, unless it is said who. Paths as strings; `value`: the token that is written, or those that
-    are read, as letters."""
+    """Builds a call, on a host of its own unless `who` is given. Paths are strings. `value` holds the written token, or
+    the tokens read, as letters."""
     value = more.pop("value", None)
     tokens = None if value is None else tuple(HOLE if letter == "0" else letter.encode().ljust(BYTES) for letter in value)
     if what == "read":
@@ -22,12 +22,12 @@ def call(start, end, what, path, other=None, **more):
     return Call(0, more.pop("who", f"{next(HOSTS)}"), what, split(path), split(other), start=start, end=end, **more)
 
 
-def can_be(*calls):
+def expect_valid(*calls):
     check(numbered(calls))
 
 
-def cannot_be(*calls):
-    """The last of them."""
+def expect_violation(*calls):
+    """Expects a violation at the last call."""
     try:
         check(numbered(calls))
     except Violation as violation:
@@ -41,187 +41,187 @@ def numbered(calls):
 
 
 def file(inode=None, **more):
-    return Node("file", inode, **more)
+    return Inode("file", inode, **more)
 
 
-def once_a_write_has_returned_nobody_reads_the_old():
+def no_read_is_stale_after_a_write_has_returned():
     first, second = call(0, 10, "set", "a", value="x"), call(20, 30, "set", "a", value="y")
-    cannot_be(first, second, call(31, 40, "read", "a", value="x"))
-    can_be(first, second, call(31, 40, "read", "a", value="y"))
+    expect_violation(first, second, call(31, 40, "read", "a", value="x"))
+    expect_valid(first, second, call(31, 40, "read", "a", value="y"))
 
 
-def while_a_write_is_under_way_one_may_read_the_new_and_then_another_the_old():
+def reads_may_see_new_and_then_old_data_during_a_write():
     first, second = call(0, 10, "set", "a", value="x"), call(20, 50, "set", "a", value="y")
-    can_be(first, second, call(21, 22, "read", "a", value="y"), call(23, 24, "read", "a", value="x"))
-    can_be(first, second, call(21, 60, "read", "a", value="x"))
+    expect_valid(first, second, call(21, 22, "read", "a", value="y"), call(23, 24, "read", "a", value="x"))
+    expect_valid(first, second, call(21, 60, "read", "a", value="x"))
 
 
-def of_two_writes_at_once_either_may_be_the_last_but_not_both():
+def concurrent_writes_take_effect_in_one_order():
     writes = call(0, 10, "set", "a", value="x"), call(0, 10, "set", "a", value="y")
-    can_be(*writes, call(11, 12, "read", "a", value="x"), call(13, 14, "read", "a", value="x"))
-    cannot_be(*writes, call(11, 12, "read", "a", value="x"), call(13, 14, "read", "a", value="y"))
+    expect_valid(*writes, call(11, 12, "read", "a", value="x"), call(13, 14, "read", "a", value="x"))
+    expect_violation(*writes, call(11, 12, "read", "a", value="x"), call(13, 14, "read", "a", value="y"))
 
 
-def an_append_that_was_lost_is_missed():
+def a_lost_append_is_detected():
     writes = call(0, 1, "set", "a", value="x"), call(2, 9, "append", "a", value="y"), call(2, 9, "append", "a", value="z")
-    can_be(*writes, call(10, 11, "read", "a", value="xzy"))
-    cannot_be(*writes, call(10, 11, "read", "a", value="xz"))
+    expect_valid(*writes, call(10, 11, "read", "a", value="xzy"))
+    expect_violation(*writes, call(10, 11, "read", "a", value="xz"))
 
 
-def a_name_that_was_removed_is_not_found_and_one_that_is_there_is():
+def a_lookup_finds_existing_names_and_no_removed_names():
     made, gone = call(0, 1, "set", "a", value="x"), call(2, 3, "unlink", "a")
-    cannot_be(made, gone, call(4, 5, "stat", "a", result=file(7, size=1)))
-    cannot_be(made, call(4, 5, "stat", "a", error="ENOENT"))
-    can_be(made, gone, call(2, 5, "stat", "a", result=file(7, size=1)))
-    can_be(made, gone, call(4, 5, "stat", "a", error="ENOENT"))
+    expect_violation(made, gone, call(4, 5, "stat", "a", result=file(7, size=1)))
+    expect_violation(made, call(4, 5, "stat", "a", error="ENOENT"))
+    expect_valid(made, gone, call(2, 5, "stat", "a", result=file(7, size=1)))
+    expect_valid(made, gone, call(4, 5, "stat", "a", error="ENOENT"))
 
 
-def a_listing_has_what_was_there_throughout():
+def a_listing_includes_every_entry_that_existed_throughout():
     made = call(0, 1, "set", "a", value="x"), call(0, 1, "mkdir", "c"), call(2, 9, "unlink", "a")
-    can_be(*made, call(3, 4, "list", "", result=frozenset("ac")))
-    can_be(*made, call(3, 4, "list", "", result=frozenset("c")))
-    cannot_be(*made, call(3, 4, "list", "", result=frozenset("a")))
-    cannot_be(*made, call(10, 11, "list", "", result=frozenset("ac")))
+    expect_valid(*made, call(3, 4, "list", "", result=frozenset("ac")))
+    expect_valid(*made, call(3, 4, "list", "", result=frozenset("c")))
+    expect_violation(*made, call(3, 4, "list", "", result=frozenset("a")))
+    expect_violation(*made, call(10, 11, "list", "", result=frozenset("ac")))
 
 
 def a_renamed_file_is_the_same_under_its_new_name():
     made = call(0, 1, "create", "a", result=7), call(0, 1, "create", "b", result=8), call(2, 3, "rename", "a", "b")
-    can_be(*made, call(4, 5, "stat", "b", result=file(7)))
-    cannot_be(*made, call(4, 5, "stat", "b", result=file(8)))
-    cannot_be(*made, call(4, 5, "read", "a", value=""))
+    expect_valid(*made, call(4, 5, "stat", "b", result=file(7)))
+    expect_violation(*made, call(4, 5, "stat", "b", result=file(8)))
+    expect_violation(*made, call(4, 5, "read", "a", value=""))
 
 
-def a_write_by_one_name_shows_by_the_other():
+def a_write_is_visible_through_another_hard_link():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "link", "a", "b"), call(4, 5, "write", "b", value="y")
-    cannot_be(*made, call(6, 7, "read", "a", value="x"))
-    can_be(*made, call(6, 7, "stat", "a", result=file(7, links=2, size=1)))
-    cannot_be(*made, call(6, 7, "stat", "a", result=file(7, links=1, size=1)))
+    expect_violation(*made, call(6, 7, "read", "a", value="x"))
+    expect_valid(*made, call(6, 7, "stat", "a", result=file(7, links=2, size=1)))
+    expect_violation(*made, call(6, 7, "stat", "a", result=file(7, links=1, size=1)))
 
 
 def a_path_leads_through_a_directory_that_has_moved():
     made = call(0, 1, "mkdir", "c"), call(2, 3, "create", "c/x", result=7), call(4, 5, "rename", "c", "d")
-    can_be(*made, call(6, 7, "read", "d/x", value=""))
-    cannot_be(*made, call(6, 7, "read", "c/x", value=""))
+    expect_valid(*made, call(6, 7, "read", "d/x", value=""))
+    expect_violation(*made, call(6, 7, "read", "c/x", value=""))
 
 
 def a_write_is_seen_by_its_key_while_the_rename_to_that_key_is_in_progress():
     made = call(0, 1, "set", "a", value="x"), call(0, 1, "set", "b", value="y"), call(2, 99, "rename", "b", "a")
     renamed, write = call(3, 4, "read", "a", value="y"), call(5, 6, "set", "a", value="z")
-    can_be(*made, renamed, call(7, 8, "read", "a", value="x"))
-    can_be(*made, renamed, write, call(5, 8, "read", "a", value="x"), call(7, 8, "read", "a", value="z"))
-    cannot_be(*made, renamed, write, call(7, 8, "read", "a", value="x"))
-    cannot_be(*made, write, call(7, 8, "read", "a", value="x"))
+    expect_valid(*made, renamed, call(7, 8, "read", "a", value="x"))
+    expect_valid(*made, renamed, write, call(5, 8, "read", "a", value="x"), call(7, 8, "read", "a", value="z"))
+    expect_violation(*made, renamed, write, call(7, 8, "read", "a", value="x"))
+    expect_violation(*made, write, call(7, 8, "read", "a", value="x"))
 
 
 def a_write_is_seen_by_its_key_while_the_file_is_being_created():
     made = call(0, 99, "create", "a"), call(5, 6, "write", "a", value="z")
-    cannot_be(*made, call(7, 8, "read", "a", error="ENOENT"))
-    cannot_be(*made, call(7, 8, "list", "", result=frozenset()))
+    expect_violation(*made, call(7, 8, "read", "a", error="ENOENT"))
+    expect_violation(*made, call(7, 8, "list", "", result=frozenset()))
 
 
 def a_change_is_seen_by_its_key_while_its_directory_is_being_renamed():
     made = call(0, 1, "mkdir", "c"), call(2, 99, "rename", "c", "d"), call(5, 6, "create", "d/x")
-    cannot_be(*made, call(7, 8, "read", "d/x", error="ENOENT"))
-    can_be(*made, call(7, 8, "read", "c/x", value=""))
+    expect_violation(*made, call(7, 8, "read", "d/x", error="ENOENT"))
+    expect_valid(*made, call(7, 8, "read", "c/x", value=""))
 
 
 def a_write_by_the_old_key_does_not_make_a_rename_visible():
     made = call(0, 1, "set", "b", value="y"), call(2, 99, "rename", "b", "a"), call(3, 4, "read", "a", value="y")
-    can_be(*made, call(5, 6, "write", "b", value="z"), call(7, 8, "read", "a", error="ENOENT"))
+    expect_valid(*made, call(5, 6, "write", "b", value="z"), call(7, 8, "read", "a", error="ENOENT"))
 
 
-def a_directory_that_was_not_empty_for_a_moment_may_have_stayed():
+def rmdir_may_fail_if_the_directory_was_briefly_not_empty():
     made = call(0, 1, "mkdir", "c"), call(0, 1, "set", "a", value="x"), call(3, 4, "rename", "a", "c/x")
-    can_be(*made, call(5, 6, "unlink", "c/x"), call(2, 9, "rmdir", "c", error="ENOTEMPTY"))
-    cannot_be(*made, call(5, 6, "unlink", "c/x"), call(7, 9, "rmdir", "c", error="ENOTEMPTY"))
+    expect_valid(*made, call(5, 6, "unlink", "c/x"), call(2, 9, "rmdir", "c", error="ENOTEMPTY"))
+    expect_violation(*made, call(5, 6, "unlink", "c/x"), call(7, 9, "rmdir", "c", error="ENOTEMPTY"))
 
 
-def a_file_is_created_by_one_only():
-    cannot_be(call(0, 9, "mkdir", "a"), call(0, 9, "mkdir", "a"))
-    can_be(call(0, 9, "mkdir", "a"), call(0, 9, "mkdir", "a", error="EEXIST"))
-    cannot_be(call(0, 9, "mkdir", "a", error="EEXIST"))
+def only_one_concurrent_create_succeeds():
+    expect_violation(call(0, 9, "mkdir", "a"), call(0, 9, "mkdir", "a"))
+    expect_valid(call(0, 9, "mkdir", "a"), call(0, 9, "mkdir", "a", error="EEXIST"))
+    expect_violation(call(0, 9, "mkdir", "a", error="EEXIST"))
 
 
-def what_a_change_under_way_is_about_may_be_old_though_another_change_of_the_file_has_returned():
+def a_pending_mutation_may_stay_invisible_after_another_has_returned():
     made = call(0, 1, "set", "e", value="x"), call(2, 99, "chmod", "e", mode=0o600)
     seen = call(4, 5, "stat", "e", result=file(7, size=1, mode=0o600)), call(6, 9, "append", "e", value="y")
-    can_be(*made, *seen, call(10, 11, "access", "e", result=True))
-    cannot_be(*made, *seen, call(10, 11, "seek", "e", result=1))
-    cannot_be(*made, *seen, call(100, 101, "access", "e", result=True))
+    expect_valid(*made, *seen, call(10, 11, "access", "e", result=True))
+    expect_violation(*made, *seen, call(10, 11, "seek", "e", result=1))
+    expect_violation(*made, *seen, call(100, 101, "access", "e", result=True))
     begun = call(0, 1, "set", "e", value="x"), call(2, 99, "write", "e", value="z"), call(4, 5, "read", "e", value="z")
-    can_be(*begun, call(6, 9, "append", "e", value="y"), call(10, 11, "read", "e", value="xy"))
-    cannot_be(*begun, call(6, 9, "append", "e", value="y"), call(10, 11, "read", "e", value="x"))
+    expect_valid(*begun, call(6, 9, "append", "e", value="y"), call(10, 11, "read", "e", value="xy"))
+    expect_violation(*begun, call(6, 9, "append", "e", value="y"), call(10, 11, "read", "e", value="x"))
 
 
-def what_was_never_answered_may_have_happened_and_may_happen_late():
+def a_call_without_a_reply_may_take_effect_late():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "unlink", "a", error=UNKNOWN)
-    can_be(*made, call(4, 5, "read", "a", value="x"), call(6, 7, "read", "a", error="ENOENT"))
-    cannot_be(*made, call(4, 5, "read", "a", value=""))
+    expect_valid(*made, call(4, 5, "read", "a", value="x"), call(6, 7, "read", "a", error="ENOENT"))
+    expect_violation(*made, call(4, 5, "read", "a", value=""))
 
 
 def a_read_that_overlaps_a_write_may_see_a_part_of_it():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"), call(4, 9, "set", "a", value="z")
-    can_be(*made, call(5, 6, "read", "a", value="z0"))
-    cannot_be(*made, call(10, 11, "read", "a", value="z0"))
+    expect_valid(*made, call(5, 6, "read", "a", value="z0"))
+    expect_violation(*made, call(10, 11, "read", "a", value="z0"))
 
 
-def what_has_returned_is_seen_whatever_else_is_done_with_the_file_on_the_same_host():
+def a_completed_write_is_visible_during_a_local_chmod():
     made = call(0, 1, "set", "a", value="x"), call(3, 4, "set", "a", value="y"), call(2, 9, "chmod", "a", who="A.1", mode=0o600)
-    cannot_be(*made, call(5, 6, "read", "a", who="A.2", value="x"))
-    can_be(*made, call(5, 6, "read", "a", who="A.2", value="y"))
+    expect_violation(*made, call(5, 6, "read", "a", who="A.2", value="x"))
+    expect_valid(*made, call(5, 6, "read", "a", who="A.2", value="y"))
 
 
-def the_end_is_where_the_last_write_left_it():
+def a_seek_to_the_end_reflects_the_last_write():
     made = call(0, 1, "set", "e", value="x"), call(2, 3, "append", "e", value="y")
-    can_be(*made, call(4, 5, "seek", "e", result=2))
-    cannot_be(*made, call(4, 5, "seek", "e", result=1))
+    expect_valid(*made, call(4, 5, "seek", "e", result=2))
+    expect_violation(*made, call(4, 5, "seek", "e", result=1))
 
 
-def whose_right_was_taken_is_not_let_in():
+def access_is_denied_after_chmod_has_returned():
     made = call(0, 1, "chmod", "e", mode=0o700)
-    can_be(made, call(2, 3, "access", "e", result=False))
-    cannot_be(made, call(2, 3, "access", "e", result=True))
-    can_be(made, call(0, 3, "access", "e", result=True))
+    expect_valid(made, call(2, 3, "access", "e", result=False))
+    expect_violation(made, call(2, 3, "access", "e", result=True))
+    expect_valid(made, call(0, 3, "access", "e", result=True))
 
 
-def who_reads_where_another_writes_may_see_that_before_it_has_happened():
+def a_read_may_see_a_local_write_before_the_store_has_it():
     made = call(0, 1, "set", "a", value="z"), call(2, 9, "write", "a", who="A.1", value="y"), call(5, 8, "set", "a", value="x")
     last = call(10, 11, "read", "a", value="y")
-    can_be(*made, call(3, 4, "read", "a", who="A.2", value="y"), last)
-    cannot_be(*made, call(3, 4, "read", "a", who="B.1", value="y"), last)
+    expect_valid(*made, call(3, 4, "read", "a", who="A.2", value="y"), last)
+    expect_violation(*made, call(3, 4, "read", "a", who="B.1", value="y"), last)
 
 
-def who_reads_where_another_appends_may_see_that_at_the_end_of_before():
+def a_read_may_see_a_local_append_at_the_old_end_of_file():
     made = call(0, 1, "create", "a"), call(2, 9, "append", "a", who="A.1", value="y"), call(3, 4, "set", "a", value="x")
-    can_be(*made, call(5, 6, "read", "a", who="A.2", value="y"), call(10, 11, "read", "a", value="xy"))
-    can_be(*made, call(5, 6, "read", "a", who="A.2", value="xy"), call(10, 11, "read", "a", value="xy"))
-    cannot_be(*made, call(5, 6, "read", "a", who="B.1", value="y"))
+    expect_valid(*made, call(5, 6, "read", "a", who="A.2", value="y"), call(10, 11, "read", "a", value="xy"))
+    expect_valid(*made, call(5, 6, "read", "a", who="A.2", value="xy"), call(10, 11, "read", "a", value="xy"))
+    expect_violation(*made, call(5, 6, "read", "a", who="B.1", value="y"))
 
 
-def what_another_appends_here_may_be_shown_before_a_hole():
+def a_local_append_may_appear_before_a_hole():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"), call(4, 5, "append", "a", value="z")
-    can_be(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
+    expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
            call(7, 8, "read", "a", who="A.2", value="wv0"))
 
 
-def what_another_appends_here_may_be_followed_by_a_hole_where_the_end_was_believed_to_be():
+def only_the_appending_host_may_see_a_hole_up_to_its_cached_size():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y")
-    can_be(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
+    expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
            call(7, 8, "read", "a", who="A.2", value="wv0"), call(10, 11, "stat", "a", result=file(7, size=2)))
-    cannot_be(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
+    expect_violation(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
               call(7, 8, "read", "a", who="B.1", value="wv0"))
 
 
-def an_excerpt_has_what_was_seen_of_the_order_and_nothing_else():
+def an_excerpt_contains_only_the_observations_that_fix_the_order():
     calls = numbered([call(0, 10, "set", "a", value="x"), call(0, 10, "set", "a", value="y"),
                       call(3, 4, "stat", "b", error="ENOENT"),
                       call(11, 12, "read", "a", value="y"), call(13, 14, "stat", "a", result=file(7, size=1)),
                       call(15, 16, "read", "a", value="x")])
     shown = [line.split(" ms ")[1].split(maxsplit=1)[1] for line in excerpt(calls, calls[-1])]
-    assert shown == ["set a x -> done", "set a y -> done", "read a -> [y]", "read a -> [x]   <-- cannot be"], shown
+    assert shown == ["set a x -> done", "set a y -> done", "read a -> [y]", "read a -> [x]   <-- impossible"], shown
 
 
-def locks_exclude_those_of_others_while_they_are_held():
+def conflicting_locks_must_not_overlap():
     def lock(who, since, until, shared):
         return (Call(since, who, "lock", (), mode=shared, start=since - 1, end=since),
                 Call(until, who, "unlock", (), start=until, end=until + 1))
@@ -233,6 +233,6 @@ def locks_exclude_those_of_others_while_they_are_held():
 
 
 for name, test in list(globals().items()):
-    if "_" in name and callable(test) and name not in ("can_be", "cannot_be"):
+    if "_" in name and callable(test) and name not in ("expect_valid", "expect_violation"):
         test()
         print(name.replace("_", " "))

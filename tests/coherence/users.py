@@ -1,38 +1,41 @@
-"""Users for run.py --users. Each has rights for the names of the rounds only, so the root and the directories above a round
-are directories on the way, among whose entries are hidden ones. Every second mount and key client may only read."""
+"""The users for run.py --users.
+
+Each user has permissions only for the rounds' names. The root and the directories above a round are therefore
+traverse-only, and contain hidden entries. Every second mount and key-value client is read-only.
+"""
 import os
 import subprocess
 
 from exclusion import FILE
-from model import CHANGES
+from model import MUTATIONS
 
-TOPS = 4  # top-level names that the rounds take turns below
+TOPS = 4  # number of top-level names that the rounds cycle through
 ROUNDS = ["r*"] + [f"top{top}/r*" for top in range(TOPS)]
-RIGHTS = {
+PERMISSIONS = {
     "writer": [f"write={prefix}" for prefix in ROUNDS + ["spare-*", FILE]],
     "reader": [f"read={prefix}" for prefix in ROUNDS] + [f"write={FILE}"],
 }
-# A kernel shows the bytes of a write(2) to other processes before it is refused.
+# A kernel exposes the bytes of a write(2) to other processes before the store rejects the write.
 NOT_FOR_READERS = ("write", "append")
 
 
 def user_of(number):
-    """Of the mount, or the key client, with this number from 0 on."""
+    """Returns the user of the mount or key-value client with this zero-based number."""
     return "reader" if number % 2 else "writer"
 
 
 def write_file(kv, path, password):
-    for name, rights in RIGHTS.items():
-        subprocess.run([kv, "passwd", "-f", path, name, *rights], input=password + "\n", text=True, check=True,
+    for name, permissions in PERMISSIONS.items():
+        subprocess.run([kv, "passwd", "-f", path, name, *permissions], input=password + "\n", text=True, check=True,
                        stdout=subprocess.DEVNULL)
 
 
-def hidden_beside(round_name):
+def hidden_sibling(round_name):
     return os.path.join(os.path.dirname(round_name), "hidden-" + os.path.basename(round_name))
 
 
 def check_listings(mounts, round_name):
-    """The round's names have just been made."""
+    """Checks that each mount lists the newly created round and no hidden entry."""
     above, name = os.path.split(round_name)
     for mount in mounts:
         listed = os.listdir(f"{mount.path}/{above}")
@@ -40,11 +43,11 @@ def check_listings(mounts, round_name):
             raise SystemExit(f"\nround {round_name}: mount {mount.name} lists {sorted(listed)}")
 
 
-def without_refused(calls, readers):
-    """A reader's changes must all fail. Those that are refused tell nothing of the store; a writer's EACCES stays, and
-    nothing explains it."""
+def without_denied(calls, readers):
+    """Checks that no mutation by a read-only user succeeded, and returns the calls without those mutations, which
+    reveal nothing about the store. A writer's EACCES is kept, so the checker reports it."""
     for call in calls:
-        if call.who in readers and call.what in CHANGES and call.error is None and call.what != "rename":
+        if call.who in readers and call.what in MUTATIONS and call.error is None and call.what != "rename":
             raise SystemExit(f"\n{call.who} may only read, but this has succeeded: {call}")
-    # Linux itself answers a rename between two names of one file.
-    return [call for call in calls if not (call.who in readers and call.what in CHANGES and call.error in ("EACCES", None))]
+    # Linux itself completes a rename between two links to one file.
+    return [call for call in calls if not (call.who in readers and call.what in MUTATIONS and call.error in ("EACCES", None))]

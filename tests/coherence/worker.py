@@ -1,4 +1,4 @@
-"""The processes that make random calls on a few names, through a mount or as key clients, and record each call."""
+"""Worker processes that make random calls on a few names, through a mount or as key-value clients, and record them."""
 import contextlib
 import ctypes
 import errno
@@ -11,12 +11,12 @@ import sys
 import time
 
 from exclusion import FILE, is_shared
-from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Node, is_in_root, key_in
+from model import BELOW, BYTES, HELD, MODE, NAMES, UNKNOWN, Call, Inode, is_in_root, key_in
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
 
-NO_ANSWER = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,
+NO_REPLY = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,
              errno.EINTR, errno.EPIPE}
 READ_BYTES = 1 << 16
 NOBODY = 65534
@@ -29,46 +29,46 @@ def tokens_of(data):
 
 
 def inode_of(file):
-    """None: somebody has removed it already, which does not undo that it was made."""
+    """Returns the inode number, or None if another client has already removed the file. The create still succeeded."""
     try:
         return os.fstat(file).st_ino
     except OSError:
         return None
 
 
-def node_of(inode, mode, links, size):
-    return Node("dir", inode) if stat.S_ISDIR(mode) else Node("file", inode, links, size // BYTES, stat.S_IMODE(mode))
+def attributes_of(inode, mode, links, size):
+    return Inode("dir", inode) if stat.S_ISDIR(mode) else Inode("file", inode, links, size // BYTES, stat.S_IMODE(mode))
 
 
 def names_in(round_name, path, found):
-    """The round's own names in a listing."""
+    """Returns the names in a listing that belong to this round."""
     assert len(found) == len(set(found)), f"a name is listed twice: {found}"
     prefix = round_name if is_in_root(round_name) and not path else ""
     return frozenset(name[len(prefix):] for name in found if name.startswith(prefix))
 
 
-def open_soon(path, flags):
-    """A mount may be away for a while, since faults strike at any time."""
+def open_with_retry(path, flags):
+    """Opens a file, retrying while the mount is unavailable because of a fault."""
     for _ in range(3000):
         try:
             return os.open(path, flags)
         except OSError as error:
-            if error.errno not in NO_ANSWER:
+            if error.errno not in NO_REPLY:
                 raise
             time.sleep(0.01)
     return os.open(path, flags)
 
 
 class ByMount:
-    """The calls of model.py as system calls."""
+    """Implements the calls of model.py as system calls."""
 
-    def __init__(self, folder, who):
-        self.top, self.spare, self.locked = folder, f"{folder}/spare-{who}", None
+    def __init__(self, mountpoint, who):
+        self.top, self.spare, self.locked = mountpoint, f"{mountpoint}/spare-{who}", None
 
     def begin(self, round_name):
         self.round = round_name
-        self.held = {(name,): open_soon(self.path((name,)), os.O_RDWR) for name in HELD}
-        self.held[()] = open_soon(self.path(()), os.O_PATH)  # another user may not find the way
+        self.held = {(name,): open_with_retry(self.path((name,)), os.O_RDWR) for name in HELD}
+        self.held[()] = open_with_retry(self.path(()), os.O_PATH)  # another user may be unable to traverse the path
 
     def end(self):
         while self.held:
@@ -82,7 +82,8 @@ class ByMount:
         return f"{self.top}/{key_in(self.round, names)}"
 
     def is_orphan(self, path):
-        """A file that was open when its mount was killed may still show cached bytes: kvfs(8)."""
+        """Returns whether the file was opened on a mount that has since been killed. It may still show cached bytes
+        (kvfs(8))."""
         try:
             return path in self.held and not os.fstatvfs(self.held[path])
         except OSError:
@@ -90,13 +91,13 @@ class ByMount:
 
     def stat(self, call):
         status = os.stat(self.path(call.path))
-        return node_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size)
+        return attributes_of(status.st_ino, status.st_mode, status.st_nlink, status.st_size)
 
     def seek(self, call):
         return os.lseek(self.held[call.path], 0, os.SEEK_END) // BYTES
 
     def access(self, call):
-        """By another user, of the same group. (Python has no setfsuid(2).)"""
+        """Opens the file as another user of the same group. Python has no wrapper for setfsuid(2)."""
         libc.setfsuid(NOBODY)
         try:
             os.close(os.open(os.path.basename(self.path(call.path)), os.O_RDONLY, dir_fd=self.held[()]))
@@ -173,7 +174,7 @@ class ByMount:
         self.locked = file
 
     def unlock(self, call):
-        """Or by the close alone."""
+        """Releases a shared lock explicitly, and an exclusive lock by closing the file."""
         file, self.locked = self.locked, None
         try:
             if is_shared(call):
@@ -183,7 +184,7 @@ class ByMount:
 
 
 class ByKey:
-    """The same as requests of a key client."""
+    """Implements the calls of model.py as requests of a key-value client."""
 
     def __init__(self, addresses, login):
         self.addresses, self.login, self.server, self.locked = addresses, login, None, None
@@ -195,7 +196,7 @@ class ByKey:
         pass
 
     def connect(self):
-        """To whichever node is the primary, as long as it takes: while it is not connected it has asked for nothing."""
+        """Connects to the current primary, retrying without limit. No call is pending during that time."""
         while not self.server:
             try:
                 server = RawClient(self.addresses[0])
@@ -210,10 +211,10 @@ class ByKey:
                 self.addresses = self.addresses[1:] + self.addresses[:1]
                 time.sleep(0.01)
 
-    def ask(self, method, *params):
+    def request(self, method, *params):
         try:
             problem, result = self.server.try_call(method, *params)
-        except (TypeError, OSError) as lost:  # no answer: the connection has ended
+        except (TypeError, OSError) as lost:  # no reply: the connection was closed
             self.server = None
             raise ConnectionResetError(errno.ECONNRESET, "lost") from lost
         if problem:
@@ -224,50 +225,50 @@ class ByKey:
         return key_in(self.top, names)
 
     def stat(self, call):
-        inode, _, mode, _, _, links, size = self.ask("stat", self.key(call.path))[:7]
-        return node_of(inode, mode, links, size)
+        inode, _, mode, _, _, links, size = self.request("stat", self.key(call.path))[:7]
+        return attributes_of(inode, mode, links, size)
 
     def read(self, call):
-        return tokens_of(self.ask("get", self.key(call.path)))
+        return tokens_of(self.request("get", self.key(call.path)))
 
     def list(self, call):
         found = self.listing(self.key(call.path), {"after": self.top} if is_in_root(self.top) and not call.path else {})
         return names_in(self.top, call.path, [name.decode() if isinstance(name, bytes) else name for name in found])
 
     def listing(self, key, options):
-        return self.ask("ls", key, options)
+        return self.request("ls", key, options)
 
     def append(self, call):
-        self.ask("append", self.key(call.path), call.token)
+        self.request("append", self.key(call.path), call.token)
 
     def chmod(self, call):
-        self.ask("setattr", self.key(call.path), {"mode": call.mode})
+        self.request("setattr", self.key(call.path), {"mode": call.mode})
 
     def set(self, call):
-        self.ask("set", self.key(call.path), call.token)
+        self.request("set", self.key(call.path), call.token)
 
     def unlink(self, call):
-        self.ask("unlink", self.key(call.path))
+        self.request("unlink", self.key(call.path))
 
     def rename(self, call):
-        self.ask("rename", self.key(call.path), self.key(call.other))
+        self.request("rename", self.key(call.path), self.key(call.other))
 
     def mkdir(self, call):
-        self.ask("mkdir", self.key(call.path))
+        self.request("mkdir", self.key(call.path))
 
 
 class ByShard(ByKey):
-    """A key client of a cluster, by the rules of docs/reference/protocol.md."""
+    """A key-value client of a cluster. It follows the routing rules of docs/reference/protocol.md."""
 
     def __init__(self, addresses, login):
         super().__init__(addresses, login)
-        self.peers, self.owners = {}, {}  # a connection by its address; an address by a top-level name
+        self.peers, self.owners = {}, {}  # address -> connection; top-level name -> address
 
     def connect(self):
         pass
 
-    def ask_at(self, address, method, *params):
-        """Error and result. A node that cannot be reached has been asked nothing, which is as good as MOVED."""
+    def request_at(self, address, method, *params):
+        """Returns (error, result). An unreachable node has received no request, so it is treated like MOVED."""
         if address not in self.peers:
             try:
                 peer = RawClient(address)
@@ -284,10 +285,10 @@ class ByShard(ByKey):
             del self.peers[address]
         return problem, result
 
-    def ask(self, method, *params):
+    def request(self, method, *params):
         top = params[0].partition("/")[0]
         while True:
-            problem, result = self.ask_at(self.owners.get(top) or random.choice(self.addresses), method, *params)
+            problem, result = self.request_at(self.owners.get(top) or random.choice(self.addresses), method, *params)
             if not problem:
                 return result
             if problem[0] != "MOVED" or len(problem) < 4:
@@ -297,84 +298,86 @@ class ByShard(ByKey):
 
     def listing(self, key, options):
         while not key:
-            runs = self.ask_at(random.choice(self.addresses), "slots")[1] or []
-            parts = [self.part_of_root(addresses, {**options, "map": runs[0]["map"]})
+            runs = self.request_at(random.choice(self.addresses), "slots")[1] or []
+            parts = [self.list_root_of_shard(addresses, {**options, "map": runs[0]["map"]})
                      for addresses in {run["addresses"] for run in runs}]
             if parts and None not in parts:
                 return sum(parts, [])
             time.sleep(0.001)
         return super().listing(key, options)
 
-    def part_of_root(self, addresses, options):
-        answers = (self.ask_at(f"kv://{address}", "ls", "", options) for address in addresses.split())
-        return next((names for problem, names in answers if not problem), None)
+    def list_root_of_shard(self, addresses, options):
+        replies = (self.request_at(f"kv://{address}", "ls", "", options) for address in addresses.split())
+        return next((names for problem, names in replies if not problem), None)
 
 
-LOOKS = ["stat"] * 10 + ["read"] * 12 + ["list"] * 3
-MOUNT_CALLS = LOOKS + ["create", "replace", "replace", "write", "write", "append", "truncate", "chmod", "chmod", "unlink", "link",
+OBSERVATIONS = ["stat"] * 10 + ["read"] * 12 + ["list"] * 3
+MOUNT_CALLS = OBSERVATIONS + ["create", "replace", "replace", "write", "write", "append", "truncate", "chmod", "chmod", "unlink", "link",
                        "link", "rename", "mkdir", "rmdir"] + ["lock"] * 4
-KEY_CALLS = LOOKS + ["set"] * 3 + ["unlink", "rename", "mkdir"]
-# Of HELD:
-LOOKS_HELD = ["read"] * 16 + ["seek"] * 4 + ["access"] * 4 + ["stat"] * 2
-MOUNT_CALLS_HELD = LOOKS_HELD + ["write", "write", "append", "truncate", "chmod"]
+KEY_CALLS = OBSERVATIONS + ["set"] * 3 + ["unlink", "rename", "mkdir"]
+# Calls on the files in HELD:
+OBSERVATIONS_HELD = ["read"] * 16 + ["seek"] * 4 + ["access"] * 4 + ["stat"] * 2
+MOUNT_CALLS_HELD = OBSERVATIONS_HELD + ["write", "write", "append", "truncate", "chmod"]
 KEY_CALLS_HELD = ["read", "stat"] + ["set"] * 3 + ["append"] + ["chmod"] * 3
 
 
-def a_path(chance, what):
+def a_path(rng, what):
     if what == "list":
-        return () if chance.random() < 0.8 else (chance.choice(NAMES[2:]),)
-    folderish = what in ("mkdir", "rmdir")
-    name = chance.choice(NAMES[2:] if folderish == (chance.random() < 0.85) else NAMES[:2])
-    below = not folderish and name in NAMES[2:] and chance.random() < 0.6
+        return () if rng.random() < 0.8 else (rng.choice(NAMES[2:]),)
+    wants_dir = what in ("mkdir", "rmdir")
+    name = rng.choice(NAMES[2:] if wants_dir == (rng.random() < 0.85) else NAMES[:2])
+    below = not wants_dir and name in NAMES[2:] and rng.random() < 0.6
     return (name, BELOW) if below else (name,)
 
 
 class Worker:
-    """`until`: when the round ends; `resting`: no call is to begin; `busy`: one runs. All three are shared memory."""
+    """One worker. Shared memory holds `until` (the round's end), `suspension` (no call may start) and `busy` (a call is
+    running)."""
 
-    def __init__(self, who, by, seed, number, count, until, resting):
-        self.who, self.by, self.chance = who, by, random.Random(f"{seed} {who}")
-        self.until, self.resting, self.busy = until, resting, multiprocessing.Value("b", 0, lock=False)
+    def __init__(self, who, by, seed, number, count, until, suspension):
+        self.who, self.by, self.rng = who, by, random.Random(f"{seed} {who}")
+        self.until, self.suspension, self.busy = until, suspension, multiprocessing.Value("b", 0, lock=False)
         self.number, self.step = number + 1, count
         by_mount = isinstance(by, ByMount)
         self.kinds = MOUNT_CALLS if by_mount else KEY_CALLS
         self.kinds_held = MOUNT_CALLS_HELD if by_mount else KEY_CALLS_HELD
         if os.geteuid():
             self.kinds_held = [kind for kind in self.kinds_held if kind != "access"]
-        self.on_held = 0  # of the calls, in this round
-        self.extra = []  # kinds of calls that this round has more of
+        self.on_held = 0  # fraction of this round's calls that use the files in HELD
+        self.extra = []  # additional kinds of calls for this round
         self.locks = "lock" in self.kinds
 
-    def leave_out(self, kinds):
+    def exclude(self, kinds):
         self.kinds = [kind for kind in self.kinds if kind not in kinds]
         self.kinds_held = [kind for kind in self.kinds_held if kind not in kinds]
 
     def next_call(self):
-        # In rounds on the held files a lock is kept to the end, so through the round's fault, and the others go on asking.
-        if self.on_held == 1 and self.locks and self.by.locked is None and self.chance.random() < 0.1:
-            return self.new_call("lock", a_path(self.chance, "lock"))
-        if self.chance.random() < self.on_held:
-            return self.new_call(self.chance.choice(self.kinds_held), (self.chance.choice(HELD),))
-        what = self.chance.choice(self.kinds + self.extra)
-        if self.by.locked is not None and (what == "lock" or self.chance.random() < 0.2):
+        # In rounds on the held files, a lock is kept until the end and thus across the fault, while others keep
+        # requesting it.
+        if self.on_held == 1 and self.locks and self.by.locked is None and self.rng.random() < 0.1:
+            return self.new_call("lock", a_path(self.rng, "lock"))
+        if self.rng.random() < self.on_held:
+            return self.new_call(self.rng.choice(self.kinds_held), (self.rng.choice(HELD),))
+        what = self.rng.choice(self.kinds + self.extra)
+        if self.by.locked is not None and (what == "lock" or self.rng.random() < 0.2):
             what = "unlock"
-        path, other = a_path(self.chance, what), ()
+        path, other = a_path(self.rng, what), ()
         if what in ("link", "rename"):
             while other in ((), path):
-                other = a_path(self.chance, what)
+                other = a_path(self.rng, what)
         if what == "set":
-            path = path[:1]  # it would make the directory, too
+            path = path[:1]  # a deeper key would also create the directory
         return self.new_call(what, path, other)
 
     def new_call(self, what, path, other=()):
         self.number += self.step
-        return Call(self.number, self.who, what, path, other, b"%-*d" % (BYTES, self.number), 0o700 + self.chance.randrange(64))
+        return Call(self.number, self.who, what, path, other, b"%-*d" % (BYTES, self.number), 0o700 + self.rng.randrange(64))
 
     @contextlib.contextmanager
-    def at_work(self):
-        """Not while the mount is away."""
+    def in_call(self):
+        """Waits while the mount's workers are suspended, and marks the worker busy for the duration of the block."""
         self.busy.value = 1
-        while self.resting.value > 0:
+        while self.suspension.value > 0:
             self.busy.value = 0
             time.sleep(0.001)
             self.busy.value = 1
@@ -384,20 +387,20 @@ class Worker:
     def make(self, call):
         problem = result = None
         self.by.connect()
-        with self.at_work():
+        with self.in_call():
             start = time.monotonic_ns()
             try:
                 result = getattr(self.by, call.what)(call)
             except OSError as error:
-                problem = UNKNOWN if error.errno in NO_ANSWER else errno.errorcode[error.errno]
+                problem = UNKNOWN if error.errno in NO_REPLY else errno.errorcode[error.errno]
             end = time.monotonic_ns()
-            if self.resting.value < 0 and call.what in ("read", "seek") and self.by.is_orphan(call.path):
+            if self.suspension.value < 0 and call.what in ("read", "seek") and self.by.is_orphan(call.path):
                 problem, result = UNKNOWN, None
         return call._replace(start=start, end=end, error=problem, result=result)
 
     def round(self, name):
-        """Random calls until then, and a last look at everything."""
-        with self.at_work():
+        """Makes random calls until the round ends, then observes every name once more. Returns the calls."""
+        with self.in_call():
             self.by.begin(name)
         self.on_held = random.Random(name).choice((0.1, 0.1, 0.1, 1) if is_in_root(name) else (0.1, 1))
         self.extra = ["rename"] * 12 * is_in_root(name)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# Members and sentinels that come back at other IP addresses. Host hN has the address 10.77.0.N. A node keeps its data
-# directory and its name on whichever host it runs, and listens on all addresses of that host.
+# Members and sentinels that restart at different IP addresses. Host hN has the address 10.77.0.N. A node keeps its data
+# directory and its name on any host, and listens on all addresses of that host.
 
 load ../lib/common
 load ../lib/expect
@@ -14,7 +14,7 @@ setup() {
     echo "$KV_PASSWORD" >"$T/password"
     start_network h1 h2 h3 h4 h5 h6
     cp "$T/hosts" "$T/hosts.base"
-    # `on NAMES COMMAND...` is kv on the clients' host. It is a program, so that `is` and `says` can run it.
+    # `on NAMES COMMAND...` runs kv on the clients' host. It is a script, so that `is` and `exits` can execute it.
     mkdir "$T/bin"
     printf '#!/bin/sh\nat=$1 && shift && exec nsenter --net=/proc/%s/ns/net kv --timeout 20 -s "kv://$at" "$@"\n' \
         "${HOSTS[clients]}" >"$T/bin/on"
@@ -42,8 +42,8 @@ kill_all() {
     for name in "${!PIDS[@]}"; do kill_one "$name"; done
 }
 
-# place NAME=HOST_NUMBER...: where the next start runs each, and what its name resolves to.
-place() {
+# assign_hosts NAME=HOST_NUMBER...: sets the host on which each node starts next, and to which its name resolves.
+assign_hosts() {
     local one
     for one; do HOST_OF[${one%=*}]=${one#*=}; done
     {
@@ -54,7 +54,7 @@ place() {
 
 ip_of() { echo "10.77.0.${HOST_OF[$1]}"; }
 
-# launch NAME PROCESS COMMAND...: on the host of NAME; ready when this returns.
+# launch NAME PROCESS COMMAND...: starts the command on the host of NAME, and waits until it is ready.
 launch() {
     : >"$T/$2.out"
     start_at "h${HOST_OF[$1]}" "${@:3}" >"$T/$2.out" 2>>"$T/$2.log"
@@ -72,7 +72,7 @@ start_nodes() {
     done
 }
 
-# start_sentinels SENTINELS NODES: one beside each of a, b and c, with these two settings.
+# start_sentinels SENTINELS NODES: starts a sentinel on the hosts of a, b and c, with these two settings.
 start_sentinels() {
     local name
     for name in a b c; do
@@ -82,32 +82,32 @@ start_sentinels() {
     done
 }
 
-quickly() { at clients kv --timeout 1 -s "kv://$1" "${@:2}" 2>/dev/null; }
+kv_quick() { at clients kv --timeout 1 -s "kv://$1" "${@:2}" 2>/dev/null; }
 
-# is_whole PRIMARY_OR_ANY NAME...: the primary lists exactly these in sync, each at its present IP address.
-is_whole() {
+# members_in_sync ANY_MEMBER NAME...: the primary lists exactly these members as in sync, at their current addresses.
+members_in_sync() {
     local name asked
-    asked=$(quickly "$1" replicas | awk '$3 == "primary" { print $2 }')
+    asked=$(kv_quick "$1" replicas | awk '$3 == "primary" { print $2 }')
     [ -n "$asked" ] || return 1
-    [ "$(quickly "$asked" replicas | awk '$4 ~ /serving|following/ && $5 == "yes" { print $2 }' | sort)" = \
+    [ "$(kv_quick "$asked" replicas | awk '$4 ~ /serving|following/ && $5 == "yes" { print $2 }' | sort)" = \
         "$(for name in "${@:2}"; do echo "$(ip_of "$name"):7400"; done | sort)" ]
 }
 
-# sentinels_are_at NAME...: the sentinels list themselves at the present IP addresses of these, and all reply.
+# sentinels_are_at NAME...: the sentinels are listed at the current addresses of these hosts, and all reply.
 sentinels_are_at() {
     local name
-    [ "$(quickly "$1" sentinel status --json | jq -r '.sentinels[] | select(.state == "up" or .state == "this") | .address' |
+    [ "$(kv_quick "$1" sentinel status --json | jq -r '.sentinels[] | select(.state == "up" or .state == "this") | .address' |
         sort)" = "$(for name; do echo "$(ip_of "$name"):27400"; done | sort)" ]
 }
 
 start_shard() {
-    place a=1 b=2 c=3
+    assign_hosts a=1 b=2 c=3
     start_nodes a b c
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     on a set key value
 }
 
-is_watched() { quickly a sentinel status | grep -qE '^cache +ok'; }
+is_monitored() { kv_quick a sentinel status | grep -qE '^cache +ok'; }
 
 survives_failure_of_primary() {
     local name primary
@@ -120,40 +120,40 @@ survives_failure_of_primary() {
 
 # --- a shard ---
 
-@test "members without sentinels rotate their addresses, and then all get new ones" {
+@test "members without sentinels recover after rotating their addresses, and after all get new ones" {
     start_shard
     on a failover b
     kill_all
-    place a=2 b=3 c=1
+    assign_hosts a=2 b=3 c=1
     for name in a b c; do start_node $name; done
     is value on c get key
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     kill_all
-    place a=4 b=5 c=6
+    assign_hosts a=4 b=5 c=6
     start_nodes a b c
     is value on c get key
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     is "$(ip_of c):7400" on a failover c
     is value on a get key
     [ "$(cat "$T"/[abc].log | grep -c 'shard without')" = 0 ]
 }
 
-@test "members and sentinels that are listed by IP address rotate, and then move by changed settings" {
+@test "members and sentinels listed by IP address recover after a rotation, and after a move with new settings" {
     start_shard
     start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' 10.77.0.1
-    wait_until is_watched
+    wait_until is_monitored
     kill_all
-    place a=2 b=3 c=1
+    assign_hosts a=2 b=3 c=1
     for name in a b c; do start_node $name; done
     start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' 10.77.0.1
     is value on a get key
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     kill_all
-    place a=4 b=5 c=6
+    assign_hosts a=4 b=5 c=6
     for name in a b c; do start_node $name; done
     start_sentinels '10.77.0.4, 10.77.0.5, 10.77.0.6' 'a, b, c'
     is value on a get key
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     wait_until sentinels_are_at a b c
     survives_failure_of_primary
 }
@@ -161,23 +161,23 @@ survives_failure_of_primary() {
 @test "all members and sentinels get new addresses, and find each other by their names" {
     start_shard
     start_sentinels 'a, b, c' a
-    wait_until is_watched
+    wait_until is_monitored
     kill_all
-    place a=4 b=5 c=6
+    assign_hosts a=4 b=5 c=6
     for name in a b c; do start_node $name; done
     start_sentinels 'a, b, c' a
     [ "$(at clients kv --timeout 20 -s kv+sentinel://a,b,c/cache get key)" = value ]
-    wait_until is_whole a a b c
+    wait_until members_in_sync a a b c
     survives_failure_of_primary
 }
 
-@test "one sentinel that is listed by IP address moves, and is found by its connections" {
+@test "a sentinel listed by IP address is found through its connections after it moves" {
     start_shard
     start_sentinels '10.77.0.1, 10.77.0.2, 10.77.0.3' a
-    wait_until is_watched
+    wait_until is_monitored
     kill_one c
     kill_one sc
-    place c=6
+    assign_hosts c=6
     start_node c
     launch c sc kvsentinel -c "$T/sc.conf"
     wait_until sentinels_are_at a b c
@@ -194,11 +194,11 @@ survives_failure_of_primary() {
 }
 
 @test "the sentinels do not elect a replica that announces the address of another member" {
-    place a=1 b=2 c=3
+    assign_hosts a=1 b=2 c=3
     start_nodes a c
     start_node b --replica-of a --priority 1 --announce 10.77.0.3
     start_sentinels 'a, b, c' 'a, b, c'
-    wait_until is_watched
+    wait_until is_monitored
     on a set key value
     kill_one a
     is value on c get key
@@ -213,7 +213,7 @@ fill() { for number in {1..12}; do on "$1" set "key$number" "value$number" >/dev
 # A client gets an error while the slot map still lists a shard at the address of another.
 is_filled() {
     local number
-    for number in {1..12}; do [ "$(quickly "$1" get "key$number")" = "value$number" ] || return 1; done
+    for number in {1..12}; do [ "$(kv_quick "$1" get "key$number")" = "value$number" ] || return 1; done
 }
 
 # start_proxy STORE: a client that keeps running while the nodes move. It is reached as $PROXY.
@@ -223,21 +223,21 @@ start_proxy() {
     wait_until is_filled $PROXY
 }
 
-is_sound() { quickly "$1" cluster check >"$T/check.log"; }
+check_passes() { kv_quick "$1" cluster check >"$T/check.log"; }
 
-@test "the nodes of a cluster rotate their addresses across shards, and the sentinels land on other hosts" {
-    place a=1 b=2 c=3 d=4 e=5 f=6
+@test "a cluster recovers when its nodes rotate addresses across shards and the sentinels change hosts" {
+    assign_hosts a=1 b=2 c=3 d=4 e=5 f=6
     for name in a b c d e f; do start_node $name; done
     on a cluster create --quiet 10.77.0.1,10.77.0.4 10.77.0.2,10.77.0.5 10.77.0.3,10.77.0.6
     fill a
     start_proxy kv://10.77.0.1
     kill_all
-    place a=5 b=6 c=4 d=2 e=3 f=1
+    assign_hosts a=5 b=6 c=4 d=2 e=3 f=1
     for name in a b c d e f; do start_node $name; done
     wait_until is_filled f
-    wait_until is_sound a
+    wait_until check_passes a
     wait_until is_filled $PROXY
-    wait_until is_whole a a d
+    wait_until members_in_sync a a d
     wait_until sentinels_are_at a b c
     on a cluster rebalance
     sentinels_are_at a b c
@@ -245,51 +245,51 @@ is_sound() { quickly "$1" cluster check >"$T/check.log"; }
     wait_until is_filled a
 }
 
-@test "shards without replicas rotate their addresses, and one moves to a new address" {
-    place a=1 b=2 c=3
+@test "shards without replicas recover after rotating their addresses, and after one gets a new address" {
+    assign_hosts a=1 b=2 c=3
     for name in a b c; do start_node $name; done
     on a cluster create --quiet 10.77.0.1 10.77.0.2 10.77.0.3
     fill a
     start_proxy kv://10.77.0.1
     kill_all
-    place a=2 b=3 c=1
+    assign_hosts a=2 b=3 c=1
     for name in a b c; do start_node $name; done
     wait_until is_filled a
-    wait_until is_sound a
+    wait_until check_passes a
     wait_until is_filled $PROXY
     kill_one c
-    place c=6
+    assign_hosts c=6
     start_node c
     wait_until sentinels_are_at a b c
     on a cluster add --quiet c
     wait_until is_filled b
 }
 
-@test "all nodes of a cluster that was created by name get new addresses" {
-    place a=1 b=2 c=3
+@test "a cluster created with host names recovers when all nodes get new addresses" {
+    assign_hosts a=1 b=2 c=3
     for name in a b c; do start_node $name; done
     on a cluster create --quiet a,b c
     fill a
     start_proxy kv+sentinel://a,b,c/cluster
     kill_all
-    place a=4 b=5 c=6
+    assign_hosts a=4 b=5 c=6
     for name in a b c; do start_node $name; done
     wait_until is_filled c
-    wait_until is_sound a
+    wait_until check_passes a
     wait_until is_filled $PROXY
 }
 
-@test "a shard without replicas swaps addresses with a member of another shard, and starts late" {
-    place a=1 b=2 c=3 d=4
+@test "a shard without replicas recovers after swapping addresses with another shard's member and starting late" {
+    assign_hosts a=1 b=2 c=3 d=4
     for name in a b c d; do start_node $name; done
     on a cluster create --quiet 10.77.0.1,10.77.0.2 10.77.0.3 10.77.0.4
     fill a
     start_proxy kv://10.77.0.3
     kill_one a
     kill_one d
-    place a=4 d=1
+    assign_hosts a=4 d=1
     start_node a
-    wait_until is_whole b a b
+    wait_until members_in_sync b a b
     start_node d
     wait_until is_filled c
     wait_until is_filled $PROXY

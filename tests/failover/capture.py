@@ -1,5 +1,8 @@
-"""What somebody sees who listens to the network of tests/crash/hosts.bash: tcpdump at the bridge, which all packets between
-hosts pass, and at the loopback of each host. This process runs on `clients`."""
+"""Checks what an eavesdropper would see on the network of tests/crash/hosts.bash.
+
+tcpdump records the bridge, which carries all packets between hosts, and each host's loopback device. This process runs
+on the host `clients`.
+"""
 import mmap
 import os
 import re
@@ -7,10 +10,10 @@ import socket
 import struct
 import subprocess
 
-from rig import await_for
+from harness import wait_until
 
-LAST_WORDS = "the capture ends here"
-FILE_HEADER_BYTES, RECORD = 24, struct.Struct("=8xII")  # pcap-savefile(5): the lengths of a packet as kept, and as it was
+END_MARKER = "the capture ends here"
+FILE_HEADER_BYTES, RECORD = 24, struct.Struct("=8xII")  # pcap-savefile(5): captured and original length
 ETHERNET_BYTES, IPV4, IPV6 = 14, b"\x08\x00", b"\x86\xdd"
 IP = struct.Struct("!BxH5xB2x8s")  # version and header length, total length, protocol, both addresses
 TCP = struct.Struct("!4sI4xBB")  # both ports, sequence number, header length, flags
@@ -19,7 +22,7 @@ HANDSHAKE = re.compile(rb"\x16\x03...[\x01\x02]", re.DOTALL)  # a record with a 
 
 
 def segments(data):
-    """Of each TCP packet: addresses and ports, sequence number, flags, and the first bytes of what it carries."""
+    """Yields the endpoints, sequence number, flags and first payload bytes of each TCP segment."""
     end = FILE_HEADER_BYTES
     while end < len(data):
         kept, whole = RECORD.unpack_from(data, end)
@@ -41,8 +44,8 @@ def name_of(ends):
 
 
 def streams(data):
-    """Each direction of a connection that has carried something: (addresses and ports, whether it began with a handshake).
-    Keep-alive probes repeat an old sequence number, and carry nothing."""
+    """Returns (endpoints, whether it starts with a TLS handshake) for each direction of a connection that carried data.
+    Keep-alive probes repeat an old sequence number and have no payload."""
     starts, found = {}, {}
     for ends, number, flags, payload in segments(data):
         if flags & SYN:
@@ -55,49 +58,51 @@ def streams(data):
 
 
 class Tap:
-    """One tcpdump. What `there` sends to the host `behind` passes its device."""
+    """One tcpdump process. Packets sent with the command prefix `there` to the host `destination` pass through its
+    device."""
 
-    def __init__(self, path, there, device, behind):
-        self.path, self.there, self.behind = path, there, behind
+    def __init__(self, path, there, device, destination):
+        self.path, self.there, self.destination = path, there, destination
         with open(path, "wb") as file:
             self.process = subprocess.Popen(there + ["tcpdump", "-i", device, "-B", "32768", "-U", "-w", "-"],
                                             stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.PIPE, text=True)
 
     def await_start(self):
-        if "listening on" not in (said := self.process.stderr.readline()):
-            raise SystemExit(f"tcpdump does not start: {said}")
+        if "listening on" not in (output := self.process.stderr.readline()):
+            raise SystemExit(f"tcpdump does not start: {output}")
 
-    def send_last_words(self):
-        """The kernel hands packets over in blocks. When this datagram is in the file, all before it are."""
-        subprocess.run(self.there + ["bash", "-c", f"echo {LAST_WORDS} >/dev/udp/{self.behind}/9"], check=True)
+    def send_end_marker(self):
+        """Sends a marker datagram. The kernel delivers packets in blocks, so the capture is complete once the marker is
+        in it."""
+        subprocess.run(self.there + ["bash", "-c", f"echo {END_MARKER} >/dev/udp/{self.destination}/9"], check=True)
 
-    def has_last_words(self):
+    def has_end_marker(self):
         with open(self.path, "rb") as file:
             file.seek(max(0, os.path.getsize(self.path) - (1 << 20)))
-            return LAST_WORDS.encode() in file.read()
+            return END_MARKER.encode() in file.read()
 
     def end(self):
-        """Returns the number of packets."""
-        await_for(self.has_last_words, f"{self.path} lacks the last packet")
+        """Stops tcpdump and returns the number of captured packets."""
+        wait_until(self.has_end_marker, f"{self.path} lacks the last packet")
         self.process.terminate()
-        said = self.process.communicate()[1]
-        if "\n0 packets dropped by kernel" not in said or "dropped by interface" in said:
-            raise SystemExit(f"{self.path} is not complete: {said}")
-        return int(re.search(r"(\d+) packets? captured", said)[1])
+        output = self.process.communicate()[1]
+        if "\n0 packets dropped by kernel" not in output or "dropped by interface" in output:
+            raise SystemExit(f"{self.path} is not complete: {output}")
+        return int(re.search(r"(\d+) packets? captured", output)[1])
 
 
 class Capture:
-    def __init__(self, folder, hosts):
-        self.taps = [Tap(f"{folder}/bridge.pcap", [], "lan", hosts[0].name), Tap(f"{folder}/clients.pcap", [], "lo", "127.0.0.1")]
-        self.taps += [Tap(f"{folder}/{host.name}.pcap", host.there, "lo", "127.0.0.1") for host in hosts]
+    def __init__(self, workdir, hosts):
+        self.taps = [Tap(f"{workdir}/bridge.pcap", [], "lan", hosts[0].name), Tap(f"{workdir}/clients.pcap", [], "lo", "127.0.0.1")]
+        self.taps += [Tap(f"{workdir}/{host.name}.pcap", host.there, "lo", "127.0.0.1") for host in hosts]
         for tap in self.taps:
             tap.await_start()
 
     def check(self, secrets):
-        """Ends the capture. Random bytes would contain a short secret by chance."""
+        """Ends the capture and checks it. Secrets must be long enough not to occur in random bytes."""
         assert all(len(secret) >= 6 for secret in secrets)
         for tap in self.taps:
-            tap.send_last_words()
+            tap.send_end_marker()
         packets, seen, shown = sum(tap.end() for tap in self.taps), [], set()
         for tap in self.taps:
             with open(tap.path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as data:

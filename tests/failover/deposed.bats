@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# The primary is paused, or cut off from the other hosts but not from its clients. Every kind of client follows the new
-# primary while that lasts, although it was given only the old primary's address.
+# The primary is paused, or partitioned from the other hosts but not from its clients. Every kind of client must switch
+# to the new primary during the fault, although it was given only the old primary's address.
 
 load ../lib/common
 load ../lib/expect
@@ -25,7 +25,7 @@ teardown() {
     teardown_kvfs
 }
 
-# launch NAME HOST COMMAND...: its output is in $T/NAME.log.
+# launch NAME HOST COMMAND...: starts the command, with its output in $T/NAME.log.
 launch() {
     start_at "$2" "${@:3}" >>"$T/$1.log" 2>&1
     PIDS[$1]=$STARTED_PID
@@ -91,7 +91,7 @@ start_clients() {
     wait_until has_info locks '^waiting:1$'
 }
 
-# succeeds NAME: the process that `launch` has started ends with status 0.
+# succeeds NAME: the process that `launch` started exits with status 0.
 succeeds() { wait_until process_ended "${PIDS[$1]}" && wait "${PIDS[$1]}"; }
 
 clients_follow() {
@@ -134,7 +134,7 @@ clients_follow() {
     clients_follow
 }
 
-@test "a benchmark continues at the new primary" {
+@test "a benchmark continues on the new primary" {
     start_shard
     start_sentinels
     launch bench clients kv -s kv://a --timeout 30s bench -q -t incr -c 2 -n 20000

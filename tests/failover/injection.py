@@ -1,17 +1,17 @@
-"""What goes wrong in a round of rounds.py. A fault strikes a node, a sentinel or a whole host, and lasts until it is mended.
+"""The faults that rounds.py injects. A fault targets a node, a sentinel or a whole host, and lasts until it is removed.
 
-    kill      SIGKILL; started again when it is mended
+    kill      SIGKILL; the process is restarted when the fault is removed
     pause     SIGSTOP
-    restart   SIGTERM or SIGKILL, and started again at once
-    cut       no packet comes or leaves; deaf: none comes; mute: none leaves
-    full      the disk has no room
-  of hosts only:
-    link      it and one other host do not reach each other, and everybody else reaches both
-    isolate   it reaches the clients but no other host, so a primary there cannot learn that it has been replaced
-    power     it vanishes: nobody is told that its connections have ended
-    move      the same, and it comes back with another IP address under its name
+    restart   SIGTERM or SIGKILL, followed by an immediate restart
+    cut       all packets are dropped; deaf: only incoming packets; mute: only outgoing packets
+    full      the disk is full
+  for hosts only:
+    link      the host and one other host cannot reach each other, but all others reach both
+    isolate   the host reaches only the clients, so a primary on it cannot learn that it has been replaced
+    power     the host disappears without closing its connections
+    move      like power, but the host returns with a new IP address under the same name
 
-Each function below is a generator: it strikes, yields, and mends.
+Each fault is a generator that injects the fault, yields, and then removes it.
 """
 import contextlib
 import itertools
@@ -48,11 +48,11 @@ def restart(fault):
     yield
 
 
-def dropping(host, coming, leaving):
-    """Packets on its cable that match one of these."""
+def dropping(host, incoming, outgoing):
+    """Drops the packets on the host's interface that match one of these nft expressions."""
     table = f"inet fault{next(TABLES)}"
     lines = [f"add table {table}"]
-    for hook, cable, matches in (("input", "iifname", coming), ("output", "oifname", leaving)):
+    for hook, cable, matches in (("input", "iifname", incoming), ("output", "oifname", outgoing)):
         lines.append(f"add chain {table} {hook} {{ type filter hook {hook} priority 0; }}")
         lines += [f"add rule {table} {hook} meta {cable} cable {match} drop" for match in matches]
     host.run("nft -f -", "\n".join(lines) + "\n")
@@ -61,8 +61,8 @@ def dropping(host, coming, leaving):
 
 
 def packets_of(fault):
-    """(those that come, those that leave)"""
-    if fault.part == "host":
+    """Returns the nft expressions for the target's (incoming, outgoing) packets."""
+    if fault.target == "host":
         return [""], [""]
     port = fault.daemons[0].port
     return [f"meta skgid {port}", f"tcp dport {port}"], [f"meta skgid {port}", f"tcp sport {port}"]
@@ -113,7 +113,7 @@ def power(fault):
         for daemon in fault.daemons:
             daemon.end()
         yield
-        # A machine that starts knows nothing of its old connections.
+        # A rebooted machine has none of its old connections.
         subprocess.run(fault.host.there + ["ss", "-Kt", "state", "connected"], check=False, capture_output=True)
         if fault.kind == "move":
             renumber(fault.host)
@@ -125,7 +125,8 @@ move = power
 
 
 def renumber(host):
-    """From 10.77.0.1 to .11, .21 and so on. /etc/hosts is written in one piece and never shrinks: others are reading it."""
+    """Changes 10.77.0.1 to .11, .21 and so on. Others read /etc/hosts, so it is updated by one write and never
+    shrinks."""
     old = socket.gethostbyname(host.name)
     network, _, number = old.rpartition(".")
     new = f"{network}.{(int(number) + 10) % 100}"
@@ -142,24 +143,24 @@ KINDS = OF_DAEMONS + ("link", "isolate", "power", "move")
 
 
 class Fault:
-    def __init__(self, chance, kind, cluster, primary, at_primary):
+    def __init__(self, rng, kind, cluster, primary, at_primary):
         others = [host for host in cluster.hosts if host is not primary]
-        self.kind, self.host = kind, primary if at_primary else chance.choice(others)
-        self.part = chance.choice(("node", "node", "sentinel", "host", "host"))
+        self.kind, self.host = kind, primary if at_primary else rng.choice(others)
+        self.target = rng.choice(("node", "node", "sentinel", "host", "host"))
         if cluster.inside or kind not in OF_DAEMONS:
-            self.part = "host"
-        self.daemons = self.host.daemons if self.part == "host" else [getattr(self.host, self.part)]
-        self.other = chance.choice([host for host in cluster.hosts if host is not self.host])
-        self.signal = chance.choice((signal.SIGTERM, signal.SIGKILL))
+            self.target = "host"
+        self.daemons = self.host.daemons if self.target == "host" else [getattr(self.host, self.target)]
+        self.other = rng.choice([host for host in cluster.hosts if host is not self.host])
+        self.signal = rng.choice((signal.SIGTERM, signal.SIGKILL))
         self.role = "primary" if at_primary else "replica"
         self.steps = globals()[kind](self)
 
     def __str__(self):
         detail = {"link": f" to {self.other.name}", "restart": f" by {self.signal.name}"}.get(self.kind, "")
-        return f"{self.kind} {self.part} {self.host.name} ({self.role}){detail}"
+        return f"{self.kind} {self.target} {self.host.name} ({self.role}){detail}"
 
-    def strike(self):
+    def inject(self):
         next(self.steps)
 
-    def mend(self):
+    def remove(self):
         next(self.steps, None)

@@ -1,5 +1,5 @@
-"""The clients of rounds.py and sharded.py, each a process. Each knows what every answer must be, and ends at the first that
-is another."""
+"""The clients of rounds.py and sharded.py, one process each. Each client verifies every reply and exits at the first
+wrong one."""
 import errno
 import fcntl
 import multiprocessing
@@ -7,13 +7,13 @@ import os
 import subprocess
 import time
 
-from cluster import BIN, PATIENCE_S, Refused, call, connect, result_of
-from rig import await_for
+from cluster import BIN, TIMEOUT_S, ErrorReply, call, connect, result_of
+from harness import wait_until
 
 LINE = b"%011d\n"
 LINE_BYTES = 12
-LINES = 1000  # in one key
-WITH_US = ["setpriv", "--pdeathsig", "KILL"]  # before a command: it ends with the process that has started it
+LINES = 1000  # lines per key
+DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]  # command prefix: the command dies with its parent
 
 
 def shared(kind="q"):
@@ -26,11 +26,12 @@ def expect(what, found, wanted):
 
 
 class Load:
-    """`step` is called again and again. `done` counts those that succeeded."""
+    """A client that calls `step` in a loop. `done` counts the successful steps."""
 
-    rest_s = 0.01
+    sleep_s = 0.01
     writes = runs_kv = False
-    no_room = shared()  # a disk is full, or was a moment ago: a change may be refused, and then must not have happened
+    # Set while a disk is full, and shortly afterwards. A write may then be rejected, and must have no effect.
+    disk_full = shared()
 
     def __init__(self, name):
         self.name, self.done, self.longest_s = name, shared(), shared("d")
@@ -44,7 +45,7 @@ class Load:
             self.begin()
             while True:
                 self.attempt()
-                time.sleep(self.rest_s)
+                time.sleep(self.sleep_s)
         except SystemExit as wrong:
             raise SystemExit(f"{self.name}: {wrong}") from None
 
@@ -55,7 +56,7 @@ class Load:
                 self.step()
                 break
             except OSError as error:
-                if not self.no_room.value or not (error.errno == errno.ENOSPC or "ENOSPC" in str(error)):
+                if not self.disk_full.value or not (error.errno == errno.ENOSPC or "ENOSPC" in str(error)):
                     raise SystemExit(repr(error)) from None
                 time.sleep(0.02)
         self.longest_s.value = max(self.longest_s.value, time.monotonic() - since)
@@ -63,16 +64,17 @@ class Load:
 
 
 class Counter(Load):
-    """`kv incr`: each answer is one more than the last. `store`: the words that name it."""
+    """Runs `kv incr` and expects each result to be one more than the last. `store` holds the arguments that name the
+    store."""
 
-    rest_s, writes, runs_kv = 0.05, True, True
+    sleep_s, writes, runs_kv = 0.05, True, True
 
     def __init__(self, name, store):
         super().__init__(name)
         self.store = store
 
     def step(self):
-        ran = subprocess.run(WITH_US + [f"{BIN}/kv", *self.store, "--timeout", "2m", "incr", self.name],
+        ran = subprocess.run(DIE_WITH_PARENT + [f"{BIN}/kv", *self.store, "--timeout", "2m", "incr", self.name],
                              capture_output=True, text=True, check=False)
         if ran.returncode:
             raise OSError(f"kv incr ended with {ran.returncode}: {ran.stderr}")
@@ -80,7 +82,7 @@ class Counter(Load):
 
 
 class Lines(Load):
-    """Appends numbered lines, a key for each thousand."""
+    """Appends numbered lines, with a new key every thousand lines."""
 
     writes = True
 
@@ -88,7 +90,7 @@ class Lines(Load):
         return f"{self.name}/{number // LINES}"
 
     def check(self, get, first, count):
-        """The lines from `first` to `count` are there, once and in order."""
+        """Checks that the lines from `first` to `count` exist once and in order. Returns an error message or None."""
         for start in range(first - first % LINES, count, LINES):
             wanted = b"".join(LINE % number for number in range(start, min(start + LINES, count)))
             found = get(self.key(start))[: len(wanted)]
@@ -98,9 +100,9 @@ class Lines(Load):
 
 
 class SessionLines(Lines):
-    """By a session that lasts: what has no answer is sent again, to whichever node takes it."""
+    """Appends through a resumable session, and resends each unanswered request to any node that accepts it."""
 
-    rest_s = 0.001
+    sleep_s = 0.001
 
     def __init__(self, name, nodes):
         super().__init__(name)
@@ -112,10 +114,10 @@ class SessionLines(Lines):
             try:
                 if not self.peer:
                     self.resume()
-                self.peer.id = (self.sent % 0xFFFF + 1 << 16 | self.sent // 0xFFFF) - 1  # the slot is in the lower half
+                self.peer.id = (self.sent % 0xFFFF + 1 << 16 | self.sent // 0xFFFF) - 1  # reply slot in the low 16 bits
                 return call(self.peer, *request)
             except OSError as error:
-                if self.peer and isinstance(error, Refused) and error.code not in ("MOVED", "LOADING"):
+                if self.peer and isinstance(error, ErrorReply) and error.code not in ("MOVED", "LOADING"):
                     raise
                 self.peer, self.nodes = None, self.nodes[1:] + self.nodes[:1]
                 time.sleep(0.01)
@@ -135,15 +137,16 @@ class SessionLines(Lines):
 
 
 class Ballast(SessionLines):
-    """Uses up the room that the nodes have set aside, while a disk is full. By many keys, or a snapshot would make room."""
+    """Uses up the nodes' preallocated log space while a disk is full. It writes many keys, so that a snapshot frees
+    nothing."""
 
-    rest_s, writes = 0.01, False
-    owed = shared()  # how many more values it is to send; they count also if they are refused
+    sleep_s, writes = 0.01, False
+    remaining = shared()  # number of values still to send, including those that will be rejected
 
     def step(self):
-        if self.owed.value > 0:
-            self.owed.value -= 1
-            self.change("set", f"{self.name}/{self.owed.value}", bytes(256 << 10))
+        if self.remaining.value > 0:
+            self.remaining.value -= 1
+            self.change("set", f"{self.name}/{self.remaining.value}", bytes(256 << 10))
 
 
 class MountLines(Lines):
@@ -159,7 +162,7 @@ class MountLines(Lines):
 
 
 class Reader(Load):
-    """Sees every line that was acknowledged before it asked."""
+    """Expects to see every line that was acknowledged before its read started."""
 
     def __init__(self, name, lines):
         super().__init__(name)
@@ -173,9 +176,10 @@ class Reader(Load):
 
 
 class NodeReader(Reader):
-    """On a node's own host, where no cut keeps it from a primary that was replaced. It asks that node only."""
+    """Reads from a single node on that node's own host, so it can reach a deposed primary during any partition."""
 
-    served_by, changes = shared(), shared()  # the process of the reader that was answered last; how often it was another
+    # The pid of the reader that last got a reply, and how often that has changed.
+    served_by, changes = shared(), shared()
 
     def __init__(self, host, lines):
         super().__init__(f"the reader on {host.name}", lines)
@@ -190,7 +194,7 @@ class NodeReader(Reader):
             self.peer.send(self.peer.request("getrange", key, offset, offset + LINE_BYTES - 1))
             found = result_of(self.peer)
         except OSError as error:
-            if isinstance(error, Refused) and error.code == "ENOENT":
+            if isinstance(error, ErrorReply) and error.code == "ENOENT":
                 return b""
             self.peer = None
             time.sleep(0.03)
@@ -212,9 +216,9 @@ class MountReader(Reader):
 
 
 class Holder(Load):
-    """Has a lock and a file without a name from the first round to the last. It reads the file past the kernel's cache."""
+    """Holds a lock and an unlinked file for the whole run. It reads the file after dropping it from the page cache."""
 
-    rest_s, writes = 0.03, True
+    sleep_s, writes = 0.03, True
 
     def __init__(self, name, mount):
         super().__init__(name)
@@ -228,12 +232,12 @@ class Holder(Load):
     def step(self):
         number = self.done.value
         os.posix_fadvise(self.file, 0, 0, os.POSIX_FADV_DONTNEED)
-        expect("the file without a name", os.pread(self.file, 100, 0), LINE % (number - 1) if number else b"")
+        expect("the unlinked file", os.pread(self.file, 100, 0), LINE % (number - 1) if number else b"")
         os.pwrite(self.file, LINE % number, 0)
 
 
 class Rival(Load):
-    """Asks for the holder's lock on another mount, and never gets it."""
+    """Requests the holder's lock on another mount, and must never get it."""
 
     def __init__(self, name, mount, holder):
         super().__init__(name)
@@ -253,16 +257,16 @@ class Rival(Load):
 
 
 class Watcher(Load):
-    """Is told of each change of a counter once, and in order: `done` keeps up with the counter's."""
+    """Expects exactly one event, in order, for each increment of a counter. Its `done` follows the counter's."""
 
-    rest_s = 0
+    sleep_s = 0
 
     def __init__(self, name, counter, command):
         super().__init__(name)
         self.counter, self.command, self.index = counter, command, 0
 
     def begin(self):
-        self.lines = subprocess.Popen(WITH_US + self.command, stdout=subprocess.PIPE, text=True).stdout
+        self.lines = subprocess.Popen(DIE_WITH_PARENT + self.command, stdout=subprocess.PIPE, text=True).stdout
 
     def step(self):
         line = next(self.lines, "")
@@ -274,7 +278,7 @@ class Watcher(Load):
 
 
 class WideWatcher(Watcher):
-    """The same, among the events of all other keys."""
+    """A Watcher that picks the counter's events from those of all keys."""
 
     def begin(self):
         super().begin()
@@ -282,7 +286,7 @@ class WideWatcher(Watcher):
 
 
 class Saver(Load):
-    """Saves a file as editors do: under another name, which is then renamed."""
+    """Saves a file as an editor does: writes a temporary file and renames it."""
 
     writes = True
 
@@ -298,7 +302,7 @@ class Saver(Load):
 
 
 class SavedReader(Load):
-    """Always finds the file, and no older one than was saved before it asked."""
+    """Expects that the saved file always exists, and is never older than the last completed save."""
 
     def __init__(self, name, saver, mount):
         super().__init__(name)
@@ -314,9 +318,10 @@ class SavedReader(Load):
 
 
 class Renamer(Load):
-    """Passes one file round a few names. Afterwards a mount has to show the same file under the new name, and no other."""
+    """Renames one file through a cycle of names. After each rename, a mount must show the same file under the new name
+    only."""
 
-    rest_s, writes = 0.03, True
+    sleep_s, writes = 0.03, True
 
     def __init__(self, name, names, mount, rename, runs_kv=False):
         super().__init__(name)
@@ -335,13 +340,14 @@ class Renamer(Load):
             expect("the file", (os.fstat(file.fileno()).st_ino, file.read()), (self.inode, self.name.encode()))
 
 
-class Crowd:
-    """All clients of a run. Those in `served` get on whenever the store serves, and the watchers follow their counters."""
+class ClientGroup:
+    """All clients of a run. Those in `served` must progress while the store is available, and watchers must follow
+    their counters."""
 
     def __init__(self, cluster, watchers, served, others=()):
         self.cluster, self.watchers, self.served, self.all = cluster, watchers, served, watchers + served + list(others)
         for load in served:
-            load.rest_s = max(load.rest_s, cluster.links.kv_rest_s * load.runs_kv)
+            load.sleep_s = max(load.sleep_s, cluster.links.kv_sleep_s * load.runs_kv)
 
     def check(self):
         self.cluster.check()
@@ -350,7 +356,7 @@ class Crowd:
                 raise SystemExit(f"{load.name} has failed")
 
     def await_progress(self, unless=lambda: False):
-        """Each has an answer to something that it asked from now on."""
+        """Waits until every client has completed a request that it sent after this call."""
         goals = {load: load.done.value + 2 for load in self.served}
         goals.update({watcher: watcher.counter.done.value + 2 for watcher in self.watchers})
 
@@ -358,11 +364,12 @@ class Crowd:
             self.check()
             return [load.name for load, goal in goals.items() if load.done.value < goal]
 
-        await_for(lambda: not behind() or unless(), lambda: f"no answer for {', '.join(behind())}; {self.cluster.state()}",
-                  PATIENCE_S)
+        wait_until(lambda: not behind() or unless(), lambda: f"no reply for {', '.join(behind())}; {self.cluster.state()}",
+                  TIMEOUT_S)
 
     def longest_pause(self):
-        """Since the last call, of the product's own clients: the seconds, and whose it was."""
+        """Returns (seconds, client name) of the longest pause since the last call, among clients that use kvfs's own
+        programs."""
         ours = [load for load in self.served if not isinstance(load, SessionLines)]
         longest = max((load.longest_s.value, load.name) for load in ours)
         for load in ours:
@@ -370,7 +377,7 @@ class Crowd:
         return longest
 
     def secrets(self):
-        """Some of the keys and values that they send."""
+        """Returns some of the keys and values that the clients send."""
         keys = [load.name for load in self.all if isinstance(load, (Counter, Saver)) or type(load) in (SessionLines, MountLines)]
         return [key for key in keys if len(key) >= 6] + ["nameless", (LINE % 1).decode()]
 

@@ -1,6 +1,6 @@
-# For rounds of faults on several hosts with mounts: `load rounds`, after lib and hosts.
+# Setup for fault-injection rounds on several hosts with mounts. Load it after lib/common and crash/hosts.
 
-# setup_rounds HOST...: sets LOGS, the folder of their logs.
+# setup_rounds HOST...: creates the hosts and sets LOGS, the directory for their logs.
 setup_rounds() {
     local missing
     setup_kvfs

@@ -1,11 +1,12 @@
-"""Checks that a shard with sentinels heals by itself and loses nothing, with real processes on three hosts.
+"""Checks that a shard with sentinels recovers automatically and loses nothing, with real processes on three hosts.
 
     make failover ROUNDS=300 SEED=1 FAULTS="kill pause" TLS=yes
 
-failover.bats makes the hosts and runs this. Clients work all the time and check each answer (loads.py). Each round has one
-fault or two at once (injection.py). Where the shard should bear them, most rounds wait for every client to get on while they
-last; the others mend them at a random moment, perhaps in the middle of a failover. Then the shard must become healthy, and each
-node must have all that was acknowledged. A seed gives the same faults again, though not their moments.
+failover.bats creates the hosts and runs this script. Clients run continuously and verify each reply (loads.py). Each
+round injects one or two faults (injection.py). If the shard should tolerate the faults, most rounds keep them until
+every client has made progress. The other rounds remove them at a random moment, possibly during a failover. The shard
+must then become healthy, and each node must have every acknowledged write. A seed reproduces the faults but not their
+timing.
 """
 import argparse
 import os
@@ -15,15 +16,15 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "lib")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", workdir) for workdir in ("coherence", "lib")]
 
 import loads
-import strikes
-from cluster import BIN, PATIENCE_S, Cluster, call, connect
-from rig import await_for
+import injection
+from cluster import BIN, TIMEOUT_S, Cluster, call, connect
+from harness import wait_until
 
 
-class Clients(loads.Crowd):
+class Clients(loads.ClientGroup):
     def __init__(self, cluster):
         self.cluster = cluster
         proxy = cluster.links.start_proxy(cluster.listed)
@@ -56,12 +57,12 @@ class Clients(loads.Crowd):
     def start(self):
         for load in self.watchers:
             load.process.start()
-        await_for(lambda: "waiting:3" in self.kv("info", "watch").split(), "the watchers do not ask", PATIENCE_S)
+        wait_until(lambda: "waiting:3" in self.kv("info", "watch").split(), "the watchers have not started", TIMEOUT_S)
         for load in self.served + self.others:
             load.process.start()
 
     def check_nodes(self, everything=False):
-        """Each node has what was acknowledged up to now. A replica may take a moment."""
+        """Checks that each node has every write acknowledged so far. A replica may need a moment."""
         counts, sums = [load.done.value for load in self.lines], [load.done.value for load in self.counters]
 
         def lack(name):
@@ -75,93 +76,98 @@ class Clients(loads.Crowd):
                 return repr(error)
 
         for name in self.cluster.names:
-            await_for(lambda: not lack(name), lambda: f"{name} lacks something: {lack(name)}", PATIENCE_S)
+            wait_until(lambda: not lack(name), lambda: f"{name} lacks something: {lack(name)}", TIMEOUT_S)
         self.checked = counts
 
 
-def is_bearable(faults):
-    """Must the shard serve while these last? Not without two sentinels, nor where cuts of links add up. A primary with a
-    full disk refuses changes, and hands over only once a minute."""
-    if any(fault.kind == "full" and fault.part != "sentinel" and (fault.role == "primary" or faults[1:]) for fault in faults):
+def is_tolerable(faults):
+    """Returns whether the shard must stay available during these faults.
+
+    It need not if two sentinels are affected, or if a broken link combines with another fault. A primary with a full
+    disk rejects writes, and attempts a switchover only once a minute.
+    """
+    if any(fault.kind == "full" and fault.target != "sentinel" and (fault.role == "primary" or faults[1:]) for fault in faults):
         return False
     if len(faults) > 1 and any(fault.kind == "link" for fault in faults):
         return False
-    return len({fault.host for fault in faults if fault.part != "node"}) <= 1
+    return len({fault.host for fault in faults if fault.target != "node"}) <= 1
 
 
-def none_in_sync_is_left(cluster, faults, since):
-    """A false alarm on a busy machine may have taken the others out just before. Then to wait is right."""
+def no_in_sync_member_left(cluster, faults, since):
+    """Returns whether the faults hit every in-sync member, in which case the shard must wait. This can happen on a busy
+    machine, if a false alarm has just removed the other members from the in-sync set."""
     if time.monotonic() < since + 3:
         return False
-    struck = {fault.host.name for fault in faults if fault.part != "sentinel"}
+    affected = {fault.host.name for fault in faults if fault.target != "sentinel"}
     witness = next(host for host in cluster.hosts if all(fault.host is not host for fault in faults))
-    nodes = witness.ask_sentinel("nodes")
+    nodes = witness.query_sentinel("nodes")
     in_sync = {row["address"].partition(":")[0] for row in nodes if row["in_sync"]}
-    return nodes and in_sync <= struck and not any(row["state"] == "serving" for row in nodes)
+    return nodes and in_sync <= affected and not any(row["state"] == "serving" for row in nodes)
 
 
-def use_up_room():
-    """Sends more than a node has set aside for its log. Another fault may keep the shard from taking it."""
-    loads.Ballast.owed.value, give_up = 64, time.monotonic() + 3
-    while loads.Ballast.owed.value > 0 and time.monotonic() < give_up:
+def exhaust_log_space():
+    """Writes more than a node has preallocated for its log. Another fault may keep the shard from accepting the
+    writes."""
+    loads.Ballast.remaining.value, deadline = 64, time.monotonic() + 3
+    while loads.Ballast.remaining.value > 0 and time.monotonic() < deadline:
         time.sleep(0.02)
 
 
 def await_health(cluster):
     found = []
-    await_for(lambda: found.append(cluster.primary_if_healthy()) or found[-1] or time.sleep(0.05), cluster.state, PATIENCE_S)
+    wait_until(lambda: found.append(cluster.primary_if_healthy()) or found[-1] or time.sleep(0.05), cluster.state, TIMEOUT_S)
     return found[-1]
 
 
-def play(cluster, clients, chance, kind, options, say):
-    """One round. Returns a name for its faults if the shard has served while they lasted."""
+def run_round(cluster, clients, rng, kind, options, report):
+    """Runs one round. Returns the category under which its pause is reported."""
     primary = await_health(cluster)
-    kinds = [kind] + [chance.choice(options.faults)] * (chance.random() < 0.35)
-    faults = [strikes.Fault(chance, each, cluster, primary, chance.random() < odds) for each, odds in zip(kinds, (0.75, 0.3))]
-    awaited = chance.random() < 0.75 and is_bearable(faults)
-    between_s, lasting_s = chance.choice((0, chance.random())), chance.uniform(0, 0.5 if awaited else 2)
-    say(" and ".join(map(str, faults)) + (", until all are served" if awaited else f", for {lasting_s:.1f} s"))
-    loads.Load.no_room.value = "full" in kinds
+    kinds = [kind] + [rng.choice(options.faults)] * (rng.random() < 0.35)
+    faults = [injection.Fault(rng, each, cluster, primary, rng.random() < odds) for each, odds in zip(kinds, (0.75, 0.3))]
+    awaited = rng.random() < 0.75 and is_tolerable(faults)
+    between_s, duration_s = rng.choice((0, rng.random())), rng.uniform(0, 0.5 if awaited else 2)
+    report(" and ".join(map(str, faults)) + (", until all are served" if awaited else f", for {duration_s:.1f} s"))
+    loads.Load.disk_full.value = "full" in kinds
     clients.longest_pause()
     for fault in faults:
-        fault.strike()
+        fault.inject()
         time.sleep(between_s * (fault is not faults[-1]))
     since = time.monotonic()
     if "full" in kinds:
-        use_up_room()
+        exhaust_log_space()
     if awaited:
-        clients.await_progress(lambda: none_in_sync_is_left(cluster, faults, since))
-    time.sleep(lasting_s)
-    for fault in chance.sample(faults, len(faults)):
-        fault.mend()
-    loads.Ballast.owed.value = 0
+        clients.await_progress(lambda: no_in_sync_member_left(cluster, faults, since))
+    time.sleep(duration_s)
+    for fault in rng.sample(faults, len(faults)):
+        fault.remove()
+    loads.Ballast.remaining.value = 0
     await_health(cluster)
     clients.await_progress()
     if "full" in kinds:
         clients.kv("rm", "-rf", "ballast")
-    loads.Load.no_room.value = 0
+    loads.Load.disk_full.value = 0
     clients.check_nodes()
     if not awaited:
-        return "mended at a random moment"
-    return "two at once" if len(faults) > 1 else f"{kind}, " + ("sentinel" if faults[0].part == "sentinel" else faults[0].role)
+        return "removed at a random moment"
+    return "two at once" if len(faults) > 1 else f"{kind}, " + ("sentinel" if faults[0].target == "sentinel" else faults[0].role)
 
 
-def play_all(cluster, clients, options):
+def run_rounds(cluster, clients, options):
     pauses, kinds = {}, random.Random(options.seed).sample(options.faults, len(options.faults))
     with open(f"{options.logs}/rounds.log", "a", encoding="ascii", buffering=1) as log:
         for number in range(1, options.rounds + 1):
-            def say(text):
+            def report(text):
                 now = time.time()
                 print(f"{time.strftime('%T', time.gmtime(now))}.{int(now % 1 * 1000):03} round {number}: {text}", file=log)
 
-            name = play(cluster, clients, random.Random(f"{options.seed} {number}"), kinds[number % len(kinds)], options, say)
+            name = run_round(cluster, clients, random.Random(f"{options.seed} {number}"), kinds[number % len(kinds)], options, report)
             pause_s, whose = clients.longest_pause()
             pauses.setdefault(name, []).append(pause_s)
-            say(f"healthy; the longest pause was {pause_s:.2f} s ({whose})")
+            report(f"healthy; the longest pause was {pause_s:.2f} s ({whose})")
     clients.check_nodes(everything=True)
     clients.check()
     print(f"{options.rounds} rounds, {loads.NodeReader.changes.value} failovers, "
-          f"{sum(load.done.value for load in clients.all if load.writes)} changes checked, none lost or repeated")
+          f"{sum(load.done.value for load in clients.all if load.writes)} writes checked, none lost or repeated")
     print(f"{'longest pause of a client':28} rounds  median     most")
     for name, each in sorted(pauses.items()):
         print(f"{name:28} {len(each):6} {sorted(each)[len(each) // 2]:5.2f} s {max(each):6.2f} s")
@@ -169,18 +175,18 @@ def play_all(cluster, clients, options):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--folder", required=True, help="for disks and mounts")
-    parser.add_argument("--logs", required=True, help="a folder for the logs")
-    parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS", help="each with who keeps its network")
+    parser.add_argument("--workdir", required=True, help="for disks and mounts")
+    parser.add_argument("--logs", required=True, help="directory for the logs")
+    parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS", help="each with a pid in its network namespace")
     parser.add_argument("--inside", action="store_true", help="the sentinels run in the nodes")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--faults", nargs="+", choices=strikes.KINDS, default=strikes.KINDS)
+    parser.add_argument("--faults", nargs="+", choices=injection.KINDS, default=injection.KINDS)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}, sentinels {'in' if options.inside else 'beside'} the nodes", flush=True)
-    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts), options.inside,
+    cluster = Cluster(options.workdir, options.logs, dict(host.split("=") for host in options.hosts), options.inside,
                       options.tls)
     clients = None
     try:
@@ -188,7 +194,7 @@ def main():
         clients = Clients(cluster)
         clients.start()
         clients.await_progress()
-        play_all(cluster, clients, options)
+        run_rounds(cluster, clients, options)
         clients.close()
         cluster.links.check(clients.secrets())
     finally:

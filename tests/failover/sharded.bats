@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# A cluster on six hosts, whose slots move while hosts fail and nodes are killed: see sharded.py.
-# `make cluster-faults ROUNDS=n SEED=n` runs it for longer. `make check` runs it with TLS: see links.py.
+# A cluster on six hosts, whose slots migrate while hosts fail and nodes are killed. See sharded.py. `make
+# cluster-faults ROUNDS=n SEED=n` runs it for longer. `make check` runs it with TLS (links.py).
 
 load ../lib/common
 load ../crash/hosts
@@ -10,11 +10,11 @@ setup() { setup_rounds a b c d e f; }
 
 teardown() { teardown_rounds; }
 
-@test "a cluster survives the loss of a host and kills during moves, and its clients keep what they hold" {
+@test "a cluster survives a host failure and kills during migrations without losing writes, locks or open files" {
     local faults name hosts=() tls=${KV_FAILOVER_TLS-yes}
     read -ra faults <<<"${KV_FAILOVER_FAULTS:-source host move target sentinel}"
     for name in a b c d e f; do hosts+=("$name=${HOSTS[$name]}"); done
-    PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/sharded.py" --folder "$T" --logs "$LOGS" \
+    PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/sharded.py" --workdir "$T" --logs "$LOGS" \
         --hosts "${hosts[@]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} --faults "${faults[@]}" \
         ${tls:+--tls} --rounds "${KV_FAILOVER_ROUNDS:-2}" >"$LOGS/said" 2>&1 3>&- || { cat "$LOGS/said" && return 1; }
     sed 's/^/# /' "$LOGS/said" >&3

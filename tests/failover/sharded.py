@@ -1,18 +1,18 @@
-"""Checks that a cluster of three shards with a replica each loses nothing, with real processes on six hosts.
+"""Checks that a cluster of three shards with one replica each loses nothing, with real processes on six hosts.
 
     make cluster-faults ROUNDS=100 SEED=1 FAULTS="source target" TLS=yes
 
-sharded.bats makes the hosts and runs this. Clients work all the time and check each answer (loads.py); some rename files
-from shard to shard. Each round is one of these:
+sharded.bats creates the hosts and runs this script. Clients run continuously and verify each reply (loads.py). Some of
+them rename files across shards. Each round is one of these:
 
-    host      a host loses its power, each in turn; all clients have to get on without it
-    move      the slots that the clients use move to another shard
+    host      a host loses power, each in turn; all clients must make progress without it
+    move      the slots that the clients use migrate to another shard
     source, target, sentinel
-              the same, and at a random moment the primary of that side, or a node that runs a sentinel, is killed
-    calm      nothing happens, which shows the pauses that the machine itself causes
+              a migration during which the source's or target's primary, or a node that hosts a sentinel, is killed
+    calm      no fault, which measures the pauses caused by the machine itself
 
-After each round the cluster has to become healthy, `kv cluster check` has to find nothing, and all that was acknowledged has
-to be there.
+After each round, the cluster must become healthy, `kv cluster check` must pass, and every acknowledged write must
+exist.
 """
 import argparse
 import json
@@ -23,23 +23,23 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", folder) for folder in ("coherence", "lib")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", workdir) for workdir in ("coherence", "lib")]
 
 import loads
-from cluster import BIN, NODE_PORT, PASSWORD, PATIENCE_S, Daemon, call, choose_links, connect
-from rig import await_for
+from cluster import BIN, NODE_PORT, PASSWORD, TIMEOUT_S, Daemon, call, choose_links, connect
+from harness import wait_until
 
 KINDS = ("host", "move", "source", "target", "sentinel", "calm")
-BALLAST_KEYS = 5000  # in a slot that moves along, so that a kill may find the copy under way
+BALLAST_KEYS = 5000  # in a migrating slot, so that a kill can hit the copy phase
 
 
 class Host:
-    def __init__(self, cluster, name, keeper):
-        self.name, self.folder, self.logs = name, cluster.folder, cluster.logs
-        self.there = ["nsenter", f"--net=/proc/{keeper}/ns/net"]
+    def __init__(self, cluster, name, netns_pid):
+        self.name, self.workdir, self.logs = name, cluster.workdir, cluster.logs
+        self.there = ["nsenter", f"--net=/proc/{netns_pid}/ns/net"]
         self.node = Daemon(self, "node", NODE_PORT, [
             f"{BIN}/kvcored", "--listen", f"0.0.0.0:{NODE_PORT}", "--announce", f"{name}:{NODE_PORT}",
-            "--dir", f"{self.folder}/{name}.node/data", "--password-file", f"{self.folder}/password",
+            "--dir", f"{self.workdir}/{name}.node/data", "--password-file", f"{self.workdir}/password",
             *cluster.links.options(name)])
 
     def cable(self, state):
@@ -47,33 +47,33 @@ class Host:
 
 
 class Cluster:
-    def __init__(self, folder, logs, keepers, tls):
-        self.folder, self.logs, self.mounts = folder, logs, []
+    def __init__(self, workdir, logs, netns_pids, tls):
+        self.workdir, self.logs, self.mounts = workdir, logs, []
         self.log = open(f"{logs}/mounts.log", "a", encoding="utf-8")
         os.environ["KV_PASSWORD"] = PASSWORD
-        with open(f"{folder}/password", "w", encoding="ascii") as file:
+        with open(f"{workdir}/password", "w", encoding="ascii") as file:
             file.write(PASSWORD)
-        self.links = choose_links(tls, folder, logs, sorted(keepers))
-        self.hosts = {name: Host(self, name, keepers[name]) for name in sorted(keepers)}
+        self.links = choose_links(tls, workdir, logs, sorted(netns_pids))
+        self.hosts = {name: Host(self, name, netns_pids[name]) for name in sorted(netns_pids)}
         self.address = f"{self.links.scheme}://{','.join(self.hosts)}"
-        # For `kv`, which shakes hands with each node that it is given. Only one host fails at a time.
+        # A shorter address for `kv`, which handshakes with every listed node. Only one host fails at a time.
         self.brief = f"{self.links.scheme}://{','.join(list(self.hosts)[:3:2])}" if tls else self.address
 
     def start(self):
         names = list(self.hosts)
-        self.links.watch(list(self.hosts.values()))
+        self.links.start_capture(list(self.hosts.values()))
         for host in self.hosts.values():
             host.node.start()
         for name in names:
-            await_for(lambda: self.run("-s", f"{self.links.scheme}://{name}", "ls").returncode == 0,
+            wait_until(lambda: self.run("-s", f"{self.links.scheme}://{name}", "ls").returncode == 0,
                       f"the node on {name} does not start")
         self.kv("cluster", "create", *(f"{one}:{NODE_PORT},{other}:{NODE_PORT}" for one, other in zip(names[::2], names[1::2])))
         self.await_health()
         self.links.mount(self, self.address, self.address)
 
     def run(self, *command, given=None):
-        return subprocess.run(loads.WITH_US + [f"{BIN}/kv", "-s", self.brief, *command], input=given, capture_output=True,
-                              text=True, check=False, timeout=2 * PATIENCE_S)
+        return subprocess.run(loads.DIE_WITH_PARENT + [f"{BIN}/kv", "-s", self.brief, *command], input=given, capture_output=True,
+                              text=True, check=False, timeout=2 * TIMEOUT_S)
 
     def kv(self, *command, given=None):
         ran = self.run(*command, given=given)
@@ -99,15 +99,15 @@ class Cluster:
         return None
 
     def await_health(self):
-        found, rest_s = [], max(0.05, self.links.kv_rest_s)
-        await_for(lambda: found.append(self.status_if_healthy()) or found[-1] or time.sleep(rest_s), self.state, PATIENCE_S)
+        found, sleep_s = [], max(0.05, self.links.kv_sleep_s)
+        wait_until(lambda: found.append(self.status_if_healthy()) or found[-1] or time.sleep(sleep_s), self.state, TIMEOUT_S)
         return found[-1]
 
     def host_at(self, address):
         return self.hosts[address.partition(":")[0]]
 
     def locate(self, names):
-        """(slot, shard) of each."""
+        """Returns (slot, shard) for each name."""
         return [(line.split()[1], int(line.split()[3])) for line in self.kv("cluster", "locate", *names).splitlines()]
 
     def close(self):
@@ -120,7 +120,7 @@ class Cluster:
             subprocess.run(["umount", "--lazy", "--no-canonicalize", path], check=False)
 
 
-class Clients(loads.Crowd):
+class Clients(loads.ClientGroup):
     def __init__(self, cluster):
         first, second = cluster.mounts
         candidates = [f"place{number}" for number in range(40)]
@@ -128,7 +128,7 @@ class Clients(loads.Crowd):
         self.counters = [loads.Counter("moving", cluster.links.by_proxy(cluster.address))]
         self.counters += [loads.Counter(name, ["-s", cluster.brief]) for name in spread]
         self.lines = loads.MountLines("by-mount", first)
-        self.lines.rest_s = 0.002
+        self.lines.sleep_s = 0.002
         for counter in self.counters:
             cluster.kv("set", counter.name, "0")
         cluster.kv("mkdir", self.lines.name)
@@ -138,7 +138,7 @@ class Clients(loads.Crowd):
         since = cluster.kv("watch", "--index").strip()
         watch = [f"{BIN}/kv", "-s", cluster.address, "watch", "--since", since]
         followed = f"{first.path}/.kvfs/watch/moving"
-        self.followed = os.open(followed, os.O_RDONLY)  # the mount watches from here on
+        self.followed = os.open(followed, os.O_RDONLY)  # the mount's watch starts here
         watchers = [loads.Watcher("the mount's watcher", self.counters[0], ["tail", "-n", "+1", "-s", "0.05", "-f", followed]),
                     loads.WideWatcher("kv watch of everything", self.counters[0], watch),
                     loads.Watcher("kv watch", self.counters[1], watch + [self.counters[1].name])]
@@ -162,63 +162,65 @@ class Rounds:
     def __init__(self, cluster, clients):
         self.cluster, self.clients, self.lost, self.cancelled = cluster, clients, 0, 0
 
-    def lose_host(self, say):
+    def lose_host(self, report):
         host = list(self.cluster.hosts.values())[self.lost % len(self.cluster.hosts)]
         self.lost += 1
-        say(f"{host.name} loses its power")
+        report(f"{host.name} loses its power")
         host.cable("down")
         host.node.end()
         self.clients.await_progress()
         host.cable("up")
         host.node.start()
 
-    def move(self, kind, status, chance, say):
-        places = self.cluster.locate(self.clients.moving)
-        source = places[1][1]  # the ballast's
-        target = chance.choice([shard["shard"] for shard in status["shards"] if shard["shard"] != source])
+    def move(self, kind, status, rng, report):
+        locations = self.cluster.locate(self.clients.moving)
+        source = locations[1][1]  # the ballast's
+        target = rng.choice([shard["shard"] for shard in status["shards"] if shard["shard"] != source])
         primaries = {shard["shard"]: shard["primary"] for shard in status["shards"]}
         victim = {"source": primaries[source], "target": primaries[target],
-                  "sentinel": chance.choice(status["sentinels"])["address"]}.get(kind)
-        say(f"slots move to shard {target}" + (f", and {victim} is killed ({kind})" if victim else ""))
+                  "sentinel": rng.choice(status["sentinels"])["address"]}.get(kind)
+        report(f"slots move to shard {target}" + (f", and {victim} is killed ({kind})" if victim else ""))
         command = [f"{BIN}/kv", "-s", self.cluster.address, "cluster", "move", "--to", str(target)]
-        with subprocess.Popen(command + [slot for slot, _ in places], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True) as mover:
+        with subprocess.Popen(command + [slot for slot, _ in locations], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+                              text=True) as migration:
             if victim:
-                self.await_moment(self.cluster.host_at(primaries[source]), mover, chance)
-                self.kill(self.cluster.host_at(victim).node, chance)
-            said = mover.communicate(timeout=2 * PATIENCE_S)[0]
-        if mover.returncode:
-            raise SystemExit(f"kv cluster move ended with {mover.returncode}: {said}")
-        self.cancelled += said.count("cancelled")
+                self.await_moment(self.cluster.host_at(primaries[source]), migration, rng)
+                self.kill(self.cluster.host_at(victim).node, rng)
+            output = migration.communicate(timeout=2 * TIMEOUT_S)[0]
+        if migration.returncode:
+            raise SystemExit(f"kv cluster move ended with {migration.returncode}: {output}")
+        self.cancelled += output.count("cancelled")
         loads.expect("the shards", {shard for _, shard in self.cluster.locate(self.clients.moving)}, {target})
 
     @staticmethod
-    def await_moment(source, mover, chance):
-        """Somewhere in the copy, or in the few milliseconds of the freeze and the swap."""
-        stage, within_s = chance.choice((("sending", 0.05), ("frozen", 0), ("frozen", 0.02)))
-        peer = connect(source.name, timeout_s=PATIENCE_S, replica=True)[0]
-        while mover.poll() is None and call(peer, "info", "cluster")["cluster"]["stage"] not in (stage, "frozen"):
+    def await_moment(source, migration, rng):
+        """Waits until the migration is in its copy phase, or in the few milliseconds of the freeze and the slot map
+        update."""
+        stage, within_s = rng.choice((("sending", 0.05), ("frozen", 0), ("frozen", 0.02)))
+        peer = connect(source.name, timeout_s=TIMEOUT_S, replica=True)[0]
+        while migration.poll() is None and call(peer, "info", "cluster")["cluster"]["stage"] not in (stage, "frozen"):
             time.sleep(0.001)
-        time.sleep(chance.uniform(0, within_s))
+        time.sleep(rng.uniform(0, within_s))
 
-    def kill(self, node, chance):
-        """It is back at once, or when the others have got on without it."""
+    def kill(self, node, rng):
+        """Kills the node, and restarts it either immediately or after the clients have made progress without it."""
         node.end()
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             self.clients.await_progress()
         node.start()
 
-    def play(self, kind, chance, say):
-        """Returns the longest pause of a client, and whose it was."""
+    def run_round(self, kind, rng, report):
+        """Runs one round. Returns the longest pause of the migrating slot's writer, that of any client, and that
+        client's name."""
         status = self.cluster.await_health()
         self.clients.longest_pause()
         self.clients.lines.longest_s.value = 0
         if kind == "host":
-            self.lose_host(say)
+            self.lose_host(report)
         elif kind == "calm":
             time.sleep(0.5)
         else:
-            self.move(kind, status, chance, say)
+            self.move(kind, status, rng, report)
         self.clients.await_progress()
         pauses = self.clients.lines.longest_s.value, *self.clients.longest_pause()
         self.cluster.await_health()
@@ -227,22 +229,22 @@ class Rounds:
         return pauses
 
 
-def play_all(cluster, clients, options):
+def run_rounds(cluster, clients, options):
     rounds, pauses = Rounds(cluster, clients), {}
-    rounds.lost = 2 * options.seed  # the first is one that began as a primary, so a short run has a failover
+    rounds.lost = 2 * options.seed  # start with a host that was initially a primary, so that a short run has a failover
     with open(f"{options.logs}/rounds.log", "a", encoding="ascii", buffering=1) as log:
         for number in range(options.rounds):
-            def say(text):
+            def report(text):
                 now = time.time()
                 print(f"{time.strftime('%T', time.gmtime(now))}.{int(now % 1 * 1000):03} round {number + 1}: {text}", file=log)
 
             kind = options.faults[number % len(options.faults)]
-            writer_s, any_s, whose = rounds.play(kind, random.Random(f"{options.seed} {number}"), say)
+            writer_s, any_s, whose = rounds.run_round(kind, random.Random(f"{options.seed} {number}"), report)
             pauses.setdefault(kind, []).append((writer_s, any_s))
-            say(f"healthy; the longest pause was {any_s:.3f} s ({whose})")
+            report(f"healthy; the longest pause was {any_s:.3f} s ({whose})")
     clients.check()
-    print(f"{options.rounds} rounds, {rounds.cancelled} moves cancelled and begun again, "
-          f"{sum(load.done.value for load in clients.all if load.writes)} changes checked, none lost or repeated")
+    print(f"{options.rounds} rounds, {rounds.cancelled} migrations cancelled and restarted, "
+          f"{sum(load.done.value for load in clients.all if load.writes)} writes checked, none lost or repeated")
     print("longest pause in ms   of a writer in the moving slot   of any client")
     print("           rounds                 median      most   median      most")
     for kind, each in pauses.items():
@@ -252,17 +254,17 @@ def play_all(cluster, clients, options):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--folder", required=True, help="for disks and mounts")
-    parser.add_argument("--logs", required=True, help="a folder for the logs")
-    parser.add_argument("--hosts", nargs=6, required=True, metavar="NAME=PROCESS", help="each with who keeps its network")
+    parser.add_argument("--workdir", required=True, help="for disks and mounts")
+    parser.add_argument("--logs", required=True, help="directory for the logs")
+    parser.add_argument("--hosts", nargs=6, required=True, metavar="NAME=PROCESS", help="each with a pid in its network namespace")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS, help="the rounds take turns with these")
+    parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS, help="the rounds cycle through these")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     print(f"seed {options.seed}", flush=True)
-    cluster = Cluster(options.folder, options.logs, dict(host.split("=") for host in options.hosts), options.tls)
+    cluster = Cluster(options.workdir, options.logs, dict(host.split("=") for host in options.hosts), options.tls)
     clients = None
     try:
         cluster.start()
@@ -270,7 +272,7 @@ def main():
         for load in clients.all:
             load.process.start()
         clients.await_progress()
-        play_all(cluster, clients, options)
+        run_rounds(cluster, clients, options)
         clients.close()
         cluster.links.check(clients.secrets() + ["ballast", "x" * 16, "rename on a mount"])
     finally:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Single faults on three hosts that random rounds meet too seldom, or that show only as a long wait.
+# Specific faults on three hosts, which the random rounds rarely hit or which show up only as a long wait.
 
 load ../lib/common
 load ../crash/hosts
@@ -21,7 +21,7 @@ teardown() {
     teardown_kvfs
 }
 
-# start_node NAME [ARGUMENT...]: its group id is 7400, by which nft knows its packets.
+# start_node NAME [ARGUMENT...]: runs the node with group id 7400, so that nft can match its packets.
 start_node() {
     start_at "$1" setpriv --regid 7400 --clear-groups kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" \
         --password-file "$T/password" "${@:2}" >>"$T/$1.log" 2>&1
@@ -47,7 +47,7 @@ store() { at clients kv -s "$SENTINEL_STORE" "$@"; }
 
 are_in_sync() { [ "$(store --timeout 2s replicas --json | jq '[.[] | select(.in_sync == 1)] | length')" = 3 ]; }
 
-# begin_watching STORE: until the first change. What happens to its connection is in $T/watch.log.
+# begin_watching STORE: starts kv watch for one event. Its connection errors go to $T/watch.log.
 begin_watching() {
     start_at clients kv -s "$1" watch --since "$(store watch --index)" --count 1 >"$T/line" 2>"$T/watch.log"
     WATCHER=$STARTED_PID
@@ -55,7 +55,7 @@ begin_watching() {
     wait_until is_watched
 }
 
-@test "a primary that reaches only the sentinel on its own host does not take all others out, and is replaced" {
+@test "a primary that reaches only its local sentinel cannot remove the other members, and is replaced" {
     start_all 1s
     store set key v
     at a nft -f - <<END
@@ -66,7 +66,7 @@ END
     [ "$(store get key)" = v ]
 }
 
-@test "a client follows a primary that comes back at another address before it is replaced" {
+@test "a client follows a primary that restarts at another address before any failover" {
     start_all 10m
     begin_watching "$SENTINEL_STORE"
     at a ip addr del 10.77.0.1/24 dev cable
@@ -81,7 +81,7 @@ END
     grep -q 'its name has another address now' "$T/watch.log"
 }
 
-@test "a client gives up a connection that was cut long before TCP does" {
+@test "a client abandons a dead connection long before TCP times out" {
     start_all 10m
     begin_watching "$SENTINEL_STORE"
     at a nft -f - <<END
@@ -96,7 +96,7 @@ END
     wait "$WATCHER"
 }
 
-@test "a mount stays with a primary that only waits for its sentinels" {
+@test "a mount stays connected to a primary that is only waiting for its sentinels" {
     [ -z "${KV_NO_MOUNT:-}" ] || skip "$KV_NO_MOUNT"
     start_all 10m
     mkdir "$T/mnt"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# A shard with sentinels on three hosts, and TLS: going over to it, a wrong name, and what a failover costs in handshakes.
+# TLS on a shard with sentinels on three hosts: a rolling switch from plaintext, a certificate with the wrong name, and
+# the number of handshakes during a failover.
 
 load ../lib/common
 load ../crash/hosts
@@ -23,13 +24,13 @@ teardown() {
     teardown_kvfs
 }
 
-# start_node NAME [WORD=VALUE...], start_sentinel NAME [WORD=VALUE...]: one that runs is stopped first.
+# start_node NAME [OPTION=VALUE...], start_sentinel NAME [OPTION=VALUE...]: a running instance is stopped first.
 start_node() {
-    local words=("${@:2}")
-    [ "$1" = a ] || words+=(replica-of=a)
+    local options=("${@:2}")
+    [ "$1" = a ] || options+=(replica-of=a)
     [ -z "${NODES[$1]:-}" ] || { kill "${NODES[$1]}" && wait "${NODES[$1]}"; }
     start_at "$1" kvcored --listen 0.0.0.0:7400 --announce "$1:7400" --dir "$T/$1" --password-file "$T/password" \
-        "${words[@]/#/--}" >>"$T/$1.log" 2>&1
+        "${options[@]/#/--}" >>"$T/$1.log" 2>&1
     NODES[$1]=$STARTED_PID
 }
 
@@ -49,7 +50,7 @@ is_healthy() {
     [ "$(store --timeout 2s replicas | grep -cE '(serving|following) +yes')" = 3 ]
 }
 
-# restart_each [WORD=VALUE...]: with its certificate, one host after the other.
+# restart_each [OPTION=VALUE...]: restarts one host after the other, with its certificate and these options.
 restart_each() {
     local name
     for name in a b c; do
@@ -64,20 +65,20 @@ restart_each() {
     done
 }
 
-write_on() {
+keep_writing() {
     while [ ! -e "$T/enough" ]; do
         store incr count >>"$T/counts"
         sleep 0.4
     done
 }
 
-@test "a running shard with sentinels goes over to TLS, and no write fails" {
+@test "a running shard with sentinels switches to TLS without a failed write" {
     local name
     [ -n "${KV_FAILOVER_TLS:-}" ] || skip "too long for make check: make failover TLS=yes"
     echo kv >"$T/scheme"
     for name in a b c; do start_node $name && start_sentinel $name; done
     wait_until is_healthy
-    write_on 3>&- &
+    keep_writing 3>&- &
     WRITER=$!
     restart_each tls-plaintext=anywhere tls-replication=no
     echo kvs >"$T/next" && mv "$T/next" "$T/scheme"
@@ -90,7 +91,7 @@ write_on() {
     [[ $output == *"accepts only connections with TLS"* ]]
 }
 
-@test "a client that looks for the primary does not shake hands for each question" {
+@test "a client that searches for the primary does not handshake for each query" {
     local name before
     # shellcheck disable=SC2046
     for name in a b; do start_node $name $(certificate_of $name); done
@@ -103,7 +104,7 @@ write_on() {
     [ $(($(accepted) - before)) -le 15 ]
 }
 
-@test "a replica whose certificate has another name is not handed over to, until it has a right one" {
+@test "a replica whose certificate has the wrong name is not a switchover target until that is fixed" {
     local name why="this client refuses the server's certificate 'c': wrong name: it is not for b, but for c"
     cp "$T/c.pem" "$T/wrong.pem"
     # shellcheck disable=SC2046
@@ -115,8 +116,8 @@ write_on() {
     [[ $status != 0 && $output == *"b:7400 cannot take over: $why"* ]]
     # shellcheck disable=SC2046
     for name in a b c; do start_sentinel $name $(certificate_of $name); done
-    tells_why() { at clients kv -s kvs+sentinel://a/cache --timeout 2s sentinel status | grep -qxF "b:7400: $why"; }
-    wait_until tells_why
+    reports_reason() { at clients kv -s kvs+sentinel://a/cache --timeout 2s sentinel status | grep -qxF "b:7400: $why"; }
+    wait_until reports_reason
     mv "$T/b.pem" "$T/wrong.pem"
     wait_until grep -q 'b:7400 is accepted again' "$T/a.log"
     [ "$(at clients kv -s kvs://a failover)" = b:7400 ]

@@ -1,8 +1,8 @@
-"""Decides whether a resource has levelled off. Pure.
+"""Decides whether the usage of a resource has levelled off. This module does no I/O.
 
-The first third of a run is warm-up. A resource still grows if, from the second third to the last, its mean rises by more
-than the tolerance and it also reaches a new peak. Means alone would flag a log that is truncated at irregular intervals,
-and peaks alone a single burst.
+The first third of a run is warm-up. A resource still grows if, from the second third to the last, its mean rises by
+more than the tolerance and it also reaches a new peak. Means alone would flag a log that is truncated at irregular
+intervals, and peaks alone a single burst.
 """
 import statistics
 from typing import NamedTuple, Optional
@@ -20,7 +20,8 @@ class Growth(NamedTuple):
 
 
 def measure_growth(series: Series, duration_s: float, slack: float) -> Optional[Growth]:
-    """The tolerance is RELATIVE_TOLERANCE of the mean, plus `slack`. None: the second or the last third has no sample."""
+    """The tolerance is RELATIVE_TOLERANCE of the mean, plus `slack`. Returns None if the second or last third has no
+    sample."""
     first, middle, last = ([value for at_s, value in series if min(2, int(3 * at_s / duration_s)) == third] for third in range(3))
     if not middle or not last:
         return None

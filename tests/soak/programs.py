@@ -52,15 +52,15 @@ class Settings(NamedTuple):
 
 
 def payload(label, entry, mean_bytes):
-    """Incompressible, and between a quarter and seven quarters of the mean."""
+    """Returns incompressible bytes, between a quarter and seven quarters of the mean in length."""
     generator = random.Random(f"{label} {entry}")
     return generator.randbytes(generator.randint(mean_bytes // 4, mean_bytes * 7 // 4))
 
 
 class Program:
-    ENTRY_BYTES = 0  # mean
+    ENTRY_BYTES = 0  # mean size
     STEPS_PER_S = 0.0
-    DIRECTORIES = ()  # its top-level directories, whose slots are moved
+    DIRECTORIES = ()  # the program's top-level directories, whose slots are migrated
 
     def __init__(self, settings):
         self.settings, self.errors = settings, []
@@ -82,7 +82,7 @@ class Program:
             self.errors.append(f"wrong contents of {what}: {len(found)} bytes, expected {len(expected)}")
 
     def run(self, *command, stdin=b"", **variables):
-        """The user's own configuration and proxies stay out of the environment."""
+        """Runs a command in a clean environment, without the user's configuration and proxies."""
         environment = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(self.home), "LC_ALL": "C", **variables}
         environment.update((name, value) for name, value in os.environ.items() if name.endswith("SAN_OPTIONS"))
         return subprocess.run([shutil.which(command[0]), *command[1:]], input=stdin, capture_output=True, cwd=self.home,
@@ -223,7 +223,7 @@ class Npm(Program):
         return [not any(f"/soak-{number}-1.0.0.tgz" in line for line in downloads) for number in numbers]
 
 
-# --- key clients ---
+# --- key-value clients ---
 
 
 class Keys(Program):

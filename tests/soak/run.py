@@ -1,8 +1,8 @@
-"""make soak: real programs use a full cache from two mounts, during snapshots, failovers and slot moves.
+"""make soak: real programs use a full cache from two mounts, during snapshots, failovers and slot migrations.
 
 The store is one fifth the size of the programs' data, with allkeys-lru and default settings otherwise. The run fails if
   - an error or wrong contents reach a program (programs.py),
-  - a snapshot, failover or move fails, or a daemon exits (topology.py),
+  - a snapshot, failover or migration fails, or a daemon exits (topology.py),
   - the resident memory, disk use or descriptors of a daemon do not level off (growth.py),
   - nothing was evicted, an event never ran, or a program had no hit in the last third.
 """
@@ -39,7 +39,7 @@ FULL_RUN_SLACKS = {"memory": 2 * MIB, "disk": 8 * MIB, "descriptors": 1}  # see 
 
 
 class Results:
-    """What the programs and events report, from any thread."""
+    """Collects the results of the programs and events. Thread-safe."""
 
     def __init__(self, log):
         self.lock, self.log, self.start_s = threading.Lock(), log, time.monotonic()
@@ -50,7 +50,7 @@ class Results:
     def elapsed_s(self):
         return time.monotonic() - self.start_s
 
-    def note(self, text, is_printed=False):
+    def log_line(self, text, is_printed=False):
         line = f"{self.elapsed_s():6.1f}  {text}"
         self.log.write(f"{time.strftime('%H:%M:%S')} {line}\n")
         if is_printed:
@@ -62,7 +62,7 @@ class Results:
         kind = f"{source}: " + re.sub(r"\b\d+\b", "N", re.sub(r"[^\s'\"]*/[^\s'\"]*", "PATH", message))
         with self.lock:
             self.failures[kind] += 1
-            self.note(f"ERROR {source}: {message}", self.failures[kind] == 1)
+            self.log_line(f"ERROR {source}: {message}", self.failures[kind] == 1)
 
     def add_step(self, program, hits, misses, took_s, errors):
         with self.lock:
@@ -108,12 +108,13 @@ class Worker:
 
 
 def start_workers(options, cluster, results, cleanup):
-    """One after the other: joblib clears its cache if it reads the function's code while another process writes it."""
+    """Starts the workers one at a time: joblib clears its cache if it reads a function's code while another process
+    writes it."""
     registry = start_registry() if "npm" in options.programs else ""
     data_bytes = options.store_mib * MIB * DATA_PER_STORE_BYTE // len(options.programs)
     workers = []
     for program, (host, mount) in itertools.product(options.programs, enumerate(cluster.mounts)):
-        workers.append(Worker(Settings(program, host, options.seed, data_bytes, options.pace, mount.path, cluster.folder,
+        workers.append(Worker(Settings(program, host, options.seed, data_bytes, options.pace, mount.path, cluster.workdir,
                                        cluster.direct(), cluster.proxy_address, registry), results))
         cleanup.callback(workers[-1].kill)
         workers[-1].has_stepped.wait(COMMAND_TIMEOUT_S)
@@ -128,7 +129,7 @@ def run_events(options, events, results, stopping):
             break
         start_s = time.monotonic()
         try:
-            results.note(f"{event()}, in {time.monotonic() - start_s:.1f} s")
+            results.log_line(f"{event()}, in {time.monotonic() - start_s:.1f} s")
             results.events += 1
         except (SystemExit, Exception) as error:
             results.fail(event.__name__, str(error) or repr(error))

@@ -1,6 +1,6 @@
 """The cluster under the soak test: two shards with a replica each, two mounts, and the events that disturb them.
 
-The nodes of shard 1 are never restarted, since a restart would hide a leak; they fail over by handover and by SIGSTOP. The
+The nodes of shard 1 are never restarted, since a restart would hide a leak; they fail over by switchover and by SIGSTOP. The
 nodes of shard 2 are killed and replaced.
 """
 import contextlib
@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("coherence", "lib")]
 from faults import Faults
-from rig import BIN, PASSWORD, await_for
-from shards import ClusterRig
+from harness import BIN, PASSWORD, wait_until
+from shards import ClusterHarness
 from raw_client import RawClient
 
 __all__ = ["BIN", "PASSWORD", "CacheCluster", "Events", "connect"]
@@ -33,14 +33,14 @@ def connect(address, timeout_s):
     return client
 
 
-class CacheCluster(ClusterRig):
+class CacheCluster(ClusterHarness):
     def __init__(self, store_bytes, with_proxy):
         super().__init__(types.SimpleNamespace(mounts=MOUNTS, lease=DEFAULT_LEASE_S, replicas=1, shards=SHARDS, proxy=False))
         self.shard_bytes, self.with_proxy = store_bytes // SHARDS, with_proxy
         self.node_options = ["--maxmemory", str(self.shard_bytes), "--maxmemory-policy", "allkeys-lru"]
 
     def users_option(self):
-        """The rig appends the result to the command line of each node, and of the proxy."""
+        """The harness appends the result to the command line of each node and of the proxy."""
         return self.node_options
 
     def start_nodes(self):
@@ -51,11 +51,11 @@ class CacheCluster(ClusterRig):
             self.node_options = node_options
 
     def address_for(self, namespace):
-        """Only key clients use the proxy."""
+        """Only key-value clients use the proxy."""
         return self.direct()
 
     def pids(self):
-        """Of every daemon, by a name that survives a restart."""
+        """Returns the pid of every daemon, under a name that survives a restart."""
         pids = {f"node {node.number}": node.process.pid for node in self.all_nodes()}
         for mount in self.mounts:
             pid = pids[f"mount {mount.name}"] = mount.process.pid
@@ -65,7 +65,7 @@ class CacheCluster(ClusterRig):
         return {**pids, "proxy": self.proxy.pid} if self.proxy else pids
 
     def measure_resources(self):
-        """{(daemon, resource): value}. A node that is down is left out."""
+        """Returns {(daemon, resource): value}. A node that is down is omitted."""
         values = {}
         for name, pid in self.pids().items():
             with contextlib.suppress(OSError):
@@ -73,11 +73,11 @@ class CacheCluster(ClusterRig):
                     values[name, "memory"] = pages * os.sysconf("SC_PAGESIZE")
                     values[name, "descriptors"] = len(os.listdir(f"/proc/{pid}/fd"))
         for node in self.all_nodes():
-            values[f"node {node.number}", "disk"] = disk_bytes(f"{self.folder}/data{node.number}")
+            values[f"node {node.number}", "disk"] = disk_bytes(f"{self.workdir}/data{node.number}")
         return values
 
     def primary_infos(self):
-        """The reply to `info` of each shard's primary. A shard that is failing over is left out."""
+        """Returns the `info` reply of each shard's primary. A shard that is failing over is omitted."""
         infos = {}
         for number, shard in enumerate(self.shards):
             for node in shard:
@@ -124,13 +124,13 @@ class Events:
 
     def __init__(self, cluster, directories, seed):
         self.cluster, self.random, self.faults = cluster, random.Random(f"{seed} events"), Faults(cluster, (), seed)
-        self.cycle = (self.snapshot, self.move_directory, self.hand_over, self.move_back, self.kill_primary,
+        self.cycle = (self.snapshot, self.move_directory, self.switch_over, self.move_back, self.kill_primary,
                       self.snapshot, self.move_range, self.pause_primary, self.move_back, self.replace_replica)
         self.range_starts = set(range(0, SLOTS, RANGE_SLOTS))  # of the ranges that contain none of the directories
         self.last_move = None
         moves = []
         for number, name in enumerate(directories):
-            _, slot, _, shard, *_ = cluster.must("cluster", "locate", name).split()
+            _, slot, _, shard, *_ = cluster.kv_checked("cluster", "locate", name).split()
             owner = 1 + number % SHARDS
             if int(shard) != owner:
                 self.move(Move(name, slot, int(shard), owner))
@@ -142,7 +142,7 @@ class Events:
         self.cluster.nodes = self.cluster.shards[number - 1]
 
     def command(self, node, *command):
-        text, succeeded = node.ask(*command)
+        text, succeeded = node.run_kv(*command)
         if not succeeded:
             raise SystemExit(f"kv {' '.join(command)} on node {node.number}: {text.strip()}")
 
@@ -153,7 +153,7 @@ class Events:
 
     def move(self, move):
         self.last_move = move
-        self.cluster.must("cluster", "move", "--to", str(move.target), move.slots)
+        self.cluster.kv_checked("cluster", "move", "--to", str(move.target), move.slots)
         return f"move of {move.name} to shard {move.target}"
 
     def move_directory(self):
@@ -167,11 +167,11 @@ class Events:
     def move_back(self):
         return self.move(self.last_move._replace(source=self.last_move.target, target=self.last_move.source))
 
-    def hand_over(self):
+    def switch_over(self):
         self.select_shard(1)
         self.command(self.cluster.primary(), "failover")
         self.cluster.await_all_in_sync()
-        return "failover of shard 1 by handover"
+        return "failover of shard 1 by switchover"
 
     def pause_primary(self):
         self.select_shard(1)
@@ -191,11 +191,11 @@ class Events:
             self.command(replica, "failover")
             self.cluster.await_all_in_sync()
         replica.kill()
-        shutil.rmtree(f"{self.cluster.folder}/data{replica.number}")
+        shutil.rmtree(f"{self.cluster.workdir}/data{replica.number}")
         try:
-            await_for(lambda: primary.ask("forget", replica.address)[1], "the primary does not forget its dead replica")
+            wait_until(lambda: primary.run_kv("forget", replica.address)[1], "the primary does not forget its dead replica")
         finally:
             replica.start()
-        self.cluster.must("cluster", "add", f"{primary.address},{replica.address}")
+        self.cluster.kv_checked("cluster", "add", f"{primary.address},{replica.address}")
         self.cluster.await_all_in_sync()
         return "full sync of a new replica of shard 2"
