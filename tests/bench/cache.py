@@ -19,10 +19,10 @@ import sys
 import time
 from typing import Any, Optional
 
-import rig as rigs
+import harness
 from report import Report
 
-sys.path.insert(0, os.path.join(rigs.TOP, "tests/lib"))
+sys.path.insert(0, os.path.join(harness.TOP, "tests/lib"))
 from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 MAXMEMORY_BYTES = 16 << 20
@@ -96,19 +96,20 @@ class Cache:
         self.hits.append(value == value_of(entry))
 
     def capacity(self) -> int:
-        """The highest count, not the mean: a store that empties itself must not get a smaller reference for it."""
+        """Returns the highest entry count, not the mean: a store that empties itself must not get a smaller
+        reference."""
         return max(self.counts)
 
 
 class Kvfs(Cache):
     """Entries whose parity is in `file_parities` go through one of two mounts, chosen at random; the others are keys."""
 
-    def __init__(self, rig: rigs.Rig, name: str, file_parities: tuple[int, ...]) -> None:
+    def __init__(self, runner: harness.Runner, name: str, file_parities: tuple[int, ...]) -> None:
         super().__init__()
-        address, _ = rig.kvcored("--dir", rig.folder(name), "--maxmemory", str(MAXMEMORY_BYTES),
+        address, _ = runner.kvcored("--dir", runner.workdir(name), "--maxmemory", str(MAXMEMORY_BYTES),
                                  "--maxmemory-policy", "allkeys-lru")
         self.client, self.file_parities, self.random = RawClient(address), file_parities, random.Random(SEED)
-        self.mounts = [rig.mount(f"{name}-{number}", os.path.join(rigs.BIN, "kvfs"), "-f", address).path
+        self.mounts = [runner.mount(f"{name}-{number}", os.path.join(harness.BIN, "kvfs"), "-f", address).path
                        for number in range(2 if file_parities else 0)]
         self.path = ""
 
@@ -140,9 +141,9 @@ class Kvfs(Cache):
 
 
 class Redis(Cache):
-    def __init__(self, rig: rigs.Rig, program: str) -> None:
+    def __init__(self, runner: harness.Runner, program: str) -> None:
         super().__init__()
-        port = rig.redis("--maxmemory", str(MAXMEMORY_BYTES), "--maxmemory-policy", "allkeys-lru", program=program)
+        port = runner.redis("--maxmemory", str(MAXMEMORY_BYTES), "--maxmemory-policy", "allkeys-lru", program=program)
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.replies = self.socket.makefile("rb")
 
@@ -175,12 +176,12 @@ class Trace:
             for cache in caches:
                 cache.read(entry)
             if number % SAMPLE_EVERY == 0:
-                rigs.progress(f"cache: {title}: {number:,} of {len(self.entries):,} reads")
+                harness.progress(f"cache: {title}: {number:,} of {len(self.entries):,} reads")
                 for cache in caches if number >= self.warmup else []:
                     cache.counts.append(cache.count_entries())
             if (ahead_s := start_s + number / reads_per_s - time.monotonic()) > 0.005:
                 time.sleep(ahead_s)
-        rigs.progress("")
+        harness.progress("")
 
     def hit_ratio(self, hits: list[bool], parities: tuple[int, ...] = (0, 1)) -> float:
         counted = zip(self.entries[self.warmup:], hits[self.warmup:])
@@ -196,20 +197,20 @@ def add_lru_row(report: Report, what: str, trace: Trace, cache: Cache, parities:
                   f"{min(cache.counts):,} to {cache.capacity():,} entries")
 
 
-def run(rig: rigs.Rig, options: Any, report: Report) -> None:
+def run(runner: harness.Runner, options: Any, report: Report) -> None:
     trace, first = Trace(max(MIN_READS, int(READS * options.scale))), len(report.rows)
 
-    files = Kvfs(rig, "cache-files", (0, 1))
+    files = Kvfs(runner, "cache-files", (0, 1))
     trace.replay("files", [files])
     add_lru_row(report, "files through two mounts", trace, files)
 
-    mixed = Kvfs(rig, "cache-mixed", (0,))
+    mixed = Kvfs(runner, "cache-mixed", (0,))
     trace.replay("files and keys", [mixed])
     add_lru_row(report, "half files, half keys: the files", trace, mixed, (0,))
     add_lru_row(report, "half files, half keys: the keys", trace, mixed, (1,))
 
-    keys = Kvfs(rig, "cache-keys", ())
-    peers = {program: Redis(rig, program) for program in ("redis-server", "valkey-server")
+    keys = Kvfs(runner, "cache-keys", ())
+    peers = {program: Redis(runner, program) for program in ("redis-server", "valkey-server")
              if program == "redis-server" or shutil.which(program)}
     trace.replay("keys", [keys, *peers.values()], REDIS_READS_PER_S)
     add_lru_row(report, "keys", trace, keys)

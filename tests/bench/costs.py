@@ -18,11 +18,11 @@ import msgpack
 
 from cost_rows import ROWS
 from report import print_table
-from rig import progress
+from harness import progress
 
 STALL_BAR_MS = 50
 COPY_BYTES_PER_MS = 500_000  # into newly mapped memory
-GROWTH_BAR = 30  # for ten times the size; n log n and cache misses stay below it, a square does not
+GROWTH_BAR = 30  # for ten times the size; n log n and cache misses stay below this, quadratic growth does not
 GROWTH_FLOOR_MS = 5  # CPU times below this are noise
 IDLE_S = 0.04
 TIMEOUT_S = 20
@@ -77,7 +77,7 @@ class Client:
 
 
 def cpu_ms(pid):
-    """Of the thread that runs the event loop."""
+    """Returns the CPU time of the event loop's thread."""
     with open(f"/proc/{pid}/schedstat", encoding="ascii") as file:
         return int(file.read().split()[0]) / 1e6
 
@@ -91,8 +91,8 @@ def await_condition(condition):
 
 
 class Node:
-    def __init__(self, rig, directory, *options):
-        address, self.process = rig.kvcored("--dir", directory, "--save", "", "--lease", "3600s", *options)
+    def __init__(self, runner, directory, *options):
+        address, self.process = runner.kvcored("--dir", directory, "--save", "", "--lease", "3600s", *options)
         self.port = int(address.rsplit(":", 1)[1])
         self.clients = []
         self.client = self.connect()
@@ -161,24 +161,24 @@ def await_idle(nodes):
     await_condition(lambda: all(node.info("server", "index") >= index and node.is_idle() for node in nodes))
 
 
-def replay_ms(rig, directory, options):
-    """CPU time of all threads for a start from the log, which includes the row's preparation."""
-    node = Node(rig, directory, *options)
+def replay_ms(runner, directory, options):
+    """Returns the CPU time of all threads for a restart from the log, which includes the row's preparation."""
+    node = Node(runner, directory, *options)
     node.client.close()
     with open(f"/proc/{node.process.pid}/stat", encoding="ascii") as file:
         fields = file.read().split()
     return (int(fields[13]) + int(fields[14])) * 1000 / os.sysconf("SC_CLK_TCK")
 
 
-def measure(rig, row, size):
+def measure(runner, row, size):
     """Returns the metrics in ms, or None after a timeout."""
     directory = tempfile.mkdtemp(prefix="kvfs-bench.", dir=os.environ.get("KV_BENCH_DISK", "/var/tmp"))
-    nodes, probes, running = [], [], list(rig.processes)
+    nodes, probes, running = [], [], list(runner.processes)
     options = row.options(size)
     try:
-        nodes.append(Node(rig, f"{directory}/primary", *options))
+        nodes.append(Node(runner, f"{directory}/primary", *options))
         if row.writes:
-            nodes.append(Node(rig, f"{directory}/replica", *options, "--replica-of", f"127.0.0.1:{nodes[0].port}"))
+            nodes.append(Node(runner, f"{directory}/replica", *options, "--replica-of", f"127.0.0.1:{nodes[0].port}"))
             nodes[0].await_info("replication", "in_sync", 2)
             nodes[1].client = nodes[1].connect()
         operation = row.prepare(nodes[0], size)
@@ -191,15 +191,15 @@ def measure(rig, row, size):
         metrics["bar"] = STALL_BAR_MS + (nodes[0].client.longest_bytes + row.reply_bytes(size)) // COPY_BYTES_PER_MS
         if row.writes:
             metrics["replica"] = probes[1].finish()
-            rig.kill([node.process for node in nodes])
-            metrics["replay"] = replay_ms(rig, f"{directory}/primary", options)
+            runner.kill([node.process for node in nodes])
+            metrics["replay"] = replay_ms(runner, f"{directory}/primary", options)
         return metrics
     except (TimeoutError, socket.timeout):
         return None
     finally:
         for probe in probes:
             probe.close()
-        rig.kill([process for process in rig.processes if process not in running])
+        runner.kill([process for process in runner.processes if process not in running])
         for client in (client for node in nodes for client in node.clients):
             client.close()
         shutil.rmtree(directory)
@@ -227,15 +227,15 @@ def cells_of(tenth, full):
                     both(lambda m: m["replay"])]
 
 
-def run(rig, options, report):
+def run(runner, options, report):
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     cells = [["", "size", "CPU", "stall", "wait", "bar", "replica CPU", "replica stall", "replay CPU", "short"]]
     for row in (row for row in ROWS if re.search(options.rows, row.what)):
         progress(row.what)
         size = max(10, int(row.limit * min(1, options.scale)))
-        tenth = measure(rig, row, size // 10)
-        full = tenth and measure(rig, row, size)
+        tenth = measure(runner, row, size // 10)
+        full = tenth and measure(runner, row, size)
         if full:
             missed = add_to_report(report, row.what, tenth, full)
             cells.append([row.what, f"{size:,}", *cells_of(tenth, full), " ".join(missed)])

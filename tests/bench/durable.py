@@ -1,6 +1,7 @@
-"""The rows of durability: the log beside redis's, a snapshot under load, and starting again.
+"""Durability benchmarks: the log against Redis's AOF, snapshots under load, and restarts.
 
-The data lies on the file system of KV_BENCH_DISK (default: /var/tmp), not in memory as in the other parts."""
+Unlike in the other parts, the data is on the file system of KV_BENCH_DISK (default: /var/tmp), not in memory.
+"""
 import json
 import os
 import shutil
@@ -11,8 +12,8 @@ import tempfile
 import threading
 import time
 
-import rig as rigs
-from rig import progress
+import harness
+from harness import progress
 from stores import PER_DIRECTORY, fill, key_of, kvcored_mset, receive
 
 PIPELINES = (1, 16)
@@ -24,12 +25,12 @@ VALUE = b"v" * 64
 
 
 class Disk:
-    """Folders on the disk, gone when the part ends."""
+    """Temporary directories on the disk, which are removed when the part ends."""
 
     def __init__(self):
         self.top = tempfile.mkdtemp(prefix="kvfs-bench.", dir=os.environ.get("KV_BENCH_DISK", "/var/tmp"))
 
-    def folder(self, name):
+    def workdir(self, name):
         path = os.path.join(self.top, name)
         shutil.rmtree(path, ignore_errors=True)
         os.makedirs(path)
@@ -39,22 +40,22 @@ class Disk:
         shutil.rmtree(self.top, ignore_errors=True)
 
 
-def kvcored(rig, folder, *options):
-    process = rig.start(os.path.join(rigs.BIN, "kvcored"), "--listen", "127.0.0.1:0", "--dir", folder, *options)
+def kvcored(runner, workdir, *options):
+    process = runner.start(os.path.join(harness.BIN, "kvcored"), "--listen", "127.0.0.1:0", "--dir", workdir, *options)
     address = process.stdout.readline().split()[-1]
     return address, process
 
 
-def redis(rig, folder, *options):
-    port = rigs.free_port()
-    process = rig.start("redis-server", "--port", str(port), "--dir", folder, "--save", "", *options)
-    rigs.await_for(lambda: rigs.answers(port), process, "redis-server does not listen")
+def redis(runner, workdir, *options):
+    port = harness.free_port()
+    process = runner.start("redis-server", "--port", str(port), "--dir", workdir, "--save", "", *options)
+    harness.wait_for_process(lambda: harness.is_listening(port), process, "redis-server does not listen")
     return port, process
 
 
-def stop(rig, process):
-    rig.processes.remove(process)
-    rigs.end(process)
+def stop(runner, process):
+    runner.processes.remove(process)
+    harness.end(process)
 
 
 def host_port(address):
@@ -64,70 +65,70 @@ def host_port(address):
 
 # --- writing ---
 
-def redis_rate(rig, port, words):
-    lines = rig.run("redis-benchmark", "-p", str(port), "--csv", *words).splitlines()
+def redis_rate(runner, port, args):
+    lines = runner.run("redis-benchmark", "-p", str(port), "--csv", *args).splitlines()
     return next(float(line.split(",")[1].strip('"')) for line in lines if line.startswith('"SET"'))
 
 
-def kv_rate(rig, address, words):
-    return json.loads(rig.run(os.path.join(rigs.BIN, "kv"), "-s", address, "bench", "--json", *words))[0]["ops_per_s"]
+def kv_rate(runner, address, args):
+    return json.loads(runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "bench", "--json", *args))[0]["ops_per_s"]
 
 
-def rates(rig, disk, options, report):
+def rates(runner, disk, options, report):
     first = len(report.rows)
     for level, fsync, bar in LEVELS:
-        port, theirs = redis(rig, disk.folder("redis"), "--appendonly", "yes", "--appendfsync", fsync)
-        address, ours = kvcored(rig, disk.folder("kvcored"), f"--durability={level}")
+        port, theirs = redis(runner, disk.workdir("redis"), "--appendonly", "yes", "--appendfsync", fsync)
+        address, ours = kvcored(runner, disk.workdir("kvcored"), f"--durability={level}")
         seen = {pipeline: ([], []) for pipeline in PIPELINES}
         for _ in range(options.rounds):
             for pipeline in PIPELINES:
                 progress(f"durable: {level}, pipeline {pipeline}")
                 count = (100000 if pipeline == 1 else 400000) * options.scale / (5 if level == "synced" else 1)
-                words = ["-t", "set", "-c", "50", "-P", str(pipeline), "-d", "64", "-n", str(int(count)), "-r", "100000"]
-                seen[pipeline][1].append(redis_rate(rig, port, words))
-                seen[pipeline][0].append(kv_rate(rig, address, words))
+                args = ["-t", "set", "-c", "50", "-P", str(pipeline), "-d", "64", "-n", str(int(count)), "-r", "100000"]
+                seen[pipeline][1].append(redis_rate(runner, port, args))
+                seen[pipeline][0].append(kv_rate(runner, address, args))
         for pipeline in PIPELINES:
             report.add(f"kvcored / redis: set 64 B, {level} / {fsync}, pipeline {pipeline}", *seen[pipeline], bar,
                        better="more", digits=0)
-        stop(rig, theirs)
-        stop(rig, ours)
+        stop(runner, theirs)
+        stop(runner, ours)
     progress("")
     report.table("Writing to a log: requests per second, 50 connections", first)
 
 
-# --- a snapshot while serving ---
+# --- snapshots under load ---
 
-def openload(rig, address, keys):
+def openload(runner, address, keys):
     host, port = host_port(address)
-    words = rig.run(rigs.tool("openload"), host, str(port), str(RATE), str(LOAD_SECONDS), str(keys)).split()
-    return float(words[2]), float(words[3])  # p99.9, longest; of what the host did not delay
+    args = runner.run(harness.tool("openload"), host, str(port), str(RATE), str(LOAD_SECONDS), str(keys)).split()
+    return float(args[2]), float(args[3])  # p99.9 and maximum, excluding delays caused by the host
 
 
-def kv(rig, address, *words):
-    return rig.run(os.path.join(rigs.BIN, "kv"), "-s", address, "--timeout", "120s", *words)
+def kv(runner, address, *args):
+    return runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "--timeout", "120s", *args)
 
 
-def snapshots_taken(rig, address):
-    return json.loads(kv(rig, address, "--json", "info"))["persistence"]["snapshots_taken"]
+def snapshots_taken(runner, address):
+    return json.loads(kv(runner, address, "--json", "info"))["persistence"]["snapshots_taken"]
 
 
-def load_with_snapshots(rig, address, keys):
-    """Snapshots back to back for as long as the load runs."""
+def load_with_snapshots(runner, address, keys):
+    """Takes snapshots back to back while the load runs."""
     ended = threading.Event()
-    before = snapshots_taken(rig, address)
+    before = snapshots_taken(runner, address)
 
     def take():
         while not ended.is_set():
-            kv(rig, address, "snapshot", "--wait")
+            kv(runner, address, "snapshot", "--wait")
 
     taker = threading.Thread(target=take)
     taker.start()
     try:
-        figures = openload(rig, address, keys)
+        results = openload(runner, address, keys)
     finally:
         ended.set()
         taker.join()
-    return *figures, snapshots_taken(rig, address) - before
+    return *results, snapshots_taken(runner, address) - before
 
 
 def resident_bytes(pid, field):
@@ -135,38 +136,38 @@ def resident_bytes(pid, field):
         return next(int(line.split()[1]) * 1024 for line in file if line.startswith(field + ":"))
 
 
-def extra_memory(rig, address, process, keys):
-    """How much the process grows, at most, while a snapshot is taken and every key overwritten. In parts of its memory."""
+def extra_memory(runner, address, process, keys):
+    """Returns the peak memory growth, as a fraction, while a snapshot is taken and every key is overwritten."""
     host, port = host_port(address)
     with open(f"/proc/{process.pid}/clear_refs", "w", encoding="ascii") as file:
-        file.write("5")  # the peak is from now on
+        file.write("5")  # resets the peak RSS
     before = resident_bytes(process.pid, "VmRSS")
-    kv(rig, address, "snapshot")
+    kv(runner, address, "snapshot")
     fill(host, port, kvcored_mset, keys)
-    kv(rig, address, "snapshot", "--wait")
+    kv(runner, address, "snapshot", "--wait")
     return (resident_bytes(process.pid, "VmHWM") - before) / before
 
 
-def serving(rig, disk, options, report):
+def serving(runner, disk, options, report):
     first = len(report.rows)
     keys = int(KEYS * min(1, options.scale)) // PER_DIRECTORY * PER_DIRECTORY
-    address, process = kvcored(rig, disk.folder("kvcored"), "--save", "")
+    address, process = kvcored(runner, disk.workdir("kvcored"), "--save", "")
     host, port = host_port(address)
     fill(host, port, kvcored_mset, keys)
-    kv(rig, address, "snapshot", "--wait")
+    kv(runner, address, "snapshot", "--wait")
     idle, idle_longest, busy, longest, taken = [], [], [], [], 0
     for _ in range(options.rounds):
         progress("durable: 20,000 sets a second, idle")
-        p999, most = openload(rig, address, keys)
+        p999, most = openload(runner, address, keys)
         idle.append(p999)
         idle_longest.append(most)
         progress("durable: 20,000 sets a second during snapshots")
-        p999, most, more = load_with_snapshots(rig, address, keys)
+        p999, most, more = load_with_snapshots(runner, address, keys)
         busy.append(p999)
         longest.append(most)
         taken += more
     progress("durable: memory during a snapshot")
-    extra = extra_memory(rig, address, process, keys)
+    extra = extra_memory(runner, address, process, keys)
     progress("")
     report.append("p99.9 of 20,000 sets/s, ms: during snapshots / idle", statistics.median(busy),
                   statistics.median(idle), statistics.median(a / b for a, b in zip(idle, busy)), 0.5,
@@ -175,13 +176,13 @@ def serving(rig, disk, options, report):
                    note=f"idle: {statistics.median(idle_longest):.2f}")
     report.at_most("extra memory while every key is overwritten, %", extra * 100, 15)
     report.table(f"A snapshot of {keys:,} keys while serving", first)
-    stop(rig, process)
+    stop(runner, process)
 
 
-# --- starting again ---
+# --- restarts ---
 
 def redis_fill(port, keys):
-    """One SET for each, as a client would."""
+    """Sends one SET per key, as a client would."""
     def word(text):
         return b"$%d\r\n%s\r\n" % (len(text), text)
     with socket.create_connection(("127.0.0.1", port)) as sock:
@@ -203,10 +204,10 @@ def kvcored_fill(address, keys):
                 data = (data + sock.recv(1 << 20))[-1 << 12:]
 
 
-def wait_loaded(ask, process):
-    give_up = time.monotonic() + START_SECONDS
-    while not ask():
-        if process.poll() is not None or time.monotonic() > give_up:
+def wait_loaded(is_loaded, process):
+    deadline = time.monotonic() + START_SECONDS
+    while not is_loaded():
+        if process.poll() is not None or time.monotonic() > deadline:
             raise SystemExit("bench: a store did not start again")
         time.sleep(0.002)
 
@@ -226,55 +227,55 @@ def kvcored_has(address, key):
         return sock.recv(4096).endswith(b"\xc0\x01")
 
 
-def redis_start_s(rig, folder, keys, *options):
+def redis_start_s(runner, workdir, keys, *options):
     start = time.monotonic()
-    port, process = redis(rig, folder, *options)
+    port, process = redis(runner, workdir, *options)
     wait_loaded(lambda: redis_has(port, key_of(keys - 1)), process)
     took = time.monotonic() - start
-    stop(rig, process)
+    stop(runner, process)
     return took
 
 
-def kvcored_start_s(rig, folder, keys):
+def kvcored_start_s(runner, workdir, keys):
     start = time.monotonic()
-    address, process = kvcored(rig, folder, "--save", "")
+    address, process = kvcored(runner, workdir, "--save", "")
     wait_loaded(lambda: kvcored_has(address, key_of(keys - 1)), process)
     took = time.monotonic() - start
-    stop(rig, process)
+    stop(runner, process)
     return took
 
 
-def prepare_starts(rig, disk, keys):
-    """Four folders: a log and a snapshot of each. Options of redis that belong to them."""
+def prepare_starts(runner, disk, keys):
+    """Prepares a log and a snapshot for each server. Returns the four directories and Redis's AOF options."""
     aof = ["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]
-    folders = {name: disk.folder(name) for name in ("redis.log", "redis.rdb", "kvcored.log", "kvcored.rdb")}
-    port, process = redis(rig, folders["redis.log"], *aof)
+    workdirs = {name: disk.workdir(name) for name in ("redis.log", "redis.rdb", "kvcored.log", "kvcored.rdb")}
+    port, process = redis(runner, workdirs["redis.log"], *aof)
     redis_fill(port, keys)
-    stop(rig, process)
-    port, process = redis(rig, folders["redis.rdb"])
+    stop(runner, process)
+    port, process = redis(runner, workdirs["redis.rdb"])
     redis_fill(port, keys)
-    rig.run("redis-cli", "-p", str(port), "save")
-    stop(rig, process)
+    runner.run("redis-cli", "-p", str(port), "save")
+    stop(runner, process)
     for name in ("kvcored.log", "kvcored.rdb"):
-        address, process = kvcored(rig, folders[name], "--save", "")
+        address, process = kvcored(runner, workdirs[name], "--save", "")
         kvcored_fill(address, keys)
         if name.endswith("rdb"):
-            kv(rig, address, "snapshot", "--wait")
-        stop(rig, process)
-    return folders, aof
+            kv(runner, address, "snapshot", "--wait")
+        stop(runner, process)
+    return workdirs, aof
 
 
-def starts(rig, disk, options, report):
+def starts(runner, disk, options, report):
     first = len(report.rows)
     keys = int(KEYS * min(1, options.scale)) // PER_DIRECTORY * PER_DIRECTORY
     progress("durable: filling stores to start from")
-    folders, aof = prepare_starts(rig, disk, keys)
+    workdirs, aof = prepare_starts(runner, disk, keys)
     seen = {"rdb": ([], []), "log": ([], [])}
     for _ in range(options.rounds):
         for kind, extra in (("rdb", []), ("log", aof)):
             progress(f"durable: starting from a {kind}")
-            seen[kind][0].append(kvcored_start_s(rig, folders["kvcored." + kind], keys))
-            seen[kind][1].append(redis_start_s(rig, folders["redis." + kind], keys, *extra))
+            seen[kind][0].append(kvcored_start_s(runner, workdirs["kvcored." + kind], keys))
+            seen[kind][1].append(redis_start_s(runner, workdirs["redis." + kind], keys, *extra))
     progress("")
     report.add(f"kvcored / redis: start from a snapshot of {keys:,} keys, s", *seen["rdb"], 1.0)
     report.add(f"kvcored / redis: start from a log of {keys:,} sets, s", *seen["log"], 1.5)
@@ -283,36 +284,36 @@ def starts(rig, disk, options, report):
 
 # --- the mount ---
 
-def mounts(rig, disk, options, report):
+def mounts(runner, disk, options, report):
     first = len(report.rows)
-    fsload = rig.build(os.path.join(rigs.TOP, "tests/bench/fsload.c"))
+    fsload = runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c"))
     count = str(max(100, int(5000 * options.scale)))
     took = {}
     for level in ("written", "memory"):
-        subject = rig.mount("mount-" + level, os.path.join(rigs.BIN, "kvfs"), "-f", "-o", f"durability={level}",
-                            disk.folder("mount-" + level))
+        subject = runner.mount("mount-" + level, os.path.join(harness.BIN, "kvfs"), "-f", "-o", f"durability={level}",
+                            disk.workdir("mount-" + level))
         took[level] = subject, []
     for _ in range(options.rounds):
         for level, (subject, times) in took.items():
             progress(f"durable: create, {level}")
-            times.append(float(rig.run(fsload, subject.path, "create", count)))
-            rig.run(fsload, subject.path, "unlink", count)
+            times.append(float(runner.run(fsload, subject.path, "create", count)))
+            runner.run(fsload, subject.path, "unlink", count)
     progress("")
     report.add("embedded mount: create, write 4 KiB, close: written / memory, us", took["written"][1],
                took["memory"][1], 0.9)
     report.table("A mount with a log", first)
     for subject, _ in took.values():
-        rig.unmount(subject)
+        runner.unmount(subject)
 
 
-def run(rig, options, report):
+def run(runner, options, report):
     disk = Disk()
     try:
-        rates(rig, disk, options, report)
-        serving(rig, disk, options, report)
-        starts(rig, disk, options, report)
+        rates(runner, disk, options, report)
+        serving(runner, disk, options, report)
+        starts(runner, disk, options, report)
         if os.geteuid() == 0:
-            mounts(rig, disk, options, report)
+            mounts(runner, disk, options, report)
     finally:
         subprocess.run(["sync", "-f", disk.top], check=False)
         disk.close()

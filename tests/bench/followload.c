@@ -1,17 +1,17 @@
-/* followload: sends changes at a fixed rate through the client library, which follows a shard's primary, and checks
- * that each of them happens exactly once.
+/* followload: sends writes at a fixed rate through the client library, which follows a shard's primary, and checks that
+ * each write is applied exactly once.
  *
  *   followload ADDRESS RATE SECONDS DIRECTORY
  *
- * In each millisecond a thousandth of RATE requests is due: `incr DIRECTORY/N`, for each of COUNTERS keys in turn.
- * DIRECTORY must be new. As in openload.c, a request waits from the time when it was due; here all delays count, the
- * machine's too. Prints "running" after the first second, so that the caller knows when to disturb the shard. At the
- * end it reads the counters, and prints the longest wait since that line in milliseconds, the number of errors, and by
- * how much the counters differ from the changes that were acknowledged.
+ * A thousandth of RATE requests is due every millisecond: `incr DIRECTORY/N`, cycling through COUNTERS keys. DIRECTORY
+ * must not exist yet. As in openload.c, latency counts from the time a request was due, but here delays caused by the
+ * machine count too. The program prints "running" after the first second, so that the caller can inject its fault. At
+ * the end it reads the counters and prints the longest latency since that line in milliseconds, the number of errors,
+ * and the difference between the counters and the acknowledged writes.
  *
- * SIGUSR1 says that the primary has just failed. The load then ends early, when a change that was sent after the signal
- * is acknowledged. The fourth figure is the time of that, in seconds of CLOCK_MONOTONIC, or 0. That change
- * waits behind all older ones: stderr says how many those were, and what the first error was.
+ * SIGUSR1 reports that the primary has just failed. The load then ends as soon as a write sent after the signal is
+ * acknowledged. The fourth number printed is the time of that acknowledgement in seconds of CLOCK_MONOTONIC, or 0. That
+ * write queues after all older ones; their number and the first error are printed to stderr.
  */
 #include "kvcore/base/error.h"
 #include "kvcore/client/client.h"
@@ -22,24 +22,24 @@
 
 enum { COUNTERS = 1000, TIMEOUT_MS = 10000, KEY_BYTES = 256 };
 
-struct change {
-    struct kv_call call; /* first */
+struct write_op {
+    struct kv_call call; /* must be the first member */
     struct load *load;
 };
 
 struct load {
     struct client *client;
     const char *directory;
-    struct change *changes;
-    size_t rate, total, sent, answered, errors;
-    size_t first_new; /* the first change that is sent after SIGUSR1 */
+    struct write_op *ops;
+    size_t rate, total, sent, replied, errors;
+    size_t first_new; /* index of the first write sent after SIGUSR1 */
     uint64_t start_ns, longest_ns, resumed_ns;
     int64_t acknowledged[COUNTERS];
 };
 
-static void fail(const char *what, const char *why)
+static void fail(const char *what, const char *reason)
 {
-    fprintf(stderr, "followload: %s: %s\n", what, why);
+    fprintf(stderr, "followload: %s: %s\n", what, reason);
     exit(1);
 }
 
@@ -56,13 +56,13 @@ static struct kv_ref counter_of(const struct load *load, size_t number, char key
 
 static void on_reply(struct kv_call *call, const struct kv_reply *reply)
 {
-    struct change *change = (struct change *)call;
-    struct load *load = change->load;
-    size_t number = (size_t)(change - load->changes);
+    struct write_op *op = (struct write_op *)call;
+    struct load *load = op->load;
+    size_t number = (size_t)(op - load->ops);
     uint64_t waited_ns = uv_hrtime() - due_ns(load, number);
-    load->answered++;
+    load->replied++;
     if (reply->error && !load->errors)
-        fprintf(stderr, "followload: the first error, with %zu changes unanswered: %s\n", load->sent - load->answered,
+        fprintf(stderr, "followload: first error, with %zu writes in flight: %s\n", load->sent - load->replied,
                 reply->text[0] ? reply->text : error_text(reply->error));
     if (reply->error)
         load->errors++;
@@ -85,12 +85,12 @@ static void on_tick(uv_timer_t *tick)
     struct load *load = tick->data;
     char key[KEY_BYTES];
     for (uint64_t now_ns = uv_hrtime(); load->sent < load->total && due_ns(load, load->sent) <= now_ns; load->sent++) {
-        struct change *change = &load->changes[load->sent];
+        struct write_op *op = &load->ops[load->sent];
         const struct kv_request request = {.op = KV_OP_INCR, .inode = counter_of(load, load->sent, key), .delta = 1};
-        *change = (struct change){.call.on_reply = on_reply, .load = load};
-        const struct kv_reply *reply = backend_submit(client_backend(load->client), &request, &change->call);
+        *op = (struct write_op){.call.on_reply = on_reply, .load = load};
+        const struct kv_reply *reply = backend_submit(client_backend(load->client), &request, &op->call);
         if (reply)
-            on_reply(&change->call, reply);
+            on_reply(&op->call, reply);
     }
 }
 
@@ -99,11 +99,11 @@ static void on_fault(uv_signal_t *fault, int number)
     struct load *load = fault->data;
     (void)number;
     load->first_new = load->sent;
-    fprintf(stderr, "followload: %zu changes had no answer at the fault\n", load->sent - load->answered);
+    fprintf(stderr, "followload: %zu writes were in flight at the fault\n", load->sent - load->replied);
 }
 
-/* Changes that were lost, or made twice. */
-static long long miscounted(struct load *load)
+/* Returns the number of writes that were lost or applied twice. */
+static long long count_discrepancies(struct load *load)
 {
     long long sum = 0;
     char key[KEY_BYTES];
@@ -134,8 +134,8 @@ int main(int argc, char **argv)
     load.total = load.rate * (size_t)atoi(argv[3]);
     load.first_new = SIZE_MAX;
     load.directory = argv[4];
-    load.changes = calloc(load.total, sizeof *load.changes);
-    if (!load.changes || address_parse(argv[1], &address, &errmsg) < 0 ||
+    load.ops = calloc(load.total, sizeof *load.ops);
+    if (!load.ops || address_parse(argv[1], &address, &errmsg) < 0 ||
         client_new(loop, &address, &options, &load.client) < 0 || client_await(load.client, TIMEOUT_MS, &errmsg) < 0)
         fail(argv[1], errmsg.text);
     load.start_ns = uv_hrtime();
@@ -143,10 +143,10 @@ int main(int argc, char **argv)
     uv_signal_start(&fault, on_fault, SIGUSR1);
     uv_timer_init(loop, &tick);
     uv_timer_start(&tick, on_tick, 0, 1);
-    while (load.answered < load.total)
+    while (load.replied < load.total)
         uv_run(loop, UV_RUN_ONCE);
     uv_timer_stop(&tick);
-    printf("%.3f %zu %lld %.6f\n", (double)load.longest_ns / 1e6, load.errors, miscounted(&load),
+    printf("%.3f %zu %lld %.6f\n", (double)load.longest_ns / 1e6, load.errors, count_discrepancies(&load),
            (double)load.resumed_ns / 1e9);
     return 0;
 }

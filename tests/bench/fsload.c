@@ -1,24 +1,24 @@
-/* fsload: the file-system side of `make bench`. Runs one load in a directory and prints what one operation took, in
- * microseconds, as a bare number.
+/* fsload: the file system workloads of `make bench`. Runs one workload in a directory and prints the time per operation
+ * in microseconds, as a bare number.
  *
  *   fsload DIR LOAD COUNT [OTHER]
  *
- *   create    create, write 4 KiB, close          COUNT new files (removed by `unlink`)
- *   stat      lstat each file                     the caller drops the kernel's caches before for "first time"
- *   read      open, read 4 KiB, close             likewise
- *   rename    each file to another name and back
- *   unlink    each file
- *   many      COUNT empty files; prints two figures: what one took among the first tenth, and among the last (medians
- *             of ten batches each)
- *   list      readdir of the directory            an operation is one entry
- *   list-l    readdir and lstat of each entry
- *   create4   four processes create COUNT / 4 files each in a directory of their own, and remove them
- *   seqwrite  a file of COUNT MiB in 1 MiB writes an operation is one MiB
- *   seqread   the same file
- *   randwrite, randread   4 KiB at random places of that file, COUNT * 16 times
- *   exchange  write a small file, and read it in OTHER, which shows the same directory
- *   lock      flock a file and unlock it
- *   loopback  nothing of DIR: two processes send each other a byte over TCP, twice there and back
+ *   create    create, write 4 KiB and close COUNT new files, which `unlink` removes
+ *   stat      lstat each file; for a cold run, the caller drops the kernel's caches first
+ *   read      open, read 4 KiB and close each file
+ *   rename    rename each file and rename it back
+ *   unlink    unlink each file
+ *   many      create COUNT empty files; prints the time per file in the first and in the last tenth, each as the
+ *             median of ten batches
+ *   list      readdir; one operation is one entry
+ *   list-l    readdir, and lstat each entry
+ *   create4   four processes each create and remove COUNT / 4 files in a directory of their own
+ *   seqwrite  write a file of COUNT MiB in 1 MiB blocks; one operation is one MiB
+ *   seqread   read that file in 1 MiB blocks
+ *   randwrite, randread   access 4 KiB at a random offset of that file, COUNT * 16 times
+ *   exchange  write a small file and read it through OTHER, another mount of the same directory
+ *   lock      flock and unlock a file
+ *   loopback  two TCP round trips of one byte between two processes; does not use DIR
  */
 #include <dirent.h>
 #include <errno.h>
@@ -47,7 +47,7 @@ static double now_us(void)
     return (double)now.tv_sec * 1e6 + (double)now.tv_nsec / 1e3;
 }
 
-static void need(int ok, const char *what)
+static void require(int ok, const char *what)
 {
     if (ok)
         return;
@@ -66,20 +66,20 @@ static long create(long count)
 {
     for (long i = 0; i < count; i++) {
         int fd = open(name_of("f", i), O_CREAT | O_EXCL | O_WRONLY, 0644);
-        need(fd >= 0, "create");
-        need(write(fd, block, BLOCK) == BLOCK, "write");
-        need(close(fd) == 0, "close");
+        require(fd >= 0, "create");
+        require(write(fd, block, BLOCK) == BLOCK, "write");
+        require(close(fd) == 0, "close");
     }
     return count;
 }
 
-static int by_size(const void *a, const void *b)
+static int compare_doubles(const void *a, const void *b)
 {
     double left = *(const double *)a, right = *(const double *)b;
     return (left > right) - (left < right);
 }
 
-/* Prints its figures itself. */
+/* Prints its own results, and returns 0 so that main prints none. */
 static long many(long count)
 {
     enum { BATCHES = 100, TENTH = BATCHES / 10 };
@@ -88,13 +88,13 @@ static long many(long count)
         double start = now_us();
         for (long i = count * batch / BATCHES; i < count * (batch + 1) / BATCHES; i++) {
             int fd = open(name_of("f", i), O_CREAT | O_EXCL | O_WRONLY, 0644);
-            need(fd >= 0, "create");
+            require(fd >= 0, "create");
             close(fd);
         }
         took[batch] = (now_us() - start) * BATCHES / (double)count;
     }
-    qsort(took, TENTH, sizeof *took, by_size);
-    qsort(took + BATCHES - TENTH, TENTH, sizeof *took, by_size);
+    qsort(took, TENTH, sizeof *took, compare_doubles);
+    qsort(took + BATCHES - TENTH, TENTH, sizeof *took, compare_doubles);
     printf("%.3f %.3f\n", took[TENTH / 2], took[BATCHES - TENTH / 2]);
     return 0;
 }
@@ -103,7 +103,7 @@ static long do_stat(long count)
 {
     struct stat st;
     for (long i = 0; i < count; i++)
-        need(lstat(name_of("f", i), &st) == 0, "lstat");
+        require(lstat(name_of("f", i), &st) == 0, "lstat");
     return count;
 }
 
@@ -111,8 +111,8 @@ static long do_read(long count)
 {
     for (long i = 0; i < count; i++) {
         int fd = open(name_of("f", i), O_RDONLY);
-        need(fd >= 0, "open");
-        need(read(fd, block, BLOCK) == BLOCK, "read");
+        require(fd >= 0, "open");
+        require(read(fd, block, BLOCK) == BLOCK, "read");
         close(fd);
     }
     return count;
@@ -124,7 +124,7 @@ static long do_rename(long count)
     for (int back = 0; back < 2; back++)
         for (long i = 0; i < count; i++) {
             snprintf(from, sizeof from, "%s", name_of(back ? "g" : "f", i));
-            need(rename(from, name_of(back ? "f" : "g", i)) == 0, "rename");
+            require(rename(from, name_of(back ? "f" : "g", i)) == 0, "rename");
         }
     return 2 * count;
 }
@@ -132,7 +132,7 @@ static long do_rename(long count)
 static long do_unlink(long count)
 {
     for (long i = 0; i < count; i++)
-        need(unlink(name_of("f", i)) == 0, "unlink");
+        require(unlink(name_of("f", i)) == 0, "unlink");
     return count;
 }
 
@@ -141,10 +141,10 @@ static long list(int with_stat)
     struct stat st;
     long entries = 0;
     DIR *dir = opendir(".");
-    need(dir != NULL, "opendir");
+    require(dir != NULL, "opendir");
     for (struct dirent *entry; (entry = readdir(dir)); entries++)
         if (with_stat)
-            need(lstat(entry->d_name, &st) == 0, "lstat");
+            require(lstat(entry->d_name, &st) == 0, "lstat");
     closedir(dir);
     return entries;
 }
@@ -159,24 +159,24 @@ static long create4(long count)
             continue;
         char dir[16];
         snprintf(dir, sizeof dir, "p%d", child);
-        need(mkdir(dir, 0755) == 0 && chdir(dir) == 0, "mkdir");
+        require(mkdir(dir, 0755) == 0 && chdir(dir) == 0, "mkdir");
         create(count / 4);
         do_unlink(count / 4);
-        need(chdir("..") == 0 && rmdir(dir) == 0, "rmdir");
+        require(chdir("..") == 0 && rmdir(dir) == 0, "rmdir");
         _exit(0);
     }
     for (int status; wait(&status) > 0;)
-        need(status == 0, "child");
+        require(status == 0, "child");
     return count;
 }
 
 static long seq(long count, int flags)
 {
     int fd = open("big", flags, 0644);
-    need(fd >= 0, "open");
+    require(fd >= 0, "open");
     for (long i = 0; i < count; i++)
-        need((flags == O_RDONLY ? read(fd, block, MIB) : write(fd, block, MIB)) == MIB, "1 MiB");
-    need(close(fd) == 0, "close");
+        require((flags == O_RDONLY ? read(fd, block, MIB) : write(fd, block, MIB)) == MIB, "1 MiB");
+    require(close(fd) == 0, "close");
     return count;
 }
 
@@ -187,11 +187,11 @@ static long at_random(long count, int writing)
 {
     unsigned state = 12345;
     int fd = open("big", O_RDWR);
-    need(fd >= 0, "open");
+    require(fd >= 0, "open");
     for (long i = 0; i < count * 16; i++) {
         state = state * 1664525u + 1013904223u;
         off_t at = (off_t)(state >> 4) % (count * MIB / BLOCK) * BLOCK;
-        need((writing ? pwrite(fd, block, BLOCK, at) : pread(fd, block, BLOCK, at)) == BLOCK, "4 KiB");
+        require((writing ? pwrite(fd, block, BLOCK, at) : pread(fd, block, BLOCK, at)) == BLOCK, "4 KiB");
     }
     close(fd);
     return count * 16;
@@ -202,16 +202,16 @@ static long randread(long count) { return at_random(count, 0); }
 
 static long exchange(long count)
 {
-    char path[4096], said[32], heard[32];
+    char path[4096], written[32], found[32];
     snprintf(path, sizeof path, "%s/said", other);
     for (long i = 0; i < count; i++) {
-        ssize_t len = snprintf(said, sizeof said, "%ld", i);
+        ssize_t len = snprintf(written, sizeof written, "%ld", i);
         int fd = open("said", O_CREAT | O_TRUNC | O_WRONLY, 0644);
-        need(fd >= 0 && write(fd, said, (size_t)len) == len && close(fd) == 0, "write");
+        require(fd >= 0 && write(fd, written, (size_t)len) == len && close(fd) == 0, "write");
         fd = open(path, O_RDONLY);
-        need(fd >= 0 && read(fd, heard, sizeof heard) == len && close(fd) == 0, "read");
+        require(fd >= 0 && read(fd, found, sizeof found) == len && close(fd) == 0, "read");
         errno = ESTALE;
-        need(memcmp(said, heard, (size_t)len) == 0, "what was read");
+        require(memcmp(written, found, (size_t)len) == 0, "stale read");
     }
     return count;
 }
@@ -219,9 +219,9 @@ static long exchange(long count)
 static long lock(long count)
 {
     int fd = open("lock", O_CREAT | O_RDWR, 0644);
-    need(fd >= 0, "open");
+    require(fd >= 0, "open");
     for (long i = 0; i < count; i++)
-        need(flock(fd, LOCK_EX) == 0 && flock(fd, LOCK_UN) == 0, "flock");
+        require(flock(fd, LOCK_EX) == 0 && flock(fd, LOCK_UN) == 0, "flock");
     close(fd);
     return count;
 }
@@ -229,7 +229,7 @@ static long lock(long count)
 static void nodelay(int fd)
 {
     int yes = 1;
-    need(fd >= 0 && setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes) == 0, "socket");
+    require(fd >= 0 && setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes) == 0, "socket");
 }
 
 static long loopback(long count)
@@ -237,20 +237,20 @@ static long loopback(long count)
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM, 0), fd = socket(AF_INET, SOCK_STREAM, 0);
-    need(bind(listener, (struct sockaddr *)&address, len) == 0 && listen(listener, 1) == 0, "listen");
-    need(getsockname(listener, (struct sockaddr *)&address, &len) == 0, "getsockname");
+    require(bind(listener, (struct sockaddr *)&address, len) == 0 && listen(listener, 1) == 0, "listen");
+    require(getsockname(listener, (struct sockaddr *)&address, &len) == 0, "getsockname");
     if (fork() == 0) {
         int peer = accept(listener, NULL, NULL);
         close(fd);
         nodelay(peer);
         while (read(peer, block, 1) == 1)
-            need(write(peer, block, 1) == 1, "write");
+            require(write(peer, block, 1) == 1, "write");
         _exit(0);
     }
-    need(connect(fd, (struct sockaddr *)&address, len) == 0, "connect");
+    require(connect(fd, (struct sockaddr *)&address, len) == 0, "connect");
     nodelay(fd);
     for (long i = 0; i < 2 * count; i++)
-        need(write(fd, block, 1) == 1 && read(fd, block, 1) == 1, "a byte");
+        require(write(fd, block, 1) == 1 && read(fd, block, 1) == 1, "a byte");
     close(fd);
     close(listener);
     wait(NULL);
@@ -269,7 +269,7 @@ int main(int argc, char **argv)
     if (argc != 4 && argc != 5)
         return fprintf(stderr, "usage: fsload DIR LOAD COUNT [OTHER]\n"), 2;
     other = argc == 5 ? argv[4] : ".";
-    need(chdir(argv[1]) == 0, argv[1]);
+    require(chdir(argv[1]) == 0, argv[1]);
     memset(block, 'x', sizeof block);
     for (size_t i = 0; i < sizeof loads / sizeof loads[0]; i++)
         if (strcmp(loads[i].name, argv[2]) == 0) {

@@ -1,4 +1,4 @@
-"""The processes of a benchmark: started under one schedule, each ended by its own id, with their mounts and folders."""
+"""Runs a benchmark's processes, optionally pinned to one CPU, and cleans up the processes, mounts and directories."""
 import os
 import shutil
 import socket
@@ -14,19 +14,22 @@ START_SECONDS = 10
 
 
 def tool(name):
-    """A program of tests/bench, which `make bench` has built."""
+    """Returns the path of a program in tests/bench, which `make bench` has built."""
     return os.path.join(os.path.dirname(BIN), "tests/bench", name)
 
 
 class Subject:
-    """A place to run a load in, and the daemon behind it."""
+    """A directory in which to run a load, and the daemon that serves it."""
 
     def __init__(self, path, pid=None, scale=1.0):
         self.path, self.pid, self.scale = path, pid, scale
 
     def counts(self):
-        """What the daemon has done so far: (write calls, waits). It writes once for each request that it answers; one
-        of a server also for what it sends on. A wait is a switch to another process because there was nothing to do."""
+        """Returns the daemon's (write calls, waits) so far.
+
+        A daemon writes once per FUSE reply, and a server's mount also once per forwarded request. A wait is a voluntary
+        context switch.
+        """
         if not self.pid:
             return 0, 0
         with open(f"/proc/{self.pid}/io", encoding="ascii") as file:
@@ -38,14 +41,14 @@ class Subject:
         return writes, waits
 
 
-class Rig:
+class Runner:
     def __init__(self, pinned):
         self.pinned = pinned
         self.temp = tempfile.mkdtemp(prefix="kvfs-bench.", dir="/dev/shm")
-        self.processes, self.mounts, self.made_folders = [], [], []
+        self.processes, self.mounts, self.created_dirs = [], [], []
 
-    def command(self, words):
-        return (["taskset", "-c", "0"] if self.pinned else []) + list(words)
+    def command(self, args):
+        return (["taskset", "-c", "0"] if self.pinned else []) + list(args)
 
     def start(self, *command, log=os.devnull):
         with open(log, "ab") as errors:
@@ -55,7 +58,7 @@ class Rig:
         return process
 
     def kill(self, processes):
-        """Ends them before the others and at once, also those that are stopped."""
+        """Kills these processes immediately, even if they are stopped."""
         for process in processes:
             process.kill()
         for process in processes:
@@ -77,22 +80,22 @@ class Rig:
         subprocess.run(["cc", "-O2", "-std=gnu11", *flags, source, "-o", output] + libraries, check=True)
         return output
 
-    def folder(self, name):
+    def workdir(self, name):
         path = os.path.join(self.temp, name)
         os.makedirs(path)
         return path
 
     def mount(self, name, *command, scale=1.0, log=os.devnull):
-        """Starts command with a new mount point as its last word, and waits until something is mounted there."""
-        path = self.folder(name + ".mnt")
+        """Starts the command with a new mount point as its last argument, and waits until it is mounted."""
+        path = self.workdir(name + ".mnt")
         process = self.start(*command, path, log=log)
         device = os.stat(self.temp).st_dev
-        await_for(lambda: os.stat(path).st_dev != device, process, f"nothing was mounted by {command[0]}")
+        wait_for_process(lambda: os.stat(path).st_dev != device, process, f"nothing was mounted by {command[0]}")
         self.mounts.append(path)
         return Subject(path, process.pid, scale)
 
     def unmount(self, subject):
-        """Ends one mount before the others."""
+        """Unmounts one mount and stops its daemon."""
         subprocess.run(["umount", "-l", subject.path], check=False)
         self.mounts.remove(subject.path)
         process = next(process for process in self.processes if process.pid == subject.pid)
@@ -106,23 +109,23 @@ class Rig:
     def redis(self, *options, program="redis-server"):
         port = free_port()
         process = self.start(program, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", *options)
-        await_for(lambda: answers(port), process, f"{program} does not listen")
+        wait_for_process(lambda: is_listening(port), process, f"{program} does not listen")
         return port
 
     def sshd(self):
-        """An ssh server of our own: its port, keys and configuration end with the benchmark. Returns what sshfs needs."""
-        where, port = self.folder("sshd"), free_port()
+        """Starts a private sshd with temporary keys, configuration and port. Returns the arguments for sshfs."""
+        where, port = self.workdir("sshd"), free_port()
         for name in ("host", "user"):
             subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{where}/{name}"], check=True)
-        if not os.path.isdir("/run/sshd"):  # where sshd parts from its privileges; Debian's service makes it
+        if not os.path.isdir("/run/sshd"):  # for privilege separation; Debian's service creates it
             os.mkdir("/run/sshd", 0o755)
-            self.made_folders.append("/run/sshd")
+            self.created_dirs.append("/run/sshd")
         with open(f"{where}/config", "w", encoding="ascii") as file:
             file.write(f"Port {port}\nListenAddress 127.0.0.1\nHostKey {where}/host\nPidFile none\nUsePAM no\n"
                        f"AuthorizedKeysFile {where}/user.pub\nStrictModes no\nPasswordAuthentication no\n"
                        "PermitRootLogin prohibit-password\nSubsystem sftp /usr/lib/openssh/sftp-server\n")
         process = self.start("/usr/sbin/sshd", "-D", "-f", f"{where}/config")
-        await_for(lambda: answers(port), process, "sshd does not listen")
+        wait_for_process(lambda: is_listening(port), process, "sshd does not listen")
         return ["-p", str(port), "-o", f"IdentityFile={where}/user", "-o", "StrictHostKeyChecking=no",
                 "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR"]
 
@@ -131,7 +134,7 @@ class Rig:
             subprocess.run(["umount", "-l", path], check=False)
         for process in reversed(self.processes):
             end(process)
-        for path in self.made_folders:
+        for path in self.created_dirs:
             os.rmdir(path)
         shutil.rmtree(self.temp, ignore_errors=True)
 
@@ -151,15 +154,15 @@ def free_port():
         return probe.getsockname()[1]
 
 
-def answers(port):
+def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def await_for(condition, process, failure):
-    give_up = time.monotonic() + START_SECONDS
+def wait_for_process(condition, process, failure):
+    deadline = time.monotonic() + START_SECONDS
     while not condition():
-        if process.poll() is not None or time.monotonic() > give_up:
+        if process.poll() is not None or time.monotonic() > deadline:
             raise SystemExit(f"bench: {failure}")
         time.sleep(0.01)
 

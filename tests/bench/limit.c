@@ -1,10 +1,10 @@
-/* limit: a FUSE file system that does as little as one can: the yardstick that `make bench` holds kvfs against.
+/* limit: a minimal FUSE file system, which `make bench` uses as the upper bound for kvfs's speed.
  *
- * One thread, plain libfuse, everything in memory, answers cached by the kernel for ever, no message for open,
- * opendir and flush. It checks no permission, keeps no link count, and never frees a node (only its bytes), so it is
- * faster than any honest file system can be through the same kernel interface: what separates kvfs from it is kvfs's
- * own work. Like kvfs it lets the kernel choose between readdir and readdirplus: plus for all would make its listings
- * slow, and would answer the first stat of each file beforehand.
+ * It is single-threaded, uses plain libfuse and keeps everything in memory. The kernel caches its replies forever, and
+ * sends no open, opendir or flush requests. It checks no permissions, keeps no link counts, and frees only an inode's
+ * data, never the inode. No correct file system can be faster through the same kernel interface, so the gap to kvfs is
+ * kvfs's own work. Like kvfs, it lets the kernel choose between readdir and readdirplus: always using readdirplus would
+ * slow down listings and would prefetch the first stat of each file.
  *
  *   limit MOUNTPOINT      stays in the foreground until unmounted
  */
@@ -21,21 +21,21 @@
 
 enum { TABLE = 1 << 18, NAME_MAX_BYTES = 40 };
 
-/* A node and its one name. Directories list their children by walking `sibling`; of one that was removed it still leads
- * back among them, for the listing that was there. */
-struct thing {
+/* An inode and its only name. A directory is listed by following `sibling`. A removed inode keeps that pointer, so a
+ * listing in progress can continue from it. */
+struct inode {
     struct stat st;
     char *bytes;
-    size_t room;
-    struct thing *dir, *chain, *child, *sibling, *elder;
+    size_t capacity;
+    struct inode *dir, *chain, *child, *sibling, *previous;
     char name[NAME_MAX_BYTES];
 };
 
-static struct thing *table[TABLE], top;
+static struct inode *table[TABLE], root;
 
-static struct thing *at(fuse_ino_t ino) { return ino == FUSE_ROOT_ID ? &top : (struct thing *)ino; }
+static struct inode *inode_of(fuse_ino_t ino) { return ino == FUSE_ROOT_ID ? &root : (struct inode *)ino; }
 
-static struct thing **slot(const struct thing *dir, const char *name)
+static struct inode **bucket_of(const struct inode *dir, const char *name)
 {
     size_t hash = (size_t)dir;
     for (; *name; name++)
@@ -43,52 +43,52 @@ static struct thing **slot(const struct thing *dir, const char *name)
     return &table[(hash * 0x9e3779b97f4a7c15u) >> 46];
 }
 
-static struct thing *seek(const struct thing *dir, const char *name)
+static struct inode *find_child(const struct inode *dir, const char *name)
 {
-    struct thing *thing = *slot(dir, name);
-    while (thing && (thing->dir != dir || strcmp(thing->name, name)))
-        thing = thing->chain;
-    return thing;
+    struct inode *inode = *bucket_of(dir, name);
+    while (inode && (inode->dir != dir || strcmp(inode->name, name)))
+        inode = inode->chain;
+    return inode;
 }
 
-static void enter(struct thing *thing, struct thing *dir, const char *name)
+static void link_inode(struct inode *inode, struct inode *dir, const char *name)
 {
-    strncpy(thing->name, name, sizeof thing->name - 1);
-    struct thing **first = slot(dir, thing->name);
-    thing->dir = dir;
-    thing->chain = *first;
-    *first = thing;
-    thing->elder = NULL;
-    thing->sibling = dir->child;
+    strncpy(inode->name, name, sizeof inode->name - 1);
+    struct inode **first = bucket_of(dir, inode->name);
+    inode->dir = dir;
+    inode->chain = *first;
+    *first = inode;
+    inode->previous = NULL;
+    inode->sibling = dir->child;
     if (dir->child)
-        dir->child->elder = thing;
-    dir->child = thing;
+        dir->child->previous = inode;
+    dir->child = inode;
 }
 
-static void leave(struct thing *thing)
+static void unlink_inode(struct inode *inode)
 {
-    struct thing **link = slot(thing->dir, thing->name);
-    while (*link != thing)
+    struct inode **link = bucket_of(inode->dir, inode->name);
+    while (*link != inode)
         link = &(*link)->chain;
-    *link = thing->chain;
-    *(thing->elder ? &thing->elder->sibling : &thing->dir->child) = thing->sibling;
-    if (thing->sibling)
-        thing->sibling->elder = thing->elder;
-    thing->dir = NULL;
+    *link = inode->chain;
+    *(inode->previous ? &inode->previous->sibling : &inode->dir->child) = inode->sibling;
+    if (inode->sibling)
+        inode->sibling->previous = inode->previous;
+    inode->dir = NULL;
 }
 
-static struct fuse_entry_param entry(const struct thing *thing)
+static struct fuse_entry_param entry(const struct inode *inode)
 {
-    return (struct fuse_entry_param){(fuse_ino_t)thing, 0, thing->st, 1e9, 1e9};
+    return (struct fuse_entry_param){(fuse_ino_t)inode, 0, inode->st, 1e9, 1e9};
 }
 
-static struct thing *make(fuse_ino_t dir, const char *name, mode_t mode)
+static struct inode *create_inode(fuse_ino_t dir, const char *name, mode_t mode)
 {
-    struct thing *thing = calloc(1, sizeof *thing);
-    thing->st = (struct stat){.st_ino = (ino_t)thing, .st_mode = mode, .st_nlink = 1};
-    clock_gettime(CLOCK_REALTIME, &thing->st.st_mtim);
-    enter(thing, at(dir), name);
-    return thing;
+    struct inode *inode = calloc(1, sizeof *inode);
+    inode->st = (struct stat){.st_ino = (ino_t)inode, .st_mode = mode, .st_nlink = 1};
+    clock_gettime(CLOCK_REALTIME, &inode->st.st_mtim);
+    link_inode(inode, inode_of(dir), name);
+    return inode;
 }
 
 static void on_init(void *user, struct fuse_conn_info *conn)
@@ -100,34 +100,34 @@ static void on_init(void *user, struct fuse_conn_info *conn)
 
 static void on_lookup(fuse_req_t req, fuse_ino_t dir, const char *name)
 {
-    struct thing *thing = seek(at(dir), name);
-    struct fuse_entry_param found = thing ? entry(thing) : (struct fuse_entry_param){.entry_timeout = 1e9};
+    struct inode *inode = find_child(inode_of(dir), name);
+    struct fuse_entry_param found = inode ? entry(inode) : (struct fuse_entry_param){.entry_timeout = 1e9};
     fuse_reply_entry(req, &found);
 }
 
 static void on_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
 {
     (void)file;
-    fuse_reply_attr(req, &at(ino)->st, 1e9);
+    fuse_reply_attr(req, &inode_of(ino)->st, 1e9);
 }
 
 static void on_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *st, int set, struct fuse_file_info *file)
 {
     if (set & FUSE_SET_ATTR_SIZE)
-        at(ino)->st.st_size = st->st_size;
+        inode_of(ino)->st.st_size = st->st_size;
     on_getattr(req, ino, file);
 }
 
 static void on_create(fuse_req_t req, fuse_ino_t dir, const char *name, mode_t mode, struct fuse_file_info *file)
 {
-    struct fuse_entry_param made = entry(make(dir, name, S_IFREG | mode));
+    struct fuse_entry_param made = entry(create_inode(dir, name, S_IFREG | mode));
     file->keep_cache = file->noflush = 1;
     fuse_reply_create(req, &made, file);
 }
 
 static void on_mkdir(fuse_req_t req, fuse_ino_t dir, const char *name, mode_t mode)
 {
-    struct fuse_entry_param made = entry(make(dir, name, S_IFDIR | mode));
+    struct fuse_entry_param made = entry(create_inode(dir, name, S_IFDIR | mode));
     fuse_reply_entry(req, &made);
 }
 
@@ -147,63 +147,63 @@ static void on_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t le
                      struct fuse_file_info *file)
 {
     (void)file;
-    struct thing *thing = at(ino);
+    struct inode *inode = inode_of(ino);
     size_t end = (size_t)offset + len;
-    if (end > thing->room) {
-        thing->room = end > 2 * thing->room ? end : 2 * thing->room;
-        thing->bytes = realloc(thing->bytes, thing->room);
+    if (end > inode->capacity) {
+        inode->capacity = end > 2 * inode->capacity ? end : 2 * inode->capacity;
+        inode->bytes = realloc(inode->bytes, inode->capacity);
     }
-    memcpy(thing->bytes + offset, data, len);
-    if ((off_t)end > thing->st.st_size)
-        thing->st.st_size = (off_t)end;
+    memcpy(inode->bytes + offset, data, len);
+    if ((off_t)end > inode->st.st_size)
+        inode->st.st_size = (off_t)end;
     fuse_reply_write(req, len);
 }
 
 static void on_read(fuse_req_t req, fuse_ino_t ino, size_t len, off_t offset, struct fuse_file_info *file)
 {
     (void)file;
-    const struct thing *thing = at(ino);
-    off_t left = offset < thing->st.st_size ? thing->st.st_size - offset : 0;
-    fuse_reply_buf(req, thing->bytes + offset, (off_t)len < left ? len : (size_t)left);
+    const struct inode *inode = inode_of(ino);
+    off_t left = offset < inode->st.st_size ? inode->st.st_size - offset : 0;
+    fuse_reply_buf(req, inode->bytes + offset, (off_t)len < left ? len : (size_t)left);
 }
 
 static void on_unlink(fuse_req_t req, fuse_ino_t dir, const char *name)
 {
-    struct thing *thing = seek(at(dir), name);
-    fuse_reply_err(req, thing ? 0 : ENOENT);
-    if (!thing)
+    struct inode *inode = find_child(inode_of(dir), name);
+    fuse_reply_err(req, inode ? 0 : ENOENT);
+    if (!inode)
         return;
-    leave(thing);
-    free(thing->bytes);
-    thing->bytes = NULL;
-    thing->room = 0;
-    thing->st.st_size = 0;
+    unlink_inode(inode);
+    free(inode->bytes);
+    inode->bytes = NULL;
+    inode->capacity = 0;
+    inode->st.st_size = 0;
 }
 
 static void on_rename(fuse_req_t req, fuse_ino_t from, const char *name, fuse_ino_t to, const char *new_name,
                       unsigned flags)
 {
     (void)flags;
-    struct thing *thing = seek(at(from), name);
-    if (thing) {
-        leave(thing);
-        enter(thing, at(to), new_name);
+    struct inode *inode = find_child(inode_of(from), name);
+    if (inode) {
+        unlink_inode(inode);
+        link_inode(inode, inode_of(to), new_name);
     }
-    fuse_reply_err(req, thing ? 0 : ENOENT);
+    fuse_reply_err(req, inode ? 0 : ENOENT);
 }
 
-/* An offset is the address of the entry last given. */
+/* A directory offset is the address of the last entry returned. */
 static void list(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, int plus)
 {
     char *page = malloc(size);
     size_t used = 0;
-    for (struct thing *thing = offset ? ((struct thing *)offset)->sibling : at(ino)->child; thing;
-         thing = thing->sibling) {
-        struct fuse_entry_param found = entry(thing);
+    for (struct inode *inode = offset ? ((struct inode *)offset)->sibling : inode_of(ino)->child; inode;
+         inode = inode->sibling) {
+        struct fuse_entry_param found = entry(inode);
         char *end = page + used;
         size_t left = size - used;
-        size_t need = plus ? fuse_add_direntry_plus(req, end, left, thing->name, &found, (off_t)thing)
-                           : fuse_add_direntry(req, end, left, thing->name, &found.attr, (off_t)thing);
+        size_t need = plus ? fuse_add_direntry_plus(req, end, left, inode->name, &found, (off_t)inode)
+                           : fuse_add_direntry(req, end, left, inode->name, &found.attr, (off_t)inode);
         if (need > left)
             break;
         used += need;
@@ -251,7 +251,7 @@ int main(int argc, char **argv)
         return fprintf(stderr, "usage: limit MOUNTPOINT\n"), 2;
     fuse_opt_add_arg(&args, argv[0]);
     fuse_opt_add_arg(&args, "-odefault_permissions");
-    top.st = (struct stat){.st_ino = FUSE_ROOT_ID, .st_mode = S_IFDIR | 0755, .st_nlink = 2};
+    root.st = (struct stat){.st_ino = FUSE_ROOT_ID, .st_mode = S_IFDIR | 0755, .st_nlink = 2};
     struct fuse_session *session = fuse_session_new(&args, &operations, sizeof operations, NULL);
     if (!session || fuse_session_mount(session, argv[1]))
         return 1;

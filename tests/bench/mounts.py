@@ -1,34 +1,38 @@
-"""The mount's rows: kvfs beside the least that a FUSE daemon can do (limit.c), libfuse's passthrough_ll over tmpfs, tmpfs
-itself, and sshfs.
+"""Mount benchmarks: kvfs against a minimal FUSE daemon (limit.c), libfuse's passthrough_ll over tmpfs, tmpfs, and
+sshfs.
 
-What no daemon can pass. Against the limit: it has no xattrs, so the kernel spares it a GETXATTR in each create. Against
-passthrough_ll: where both get as many messages (stat, rename, unlink, 4 KiB at random), the kernel's share of each keeps the
-ratio at what the limit reaches, 1.2 to 1.5 on one processor. Against tmpfs: a full write gets pages that were not cleared,
-which no process gets, and fresh pages are half the time of a long write."""
+Some gaps cannot be closed by any daemon:
+
+- limit.c has no xattrs, so the kernel skips one GETXATTR per create.
+- Where kvfs and passthrough_ll get the same number of requests (stat, rename, unlink, random 4 KiB), the kernel's share
+  of the time caps the ratio at what limit.c reaches: 1.2 to 1.5 on one CPU.
+- For full-page writes, tmpfs gets pages that were not zeroed, which no process can get. Fresh pages account for half
+  the time of a long write.
+"""
 import os
 import statistics
 
-import rig as rigs
-from rig import Subject, progress
+import harness
+from harness import Subject, progress
 from report import print_table, ratio_of
 
-# Load, size (files, or MiB), bar against the limit.
+# Load, size (files or MiB), and the required speed relative to limit.c.
 LOADS = [("create", 5000, 0.7), ("stat", 5000, 0.7), ("read", 5000, 0.7), ("rename", 5000, 0.7), ("list", 5000, 0.9),
          ("list-l", 5000, 0.9), ("unlink", 5000, 0.7), ("create4", 8000, 0.9), ("seqwrite", 256, 0.9),
          ("seqread", 256, 0.9), ("randwrite", 256, 0.9), ("randread", 256, 0.9)]
-# The kernel knows nothing when these begin.
+# These loads start with empty kernel caches.
 COLD = {"stat", "read", "list", "list-l", "seqread", "randread"}
 PASSTHROUGH_BAR = 1.5
 SERVER_BARS = {"create": 0.5, "rename": 0.5, "unlink": 0.5, "read": 0.7, "stat": 0.25}
 SSHFS_BAR = 3
 SSHFS_LOADS = set(SERVER_BARS) | {"seqwrite", "seqread"}
-SERVER_SCALE, SSHFS_SCALE = 0.2, 0.2  # less of what takes longer
+SERVER_SCALE, SSHFS_SCALE = 0.2, 0.2  # slower subjects run a smaller load
 LOCKS = 5000
-LOCK_BAR_US = 250  # or what two bare round trips take, if that is more
+LOCK_BAR_US = 250  # or the time of two bare round trips, if that is longer
 WARM_FILES = 5000
 WARM = [("stat", WARM_FILES), ("read", WARM_FILES), ("list", WARM_FILES)]
 WARM_BAR = 1 / 3
-WARM_TIMES = 3  # a run right after another finds everything warm
+WARM_TIMES = 3  # consecutive runs warm all caches
 
 TITLES = {
     "create": "create, write 4 KiB, close", "stat": "stat, first time", "read": "open, read, close, first time",
@@ -40,28 +44,28 @@ WARM_TITLES = {"stat": "warm stat", "read": "warm open, read, close", "list": "w
 
 
 class Mounts:
-    def __init__(self, rig, options):
-        self.rig, self.options = rig, options
-        self.fsload = rig.build(os.path.join(rigs.TOP, "tests/bench/fsload.c"))
+    def __init__(self, runner, options):
+        self.runner, self.options = runner, options
+        self.fsload = runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c"))
         self.subjects = {
-            "limit": rig.mount("limit", rig.build(os.path.join(rigs.TOP, "tests/bench/limit.c"))),
+            "limit": runner.mount("limit", runner.build(os.path.join(harness.TOP, "tests/bench/limit.c"))),
             "passthrough_ll": self.passthrough(),
-            "embedded": rig.mount("embedded", os.path.join(rigs.BIN, "kvfs"), "-f", rig.folder("embedded.data")),
-            "server": rig.mount("server", os.path.join(rigs.BIN, "kvfs"), "-f", rig.kvcored()[0], scale=SERVER_SCALE),
+            "embedded": runner.mount("embedded", os.path.join(harness.BIN, "kvfs"), "-f", runner.workdir("embedded.data")),
+            "server": runner.mount("server", os.path.join(harness.BIN, "kvfs"), "-f", runner.kvcored()[0], scale=SERVER_SCALE),
             "sshfs": self.sshfs(),
         }
-        self.tmpfs = Subject(rig.folder("tmpfs"))
-        self.took, self.costs = {}, {}  # (load, subject): a figure a round
+        self.tmpfs = Subject(runner.workdir("tmpfs"))
+        self.took, self.costs = {}, {}  # (load, subject) -> one result per round
 
     def passthrough(self):
-        daemon = self.rig.build(rigs.PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
-        return self.rig.mount("passthrough", daemon, "-f", "-o", f"source={self.rig.folder('passthrough.src')}")
+        daemon = self.runner.build(harness.PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
+        return self.runner.mount("passthrough", daemon, "-f", "-o", f"source={self.runner.workdir('passthrough.src')}")
 
     def sshfs(self):
-        """Without its own cache of directories: what is asked for the first time is asked of the server, as with us."""
-        options = self.rig.sshd()
-        return self.rig.mount("sshfs", "sshfs", "-f", "-o", "dir_cache=no", *options,
-                              f"root@127.0.0.1:{self.rig.folder('sshfs.src')}", scale=SSHFS_SCALE)
+        """Mounts sshfs without its directory cache, so that a first access goes to the server, as it does with kvfs."""
+        options = self.runner.sshd()
+        return self.runner.mount("sshfs", "sshfs", "-f", "-o", "dir_cache=no", *options,
+                              f"root@127.0.0.1:{self.runner.workdir('sshfs.src')}", scale=SSHFS_SCALE)
 
     def size(self, subject, count):
         return str(max(8, int(count * self.options.scale * subject.scale)))
@@ -69,7 +73,7 @@ class Mounts:
     def load(self, name, subject, load, count, prefix=""):
         size = self.size(subject, count)
         before = subject.counts()
-        took = float(self.rig.run(self.fsload, subject.path, load, size))
+        took = float(self.runner.run(self.fsload, subject.path, load, size))
         after = subject.counts()
         operations = int(size) * {"rename": 2, "create4": 2, "randwrite": 16, "randread": 16}.get(load, 1)
         self.took.setdefault((prefix + load, name), []).append(took)
@@ -88,18 +92,18 @@ class Mounts:
             os.unlink(os.path.join(subject.path, "big"))
 
     def warm_round(self):
-        """Every figure is the last of a few runs, with nothing else in between."""
+        """Measures each load on the last of several consecutive runs."""
         subjects = {"tmpfs": self.tmpfs, "embedded": self.subjects["embedded"], "server": self.subjects["server"]}
         for subject in subjects.values():
-            self.rig.run(self.fsload, subject.path, "create", self.size(subject, WARM_FILES))
+            self.runner.run(self.fsload, subject.path, "create", self.size(subject, WARM_FILES))
         for load, count in WARM:
             for name, subject in subjects.items():
                 progress(f"warm {load}, {name}")
                 for _ in range(WARM_TIMES - 1):
-                    self.rig.run(self.fsload, subject.path, load, self.size(subject, count))
+                    self.runner.run(self.fsload, subject.path, load, self.size(subject, count))
                 self.load(name, subject, load, count, "warm ")
         for subject in subjects.values():
-            self.rig.run(self.fsload, subject.path, "unlink", self.size(subject, WARM_FILES))
+            self.runner.run(self.fsload, subject.path, "unlink", self.size(subject, WARM_FILES))
 
     def lock_round(self):
         for load in ("lock", "loopback"):
@@ -152,7 +156,7 @@ class Mounts:
         report.table("Mount of a kvcored over loopback beside passthrough_ll and sshfs: microseconds", first)
 
     def report_costs(self):
-        """Medians, per operation of the program."""
+        """Prints the daemons' median write calls and waits per operation."""
         subjects = ["limit", "passthrough_ll", "embedded", "server"]
         cells = [[""] + [f"{name}: {what}" for name in subjects for what in ("writes", "waits")]]
         for load, _, _ in LOADS:
@@ -166,8 +170,8 @@ class Mounts:
 
 
 def drop_caches(path):
-    """What is read next is read for the first time, as far as the kernel is concerned. The daemons' own code was dropped,
-    too: a few operations bring it back, and meanwhile the daemon hears what the kernel has forgotten."""
+    """Drops the kernel's caches. This also evicts the daemon's code, so a few operations page it back in and give the
+    daemon time to process the kernel's FORGET requests."""
     os.sync()
     with open("/proc/sys/vm/drop_caches", "w", encoding="ascii") as file:
         file.write("3")

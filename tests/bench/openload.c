@@ -1,18 +1,16 @@
-/* openload: sends `set` requests at a fixed rate, whatever the server does meanwhile, and measures how late the answers
- * are.
+/* openload: an open-loop load generator. Sends `set` requests at a fixed rate, regardless of the server's progress, and
+ * measures their latency.
  *
  *   openload HOST PORT RATE SECONDS KEYS
  *
- * In each millisecond a thousandth of RATE requests is due: `set dirNNN/fileNNNNNN` with 64 bytes for a random one of
- * KEYS. The latency of a request counts from the time when it was due, not from when it could be sent. So a pause of
- * the server shows in all requests that were due during the pause. Prints p50, p99, p99.9 and the longest, in
- * milliseconds.
+ * A thousandth of RATE requests is due every millisecond: `set dirNNN/fileNNNNNN` with 64 bytes, for a random one of
+ * KEYS keys. Latency counts from the time a request was due, not from the time it was sent, so a server pause shows in
+ * all requests that were due during the pause. Prints p50, p99, p99.9 and the maximum, in milliseconds.
  *
- * ONLY THE SERVER'S DELAYS COUNT, as if the client had a machine of its own. So openload runs with real-time priority.
- * Besides, a virtual machine that has used up its share of the host's processors is stopped for up to 20 ms. To
- * notice that, a thread on each processor wakes up again and again: when it is late, nothing else ran either. Requests
- * that were waiting then are left out, and their share is printed last, in percent. Both need root; without root all
- * delays count.
+ * Only the server's delays should count, as if the client had its own machine, so openload runs with real-time
+ * priority. In addition, a virtual machine that has used up its CPU share is stopped for up to 20 ms. A thread on each
+ * CPU detects such stalls by waking up periodically: if it is late, nothing else ran either. Requests pending during a
+ * stall are excluded, and their percentage is printed last. Both measures need root; otherwise all delays count.
  */
 #include "kvcore/rpc/message.h"
 
@@ -35,11 +33,11 @@ enum { WATCH_NS = 300000, STOPPED_NS = 1500000 };
 struct load {
     int fd;
     struct buf out, in;
-    int64_t *due_ns; /* of each request, in order */
+    int64_t *due_ns; /* due time of each request, in order */
     double *took_ms;
-    size_t total, sent, answered;
-    size_t counted; /* of the answers: those in took_ms */
-    uint64_t chance;
+    size_t total, sent, replied;
+    size_t counted; /* number of replies recorded in took_ms */
+    uint64_t rng;
 };
 
 static int64_t now_ns(void)
@@ -55,9 +53,9 @@ static void fail(const char *what)
     exit(1);
 }
 
-static atomic_llong stopped_until; /* when a processor last began to run again */
+static atomic_llong stopped_until; /* when the last CPU stall ended */
 
-static void *watch(void *unused)
+static void *detect_stalls(void *unused)
 {
     const struct timespec pause = {0, WATCH_NS};
     for (int64_t now, before = now_ns();; before = now) {
@@ -69,7 +67,7 @@ static void *watch(void *unused)
     return unused;
 }
 
-static void watch_processors(void)
+static void start_stall_detectors(void)
 {
     const struct sched_param second = {.sched_priority = 1}, first = {.sched_priority = 2};
     (void)sched_setscheduler(0, SCHED_FIFO, &second);
@@ -86,7 +84,7 @@ static void watch_processors(void)
         pthread_attr_setinheritsched(&attr, PTHREAD_EXPLICIT_SCHED);
         pthread_attr_setschedpolicy(&attr, SCHED_FIFO);
         pthread_attr_setschedparam(&attr, &first);
-        (void)pthread_create(&thread, &attr, watch, NULL);
+        (void)pthread_create(&thread, &attr, detect_stalls, NULL);
         pthread_attr_destroy(&attr);
     }
 }
@@ -107,8 +105,8 @@ static void add_set(struct load *load, int64_t due_ns, unsigned keys)
 {
     static char value[VALUE_BYTES];
     char key[32];
-    load->chance = load->chance * 6364136223846793005ull + 1442695040888963407ull;
-    unsigned number = (unsigned)((load->chance >> 33) % keys);
+    load->rng = load->rng * 6364136223846793005ull + 1442695040888963407ull;
+    unsigned number = (unsigned)((load->rng >> 33) % keys);
     snprintf(key, sizeof key, "dir%03u/file%06u", number / PER_DIRECTORY, number);
     struct kv_request request = {
         .op = KV_OP_SET, .inode = kv_ref_key(bytes_of(key)), .value = bytes_make(value, sizeof value)};
@@ -117,7 +115,7 @@ static void add_set(struct load *load, int64_t due_ns, unsigned keys)
     load->due_ns[load->sent++] = due_ns;
 }
 
-static void send_out(struct load *load)
+static void flush_output(struct load *load)
 {
     ssize_t sent = load->out.len ? write(load->fd, load->out.data, load->out.len) : 0;
     if (sent < 0 && errno != EAGAIN)
@@ -143,7 +141,7 @@ static void receive(struct load *load)
         if (frame_scan(&scan, load->in.data + at, load->in.len - at) != 1)
             break;
         at += scan.at;
-        int64_t due = load->due_ns[load->answered++];
+        int64_t due = load->due_ns[load->replied++];
         if (due > atomic_load(&stopped_until))
             load->took_ms[load->counted++] = (double)(now - due) / 1e6;
     }
@@ -154,11 +152,11 @@ static void run(struct load *load, unsigned rate, unsigned keys)
 {
     int64_t start = now_ns(), due = start;
     double owed = 0;
-    while (load->answered < load->total) {
+    while (load->replied < load->total) {
         for (; load->sent < load->total && due <= now_ns(); due += TICK_NS)
             for (owed += rate / 1000.0; owed >= 1 && load->sent < load->total; owed--)
                 add_set(load, due, keys);
-        send_out(load);
+        flush_output(load);
         int64_t left = load->sent < load->total ? due - now_ns() : 100000000;
         struct timespec wait = {0, left > 0 ? left : 0};
         struct pollfd poll_fd = {load->fd, (short)(POLLIN | (load->out.len ? POLLOUT : 0)), 0};
@@ -167,7 +165,7 @@ static void run(struct load *load, unsigned rate, unsigned keys)
     }
 }
 
-static int by_size(const void *a, const void *b)
+static int compare_doubles(const void *a, const void *b)
 {
     double left = *(const double *)a, right = *(const double *)b;
     return (left > right) - (left < right);
@@ -180,20 +178,20 @@ int main(int argc, char **argv)
         return 2;
     }
     unsigned rate = (unsigned)atoi(argv[3]), seconds = (unsigned)atoi(argv[4]);
-    struct load load = {.fd = open_connection(argv[1], atoi(argv[2])), .total = (size_t)rate * seconds, .chance = 1};
+    struct load load = {.fd = open_connection(argv[1], atoi(argv[2])), .total = (size_t)rate * seconds, .rng = 1};
     load.due_ns = calloc(load.total + 1, sizeof *load.due_ns);
     load.took_ms = calloc(load.total + 1, sizeof *load.took_ms);
     if (!load.due_ns || !load.took_ms)
         fail("memory");
-    watch_processors();
+    start_stall_detectors();
     run(&load, rate, (unsigned)atoi(argv[5]));
     size_t counted = load.counted;
     if (counted == 0) {
-        fprintf(stderr, "openload: no figures: the machine stood still while each of the %zu answers was due\n",
+        fprintf(stderr, "openload: no results: the machine stalled while each of the %zu replies was due\n",
                 load.total);
         return 1;
     }
-    qsort(load.took_ms, counted, sizeof *load.took_ms, by_size);
+    qsort(load.took_ms, counted, sizeof *load.took_ms, compare_doubles);
     printf("%.3f %.3f %.3f %.3f %.1f\n", load.took_ms[counted / 2], load.took_ms[counted * 99 / 100],
            load.took_ms[counted * 999 / 1000], load.took_ms[counted - 1],
            100.0 * (double)(load.total - counted) / (double)load.total);

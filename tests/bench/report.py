@@ -1,4 +1,5 @@
-"""Rows of the report: ours, theirs, the ratio of speed, the bar, and whether it is reached."""
+"""The benchmark report. Each row has kvfs's result, the peer's, the speed ratio, the target ("bar") and whether it is
+met."""
 import statistics
 import sys
 
@@ -9,7 +10,7 @@ class Report:
         self.schedule = ""
 
     def add(self, what, ours, theirs, bar, better="less", digits=2, note=""):
-        """`ours` and `theirs` are lists, one figure a round, taken in turns."""
+        """Adds a comparison. `ours` and `theirs` are lists with one measurement per round, taken alternately."""
         ratio = ratio_of(ours, theirs) if better == "less" else ratio_of(theirs, ours)
         self.append(what, statistics.median(ours), statistics.median(theirs), ratio, bar, digits, note)
 
@@ -18,16 +19,16 @@ class Report:
                           "bar": bar, "ok": bar is None or ratio >= bar, "digits": digits, "note": note})
 
     def at_most(self, what, ours, bar, digits=2, note=""):
-        """A figure that is held against a constant."""
+        """Adds a result that must not exceed a constant."""
         self.beside(what, ours, None, bar, digits, note)
 
     def beside(self, what, ours, theirs, bar, digits=2, note=""):
-        """The same with the peer's figure beside it, if there is one. Without a bar the figure is only shown."""
+        """Like at_most, but also shows the peer's result, if any. Without a bar, the row is informational."""
         self.rows.append({"schedule": self.schedule, "what": what, "ours": ours, "theirs": theirs, "ratio": None,
                           "bar": bar, "ok": bar is None or ours <= bar, "digits": digits, "note": note})
 
     def table(self, title, first):
-        """Prints the rows from number `first` on."""
+        """Prints the rows from index `first` to the end."""
         cells = [["", "ours", "theirs", "ratio", "bar", "", ""]]
         for row in self.rows[first:]:
             number = f",.{row['digits']}f"
@@ -50,7 +51,8 @@ class Report:
 
 
 def ratio_of(ours, theirs):
-    """The median of the rounds' own ratios of speed, from times: a slow minute, which hits both, cancels out."""
+    """Returns the median of the per-round speed ratios, given times. A slow period affects both sides and cancels
+    out."""
     return statistics.median(b / a for a, b in zip(ours, theirs))
 
 

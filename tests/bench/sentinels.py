@@ -1,8 +1,9 @@
-"""The rows of sentinels: how long a failover takes, what an idle sentinel does, and false alarms on a busy machine.
+"""Sentinel benchmarks: failover time, the activity of an idle sentinel, and false alarms on a busy machine.
 
-Each round has new shards. Those that are compared run side by side, each under its own load, and meet the same fault in
-the same moment: a failover is mostly waiting, and so twenty rounds of everything take minutes. Times are from the fault to
-the answer to the first write that was sent after it. The logs of a round that misses its bar stay in LOGS."""
+Each round starts new shards. The shards under comparison run in parallel, each with its own load, and get the same
+fault at the same moment. A failover is mostly waiting, so this keeps twenty rounds down to minutes. Times run from the
+fault to the reply to the first write sent after it. The logs of a round that misses its bar are kept in LOGS.
+"""
 import contextlib
 import glob
 import os
@@ -16,31 +17,31 @@ from argparse import Namespace
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Iterator, Optional, Sequence
 
-import rig as rigs
+import harness
 from durable import RATE, Disk
 from network import CLIENTS, HOSTS, Network
 from report import Report
-from rig import Rig, progress
-from watched import Ours, Shard, Theirs
+from harness import Runner, progress
+from sentinel_shards import KvfsShard, Shard, RedisShard
 
 FAULTS = ("kill -9", "SIGSTOP", "a cut link")
 DOWN_AFTER_S, BAR_S, DEFAULT_BAR_S = 1, 1.5, 1.0
 LEASE_S, LEASE_ROUNDS = 10, 3  # kvcored's default; each of these rounds takes so long
-LOAD_SECONDS = 60  # at most: a load ends when its writes go on
-PHASE_S = 1.0  # redis-sentinel pings once in this time; the fault comes at any moment of it
-OUR_PHASE_S = 0.1  # the same of kvsentinel with its defaults
+LOAD_SECONDS = 60  # upper limit: a load ends when its writes resume
+PHASE_S = 1.0  # redis-sentinel's ping interval; the fault comes at a random point in it
+OUR_PHASE_S = 0.1  # kvsentinel's default ping interval
 ATTEMPTS = 5
 TOO_BUSY = "bench: primaries are replaced before any fault, again and again: the machine is too busy"
 IDLE_SECONDS = 10
-ALARM_SECONDS, ALARM_RATE, CALM_DOWN_AFTER_S = 1800, 200, 2
-LOGS = os.path.join(os.path.dirname(rigs.BIN), "bench-logs")
+ALARM_SECONDS, ALARM_RATE, RELAXED_DOWN_AFTER_S = 1800, 200, 2
+LOGS = os.path.join(os.path.dirname(harness.BIN), "bench-logs")
 
 
 @contextlib.contextmanager
-def place(rig: Rig, part: str) -> Iterator[tuple[Network, Disk]]:
+def environment(runner: Runner, part: str) -> Iterator[tuple[Network, Disk]]:
     for name in (part, "failed"):
         shutil.rmtree(f"{LOGS}/{name}", ignore_errors=True)
-    with contextlib.closing(Disk()) as disk, contextlib.closing(Network(rig)) as network:
+    with contextlib.closing(Disk()) as disk, contextlib.closing(Network(runner)) as network:
         yield network, disk
     if os.path.isdir(f"{LOGS}/{part}"):
         print(f"\nLogs: {LOGS}/{part}")
@@ -55,7 +56,7 @@ def running(*shards: Shard) -> Iterator[None]:
             for shard in shards:
                 shard.begin()
             for shard in shards:
-                shard.await_well()
+                shard.await_healthy()
             yield
         except (SystemExit, OSError):
             for shard in shards:
@@ -72,15 +73,15 @@ def add_times(report: Report, what: str, ours: Sequence[float], theirs: Sequence
 class Writer:
     """A program that has a file open on a mount of the shard."""
 
-    def __init__(self, shard: Ours, mount: rigs.Subject, name: str) -> None:
+    def __init__(self, shard: KvfsShard, mount: harness.Subject, name: str) -> None:
         self.shard, self.name = shard, name
         self.path = os.path.join(mount.path, name)
         os.mkdir(os.path.dirname(self.path))
         self.file = open(self.path, "wb", buffering=0)
         self.file.write(b"before,")
 
-    def go_on(self) -> Future[float]:
-        """Calls write(2) in a thread. The result is the time when that has returned."""
+    def start_write(self) -> Future[float]:
+        """Calls write(2) in a thread. The future's result is the time at which the call returned."""
         def write() -> float:
             with self.file:
                 self.file.write(b"after")
@@ -100,8 +101,8 @@ class Writer:
 
 # --- the primary fails ---
 
-class Seen:
-    """Of the rounds with one fault."""
+class Results:
+    """The results of all rounds with one kind of fault."""
 
     def __init__(self) -> None:
         self.ours: list[float] = []
@@ -111,33 +112,33 @@ class Seen:
         self.lost = self.their_lost = self.errors = 0
 
 
-def strike(network: Network, shards: Sequence[Shard], fault: str) -> None:
+def inject_fault(network: Network, shards: Sequence[Shard], fault: str) -> None:
     if fault == "a cut link":
-        network.unplug("a")  # the sentinel there is cut off, too
+        network.unplug("a")  # this also isolates the sentinel on that host
         return
     for shard in shards:
         shard.nodes["a"].send_signal(signal.SIGKILL if fault == "kill -9" else signal.SIGSTOP)
 
 
-def failover(network: Network, disk: Disk, fault: str, seen: Seen) -> bool:
-    """One round. False: it does not count, since a false alarm had replaced a primary before the fault."""
-    ours, defaults, theirs = Ours(network, disk, DOWN_AFTER_S), Ours(network, disk), Theirs(network, disk, DOWN_AFTER_S)
+def failover(network: Network, disk: Disk, fault: str, seen: Results) -> bool:
+    """Runs one round. Returns False if the round is void, because a false alarm replaced a primary before the fault."""
+    ours, defaults, theirs = KvfsShard(network, disk, DOWN_AFTER_S), KvfsShard(network, disk), RedisShard(network, disk, DOWN_AFTER_S)
     shards = ours, defaults, theirs
     with running(*shards):
         loads = [shard.load(RATE, LOAD_SECONDS) for shard in shards]
         writer = Writer(defaults, defaults.mount(CLIENTS), "program/file")
         for load in loads:
             load.line()
-        theirs.await_fellows()
+        theirs.await_peers()
         time.sleep(random.uniform(0, PHASE_S))
         if not all(shard.has_first_primary() for shard in shards):
             writer.file.close()
             return False
         fault_s, fault_time = time.monotonic(), time.time()
-        strike(network, shards, fault)
+        inject_fault(network, shards, fault)
         for load in loads:
-            load.tell_of_fault()
-        returned = writer.go_on()
+            load.signal_fault()
+        returned = writer.start_write()
         outcomes = [load.outcome() for load in loads]
         seen.mount.append(writer.waited_s(returned, fault_s))
         for times, outcome in zip((seen.ours, seen.defaults, seen.theirs), outcomes):
@@ -163,7 +164,7 @@ def keep_logs(shard: Shard, fault_time: float, text: str) -> None:
 
 def failovers(network: Network, disk: Disk, rounds: int, report: Report) -> None:
     for fault in FAULTS:
-        first, seen, repeated = len(report.rows), Seen(), 0
+        first, seen, repeated = len(report.rows), Results(), 0
         while len(seen.ours) < rounds:
             progress(f"sentinels: {fault}, round {len(seen.ours) + 1} of {rounds}")
             repeated += not failover(network, disk, fault, seen)
@@ -179,16 +180,16 @@ def failovers(network: Network, disk: Disk, rounds: int, report: Report) -> None
         report.table(f"The primary fails under {RATE:,} writes a second: to the first new write", first)
 
 
-# --- its host had a mount ---
+# --- the primary's host fails together with a mount ---
 
 def dead_host(network: Network, disk: Disk, with_cached: bool) -> Optional[list[float]]:
-    """How long a writer elsewhere in the tree waits, and one of a file that the dead mount had read. None: as False of
-    `failover`."""
-    shard = Ours(network, disk)
+    """Returns the waits of a write to an unrelated file and, optionally, to a file that the dead mount had cached.
+    Returns None if the round is void, as in `failover`."""
+    shard = KvfsShard(network, disk)
     with running(shard):
         doomed, other = shard.mount("a"), shard.mount("b")
         writers = [Writer(shard, other, "elsewhere/file"), Writer(shard, other, "cached/file")]
-        shard.rig.run("cat", f"{doomed.path}/cached/file")
+        shard.runner.run("cat", f"{doomed.path}/cached/file")
         if not with_cached:
             writers.pop().file.close()
         time.sleep(random.uniform(0, OUR_PHASE_S))
@@ -197,10 +198,10 @@ def dead_host(network: Network, disk: Disk, with_cached: bool) -> Optional[list[
                 writer.file.close()
             return None
         fault_s, fault_time = time.monotonic(), time.time()
-        network.unplug("a")  # first, since a host that dies closes no connection
+        network.unplug("a")  # unplug first, since a crashed host closes no connection
         for pid in (shard.nodes["a"].pid, shard.sentinels["a"].pid, doomed.pid):
             os.kill(pid, signal.SIGKILL)
-        returned = [writer.go_on() for writer in writers]
+        returned = [writer.start_write() for writer in writers]
         waited = [writer.waited_s(future, fault_s) for writer, future in zip(writers, returned)]
         if any(seconds > bar for seconds, bar in zip(waited, (DEFAULT_BAR_S, LEASE_S))):
             keep_logs(shard, fault_time, f"the host a dies with its mount; writers wait {waited} s")
@@ -224,15 +225,17 @@ def dead_hosts(network: Network, disk: Disk, rounds: int, report: Report) -> Non
     report.table(f"The primary's host dies, and a mount with it; the lease is {LEASE_S} s", first)
 
 
-# --- nothing fails ---
+# --- idle sentinels ---
 
 def activity(shard: Shard) -> tuple[int, int, int]:
-    """Of all sentinels so far: wakes, messages to and from nodes, and to and from each other. A message is a TCP segment
-    with data. Each connection counts at the end that has opened it."""
+    """Returns the sentinels' total wakeups, messages exchanged with nodes, and messages exchanged with each other.
+
+    A message is a TCP segment with data. Each connection is counted at the end that opened it.
+    """
     wakes, messages = 0, {shard.node_port: 0, shard.sentinel_port: 0}
     for host, sentinel in shard.sentinels.items():
-        wakes += rigs.Subject("", sentinel.pid).counts()[1]
-        for line in shard.rig.run(*shard.network.at(host), "ss", "-tinpHO").splitlines():
+        wakes += harness.Subject("", sentinel.pid).counts()[1]
+        for line in shard.runner.run(*shard.network.at(host), "ss", "-tinpHO").splitlines():
             port = int(line.split()[4].rpartition(":")[2])
             if f"pid={sentinel.pid}," in line and port in messages:
                 messages[port] += sum(map(int, re.findall(r"data_segs_(?:in|out):(\d+)", line)))
@@ -242,10 +245,10 @@ def activity(shard: Shard) -> tuple[int, int, int]:
 def idle(network: Network, disk: Disk, seconds: float, report: Report) -> None:
     first = len(report.rows)
     progress("sentinels: idle")
-    shards = Ours(network, disk, DOWN_AFTER_S), Ours(network, disk), Theirs(network, disk, DOWN_AFTER_S)
+    shards = KvfsShard(network, disk, DOWN_AFTER_S), KvfsShard(network, disk), RedisShard(network, disk, DOWN_AFTER_S)
     with running(*shards):
-        shards[-1].await_fellows()
-        time.sleep(PHASE_S)  # what follows their start is no idleness
+        shards[-1].await_peers()
+        time.sleep(PHASE_S)  # skip the activity after startup
         before = [(activity(shard), time.monotonic()) for shard in shards]
         time.sleep(seconds)
         ours, defaults, theirs = ([(now - then) / (time.monotonic() - start_s) / len(HOSTS)
@@ -259,8 +262,8 @@ def idle(network: Network, disk: Disk, seconds: float, report: Report) -> None:
     report.table(f"An idle sentinel, down-after {DOWN_AFTER_S} s: in a second", first)
 
 
-def run(rig: Rig, options: Namespace, report: Report) -> None:
-    with place(rig, "sentinels") as (network, disk):
+def run(runner: Runner, options: Namespace, report: Report) -> None:
+    with environment(runner, "sentinels") as (network, disk):
         failovers(network, disk, options.failovers, report)
         dead_hosts(network, disk, options.failovers, report)
         idle(network, disk, max(2, IDLE_SECONDS * options.scale), report)
@@ -268,31 +271,31 @@ def run(rig: Rig, options: Namespace, report: Report) -> None:
 
 # --- false alarms ---
 
-def events(shard: Shard, *words: str) -> int:
-    """How many such events the sentinel has logged that has most of them."""
+def events(shard: Shard, *args: str) -> int:
+    """Returns the number of such events, in the sentinel log that has the most."""
     counts = []
-    for path in glob.glob(f"{shard.folder}/sentinel.*.log"):
+    for path in glob.glob(f"{shard.workdir}/sentinel.*.log"):
         with open(path, encoding="utf-8") as file:
-            counts.append(len(re.findall(rf"\b(?:{'|'.join(words)}): ", file.read())))
+            counts.append(len(re.findall(rf"\b(?:{'|'.join(args)}): ", file.read())))
     return max(counts)
 
 
-def alarms(rig: Rig, options: Namespace, report: Report) -> None:
+def alarms(runner: Runner, options: Namespace, report: Report) -> None:
     first, seconds = len(report.rows), max(2, round(ALARM_SECONDS * options.scale))
-    with place(rig, "alarms") as (network, disk):
-        shards = Ours(network, disk, CALM_DOWN_AFTER_S), Ours(network, disk)
+    with environment(runner, "alarms") as (network, disk):
+        shards = KvfsShard(network, disk, RELAXED_DOWN_AFTER_S), KvfsShard(network, disk)
         with running(*shards):
             progress(f"alarms: {seconds} s beside stress-ng")
             loads = [shard.load(ALARM_RATE, seconds) for shard in shards]
-            stress = rig.start("stress-ng", "--cpu", "4", "--io", "2", "--timeout", "0", "--temp-path", disk.top)
+            stress = runner.start("stress-ng", "--cpu", "4", "--io", "2", "--timeout", "0", "--temp-path", disk.top)
             for load in loads:
                 load.line()
             outcomes = [load.outcome() for load in loads]
             if stress.poll() is not None:
                 raise SystemExit(f"bench: stress-ng has ended before its time, with status {stress.returncode}")
-            rigs.end(stress)
+            harness.end(stress)
             progress("")
-            for shard, outcome, what, bar in zip(shards, outcomes, (f"down-after {CALM_DOWN_AFTER_S} s", "our defaults"),
+            for shard, outcome, what, bar in zip(shards, outcomes, (f"down-after {RELAXED_DOWN_AFTER_S} s", "our defaults"),
                                                  (0, None)):
                 report.beside(f"{what}: false alarms", events(shard, "failover", "loss", "epoch"), None, bar, digits=0,
                               note=f"a sentinel missed the primary: {events(shard, 'down')}, "

@@ -1,8 +1,8 @@
-/* Measures what snapshots cost, without server and network: how long a slice and a change take while another thread
- * writes the snapshot, how much memory that needs, and how fast a snapshot is loaded.
+/* Measures the cost of snapshots without a server or network: the time of a slice and of a write while another thread
+ * writes the snapshot, the extra memory, and the load time.
  *
- *   snapshot DIR [KEYS]     take and load one of KEYS keys (a million) of 20 bytes with values of 64, in DIR
- *   snapshot DIR load       only load what is there: to be timed from outside
+ *   snapshot DIR [KEYS]     take and load a snapshot in DIR: KEYS keys (a million) of 20 bytes, with 64-byte values
+ *   snapshot DIR load       only load an existing snapshot, for timing by an external tool
  */
 #include "kvcore/persist/snapshot/snapshot.h"
 #include "kvcore/base/check.h"
@@ -36,23 +36,23 @@ static double cpu_ms(void)
            (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e3;
 }
 
-/* Of this thread, so that what others do on a busy machine does not count. */
-static double own_ms(void)
+/* Returns this thread's CPU time, which other load on the machine does not affect. */
+static double thread_cpu_ms(void)
 {
     struct timespec now;
     clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
     return (double)now.tv_sec * 1e3 + (double)now.tv_nsec / 1e6;
 }
 
-/* The longest of something, and all together, in milliseconds of processor. */
+/* Timing statistics of one kind of step, in milliseconds of CPU time. */
 struct times {
     double longest, sum;
-    uint64_t count, long_ones; /* above one millisecond */
+    uint64_t count, long_ones; /* long_ones: steps above one millisecond */
 };
 
 static void times_add(struct times *times, double began)
 {
-    double took = own_ms() - began;
+    double took = thread_cpu_ms() - began;
     times->longest = took > times->longest ? took : times->longest;
     times->sum += took;
     times->count++;
@@ -94,7 +94,7 @@ static struct tree *make_tree(unsigned long keys, uint64_t *ids)
     return tree;
 }
 
-/* The other thread. */
+/* State of the thread that writes the snapshot. */
 struct writer {
     struct snapshot *snapshot;
     atomic_int result;
@@ -110,11 +110,11 @@ static void *write_all(void *arg)
     return NULL;
 }
 
-/* What is to happen between two slices, and whether there is more. */
+/* The writes to apply between slices, and their progress. */
 struct load {
     struct tree *tree;
     const uint64_t *ids;
-    unsigned long keys, at, step; /* `step` overwritten between two slices */
+    unsigned long keys, at, step; /* step: keys overwritten between two slices */
     struct times changes;
 };
 
@@ -123,30 +123,30 @@ static void overwrite(struct load *load)
     char value[VALUE_BYTES];
     memset(value, 'w', sizeof value);
     for (unsigned long i = 0; i < load->step && load->at < load->keys; i++) {
-        /* backwards: what the walk reaches last changes first */
+        /* Go backwards, so that the keys that the snapshot reaches last are overwritten first. */
         struct effect effect = {.kind = EFFECT_SET, .id = load->ids[load->keys - 1 - load->at++]};
         effect.value = bytes_make(value, sizeof value);
-        double began = own_ms();
+        double began = thread_cpu_ms();
         apply(load->tree, &effect);
         times_add(&load->changes, began);
     }
 }
 
-static void take(const char *what, struct disk *disk, uint64_t index, struct load *load)
+static void measure_snapshot(const char *what, struct disk *disk, uint64_t index, struct load *load)
 {
     struct tree *tree = load->tree;
     struct snapshot_info info = {.epoch = 1, .index = index};
     struct snapshot *snapshot;
     struct times start = {0}, slices = {0}, end = {0};
     uint64_t used = tree->mem.used, peak = used;
-    double began = now_ms(), cpu = cpu_ms(), own = own_ms();
+    double began = now_ms(), cpu = cpu_ms(), own = thread_cpu_ms();
     CHECK(snapshot_start(tree, disk, &info, &snapshot) == 0);
     times_add(&start, own);
     struct writer writer = {.snapshot = snapshot};
     pthread_t thread;
     pthread_create(&thread, NULL, write_all, &writer);
     while (writer.result == 0) {
-        double slice = own_ms();
+        double slice = thread_cpu_ms();
         int rc = snapshot_slice(snapshot, SLICE_BYTES);
         times_add(&slices, slice);
         CHECK(rc >= 0);
@@ -158,7 +158,7 @@ static void take(const char *what, struct disk *disk, uint64_t index, struct loa
     pthread_join(thread, NULL);
     CHECK(writer.result == 1);
     uint64_t bytes = snapshot_result(snapshot)->bytes;
-    double last = own_ms();
+    double last = thread_cpu_ms();
     snapshot_end(snapshot);
     times_add(&end, last);
     printf("%s: %.1f MB in %.0f ms (%.0f ms of processor); memory %.1f MB, %.1f %% more at the peak\n", what,
@@ -171,21 +171,21 @@ static void take(const char *what, struct disk *disk, uint64_t index, struct loa
     times_print("end", &end);
 }
 
-static void load_one(struct disk *disk, uint64_t index)
+static void measure_load(struct disk *disk, uint64_t index)
 {
     char name[LOG_NAME_BYTES];
     struct tree *tree;
     struct snapshot_info info;
-    struct log_corruption damage;
+    struct log_corruption corruption;
     double began = now_ms(), cpu = cpu_ms();
     snapshot_name(index, name);
-    CHECK(snapshot_load(disk, name, NULL, &tree, &info, &damage) == 0);
+    CHECK(snapshot_load(disk, name, NULL, &tree, &info, &corruption) == 0);
     printf("load: %" PRIu64 " nodes in %.0f ms (%.0f ms of processor), %.1f MB\n", info.inodes, now_ms() - began,
            cpu_ms() - cpu, (double)tree->mem.used / 1e6);
 }
 
-/* A long value, taken away while it is walked. */
-static void take_long(struct disk *disk)
+/* Snapshots a large value that is replaced while the snapshot is in progress. */
+static void measure_large_value(struct disk *disk)
 {
     static char chunk[CHUNK_BYTES];
     struct tree *tree = tree_new(1, 0, 0, 0755, 0);
@@ -198,7 +198,7 @@ static void take_long(struct disk *disk)
         apply(tree, &effect);
     }
     struct load load = {.tree = tree, .ids = &id, .keys = 1, .step = 1};
-    take("1 GiB value, replaced at once", disk, 3, &load);
+    measure_snapshot("1 GiB value, replaced at once", disk, 3, &load);
     tree_free(tree);
 }
 
@@ -210,18 +210,18 @@ int main(int argc, char **argv)
         return 2;
     }
     if (argc > 2 && strcmp(argv[2], "load") == 0) {
-        load_one(disk, 1);
+        measure_load(disk, 1);
         return 0;
     }
     unsigned long keys = argc > 2 ? strtoul(argv[2], NULL, 10) : 1000000;
     uint64_t *ids = calloc(keys, sizeof *ids);
     CHECK(ids && keys);
     struct load load = {.tree = make_tree(keys, ids)};
-    take("idle", disk, 1, &load);
+    measure_snapshot("idle", disk, 1, &load);
     load = (struct load){.tree = load.tree, .ids = ids, .keys = keys, .step = 2000};
-    take("every key overwritten", disk, 2, &load);
-    take_long(disk);
-    load_one(disk, 1);
+    measure_snapshot("every key overwritten", disk, 2, &load);
+    measure_large_value(disk);
+    measure_load(disk, 1);
     tree_free(load.tree);
     disk_free(disk);
     free(ids);

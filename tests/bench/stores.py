@@ -1,4 +1,4 @@
-"""The store's rows: kvcored beside redis-server. Rates, memory per key, listings."""
+"""Store benchmarks: kvcored against redis-server, in throughput, memory per key and listing latency."""
 import json
 import os
 import socket
@@ -7,8 +7,8 @@ import struct
 import threading
 import time
 
-import rig as rigs
-from rig import progress
+import harness
+from harness import progress
 
 CASES = [(size, pipeline) for size in (64, 4096) for pipeline in (1, 16)]
 KEYS, PER_DIRECTORY = 1000000, 1000
@@ -16,13 +16,16 @@ LS_TIMES, LS_WHOLE_S, LS_BAR_MS = 200, 0.5, 2
 REDIS_BAR = 1.0
 
 
-def rates(rig, options, report):
-    compare(rig, options, report, ["-p", str(rig.redis())], ["-s", rig.kvcored()[0]])
+def rates(runner, options, report):
+    compare(runner, options, report, ["-p", str(runner.redis())], ["-s", runner.kvcored()[0]])
 
 
-def compare(rig, options, report, to_redis, to_kvcored, how="", share=1.0, setup_s=0.0):
-    """to_redis, to_kvcored: the words with which the two load generators find their servers. share: of the usual requests
-    and keys. setup_s: what redis-benchmark takes to connect. Unlike `kv bench` it counts that time, so it is taken off."""
+def compare(runner, options, report, to_redis, to_kvcored, how="", share=1.0, setup_s=0.0):
+    """Compares throughput.
+
+    `to_redis` and `to_kvcored` are the load generators' connection arguments. `share` scales the number of requests and
+    keys. `setup_s` is redis-benchmark's time to connect, which is subtracted because `kv bench` does not count it.
+    """
     seen = {}
     for _ in range(options.rounds):
         for size, pipeline in CASES:
@@ -30,14 +33,14 @@ def compare(rig, options, report, to_redis, to_kvcored, how="", share=1.0, setup
             requests = str(int((100000 if pipeline == 1 else 400000) * options.scale * share))
             common = ["-t", "set,get", "-c", "50", "-P", str(pipeline), "-d", str(size), "-n", requests,
                       "-r", str(int(100000 * share))]
-            theirs = rig.run("redis-benchmark", *to_redis, "--csv", *common)
+            theirs = runner.run("redis-benchmark", *to_redis, "--csv", *common)
             for line in theirs.splitlines():
                 cells = [cell.strip('"') for cell in line.split(",")]
                 if cells[0] in ("SET", "GET"):
                     took_s = int(requests) / float(cells[1])
                     rate = int(requests) / (took_s - min(setup_s, took_s / 2))
                     seen.setdefault((cells[0].lower(), size, pipeline, "redis"), []).append(rate)
-            for row in json.loads(rig.run(os.path.join(rigs.BIN, "kv"), *to_kvcored, "bench", "--json", *common)):
+            for row in json.loads(runner.run(os.path.join(harness.BIN, "kv"), *to_kvcored, "bench", "--json", *common)):
                 seen.setdefault((row["test"], size, pipeline, "kvfs"), []).append(row["ops_per_s"])
     progress("")
     first = len(report.rows)
@@ -56,8 +59,8 @@ VALUE = b"v" * 64
 
 
 def redis_mset(numbers):
-    words = [b"MSET"] + [word for number in numbers for word in (key_of(number), VALUE)]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+    args = [b"MSET"] + [word for number in numbers for word in (key_of(number), VALUE)]
+    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in args)
 
 
 def kvcored_mset(numbers, value=VALUE):
@@ -67,7 +70,7 @@ def kvcored_mset(numbers, value=VALUE):
             b"".join(bytes([0xa0 + len(key_of(number))]) + key_of(number) + packed for number in numbers))
 
 
-ANSWER_BYTES = 5  # "+OK\r\n"; [1, 1, nil, nil]
+REPLY_BYTES = 5  # "+OK\r\n"; [1, 1, nil, nil]
 
 
 def receive(sock, count):
@@ -81,24 +84,24 @@ def receive(sock, count):
 
 
 def fill(host, port, make_mset, keys):
-    """One mset for each directory, all in one pipeline."""
+    """Sends one mset per directory, all in one pipeline."""
     batches = [make_mset(range(first, first + PER_DIRECTORY)) for first in range(0, keys, PER_DIRECTORY)]
     with socket.create_connection((host, port)) as sock:
         sender = threading.Thread(target=lambda: [sock.sendall(batch) for batch in batches])
         sender.start()
-        answers = receive(sock, ANSWER_BYTES * len(batches))
+        replies = receive(sock, REPLY_BYTES * len(batches))
         sender.join()
-    if answers != answers[:ANSWER_BYTES] * len(batches):
-        raise SystemExit(f"bench: an mset was refused: {answers[:200]!r}")
+    if replies != replies[:REPLY_BYTES] * len(batches):
+        raise SystemExit(f"bench: an mset was refused: {replies[:200]!r}")
 
 
-def redis_memory(rig, port):
-    lines = rig.run("redis-cli", "-p", str(port), "info", "memory").split()
+def redis_memory(runner, port):
+    lines = runner.run("redis-cli", "-p", str(port), "info", "memory").split()
     return int(next(line for line in lines if line.startswith("used_memory:")).split(":")[1])
 
 
-def kvcored_memory(rig, address):
-    return json.loads(rig.run(os.path.join(rigs.BIN, "kv"), "-s", address, "--json", "info"))["memory"]["used_bytes"]
+def kvcored_memory(runner, address):
+    return json.loads(runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "--json", "info"))["memory"]["used_bytes"]
 
 
 def ls_request(number):
@@ -106,8 +109,8 @@ def ls_request(number):
 
 
 def ls_ms(host, port, directories):
-    """What the listing of one of many directories takes over a connection that is there, in milliseconds: a median over
-    different ones, so that the processor's cache does not help."""
+    """Returns the median time in ms to list a directory over an open connection. Each sample lists a different
+    directory, so that the CPU cache does not help."""
     times = []
     with socket.create_connection((host, port)) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -125,24 +128,24 @@ def ls_ms(host, port, directories):
         for i in range(LS_TIMES):
             start = time.monotonic()
             sock.sendall(ls_request(i * directories // LS_TIMES))
-            receive(sock, len(whole))  # each is as long as the first
+            receive(sock, len(whole))  # every reply has the same length
             times.append((time.monotonic() - start) * 1000)
     return statistics.median(times)
 
 
-def memory(rig, options, report):
+def memory(runner, options, report):
     keys = int(KEYS * min(1, options.scale)) // PER_DIRECTORY * PER_DIRECTORY
     progress(f"{keys} keys: redis")
-    redis_port = rig.redis()
-    empty = redis_memory(rig, redis_port)
+    redis_port = runner.redis()
+    empty = redis_memory(runner, redis_port)
     fill("127.0.0.1", redis_port, redis_mset, keys)
-    theirs = (redis_memory(rig, redis_port) - empty) / keys
+    theirs = (redis_memory(runner, redis_port) - empty) / keys
     progress(f"{keys} keys: kvcored")
-    address = rig.kvcored()[0]
-    empty = kvcored_memory(rig, address)
+    address = runner.kvcored()[0]
+    empty = kvcored_memory(runner, address)
     host, port = address.rsplit("/", 1)[-1].rsplit(":", 1)
     fill(host, int(port), kvcored_mset, keys)
-    ours = (kvcored_memory(rig, address) - empty) / keys
+    ours = (kvcored_memory(runner, address) - empty) / keys
     progress("")
     first = len(report.rows)
     report.append(f"kvcored / redis: bytes per key, {keys:,} keys", ours, theirs, theirs / ours, 1.0, digits=1)

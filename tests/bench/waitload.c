@@ -1,10 +1,10 @@
-/* Sets keys of a Redis, and sends WAIT behind each set, so that its answer means what one of a kvcored with replicas
- * means: they have the change.
+/* waitload: sends SET followed by WAIT to Redis, so that a reply gives the same guarantee as from a kvcored with
+ * replicas: the replicas have the write.
  *
- *   waitload PORT CONNECTIONS PIPELINE SETS KEYS REPLICAS      prints the sets a second
+ *   waitload PORT CONNECTIONS PIPELINE SETS KEYS REPLICAS      prints the sets per second
  *
- * redis-benchmark cannot send two commands in turns. Each connection has PIPELINE pairs under way, and sends the next
- * ones when all are answered, as redis-benchmark does.
+ * redis-benchmark cannot alternate two commands. Like redis-benchmark, each connection sends PIPELINE pairs and waits
+ * for all their replies before it sends more.
  */
 #include "kvcore/base/buf.h"
 
@@ -20,11 +20,11 @@ enum { VALUE_BYTES = 64, CONNECTIONS_MAX = 1000, PAIR_BYTES_MAX = 256, READ_BYTE
 
 struct load {
     struct pollfd fds[CONNECTIONS_MAX];
-    size_t owed[CONNECTIONS_MAX]; /* bytes of the answers that are still to come, all of one length */
+    size_t pending_bytes[CONNECTIONS_MAX]; /* reply bytes still expected; all replies have the same length */
     unsigned connections, pipeline, keys;
-    size_t left; /* sets that are still to be sent */
-    char answer[32];
-    uint64_t chance;
+    size_t left; /* sets not yet sent */
+    char reply[32];
+    uint64_t rng;
     struct buf out;
 };
 
@@ -55,40 +55,41 @@ static int open_connection(int port)
 static void add_pair(struct load *load, unsigned replicas)
 {
     static const char value[VALUE_BYTES + 1] = "vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv";
-    load->chance = load->chance * 6364136223846793005ull + 1442695040888963407ull;
+    load->rng = load->rng * 6364136223846793005ull + 1442695040888963407ull;
     load->out.len += (size_t)snprintf(load->out.data + load->out.len, PAIR_BYTES_MAX,
                                       "*3\r\n$3\r\nSET\r\n$16\r\nkey:%012u\r\n$%d\r\n%s\r\n"
                                       "*3\r\n$4\r\nWAIT\r\n$1\r\n%u\r\n$1\r\n0\r\n",
-                                      (unsigned)((load->chance >> 33) % load->keys), VALUE_BYTES, value, replicas);
+                                      (unsigned)((load->rng >> 33) % load->keys), VALUE_BYTES, value, replicas);
 }
 
-/* Sends the next batch of a connection, or closes it if there is none. */
+/* Sends the connection's next batch, or closes the connection if no sets are left. */
 static void send_batch(struct load *load, unsigned i, unsigned replicas)
 {
     load->out.len = 0;
     for (unsigned n = 0; n < load->pipeline && load->left > 0; n++, load->left--) {
         add_pair(load, replicas);
-        load->owed[i] += strlen(load->answer);
+        load->pending_bytes[i] += strlen(load->reply);
     }
     if (load->out.len == 0) {
         close(load->fds[i].fd);
-        load->fds[i].fd = -1; /* poll passes over it */
+        load->fds[i].fd = -1; /* poll ignores negative descriptors */
         load->connections--;
     } else if (write(load->fds[i].fd, load->out.data, load->out.len) != (ssize_t)load->out.len) {
-        fail("write"); /* the socket blocks: all leaves, or the connection is broken */
+        fail("write"); /* the socket is blocking, so a short write means a broken connection */
     }
 }
 
 static void receive(struct load *load, unsigned i)
 {
     char data[READ_BYTES];
-    size_t length = strlen(load->answer);
+    size_t length = strlen(load->reply);
     ssize_t got = read(load->fds[i].fd, data, sizeof data);
     if (got <= 0)
         fail("read");
-    for (ssize_t at = 0; at < got; at++, load->owed[i]--)
-        if (load->owed[i] == 0 || data[at] != load->answer[(length - load->owed[i] % length) % length]) {
-            fprintf(stderr, "waitload: the answer is not %s", load->answer);
+    for (ssize_t at = 0; at < got; at++, load->pending_bytes[i]--)
+        if (load->pending_bytes[i] == 0 ||
+            data[at] != load->reply[(length - load->pending_bytes[i] % length) % length]) {
+            fprintf(stderr, "waitload: the reply is not %s", load->reply);
             exit(1);
         }
 }
@@ -106,8 +107,8 @@ int main(int argc, char **argv)
                          .pipeline = (unsigned)atoi(argv[3]),
                          .keys = (unsigned)atoi(argv[5]),
                          .left = sets,
-                         .chance = 1};
-    snprintf(load.answer, sizeof load.answer, "+OK\r\n:%u\r\n", replicas);
+                         .rng = 1};
+    snprintf(load.reply, sizeof load.reply, "+OK\r\n:%u\r\n", replicas);
     if (buf_reserve(&load.out, (size_t)load.pipeline * PAIR_BYTES_MAX) < 0)
         fail("memory");
     for (unsigned i = 0; i < connections; i++)
@@ -122,7 +123,7 @@ int main(int argc, char **argv)
             if (load.fds[i].fd < 0 || !load.fds[i].revents)
                 continue;
             receive(&load, i);
-            if (load.owed[i] == 0)
+            if (load.pending_bytes[i] == 0)
                 send_batch(&load, i, replicas);
         }
     }
