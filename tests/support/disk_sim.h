@@ -1,5 +1,9 @@
 /* An in-memory disk that simulates power loss and I/O errors.
  *
+ *   writes ──> visible state ──sync──> durable state
+ *                    ^                       │
+ *                    └────── power loss ─────┘
+ *
  * Synced data survives a power loss. Any subset of the unsynced changes may survive as well:
  * - each sector of a write is complete, missing or torn;
  * - a file has any of the sizes it had since its last sync;

@@ -144,7 +144,7 @@ static inline void mock_server_on_message(struct conn *conn, const struct messag
 {
     struct mock_server *server = conn->owner;
     if (message->type == MESSAGE_NOTIFICATION)
-        return; /* a client's reply to an in-use query */
+        return; /* notifications need no reply */
     assert_int_equal(message->type, MESSAGE_REQUEST);
     if (message->request.op == KV_OP_HELLO) {
         mock_server_handle_hello(server, conn, message);

@@ -147,10 +147,10 @@ static void compare_name(const struct model *model, const struct tree *tree, con
         return;
     struct bytes first = bytes_make(key, (size_t)len);
     assert_int_equal(tree_slot_of(tree, inode), inode == tree->root ? 0 : key_slot(first));
-    bool known = false;
-    for (size_t i = 0; i < model->name_count && !known; i++)
-        known = model->names[i].id == expected->id && bytes_equal(bytes_of(model->names[i].path), first);
-    assert_true(known);
+    bool is_own_name = false;
+    for (size_t i = 0; i < model->name_count && !is_own_name; i++)
+        is_own_name = model->names[i].id == expected->id && bytes_equal(bytes_of(model->names[i].path), first);
+    assert_true(is_own_name);
 }
 
 static int by_path(const void *a, const void *b)
