@@ -289,8 +289,8 @@ $(BIN)/kvsentinel $(call test_programs,test_etcd): EXTRA_LIBS += $(CURL_LIBS)
 $(call test_programs,test_shard simulate): EXTRA_LIBS += -Wl,--wrap=register_client_swap \
 	$(foreach name,promise handle_ack switch_over tick set_config,-Wl,--wrap=shard_$(name))
 
-# tests/sim/models/paxos_flaws.c injects bugs into Paxos by wrapping these functions.
-$(call test_programs,test_paxos_search test_paxos_storm): EXTRA_LIBS += \
+# tests/sim/models/paxos_bugs.c injects bugs into Paxos by wrapping these functions.
+$(call test_programs,test_paxos_search test_paxos_faults): EXTRA_LIBS += \
 	$(foreach name,acceptor_handle proposer_handle_reply members_drop file_save,-Wl,--wrap=paxos_$(name)) -Wl,--wrap=disk_sync_names
 $(FUZZERS): EXTRA_LIBS = -fsanitize=fuzzer $(FUSE_LIBS)
 # Benchmarks use the same allocator as the programs.

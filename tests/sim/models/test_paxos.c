@@ -1,5 +1,5 @@
 /* The built-in registers, one story at a time: founding, calls, changes of the members, and what people are told. */
-#include "tests/sim/models/paxos_world.h"
+#include "tests/sim/models/paxos_sim.h"
 
 #include <setjmp.h>
 

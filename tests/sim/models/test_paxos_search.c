@@ -11,7 +11,7 @@
 #include "kvcore/base/check.h"
 #include "kvcore/base/hash_set.h"
 #include "sentinel/paxos/paxos_internal.h"
-#include "tests/sim/models/paxos_flaws.h"
+#include "tests/sim/models/paxos_bugs.h"
 #include "tests/support/disk_sim.h"
 
 #include <setjmp.h>

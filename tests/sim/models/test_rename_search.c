@@ -3,7 +3,7 @@
  *
  * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
  * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
- * (test_move_search.c has the steps). A take is a file's last piece: the others decide nothing.
+ * (test_migration_search.c has the steps). A take is a file's last piece: the others decide nothing.
  *
  * A rename takes effect when the target's yes is safe. Whatever can be read has to agree with that order, so both names
  * are linearizable, and a file is never at both or at neither.

@@ -1,7 +1,7 @@
 /* Breaks one rule of the built-in registers at a time, to show that a test would notice. The linker puts the functions
- * of paxos_flaws.c in front of the product's (--wrap in the Makefile). */
-#ifndef KV_TESTS_SIM_MODELS_PAXOS_FLAWS_H
-#define KV_TESTS_SIM_MODELS_PAXOS_FLAWS_H
+ * of paxos_bugs.c in front of the product's (--wrap in the Makefile). */
+#ifndef KV_TESTS_SIM_MODELS_PAXOS_BUGS_H
+#define KV_TESTS_SIM_MODELS_PAXOS_BUGS_H
 
 enum paxos_flaw {
     FLAW_NONE,

@@ -1,5 +1,5 @@
-/* Every order of events while a client seeks a file by its id (docs/reference/protocol.md, "Clusters"), and renames and moves
- * take the file from shard to shard. It is never called gone, unless a rule is left out.
+/* Every order of events while a client seeks a file by its id (docs/reference/protocol.md, "Clusters"), and renames and
+ * moves take the file from shard to shard. It is never called gone, unless a rule is left out.
  *
  * There are two maps. The second has one more shard, and the client begins with the first.
  */

@@ -7,8 +7,8 @@
  * each swap is answered with a higher version than it expected. The order is that of the versions.
  */
 #include "kvcore/base/check.h"
-#include "tests/sim/models/paxos_flaws.h"
-#include "tests/sim/models/paxos_world.h"
+#include "tests/sim/models/paxos_bugs.h"
+#include "tests/sim/models/paxos_sim.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

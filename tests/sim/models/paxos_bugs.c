@@ -1,4 +1,4 @@
-#include "tests/sim/models/paxos_flaws.h"
+#include "tests/sim/models/paxos_bugs.h"
 
 #include "sentinel/paxos/paxos_file.h"
 #include "sentinel/paxos/paxos_internal.h"

@@ -1,7 +1,7 @@
 /* Machines that run the core of the built-in registers (sentinel/paxos/paxos.h), with simulated disks, on a network
  * that loses, delays and repeats messages, under virtual time. The addresses are "a:1", "b:1", and so on. */
-#ifndef KV_TESTS_SIM_MODELS_PAXOS_WORLD_H
-#define KV_TESTS_SIM_MODELS_PAXOS_WORLD_H
+#ifndef KV_TESTS_SIM_MODELS_PAXOS_SIM_H
+#define KV_TESTS_SIM_MODELS_PAXOS_SIM_H
 
 #include "kvcore/base/errmsg.h"
 #include "sentinel/paxos/paxos_internal.h"

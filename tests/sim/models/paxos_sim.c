@@ -1,4 +1,4 @@
-#include "tests/sim/models/paxos_world.h"
+#include "tests/sim/models/paxos_sim.h"
 
 #include "kvcore/base/check.h"
 
