@@ -1,11 +1,11 @@
-/* Reads any bytes as what the shards of a cluster store and send to each other. The first byte chooses the reader:
+/* Fuzzes the data that the shards of a cluster store and send to each other. The first byte selects the decoder:
  *
- *   a slot map               is refused, or keeps its invariants and can be written and read again
- *   notes of the log         make a placement that a snapshot can hold
- *   the notes of a snapshot  likewise
- *   messages of `carry`      leave a valid tree at the target of a move, also after that is done or cancelled
+ *    a slot map           is rejected, or keeps its invariants and survives a round trip
+ *    ownership records    produce a slot ownership that a snapshot can store
+ *    snapshot metadata    likewise
+ *    `carry` requests     leave a valid tree at a migration's target, also after completion or cancellation
  *
- * Notes of the log and messages are byte strings, each behind its length.
+ * Ownership records and requests are byte strings, each preceded by its length.
  */
 #include "kvcore/base/check.h"
 #include "kvcore/store/exec/store.h"
@@ -17,14 +17,14 @@
 
 #include <stdlib.h>
 
-enum reader { READ_MAP, READ_LOG_NOTES, READ_SNAPSHOT_NOTES, CARRY_AND_FINISH, CARRY_AND_CANCEL, READERS };
-/* The messages in the corpus name these. A target that has nodes refuses a stream with another seed. */
-enum { CLUSTER = 7, SOURCE = 1, TARGET = 2, MOVE = 4, SEED = 5, ORIGIN = 5000 };
-enum { TIDY_NODES = 64, TIDY_ROUNDS_MAX = 10000 };
+enum reader { READ_MAP, READ_LOG_RECORDS, READ_SNAPSHOT_METADATA, IMPORT_AND_FINISH, IMPORT_AND_CANCEL, READERS };
+/* The requests in the corpus use these values. A target that has inodes rejects a stream with a different seed. */
+enum { CLUSTER = 7, SOURCE = 1, TARGET = 2, MIGRATION = 4, SEED = 5, BASE_SEQUENCE = 5000 };
+enum { CLEANUP_INODES = 64, CLEANUP_ROUNDS_MAX = 10000 };
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* A copy of the next byte string, so that the sanitizer sees a read beyond its end. NULL: there is none. */
+/* Returns a copy of the next byte string, so that the sanitizer detects a read beyond its end, or NULL at the end. */
 static char *copy_next(struct decode *decode, size_t *ret_len)
 {
     struct bytes next = decode_bytes(decode);
@@ -36,7 +36,7 @@ static char *copy_next(struct decode *decode, size_t *ret_len)
     return memcpy(copy, next.data, next.len);
 }
 
-/* --- maps and placements --- */
+/* --- slot maps and slot ownership --- */
 
 static void read_map(struct bytes bytes)
 {
@@ -46,9 +46,10 @@ static void read_map(struct bytes bytes)
         return;
     for (unsigned slot = 0; slot < SLOTS; slot++)
         CHECK(slot_map_shard(map, map->owners[slot]));
-    for (const struct map_migration *move = map->migrations; move && move < map->migrations + map->migration_count;
-         move++)
-        CHECK(slot_map_migration_of(map, move->from) == move && slot_map_migration_of(map, move->to) == move);
+    for (const struct map_migration *migration = map->migrations;
+         migration && migration < map->migrations + map->migration_count; migration++)
+        CHECK(slot_map_migration_of(map, migration->from) == migration &&
+              slot_map_migration_of(map, migration->to) == migration);
     CHECK(slot_map_encode(&written, map) == 0 && slot_map_decode(buf_bytes(&written), &again) == 0);
     CHECK(again->shard_count == map->shard_count && again->migration_count == map->migration_count);
     CHECK(memcmp(again->owners, map->owners, sizeof map->owners) == 0);
@@ -57,43 +58,43 @@ static void read_map(struct bytes bytes)
     buf_close(&written);
 }
 
-static void check_in_snapshot(const struct slot_ownership *placement)
+static void check_in_snapshot(const struct slot_ownership *ownership)
 {
     struct slot_ownership again = {0};
     struct buf written = {0};
-    CHECK(slot_ownership_save(placement, &written) == 0);
-    struct bytes notes = written.len ? buf_bytes(&written) : bytes_of("");
-    CHECK(slot_ownership_load(&again, &notes) == 0 && notes.len == 0);
-    CHECK(again.number == placement->number && again.stage == placement->stage &&
-          again.version_offset == placement->version_offset);
-    CHECK(again.intent_count == placement->intent_count);
+    CHECK(slot_ownership_save(ownership, &written) == 0);
+    struct bytes metadata = written.len ? buf_bytes(&written) : bytes_of("");
+    CHECK(slot_ownership_load(&again, &metadata) == 0 && metadata.len == 0);
+    CHECK(again.number == ownership->number && again.stage == ownership->stage &&
+          again.version_offset == ownership->version_offset);
+    CHECK(again.intent_count == ownership->intent_count);
     slot_ownership_close(&again);
     buf_close(&written);
 }
 
-static void read_log_notes(struct bytes bytes)
+static void read_log_records(struct bytes bytes)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
-    struct slot_ownership placement = {0};
+    struct slot_ownership ownership = {0};
     size_t len;
-    for (char *note; (note = copy_next(&decode, &len)); free(note))
-        (void)slot_ownership_apply(&placement, bytes_make(note, len));
-    check_in_snapshot(&placement);
-    slot_ownership_close(&placement);
+    for (char *record; (record = copy_next(&decode, &len)); free(record))
+        (void)slot_ownership_apply(&ownership, bytes_make(record, len));
+    check_in_snapshot(&ownership);
+    slot_ownership_close(&ownership);
 }
 
-static void read_snapshot_notes(struct bytes notes)
+static void read_snapshot_metadata(struct bytes metadata)
 {
-    struct slot_ownership placement = {0};
-    if (slot_ownership_load(&placement, &notes) == 0)
-        check_in_snapshot(&placement);
-    slot_ownership_close(&placement);
+    struct slot_ownership ownership = {0};
+    if (slot_ownership_load(&ownership, &metadata) == 0)
+        check_in_snapshot(&ownership);
+    slot_ownership_close(&ownership);
 }
 
-/* --- the target of a move --- */
+/* --- the target of a migration --- */
 
 struct target {
-    struct clock clock; /* first */
+    struct clock clock; /* must be first */
     int64_t now_ms;
     struct store store;
     struct session session;
@@ -110,28 +111,28 @@ static int run(struct target *target, struct kv_request request)
     return reply.error;
 }
 
-/* Does what a primary does between requests. */
-static void tidy(struct target *target)
+/* Runs the background work that a primary does between requests. */
+static void clean_up(struct target *target)
 {
     struct store *store = &target->store;
-    for (int left = TIDY_ROUNDS_MAX; !store->runtime.is_purged; left--)
-        CHECK(left && store_purge_slots(store, TIDY_NODES));
-    for (int left = TIDY_ROUNDS_MAX; store_expire(store, TIDY_NODES) + store_reap(store, TIDY_NODES); left--)
+    for (int left = CLEANUP_ROUNDS_MAX; !store->runtime.is_purged; left--)
+        CHECK(left && store_purge_slots(store, CLEANUP_INODES));
+    for (int left = CLEANUP_ROUNDS_MAX; store_expire(store, CLEANUP_INODES) + store_reap(store, CLEANUP_INODES); left--)
         CHECK(left);
     tree_verify(store->state.tree);
 }
 
-/* The target owns the slot of "far", and that of "m" is on its way to it. */
+/* The target owns the slot of "far", and the slot of "m" is migrating to it. */
 static void join(struct target *target)
 {
     struct slot_map *map = slot_map_new(CLUSTER);
-    struct slot_set moving = {0};
+    struct slot_set migrating = {0};
     struct buf bytes = {0};
     CHECK(map && slot_map_add(map, "a:1") == SOURCE && slot_map_add(map, "b:2") == TARGET);
-    map->version = MOVE;
+    map->version = MIGRATION;
     map->owners[key_slot(bytes_of("far"))] = TARGET;
-    slot_set_add(&moving, key_slot(bytes_of("m")));
-    CHECK(slot_map_begin_migration(map, SOURCE, TARGET, &moving) == 0 && slot_map_encode(&bytes, map) == 0);
+    slot_set_add(&migrating, key_slot(bytes_of("m")));
+    CHECK(slot_map_begin_migration(map, SOURCE, TARGET, &migrating) == 0 && slot_map_encode(&bytes, map) == 0);
     const struct kv_request request = {
         .op = KV_OP_JOIN, .options = KV_OPT_SHARD, .shard = TARGET, .value = buf_bytes(&bytes)};
     CHECK(run(target, request) == 0);
@@ -139,8 +140,8 @@ static void join(struct target *target)
     slot_map_free(map);
 }
 
-/* A message may have brought a later map, with another move or none. */
-static void end_move(struct store *store, bool done)
+/* A request may have delivered a newer map, with another migration or none. */
+static void end_migration(struct store *store, bool done)
 {
     struct buf bytes = {0};
     if (!store->state.ownership.migration || store->state.ownership.map->version == UINT64_MAX)
@@ -153,7 +154,7 @@ static void end_move(struct store *store, bool done)
     slot_map_free(map);
 }
 
-static void carry(struct bytes bytes, bool done)
+static void import_messages(struct bytes bytes, bool done)
 {
     struct decode decode = {bytes.data, bytes.data + bytes.len, false};
     struct target target = {.clock = {on_real_ns, on_mono_ms}, .now_ms = 1000000};
@@ -163,18 +164,18 @@ static void carry(struct bytes bytes, bool done)
         .op = KV_OP_SET, .options = KV_OPT_PARENTS, .inode = kv_ref_key(bytes_of("far/old")), .value = bytes_of("v")};
     size_t len;
     CHECK(store_init(&target.store, &options) == 0);
-    tree_set_base_sequence(target.store.state.tree, ORIGIN);
+    tree_set_base_sequence(target.store.state.tree, BASE_SEQUENCE);
     store_session_begin(&target.store, &target.session);
     join(&target);
-    tidy(&target);
+    clean_up(&target);
     CHECK(run(&target, set) == 0);
     for (char *message; (message = copy_next(&decode, &len)); free(message)) {
         run(&target, (struct kv_request){.op = KV_OP_CARRY, .value = bytes_make(message, len)});
-        tidy(&target);
+        clean_up(&target);
     }
-    end_move(&target.store, done);
+    end_migration(&target.store, done);
     target.now_ms += 3600000;
-    tidy(&target);
+    clean_up(&target);
     check_in_snapshot(&target.store.state.ownership);
     store_session_end(&target.store, &target.session);
     store_close(&target.store);
@@ -188,11 +189,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct bytes bytes = bytes_make((const char *)data + 1, size - 1);
     if (reader == READ_MAP)
         read_map(bytes);
-    else if (reader == READ_LOG_NOTES)
-        read_log_notes(bytes);
-    else if (reader == READ_SNAPSHOT_NOTES)
-        read_snapshot_notes(bytes);
+    else if (reader == READ_LOG_RECORDS)
+        read_log_records(bytes);
+    else if (reader == READ_SNAPSHOT_METADATA)
+        read_snapshot_metadata(bytes);
     else
-        carry(bytes, reader == CARRY_AND_FINISH);
+        import_messages(bytes, reader == IMPORT_AND_FINISH);
     return 0;
 }

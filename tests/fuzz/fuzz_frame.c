@@ -1,12 +1,13 @@
-/* Gives frame_scan any bytes. It must end, find the right end of the message, and return the same however the bytes
- * arrive. */
+/* Fuzzes frame_scan. It must terminate, find the end of the message, and return the same result however the input is
+ * split.
+ */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/rpc/message.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* The first byte says in what steps the others arrive. */
+/* The first byte sets the size of the chunks in which the rest arrives. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size == 0)
@@ -19,12 +20,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     CHECK(rc < 0 || whole.at <= len);
     CHECK(rc != 0 || (whole.need > len && whole.need <= MESSAGE_BYTES_MAX + 1));
     CHECK(whole.items <= MESSAGE_ITEMS_MAX && whole.depth <= MESSAGE_DEPTH_MAX);
-    for (size_t come = 0; parts_rc == 0; come += step) {
-        if (come >= len) {
+    for (size_t received = 0; parts_rc == 0; received += step) {
+        if (received >= len) {
             parts_rc = frame_scan(&parts, bytes, len);
             break;
         }
-        parts_rc = frame_scan(&parts, bytes, come);
+        parts_rc = frame_scan(&parts, bytes, received);
     }
     CHECK(parts_rc == rc);
     CHECK(rc < 0 || parts.at == whole.at);

@@ -1,10 +1,10 @@
-/* What a stranger can do before it has logged in. The first byte chooses:
+/* Fuzzes everything that an unauthenticated peer can send. The first byte selects the case:
  *
- *   0  any bytes come to a connection at a door with TLS and a password. Nobody gets in without that password.
- *   1  any bytes come to a client that has begun its handshake. It gets no plaintext.
- *   2  a real handshake and a message, with changes to what either side sends. What arrives is what was sent.
- *   3  a real client shows a certificate that is a valid one with changes, or any bytes. Only the valid one is taken.
- *   4  as 0, but the bytes follow a real handshake, encrypted.
+ *    0  arbitrary bytes to a server with TLS and a password: no client is authenticated without the password
+ *    1  arbitrary bytes to a client that has started its handshake: the client gets no plaintext
+ *    2  a real handshake and a message, tampered with in either direction: only the original message may arrive
+ *    3  a real client with a mutated or arbitrary certificate: only the valid certificate is accepted
+ *    4  like 0, but the bytes are encrypted after a real handshake
  */
 #include "kvcore/auth/auth.h"
 #include "kvcore/base/check.h"
@@ -22,10 +22,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static const struct auth_config auth_config = {.password = "sesame"};
 static struct tls *server, *client;
-static SSL_CTX *forger; /* has the client's key */
+static SSL_CTX *forger; /* has the client's private key */
 static X509 *genuine;
 static uv_loop_t loop;
-static struct conn_group hub;
+static struct conn_group group;
 
 static void set_up(void)
 {
@@ -42,7 +42,7 @@ static void set_up(void)
     CHECK(SSL_CTX_use_certificate_chain_file(forger, settings.cert) == 1);
     CHECK(SSL_CTX_use_PrivateKey_file(forger, settings.cert, SSL_FILETYPE_PEM) == 1);
     CHECK((genuine = X509_dup(SSL_CTX_get0_certificate(forger))));
-    CHECK(uv_loop_init(&loop) == 0 && conn_group_init(&hub, &loop) == 0);
+    CHECK(uv_loop_init(&loop) == 0 && conn_group_init(&group, &loop) == 0);
 }
 
 static struct tls_link *link_of(struct tls *tls)
@@ -52,30 +52,33 @@ static struct tls_link *link_of(struct tls *tls)
     return link;
 }
 
-static void check_why(const struct tls_link *link, int rc)
+static void check_error(const struct tls_link *link, int rc)
 {
     CHECK(rc == 0 || rc == -EPIPE || (rc == KV_TLS && link->error[0]));
     for (const char *at = link->error; *at; at++)
         CHECK(*at >= ' ' && *at <= '~');
 }
 
-/* --- at the door --- */
+/* --- the server --- */
 
-struct guest {
+struct client_conn {
     struct conn conn;
-    struct auth_conn visitor;
+    struct auth_conn auth;
 };
 
 static void on_message(struct conn *conn, const struct message *message)
 {
-    struct guest *guest = conn->owner;
+    struct client_conn *accepted = conn->owner;
     if (!message_has_request(message))
         conn_close(conn, -EPROTO);
     else
-        CHECK(auth_filter(&guest->visitor, message) <= guest->visitor.is_authenticated);
+        CHECK(auth_filter(&accepted->auth, message) <= accepted->auth.is_authenticated);
 }
 
-static void on_close(struct conn *conn, int error) { auth_conn_close(&((struct guest *)conn->owner)->visitor, error); }
+static void on_close(struct conn *conn, int error)
+{
+    auth_conn_close(&((struct client_conn *)conn->owner)->auth, error);
+}
 
 static void send_all(int fd, struct bytes bytes, size_t step)
 {
@@ -85,7 +88,7 @@ static void send_all(int fd, struct bytes bytes, size_t step)
     }
 }
 
-static void shake_and_send(int fd, struct bytes input, size_t step)
+static void handshake_and_send(int fd, struct bytes input, size_t step)
 {
     struct tls_link *link = link_of(client);
     char wire[8192];
@@ -101,47 +104,48 @@ static void shake_and_send(int fd, struct bytes input, size_t step)
     link->ops->free(link);
 }
 
-static void knock(struct bytes input, size_t step, bool shakes_hands)
+static void fuzz_server(struct bytes input, size_t step, bool does_handshake)
 {
     static const struct conn_handler handler = {.on_message = on_message, .on_close = on_close};
     static const struct auth_events events = {.server_kind = "fuzzer"};
-    struct guest guest = {0};
-    struct auth *door;
+    struct client_conn accepted = {0};
+    struct auth *auth;
     int pair[2];
-    CHECK(auth_new(&loop, &events, NULL, &door) == 0 && auth_configure(door, &auth_config, NULL) == 0);
+    CHECK(auth_new(&loop, &events, NULL, &auth) == 0 && auth_configure(auth, &auth_config, NULL) == 0);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
-    CHECK(conn_init(&guest.conn, &hub, true, &handler, &guest) == 0 && uv_pipe_open(&guest.conn.pipe, pair[0]) == 0);
-    auth_conn_init(door, &guest.visitor, &guest.conn);
-    conn_offer_tls(&guest.conn, server);
-    CHECK(conn_start(&guest.conn) == 0);
-    if (shakes_hands)
-        shake_and_send(pair[1], input, step);
+    CHECK(conn_init(&accepted.conn, &group, true, &handler, &accepted) == 0 &&
+          uv_pipe_open(&accepted.conn.pipe, pair[0]) == 0);
+    auth_conn_init(auth, &accepted.auth, &accepted.conn);
+    conn_offer_tls(&accepted.conn, server);
+    CHECK(conn_start(&accepted.conn) == 0);
+    if (does_handshake)
+        handshake_and_send(pair[1], input, step);
     else
         send_all(pair[1], input, step);
-    CHECK(!guest.visitor.is_authenticated || memmem(input.data, input.len, "sesame", 6));
-    CHECK(guest.visitor.is_authenticated || hub.input_bytes <= 4 * UNAUTH_BYTES_MAX);
-    conn_close(&guest.conn, -ECANCELED);
+    CHECK(!accepted.auth.is_authenticated || memmem(input.data, input.len, "sesame", 6));
+    CHECK(accepted.auth.is_authenticated || group.input_bytes <= 4 * UNAUTH_BYTES_MAX);
+    conn_close(&accepted.conn, -ECANCELED);
     uv_run(&loop, UV_RUN_NOWAIT);
-    auth_free(door);
+    auth_free(auth);
     uv_run(&loop, UV_RUN_NOWAIT);
     close(pair[1]);
 }
 
-/* --- links --- */
+/* --- TLS links --- */
 
-static void answer_client(struct bytes input, size_t step)
+static void fuzz_client(struct bytes input, size_t step)
 {
-    struct tls_link *link = link_of(client), stranger = {0};
+    struct tls_link *link = link_of(client), peer = {0};
     struct buf plain = {0};
-    CHECK(tls_links_transfer(&stranger, link, step, &plain) == 0 &&
-          buf_append(&stranger.wire, input.data, input.len) == 0);
-    check_why(link, tls_links_transfer(&stranger, link, step, &plain));
+    CHECK(tls_links_transfer(&peer, link, step, &plain) == 0 && buf_append(&peer.wire, input.data, input.len) == 0);
+    check_error(link, tls_links_transfer(&peer, link, step, &plain));
     CHECK(!plain.len && !link->established);
-    buf_close(&stranger.wire);
+    buf_close(&peer.wire);
     link->ops->free(link);
 }
 
-/* Each four bytes are one change: in which flight, where (two bytes), and which bits; no bits: it is cut off there. */
+/* Every four bytes of `changes` are one mutation: the flight, the offset (two bytes), and the bits to flip. If no bit
+ * is set, the flight is truncated at the offset. */
 static void tamper(struct buf *wire, unsigned flight, struct bytes changes)
 {
     for (const uint8_t *at = (const uint8_t *)changes.data; changes.len >= 4 && wire->len; at += 4, changes.len -= 4) {
@@ -153,8 +157,8 @@ static void tamper(struct buf *wire, unsigned flight, struct bytes changes)
     }
 }
 
-/* Takes the client's link. Returns whether the server has got the client's message. */
-static bool talk(struct tls_link *caller, struct bytes changes, size_t step)
+/* Takes ownership of the client's link. Returns whether the server has received the client's message. */
+static bool exchange(struct tls_link *caller, struct bytes changes, size_t step)
 {
     static const char secret[] = "what nobody else may read or change";
     struct tls_link *links[2] = {link_of(server), caller};
@@ -165,7 +169,7 @@ static bool talk(struct tls_link *caller, struct bytes changes, size_t step)
         unsigned to = 1 - flight % 2;
         tamper(&links[1 - to]->wire, flight, changes);
         rc[to] = rc[to] ? rc[to] : tls_links_transfer(links[1 - to], links[to], step, &plain[to]);
-        check_why(links[to], rc[to]);
+        check_error(links[to], rc[to]);
         if (!rc[to] && links[to]->established && !has_written[to])
             has_written[to] = links[to]->ops->write(links[to], bytes_of(secret)) == 0;
     }
@@ -194,14 +198,14 @@ static X509 *forge(struct bytes input)
     return forged;
 }
 
-static void show_forged(struct bytes input, size_t step)
+static void present_forged(struct bytes input, size_t step)
 {
     X509 *forged = forge(input);
     SSL_CTX *context = forged ? SSL_CTX_new(TLS_client_method()) : NULL;
     struct tls_link *link;
     bool can_sign = context && SSL_CTX_use_cert_and_key(context, forged, SSL_CTX_get0_privatekey(forger), NULL, 1) == 1;
     ERR_clear_error();
-    if (can_sign && tls_link_new(context, "localhost", &link) == 0 && talk(link, (struct bytes){0}, step))
+    if (can_sign && tls_link_new(context, "localhost", &link) == 0 && exchange(link, (struct bytes){0}, step))
         CHECK(X509_NAME_cmp(X509_get_subject_name(forged), X509_get_subject_name(genuine)) == 0 &&
               ASN1_TIME_compare(X509_get0_notAfter(forged), X509_get0_notAfter(genuine)) == 0);
     SSL_CTX_free(context);
@@ -209,7 +213,7 @@ static void show_forged(struct bytes input, size_t step)
     ERR_clear_error();
 }
 
-/* The second byte says in what steps the bytes arrive. */
+/* The second byte sets the size of the chunks in which the input arrives. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (!server)
@@ -219,12 +223,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct bytes input = bytes_make((const char *)data + 2, size - 2);
     size_t step = 7 + 16 * (size_t)data[1];
     if (data[0] % 5 == 0 || data[0] % 5 == 4)
-        knock(input, step, data[0] % 5);
+        fuzz_server(input, step, data[0] % 5);
     else if (data[0] % 5 == 1)
-        answer_client(input, step);
+        fuzz_client(input, step);
     else if (data[0] % 5 == 2)
-        CHECK(talk(link_of(client), input, step) || input.len >= 4);
+        CHECK(exchange(link_of(client), input, step) || input.len >= 4);
     else
-        show_forged(input, step);
+        present_forged(input, step);
     return 0;
 }

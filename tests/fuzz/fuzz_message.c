@@ -1,6 +1,4 @@
-/* Decodes any bytes as a message. Nothing outside them may be read, and a valid message must be the same after it was
- * encoded and decoded again.
- */
+/* Fuzzes the message decoder. It must not read outside the input, and a valid message must survive a round trip. */
 #include "kvcore/base/check.h"
 #include "kvcore/rpc/message.h"
 
@@ -30,7 +28,7 @@ static void touch_request(const struct kv_request *request)
     }
 }
 
-static void touch_notice(const struct message *message)
+static void touch_notification(const struct message *message)
 {
     for (size_t i = 0; message->is_recall && i < message->recall.count; i++)
         if (kv_invalidation_has_name(&message->recall.invalidations[i]))
@@ -40,7 +38,8 @@ static void touch_notice(const struct message *message)
                          message->inuse_query.count * sizeof *message->inuse_query.ids));
 }
 
-/* May the reply be sent again as it is? A map's names can become too long in another division into sections. */
+/* Returns whether the reply can be re-encoded unchanged. A map's names may become too long if it is divided into
+ * sections differently. */
 static bool touch_reply(const struct kv_reply *reply)
 {
     bool again = true;
@@ -64,7 +63,7 @@ static void decode_whole(const struct buf *buf, struct message *ret_message)
     CHECK(message_decode(decoder, buf_bytes(buf), ret_message) == 0);
 }
 
-static void request_again(const struct message *message)
+static void round_trip_request(const struct message *message)
 {
     struct buf first = {0}, second = {0};
     struct message again;
@@ -77,7 +76,8 @@ static void request_again(const struct message *message)
     buf_close(&second);
 }
 
-static void reply_again(const struct message *message, const struct kv_reply *reply, enum kv_op op, uint64_t options)
+static void round_trip_reply(const struct message *message, const struct kv_reply *reply, enum kv_op op,
+                             uint64_t options)
 {
     struct buf first = {0}, second = {0};
     struct message again;
@@ -91,7 +91,7 @@ static void reply_again(const struct message *message, const struct kv_reply *re
     buf_close(&second);
 }
 
-/* The first byte says to which operation a response would belong. */
+/* The first byte selects the operation that a response belongs to. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (!decoder)
@@ -109,12 +109,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     CHECK(message.error <= 0 && strlen(message.text) < ERROR_TEXT_BYTES);
     if (message.type == MESSAGE_RESPONSE) {
         if (decode_result(decoder, op, options, &reply) == 0 && touch_reply(&reply))
-            reply_again(&message, &reply, op, options);
+            round_trip_reply(&message, &reply, op, options);
     } else if (!message_has_request(&message)) {
-        touch_notice(&message);
+        touch_notification(&message);
     } else if (message.error == 0) {
         touch_request(&message.request);
-        request_again(&message);
+        round_trip_request(&message);
     }
     decoder_trim(decoder);
     return 0;

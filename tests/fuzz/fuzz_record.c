@@ -1,5 +1,6 @@
-/* Reads any bytes as a part of a log, since a disk may return anything. Each frame is tried with the checksum that it
- * has, and again with the right one, which no fuzzer guesses; then every effect in it is decoded. */
+/* Fuzzes the log decoder, since a disk may return anything. Each frame is tried with its own checksum, and again with
+ * the correct one, which no fuzzer would guess. Every effect in the frame is then decoded.
+ */
 #include "kvcore/persist/aof/segment.h"
 
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-/* Reads any text as a table. It must be refused with its line, or be the same after it was written and read again. */
+/* Fuzzes the text formats of `kv`. The input must be rejected with a line number, or survive a round trip. */
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
 #include "kvcore/cli/copy/text_format.h"
@@ -17,7 +17,7 @@ static int read_table(struct text_table *table, enum text_format format, const v
     return rc;
 }
 
-/* The first byte says in which format. */
+/* The first byte selects the format. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     struct text_table table = {0}, again = {0};

@@ -1,5 +1,6 @@
-/* Reads any text as a users file. It must be refused with its line, or give users whose rights hold for their own
- * prefixes. */
+/* Fuzzes the users file. The input must be rejected with a line number, or produce users whose permissions apply to
+ * their own prefixes.
+ */
 #include "kvcore/auth/users.h"
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
@@ -7,14 +8,15 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void check_grant(const struct permissions *rights, const struct grant *grant)
+static void check_grant(const struct permissions *permissions, const struct grant *grant)
 {
     struct bytes name;
     bool is_open;
     if (grant_is_below(grant, (struct bytes){0}, &name, &is_open))
-        CHECK(is_open || (name_check(name, NULL) == 0 && permissions_for_key(rights, name) != PERM_NONE));
+        CHECK(is_open || (name_check(name, NULL) == 0 && permissions_for_key(permissions, name) != PERM_NONE));
     if (!grant->is_wildcard)
-        CHECK(key_check(grant->prefix, NULL) == 0 && permissions_for_key(rights, grant->prefix) >= grant->permission);
+        CHECK(key_check(grant->prefix, NULL) == 0 &&
+              permissions_for_key(permissions, grant->prefix) >= grant->permission);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

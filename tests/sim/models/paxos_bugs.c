@@ -11,55 +11,55 @@ WRAPPED(paxos_members_drop);
 WRAPPED(paxos_file_save);
 WRAPPED(disk_sync_names);
 
-static enum paxos_flaw planted;
+static enum paxos_bug injected;
 static bool skips_sync;
-static struct paxos_message last_peek;
-static char last_peek_bytes[64];
+static struct paxos_message last_read;
+static char last_read_bytes[64];
 
-void paxos_flaws_plant(enum paxos_flaw flaw)
+void paxos_bugs_inject(enum paxos_bug bug)
 {
-    planted = flaw;
-    last_peek.tag = 0;
+    injected = bug;
+    last_read.tag = 0;
 }
 
 void __wrap_paxos_acceptor_handle(struct paxos_acceptor *acceptor, const struct paxos_message *request,
-                                  struct paxos_message *ret_answer)
+                                  struct paxos_message *ret_reply)
 {
     struct paxos_vote *vote = (struct paxos_vote *)paxos_acceptor_find(acceptor, request->name);
-    if (planted == FLAW_BROKEN_PROMISE && vote && request->kind == PAXOS_ACCEPT)
+    if (injected == BUG_BROKEN_PROMISE && vote && request->kind == PAXOS_ACCEPT)
         vote->promised = vote->accepted;
-    if (planted == FLAW_NO_FENCE && request->kind >= PAXOS_READ &&
+    if (injected == BUG_NO_FENCE && request->kind >= PAXOS_READ &&
         request->members.version < acceptor->members.version) {
         struct paxos_message renewed = *request;
         renewed.members = acceptor->members;
-        __real_paxos_acceptor_handle(acceptor, &renewed, ret_answer);
-        ret_answer->members = request->members;
+        __real_paxos_acceptor_handle(acceptor, &renewed, ret_reply);
+        ret_reply->members = request->members;
         return;
     }
-    __real_paxos_acceptor_handle(acceptor, request, ret_answer);
-    if (planted == FLAW_NO_REWRITE && request->kind == PAXOS_NAMES)
-        ret_answer->value.bytes.len = 0;
+    __real_paxos_acceptor_handle(acceptor, request, ret_reply);
+    if (injected == BUG_NO_REWRITE && request->kind == PAXOS_NAMES)
+        ret_reply->value.bytes.len = 0;
 }
 
-/* An answer to a peek with an older value than the one before seems to agree with that. */
-void __wrap_paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *answer)
+/* Makes a reply to a quorum read that has an older value look like the newest reply so far. */
+void __wrap_paxos_proposer_handle_reply(struct paxos *paxos, const struct paxos_message *reply)
 {
-    if (planted == FLAW_NO_WRITE_BACK && answer->kind == PAXOS_READ && answer->result == PAXOS_GRANTED) {
-        if (answer->tag != last_peek.tag || paxos_ballot_compare(answer->accepted, last_peek.accepted) > 0) {
-            last_peek = *answer;
-            if (answer->value.bytes.len)
-                last_peek.value.bytes.data = memcpy(last_peek_bytes, answer->value.bytes.data, answer->value.bytes.len);
+    if (injected == BUG_NO_WRITE_BACK && reply->kind == PAXOS_READ && reply->result == PAXOS_GRANTED) {
+        if (reply->tag != last_read.tag || paxos_ballot_compare(reply->accepted, last_read.accepted) > 0) {
+            last_read = *reply;
+            if (reply->value.bytes.len)
+                last_read.value.bytes.data = memcpy(last_read_bytes, reply->value.bytes.data, reply->value.bytes.len);
         }
-        last_peek.acceptor = answer->acceptor;
-        answer = &last_peek;
+        last_read.acceptor = reply->acceptor;
+        reply = &last_read;
     }
-    __real_paxos_proposer_handle_reply(paxos, answer);
+    __real_paxos_proposer_handle_reply(paxos, reply);
 }
 
-void __wrap_paxos_members_drop(struct paxos_members *members, unsigned place)
+void __wrap_paxos_members_drop(struct paxos_members *members, unsigned index)
 {
-    __real_paxos_members_drop(members, place);
-    if (planted != FLAW_TWO_AT_ONCE || members->list.count < 2)
+    __real_paxos_members_drop(members, index);
+    if (injected != BUG_TWO_AT_ONCE || members->list.count < 2)
         return;
     __real_paxos_members_drop(members, 0);
     members->version--;
@@ -67,7 +67,7 @@ void __wrap_paxos_members_drop(struct paxos_members *members, unsigned place)
 
 int __wrap_paxos_file_save(struct disk *disk, const char *name, struct bytes content)
 {
-    skips_sync = planted == FLAW_NO_SYNC && strcmp(name, "acceptor") != 0;
+    skips_sync = injected == BUG_NO_SYNC && strcmp(name, "acceptor") != 0;
     int rc = __real_paxos_file_save(disk, name, content);
     skips_sync = false;
     return rc;

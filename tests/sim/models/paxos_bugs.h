@@ -1,20 +1,21 @@
-/* Breaks one rule of the built-in registers at a time, to show that a test would notice. The linker puts the functions
- * of paxos_bugs.c in front of the product's (--wrap in the Makefile). */
+/* Injects one bug at a time into the built-in registers, to show that the tests detect it. The linker redirects calls
+ * to the wrappers in paxos_bugs.c (--wrap in the Makefile).
+ */
 #ifndef KV_TESTS_SIM_MODELS_PAXOS_BUGS_H
 #define KV_TESTS_SIM_MODELS_PAXOS_BUGS_H
 
-enum paxos_flaw {
-    FLAW_NONE,
-    FLAW_NO_FENCE,       /* acceptors vote under older lists */
-    FLAW_NO_REWRITE,     /* a change does not settle the present list */
-    FLAW_NO_WRITE_BACK,  /* a get tells a value that only a minority has */
-    FLAW_BROKEN_PROMISE, /* acceptors accept a lower ballot than they have promised */
-    FLAW_NO_SYNC,        /* acceptors answer before their vote is on disk */
-    FLAW_SAME_ID,        /* a sentinel that has lost its votes stays the same member; the test does that itself */
-    FLAW_TWO_AT_ONCE,    /* a change removes two members */
+enum paxos_bug {
+    BUG_NONE,
+    BUG_NO_FENCE,       /* acceptors vote under an outdated member list */
+    BUG_NO_REWRITE,     /* a reconfiguration does not rewrite the registers */
+    BUG_NO_WRITE_BACK,  /* a get returns a value that only a minority has */
+    BUG_BROKEN_PROMISE, /* acceptors accept a lower ballot than they have promised */
+    BUG_NO_SYNC,        /* acceptors reply before their vote is on disk */
+    BUG_SAME_ID,        /* a sentinel that has lost its votes keeps its id; injected by the test itself */
+    BUG_TWO_AT_ONCE,    /* a reconfiguration removes two members */
 };
 
-/* Also makes the flaws forget what they have seen. */
-void paxos_flaws_plant(enum paxos_flaw flaw);
+/* Selects the bug, and resets the wrappers' state. */
+void paxos_bugs_inject(enum paxos_bug bug);
 
 #endif

@@ -4,64 +4,64 @@
 
 enum { STEPS_AT_ONE_TIME_MAX = 1000000 };
 
-struct paxos_letter {
-    TAILQ_ENTRY(paxos_letter) list;
+struct paxos_packet {
+    TAILQ_ENTRY(paxos_packet) list;
     int64_t arrival_ms;
     unsigned from, to;
-    bool is_answer;
+    bool is_reply;
     size_t len;
     char bytes[];
 };
 
-static bool happens(struct paxos_world *world, unsigned percent) { return rng_below(&world->chance, 100) < percent; }
+static bool happens(struct paxos_sim *sim, unsigned percent) { return rng_below(&sim->chance, 100) < percent; }
 
-static void post(struct paxos_world *world, unsigned from, unsigned to, bool is_answer, struct bytes bytes)
+static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_reply, struct bytes bytes)
 {
     do {
-        if (world->cut[from][to] || happens(world, world->loss_percent))
+        if (sim->cut[from][to] || happens(sim, sim->loss_percent))
             continue;
-        uint64_t delay_ms = rng_below(&world->chance, happens(world, world->late_percent) ? 2000 : world->delay_ms);
-        struct paxos_letter *letter = malloc(sizeof *letter + bytes.len), *before;
-        CHECK(letter);
-        *letter = (struct paxos_letter){.arrival_ms = world->now_ms + 1 + (int64_t)delay_ms,
+        uint64_t delay_ms = rng_below(&sim->chance, happens(sim, sim->late_percent) ? 2000 : sim->delay_ms);
+        struct paxos_packet *packet = malloc(sizeof *packet + bytes.len), *before;
+        CHECK(packet);
+        *packet = (struct paxos_packet){.arrival_ms = sim->now_ms + 1 + (int64_t)delay_ms,
                                         .from = from,
                                         .to = to,
-                                        .is_answer = is_answer,
+                                        .is_reply = is_reply,
                                         .len = bytes.len};
-        memcpy(letter->bytes, bytes.data, bytes.len);
-        TAILQ_FOREACH(before, &world->letters, list)
-            if (before->arrival_ms > letter->arrival_ms)
+        memcpy(packet->bytes, bytes.data, bytes.len);
+        TAILQ_FOREACH(before, &sim->packets, list)
+            if (before->arrival_ms > packet->arrival_ms)
                 break;
         if (before)
-            TAILQ_INSERT_BEFORE(before, letter, list);
+            TAILQ_INSERT_BEFORE(before, packet, list);
         else
-            TAILQ_INSERT_TAIL(&world->letters, letter, list);
-    } while (happens(world, world->repeat_percent));
+            TAILQ_INSERT_TAIL(&sim->packets, packet, list);
+    } while (happens(sim, sim->repeat_percent));
 }
 
-/* Only the first letter of an address counts, so that a machine can have several. */
+/* Only the first letter of an address matters, so that a machine can have several addresses. */
 static void host_send(struct paxos_host *host, const char *address, struct bytes request)
 {
     struct paxos_machine *machine = (struct paxos_machine *)host;
-    struct paxos_world *world = machine->world;
+    struct paxos_sim *sim = machine->sim;
     unsigned to = (unsigned)(address[0] - 'a');
-    world->requests++;
-    if (world->on_request)
-        world->on_request(world, request);
+    sim->requests++;
+    if (sim->on_request)
+        sim->on_request(sim, request);
     if (to < PAXOS_MACHINES)
-        post(world, machine->index, to, false, request);
+        post(sim, machine->index, to, false, request);
 }
 
 static void host_wake(struct paxos_host *host)
 {
     struct paxos_machine *machine = (struct paxos_machine *)host;
-    machine->wake_ms = machine->world->now_ms;
+    machine->wake_ms = machine->sim->now_ms;
 }
 
 void paxos_machine_configure(struct paxos_machine *machine, unsigned count)
 {
     machine->configured.count = count;
-    for (unsigned i = 0; i < count; i++) /* each in an order of its own */
+    for (unsigned i = 0; i < count; i++) /* each machine has a different order */
         snprintf(machine->configured.addresses[i], MEMBER_ADDRESS_BYTES, "%c:1", 'a' + (i + machine->index) % count);
 }
 
@@ -70,10 +70,10 @@ int paxos_machine_start(struct paxos_machine *machine)
     CHECK(!machine->paxos);
     if (disk_sim_is_off(machine->disk))
         disk_sim_power_on(machine->disk);
-    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, rng_next(&machine->world->chance),
+    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, rng_next(&machine->sim->chance),
                        &machine->paxos, &machine->errmsg);
     machine->registers = rc == 0 ? paxos_registers(machine->paxos) : NULL;
-    machine->wake_ms = machine->world->now_ms;
+    machine->wake_ms = machine->sim->now_ms;
     return rc;
 }
 
@@ -88,74 +88,74 @@ void paxos_machine_wipe(struct paxos_machine *machine)
 {
     paxos_machine_stop(machine);
     disk_free(machine->disk);
-    machine->disk = disk_sim_new(rng_next(&machine->world->chance));
+    machine->disk = disk_sim_new(rng_next(&machine->sim->chance));
 }
 
-void paxos_world_init(struct paxos_world *world, uint64_t seed, unsigned founders)
+void paxos_sim_init(struct paxos_sim *sim, uint64_t seed, unsigned initial_count)
 {
-    *world = (struct paxos_world){.chance = {seed * 0x9e3779b97f4a7c15 | 1}, .delay_ms = 1};
-    TAILQ_INIT(&world->letters);
+    *sim = (struct paxos_sim){.chance = {seed * 0x9e3779b97f4a7c15 | 1}, .delay_ms = 1};
+    TAILQ_INIT(&sim->packets);
     for (unsigned i = 0; i < PAXOS_MACHINES; i++) {
-        struct paxos_machine *machine = &world->machines[i];
+        struct paxos_machine *machine = &sim->machines[i];
         *machine = (struct paxos_machine){
-            .host = {host_send, host_wake, NULL}, .world = world, .index = i, .address = {(char)('a' + i), ':', '1'}};
-        paxos_machine_configure(machine, founders);
+            .host = {host_send, host_wake, NULL}, .sim = sim, .index = i, .address = {(char)('a' + i), ':', '1'}};
+        paxos_machine_configure(machine, initial_count);
         paxos_machine_wipe(machine);
     }
 }
 
-void paxos_world_close(struct paxos_world *world)
+void paxos_sim_close(struct paxos_sim *sim)
 {
     for (unsigned i = 0; i < PAXOS_MACHINES; i++) {
-        paxos_machine_stop(&world->machines[i]);
-        disk_free(world->machines[i].disk);
+        paxos_machine_stop(&sim->machines[i]);
+        disk_free(sim->machines[i].disk);
     }
-    for (struct paxos_letter *letter; (letter = TAILQ_FIRST(&world->letters)); free(letter))
-        TAILQ_REMOVE(&world->letters, letter, list);
+    for (struct paxos_packet *packet; (packet = TAILQ_FIRST(&sim->packets)); free(packet))
+        TAILQ_REMOVE(&sim->packets, packet, list);
 }
 
-void paxos_world_split(struct paxos_world *world, unsigned mask)
+void paxos_sim_split(struct paxos_sim *sim, unsigned mask)
 {
     for (unsigned from = 0; from < PAXOS_MACHINES; from++)
         for (unsigned to = 0; to < PAXOS_MACHINES; to++)
-            world->cut[from][to] = (mask >> from & 1) != (mask >> to & 1);
+            sim->cut[from][to] = (mask >> from & 1) != (mask >> to & 1);
 }
 
-static void deliver(struct paxos_world *world, struct paxos_letter *letter)
+static void deliver(struct paxos_sim *sim, struct paxos_packet *packet)
 {
-    struct paxos_machine *machine = &world->machines[letter->to];
-    struct bytes bytes = bytes_make(letter->bytes, letter->len);
-    struct buf answer = {0};
-    TAILQ_REMOVE(&world->letters, letter, list);
-    if (machine->paxos && letter->is_answer)
+    struct paxos_machine *machine = &sim->machines[packet->to];
+    struct bytes bytes = bytes_make(packet->bytes, packet->len);
+    struct buf reply = {0};
+    TAILQ_REMOVE(&sim->packets, packet, list);
+    if (machine->paxos && packet->is_reply)
         CHECK(paxos_deliver(machine->paxos, bytes) == 0);
     else if (machine->paxos)
-        CHECK(machine->registers->ops->serve(machine->registers, bytes, &answer) == 0);
+        CHECK(machine->registers->ops->serve(machine->registers, bytes, &reply) == 0);
     if (disk_sim_is_off(machine->disk))
         paxos_machine_stop(machine);
-    else if (answer.len)
-        post(world, letter->to, letter->from, true, buf_bytes(&answer));
-    buf_close(&answer);
-    free(letter);
+    else if (reply.len)
+        post(sim, packet->to, packet->from, true, buf_bytes(&reply));
+    buf_close(&reply);
+    free(packet);
 }
 
-static void tick(struct paxos_world *world, struct paxos_machine *machine)
+static void tick(struct paxos_sim *sim, struct paxos_machine *machine)
 {
-    world->ticks++;
-    machine->wake_ms = paxos_tick(machine->paxos, world->now_ms);
-    CHECK(machine->wake_ms >= world->now_ms);
+    sim->ticks++;
+    machine->wake_ms = paxos_tick(machine->paxos, sim->now_ms);
+    CHECK(machine->wake_ms >= sim->now_ms);
     if (disk_sim_is_off(machine->disk))
         paxos_machine_stop(machine);
 }
 
-void paxos_world_run(struct paxos_world *world, int64_t duration_ms)
+void paxos_sim_run(struct paxos_sim *sim, int64_t duration_ms)
 {
-    int64_t end_ms = world->now_ms + duration_ms;
+    int64_t end_ms = sim->now_ms + duration_ms;
     for (unsigned steps = 0;; steps++) {
-        struct paxos_letter *letter = TAILQ_FIRST(&world->letters);
+        struct paxos_packet *packet = TAILQ_FIRST(&sim->packets);
         struct paxos_machine *due = NULL;
-        int64_t next_ms = letter ? letter->arrival_ms : INT64_MAX;
-        for (struct paxos_machine *machine = world->machines; machine < world->machines + PAXOS_MACHINES; machine++) {
+        int64_t next_ms = packet ? packet->arrival_ms : INT64_MAX;
+        for (struct paxos_machine *machine = sim->machines; machine < sim->machines + PAXOS_MACHINES; machine++) {
             if (machine->paxos && machine->wake_ms < next_ms) {
                 due = machine;
                 next_ms = machine->wake_ms;
@@ -163,13 +163,13 @@ void paxos_world_run(struct paxos_world *world, int64_t duration_ms)
         }
         if (next_ms > end_ms)
             break;
-        steps = next_ms > world->now_ms ? 0 : steps;
+        steps = next_ms > sim->now_ms ? 0 : steps;
         CHECK(steps < STEPS_AT_ONE_TIME_MAX);
-        world->now_ms = next_ms;
+        sim->now_ms = next_ms;
         if (due)
-            tick(world, due);
+            tick(sim, due);
         else
-            deliver(world, letter);
+            deliver(sim, packet);
     }
-    world->now_ms = end_ms;
+    sim->now_ms = end_ms;
 }

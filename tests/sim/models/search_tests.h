@@ -1,7 +1,7 @@
-/* The two tests of a model that is searched (search.h): its rules hold, and each one that is left out is missed.
- * KV_TELL=1 prints the histories of the planted flaws, too.
+/* The two tests of every model (search.h): the invariants hold, and each injected bug is detected. With KV_TRACE=1, the
+ * traces of the injected bugs are printed too.
  *
- * Define FLAW_LIST(X), of X(SYMBOL, "what is done wrong"), before including this, and search_model behind it.
+ * A model lists its bugs as X(SYMBOL, "description"), and expands that list with BUG_SYMBOL and BUG_TEXT.
  */
 #ifndef KV_TESTS_SIM_MODELS_SEARCH_TESTS_H
 #define KV_TESTS_SIM_MODELS_SEARCH_TESTS_H
@@ -16,44 +16,47 @@
 
 #include <cmocka.h>
 
-#define X(symbol, text) symbol,
-static enum flaw { SOUND, FLAW_LIST(X) FLAWS } flaw; /* the one that is planted now */
-#undef X
+#define BUG_SYMBOL(symbol, text) symbol,
+#define BUG_TEXT(symbol, text)   text,
 
-/* Searches the model with `flaw`. `tells`: as for search_run. */
-static struct search_result search_model(bool tells);
+/* Searches a model with the current `bug`. `traces` is passed to search_run. */
+typedef struct search_result model_search(bool traces);
 
-static void the_rules_hold(void **state)
+static int bug; /* the number of the injected bug, or 0 */
+static model_search *search_current_model;
+static const char *const *bug_texts;
+
+static void the_invariants_hold(void **state)
 {
     (void)state;
-    flaw = SOUND;
-    struct search_result result = search_model(true);
+    bug = 0;
+    struct search_result result = search_current_model(true);
     if (result.violation)
         fail_msg("%s", result.violation);
     print_message("# %zu states\n", result.states);
 }
 
-static void each_rule_that_is_left_out_is_missed(void **state)
+static void every_injected_bug_is_detected(void **state)
 {
-#define X(symbol, text) text,
-    static const char *const texts[] = {"", FLAW_LIST(X)};
-#undef X
     (void)state;
-    for (flaw = SOUND + 1; flaw < FLAWS; flaw++) {
-        struct search_result result = search_model(getenv("KV_TELL"));
+    for (bug = 1; bug_texts[bug - 1]; bug++) {
+        struct search_result result = search_current_model(getenv("KV_TRACE"));
         if (!result.violation)
-            fail_msg("no harm is found if %s", texts[flaw]);
-        print_message("# if %s, %s\n", texts[flaw], result.violation);
+            fail_msg("this bug was not detected: %s", bug_texts[bug - 1]);
+        print_message("# if %s, %s\n", bug_texts[bug - 1], result.violation);
     }
 }
 
-/* `promise`: what the rules are for, as the name of the first test. Returns the exit status. */
-static int search_tests_run(const char *promise)
+/* Runs both tests, and returns the exit status. `name` states the invariant, and names the first test. `texts`
+ * describes the bugs in the order of their numbers, starting with 1, and ends with NULL. */
+static int search_tests_run(const char *name, model_search *search, const char *const *texts)
 {
     const struct CMUnitTest tests[] = {
-        {.name = promise, .test_func = the_rules_hold},
-        cmocka_unit_test(each_rule_that_is_left_out_is_missed),
+        {.name = name, .test_func = the_invariants_hold},
+        cmocka_unit_test(every_injected_bug_is_detected),
     };
+    search_current_model = search;
+    bug_texts = texts;
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
 

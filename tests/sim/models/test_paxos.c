@@ -1,4 +1,4 @@
-/* The built-in registers, one story at a time: founding, calls, changes of the members, and what people are told. */
+/* Tests the built-in registers, one scenario at a time: bootstrap, calls, reconfiguration, and error messages. */
 #include "tests/sim/models/paxos_sim.h"
 
 #include <setjmp.h>
@@ -14,7 +14,7 @@ enum { A, B, C, D, E, SOON_MS = 20 };
     } while (0)
 
 struct outcome {
-    bool has_come;
+    bool is_done;
     int rc;
     uint64_t version, request;
     size_t len;
@@ -22,54 +22,54 @@ struct outcome {
     char text[ERROR_TEXT_BYTES];
 };
 
-static struct paxos_world world;
+static struct paxos_sim sim;
 
-static struct registers *at(unsigned machine) { return world.machines[machine].registers; }
+static struct registers *at(unsigned machine) { return sim.machines[machine].registers; }
 
-static void start(unsigned machine) { assert_int_equal(paxos_machine_start(&world.machines[machine]), 0); }
+static void start(unsigned machine) { assert_int_equal(paxos_machine_start(&sim.machines[machine]), 0); }
 
-static void stop(unsigned machine) { paxos_machine_stop(&world.machines[machine]); }
+static void stop(unsigned machine) { paxos_machine_stop(&sim.machines[machine]); }
 
-static void found(unsigned count)
+static void bootstrap(unsigned count)
 {
-    paxos_world_init(&world, 1, count);
+    paxos_sim_init(&sim, 1, count);
     for (unsigned i = 0; i < count; i++)
         start(i);
-    paxos_world_run(&world, SOON_MS);
+    paxos_sim_run(&sim, SOON_MS);
 }
 
 static int end(void **state)
 {
     (void)state;
-    paxos_world_close(&world);
+    paxos_sim_close(&sim);
     return 0;
 }
 
 static void on_done(void *user, int rc, const char *text)
 {
     struct outcome *outcome = user;
-    assert_false(outcome->has_come);
-    outcome->has_come = true;
+    assert_false(outcome->is_done);
+    outcome->is_done = true;
     outcome->rc = rc;
     snprintf(outcome->text, sizeof outcome->text, "%s", text);
 }
 
-static void on_value(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value(void *user, int rc, const struct register_value *value, const char *errmsg)
 {
     struct outcome *outcome = user;
-    on_done(user, rc, why);
+    on_done(user, rc, errmsg);
     outcome->version = value->version;
     outcome->request = value->request;
     outcome->len = value->bytes.len;
 }
 
-static struct outcome await(int rc, struct outcome *outcome, int64_t patience_ms)
+static struct outcome await(int rc, struct outcome *outcome, int64_t timeout_ms)
 {
     assert_int_equal(rc, 0);
-    assert_false(outcome->has_come);
-    for (; !outcome->has_come && outcome->took_ms < patience_ms; outcome->took_ms++)
-        paxos_world_run(&world, 1);
-    assert_true(outcome->has_come);
+    assert_false(outcome->is_done);
+    for (; !outcome->is_done && outcome->took_ms < timeout_ms; outcome->took_ms++)
+        paxos_sim_run(&sim, 1);
+    assert_true(outcome->is_done);
     return *outcome;
 }
 
@@ -98,7 +98,7 @@ static struct outcome add(unsigned machine, const char *address)
     return await(at(machine)->ops->add(at(machine), address, on_done, &outcome), &outcome, REGISTER_CHANGE_MS);
 }
 
-static struct outcome dismiss(unsigned machine, const char *address)
+static struct outcome remove_member(unsigned machine, const char *address)
 {
     struct outcome outcome = {0};
     return await(at(machine)->ops->remove(at(machine), address, on_done, &outcome), &outcome, REGISTER_CHANGE_MS);
@@ -108,7 +108,7 @@ static uint64_t writes(void)
 {
     uint64_t count = 0;
     for (unsigned i = 0; i < PAXOS_MACHINES; i++)
-        count += disk_sim_calls(world.machines[i].disk, DISK_SIM_RENAME);
+        count += disk_sim_calls(sim.machines[i].disk, DISK_SIM_RENAME);
     return count;
 }
 
@@ -120,59 +120,59 @@ static void assert_same_list(unsigned one, unsigned other, unsigned count)
         assert_string_equal(at(one)->sentinels.addresses[i], at(other)->sentinels.addresses[i]);
 }
 
-/* --- founding --- */
+/* --- bootstrap --- */
 
-static void the_founding_waits_for_all_and_names_who_is_missing(void **state)
+static void bootstrap_waits_for_all_sentinels_and_names_the_missing_ones(void **state)
 {
     (void)state;
-    paxos_world_init(&world, 1, 3);
+    paxos_sim_init(&sim, 1, 3);
     start(A);
     start(B);
     assert_contains(get(A, "r").text, "not bootstrapped yet: the first start needs all sentinels: start c:1");
     assert_contains(at(B)->last_error, "start c:1");
     assert_int_equal(at(A)->id, 0);
     start(C);
-    paxos_world_run(&world, SOON_MS);
+    paxos_sim_run(&sim, SOON_MS);
     assert_same_list(A, B, 3);
     assert_same_list(A, C, 3);
     assert_string_equal(at(A)->last_error, "");
 }
 
-static void a_wrong_configuration_founds_nothing(void **state)
+static void a_wrong_configuration_prevents_bootstrap(void **state)
 {
     (void)state;
-    paxos_world_init(&world, 1, 2);
-    world.machines[B].configured = (struct sentinel_list){2, {"a.example:1", "b:1"}};
-    world.machines[C].configured = (struct sentinel_list){2, {"c:1", "c.example:1"}};
-    world.machines[D].configured = world.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
+    paxos_sim_init(&sim, 1, 2);
+    sim.machines[B].configured = (struct sentinel_list){2, {"a.example:1", "b:1"}};
+    sim.machines[C].configured = (struct sentinel_list){2, {"c:1", "c.example:1"}};
+    sim.machines[D].configured = sim.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
     for (unsigned i = A; i <= E; i++)
         start(i);
-    world.cut[E][E] = true; /* or it would found registers alone, which D would join */
-    paxos_world_run(&world, 5000);
+    sim.cut[E][E] = true; /* otherwise E would bootstrap alone, and D would join it */
+    paxos_sim_run(&sim, 5000);
     assert_contains(at(A)->last_error, "spelled identically, on all sentinels, but differs at b:1");
     assert_contains(at(C)->last_error, "c:1 and c.example:1 are the same sentinel");
     assert_contains(at(D)->last_error, "no address in `sentinels` leads to this sentinel");
 }
 
-static void a_stored_list_outranks_the_configuration(void **state)
+static void a_stored_list_overrides_the_configuration(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     stop(A);
-    paxos_machine_configure(&world.machines[A], 1);
+    paxos_machine_configure(&sim.machines[A], 1);
     start(A);
     assert_same_list(A, B, 3);
 }
 
-static void an_idle_member_only_greets(void **state)
+static void an_idle_member_only_pings(void **state)
 {
     (void)state;
-    enum { GREETINGS = 100 };
-    found(3);
-    uint64_t ticks = world.ticks, requests = world.requests, written = writes();
-    paxos_world_run(&world, GREETINGS * PAXOS_PING_MS);
-    assert_int_equal(world.ticks - ticks, 3 * GREETINGS);
-    assert_int_equal(world.requests - requests, 3 * 2 * GREETINGS);
+    enum { PINGS = 100 };
+    bootstrap(3);
+    uint64_t ticks = sim.ticks, requests = sim.requests, written = writes();
+    paxos_sim_run(&sim, PINGS * PAXOS_PING_MS);
+    assert_int_equal(sim.ticks - ticks, 3 * PINGS);
+    assert_int_equal(sim.requests - requests, 3 * 2 * PINGS);
     assert_int_equal(writes(), written);
 }
 
@@ -182,17 +182,17 @@ static void one_sentinel_is_enough_for_the_longest_value(void **state)
 {
     (void)state;
     static char longest[REGISTER_VALUE_BYTES_MAX];
-    found(1);
+    bootstrap(1);
     assert_int_equal(swap_bytes(A, "r", 0, bytes_make(longest, sizeof longest)).version, 1);
     stop(A);
     start(A);
     assert_int_equal(get(A, "r").len, sizeof longest);
 }
 
-static void a_silent_member_costs_no_time_and_a_get_no_write(void **state)
+static void a_dead_member_adds_no_latency_and_a_get_writes_nothing(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     stop(C);
     assert_in_range(swap(A, "r", 0).took_ms, 4, 5);
     assert_int_equal(swap(B, "r", 0).request, 100 + A);
@@ -203,10 +203,10 @@ static void a_silent_member_costs_no_time_and_a_get_no_write(void **state)
     assert_int_equal(writes(), written);
 }
 
-static void on_value_get_again(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value_get_again(void *user, int rc, const struct register_value *value, const char *errmsg)
 {
     struct registers *registers = user;
-    (void)value, (void)why;
+    (void)value, (void)errmsg;
     if (rc == 0)
         assert_int_equal(registers->ops->get(registers, "r", on_value_get_again, registers), 0);
 }
@@ -215,68 +215,68 @@ static void gets_do_not_disturb_swaps(void **state)
 {
     (void)state;
     enum { SWAPS = 200 };
-    found(3);
-    world.delay_ms = 4;
+    bootstrap(3);
+    sim.delay_ms = 4;
     on_value_get_again(at(B), 0, NULL, "");
     on_value_get_again(at(C), 0, NULL, "");
     for (uint64_t version = 0; version < SWAPS; version++)
         assert_int_equal(swap(A, "r", version).version, version + 1);
-    assert_int_equal(paxos_acceptor_find(&world.machines[A].paxos->acceptor, "r")->promised.counter, SWAPS);
+    assert_int_equal(paxos_acceptor_find(&sim.machines[A].paxos->acceptor, "r")->promised.counter, SWAPS);
 }
 
-struct rival {
+struct contender {
     struct registers *registers;
-    unsigned answers, failures;
+    unsigned replies, failures;
 };
 
-static void on_value_swap_again(void *user, int rc, const struct register_value *value, const char *why)
+static void on_value_swap_again(void *user, int rc, const struct register_value *value, const char *errmsg)
 {
-    struct rival *rival = user;
+    struct contender *contender = user;
     const struct register_value next = {.version = value->version + 1};
-    (void)why;
+    (void)errmsg;
     if (rc == -ECANCELED)
         return;
-    rival->answers += rc == 0;
-    rival->failures += rc < 0;
-    rival->registers->ops->swap(rival->registers, "r", value->version, &next, on_value_swap_again, rival);
+    contender->replies += rc == 0;
+    contender->failures += rc < 0;
+    contender->registers->ops->swap(contender->registers, "r", value->version, &next, on_value_swap_again, contender);
 }
 
-static void rivals_that_never_pause_all_get_their_turns(void **state)
+static void contending_proposers_all_make_progress(void **state)
 {
     (void)state;
-    static struct rival rivals[3];
-    found(3);
-    world.delay_ms = 3;
+    static struct contender contenders[3];
+    bootstrap(3);
+    sim.delay_ms = 3;
     for (unsigned i = 0; i < 3; i++) {
-        rivals[i].registers = at(i);
-        on_value_swap_again(&rivals[i], 0, &(struct register_value){0}, "");
+        contenders[i].registers = at(i);
+        on_value_swap_again(&contenders[i], 0, &(struct register_value){0}, "");
     }
-    paxos_world_run(&world, 30000);
+    paxos_sim_run(&sim, 30000);
     for (unsigned i = 0; i < 3; i++) {
-        print_message("# %u answers, %u failures\n", rivals[i].answers, rivals[i].failures);
-        assert_true(rivals[i].answers > 300 && rivals[i].failures <= rivals[i].answers / 100);
+        print_message("# %u replies, %u failures\n", contenders[i].replies, contenders[i].failures);
+        assert_true(contenders[i].replies > 300 && contenders[i].failures <= contenders[i].replies / 100);
     }
 }
 
-static void a_failure_names_who_is_missing_and_why(void **state)
+static void an_error_names_the_missing_sentinels_and_the_reason(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     stop(B);
     stop(C);
     struct outcome failed = get(A, "r");
     assert_int_equal(failed.rc, -ETIMEDOUT);
     assert_contains(failed.text, "a majority of the sentinels does not reply: start ");
     assert_true(strstr(failed.text, "b:1 or c:1") || strstr(failed.text, "c:1 or b:1"));
-    paxos_machine_wipe(&world.machines[C]);
+    paxos_machine_wipe(&sim.machines[C]);
     start(C);
     assert_contains(get(A, "r").text, "start b:1, or restore the previous directory of c:1");
     start(B);
-    disk_sim_set_budget(world.machines[B].disk, 1);
+    disk_sim_set_budget(sim.machines[B].disk, 1);
     assert_contains(swap(A, "r", 0).text, "the disk of b:1");
     assert_contains(at(B)->last_error, "cannot write to its directory");
-    disk_sim_set_budget(world.machines[B].disk, 0);
-    paxos_world_run(&world, PAXOS_PING_MS);
+    disk_sim_set_budget(sim.machines[B].disk, 0);
+    paxos_sim_run(&sim, PAXOS_PING_MS);
     assert_string_equal(at(B)->last_error, "");
     assert_int_equal(swap(A, "r", 0).version, 1);
 }
@@ -287,15 +287,15 @@ static void a_watch_hints_at_new_versions_of_its_register(void **state)
 {
     (void)state;
     static unsigned hints;
-    found(3);
+    bootstrap(3);
     assert_int_equal(at(C)->ops->watch(at(C), "r", count_hint, &hints), 0);
     swap(A, "other", 0);
     assert_int_equal(hints, 0);
     swap(A, "r", 0);
     assert_int_equal(hints, 1);
-    paxos_world_split(&world, 1 << C);
+    paxos_sim_split(&sim, 1 << C);
     swap(A, "r", 1);
-    paxos_world_split(&world, 0);
+    paxos_sim_split(&sim, 0);
     get(C, "r");
     assert_int_equal(hints, 2);
     get(C, "r");
@@ -307,7 +307,7 @@ static void calls_are_checked_limited_and_cancelled(void **state)
 {
     (void)state;
     static struct outcome outcomes[PAXOS_CALLS_MAX + 1];
-    found(3);
+    bootstrap(3);
     const struct registers_ops *ops = at(A)->ops;
     assert_int_equal(ops->get(at(A), PAXOS_MEMBERS_NAME, on_value, NULL), -EINVAL);
     assert_int_equal(ops->swap(at(A), "r", 1, &(struct register_value){.version = 1}, on_value, NULL), -EINVAL);
@@ -321,39 +321,39 @@ static void calls_are_checked_limited_and_cancelled(void **state)
         assert_int_equal(outcomes[i].rc, -ECANCELED);
 }
 
-/* The simulated disk has no room for so many files, so the acceptors are told that they have them. */
-static void the_limit_of_names_stops_new_ones_and_no_change(void **state)
+/* The simulated disk cannot hold that many files, so the test sets the acceptors' count directly. */
+static void the_register_limit_blocks_only_new_registers(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     swap(A, "r", 0);
     for (unsigned i = A; i <= C; i++)
-        world.machines[i].paxos->acceptor.name_count = REGISTERS_MAX;
+        sim.machines[i].paxos->acceptor.name_count = REGISTERS_MAX;
     assert_int_equal(swap(A, "new", 0).rc, -ENOSPC);
     assert_int_equal(swap(A, "r", 1).version, 2);
-    assert_int_equal(dismiss(A, "c:1").rc, 0);
+    assert_int_equal(remove_member(A, "c:1").rc, 0);
 }
 
 /* --- members --- */
 
-static void all_members_can_be_exchanged(void **state)
+static void all_members_can_be_replaced(void **state)
 {
     (void)state;
-    found(2);
+    bootstrap(2);
     swap(A, "r", 0);
     for (unsigned i = C; i <= D; i++) {
-        paxos_machine_configure(&world.machines[i], 4);
+        paxos_machine_configure(&sim.machines[i], 4);
         start(i);
     }
     assert_int_equal(get(C, "r").version, 1);
-    paxos_world_run(&world, SOON_MS);
+    paxos_sim_run(&sim, SOON_MS);
     assert_contains(at(C)->last_error, "run `kv sentinel add c:1`");
     assert_contains(add(C, "c:1").text, "c:1 is now a member");
     assert_contains(add(A, "c:1").text, "c:1 is already a member");
     assert_int_equal(add(A, "d:1").rc, 0);
-    assert_int_equal(dismiss(A, "a:1").rc, 0);
-    assert_string_equal(dismiss(D, "b:1").text, "b:1 is no longer a member; the sentinels are c:1, d:1");
-    paxos_world_run(&world, PAXOS_PING_MS + SOON_MS);
+    assert_int_equal(remove_member(A, "a:1").rc, 0);
+    assert_string_equal(remove_member(D, "b:1").text, "b:1 is no longer a member; the sentinels are c:1, d:1");
+    paxos_sim_run(&sim, PAXOS_PING_MS + SOON_MS);
     assert_same_list(A, C, 2);
     assert_same_list(B, D, 2);
     assert_contains(at(B)->last_error, "run `kv sentinel add b:1`");
@@ -365,11 +365,11 @@ static void all_members_can_be_exchanged(void **state)
 static void a_lost_disk_is_replaced_by_add(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     swap(A, "r", 0);
-    paxos_machine_wipe(&world.machines[C]);
+    paxos_machine_wipe(&sim.machines[C]);
     start(C);
-    paxos_world_run(&world, SOON_MS);
+    paxos_sim_run(&sim, SOON_MS);
     assert_contains(at(C)->last_error, "run `kv sentinel add c:1`");
     assert_int_equal(add(B, "c:1").rc, 0);
     assert_same_list(A, C, 3);
@@ -381,12 +381,12 @@ static void a_lost_disk_is_replaced_by_add(void **state)
 static void a_member_that_has_moved_gets_its_new_address(void **state)
 {
     (void)state;
-    found(2);
+    bootstrap(2);
     swap(A, "r", 0);
     stop(B);
-    struct disk *empty = world.machines[D].disk;
-    world.machines[D].disk = world.machines[B].disk;
-    world.machines[B].disk = empty;
+    struct disk *empty = sim.machines[D].disk;
+    sim.machines[D].disk = sim.machines[B].disk;
+    sim.machines[B].disk = empty;
     start(D);
     assert_int_equal(add(A, "d:1").rc, 0);
     assert_same_list(A, D, 2);
@@ -394,21 +394,21 @@ static void a_member_that_has_moved_gets_its_new_address(void **state)
     assert_int_equal(swap(A, "r", 1).version, 2);
 }
 
-/* Restarts A, B and C with the disk of the next one, so that each has the address of the one before. */
+/* Restarts A, B and C, each with the next machine's disk, so that each member has its predecessor's address. */
 static void members_that_rotate_their_addresses_correct_the_list(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     swap(A, "r", 0);
     const struct sentinel_list before = at(A)->sentinels;
-    struct disk *first = world.machines[A].disk;
+    struct disk *first = sim.machines[A].disk;
     for (unsigned i = A; i <= C; i++)
         stop(i);
     for (unsigned i = A; i <= C; i++) {
-        world.machines[i].disk = i == C ? first : world.machines[i + 1].disk;
+        sim.machines[i].disk = i == C ? first : sim.machines[i + 1].disk;
         start(i);
     }
-    paxos_world_run(&world, 5000);
+    paxos_sim_run(&sim, 5000);
     assert_same_list(A, B, 3);
     assert_same_list(A, C, 3);
     assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "a:1"));
@@ -420,94 +420,94 @@ static void members_that_rotate_their_addresses_correct_the_list(void **state)
 static void a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address(void **state)
 {
     (void)state;
-    found(3);
+    bootstrap(3);
     const struct sentinel_list before = at(A)->sentinels;
-    struct disk *of_c = world.machines[C].disk;
+    struct disk *of_c = sim.machines[C].disk;
     stop(B);
     stop(C);
-    world.machines[C].disk = world.machines[B].disk;
-    world.machines[B].disk = of_c;
+    sim.machines[C].disk = sim.machines[B].disk;
+    sim.machines[B].disk = of_c;
     start(C);
-    paxos_world_run(&world, 8000);
+    paxos_sim_run(&sim, 8000);
     assert_same_list(A, C, 3);
     assert_int_equal(paxos_address_find(&at(A)->sentinels, "c:1"), paxos_address_find(&before, "b:1"));
     assert_int_equal(paxos_address_find(&at(A)->sentinels, "b:1"), paxos_address_find(&before, "c:1"));
     assert_int_equal(swap(A, "r", 0).version, 1);
 }
 
-static void a_change_rewrites_a_register_that_has_only_promises(void **state)
+static void a_reconfiguration_rewrites_a_register_that_has_only_promises(void **state)
 {
     (void)state;
-    found(3);
-    world.cut[B][A] = world.cut[C][A] = true;
+    bootstrap(3);
+    sim.cut[B][A] = sim.cut[C][A] = true;
     assert_int_equal(swap(A, "r", 0).rc, -ETIMEDOUT);
-    assert_int_equal(dismiss(B, "a:1").rc, 0);
-    assert_true(paxos_acceptor_find(&world.machines[C].paxos->acceptor, "r")->accepted.counter > 0);
+    assert_int_equal(remove_member(B, "a:1").rc, 0);
+    assert_true(paxos_acceptor_find(&sim.machines[C].paxos->acceptor, "r")->accepted.counter > 0);
 }
 
-static void a_change_that_loses_its_majority_ends_and_can_be_repeated(void **state)
+static void a_reconfiguration_that_loses_its_majority_fails_and_can_be_retried(void **state)
 {
     (void)state;
-    found(3);
-    disk_sim_set_budget(world.machines[B].disk, 1);
-    disk_sim_set_budget(world.machines[C].disk, 1);
-    assert_contains(dismiss(A, "c:1").text, "may still take effect");
-    disk_sim_set_budget(world.machines[B].disk, 0);
-    assert_int_equal(dismiss(A, "c:1").rc, 0);
+    bootstrap(3);
+    disk_sim_set_budget(sim.machines[B].disk, 1);
+    disk_sim_set_budget(sim.machines[C].disk, 1);
+    assert_contains(remove_member(A, "c:1").text, "may still take effect");
+    disk_sim_set_budget(sim.machines[B].disk, 0);
+    assert_int_equal(remove_member(A, "c:1").rc, 0);
 }
 
-static void a_change_ends_if_the_stored_list_has_vanished(void **state)
+static void a_reconfiguration_fails_if_the_stored_list_is_missing(void **state)
 {
     (void)state;
-    found(2);
-    assert_int_equal(dismiss(A, "b:1").rc, 0);
+    bootstrap(2);
+    assert_int_equal(remove_member(A, "b:1").rc, 0);
     stop(A);
-    assert_int_equal(disk_remove(world.machines[A].disk, "register-" PAXOS_MEMBERS_NAME), 0);
+    assert_int_equal(disk_remove(sim.machines[A].disk, "register-" PAXOS_MEMBERS_NAME), 0);
     start(A);
     assert_int_equal(add(A, "b:1").rc, -EBADMSG);
 }
 
-static void a_change_that_would_do_harm_is_refused(void **state)
+static void an_unsafe_reconfiguration_is_rejected(void **state)
 {
     (void)state;
-    found(3);
-    world.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
+    bootstrap(3);
+    sim.machines[E].configured = (struct sentinel_list){1, {"e:1"}};
     start(E);
     assert_contains(add(A, "d:1").text, "no sentinel replies at d:1");
     assert_contains(add(A, "e:1").text, "e:1 belongs to other registers");
-    assert_contains(dismiss(E, "e:1").text, "e:1 is the last sentinel");
-    assert_contains(dismiss(A, "d:1").text, "d:1 is not a member; the sentinels are ");
+    assert_contains(remove_member(E, "e:1").text, "e:1 is the last sentinel");
+    assert_contains(remove_member(A, "d:1").text, "d:1 is not a member; the sentinels are ");
     stop(C);
-    assert_contains(dismiss(A, "b:1").text,
+    assert_contains(remove_member(A, "b:1").text,
                     "no majority of the sentinels would be reachable: first start or remove c:1");
     assert_int_equal(at(A)->sentinels.count, 3);
-    assert_int_equal(dismiss(A, "c:1").rc, 0);
+    assert_int_equal(remove_member(A, "c:1").rc, 0);
     stop(B);
-    assert_contains(dismiss(A, "b:1").text, "does not reply: start b:1");
+    assert_contains(remove_member(A, "b:1").text, "does not reply: start b:1");
 }
 
-static void there_is_no_room_for_an_eighth_member(void **state)
+static void an_eighth_member_is_rejected(void **state)
 {
     (void)state;
-    found(SENTINELS_MAX);
+    bootstrap(SENTINELS_MAX);
     start(SENTINELS_MAX);
-    assert_int_equal(add(A, world.machines[SENTINELS_MAX].address).rc, -ENOSPC);
+    assert_int_equal(add(A, sim.machines[SENTINELS_MAX].address).rc, -ENOSPC);
 }
 
-/* --- failing disks and bad bytes --- */
+/* --- disk errors and corruption --- */
 
 static void each_disk_call_may_fail(void **state)
 {
-    enum { FAILS, FAILS_FOR_GOOD, LOSES_POWER, WAYS };
+    enum { FAILS, FAILS_PERMANENTLY, LOSES_POWER, MODES };
     for (unsigned round = 0, has_happened = true; has_happened; round++) {
-        unsigned way = round % WAYS, nth = 1 + round / WAYS;
+        unsigned mode = round % MODES, nth = 1 + round / MODES;
         uint64_t version = 0;
-        paxos_world_init(&world, round, 1);
-        struct paxos_machine *machine = &world.machines[A];
-        if (way == LOSES_POWER)
+        paxos_sim_init(&sim, round, 1);
+        struct paxos_machine *machine = &sim.machines[A];
+        if (mode == LOSES_POWER)
             disk_sim_power_off(machine->disk, nth);
         else
-            disk_sim_fail(machine->disk, DISK_SIM_ALL, nth, -EIO, way == FAILS_FOR_GOOD);
+            disk_sim_fail(machine->disk, DISK_SIM_ALL, nth, -EIO, mode == FAILS_PERMANENTLY);
         for (unsigned run = 0; run < 2; run++, stop(A)) {
             if (paxos_machine_start(machine) < 0)
                 assert_contains(machine->errmsg.text, "cannot use");
@@ -524,125 +524,125 @@ static void each_disk_call_may_fail(void **state)
     }
 }
 
-static void assert_refused(const char *file)
+static void assert_start_fails(const char *file)
 {
-    assert_true(paxos_machine_start(&world.machines[A]) < 0);
-    assert_contains(world.machines[A].errmsg.text, file);
-    assert_contains(world.machines[A].errmsg.text, "empty the directory");
+    assert_true(paxos_machine_start(&sim.machines[A]) < 0);
+    assert_contains(sim.machines[A].errmsg.text, file);
+    assert_contains(sim.machines[A].errmsg.text, "empty the directory");
 }
 
-static void a_damaged_file_stops_the_start(void **state)
+static void a_corrupt_file_prevents_the_start(void **state)
 {
     (void)state;
     static const char *const files[] = {"acceptor", "register-r"};
-    found(1);
+    bootstrap(1);
     swap(A, "r", 0);
     stop(A);
-    struct disk *whole = world.machines[A].disk;
+    struct disk *intact = sim.machines[A].disk;
     for (unsigned i = 0; i < 2; i++) {
         size_t len;
-        char *bytes = disk_sim_bytes(whole, files[i], &len);
+        char *bytes = disk_sim_bytes(intact, files[i], &len);
         for (size_t bit = 0; bit < 8 * len; bit++) {
             bytes[bit / 8] ^= (char)(1 << bit % 8);
-            assert_refused(files[i]);
+            assert_start_fails(files[i]);
             bytes[bit / 8] ^= (char)(1 << bit % 8);
         }
         for (size_t cut = 0; cut < len; cut++) {
             struct disk_file *file;
-            world.machines[A].disk = disk_sim_clone(whole);
-            assert_int_equal(disk_open(world.machines[A].disk, files[i], DISK_WRITE, &file), 0);
+            sim.machines[A].disk = disk_sim_clone(intact);
+            assert_int_equal(disk_open(sim.machines[A].disk, files[i], DISK_WRITE, &file), 0);
             assert_int_equal(disk_truncate(file, cut), 0);
             disk_close(file);
-            assert_refused(files[i]);
-            disk_free(world.machines[A].disk);
-            world.machines[A].disk = whole;
+            assert_start_fails(files[i]);
+            disk_free(sim.machines[A].disk);
+            sim.machines[A].disk = intact;
         }
     }
-    assert_int_equal(disk_rename(whole, "register-r", "register-s"), 0);
-    assert_refused("'register-s' is damaged");
-    assert_int_equal(disk_remove(whole, "acceptor"), 0);
-    assert_refused("'acceptor' is missing");
+    assert_int_equal(disk_rename(intact, "register-r", "register-s"), 0);
+    assert_start_fails("'register-s' is damaged");
+    assert_int_equal(disk_remove(intact, "acceptor"), 0);
+    assert_start_fails("'acceptor' is missing");
 }
 
-static struct buf overheard;
+static struct buf captured;
 
-static void overhear(struct paxos_world *in, struct bytes request)
+static void capture_request(struct paxos_sim *in, struct bytes request)
 {
     (void)in;
-    assert_int_equal(peer_codec_put_bytes(&overheard, request), 0);
+    assert_int_equal(peer_codec_put_bytes(&captured, request), 0);
 }
 
-/* Hands the bytes to a sentinel of its own as a request and as an answer, in a block that ends where they do. */
-static int offer(struct bytes message, size_t len, size_t flipped_bit)
+/* Delivers the bytes to sentinel E as both a request and a reply, in an allocation of exactly their size. */
+static int deliver_mutated(struct bytes message, size_t len, size_t flipped_bit)
 {
-    struct buf answer = {0};
+    struct buf reply = {0};
     char *copy = memcpy(malloc(len + !len), message.data, len);
     if (flipped_bit < 8 * len)
         copy[flipped_bit / 8] ^= (char)(1 << flipped_bit % 8);
-    int rc = at(E)->ops->serve(at(E), bytes_make(copy, len), &answer);
-    assert_int_equal(paxos_deliver(world.machines[E].paxos, bytes_make(copy, len)), rc);
-    buf_close(&answer);
+    int rc = at(E)->ops->serve(at(E), bytes_make(copy, len), &reply);
+    assert_int_equal(paxos_deliver(sim.machines[E].paxos, bytes_make(copy, len)), rc);
+    buf_close(&reply);
     free(copy);
     return rc;
 }
 
-static void short_messages_are_refused_and_damaged_ones_survived(void **state)
+static void truncated_messages_are_rejected_and_corrupt_ones_do_no_harm(void **state)
 {
     (void)state;
-    found(2);
-    world.on_request = overhear;
+    bootstrap(2);
+    sim.on_request = capture_request;
     swap(A, "r", 0);
     get(A, "r");
     add(A, "a:1");
-    world.on_request = NULL;
-    struct decode messages = {overheard.data, overheard.data + overheard.len, false};
+    sim.on_request = NULL;
+    struct decode messages = {captured.data, captured.data + captured.len, false};
     while (peer_codec_has_more(&messages)) {
         struct bytes message = decode_bytes(&messages);
         for (size_t bit = 0; bit < 8 * message.len; bit++) {
             stop(E);
-            disk_free(world.machines[E].disk);
-            world.machines[E].disk = disk_sim_clone(world.machines[B].disk);
+            disk_free(sim.machines[E].disk);
+            sim.machines[E].disk = disk_sim_clone(sim.machines[B].disk);
             start(E);
-            assert_int_equal(offer(message, bit / 8, SIZE_MAX), -EPROTO);
-            int rc = offer(message, message.len, bit);
+            assert_int_equal(deliver_mutated(message, bit / 8, SIZE_MAX), -EPROTO);
+            int rc = deliver_mutated(message, message.len, bit);
             assert_true(rc == 0 || rc == -EPROTO);
             stop(E);
-            start(E); /* what it has stored can be read */
+            start(E); /* the stored state is still loadable */
         }
     }
-    buf_close(&overheard);
+    buf_close(&captured);
 }
 
-#define STORY(test) cmocka_unit_test_teardown(test, end)
+#define TEST(test) cmocka_unit_test_teardown(test, end)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        STORY(the_founding_waits_for_all_and_names_who_is_missing),
-        STORY(a_wrong_configuration_founds_nothing),
-        STORY(a_stored_list_outranks_the_configuration),
-        STORY(an_idle_member_only_greets),
-        STORY(one_sentinel_is_enough_for_the_longest_value),
-        STORY(a_silent_member_costs_no_time_and_a_get_no_write),
-        STORY(gets_do_not_disturb_swaps),
-        STORY(rivals_that_never_pause_all_get_their_turns),
-        STORY(a_failure_names_who_is_missing_and_why),
-        STORY(a_watch_hints_at_new_versions_of_its_register),
-        STORY(calls_are_checked_limited_and_cancelled),
-        STORY(the_limit_of_names_stops_new_ones_and_no_change),
-        STORY(all_members_can_be_exchanged),
-        STORY(a_lost_disk_is_replaced_by_add),
-        STORY(a_member_that_has_moved_gets_its_new_address),
-        STORY(members_that_rotate_their_addresses_correct_the_list),
-        STORY(a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address),
-        STORY(a_change_rewrites_a_register_that_has_only_promises),
-        STORY(a_change_that_loses_its_majority_ends_and_can_be_repeated),
-        STORY(a_change_ends_if_the_stored_list_has_vanished),
-        STORY(a_change_that_would_do_harm_is_refused),
-        STORY(there_is_no_room_for_an_eighth_member),
+        TEST(bootstrap_waits_for_all_sentinels_and_names_the_missing_ones),
+        TEST(a_wrong_configuration_prevents_bootstrap),
+        TEST(a_stored_list_overrides_the_configuration),
+        TEST(an_idle_member_only_pings),
+        TEST(one_sentinel_is_enough_for_the_longest_value),
+        TEST(a_dead_member_adds_no_latency_and_a_get_writes_nothing),
+        TEST(gets_do_not_disturb_swaps),
+        TEST(contending_proposers_all_make_progress),
+        TEST(an_error_names_the_missing_sentinels_and_the_reason),
+        TEST(a_watch_hints_at_new_versions_of_its_register),
+        TEST(calls_are_checked_limited_and_cancelled),
+        TEST(the_register_limit_blocks_only_new_registers),
+        TEST(all_members_can_be_replaced),
+        TEST(a_lost_disk_is_replaced_by_add),
+        TEST(a_member_that_has_moved_gets_its_new_address),
+        TEST(members_that_rotate_their_addresses_correct_the_list),
+        TEST(a_member_at_the_address_of_a_stopped_one_leaves_it_the_vacated_address),
+        TEST(a_reconfiguration_rewrites_a_register_that_has_only_promises),
+        TEST(a_reconfiguration_that_loses_its_majority_fails_and_can_be_retried),
+        TEST(a_reconfiguration_fails_if_the_stored_list_is_missing),
+        TEST(an_unsafe_reconfiguration_is_rejected),
+        TEST(an_eighth_member_is_rejected),
         cmocka_unit_test(each_disk_call_may_fail),
-        STORY(a_damaged_file_stops_the_start),
-        STORY(short_messages_are_refused_and_damaged_ones_survived),
+        TEST(a_corrupt_file_prevents_the_start),
+        TEST(truncated_messages_are_rejected_and_corrupt_ones_do_no_harm),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,87 +1,89 @@
-/* Every order of events while files are renamed between three shards, in a model of
- * kvcore/store/migrate/rename_source.h. The rules hold, and each one that is left out is missed.
+/* Checks every order of events while files are renamed between three shards, in a model of
+ * kvcore/store/migrate/rename_source.h.
  *
- * A shard is its log, of which a part is safe; a failover drops the rest. A `take` that was sent may arrive at any
- * later time, again, or never, and so may its answers. Each name has a slot of its own, which moves in one step
- * (test_migration_search.c has the steps). A take is a file's last piece: the others decide nothing.
+ * A shard is its log, of which a prefix is committed. A failover drops the rest. An offer is the message with a file's
+ * last piece; the other pieces decide nothing. An offer or its reply may arrive at any later time, repeatedly, or
+ * never. Each name has its own slot, which migrates in one step (test_migration_search.c models the steps).
  *
- * A rename takes effect when the target's yes is safe. Whatever can be read has to agree with that order, so both names
- * are linearizable, and a file is never at both or at neither.
+ * A rename takes effect when the target has committed its acceptance. Every possible read must agree with that order,
+ * so both names are linearizable, and a file never has both names or neither.
  */
-enum { SHARDS = 3, NAMES = 4, RENAMES = 3, NUMBERS = 3 };
-
-#define FLAW_LIST(X)                                                                                                   \
-    X(NO_FREEZE, "the old name can be read after a take has left")                                                     \
-    X(INHERITS_READABLE, "a new primary lets the old name be read until it sends a take itself")                       \
-    X(INTENT_UNSAFE, "a take leaves before its intent is safe")                                                        \
-    X(FLOOR_UNSAFE, "the floor passes an intent whose end is not safe")                                                \
-    X(RECEIPT_UNSAFE, "the target answers before its receipt is safe")                                                 \
-    X(NO_RECEIPT, "the target decides a repeated take anew")                                                           \
-    X(NO_UNLOGGED, "the target does not log a no")                                                                     \
-    X(NO_FLOOR, "the target decides a take below the floor")                                                           \
-    X(TAKES_SAME_ID, "the target takes a file whose id it still has")                                                  \
-    X(REPLACES_FROZEN, "the target replaces a frozen name")                                                            \
-    X(ALWAYS_LATER, "a frozen new name always means later")                                                            \
-    X(FOLLOWS_SLOT, "a take goes to the present owner of the new name")                                                \
-    X(MOVES_INTENT, "a slot moves while an intent in it is open")                                                      \
-    X(MOVES_SAME_ID, "a slot brings a file whose id the target still has")
-
 #include "tests/sim/models/search_tests.h"
 
-/* Name n begins at shard n % SHARDS with the file n + 1. */
-static const struct plot {
-    uint8_t count, failovers, moves, moving_name;
+enum { SHARDS = 3, NAMES = 4, RENAMES = 3, NUMBERS = 3 };
+
+#define BUG_LIST(X)                                                                                                    \
+    X(NO_FREEZE, "the old name is readable after an offer was sent")                                                   \
+    X(INHERITS_READABLE, "a new primary serves the old name until it sends an offer itself")                           \
+    X(INTENT_UNCOMMITTED, "an offer is sent before its intent is committed")                                           \
+    X(LOW_WATER_UNCOMMITTED, "the low-water mark passes an intent whose end is uncommitted")                           \
+    X(RECORD_UNCOMMITTED, "the target replies before its commit record is committed")                                  \
+    X(NO_COMMIT_RECORD, "the target decides a duplicate offer again")                                                  \
+    X(REJECTION_UNLOGGED, "the target does not log a rejection")                                                       \
+    X(NO_LOW_WATER, "the target decides an offer below the low-water mark")                                            \
+    X(ACCEPTS_SAME_ID, "the target accepts a file whose id it still has")                                              \
+    X(REPLACES_FROZEN, "the target replaces a frozen name")                                                            \
+    X(ALWAYS_DEFERS, "the target always defers if the new name is frozen")                                             \
+    X(FOLLOWS_SLOT, "an offer goes to the current owner of the new name")                                              \
+    X(MIGRATES_INTENT, "a slot migrates while it has an open intent")                                                  \
+    X(MIGRATES_SAME_ID, "a slot migrates with a file whose id the target still has")
+
+enum { NO_BUG, BUG_LIST(BUG_SYMBOL) };
+
+/* Name n starts on shard n % SHARDS, with file n + 1. */
+static const struct scenario {
+    uint8_t count, failovers, migrations, migrating_name;
     struct {
         uint8_t from, to;
     } renames[RENAMES];
-} plots[] =
+} scenarios[] =
     {
         {2, 2, 0, 0, {{0, 1}, {1, 0}}},         /* crossing, or there and back */
-        {2, 1, 0, 0, {{0, 1}, {3, 1}}},         /* two of one shard */
-        {1, 1, 2, 1, {{0, 1}}},                 /* the new name's slot moves */
-        {1, 1, 2, 0, {{0, 1}}},                 /* the old name's */
+        {2, 1, 0, 0, {{0, 1}, {3, 1}}},         /* two renames from one shard */
+        {1, 1, 2, 1, {{0, 1}}},                 /* the new name's slot migrates */
+        {1, 1, 2, 0, {{0, 1}}},                 /* the old name's slot migrates */
         {3, 1, 0, 0, {{0, 1}, {1, 2}, {2, 0}}}, /* a cycle */
         {3, 1, 0, 0, {{0, 1}, {3, 1}, {1, 0}}},
 },
-  *plot;
+  *scenario;
 
-enum verdict { UNDECIDED, YES, NO };
+enum decision { UNDECIDED, YES, NO };
 
 struct intent {
-    uint8_t rename, target, floor; /* rename + 1; 0: not open */
+    uint8_t rename, target, low_water; /* `rename` is the rename's number + 1, or 0 if the intent is not open */
 };
 
 struct log {
     uint8_t files[NAMES];
     struct intent intents[NUMBERS];
-    uint8_t next_number, answered; /* a bit for each rename */
-    uint8_t floors[SHARDS], receipts[SHARDS][NUMBERS];
+    uint8_t next_number, replied; /* `replied` has a bit for each rename */
+    uint8_t low_waters[SHARDS], commit_records[SHARDS][NUMBERS];
 };
 
 struct shard {
-    struct log live, safe;
-    uint8_t effects[2 * RENAMES]; /* renames + 1 that take effect when the log is safe */
+    struct log live, committed;
+    uint8_t effects[2 * RENAMES]; /* the renames (number + 1) that take effect at the next commit */
     uint8_t readable;             /* in memory: a bit for each intent whose old name may still be read */
 };
 
-struct take {
+struct offer {
     uint8_t rename, file;
-    uint8_t targets, floors, verdicts; /* a bit for each that was sent */
+    uint8_t targets, low_waters, decisions; /* bit sets of the values that were sent */
 };
 
-struct world {
+struct model {
     struct shard shards[SHARDS];
-    struct take takes[SHARDS][NUMBERS];
-    uint8_t owners[NAMES], failovers, moves;
-    uint8_t files[NAMES], effects[RENAMES]; /* in the order of effect */
+    struct offer offers[SHARDS][NUMBERS];
+    uint8_t owners[NAMES], failovers, migrations;
+    uint8_t files[NAMES], effects[RENAMES]; /* the linearized state */
 };
 
-/* A bit for each open intent that takes this name away. */
+/* Returns a bit for each open intent that removes this name. */
 static unsigned intents_of(const struct log *log, unsigned name)
 {
     unsigned bits = 0;
     for (unsigned number = 0; number < NUMBERS; number++)
-        if (log->intents[number].rename && plot->renames[log->intents[number].rename - 1].from == name)
+        if (log->intents[number].rename && scenario->renames[log->intents[number].rename - 1].from == name)
             bits |= 1u << number;
     return bits;
 }
@@ -104,219 +106,228 @@ static unsigned count_of(const struct log *log, uint8_t file)
     return count;
 }
 
-static bool is_safe(const struct shard *shard) { return memcmp(&shard->live, &shard->safe, sizeof shard->live) == 0; }
+static bool is_committed(const struct shard *shard)
+{
+    return memcmp(&shard->live, &shard->committed, sizeof shard->live) == 0;
+}
 
-static void note_effect(struct shard *shard, uint8_t rename)
+static void add_effect(struct shard *shard, uint8_t rename)
 {
     *(uint8_t *)memchr(shard->effects, 0, sizeof shard->effects) = rename + 1;
 }
 
-static void check(struct search *search, const struct world *world)
+static void check(struct search *search, const struct model *model)
 {
     for (unsigned name = 0; name < NAMES; name++) {
-        const struct shard *shard = &world->shards[world->owners[name]];
-        const struct log *safe = &shard->safe;
-        if (!(intents_of(safe, name) & ~shard->readable) && safe->files[name] != world->files[name])
+        const struct shard *shard = &model->shards[model->owners[name]];
+        const struct log *committed = &shard->committed;
+        if (!(intents_of(committed, name) & ~shard->readable) && committed->files[name] != model->files[name])
             search_fail(search, "a name shows the wrong file");
-        if (count_of(safe, safe->files[name]) > 1)
+        if (count_of(committed, committed->files[name]) > 1)
             search_fail(search, "a shard has an id twice");
     }
-    for (unsigned rename = 0; rename < plot->count; rename++)
-        if (world->effects[rename] > 1)
+    for (unsigned rename = 0; rename < scenario->count; rename++)
+        if (model->effects[rename] > 1)
             search_fail(search, "a rename happens twice");
 }
 
-static void commit(struct search *search, struct world next, unsigned who)
+static void commit(struct search *search, struct model next, unsigned self)
 {
-    struct shard *shard = &next.shards[who];
-    shard->safe = shard->live;
+    struct shard *shard = &next.shards[self];
+    shard->committed = shard->live;
     for (uint8_t *effect = shard->effects; *effect; *effect++ = 0) {
-        unsigned from = plot->renames[*effect - 1].from, to = plot->renames[*effect - 1].to;
+        unsigned from = scenario->renames[*effect - 1].from, to = scenario->renames[*effect - 1].to;
         next.files[to] = next.files[from];
         next.files[from] = 0;
         next.effects[*effect - 1]++;
     }
-    search_step(search, &next, who, "has its log safe");
+    search_step(search, &next, self, "commits its log");
 }
 
-/* The client repeats its request until it has an answer. */
-static void request(struct search *search, struct world next, uint8_t rename)
+/* The client retries its request until it gets a reply. */
+static void request(struct search *search, struct model next, uint8_t rename)
 {
-    unsigned from = plot->renames[rename].from, to = plot->renames[rename].to, who = next.owners[from];
-    struct log *log = &next.shards[who].live;
+    unsigned from = scenario->renames[rename].from, to = scenario->renames[rename].to, self = next.owners[from];
+    struct log *log = &next.shards[self].live;
     for (unsigned other = 0; other < SHARDS; other++)
-        if (next.shards[other].live.answered >> rename & 1)
+        if (next.shards[other].live.replied >> rename & 1)
             return;
     if (!log->files[from] || is_frozen(log, from) || is_frozen(log, to) || log->next_number == NUMBERS)
         return;
-    if (next.owners[to] == who) {
+    if (next.owners[to] == self) {
         log->files[to] = log->files[from];
         log->files[from] = 0;
-        log->answered |= 1 << rename;
-        note_effect(&next.shards[who], rename);
-        search_step(search, &next, who, "renames by itself");
+        log->replied |= 1 << rename;
+        add_effect(&next.shards[self], rename);
+        search_step(search, &next, self, "renames locally");
         return;
     }
     log->intents[log->next_number] = (struct intent){rename + 1, next.owners[to], lowest_open(log)};
-    next.shards[who].readable |= 1 << log->next_number++;
-    search_step(search, &next, who, "logs an intent");
+    next.shards[self].readable |= 1 << log->next_number++;
+    search_step(search, &next, self, "logs an intent");
 }
 
-static void send_take(struct search *search, struct world next, unsigned who, unsigned number)
+static void send_offer(struct search *search, struct model next, unsigned self, unsigned number)
 {
-    struct shard *shard = &next.shards[who];
+    struct shard *shard = &next.shards[self];
     const struct intent *intent = &shard->live.intents[number];
-    struct take *take = &next.takes[who][number];
-    if (!shard->safe.intents[number].rename && flaw != INTENT_UNSAFE)
+    struct offer *offer = &next.offers[self][number];
+    if (!shard->committed.intents[number].rename && bug != INTENT_UNCOMMITTED)
         return;
-    if (flaw != NO_FREEZE)
+    if (bug != NO_FREEZE)
         shard->readable &= ~(1 << number);
-    take->rename = intent->rename - 1;
-    take->file = shard->live.files[plot->renames[take->rename].from];
-    take->targets |= 1 << (flaw == FOLLOWS_SLOT ? next.owners[plot->renames[take->rename].to] : intent->target);
-    take->floors |= 1 << (flaw == FLOOR_UNSAFE ? lowest_open(&shard->live) : intent->floor);
-    search_step(search, &next, who, "sends a take");
+    offer->rename = intent->rename - 1;
+    offer->file = shard->live.files[scenario->renames[offer->rename].from];
+    offer->targets |= 1 << (bug == FOLLOWS_SLOT ? next.owners[scenario->renames[offer->rename].to] : intent->target);
+    offer->low_waters |= 1 << (bug == LOW_WATER_UNCOMMITTED ? lowest_open(&shard->live) : intent->low_water);
+    search_step(search, &next, self, "sends an offer");
 }
 
-static void end_intent(struct search *search, struct world next, unsigned who, unsigned number, enum verdict verdict)
+static void end_intent(struct search *search, struct model next, unsigned self, unsigned number, enum decision decision)
 {
-    struct log *log = &next.shards[who].live;
+    struct log *log = &next.shards[self].live;
     unsigned rename = log->intents[number].rename - 1u;
-    if (!(next.takes[who][number].verdicts >> verdict & 1))
+    if (!(next.offers[self][number].decisions >> decision & 1))
         return;
-    if (verdict == YES) {
-        log->files[plot->renames[rename].from] = 0;
-        log->answered |= 1 << rename;
+    if (decision == YES) {
+        log->files[scenario->renames[rename].from] = 0;
+        log->replied |= 1 << rename;
     }
     log->intents[number] = (struct intent){0};
-    search_step(search, &next, who, verdict == YES ? "hears yes" : "hears no");
+    search_step(search, &next, self, decision == YES ? "receives an acceptance" : "receives a rejection");
 }
 
-/* UNDECIDED: later. */
-static enum verdict decide(const struct world *world, unsigned who, unsigned source, const struct take *take)
+/* Returns UNDECIDED to defer the decision. */
+static enum decision decide(const struct model *model, unsigned self, unsigned source, const struct offer *offer)
 {
-    const struct log *log = &world->shards[who].live;
-    unsigned to = plot->renames[take->rename].to;
-    if (world->owners[to] != who)
+    const struct log *log = &model->shards[self].live;
+    unsigned to = scenario->renames[offer->rename].to;
+    if (model->owners[to] != self)
         return NO;
-    if (count_of(log, take->file) && flaw != TAKES_SAME_ID)
+    if (count_of(log, offer->file) && bug != ACCEPTS_SAME_ID)
         return UNDECIDED;
-    if (is_frozen(log, to) && flaw != REPLACES_FROZEN)
-        return source < who || flaw == ALWAYS_LATER ? UNDECIDED : NO;
+    if (is_frozen(log, to) && bug != REPLACES_FROZEN)
+        return source < self || bug == ALWAYS_DEFERS ? UNDECIDED : NO;
     return YES;
 }
 
-static void receive(struct search *search, struct world next, unsigned who, unsigned source, unsigned number,
-                    uint8_t floor)
+static void receive(struct search *search, struct model next, unsigned self, unsigned source, unsigned number,
+                    uint8_t low_water)
 {
-    struct shard *shard = &next.shards[who];
+    struct shard *shard = &next.shards[self];
     struct log *log = &shard->live;
-    struct take *take = &next.takes[source][number];
-    uint8_t *receipt = &log->receipts[source][number];
-    if (number < log->floors[source] && flaw != NO_FLOOR)
+    struct offer *offer = &next.offers[source][number];
+    uint8_t *commit_record = &log->commit_records[source][number];
+    if (number < log->low_waters[source] && bug != NO_LOW_WATER)
         return;
-    if (*receipt) {
-        struct world answered = next;
-        if (shard->safe.receipts[source][number] || flaw == RECEIPT_UNSAFE)
-            answered.takes[source][number].verdicts |= 1 << *receipt;
-        search_step(search, &answered, who, "answers by its receipt");
-        if (flaw != NO_RECEIPT)
+    if (*commit_record) {
+        struct model replied = next;
+        if (shard->committed.commit_records[source][number] || bug == RECORD_UNCOMMITTED)
+            replied.offers[source][number].decisions |= 1 << *commit_record;
+        search_step(search, &replied, self, "replies from its commit record");
+        if (bug != NO_COMMIT_RECORD)
             return;
     }
-    enum verdict verdict = decide(&next, who, source, take);
-    if (verdict == UNDECIDED)
+    enum decision decision = decide(&next, self, source, offer);
+    if (decision == UNDECIDED)
         return;
-    if (verdict == NO && flaw == NO_UNLOGGED)
-        take->verdicts |= 1 << NO;
+    if (decision == NO && bug == REJECTION_UNLOGGED)
+        offer->decisions |= 1 << NO;
     else
-        *receipt = verdict;
-    if (verdict == YES) {
-        log->files[plot->renames[take->rename].to] = take->file;
-        note_effect(shard, take->rename);
+        *commit_record = decision;
+    if (decision == YES) {
+        log->files[scenario->renames[offer->rename].to] = offer->file;
+        add_effect(shard, offer->rename);
     }
-    for (; log->floors[source] < floor; log->floors[source]++)
-        log->receipts[source][log->floors[source]] = UNDECIDED;
-    search_step(search, &next, who, verdict == YES ? "decides yes" : "decides no");
+    for (; log->low_waters[source] < low_water; log->low_waters[source]++)
+        log->commit_records[source][log->low_waters[source]] = UNDECIDED;
+    search_step(search, &next, self, decision == YES ? "accepts" : "rejects");
 }
 
-static void move_slot(struct search *search, struct world next, unsigned who)
+static void migrate_slot(struct search *search, struct model next, unsigned self)
 {
-    unsigned name = plot->moving_name;
-    struct shard *from = &next.shards[next.owners[name]], *to = &next.shards[who];
+    unsigned name = scenario->migrating_name;
+    struct shard *from = &next.shards[next.owners[name]], *to = &next.shards[self];
     uint8_t file = from->live.files[name];
-    if (next.moves++ == plot->moves || from == to || !is_safe(from) || !is_safe(to))
+    if (next.migrations++ == scenario->migrations || from == to || !is_committed(from) || !is_committed(to))
         return;
-    if ((is_frozen(&from->live, name) && flaw != MOVES_INTENT) || (count_of(&to->live, file) && flaw != MOVES_SAME_ID))
+    if ((is_frozen(&from->live, name) && bug != MIGRATES_INTENT) ||
+        (count_of(&to->live, file) && bug != MIGRATES_SAME_ID))
         return;
-    from->live.files[name] = from->safe.files[name] = 0;
-    to->live.files[name] = to->safe.files[name] = file;
-    next.owners[name] = who;
-    search_step(search, &next, who, "gets the slot");
+    from->live.files[name] = from->committed.files[name] = 0;
+    to->live.files[name] = to->committed.files[name] = file;
+    next.owners[name] = self;
+    search_step(search, &next, self, "gets the slot");
 }
 
-static void fail_over(struct search *search, struct world next, unsigned who)
+static void fail_over(struct search *search, struct model next, unsigned self)
 {
-    struct shard *shard = &next.shards[who];
-    if (next.failovers++ == plot->failovers)
+    struct shard *shard = &next.shards[self];
+    if (next.failovers++ == scenario->failovers)
         return;
-    *shard = (struct shard){.live = shard->safe, .safe = shard->safe};
+    *shard = (struct shard){.live = shard->committed, .committed = shard->committed};
     for (unsigned number = 0; number < NUMBERS; number++) {
-        next.takes[who][number].verdicts = 0; /* answers go to the primary that has asked */
-        if (flaw == INHERITS_READABLE && shard->safe.intents[number].rename)
+        next.offers[self][number].decisions = 0; /* replies go to the old primary */
+        if (bug == INHERITS_READABLE && shard->committed.intents[number].rename)
             shard->readable |= 1 << number;
     }
-    search_step(search, &next, who, "fails over");
+    search_step(search, &next, self, "fails over");
 }
 
-static void carry_on(struct search *search, const struct world *world, unsigned who, unsigned number)
+static void step_rename(struct search *search, const struct model *model, unsigned self, unsigned number)
 {
-    const struct take *take = &world->takes[who][number];
-    if (world->shards[who].live.intents[number].rename) {
-        send_take(search, *world, who, number);
-        end_intent(search, *world, who, number, YES);
-        end_intent(search, *world, who, number, NO);
+    const struct offer *offer = &model->offers[self][number];
+    if (model->shards[self].live.intents[number].rename) {
+        send_offer(search, *model, self, number);
+        end_intent(search, *model, self, number, YES);
+        end_intent(search, *model, self, number, NO);
     }
     for (unsigned target = 0; target < SHARDS; target++)
-        for (uint8_t floor = 0; take->targets >> target & 1 && floor < NUMBERS; floor++)
-            if (take->floors >> floor & 1)
-                receive(search, *world, target, who, number, floor);
+        for (uint8_t low_water = 0; offer->targets >> target & 1 && low_water < NUMBERS; low_water++)
+            if (offer->low_waters >> low_water & 1)
+                receive(search, *model, target, self, number, low_water);
 }
 
 static void expand(struct search *search, const void *state)
 {
-    const struct world *world = state;
+    const struct model *model = state;
     bool is_open = false;
-    check(search, world);
-    for (unsigned who = 0; who < SHARDS; who++) {
+    check(search, model);
+    for (unsigned self = 0; self < SHARDS; self++) {
         for (unsigned number = 0; number < NUMBERS; number++)
-            carry_on(search, world, who, number);
-        commit(search, *world, who);
-        is_open |= lowest_open(&world->shards[who].live) < world->shards[who].live.next_number;
+            step_rename(search, model, self, number);
+        commit(search, *model, self);
+        is_open |= lowest_open(&model->shards[self].live) < model->shards[self].live.next_number;
     }
     if (is_open && !search_has_stepped(search))
-        search_fail(search, "an intent stays open for ever");
-    for (uint8_t rename = 0; rename < plot->count; rename++)
-        request(search, *world, rename);
-    for (unsigned who = 0; who < SHARDS; who++) {
-        move_slot(search, *world, who);
-        fail_over(search, *world, who);
+        search_fail(search, "an intent stays open forever");
+    for (uint8_t rename = 0; rename < scenario->count; rename++)
+        request(search, *model, rename);
+    for (unsigned self = 0; self < SHARDS; self++) {
+        migrate_slot(search, *model, self);
+        fail_over(search, *model, self);
     }
 }
 
-static struct search_result search_model(bool tells)
+static struct search_result search_model(bool traces)
 {
     struct search_result all = {0};
-    struct world first = {0};
+    struct model first = {0};
     for (unsigned name = 0; name < NAMES; name++) {
         struct shard *shard = &first.shards[name % SHARDS];
         first.owners[name] = name % SHARDS;
-        first.files[name] = shard->live.files[name] = shard->safe.files[name] = name + 1;
+        first.files[name] = shard->live.files[name] = shard->committed.files[name] = name + 1;
     }
-    for (plot = plots; plot < plots + sizeof plots / sizeof *plots && !all.violation; plot++) {
-        struct search_result result = search_run(&first, sizeof first, expand, tells);
+    for (scenario = scenarios; scenario < scenarios + sizeof scenarios / sizeof *scenarios && !all.violation;
+         scenario++) {
+        struct search_result result = search_run(&first, sizeof first, expand, traces);
         all = (struct search_result){result.violation, all.states + result.states};
     }
     return all;
 }
 
-int main(void) { return search_tests_run("a_rename_between_shards_is_atomic_and_ends"); }
+int main(void)
+{
+    static const char *const texts[] = {BUG_LIST(BUG_TEXT) NULL};
+    return search_tests_run("a_cross_shard_rename_is_atomic_and_terminates", search_model, texts);
+}

@@ -50,8 +50,8 @@ static void delete (struct fixture *fixture, unsigned key)
 {
     char name[16];
     key_name(key, name);
-    struct kv_ref node = kv_ref_key(bytes_of(name));
-    struct kv_request request = {.op = KV_OP_DEL, .inodes = &node, .inode_count = 1};
+    struct kv_ref inode = kv_ref_key(bytes_of(name));
+    struct kv_request request = {.op = KV_OP_DEL, .inodes = &inode, .inode_count = 1};
     assert_int_equal(client_sim_call(&fixture->client, &fixture->node, &request), 0);
     fixture->sizes[key] = 0;
 }

@@ -197,7 +197,7 @@ static void members_converge_after_random_events(void **state)
 
 int main(void)
 {
-    seeds = rng_start("follow");
+    seeds = rng_start("replication");
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(the_primarys_records_reproduce_its_store, clean),
         cmocka_unit_test_teardown(a_demoted_store_equals_a_restarted_one, clean),
