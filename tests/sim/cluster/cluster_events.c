@@ -116,7 +116,7 @@ void cluster_violation(const char *format, ...)
 
 void sim_begin(uint64_t seed, enum cluster_bug bug, bool traces)
 {
-    cluster = (struct cluster_sim){.chance = {seed * 0x9e3779b97f4a7c15ull | 1},
+    cluster = (struct cluster_sim){.rng = {seed * 0x9e3779b97f4a7c15ull | 1},
                                    .bug = bug,
                                    .traces = traces,
                                    .now_ms = START_MS,

@@ -122,7 +122,7 @@ struct actor {
 };
 
 extern struct cluster_sim {
-    struct rng chance;
+    struct rng rng;
     enum cluster_bug bug;
     bool traces, injects_faults, is_working, is_measuring;
     int64_t now_ms;
@@ -174,7 +174,7 @@ void sim_await(bool (*holds)(void), const char *what);
 void *sim_alloc(size_t bytes);
 void cluster_trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void cluster_violation(const char *format, ...) __attribute__((format(printf, 1, 2)));
-static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&cluster.chance, below); }
+static inline unsigned sim_below(uint64_t below) { return (unsigned)rng_below(&cluster.rng, below); }
 static inline bool sim_fault_occurs(unsigned one_in) { return cluster.injects_faults && sim_below(one_in) == 0; }
 static inline bool sim_has_failed(void) { return cluster.result.violation[0]; }
 

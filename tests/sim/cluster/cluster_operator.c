@@ -121,7 +121,7 @@ static struct slot_map *next_map(void)
     return map;
 }
 
-static void swap(struct slot_map *map) { store_map(map, rng_next(&cluster.chance), "the operator"); }
+static void swap(struct slot_map *map) { store_map(map, rng_next(&cluster.rng), "the operator"); }
 
 static uint32_t add_to(struct slot_map *map)
 {

@@ -205,7 +205,7 @@ static void on_elected(void *subject, uint64_t number, struct bytes bytes)
     store->is_replicated = true;
     store_set_users(store, cluster.table);
     record_builder_open(&primary->builder, store, 0, on_record);
-    CHECK((primary->migrator = migrator_new(store, &primary->io, rng_next(&cluster.chance))));
+    CHECK((primary->migrator = migrator_new(store, &primary->io, rng_next(&cluster.rng))));
     cluster_trace("shard %u has a new primary, at index %" PRIu64, shard->number, store->state.index);
     become_primary(primary, true);
 }
@@ -293,7 +293,7 @@ struct sim_shard *sim_shard_new(uint32_t number)
                                 .clock = {real_ns, mono_ms},
                                 .created_ms = cluster.now_ms,
                                 .skew_ms = sim_below(cluster.skew_ms + 1),
-                                .hash_seed = rng_next(&cluster.chance),
+                                .hash_seed = rng_next(&cluster.rng),
                                 .first_sequence = 1000 + sim_below(3)}; /* close together, to provoke id collisions */
     if (cluster.is_measuring) /* these shards get their slots without a migration, which would align the values */
         shard->hash_seed = shard->first_sequence = 1000;

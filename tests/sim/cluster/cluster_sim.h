@@ -98,10 +98,9 @@ struct cluster_costs {
     double rename_messages;    /* per cross-shard rename */
     double idle_messages;      /* per node and second, including calls to the register and their replies */
     double migration_messages; /* for migrating one slot with one key */
-    /* the encoded map */
-    uint64_t node_bytes;   /* an empty node */
-    uint64_t client_bytes; /* a router that has used every shard */
-    uint64_t map_bytes;
+    uint64_t node_bytes;       /* an empty node */
+    uint64_t client_bytes;     /* a router that has used every shard */
+    uint64_t map_bytes;        /* the encoded map */
 };
 
 void cluster_sim_measure(unsigned shards, struct cluster_costs *ret_costs);

@@ -12,12 +12,12 @@ enum { CORRECT_SEEDS = 50, BUG_SEEDS = 1000 };
 
 static void a_cluster_behaves_as_one_store(void **state)
 {
-    struct rng chance = rng_start("test_cluster_world");
+    struct rng rng = rng_start("test_cluster_sim");
     struct cluster_result result;
     uint64_t migrated = 0, renames = 0, failovers = 0, denied = 0;
     (void)state;
     for (int i = 0; i < CORRECT_SEEDS; i++) {
-        uint64_t seed = rng_next(&chance);
+        uint64_t seed = rng_next(&rng);
         cluster_sim_run(seed, CLUSTER_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("simulate_cluster --seed %llu: %s", (unsigned long long)seed, result.violation);

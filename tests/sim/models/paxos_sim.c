@@ -13,14 +13,14 @@ struct paxos_packet {
     char bytes[];
 };
 
-static bool happens(struct paxos_sim *sim, unsigned percent) { return rng_below(&sim->chance, 100) < percent; }
+static bool happens(struct paxos_sim *sim, unsigned percent) { return rng_below(&sim->rng, 100) < percent; }
 
 static void post(struct paxos_sim *sim, unsigned from, unsigned to, bool is_reply, struct bytes bytes)
 {
     do {
         if (sim->cut[from][to] || happens(sim, sim->loss_percent))
             continue;
-        uint64_t delay_ms = rng_below(&sim->chance, happens(sim, sim->late_percent) ? 2000 : sim->delay_ms);
+        uint64_t delay_ms = rng_below(&sim->rng, happens(sim, sim->late_percent) ? 2000 : sim->delay_ms);
         struct paxos_packet *packet = malloc(sizeof *packet + bytes.len), *before;
         CHECK(packet);
         *packet = (struct paxos_packet){.arrival_ms = sim->now_ms + 1 + (int64_t)delay_ms,
@@ -70,7 +70,7 @@ int paxos_machine_start(struct paxos_machine *machine)
     CHECK(!machine->paxos);
     if (disk_sim_is_off(machine->disk))
         disk_sim_power_on(machine->disk);
-    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, rng_next(&machine->sim->chance),
+    int rc = paxos_new(&machine->host, machine->disk, &machine->configured, rng_next(&machine->sim->rng),
                        &machine->paxos, &machine->errmsg);
     machine->registers = rc == 0 ? paxos_registers(machine->paxos) : NULL;
     machine->wake_ms = machine->sim->now_ms;
@@ -88,12 +88,12 @@ void paxos_machine_wipe(struct paxos_machine *machine)
 {
     paxos_machine_stop(machine);
     disk_free(machine->disk);
-    machine->disk = disk_sim_new(rng_next(&machine->sim->chance));
+    machine->disk = disk_sim_new(rng_next(&machine->sim->rng));
 }
 
 void paxos_sim_init(struct paxos_sim *sim, uint64_t seed, unsigned initial_count)
 {
-    *sim = (struct paxos_sim){.chance = {seed * 0x9e3779b97f4a7c15 | 1}, .delay_ms = 1};
+    *sim = (struct paxos_sim){.rng = {seed * 0x9e3779b97f4a7c15 | 1}, .delay_ms = 1};
     TAILQ_INIT(&sim->packets);
     for (unsigned i = 0; i < PAXOS_MACHINES; i++) {
         struct paxos_machine *machine = &sim->machines[i];

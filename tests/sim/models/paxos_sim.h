@@ -24,7 +24,7 @@ struct paxos_machine {
 };
 
 struct paxos_sim {
-    struct rng chance;
+    struct rng rng;
     int64_t now_ms;
     struct paxos_machine machines[PAXOS_MACHINES];
     bool cut[PAXOS_MACHINES][PAXOS_MACHINES]; /* indexed by sender, then receiver */

@@ -45,7 +45,7 @@ static struct {
     uint64_t replies, failures, lists, lost_disks;
 } totals;
 
-static uint64_t below(struct run *run, uint64_t bound) { return rng_below(&run->sim.chance, bound); }
+static uint64_t below(struct run *run, uint64_t bound) { return rng_below(&run->sim.rng, bound); }
 
 static struct paxos_machine *some_machine(struct run *run) { return &run->sim.machines[below(run, MACHINES)]; }
 
@@ -349,8 +349,8 @@ static void expect_violation(enum paxos_bug bug, unsigned first)
     fail_msg("no run has detected the bug");
 }
 
-#define IS_DETECTED(test, flaw, first)                                                                                 \
-    static void test(void **state) { (void)state, expect_violation(flaw, first); }
+#define IS_DETECTED(test, bug, first)                                                                                  \
+    static void test(void **state) { (void)state, expect_violation(bug, first); }
 
 IS_DETECTED(votes_under_an_older_list_are_detected, BUG_NO_FENCE, 63)
 IS_DETECTED(a_change_without_rewriting_is_detected, BUG_NO_REWRITE, 2)

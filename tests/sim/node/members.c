@@ -76,7 +76,7 @@ void members_replicate(struct members *members, unsigned nth)
     for (size_t at = 0, from = 0; at < records.len;) {
         assert_int_equal(record_read(bytes_make(records.data + at, records.len - at), &record), 0);
         at += record.length;
-        if (at < records.len && rng_below(&members->chance, 4))
+        if (at < records.len && rng_below(&members->rng, 4))
             continue;
         assert_int_equal(engine_append(engine, bytes_make(records.data + from, at - from)), 0);
         from = at;
@@ -116,7 +116,7 @@ static void promote(struct members *members, unsigned nth)
 void members_begin(struct members *members, uint64_t seed, uint32_t lease_ms)
 {
     loop_sim_begin();
-    *members = (struct members){.chance = {seed}};
+    *members = (struct members){.rng = {seed}};
     for (unsigned i = 0; i < MEMBERS; i++) {
         node_sim_init(&members->nodes[i], i + 1);
         members->nodes[i].history_bytes = HISTORY_BYTES;
@@ -314,7 +314,7 @@ void mount_connect(struct members *members, struct mount *mount)
     struct node_sim *primary = members_primary(members);
     const struct kv_request hello = {.op = KV_OP_HELLO,
                                      .options = KV_OPT_SESSION | KV_OPT_CLIENT | (primary->lease_ms ? KV_OPT_LEASE : 0),
-                                     .name = bytes_of(rng_below(&members->chance, 2) ? "mount" : "other"),
+                                     .name = bytes_of(rng_below(&members->rng, 2) ? "mount" : "other"),
                                      .session = mount->session};
     const struct kv_request reclaim = {.op = KV_OP_CLAIM};
     client_sim_open(&mount->client, primary);
@@ -336,9 +336,9 @@ void mount_disconnect(struct members *members, struct mount *mount)
         node_sim_step(members_primary(members));
 }
 
-static struct kv_ref key_of(struct rng *chance, char *text, size_t text_bytes)
+static struct kv_ref key_of(struct rng *rng, char *text, size_t text_bytes)
 {
-    unsigned long long dir = rng_below(chance, 4), name = rng_below(chance, 12);
+    unsigned long long dir = rng_below(rng, 4), name = rng_below(rng, 12);
     snprintf(text, text_bytes, dir ? "d%llu/k%llu" : "d%.0llu%llu", dir, name % 4);
     return kv_ref_key(bytes_of(text));
 }
@@ -348,21 +348,21 @@ static void send_random_request(struct members *members, struct mount *mount)
     static const enum kv_op ops[] = {KV_OP_SET,   KV_OP_SET,     KV_OP_APPEND, KV_OP_INCR,    KV_OP_RENAME,
                                      KV_OP_LINK,  KV_OP_UNLINK,  KV_OP_UNLINK, KV_OP_EXPIRE,  KV_OP_CREATE,
                                      KV_OP_MKDIR, KV_OP_SYMLINK, KV_OP_RMDIR,  KV_OP_SETATTR, KV_OP_GET};
-    struct rng *chance = &members->chance;
+    struct rng *rng = &members->rng;
     char keys[2][32], value[400];
-    struct kv_request request = {.op = ops[rng_below(chance, sizeof ops / sizeof ops[0])], .delta = 1};
-    unsigned slot = (unsigned)rng_below(chance, MOUNT_SLOTS);
+    struct kv_request request = {.op = ops[rng_below(rng, sizeof ops / sizeof ops[0])], .delta = 1};
+    unsigned slot = (unsigned)rng_below(rng, MOUNT_SLOTS);
     memset(value, 'v', sizeof value);
-    request.inode = key_of(chance, keys[0], sizeof keys[0]);
-    request.target = key_of(chance, keys[1], sizeof keys[1]);
-    request.value = bytes_make(value, rng_below(chance, sizeof value));
+    request.inode = key_of(rng, keys[0], sizeof keys[0]);
+    request.target = key_of(rng, keys[1], sizeof keys[1]);
+    request.value = bytes_make(value, rng_below(rng, sizeof value));
     if (request.op == KV_OP_EXPIRE)
-        request.ttl_ms = 1 + (int64_t)rng_below(chance, 50);
+        request.ttl_ms = 1 + (int64_t)rng_below(rng, 50);
     if (request.op == KV_OP_SETATTR) {
         request.options = KV_OPT_MODE;
-        request.mode = (uint32_t)rng_below(chance, 0777);
+        request.mode = (uint32_t)rng_below(rng, 0777);
     }
-    if (request.op == KV_OP_UNLINK && rng_below(chance, 2))
+    if (request.op == KV_OP_UNLINK && rng_below(rng, 2))
         request.options = KV_OPT_HOLD;
     mount->client.id = (++mount->requests << 16 | slot) - 1;
     (void)client_sim_call(&mount->client, members_primary(members), &request);
@@ -373,10 +373,10 @@ static void send_random_request(struct members *members, struct mount *mount)
 
 void members_random_step(struct members *members)
 {
-    struct mount *mount = &members->mounts[rng_below(&members->chance, MOUNTS)];
+    struct mount *mount = &members->mounts[rng_below(&members->rng, MOUNTS)];
     if (!mount->connected)
         mount_connect(members, mount);
-    else if (rng_below(&members->chance, 20) == 0)
+    else if (rng_below(&members->rng, 20) == 0)
         mount_disconnect(members, mount);
     else
         send_random_request(members, mount);

@@ -25,7 +25,7 @@ struct members {
     unsigned primary;
     uint64_t epoch;
     struct mount mounts[MOUNTS];
-    struct rng chance;
+    struct rng rng;
 };
 
 /* Starts the members with identical, empty stores. The first is the primary. `lease_ms` is the duration of the mounts'

@@ -69,26 +69,26 @@ static void promote(void)
 }
 
 /* Advances the shard's commit index and synced index. */
-static void commit(struct rng *chance, bool all)
+static void commit(struct rng *rng, bool all)
 {
     struct aof *aof = f.node.engine.writer.aof;
     uint64_t written = aof_written(aof), synced = aof_synced(aof);
     uint64_t from = f.committed > f.inherited ? f.committed : f.inherited;
     if (written < from)
         return;
-    f.committed = all ? written : from + rng_below(chance, written - from + 1);
+    f.committed = all ? written : from + rng_below(rng, written - from + 1);
     synced = synced < f.committed ? synced : f.committed;
     if (synced > f.synced)
-        f.synced += all ? synced - f.synced : rng_below(chance, synced - f.synced + 1);
+        f.synced += all ? synced - f.synced : rng_below(rng, synced - f.synced + 1);
     aof_writer_set_committed(&f.node.engine.writer, f.committed, f.synced);
 }
 
-static void send_random_request(struct actor *user, struct rng *chance)
+static void send_random_request(struct actor *user, struct rng *rng)
 {
     static const enum kv_op ops[] = {KV_OP_SET, KV_OP_SET, KV_OP_DEL, KV_OP_STAT, KV_OP_STAT, KV_OP_STAT};
-    user->op = ops[rng_below(chance, sizeof ops / sizeof ops[0])];
-    user->key = (unsigned)rng_below(chance, KEYS);
-    user->synced = user->op == KV_OP_SET && rng_below(chance, 3) == 0;
+    user->op = ops[rng_below(rng, sizeof ops / sizeof ops[0])];
+    user->key = (unsigned)rng_below(rng, KEYS);
+    user->synced = user->op == KV_OP_SET && rng_below(rng, 3) == 0;
     user->seen = f.seen;
     user->leases = f.leases;
     struct kv_ref inode = kv_ref_key(bytes_of(names[user->key]));
@@ -159,24 +159,24 @@ static void change_lease(void)
         server_lease_restored(f.node.server);
 }
 
-static void step(struct rng *chance)
+static void step(struct rng *rng)
 {
-    struct actor *user = &f.users[rng_below(chance, CLIENTS)];
+    struct actor *user = &f.users[rng_below(rng, CLIENTS)];
     if (!user->client.is_waiting)
-        send_random_request(user, chance);
-    if (rng_below(chance, 4) == 0)
-        commit(chance, false);
-    if (rng_below(chance, 3) == 0)
+        send_random_request(user, rng);
+    if (rng_below(rng, 4) == 0)
+        commit(rng, false);
+    if (rng_below(rng, 3) == 0)
         loop_sim_work(0);
-    if (rng_below(chance, 40) == 0)
+    if (rng_below(rng, 40) == 0)
         change_lease();
-    if (rng_below(chance, 60) == 0)
+    if (rng_below(rng, 60) == 0)
         reopen(user);
-    if (rng_below(chance, 100) == 0)
+    if (rng_below(rng, 100) == 0)
         step_down();
-    if (rng_below(chance, 200) == 0)
-        disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + rng_below(chance, 3), -EIO, false);
-    loop_sim_advance(rng_below(chance, 30) ? rng_below(chance, 20) : SNAPSHOTS_RETRY_MS);
+    if (rng_below(rng, 200) == 0)
+        disk_sim_fail(f.node.disk, DISK_SIM_WRITE | DISK_SIM_SYNC, 1 + rng_below(rng, 3), -EIO, false);
+    loop_sim_advance(rng_below(rng, 30) ? rng_below(rng, 20) : SNAPSHOTS_RETRY_MS);
     node_sim_step(&f.node);
     poll_reply(user);
 }
@@ -184,13 +184,13 @@ static void step(struct rng *chance)
 static void no_client_sees_an_uncommitted_write(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 100;
     uint64_t replies = 0;
     loop_sim_begin();
     for (unsigned seed = 0; seed < seeds; seed++) {
         memset(&f, 0, sizeof f);
-        node_sim_init(&f.node, rng_next(&chance));
+        node_sim_init(&f.node, rng_next(&rng));
         node_sim_start(&f.node);
         f.sink.on_end = on_end;
         store_add_sink(&f.node.engine.store, &f.sink);
@@ -200,13 +200,13 @@ static void no_client_sees_an_uncommitted_write(void **state)
         for (int i = 0; i < CLIENTS; i++)
             client_sim_open(&f.users[i].client, &f.node);
         for (int steps = 0; steps < STEPS; steps++)
-            step(&chance);
+            step(&rng);
         if (f.leases % 2 == 0)
             change_lease();
         for (int i = 0; i < 5; i++) { /* repairs the log if necessary */
             loop_sim_advance(SNAPSHOTS_RETRY_MS);
             node_sim_run_until_idle(&f.node);
-            commit(&chance, true);
+            commit(&rng, true);
         }
         node_sim_run_until_idle(&f.node);
         for (int i = 0; i < CLIENTS; i++) {

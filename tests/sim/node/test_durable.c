@@ -55,12 +55,12 @@ static uint64_t number_of(struct bytes value)
 }
 
 static void send_random_write(struct writer *writer, const struct writer *writers, const struct node_sim *node,
-                              struct rng *chance)
+                              struct rng *rng)
 {
     static char buffer[VALUE_BYTES_LIMIT + 32];
     char name[16];
-    bool synced = rng_below(chance, 4) == 0;
-    writer->key = (unsigned)rng_below(chance, KEYS);
+    bool synced = rng_below(rng, 4) == 0;
+    writer->key = (unsigned)rng_below(rng, KEYS);
     writer->number = ++writer->keys[writer->key].at_most;
     writer->level = synced ? DURABILITY_SYNCED : node->config.durability;
     key_name(writer, writers, writer->key, name);
@@ -74,31 +74,31 @@ static void record_reply(struct writer *writer)
         writer->keys[writer->key].at_least[level] = writer->number;
 }
 
-static void inject_disk_error(struct node_sim *node, struct rng *chance)
+static void inject_disk_error(struct node_sim *node, struct rng *rng)
 {
     static const unsigned calls[] = {DISK_SIM_WRITE, DISK_SIM_SYNC,       DISK_SIM_WRITE | DISK_SIM_SYNC,
                                      DISK_SIM_OPEN,  DISK_SIM_SYNC_NAMES, DISK_SIM_ALL};
-    disk_sim_fail(node->disk, calls[rng_below(chance, 6)], 1 + rng_below(chance, 6),
-                  rng_below(chance, 4) ? -EIO : -ENOSPC, false);
+    disk_sim_fail(node->disk, calls[rng_below(rng, 6)], 1 + rng_below(rng, 6), rng_below(rng, 4) ? -EIO : -ENOSPC,
+                  false);
 }
 
-static void run_workload(struct node_sim *node, struct writer *writers, struct rng *chance)
+static void run_workload(struct node_sim *node, struct writer *writers, struct rng *rng)
 {
     for (int i = 0; i < CLIENTS; i++)
         client_sim_open(&writers[i].client, node);
-    for (uint64_t steps = rng_below(chance, 2 * STEPS); steps; steps--) {
-        struct writer *writer = &writers[rng_below(chance, CLIENTS)];
+    for (uint64_t steps = rng_below(rng, 2 * STEPS); steps; steps--) {
+        struct writer *writer = &writers[rng_below(rng, CLIENTS)];
         if (client_sim_receive(&writer->client))
             record_reply(writer);
         else if (!writer->client.is_waiting)
-            send_random_write(writer, writers, node, chance);
-        if (rng_below(chance, 40) == 0)
-            inject_disk_error(node, chance);
-        if (rng_below(chance, 30) == 0)
+            send_random_write(writer, writers, node, rng);
+        if (rng_below(rng, 40) == 0)
+            inject_disk_error(node, rng);
+        if (rng_below(rng, 30) == 0)
             snapshots_request(&node->engine.snapshots);
-        if (rng_below(chance, 3) == 0)
-            loop_sim_work(rng_below(chance, loop_sim_waiting() + 1));
-        loop_sim_advance(rng_below(chance, 50) ? rng_below(chance, 40) : SNAPSHOTS_RETRY_MS);
+        if (rng_below(rng, 3) == 0)
+            loop_sim_work(rng_below(rng, loop_sim_waiting() + 1));
+        loop_sim_advance(rng_below(rng, 50) ? rng_below(rng, 40) : SNAPSHOTS_RETRY_MS);
         node_sim_step(node);
     }
     for (int i = 0; i < CLIENTS; i++)
@@ -134,12 +134,12 @@ static void expect_no_broken_snapshot(const char *name, void *user)
 }
 
 /* Starts the node, with zero or more power losses during startup. Returns whether there was any. */
-static bool start_with_power_losses(struct node_sim *node, struct rng *chance)
+static bool start_with_power_losses(struct node_sim *node, struct rng *rng)
 {
     struct errmsg errmsg;
     bool went_off = false;
-    while (rng_below(chance, 3) == 0) {
-        disk_sim_power_off(node->disk, 1 + rng_below(chance, 60));
+    while (rng_below(rng, 3) == 0) {
+        disk_sim_power_off(node->disk, 1 + rng_below(rng, 60));
         if (node_sim_try_start(node, &errmsg) == 0)
             node_sim_kill(node, true);
         else
@@ -153,24 +153,24 @@ static bool start_with_power_losses(struct node_sim *node, struct rng *chance)
 static void acknowledged_writes_survive_disk_errors_and_crashes(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 150;
     uint64_t repaired = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
         struct writer writers[CLIENTS] = {0};
         struct node_sim node;
-        node_sim_init(&node, rng_next(&chance));
-        node.config.durability = rng_below(&chance, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
+        node_sim_init(&node, rng_next(&rng));
+        node.config.durability = rng_below(&rng, 2) ? DURABILITY_WRITTEN : DURABILITY_SYNCED;
         node_sim_start(&node);
         for (int runs = RUNS; runs; runs--) {
-            run_workload(&node, writers, &chance);
+            run_workload(&node, writers, &rng);
             repaired += node.engine.snapshots.taken > 0 && node.engine.writer.errors > 0;
-            bool power = rng_below(&chance, 2);
+            bool power = rng_below(&rng, 2);
             node_sim_kill(&node, power);
             for (int client = 0; client < CLIENTS; client++)
                 client_sim_close(&writers[client].client);
-            power |= start_with_power_losses(&node, &chance);
+            power |= start_with_power_losses(&node, &rng);
             assert_int_equal(disk_list(node.disk, expect_no_broken_snapshot, NULL), 0);
             expect_all(&node, writers, power ? DURABILITY_SYNCED : DURABILITY_WRITTEN);
         }

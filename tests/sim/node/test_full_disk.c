@@ -16,7 +16,7 @@ enum { KEYS = 150, VALUE_BYTES_LIMIT = 150000, STEPS = 600, MB = 1 << 20, TRIES_
 struct fixture {
     struct node_sim node;
     struct client_sim client;
-    struct rng chance;
+    struct rng rng;
     uint64_t sizes[KEYS]; /* 0 if the key is absent */
     uint64_t disk_bytes;
     bool has_replica; /* a disconnected replica, which needs the whole log */
@@ -99,16 +99,16 @@ static void expect_snapshot_space(struct fixture *fixture)
 
 static void run_random_step(struct fixture *fixture)
 {
-    unsigned key = (unsigned)rng_below(&fixture->chance, KEYS);
-    if (rng_below(&fixture->chance, 5) == 0)
+    unsigned key = (unsigned)rng_below(&fixture->rng, KEYS);
+    if (rng_below(&fixture->rng, 5) == 0)
         delete (fixture, key);
-    else if (set(fixture, key, 1 + rng_below(&fixture->chance, VALUE_BYTES_LIMIT)) == 0)
+    else if (set(fixture, key, 1 + rng_below(&fixture->rng, VALUE_BYTES_LIMIT)) == 0)
         expect_snapshot_space(fixture);
-    if (rng_below(&fixture->chance, 3) == 0)
-        loop_sim_work(rng_below(&fixture->chance, loop_sim_waiting() + 1));
-    if (rng_below(&fixture->chance, 100) == 0)
+    if (rng_below(&fixture->rng, 3) == 0)
+        loop_sim_work(rng_below(&fixture->rng, loop_sim_waiting() + 1));
+    if (rng_below(&fixture->rng, 100) == 0)
         snapshots_request(&fixture->node.engine.snapshots);
-    pass_time(fixture, rng_below(&fixture->chance, 60));
+    pass_time(fixture, rng_below(&fixture->rng, 60));
 }
 
 /* Deletes keys until the data fits, and asserts that writes are soon accepted again. */
@@ -116,7 +116,7 @@ static void expect_writable(struct fixture *fixture)
 {
     int tries = 0;
     while (4 * stored(fixture) + 8 * MB > fixture->disk_bytes)
-        delete (fixture, (unsigned)rng_below(&fixture->chance, KEYS));
+        delete (fixture, (unsigned)rng_below(&fixture->rng, KEYS));
     for (; set(fixture, 0, 1000) < 0 || set(fixture, 1, VALUE_BYTES_LIMIT) < 0; tries++) {
         const struct disk_budget *budget = &fixture->node.engine.snapshots.budget;
         if (tries == TRIES_MAX)
@@ -135,14 +135,14 @@ static void a_snapshot_always_fits_and_the_store_stays_writable(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 12;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     uint64_t taken = 0;
     loop_sim_begin();
     for (unsigned i = 0; i < seeds; i++) {
         static struct fixture fixture;
-        fixture = (struct fixture){.chance = {rng_next(&chance)}, .has_replica = i % 2};
-        fixture.disk_bytes = (12 + rng_below(&fixture.chance, 30)) * MB;
-        node_sim_init(&fixture.node, rng_next(&fixture.chance));
+        fixture = (struct fixture){.rng = {rng_next(&rng)}, .has_replica = i % 2};
+        fixture.disk_bytes = (12 + rng_below(&fixture.rng, 30)) * MB;
+        node_sim_init(&fixture.node, rng_next(&fixture.rng));
         disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
         start(&fixture);
         for (int step = 0; step < STEPS; step++)
@@ -167,7 +167,7 @@ static void a_node_starts_on_a_full_disk_and_recovers(void **state)
 {
     (void)state;
     static struct fixture fixture;
-    fixture = (struct fixture){.chance = {1}, .disk_bytes = 40 * MB};
+    fixture = (struct fixture){.rng = {1}, .disk_bytes = 40 * MB};
     loop_sim_begin();
     node_sim_init(&fixture.node, 1);
     disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);
@@ -195,7 +195,7 @@ static void a_slow_sync_of_a_snapshot_does_not_stop_the_store(void **state)
     (void)state;
     enum { WRITES = 20 };
     static struct fixture fixture;
-    fixture = (struct fixture){.chance = {1}, .disk_bytes = 40 * MB};
+    fixture = (struct fixture){.rng = {1}, .disk_bytes = 40 * MB};
     loop_sim_begin();
     node_sim_init(&fixture.node, 1);
     disk_sim_set_budget(fixture.node.disk, fixture.disk_bytes);

@@ -271,20 +271,20 @@ static struct log_end end_on(struct disk *disk)
 static void a_diverged_log_is_truncated_to_the_common_prefix(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     unsigned truncations = 0;
     for (int i = 0; i < 1000; i++) {
         struct log_model nodes[LOG_MODELS] = {0};
-        log_models_generate(nodes, &chance);
+        log_models_generate(nodes, &rng);
         const struct log_model *ours = &nodes[0], *theirs = &nodes[1];
         size_t common = log_model_common(ours, theirs);
         if (common == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
-        struct disk *disk = disk_sim_new(rng_next(&chance)), *replica = disk_sim_new(rng_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&rng)), *replica = disk_sim_new(rng_next(&rng));
         struct log_reader *reader = NULL;
         enum catchup start = CATCHUP_TRUNCATE;
-        log_model_write(disk, ours, &chance);
-        log_model_write(replica, theirs, &chance);
+        log_model_write(disk, ours, &rng);
+        log_model_write(replica, theirs, &rng);
         while (start == CATCHUP_TRUNCATE) {
             struct log_end end;
             assert_int_equal(log_reader_open(disk, end_on(replica), log_model_end(ours), NULL, &reader, &start, &end),

@@ -38,8 +38,8 @@ static void the_primarys_records_reproduce_its_store(void **state)
     for (int i = 0; i < REQUESTS; i++) {
         members_random_step(&f);
         loop_sim_advance(1);
-        if (rng_below(&f.chance, 10) == 0)
-            members_catch_up(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
+        if (rng_below(&f.rng, 10) == 0)
+            members_catch_up(&f, (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS);
         if (i % COMPARE_EVERY == 0)
             compare_all();
     }
@@ -57,7 +57,7 @@ static void a_demoted_store_equals_a_restarted_one(void **state)
             members_random_step(&f);
             loop_sim_advance(1);
         }
-        members_switch_over(&f, (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS);
+        members_switch_over(&f, (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS);
         members_compare_restart(&f, before);
         compare_all();
     }
@@ -65,10 +65,10 @@ static void a_demoted_store_equals_a_restarted_one(void **state)
 
 static void restart(unsigned nth)
 {
-    if (rng_below(&f.chance, 2)) {
+    if (rng_below(&f.rng, 2)) {
         members_stop(&f, nth);
     } else {
-        node_sim_kill(&f.nodes[nth], rng_below(&f.chance, 2));
+        node_sim_kill(&f.nodes[nth], rng_below(&f.rng, 2));
         f.is_running[nth] = false;
     }
     members_start(&f, nth);
@@ -79,16 +79,16 @@ static void a_replica_resumes_after_a_restart(void **state)
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < REQUESTS; i++) {
-        unsigned replica = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
+        unsigned replica = (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS;
         members_random_step(&f);
         loop_sim_advance(1);
-        if (rng_below(&f.chance, 10) == 0)
+        if (rng_below(&f.rng, 10) == 0)
             members_replicate(&f, replica);
-        if (rng_below(&f.chance, 100) == 0)
+        if (rng_below(&f.rng, 100) == 0)
             snapshots_request(&f.nodes[replica].engine.snapshots);
-        if (rng_below(&f.chance, 10) == 0)
+        if (rng_below(&f.rng, 10) == 0)
             node_sim_run_until_idle(&f.nodes[replica]);
-        if (rng_below(&f.chance, 50) == 0)
+        if (rng_below(&f.rng, 50) == 0)
             restart(replica);
         if (i % COMPARE_EVERY == 0)
             compare_all();
@@ -101,12 +101,12 @@ static void records_that_the_new_primary_lacks_are_truncated(void **state)
     (void)state;
     members_begin(&f, rng_next(&seeds), 0);
     for (int i = 0; i < 30; i++) {
-        unsigned next = (f.primary + 1 + (unsigned)rng_below(&f.chance, 2)) % MEMBERS;
+        unsigned next = (f.primary + 1 + (unsigned)rng_below(&f.rng, 2)) % MEMBERS;
         for (int requests = 0; requests < 50; requests++)
             members_random_step(&f);
         compare_all();
         uint64_t common = members_engine(&f, next)->store.state.index;
-        for (uint64_t requests = rng_below(&f.chance, 50); requests > 0; requests--)
+        for (uint64_t requests = rng_below(&f.rng, 50); requests > 0; requests--)
             members_random_step(&f);
         members_fail_over(&f, next);
         for (unsigned other = 0; other < MEMBERS; other++) {
@@ -148,13 +148,13 @@ static void take_snapshot(unsigned nth)
 
 static void run_random_event(void)
 {
-    unsigned nth = (unsigned)rng_below(&f.chance, MEMBERS), before = f.primary;
-    switch (rng_below(&f.chance, 40)) {
+    unsigned nth = (unsigned)rng_below(&f.rng, MEMBERS), before = f.primary;
+    switch (rng_below(&f.rng, 40)) {
     case 0:
         take_snapshot(nth); /* if the primary's log now starts later, some replicas need a full sync */
         break;
     case 1:
-        members_crash(&f, rng_below(&f.chance, 2));
+        members_crash(&f, rng_below(&f.rng, 2));
         members_start(&f, before);
         break;
     case 2:

@@ -14,19 +14,19 @@ struct log_end log_model_end(const struct log_model *model)
     return model->count ? model->positions[model->count - 1] : (struct log_end){0};
 }
 
-void log_models_generate(struct log_model models[LOG_MODELS], struct rng *chance)
+void log_models_generate(struct log_model models[LOG_MODELS], struct rng *rng)
 {
     for (uint64_t epoch = 1; epoch <= 8; epoch++) {
-        struct log_model *primary = &models[rng_below(chance, LOG_MODELS)];
+        struct log_model *primary = &models[rng_below(rng, LOG_MODELS)];
         uint64_t index = log_model_end(primary).index + 1;
-        if (epoch > 1 && rng_below(chance, 4) == 0)
+        if (epoch > 1 && rng_below(rng, 4) == 0)
             index += 10;
-        for (uint64_t more = 1 + rng_below(chance, 6); more && primary->count < LOG_MODEL_RECORDS; more--)
+        for (uint64_t more = 1 + rng_below(rng, 6); more && primary->count < LOG_MODEL_RECORDS; more--)
             primary->positions[primary->count++] = (struct log_end){epoch, index++};
         for (int i = 0; i < LOG_MODELS; i++)
-            if (&models[i] != primary && rng_below(chance, 3) == 0) {
+            if (&models[i] != primary && rng_below(rng, 3) == 0) {
                 models[i] = *primary;
-                models[i].count -= rng_below(chance, 3) % primary->count;
+                models[i].count -= rng_below(rng, 3) % primary->count;
             }
     }
 }
@@ -39,7 +39,7 @@ size_t log_model_common(const struct log_model *a, const struct log_model *b)
     return count;
 }
 
-void log_model_write(struct disk *disk, const struct log_model *model, struct rng *chance)
+void log_model_write(struct disk *disk, const struct log_model *model, struct rng *rng)
 {
     const struct aof_options options = {.segment_bytes = SEGMENT_BYTES_MIN, .epoch = 1};
     const struct aof_end end = {0};
@@ -61,7 +61,7 @@ void log_model_write(struct disk *disk, const struct log_model *model, struct rn
             assert_int_equal(aof_write(aof), 0);
         }
         last = position;
-        if (rng_below(chance, 4) == 0)
+        if (rng_below(rng, 4) == 0)
             assert_int_equal(aof_rotate(aof), 0);
         buf_close(&record);
     }

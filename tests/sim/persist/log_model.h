@@ -20,13 +20,13 @@ struct log_model {
 
 /* Generates logs, starting from empty ones. In each epoch a random node is primary and appends records, and other nodes
  * may copy a prefix of its log. */
-void log_models_generate(struct log_model models[LOG_MODELS], struct rng *chance);
+void log_models_generate(struct log_model models[LOG_MODELS], struct rng *rng);
 
 struct log_end log_model_end(const struct log_model *model);
 /* Returns the length of the common prefix. */
 size_t log_model_common(const struct log_model *a, const struct log_model *b);
 
 /* Writes a log with these records, in segments of random length. */
-void log_model_write(struct disk *disk, const struct log_model *model, struct rng *chance);
+void log_model_write(struct disk *disk, const struct log_model *model, struct rng *rng);
 
 #endif

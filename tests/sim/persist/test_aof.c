@@ -21,7 +21,7 @@ enum { SEGMENT_BYTES = 4096 };
 /* A log from aof_open to aof_close. */
 struct log_run {
     struct disk *disk;
-    struct rng *chance;
+    struct rng *rng;
     struct aof *aof;
     uint64_t appended; /* the last index that aof_append accepted */
     uint64_t tried;    /* the last index passed to aof_append */
@@ -57,7 +57,7 @@ static int run_step(struct log_run *run)
 {
     uint64_t index = 0;
     int rc = 0;
-    switch (rng_below(run->chance, 12)) {
+    switch (rng_below(run->rng, 12)) {
     case 0:
         rc = aof_sync(run->aof, &index);
         if (rc == 0)
@@ -67,9 +67,9 @@ static int run_step(struct log_run *run)
         aof_prepare(run->aof);
         return 0;
     case 2:
-        return rng_below(run->chance, 4) ? 0 : aof_rotate(run->aof);
+        return rng_below(run->rng, 4) ? 0 : aof_rotate(run->aof);
     case 6:
-        return rng_below(run->chance, 4) ? 0 : replace_log(run);
+        return rng_below(run->rng, 4) ? 0 : replace_log(run);
     case 3:
     case 4:
     case 5:
@@ -103,13 +103,13 @@ static void synced_records_survive_a_power_loss(void **state)
 {
     (void)state;
     unsigned seeds = getenv("KV_TEST_SEEDS") ? (unsigned)strtoul(getenv("KV_TEST_SEEDS"), NULL, 0) : 2000, rotated = 0;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < seeds; i++) {
-        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
         struct recovery recovery = {0};
         for (unsigned runs = 4; runs; runs--) {
             uint64_t had = recovery.index;
-            disk_sim_power_off(run.disk, 1 + rng_below(&chance, 60));
+            disk_sim_power_off(run.disk, 1 + rng_below(&rng, 60));
             int rc = open_run(&run, &recovery);
             uint64_t promised = had; /* records that survived one power loss must survive the next */
             if (rc == 0) {
@@ -133,13 +133,13 @@ static void written_records_survive_a_killed_process(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
         struct recovery recovery = {0};
         for (unsigned runs = 3; runs; runs--) {
             assert_int_equal(open_run(&run, &recovery), 0);
-            assert_int_equal(run_steps(&run, (unsigned)rng_below(&chance, 200)), 0);
+            assert_int_equal(run_steps(&run, (unsigned)rng_below(&rng, 200)), 0);
             disk_sim_power_off(run.disk, 0);
             aof_close(run.aof);
             disk_sim_restart(run.disk);
@@ -155,12 +155,12 @@ static void synced_records_survive_a_disk_error(void **state)
 {
     (void)state;
     enum { SEEDS = 12 };
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        uint64_t seed = rng_next(&chance);
+        uint64_t seed = rng_next(&rng);
         for (uint64_t nth = 1, calls = 2; nth < calls; nth++) {
             struct rng own = {seed | 1};
-            struct log_run run = {.disk = disk_sim_new(seed), .chance = &own};
+            struct log_run run = {.disk = disk_sim_new(seed), .rng = &own};
             struct recovery recovery = {0};
             int code = nth % 2 ? -EIO : -ENOSPC;
             disk_sim_fail(run.disk, DISK_SIM_ALL & ~(unsigned)DISK_SIM_READ, nth, code, nth % 3 == 0);
@@ -187,8 +187,8 @@ static void synced_records_survive_a_disk_error(void **state)
 static void a_full_disk_fails_the_reservation_until_space_is_free(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
-    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct rng rng = rng_start(__func__);
+    struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
     struct recovery recovery = {0};
     uint64_t index;
     disk_sim_set_budget(run.disk, 3 * SEGMENT_BYTES);
@@ -196,9 +196,9 @@ static void a_full_disk_fails_the_reservation_until_space_is_free(void **state)
     uint64_t rejected = 1;
     for (; aof_reserve(run.aof, sample_log_record(rejected).len) == 0; rejected++) {
         assert_int_equal(aof_append(run.aof, rejected, sample_log_record(rejected)), 0);
-        if (rng_below(&chance, 2))
+        if (rng_below(&rng, 2))
             assert_int_equal(aof_write(run.aof), 0);
-        if (rng_below(&chance, 8) == 0)
+        if (rng_below(&rng, 8) == 0)
             aof_prepare(run.aof);
     }
     assert_int_equal(aof_reserve(run.aof, sample_log_record(rejected).len), -ENOSPC);
@@ -219,8 +219,8 @@ static void a_full_disk_fails_the_reservation_until_space_is_free(void **state)
 static void a_write_that_fails_with_enospc_is_retried(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
-    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct rng rng = rng_start(__func__);
+    struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
     struct recovery recovery = {0};
     assert_int_equal(open_run(&run, &recovery), 0);
     assert_int_equal(aof_append(run.aof, 1, sample_log_record(1)), 0);
@@ -239,8 +239,8 @@ static void a_write_that_fails_with_enospc_is_retried(void **state)
 static void a_failed_log_is_repaired_after_a_snapshot(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
-    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct rng rng = rng_start(__func__);
+    struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
     struct recovery recovery = {0};
     uint64_t index;
     assert_int_equal(open_run(&run, &recovery), 0);
@@ -271,8 +271,8 @@ static void count_segments(const char *name, void *user)
 static void segments_that_a_snapshot_covers_are_removed(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
-    struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+    struct rng rng = rng_start(__func__);
+    struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
     struct recovery recovery = {0};
     unsigned before = 0, after = 0;
     assert_int_equal(open_run(&run, &recovery), 0);
@@ -299,9 +299,9 @@ static void segments_that_a_snapshot_covers_are_removed(void **state)
 static void records_of_a_failed_sync_are_rewritten_at_the_next_start(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
         struct recovery recovery = {0};
         uint64_t synced;
         assert_int_equal(open_run(&run, &recovery), 0);
@@ -326,9 +326,9 @@ static void records_of_a_failed_sync_are_rewritten_at_the_next_start(void **stat
 static void power_loss_never_leaves_a_directory_without_a_log(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 32; i++) {
-        struct log_run run = {.disk = disk_sim_new(rng_next(&chance)), .chance = &chance};
+        struct log_run run = {.disk = disk_sim_new(rng_next(&rng)), .rng = &rng};
         struct recovery recovery = {0};
         unsigned segments = 0;
         assert_int_equal(open_run(&run, &recovery), 0);

@@ -96,14 +96,14 @@ static void create_some(unsigned run)
     }
 }
 
-static void run_with_crashes(struct rng *chance, enum persistence persistence, enum durability durability, bool power)
+static void run_with_crashes(struct rng *rng, enum persistence persistence, enum durability durability, bool power)
 {
-    begin(rng_next(chance), persistence, durability);
+    begin(rng_next(rng), persistence, durability);
     for (unsigned run = 0; run < RUNS; run++) {
         create_some(run);
         if (run == 2)
             snapshots_request(&f.node.engine.snapshots);
-        if (rng_below(chance, 2))
+        if (rng_below(rng, 2))
             node_sim_run_until_idle(&f.node);
         if (run % 3 == 1)
             stop();
@@ -117,19 +117,19 @@ static void run_with_crashes(struct rng *chance, enum persistence persistence, e
 static void no_id_is_reused_after_a_power_loss(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 10; i++) {
-        run_with_crashes(&chance, PERSISTENCE_BOTH, DURABILITY_WRITTEN, true);
-        run_with_crashes(&chance, PERSISTENCE_LOG, DURABILITY_MEMORY, true);
+        run_with_crashes(&rng, PERSISTENCE_BOTH, DURABILITY_WRITTEN, true);
+        run_with_crashes(&rng, PERSISTENCE_LOG, DURABILITY_MEMORY, true);
     }
 }
 
 static void no_id_is_reused_with_snapshots_only(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 10; i++)
-        run_with_crashes(&chance, PERSISTENCE_SNAPSHOTS, DURABILITY_WRITTEN, false);
+        run_with_crashes(&rng, PERSISTENCE_SNAPSHOTS, DURABILITY_WRITTEN, false);
 }
 
 static void no_id_is_reused_after_losing_the_data_directory(void **state)

@@ -89,16 +89,16 @@ static uint64_t read_next(struct log_reader *reader, uint64_t until, size_t max_
 static void a_replica_gets_every_record_byte_for_byte(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int i = 0; i < 200; i++) {
-        struct disk *disk = disk_sim_new(rng_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&rng));
         struct aof *aof = open_log(disk);
         struct log_reader *reader = NULL;
         uint64_t index, had = 1, appended = 1;
         append(aof, 1, 1);
         while (had < SAMPLE_LOG_RECORDS) {
             aof_retain_from(aof, had + 1);
-            switch (rng_below(&chance, 10)) {
+            switch (rng_below(&rng, 10)) {
             case 0:
                 assert_int_equal(aof_sync(aof, &index), 0);
                 break;
@@ -106,7 +106,7 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 aof_prepare(aof);
                 break;
             case 2:
-                assert_int_equal(rng_below(&chance, 4) ? 0 : aof_rotate(aof), 0);
+                assert_int_equal(rng_below(&rng, 4) ? 0 : aof_rotate(aof), 0);
                 break;
             case 3:
                 assert_int_equal(aof_remove_until(aof, aof_written(aof)), 0);
@@ -123,8 +123,8 @@ static void a_replica_gets_every_record_byte_for_byte(void **state)
                 if (!reader && open_reader(disk, at(had), at(aof_written(aof)), &reader) != CATCHUP_CONTINUE)
                     fail_msg("cannot continue after %llu of %llu", (unsigned long long)had,
                              (unsigned long long)aof_written(aof));
-                had = read_next(reader, had + rng_below(&chance, aof_written(aof) - had + 1),
-                                rng_below(&chance, 3 * SEGMENT_BYTES));
+                had = read_next(reader, had + rng_below(&rng, aof_written(aof) - had + 1),
+                                rng_below(&rng, 3 * SEGMENT_BYTES));
                 break;
             default:
                 if (appended < SAMPLE_LOG_RECORDS)
@@ -247,14 +247,14 @@ static void a_reloaded_log_also_costs_few_reads(void **state)
 static void a_replica_continues_anywhere_in_a_long_segment(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (int syncs = 0; syncs <= 1; syncs++) {
         struct disk *disk = disk_sim_new(1);
         struct aof *aof = long_log(disk, syncs);
         expect_continue(disk, aof, 1);
         expect_continue(disk, NULL, LONG_RECORDS);
         for (int i = 0; i < 20; i++)
-            expect_continue(disk, i % 2 ? aof : NULL, 1 + rng_below(&chance, LONG_RECORDS));
+            expect_continue(disk, i % 2 ? aof : NULL, 1 + rng_below(&rng, LONG_RECORDS));
         aof_close(aof);
         disk_free(disk);
     }
@@ -350,7 +350,7 @@ static void long_records_are_read_completely(void **state)
     static char value[3 << 20];
     static const size_t lengths[] = {10, 65536 - 20, 65536, 100, sizeof value, 5, sizeof value};
     enum { COUNT = sizeof lengths / sizeof lengths[0] };
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct disk *disk = disk_sim_new(1);
     struct aof *aof = open_log(disk);
     struct log_reader *reader;
@@ -358,7 +358,7 @@ static void long_records_are_read_completely(void **state)
     size_t ends[COUNT + 2] = {0}, start;
     uint64_t index;
     for (size_t i = 0; i < sizeof value; i++)
-        value[i] = (char)rng_next(&chance);
+        value[i] = (char)rng_next(&rng);
     for (uint64_t i = 1; i <= COUNT; i++) {
         const struct record_header head = {.epoch = 1, .index = i, .time_ns = 1};
         assert_int_equal(record_begin(&all, &head, &start), 0);
@@ -370,7 +370,7 @@ static void long_records_are_read_completely(void **state)
     assert_int_equal(open_reader(disk, at(1), at(COUNT), &reader), CATCHUP_CONTINUE);
     while (log_reader_index(reader) < COUNT) {
         uint64_t had = log_reader_index(reader);
-        size_t max_bytes = 1 + rng_below(&chance, 2 * sizeof value);
+        size_t max_bytes = 1 + rng_below(&rng, 2 * sizeof value);
         out.len = 0;
         assert_int_equal(log_reader_read(reader, COUNT, max_bytes, &out, &index), 0);
         assert_int_equal(out.len, ends[index] - ends[had]);
@@ -601,7 +601,7 @@ static void a_corrupt_record_forces_a_full_sync(void **state)
 static void reading_terminates_with_corruption_anywhere(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct disk *intact = disk_sim_new(1);
     struct aof *aof = open_log(intact);
     unsigned completed = 0, ended = 0;
@@ -613,11 +613,11 @@ static void reading_terminates_with_corruption_anywhere(void **state)
         struct buf out = {0};
         struct record record;
         char name[LOG_NAME_BYTES];
-        uint64_t index = 1, had = 1 + rng_below(&chance, 60);
+        uint64_t index = 1, had = 1 + rng_below(&rng, 60);
         size_t len;
         segment_name(1, name);
         char *bytes = disk_sim_bytes(disk, name, &len);
-        bytes[rng_below(&chance, len)] ^= (char)(1 << rng_below(&chance, 8));
+        bytes[rng_below(&rng, len)] ^= (char)(1 << rng_below(&rng, 8));
         enum catchup start = open_reader(disk, at(had), at(100), &reader);
         int rc = start == CATCHUP_CONTINUE ? 0 : -ENODATA;
         while (rc == 0 && had < 100) {
@@ -681,19 +681,19 @@ static void a_corrupt_length_allocates_no_memory(void **state)
 static void a_diverged_log_is_truncated_to_the_common_prefix(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     unsigned continued = 0, truncations = 0;
     for (int i = 0; i < 2000; i++) {
         struct log_model nodes[LOG_MODELS] = {0};
-        log_models_generate(nodes, &chance);
+        log_models_generate(nodes, &rng);
         struct log_model *ours = &nodes[0], *theirs = &nodes[1];
         if (theirs->count == 0 || log_model_end(theirs).epoch >= log_model_end(ours).epoch)
             continue;
-        struct disk *disk = disk_sim_new(rng_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&rng));
         struct log_reader *reader = NULL;
         enum catchup start = CATCHUP_TRUNCATE;
         size_t common = log_model_common(ours, theirs);
-        log_model_write(disk, ours, &chance);
+        log_model_write(disk, ours, &rng);
         while (start == CATCHUP_TRUNCATE) {
             struct log_end cut;
             size_t had = theirs->count;

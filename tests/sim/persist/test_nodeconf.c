@@ -22,9 +22,9 @@ static void a_save_survives_any_power_loss(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        struct disk *disk = disk_sim_new(rng_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&rng));
         struct nodeconf found;
         uint64_t epoch = 0;
         assert_int_equal(save(disk, 0, 0), 0);

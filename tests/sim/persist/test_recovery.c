@@ -97,7 +97,7 @@ static void expect_rejected_at(const struct layout *layout, uint64_t offset)
 static void a_flipped_bit_anywhere_is_reported_with_its_position(void **state)
 {
     (void)state;
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     struct disk *intact = make_log();
     for (unsigned segment = 0; segment < SEGMENTS; segment++) {
         struct layout layout;
@@ -106,7 +106,7 @@ static void a_flipped_bit_anywhere_is_reported_with_its_position(void **state)
             struct disk *disk = disk_sim_clone(intact);
             struct recovery recovery;
             size_t len, frame = frame_at(&layout, at);
-            disk_sim_bytes(disk, layout.name, &len)[at] ^= (char)(1 << rng_below(&chance, 8));
+            disk_sim_bytes(disk, layout.name, &len)[at] ^= (char)(1 << rng_below(&rng, 8));
             bool is_last_marker = segment == SEGMENTS - 1 && frame == layout.count - 1;
             if (is_last_marker) {
                 sample_log_expect_recovered(disk, RECORDS, RECORDS, &recovery);

@@ -32,9 +32,9 @@ static void a_save_survives_any_power_loss(void **state)
 {
     (void)state;
     enum { SEEDS = 300 };
-    struct rng chance = rng_start(__func__);
+    struct rng rng = rng_start(__func__);
     for (unsigned i = 0; i < SEEDS; i++) {
-        struct disk *disk = disk_sim_new(rng_next(&chance));
+        struct disk *disk = disk_sim_new(rng_next(&rng));
         struct shard_file file = some_file(0), found;
         uint64_t promised = 0;
         assert_int_equal(shard_file_save(disk, &file), 0);

@@ -35,12 +35,12 @@ void __wrap_shard_handle_ack(struct shard *shard, uint64_t epoch, const struct s
                              struct shard_actions *actions)
 {
     const struct shard_member *member = shard_config_find(&shard->config, peer->node);
-    struct shard_peer told = *peer;
-    if (sim_has_bug(SHARD_COMMITS_BACKWARDS) && shard->committed > told.matched && told.matched)
-        shard->committed = told.matched;
-    if (sim_has_bug(SHARD_READMITS_EARLY) && member && !member->in_sync && told.matched < shard->committed)
-        told.matched = shard->committed;
-    __real_shard_handle_ack(shard, epoch, &told, now_ms, actions);
+    struct shard_peer altered = *peer;
+    if (sim_has_bug(SHARD_COMMITS_BACKWARDS) && shard->committed > altered.matched && altered.matched)
+        shard->committed = altered.matched;
+    if (sim_has_bug(SHARD_READMITS_EARLY) && member && !member->in_sync && altered.matched < shard->committed)
+        altered.matched = shard->committed;
+    __real_shard_handle_ack(shard, epoch, &altered, now_ms, actions);
     for (uint32_t i = 0; sim_has_bug(SHARD_ADMITS_FAR_MEMBER) && i < shard->peer_count; i++)
         shard->peers[i].late_ms = shard->peers[i].slow_ms = shard->peers[i].is_slow = 0;
 }

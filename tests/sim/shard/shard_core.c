@@ -31,9 +31,9 @@ static size_t kept_len;
 
 void sim_reset(uint64_t seed)
 {
-    sim = (struct sim){.chance = {seed * 0x9E3779B97F4A7C15ull + 77}};
+    sim = (struct sim){.rng = {seed * 0x9E3779B97F4A7C15ull + 77}};
     for (int i = 0; i < 5; i++)
-        rng_next(&sim.chance);
+        rng_next(&sim.rng);
     memset(calendar.first, 0, sizeof calendar.first);
     calendar.used = calendar.unused = status_count = 0;
     kept_len = 0;

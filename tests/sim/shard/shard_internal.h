@@ -211,7 +211,7 @@ struct client {
 /* The whole simulation, except for the sentinels' own state. */
 extern struct sim {
     int64_t now_ms;
-    struct rng chance;
+    struct rng rng;
     enum shard_bug bug;
     bool traces, faults_ended;
     int node_count, sentinel_count;
@@ -245,7 +245,7 @@ extern struct sim {
 
 /* Discards the state of the previous run. */
 void sim_reset(uint64_t seed);
-static inline unsigned sim_below(unsigned n) { return (unsigned)((rng_next(&sim.chance) >> 32) * n >> 32); }
+static inline unsigned sim_below(unsigned n) { return (unsigned)((rng_next(&sim.rng) >> 32) * n >> 32); }
 static inline bool sim_maybe(unsigned per_mille) { return per_mille && sim_below(1000) < per_mille; }
 static inline bool sim_has_bug(enum shard_bug bug) { return sim.bug == bug; }
 void sim_trace(const char *format, ...) __attribute__((format(printf, 1, 2)));

@@ -357,8 +357,7 @@ void sim_node_start(int at)
     node->host = host;
     memset(&node->membership, 0, sizeof *node - offsetof(struct node, membership));
     node->knows_committed = sim_common(disk->knows_committed, disk->tail);
-    member_init(&node->member, &node->host, &options, rng_next(&sim.chance), WALL_START_MS + sim.now_ms,
-                sim_clock_ms(at));
+    member_init(&node->member, &node->host, &options, rng_next(&sim.rng), WALL_START_MS + sim.now_ms, sim_clock_ms(at));
     node->member.file = disk->file;
     peer_search_init(&node->search, disk->file.node, node->member.process, sim_name_of(0), sim_clock_ms(at));
     sim_trace("n%d starts at %s, incarnation %" PRIu64, at, sim_address_of(at), disk->file.incarnation);

@@ -44,7 +44,7 @@ static struct sentinel_list configured;
 static struct buf scratch;
 static const struct membership *last_stored; /* the membership of version sim.stored */
 static struct {
-    int place; /* 0 if no disk is lost */
+    int endpoint; /* 0 if no disk is lost */
     bool in_progress;
 } replacing;
 
@@ -364,11 +364,11 @@ void sim_sentinel_start(int endpoint)
     struct errmsg errmsg;
     *sentinel = (struct sentinel){.host = {host_send, host_wake, NULL},
                                   .endpoint = endpoint,
-                                  .id = rng_next(&sim.chance) | 1ull << 32,
+                                  .id = rng_next(&sim.rng) | 1ull << 32,
                                   .disk = sentinel->disk,
                                   .synced = sentinel->synced};
     sim_trace("%s starts", sim_address_of(endpoint));
-    if (paxos_new(&sentinel->host, sentinel->disk, &configured, rng_next(&sim.chance), &sentinel->paxos, &errmsg) < 0) {
+    if (paxos_new(&sentinel->host, sentinel->disk, &configured, rng_next(&sim.rng), &sentinel->paxos, &errmsg) < 0) {
         sim_fail("%s does not start: %.150s", sim_address_of(endpoint), errmsg.text);
         return;
     }
@@ -405,11 +405,11 @@ void sim_sentinel_arm_power_loss(int endpoint) { disk_sim_power_off(sentinel_at(
 void sim_sentinels_open(void)
 {
     configured.count = (uint32_t)sim.sentinel_count;
-    replacing.place = 0;
+    replacing.endpoint = 0;
     replacing.in_progress = false;
     for (int i = 0; i < sim.sentinel_count; i++) {
         snprintf(configured.addresses[i], MEMBER_ADDRESS_BYTES, "%s", sim_address_of(FIRST_SENTINEL + i));
-        sentinels[i].disk = disk_sim_new(rng_next(&sim.chance));
+        sentinels[i].disk = disk_sim_new(rng_next(&sim.rng));
     }
 }
 
@@ -450,7 +450,7 @@ bool sim_sentinels_are_complete(void)
             paxos_members_find(paxos->members, paxos->acceptor.id) < 0)
             return false;
     }
-    return !replacing.place;
+    return !replacing.endpoint;
 }
 
 void sim_sentinel_lose_disk(int endpoint)
@@ -463,8 +463,8 @@ void sim_sentinel_lose_disk(int endpoint)
     if (sim_has_bug(SHARD_VOTES_UNSYNCED))
         return; /* with this bug, the member lists would be lost too */
     disk_free(sentinel->disk);
-    sentinel->disk = disk_sim_new(rng_next(&sim.chance));
-    replacing.place = endpoint;
+    sentinel->disk = disk_sim_new(rng_next(&sim.rng));
+    replacing.endpoint = endpoint;
 }
 
 static void on_replaced(void *user, int rc, const char *text)
@@ -472,20 +472,20 @@ static void on_replaced(void *user, int rc, const char *text)
     (void)user;
     sim_trace("kv sentinel add: %s", text);
     replacing.in_progress = false;
-    replacing.place = rc < 0 ? replacing.place : 0;
+    replacing.endpoint = rc < 0 ? replacing.endpoint : 0;
     sim.result->counts.replacements += rc == 0;
 }
 
 void sim_sentinels_replace(void)
 {
-    struct sentinel *asked = &sentinels[sim_below((unsigned)sim.sentinel_count)];
-    if (!asked->paxos)
+    struct sentinel *sentinel = &sentinels[sim_below((unsigned)sim.sentinel_count)];
+    if (!sentinel->paxos)
         return;
-    if (sim_has_bug(SHARD_VOTES_UNSYNCED) && registers_of(asked)->id && !replacing.place && sim_maybe(300)) {
-        disk_free(asked->synced); /* the kernel occasionally writes back */
-        asked->synced = disk_sim_clone(asked->disk);
+    if (sim_has_bug(SHARD_VOTES_UNSYNCED) && registers_of(sentinel)->id && !replacing.endpoint && sim_maybe(300)) {
+        disk_free(sentinel->synced); /* the kernel occasionally writes back */
+        sentinel->synced = disk_sim_clone(sentinel->disk);
     }
-    if (replacing.place && !replacing.in_progress)
-        replacing.in_progress =
-            registers_of(asked)->ops->add(registers_of(asked), sim_address_of(replacing.place), on_replaced, NULL) == 0;
+    if (replacing.endpoint && !replacing.in_progress)
+        replacing.in_progress = registers_of(sentinel)->ops->add(
+                                    registers_of(sentinel), sim_address_of(replacing.endpoint), on_replaced, NULL) == 0;
 }

@@ -14,11 +14,11 @@ enum { CORRECT_SEEDS = 200, BUG_SEEDS = 3000 };
 
 static void a_shard_loses_and_duplicates_no_write(void **state)
 {
-    struct rng chance = rng_start("test_shard");
+    struct rng rng = rng_start("test_shard");
     struct shard_result result;
     (void)state;
     for (int i = 0; i < CORRECT_SEEDS; i++) {
-        uint64_t seed = rng_next(&chance);
+        uint64_t seed = rng_next(&rng);
         shard_sim_run(seed, SHARD_NO_BUG, false, &result);
         if (result.violation[0])
             fail_msg("seed %llu: %s", (unsigned long long)seed, result.violation);
