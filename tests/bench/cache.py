@@ -107,7 +107,7 @@ class Kvfs(Cache):
     def __init__(self, runner: harness.Runner, name: str, file_parities: tuple[int, ...]) -> None:
         super().__init__()
         address, _ = runner.kvcored("--dir", runner.workdir(name), "--maxmemory", str(MAXMEMORY_BYTES),
-                                 "--maxmemory-policy", "allkeys-lru")
+                                    "--maxmemory-policy", "allkeys-lru")
         self.client, self.file_parities, self.random = RawClient(address), file_parities, random.Random(SEED)
         self.mounts = [runner.mount(f"{name}-{number}", os.path.join(harness.BIN, "kvfs"), "-f", address).path
                        for number in range(2 if file_parities else 0)]

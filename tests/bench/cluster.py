@@ -73,7 +73,7 @@ def nutcracker(runner: Runner, redis_port: int) -> tuple[int, subprocess.Popen]:
         file.write(f"bench:\n  listen: 127.0.0.1:{port}\n  redis: true\n  distribution: ketama\n"
                    f"  servers:\n   - 127.0.0.1:{redis_port}:1\n")
     process = runner.start(shutil.which("nutcracker") or "/usr/sbin/nutcracker", "-c", config,
-                        "-a", "127.0.0.1", "-s", str(harness.free_port()))
+                           "-a", "127.0.0.1", "-s", str(harness.free_port()))
     harness.wait_for_process(lambda: harness.is_listening(port), process, "nutcracker does not listen")
     return port, process
 
@@ -124,7 +124,7 @@ class Cluster:
         self.addresses, self.processes = zip(*(kvcored(runner, disk.workdir(f"shard.{n}"), "--save", "") for n in range(SHARDS)))
         self.address = self.addresses[0]
         runner.run(os.path.join(harness.BIN, "kv"), "cluster", "create", "--quiet",
-                *(address.removeprefix("kv://") for address in self.addresses))
+                   *(address.removeprefix("kv://") for address in self.addresses))
 
     def name_at(self, shard: int, prefix: str) -> str:
         """Returns a top-level name that this shard owns."""
@@ -201,7 +201,8 @@ def redis_command(*args: bytes) -> bytes:
     return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in args)
 
 
-def under_load(runner: Runner, address: str, loads: list[tuple[str, int]], action: Callable[[], None]) -> tuple[float, list[float]]:
+def under_load(runner: Runner, address: str, loads: list[tuple[str, int]],
+               action: Callable[[], None]) -> tuple[float, list[float]]:
     """Returns the action's duration, and each load's longest wait in ms. A load is (directory, writes per second)."""
     running = [runner.start(harness.tool("followload"), address, str(rate), str(LOAD_SECONDS), where) for where, rate in loads]
     if any(load.stdout.readline() != "running\n" for load in running):
@@ -263,7 +264,7 @@ class RedisCluster:
         start = time.monotonic()
         try:
             self.runner.run("redis-cli", "--cluster", "reshard", f"127.0.0.1:{self.ports[0]}", "--cluster-from", self.ids[source],
-                         "--cluster-to", self.ids[1 - source], "--cluster-slots", "1", "--cluster-yes", *args)
+                            "--cluster-to", self.ids[1 - source], "--cluster-slots", "1", "--cluster-yes", *args)
         finally:
             took = time.monotonic() - start
             done.set()

@@ -291,7 +291,7 @@ def mounts(runner, disk, options, report):
     took = {}
     for level in ("written", "memory"):
         subject = runner.mount("mount-" + level, os.path.join(harness.BIN, "kvfs"), "-f", "-o", f"durability={level}",
-                            disk.workdir("mount-" + level))
+                               disk.workdir("mount-" + level))
         took[level] = subject, []
     for _ in range(options.rounds):
         for level, (subject, times) in took.items():

@@ -65,7 +65,7 @@ class Mounts:
         """Mounts sshfs without its directory cache, so that a first access goes to the server, as it does with kvfs."""
         options = self.runner.sshd()
         return self.runner.mount("sshfs", "sshfs", "-f", "-o", "dir_cache=no", *options,
-                              f"root@127.0.0.1:{self.runner.workdir('sshfs.src')}", scale=SSHFS_SCALE)
+                                 f"root@127.0.0.1:{self.runner.workdir('sshfs.src')}", scale=SSHFS_SCALE)
 
     def size(self, subject, count):
         return str(max(8, int(count * self.options.scale * subject.scale)))
@@ -165,7 +165,7 @@ class Mounts:
                 costs = self.costs[load, name]
                 row += [f"{statistics.median(cost[i] for cost in costs):.2f}" for i in (0, 1)]
             cells.append(row)
-        print_table("What the daemons do for it: write calls (one per answer; of a server also one per request sent on) "
+        print_table("Work of the daemons: write calls (one per reply, and one per request forwarded to a server) "
                     "and waits, per operation", cells)
 
 

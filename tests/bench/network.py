@@ -45,7 +45,7 @@ class Network:
     def start_host(self) -> subprocess.Popen[str]:
         holder = self.runner.start("unshare", "--net", "sleep", "infinity")
         wait_for_process(lambda: os.readlink(f"/proc/{holder.pid}/ns/net") != os.readlink("/proc/self/ns/net"), holder,
-                  "unshare makes no network namespace")
+                         "unshare makes no network namespace")
         return holder
 
     def at(self, host: str) -> tuple[str, str]:

@@ -82,7 +82,7 @@ def rates(runner, disk, options, report):
             seen[pipeline][0].append(kv_rate(runner, address, args))
             seen[pipeline][1].append(redis_rate(runner, port, args))
             seen[pipeline][2].append(float(runner.run(harness.tool("waitload"), str(port), "50", str(pipeline),
-                                                   str(int(count) // 4), "100000", str(REPLICAS))))
+                                                      str(int(count) // 4), "100000", str(REPLICAS))))
     for pipeline in PIPELINES:
         rate, none, wait = seen[pipeline]
         report.add(f"kvcored / redis that waits for none: set 64 B, pipeline {pipeline}", rate, none, NONE_BAR,

@@ -158,7 +158,7 @@ class KvfsShard(Shard):
 
     def mount(self, host: str) -> harness.Subject:
         self.mounts.append(self.runner.mount(f"{host}.{self.node_port}", *self.network.at(host), f"{harness.BIN}/kvfs", "-f",
-                                          self.address, log=f"{self.workdir}/mount.{host}.log"))
+                                             self.address, log=f"{self.workdir}/mount.{host}.log"))
         return self.mounts[-1]
 
     def kv(self, *args: str) -> str:

@@ -26,7 +26,7 @@ from sentinel_shards import KvfsShard, Shard, RedisShard
 
 FAULTS = ("kill -9", "SIGSTOP", "a cut link")
 DOWN_AFTER_S, BAR_S, DEFAULT_BAR_S = 1, 1.5, 1.0
-LEASE_S, LEASE_ROUNDS = 10, 3  # kvcored's default; each of these rounds takes so long
+LEASE_S, LEASE_ROUNDS = 10, 3  # kvcored's default; each of these rounds lasts one lease
 LOAD_SECONDS = 60  # upper limit: a load ends when its writes resume
 PHASE_S = 1.0  # redis-sentinel's ping interval; the fault comes at a random point in it
 OUR_PHASE_S = 0.1  # kvsentinel's default ping interval
@@ -122,7 +122,8 @@ def inject_fault(network: Network, shards: Sequence[Shard], fault: str) -> None:
 
 def failover(network: Network, disk: Disk, fault: str, seen: Results) -> bool:
     """Runs one round. Returns False if the round is void, because a false alarm replaced a primary before the fault."""
-    ours, defaults, theirs = KvfsShard(network, disk, DOWN_AFTER_S), KvfsShard(network, disk), RedisShard(network, disk, DOWN_AFTER_S)
+    ours, defaults = KvfsShard(network, disk, DOWN_AFTER_S), KvfsShard(network, disk)
+    theirs = RedisShard(network, disk, DOWN_AFTER_S)
     shards = ours, defaults, theirs
     with running(*shards):
         loads = [shard.load(RATE, LOAD_SECONDS) for shard in shards]

@@ -45,8 +45,8 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
 def redis(runner: Runner, certificate: str) -> int:
     port = harness.free_port()
     process = runner.start("redis-server", "--port", "0", "--bind", "127.0.0.1", "--tls-port", str(port), "--save", "",
-                        "--appendonly", "no", "--tls-cert-file", certificate, "--tls-key-file", certificate,
-                        "--tls-auth-clients", "no", "--tls-protocols", "TLSv1.3", "--tls-ciphersuites", SUITE)
+                           "--appendonly", "no", "--tls-cert-file", certificate, "--tls-key-file", certificate,
+                           "--tls-auth-clients", "no", "--tls-protocols", "TLSv1.3", "--tls-ciphersuites", SUITE)
     wait_for_process(lambda: harness.is_listening(port), process, "redis-server does not listen with TLS")
     return port
 

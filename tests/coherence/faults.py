@@ -96,7 +96,7 @@ class Faults:
     def handover(self, _):
         output, succeeded = self.harness.primary().run_kv("failover")
         self.harness.await_all_in_sync()
-        return output.strip() if succeeded else f"refused: {output}"
+        return output.strip() if succeeded else f"rejected: {output}"
 
     def promote(self, failed):
         """Promotes a replica. At least one has every acknowledged write, since each write is on two of the three

@@ -127,7 +127,8 @@ class Node:
 
     def run_kv(self, *command):
         """Runs `kv` against this node. Returns its output and whether it succeeded."""
-        base = [f"{BIN}/kv", "-s", f"kv://{self.address}", "--password-file", f"{self.harness.workdir}/password", "--timeout", "10s"]
+        base = [f"{BIN}/kv", "-s", f"kv://{self.address}", "--password-file", f"{self.harness.workdir}/password",
+                "--timeout", "10s"]
         done = subprocess.run(base + list(command), check=False, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         return done.stdout + done.stderr, done.returncode == 0
 
@@ -193,7 +194,7 @@ class Harness:
             self.sentinels[address] = subprocess.Popen([f"{BIN}/kvsentinel", "-c", f"{path}.conf"], stdin=subprocess.DEVNULL,
                                                        stdout=self.log, stderr=self.log)
         wait_until(lambda: all("monitor:cache" in node.run_kv("info", "replication")[0] for node in self.nodes),
-                  "the sentinels do not monitor the shard")
+                   "the sentinels do not monitor the shard")
 
     def await_all_in_sync(self):
         wait_until(lambda: not self.replicas or any(

@@ -47,7 +47,7 @@ class Workers:
         self.until = multiprocessing.Value("d", 0, lock=False)
         never = multiprocessing.Value("b", 0, lock=False)
         clients = [(f"{mount.name}.{i + 1}", ByMount(mount.path, f"{mount.name}{i}"), mount, mount.user)
-                  for mount in harness.mounts for i in range(options.workers)]
+                   for mount in harness.mounts for i in range(options.workers)]
         by_key = ByShard if options.shards and not options.proxy else ByKey
         for i in range(options.keys):
             login = {"password": PASSWORD, **({"user": users.user_of(i)} if options.users else {})}
@@ -100,7 +100,7 @@ def check(name, fault, calls, options):
     kept = not fault or (fault.split()[0] in faults.KEEP_LOCKS and options.lease >= LOCKS_LEASE_S)
     both = kept and exclusion.overlap(locks)
     if both:
-        print(f"\nround {name}{fault and f' ({fault})'}: two processes had a lock at once, and it was not shared by both:")
+        print(f"\nround {name}{fault and f' ({fault})'}: two processes held conflicting locks at the same time:")
         print("\n".join("  " + exclusion.line_of(lock, both[0].since) for lock in both))
         raise SystemExit(1)
     try:

@@ -201,15 +201,15 @@ def a_read_may_see_a_local_append_at_the_old_end_of_file():
 def a_local_append_may_appear_before_a_hole():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y"), call(4, 5, "append", "a", value="z")
     expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
-           call(7, 8, "read", "a", who="A.2", value="wv0"))
+                 call(7, 8, "read", "a", who="A.2", value="wv0"))
 
 
 def only_the_appending_host_may_see_a_hole_up_to_its_cached_size():
     made = call(0, 1, "set", "a", value="x"), call(2, 3, "append", "a", value="y")
     expect_valid(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
-           call(7, 8, "read", "a", who="A.2", value="wv0"), call(10, 11, "stat", "a", result=file(7, size=2)))
+                 call(7, 8, "read", "a", who="A.2", value="wv0"), call(10, 11, "stat", "a", result=file(7, size=2)))
     expect_violation(*made, call(6, 9, "set", "a", value="w"), call(6, 9, "append", "a", who="A.1", value="v"),
-              call(7, 8, "read", "a", who="B.1", value="wv0"))
+                     call(7, 8, "read", "a", who="B.1", value="wv0"))
 
 
 def an_excerpt_contains_only_the_observations_that_fix_the_order():

@@ -17,7 +17,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../
 from raw_client import RawClient  # pylint: disable=wrong-import-position
 
 NO_REPLY = {errno.ETIMEDOUT, errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ECONNRESET, errno.ECONNREFUSED,
-             errno.EINTR, errno.EPIPE}
+            errno.EINTR, errno.EPIPE}
 READ_BYTES = 1 << 16
 NOBODY = 65534
 
@@ -312,8 +312,8 @@ class ByShard(ByKey):
 
 
 OBSERVATIONS = ["stat"] * 10 + ["read"] * 12 + ["list"] * 3
-MOUNT_CALLS = OBSERVATIONS + ["create", "replace", "replace", "write", "write", "append", "truncate", "chmod", "chmod", "unlink", "link",
-                       "link", "rename", "mkdir", "rmdir"] + ["lock"] * 4
+MOUNT_CALLS = OBSERVATIONS + ["create", "replace", "replace", "write", "write", "append", "truncate", "chmod", "chmod",
+                              "unlink", "link", "link", "rename", "mkdir", "rmdir"] + ["lock"] * 4
 KEY_CALLS = OBSERVATIONS + ["set"] * 3 + ["unlink", "rename", "mkdir"]
 # Calls on the files in HELD:
 OBSERVATIONS_HELD = ["read"] * 16 + ["seek"] * 4 + ["access"] * 4 + ["stat"] * 2

@@ -93,7 +93,8 @@ class Tap:
 
 class Capture:
     def __init__(self, workdir, hosts):
-        self.taps = [Tap(f"{workdir}/bridge.pcap", [], "lan", hosts[0].name), Tap(f"{workdir}/clients.pcap", [], "lo", "127.0.0.1")]
+        self.taps = [Tap(f"{workdir}/bridge.pcap", [], "lan", hosts[0].name),
+                     Tap(f"{workdir}/clients.pcap", [], "lo", "127.0.0.1")]
         self.taps += [Tap(f"{workdir}/{host.name}.pcap", host.there, "lo", "127.0.0.1") for host in hosts]
         for tap in self.taps:
             tap.await_start()

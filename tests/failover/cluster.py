@@ -173,7 +173,8 @@ class Cluster:
 
     def state(self):
         return "the sentinels report:" + "".join(f"\n  {host.name}: {row}" for host in self.hosts
-                                              for what in ("shards", "nodes", "sentinels") for row in host.query_sentinel(what))
+                                                 for what in ("shards", "nodes", "sentinels")
+                                                 for row in host.query_sentinel(what))
 
     def close(self):
         self.links.close()

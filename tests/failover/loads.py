@@ -365,7 +365,7 @@ class ClientGroup:
             return [load.name for load, goal in goals.items() if load.done.value < goal]
 
         wait_until(lambda: not behind() or unless(), lambda: f"no reply for {', '.join(behind())}; {self.cluster.state()}",
-                  TIMEOUT_S)
+                   TIMEOUT_S)
 
     def longest_pause(self):
         """Returns (seconds, client name) of the longest pause since the last call, among clients that use kvfs's own

@@ -16,7 +16,7 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", workdir) for workdir in ("coherence", "lib")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", name) for name in ("coherence", "lib")]
 
 import loads
 import injection
@@ -160,7 +160,8 @@ def run_rounds(cluster, clients, options):
                 now = time.time()
                 print(f"{time.strftime('%T', time.gmtime(now))}.{int(now % 1 * 1000):03} round {number}: {text}", file=log)
 
-            name = run_round(cluster, clients, random.Random(f"{options.seed} {number}"), kinds[number % len(kinds)], options, report)
+            name = run_round(cluster, clients, random.Random(f"{options.seed} {number}"), kinds[number % len(kinds)],
+                             options, report)
             pause_s, whose = clients.longest_pause()
             pauses.setdefault(name, []).append(pause_s)
             report(f"healthy; the longest pause was {pause_s:.2f} s ({whose})")
@@ -177,7 +178,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--workdir", required=True, help="for disks and mounts")
     parser.add_argument("--logs", required=True, help="directory for the logs")
-    parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS", help="each with a pid in its network namespace")
+    parser.add_argument("--hosts", nargs=3, required=True, metavar="NAME=PROCESS",
+                        help="each with a pid in its network namespace")
     parser.add_argument("--inside", action="store_true", help="the sentinels run in the nodes")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)

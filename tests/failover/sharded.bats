@@ -16,6 +16,6 @@ teardown() { teardown_rounds; }
     for name in a b c d e f; do hosts+=("$name=${HOSTS[$name]}"); done
     PYTHONDONTWRITEBYTECODE=1 at clients /usr/bin/python3 "$KV_TOP/tests/failover/sharded.py" --workdir "$T" --logs "$LOGS" \
         --hosts "${hosts[@]}" ${KV_TEST_SEED:+--seed "$KV_TEST_SEED"} --faults "${faults[@]}" \
-        ${tls:+--tls} --rounds "${KV_FAILOVER_ROUNDS:-2}" >"$LOGS/said" 2>&1 3>&- || { cat "$LOGS/said" && return 1; }
-    sed 's/^/# /' "$LOGS/said" >&3
+        ${tls:+--tls} --rounds "${KV_FAILOVER_ROUNDS:-2}" >"$LOGS/output" 2>&1 3>&- || { cat "$LOGS/output" && return 1; }
+    sed 's/^/# /' "$LOGS/output" >&3
 }

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import time
 
-sys.path += [os.path.join(os.path.dirname(__file__), "..", workdir) for workdir in ("coherence", "lib")]
+sys.path += [os.path.join(os.path.dirname(__file__), "..", name) for name in ("coherence", "lib")]
 
 import loads
 from cluster import BIN, NODE_PORT, PASSWORD, TIMEOUT_S, Daemon, call, choose_links, connect
@@ -66,7 +66,7 @@ class Cluster:
             host.node.start()
         for name in names:
             wait_until(lambda: self.run("-s", f"{self.links.scheme}://{name}", "ls").returncode == 0,
-                      f"the node on {name} does not start")
+                       f"the node on {name} does not start")
         self.kv("cluster", "create", *(f"{one}:{NODE_PORT},{other}:{NODE_PORT}" for one, other in zip(names[::2], names[1::2])))
         self.await_health()
         self.links.mount(self, self.address, self.address)
@@ -174,7 +174,7 @@ class Rounds:
 
     def move(self, kind, status, rng, report):
         locations = self.cluster.locate(self.clients.moving)
-        source = locations[1][1]  # the ballast's
+        source = locations[1][1]  # the shard that owns the ballast
         target = rng.choice([shard["shard"] for shard in status["shards"] if shard["shard"] != source])
         primaries = {shard["shard"]: shard["primary"] for shard in status["shards"]}
         victim = {"source": primaries[source], "target": primaries[target],
@@ -256,7 +256,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--workdir", required=True, help="for disks and mounts")
     parser.add_argument("--logs", required=True, help="directory for the logs")
-    parser.add_argument("--hosts", nargs=6, required=True, metavar="NAME=PROCESS", help="each with a pid in its network namespace")
+    parser.add_argument("--hosts", nargs=6, required=True, metavar="NAME=PROCESS",
+                        help="each with a pid in its network namespace")
     parser.add_argument("--tls", action="store_true", help="with TLS, a user, a proxy and a capture; see links.py")
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))

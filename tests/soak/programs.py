@@ -42,7 +42,7 @@ class Settings(NamedTuple):
     program: str
     host: int
     seed: int
-    data_bytes: int  # of all of this program's entries
+    data_bytes: int  # total size of this program's entries
     pace: float  # a factor on STEPS_PER_S
     mount: str
     scratch: str  # a local directory, shared by the hosts

@@ -159,13 +159,13 @@ def longest():
     """The longest path that open(2) accepts, relative to a directory whose own path is long."""
     os.makedirs("/".join(["above" * 40] * 12))
     os.chdir("/".join(["above" * 40] * 12))
-    folder = "/".join(["f" * 127] * 31)
-    path = folder + "/" + "n" * (4095 - len(folder) - 1)
-    os.makedirs(folder)
+    parent = "/".join(["f" * 127] * 31)
+    path = parent + "/" + "n" * (4095 - len(parent) - 1)
+    os.makedirs(parent)
     call("create", try_open, path, os.O_CREAT | os.O_WRONLY)
     call("create past it", try_open, path + "n", os.O_CREAT | os.O_WRONLY)
-    call("rename", os.rename, path, folder + "/short")
-    call("read", read, folder + "/short")
+    call("rename", os.rename, path, parent + "/short")
+    call("read", read, parent + "/short")
 
 
 def locks():

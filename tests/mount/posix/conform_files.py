@@ -194,18 +194,18 @@ def vectors():
     call("write to a reader", os.write, reader, b"x")
     call("read from a writer", os.read, writer, 1)
     call("nothing to a reader", os.write, reader, b"")
-    folder = os.open(".", os.O_RDONLY)
-    call("read a directory", os.read, folder, 10)
-    call("pread a directory", os.pread, folder, 10, 0)
-    call("ftruncate a directory", os.ftruncate, folder, 0)
-    call("fsync a directory", os.fsync, folder)
+    parent = os.open(".", os.O_RDONLY)
+    call("read a directory", os.read, parent, 10)
+    call("pread a directory", os.pread, parent, 10, 0)
+    call("ftruncate a directory", os.ftruncate, parent, 0)
+    call("fsync a directory", os.fsync, parent)
     call("fdatasync a reader", os.fdatasync, reader)
     os.mkfifo("fifo")
     fifo = os.open("fifo", os.O_RDWR)
     call("fsync a fifo", os.fsync, fifo)
     call("ftruncate a fifo", os.ftruncate, fifo, 0)
     call("pread a fifo", os.pread, fifo, 1, 0)
-    for label, one in (("file", descriptor), ("reader", reader), ("directory", folder), ("fifo", fifo)):
+    for label, one in (("file", descriptor), ("reader", reader), ("directory", parent), ("fifo", fifo)):
         for mode in (0, 1, 2, 3, 0x40, 0x80):
             for offset, length in ((0, 10), (-1, 10), (0, 0), (0, -1), (1 << 62, 1 << 62)):
                 if mode in (0x40, 2) and label == "file":
@@ -482,34 +482,34 @@ def protected():
     os.chmod("tmp", 0o1777)
     os.mkdir("open")
     os.chmod("open", 0o777)
-    for folder in ("tmp", "open"):
-        touch(f"{folder}/file", b"x")
-        os.chown(f"{folder}/file", BOB, BOB)
-        os.chmod(f"{folder}/file", 0o666)
-        os.symlink("file", f"{folder}/link")
-        os.lchown(f"{folder}/link", BOB, BOB)
-        os.mkfifo(f"{folder}/fifo")
-        os.chown(f"{folder}/fifo", BOB, BOB)
-        os.chmod(f"{folder}/fifo", 0o666)
-        touch(f"{folder}/closed", b"x")
-        os.chmod(f"{folder}/closed", 0o600)
-        os.mkdir(f"{folder}/roots", 0o755)
-        os.mkdir(f"{folder}/hers", 0o755)
-        os.chown(f"{folder}/hers", ALICE, ALICE)
+    for parent in ("tmp", "open"):
+        touch(f"{parent}/file", b"x")
+        os.chown(f"{parent}/file", BOB, BOB)
+        os.chmod(f"{parent}/file", 0o666)
+        os.symlink("file", f"{parent}/link")
+        os.lchown(f"{parent}/link", BOB, BOB)
+        os.mkfifo(f"{parent}/fifo")
+        os.chown(f"{parent}/fifo", BOB, BOB)
+        os.chmod(f"{parent}/fifo", 0o666)
+        touch(f"{parent}/closed", b"x")
+        os.chmod(f"{parent}/closed", 0o600)
+        os.mkdir(f"{parent}/roots", 0o755)
+        os.mkdir(f"{parent}/hers", 0o755)
+        os.chown(f"{parent}/hers", ALICE, ALICE)
 
         def attempts():
             for flag in (os.O_RDWR, os.O_RDWR | os.O_CREAT):
                 for name in ("file", "link", "fifo"):
-                    call(f"{folder}/{name} {flag:o}", try_open, f"{folder}/{name}", flag | os.O_NONBLOCK)
+                    call(f"{parent}/{name} {flag:o}", try_open, f"{parent}/{name}", flag | os.O_NONBLOCK)
             for name in ("file", "link", "fifo", "closed"):
-                call(f"link {folder}/{name}", os.link, f"{folder}/{name}", f"open/{folder}-{name}", follow_symlinks=False)
+                call(f"link {parent}/{name}", os.link, f"{parent}/{name}", f"open/{parent}-{name}", follow_symlinks=False)
             for name in ("roots", "hers"):
-                call(f"rename {folder}/{name} here", os.rename, f"{folder}/{name}", f"{folder}/{name}-2")
-                call("  and back", os.rename, f"{folder}/{name}-2", f"{folder}/{name}")
-                call(f"move {folder}/{name}", os.rename, f"{folder}/{name}", f"open/{folder}-{name}")
-            call("a whiteout", os.mknod, f"{folder}/white", 0o020000, 0)
-            call("a device", os.mknod, f"{folder}/null", 0o020666, 259)
-            call("an attribute of the directory", os.setxattr, folder, "user.x", b"v")
+                call(f"rename {parent}/{name} here", os.rename, f"{parent}/{name}", f"{parent}/{name}-2")
+                call("  and back", os.rename, f"{parent}/{name}-2", f"{parent}/{name}")
+                call(f"move {parent}/{name}", os.rename, f"{parent}/{name}", f"open/{parent}-{name}")
+            call("a whiteout", os.mknod, f"{parent}/white", 0o020000, 0)
+            call("a device", os.mknod, f"{parent}/null", 0o020666, 259)
+            call("an attribute of the directory", os.setxattr, parent, "user.x", b"v")
         as_user(ALICE, ALICE, attempts)
 
 

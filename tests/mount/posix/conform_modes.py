@@ -38,14 +38,14 @@ def setgid_directories():
     os.chmod("team", 0o2777)
 
     def make(who):
-        for folder in ("plain", "team"):
+        for parent in ("plain", "team"):
             for kind, maker in KINDS.items():
                 if kind == "char" and os.getuid():
                     continue
-                path = f"{folder}/{who}-{kind}"
+                path = f"{parent}/{who}-{kind}"
                 call(path, maker, path)
                 show(path)
-            path = f"{folder}/{who}-sgid"
+            path = f"{parent}/{who}-sgid"
             call(path, try_open, path, os.O_CREAT | os.O_WRONLY, 0o2775)
             show(path)
             call(f"{path} chmod", os.chmod, path, 0o6775)
@@ -263,25 +263,25 @@ def sticky():
     for mode in (0o777, 0o1777):
         for whose in (0, ALICE, BOB):
             for owner in (ALICE, BOB):
-                folder = f"{mode:o}-{whose}-{owner}"
-                os.mkdir(folder)
-                os.mkdir(folder + "-from")
+                parent = f"{mode:o}-{whose}-{owner}"
+                os.mkdir(parent)
+                os.mkdir(parent + "-from")
                 for name in ("file", "file2", "file3", "dir", "full"):
-                    (os.mkdir if name in ("dir", "full") else touch)(f"{folder}/{name}")
-                    os.chown(f"{folder}/{name}", owner, owner)
-                for path in (folder, folder + "-from"):
+                    (os.mkdir if name in ("dir", "full") else touch)(f"{parent}/{name}")
+                    os.chown(f"{parent}/{name}", owner, owner)
+                for path in (parent, parent + "-from"):
                     os.chown(path, whose, whose)
                     os.chmod(path, mode)
 
                 def attempts():
-                    call(f"{folder} unlink", os.unlink, f"{folder}/file")
-                    call(f"{folder} rmdir", os.rmdir, f"{folder}/dir")
-                    call(f"{folder} rename", os.rename, f"{folder}/file2", f"{folder}/renamed")
-                    call(f"{folder} create", touch, f"{folder}/new")
-                    call(f"{folder} rename over", os.rename, f"{folder}/new", f"{folder}/file3")
-                    call(f"{folder} move a directory", os.rename, f"{folder}/full", f"{folder}-from/full")
-                    call(f"{folder} link", os.link, f"{folder}/file3", f"{folder}/linked")
-                    call(f"{folder} list", lambda: sorted(os.listdir(folder)))
+                    call(f"{parent} unlink", os.unlink, f"{parent}/file")
+                    call(f"{parent} rmdir", os.rmdir, f"{parent}/dir")
+                    call(f"{parent} rename", os.rename, f"{parent}/file2", f"{parent}/renamed")
+                    call(f"{parent} create", touch, f"{parent}/new")
+                    call(f"{parent} rename over", os.rename, f"{parent}/new", f"{parent}/file3")
+                    call(f"{parent} move a directory", os.rename, f"{parent}/full", f"{parent}-from/full")
+                    call(f"{parent} link", os.link, f"{parent}/file3", f"{parent}/linked")
+                    call(f"{parent} list", lambda: sorted(os.listdir(parent)))
                 as_user(ALICE, ALICE, attempts)
 
 
@@ -301,32 +301,32 @@ def access():
                 os.chmod(path, bits << shift)
 
             def attempts():
-                say = lambda what, *rest: call(f"{label} {what}", *rest)
-                say("list", lambda: sorted(os.listdir("d")))
-                say("stat", lambda: format_stat(os.stat("d/file")))
-                say("readlink", os.readlink, "d/link")
-                say("missing", os.stat, "d/missing")
-                say("create", try_open, "d/new", os.O_CREAT | os.O_WRONLY)
-                say("mkdir", os.mkdir, "d/newdir")
-                say("symlink", os.symlink, "x", "d/newlink")
-                say("mkfifo", os.mkfifo, "d/newfifo")
-                say("device", os.mknod, "d/newdev", stat.S_IFCHR | 0o666, 259)
-                say("link", os.link, "d/file", "d/hard")
-                say("rename", os.rename, "d/file", "d/renamed")
-                say("rename back", os.rename, "d/renamed", "d/file")
-                say("read", try_open, "d/file", os.O_RDONLY)
-                say("write", try_open, "d/file", os.O_WRONLY)
-                say("both", try_open, "d/file", os.O_RDWR)
-                say("truncate", os.truncate, "d/file", 3)
-                say("utime", os.utime, "d/file", (1, 1))
-                say("utime now", os.utime, "d/file")
-                say("execute", lambda: os.access("d/file", os.X_OK))
-                say("access", lambda: [os.access("d/file", way) for way in (0, 1, 2, 4, 7)])
-                say("chdir", lambda: os.close(os.open("d/dir", os.O_PATH)))
-                say("getxattr", os.getxattr, "d/file", "user.x")
-                say("setxattr", os.setxattr, "d/file", "user.x", b"v")
-                say("unlink", os.unlink, "d/link")
-                say("rmdir", os.rmdir, "d/dir")
+                log = lambda what, *rest: call(f"{label} {what}", *rest)
+                log("list", lambda: sorted(os.listdir("d")))
+                log("stat", lambda: format_stat(os.stat("d/file")))
+                log("readlink", os.readlink, "d/link")
+                log("missing", os.stat, "d/missing")
+                log("create", try_open, "d/new", os.O_CREAT | os.O_WRONLY)
+                log("mkdir", os.mkdir, "d/newdir")
+                log("symlink", os.symlink, "x", "d/newlink")
+                log("mkfifo", os.mkfifo, "d/newfifo")
+                log("device", os.mknod, "d/newdev", stat.S_IFCHR | 0o666, 259)
+                log("link", os.link, "d/file", "d/hard")
+                log("rename", os.rename, "d/file", "d/renamed")
+                log("rename back", os.rename, "d/renamed", "d/file")
+                log("read", try_open, "d/file", os.O_RDONLY)
+                log("write", try_open, "d/file", os.O_WRONLY)
+                log("both", try_open, "d/file", os.O_RDWR)
+                log("truncate", os.truncate, "d/file", 3)
+                log("utime", os.utime, "d/file", (1, 1))
+                log("utime now", os.utime, "d/file")
+                log("execute", lambda: os.access("d/file", os.X_OK))
+                log("access", lambda: [os.access("d/file", way) for way in (0, 1, 2, 4, 7)])
+                log("chdir", lambda: os.close(os.open("d/dir", os.O_PATH)))
+                log("getxattr", os.getxattr, "d/file", "user.x")
+                log("setxattr", os.setxattr, "d/file", "user.x", b"v")
+                log("unlink", os.unlink, "d/link")
+                log("rmdir", os.rmdir, "d/dir")
             as_user(uid, gid, attempts, groups)
             os.chmod("d", 0o700)
             for name in os.listdir("d"):

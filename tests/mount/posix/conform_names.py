@@ -10,9 +10,9 @@ LONG = "n" * 255
 TOO_LONG = "n" * 256
 
 
-def make_kinds(folder="."):
+def make_kinds(parent="."):
     """Creates a file of each type and returns the names."""
-    at = lambda name: os.path.join(folder, name)
+    at = lambda name: os.path.join(parent, name)
     touch(at("file"), b"content")
     os.mkdir(at("dir"))
     os.symlink("file", at("link"))
@@ -28,42 +28,42 @@ def every_call(label, path):
     """Makes each call that takes a path on this path, as source and as target."""
     touch("spare")
     os.mkdir("spare-dir")
-    say = lambda what, *rest, **more: call(f"{label} {what}", *rest, **more)
-    say("stat", lambda: format_stat(os.stat(path)))
-    say("lstat", lambda: format_stat(os.lstat(path)))
-    say("open", try_open, path, os.O_RDONLY | os.O_NONBLOCK)
-    say("open for writing", try_open, path, os.O_WRONLY | os.O_NONBLOCK)
-    say("open nofollow", try_open, path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    say("open directory", try_open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK)
-    say("create exclusively", try_open, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY)
-    say("chmod", os.chmod, path, 0o700)
-    say("chown", os.chown, path, 0, 0)
-    say("lchown", os.lchown, path, 0, 0)
-    say("utime", os.utime, path, (1, 2))
-    say("truncate", os.truncate, path, 3)
-    say("access", lambda: os.access(path, os.R_OK))
-    say("readlink", os.readlink, path)
-    say("listdir", lambda: sorted(os.listdir(path)))
+    log = lambda what, *rest, **more: call(f"{label} {what}", *rest, **more)
+    log("stat", lambda: format_stat(os.stat(path)))
+    log("lstat", lambda: format_stat(os.lstat(path)))
+    log("open", try_open, path, os.O_RDONLY | os.O_NONBLOCK)
+    log("open for writing", try_open, path, os.O_WRONLY | os.O_NONBLOCK)
+    log("open nofollow", try_open, path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    log("open directory", try_open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK)
+    log("create exclusively", try_open, path, os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+    log("chmod", os.chmod, path, 0o700)
+    log("chown", os.chown, path, 0, 0)
+    log("lchown", os.lchown, path, 0, 0)
+    log("utime", os.utime, path, (1, 2))
+    log("truncate", os.truncate, path, 3)
+    log("access", lambda: os.access(path, os.R_OK))
+    log("readlink", os.readlink, path)
+    log("listdir", lambda: sorted(os.listdir(path)))
     here = os.open(".", os.O_PATH)
-    say("chdir", lambda: os.chdir(path))
+    log("chdir", lambda: os.chdir(path))
     os.fchdir(here)
     os.close(here)
-    say("mkdir", os.mkdir, path)
-    say("mknod", os.mknod, path, stat.S_IFREG | 0o600)
-    say("mkfifo", os.mkfifo, path)
-    say("symlink", os.symlink, "target", path)
-    say("link from", os.link, path, "linked", follow_symlinks=False)
-    say("link to", os.link, "spare", path)
-    say("rename to, of a file", lambda: os.rename("spare", path))
+    log("mkdir", os.mkdir, path)
+    log("mknod", os.mknod, path, stat.S_IFREG | 0o600)
+    log("mkfifo", os.mkfifo, path)
+    log("symlink", os.symlink, "target", path)
+    log("link from", os.link, path, "linked", follow_symlinks=False)
+    log("link to", os.link, "spare", path)
+    log("rename to, of a file", lambda: os.rename("spare", path))
     touch("spare")
-    say("rename to, of a directory", lambda: os.rename("spare-dir", path))
-    say("rename from", os.rename, path, "renamed")
-    say("rename from, noreplace", renameat2, path, "spare", RENAME_NOREPLACE)
-    say("exchange", renameat2, path, "spare", RENAME_EXCHANGE)
-    say("rmdir", os.rmdir, path)
-    say("unlink", os.unlink, path)
-    say("statvfs", lambda: os.statvfs(path).f_namemax)
-    say("getxattr", os.getxattr, path, "user.x")
+    log("rename to, of a directory", lambda: os.rename("spare-dir", path))
+    log("rename from", os.rename, path, "renamed")
+    log("rename from, noreplace", renameat2, path, "spare", RENAME_NOREPLACE)
+    log("exchange", renameat2, path, "spare", RENAME_EXCHANGE)
+    log("rmdir", os.rmdir, path)
+    log("unlink", os.unlink, path)
+    log("statvfs", lambda: os.statvfs(path).f_namemax)
+    log("getxattr", os.getxattr, path, "user.x")
 
 
 def fresh(index, function):
@@ -179,11 +179,11 @@ def renames():
     """rename(2) of each file type over each other type, with each flag."""
     kinds = ["file", "dir", "link", "fifo", "full", "missing"]
 
-    def populate(folder):
-        os.mkdir(folder)
-        make_kinds(folder)
-        os.mkdir(f"{folder}/full")
-        touch(f"{folder}/full/inside")
+    def populate(parent):
+        os.mkdir(parent)
+        make_kinds(parent)
+        os.mkdir(f"{parent}/full")
+        touch(f"{parent}/full/inside")
     flags = [("", 0), (" noreplace", RENAME_NOREPLACE), (" exchange", RENAME_EXCHANGE), (" both", 3), (" unknown", 8)]
     for source in kinds:
         for target in kinds:
@@ -196,17 +196,17 @@ def renames():
                 call("  in it", lambda: sorted(os.listdir(f"b/{target}")))
                 show("a")
                 show("b")
-                for folder in ("a", "b"):
-                    remove_tree(folder)
+                for parent in ("a", "b"):
+                    remove_tree(parent)
 
 
-def remove_tree(folder):
-    for entry in os.scandir(folder):
+def remove_tree(parent):
+    for entry in os.scandir(parent):
         if entry.is_dir(follow_symlinks=False):
             remove_tree(entry.path)
         else:
             os.unlink(entry.path)
-    os.rmdir(folder)
+    os.rmdir(parent)
 
 
 def renames_odd():
@@ -339,10 +339,10 @@ def link_open(descriptor, path):
     os.link(f"/proc/self/fd/{descriptor}", path, follow_symlinks=True)
 
 
-def call_and_compare_times(folder, function):
-    before = times(folder)
+def call_and_compare_times(parent, function):
+    before = times(parent)
     result = function()
-    print(f"{folder} {'stays as it was' if times(folder) == before else 'has moved'}")
+    print(f"{parent} {'stays as it was' if times(parent) == before else 'has moved'}")
     return result
 
 

@@ -113,13 +113,13 @@ def permitted():
         for uid in (ALICE, BOB):
             def attempts():
                 path = f"file-{mode:o}"
-                say = lambda what, *rest: call(f"{mode:o} by {uid} {what}", *rest)
-                say("set", utimensat, path, (1, 1), (1, 1))
-                say("now", utimensat, path, (0, UTIME_NOW), (0, UTIME_NOW))
-                say("now as null", os.utime, path)
-                say("omit", utimensat, path, (0, UTIME_OMIT), (0, UTIME_OMIT))
-                say("now and omit", utimensat, path, (0, UTIME_NOW), (0, UTIME_OMIT))
-                say("omit and set", utimensat, path, (0, UTIME_OMIT), (1, 1))
+                log = lambda what, *rest: call(f"{mode:o} by {uid} {what}", *rest)
+                log("set", utimensat, path, (1, 1), (1, 1))
+                log("now", utimensat, path, (0, UTIME_NOW), (0, UTIME_NOW))
+                log("now as null", os.utime, path)
+                log("omit", utimensat, path, (0, UTIME_OMIT), (0, UTIME_OMIT))
+                log("now and omit", utimensat, path, (0, UTIME_NOW), (0, UTIME_OMIT))
+                log("omit and set", utimensat, path, (0, UTIME_OMIT), (1, 1))
             as_user(uid, uid, attempts)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Compares the mount with a local file system. Each conform_*.py makes the compare_case system calls on both and prints the
+# Compares the mount with a local file system. Each conform_*.py makes the same system calls on both and prints the
 # results, which must be identical. Known differences are skipped; LIMITS in kvfs(8) lists them. kind.bash selects the
 # type of mount.
 
@@ -32,7 +32,7 @@ run_case() {
 
 @test "rename behaves correctly for each pair of file types and each flag" { compare_case names renames; }
 
-@test "rename handles its own subtree, dot entries and hard links of the compare_case file" { compare_case names renames_odd; }
+@test "rename handles its own subtree, dot entries and hard links of the same file" { compare_case names renames_odd; }
 
 @test "fifos, sockets and devices can be created and used" { compare_case names special_files; }
 
@@ -109,7 +109,7 @@ CASES
 
 @test "paths work up to PATH_MAX" { compare_case dirs deep; }
 
-@test "flock, POSIX and OFD locks exclude processes on the compare_case host" { compare_case dirs locks; }
+@test "flock, POSIX and OFD locks exclude processes on the same host" { compare_case dirs locks; }
 
 @test "each flag of open(2) behaves correctly on each type of path" { compare_case files flags; }
 

@@ -20,7 +20,7 @@ python() {
 expect_allocated() {
     local bytes=$(($(stat -c %b "$1") * 512))
     [ "$bytes" -ge "$2" ] && [ "$bytes" -le "$3" ] && return 0
-    echo "$1 expect_allocated $bytes bytes, not $2 to $3"
+    echo "$1 occupies $bytes bytes, not $2 to $3"
     return 1
 }
 

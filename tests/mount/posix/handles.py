@@ -57,7 +57,7 @@ def expect_stale(top, handle):
     except OSError as error:
         assert error.strerror == os.strerror(116), error  # ESTALE
     else:
-        raise AssertionError("what is removed could be open_by_handle")
+        raise AssertionError("the handle of a removed file could be opened")
 
 
 def handle_of(path):

@@ -39,7 +39,7 @@ memory() { kv info memory | sed -n "s/^$1://p"; }
 limit_is_at_least() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
 
 @test "in a container of 150 MiB, writes fail with ENOSPC and the mount survives" {
-    local i said
+    local i message
     [[ ! ${SAN:-} =~ address|thread ]] || skip "a sanitizer has an allocator of its own"
     make_group 150
     mkdir "$T/mnt"
@@ -48,9 +48,9 @@ limit_is_at_least() { [ "$(memory max_bytes)" -ge $(($1 << 20)) ]; }
     [ "$(df -BM --output=size "$T/mnt" | tail -n 1 | tr -d ' M')" -lt 110 ]
     [ "$(memory limit_source)" = "$LIMIT" ]
     for i in 1 2 3 4 5 6 7; do
-        said=$(head -c 25M /dev/urandom 2>&1 >"$T/mnt/$i") || break
+        message=$(head -c 25M /dev/urandom 2>&1 >"$T/mnt/$i") || break
     done
-    [[ $said == *'No space left'* ]]
+    [[ $message == *'No space left'* ]]
     # Replace the files with files of other sizes, during a snapshot.
     rm "$T/mnt"/*
     kv snapshot

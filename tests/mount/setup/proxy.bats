@@ -26,8 +26,8 @@ import fcntl, os, sys
 mount, end = sys.argv[1:]
 locked = open(mount + "/locked", "w")
 fcntl.flock(locked, fcntl.LOCK_EX)
-unlinked = os.open(mount + "/unlinked", os.O_RDWR | os.O_CREAT)
-os.unlink(mount + "/unlinked")
+unlinked = os.open(mount + "/nameless", os.O_RDWR | os.O_CREAT)
+os.unlink(mount + "/nameless")
 log = os.open(mount + "/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 number = 0
 while not os.path.exists(end):

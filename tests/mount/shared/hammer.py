@@ -32,8 +32,8 @@ def name():
 
 
 operations = [lambda: write(name()), lambda: os.rename(name(), name()), lambda: os.mkdir(name()), lambda: read(name()),
-         lambda: os.unlink(name()), lambda: os.rmdir(name()), lambda: os.listdir(directory), lambda: os.stat(name()),
-         lambda: os.link(name(), name())]
+              lambda: os.unlink(name()), lambda: os.rmdir(name()), lambda: os.listdir(directory), lambda: os.stat(name()),
+              lambda: os.link(name(), name())]
 end = time.monotonic() + seconds
 while time.monotonic() < end:
     began = time.monotonic()

@@ -158,12 +158,12 @@ def a_dir_mode(rng):
 
 def a_mode(rng):
     return rng.choice((0o644, 0o600, 0o666, 0o777, 0o755, 0o700, 0o000, 0o444, 0o711, 0o2755, 0o4755, 0o6777, 0o2644,
-                          0o1777, 0o3777, 0o7777, 0o2070))
+                       0o1777, 0o3777, 0o7777, 0o2070))
 
 
 def an_offset(rng):
     return rng.choice((0, 0, rng.randrange(300), rng.randrange(20_000), rng.randrange(LONG),
-                          4096 * rng.randrange(20), 65536 * rng.randrange(4)))
+                       4096 * rng.randrange(20), 65536 * rng.randrange(4)))
 
 
 def a_length(rng):
@@ -193,7 +193,7 @@ def a_time(rng):
 
 def an_attribute(rng):
     return rng.choice(("user.one", "user.two", "user.three", "trusted.one", "security.one", "user." + "n" * 250,
-                          "user." + "n" * 251, "nowhere.one", "user."))
+                       "user." + "n" * 251, "nowhere.one", "user."))
 
 
 def an_acl(rng):

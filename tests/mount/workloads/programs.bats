@@ -132,15 +132,15 @@ sqlite_works() {
 @test "make builds a C program that runs" {
     mkdir "$M/src"
     cd "$M/src"
-    printf '#include "subdir.h"\nint main(void) { return part() - 42; }\n' >main.c
+    printf '#include "part.h"\nint main(void) { return part() - 42; }\n' >main.c
     printf 'int part(void);\n' >part.h
-    printf '#include "subdir.h"\nint part(void) { return 42; }\n' >subdir.c
+    printf '#include "part.h"\nint part(void) { return 42; }\n' >part.c
     printf 'prog: main.o part.o\n\t$(CC) -o $@ $^\nmain.o part.o: part.h\n' >Makefile
     env -u MAKEFLAGS -u MAKELEVEL make -s
     ./prog
     # Nothing has changed, and make can tell from the timestamps.
     env -u MAKEFLAGS -u MAKELEVEL make -q
-    printf '#include "subdir.h"\nint part(void) { return 43; }\n' >subdir.c
+    printf '#include "part.h"\nint part(void) { return 43; }\n' >part.c
     exits 1 '' env -u MAKEFLAGS -u MAKELEVEL make -q
     env -u MAKEFLAGS -u MAKELEVEL make -s
     fails ./prog

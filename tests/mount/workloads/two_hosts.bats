@@ -32,17 +32,17 @@ here, there, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
 for number in range(count):
     if number % 100 == 0:
         here, there = there, here
-    said = str(number) * (1 + number % 3)
-    with open(f"{here}/said", "w") as file:
-        file.write(said)
-    with open(f"{there}/said") as file:
+    message = str(number) * (1 + number % 3)
+    with open(f"{here}/message", "w") as file:
+        file.write(message)
+    with open(f"{there}/message") as file:
         found = file.read()
-    assert found == said, f"{found} instead of {said}"
+    assert found == message, f"{found} instead of {message}"
 EOF
     local i
     for i in {1..100}; do
-        echo "$i" >"$A/said"
-        is "$i" cat "$B/said"
+        echo "$i" >"$A/message"
+        is "$i" cat "$B/message"
     done
 }
 
@@ -87,10 +87,10 @@ EOF
 @test "make on one mount rebuilds after an edit on the other" {
     local i
     mkdir "$A/program"
-    printf 'program: main.c said.h\n\t$(CC) -o $@ main.c\n' >"$A/program/Makefile"
-    printf '#include "said.h"\n#include <stdio.h>\nint main(void) { return puts(SAID) < 0; }\n' >"$A/program/main.c"
+    printf 'program: main.c message.h\n\t$(CC) -o $@ main.c\n' >"$A/program/Makefile"
+    printf '#include "message.h"\n#include <stdio.h>\nint main(void) { return puts(MESSAGE) < 0; }\n' >"$A/program/main.c"
     for i in one two three; do
-        echo "#define SAID \"$i\"" >"$A/program/said.h"
+        echo "#define MESSAGE \"$i\"" >"$A/program/message.h"
         make -s -C "$B/program"
         is "$i" "$A/program/program"
         make -q -C "$A/program"
