@@ -11,17 +11,10 @@
 #include <xxhash.h>
 
 enum {
-    PREFERENCE_WAIT_MS = 100,     /* how long to wait for a node with the preferred role */
-    FALLBACK_MS = 250,            /* how long to wait for a shard member before accepting a standalone node */
-    PING_AFTER_MS = 250,          /* silence before a shard member is pinged, and again before the others are polled */
-    PING_AFTER_SENTINEL_MS = 100, /* the same with sentinels, which may replace the primary soon */
-    LEASE_POLL_MS = 500,          /* interval of `hello` to a primary, whose reply reports whether it holds its lease */
+    PREFERENCE_WAIT_MS = 100, /* how long to wait for a node with the preferred role */
+    FALLBACK_MS = 250,        /* how long to wait for a shard member before accepting a standalone node */
+    LEASE_POLL_MS = 500,      /* interval of `hello` to a primary, whose reply reports whether it holds its lease */
 };
-
-static int64_t ping_after_ms(const struct primary_conn *link)
-{
-    return link->address.by_sentinels ? PING_AFTER_SENTINEL_MS : PING_AFTER_MS;
-}
 
 static bool needs_lease(const struct primary_conn *link)
 {
@@ -116,7 +109,7 @@ static void drop_connection(struct primary_conn *link, int code)
     TAILQ_FOREACH(node, &link->nodes.list, list)
         node->state = NODE_UNKNOWN;
     link->up = NULL;
-    link->check_due_ms = 0;
+    link->health.check_due_ms = 0;
     link->expects_reply = false;
     link->events->on_down(link, code, true, false);
     if (sock->node)
@@ -157,7 +150,7 @@ static void establish(struct primary_conn *link, struct node_socket *sock)
     link->supports_traverse = reply->supports_traverse;
     link->has_fencing = reply->has_fencing;
     link->poll_due_ms = link->up_ms + members_interval_ms(link);
-    link->is_suspect = false;
+    link->health.is_suspect = false;
     if (primary_conn_holds_leases(link))
         primary_conn_expect_reply(link);
     check_lease(link);
@@ -171,7 +164,7 @@ static void select_candidate(struct primary_conn *link, struct node_socket *sele
     link->selected = selected;
     dial_stop_all(link, selected);
     if (link->up) {
-        link->stall.replacements++;
+        link->health.stall.replacements++;
         snprintf(link->last_error, sizeof link->last_error, "unresponsive, and another node is the primary now");
         drop_connection(link, -ETIMEDOUT);
     }
@@ -186,7 +179,7 @@ static void select_candidate(struct primary_conn *link, struct node_socket *sele
         return;
     }
     selected->node->due_ms = primary_conn_now_ms(link) + CLIENT_CONNECT_MS;
-    link->selected_due_ms = link->in_shard ? primary_conn_now_ms(link) + ping_after_ms(link) : 0;
+    link->selected_due_ms = link->in_shard ? primary_conn_now_ms(link) + link->health.interval_ms : 0;
     int rc = dial_send_hello(selected, true, false);
     if (rc < 0)
         dial_fail(selected, -ECONNREFUSED, false, uv_strerror(rc));
@@ -254,8 +247,8 @@ static bool can_replace(const struct node_socket *sock)
     if (candidate->lacks_lease || (!candidate->is_replica && candidate->epoch && candidate->epoch < current->epoch))
         return false;
     struct in_flight in_flight = link->events->in_flight ? link->events->in_flight(link) : (struct in_flight){0};
-    return link->pinged && !link->has_received && !conn_is_transferring(&link->up->conn) &&
-           stall_allows_reconnect(&link->stall, &in_flight, primary_conn_now_ms(link));
+    return responsiveness_awaits_ping(&link->health) && !conn_is_transferring(&link->up->conn) &&
+           stall_allows_reconnect(&link->health.stall, &in_flight, primary_conn_now_ms(link));
 }
 
 /* Fails the candidates of another store (which later replies may reveal), and those that can_replace rejects. */
@@ -331,7 +324,7 @@ static void report_failure(struct primary_conn *link)
     link->events->on_down(link, failure.code, false, failure.rejected);
 }
 
-/* --- detecting an unresponsive node --- */
+/* --- polling the member list --- */
 
 /* Sends `hello` again to get the current member list. */
 static void poll_members(struct primary_conn *link)
@@ -360,18 +353,17 @@ void primary_conn_query_identity(struct primary_conn *link)
 
 void primary_conn_expect_reply(struct primary_conn *link)
 {
-    bool starts_checks = link->in_shard && !link->check_due_ms;
+    bool starts_checks = link->in_shard && !link->health.check_due_ms;
     primary_conn_refresh(link);
     if (link->mode == CONNECT_ANY_NODE || (link->expects_reply && !starts_checks))
         return;
     link->expects_reply = true;
-    if (starts_checks) {
-        link->has_received = link->pinged = link->is_suspect = false;
-        link->stall.progress_ms = primary_conn_now_ms(link);
-        link->check_due_ms = primary_conn_now_ms(link) + ping_after_ms(link);
-    }
+    if (starts_checks)
+        responsiveness_start(&link->health, primary_conn_now_ms(link));
     timer_set(link);
 }
+
+/* --- acting on an unresponsive or deposed primary --- */
 
 static void ping(struct primary_conn *link)
 {
@@ -379,23 +371,11 @@ static void ping(struct primary_conn *link)
     if (encode_request(&link->up->conn.out, PING_ID, &request) == 0)
         link->pings++;
     conn_flush_soon(&link->up->conn);
-    link->pinged = true;
 }
 
-/* Stops polling the other nodes, because the peer is responsive again. */
-static void clear_suspect(struct primary_conn *link)
-{
-    link->pinged = false;
-    if (link->server.lacks_lease)
-        return;
-    dial_stop_all(link, NULL);
-    link->is_suspect = false;
-}
-
-static void mark_suspect(struct primary_conn *link)
+static void poll_other_nodes(struct primary_conn *link)
 {
     struct client_node *node;
-    link->is_suspect = true;
     if (link->tunnel && link->nodes.count == 1)
         nodes_duplicate_first(&link->nodes);
     link->fast_retry_until_ms = primary_conn_now_ms(link) + FAST_RETRY_PERIOD_MS;
@@ -410,10 +390,11 @@ static void check_lease(struct primary_conn *link)
     if (!link->server.lacks_lease || !needs_lease(link) || !link->in_shard)
         return;
     primary_conn_expect_reply(link);
-    if (link->is_suspect)
+    if (link->health.is_suspect)
         return;
     link->poll_due_ms = primary_conn_now_ms(link) + LEASE_POLL_MS;
-    mark_suspect(link);
+    link->health.is_suspect = true;
+    poll_other_nodes(link);
     timer_set(link);
 }
 
@@ -424,22 +405,18 @@ static bool is_waiting(const struct primary_conn *link)
 
 static void check_responsive(struct primary_conn *link)
 {
-    bool has_received = link->has_received;
-    link->has_received = false;
-    if (has_received || conn_is_transferring(&link->up->conn))
-        link->stall.progress_ms = primary_conn_now_ms(link);
-    /* few pings for a long-running request */
-    int64_t wait_ms = has_received && link->pinged ? PING_AFTER_MS : ping_after_ms(link);
-    link->check_due_ms = primary_conn_holds_leases(link) || is_waiting(link) ? primary_conn_now_ms(link) + wait_ms : 0;
-    if (!has_received && link->check_due_ms && !link->pinged)
-        ping(link);
-    else if (!has_received && link->check_due_ms && !link->is_suspect)
-        mark_suspect(link);
-    else if ((has_received || !link->check_due_ms) && link->is_suspect)
-        clear_suspect(link);
-    else if (has_received)
-        link->pinged = false;
-    if (primary_conn_holds_leases(link) && !link->pinged)
+    const struct responsiveness_input input = {
+        .is_waiting = is_waiting(link),
+        .is_transferring = !link->health.has_received && conn_is_transferring(&link->up->conn),
+        .holds_leases = primary_conn_holds_leases(link),
+        .lacks_lease = link->server.lacks_lease,
+    };
+    struct responsiveness_actions actions = responsiveness_check(&link->health, &input, primary_conn_now_ms(link));
+    if (actions.start_polling)
+        poll_other_nodes(link);
+    if (actions.stop_polling)
+        dial_stop_all(link, NULL);
+    if (actions.ping)
         ping(link);
 }
 
@@ -453,8 +430,8 @@ static void timer_set(struct primary_conn *link)
         due_ms = node->due_ms < due_ms ? node->due_ms : due_ms;
     if (link->select_due_ms && link->select_due_ms < due_ms)
         due_ms = link->select_due_ms;
-    if (link->check_due_ms && link->check_due_ms < due_ms)
-        due_ms = link->check_due_ms;
+    if (link->health.check_due_ms && link->health.check_due_ms < due_ms)
+        due_ms = link->health.check_due_ms;
     if (link->selected && link->selected_due_ms && link->selected_due_ms < due_ms)
         due_ms = link->selected_due_ms;
     if (link->expects_reply && link->poll_due_ms < due_ms)
@@ -494,7 +471,7 @@ static void on_timer(uv_timer_t *timer)
         link->selected_due_ms = 0;
         dial_resume_all(link);
     }
-    if (link->check_due_ms && link->check_due_ms <= primary_conn_now_ms(link))
+    if (link->health.check_due_ms && link->health.check_due_ms <= primary_conn_now_ms(link))
         check_responsive(link);
     link->expects_reply = link->expects_reply && is_waiting(link);
     if (link->expects_reply)
@@ -621,7 +598,7 @@ static void on_members(struct primary_conn *link, const struct message *message)
     if (link->repeats_poll)
         poll_members(link);
     link->repeats_poll = false;
-    if (!link->is_suspect)
+    if (!link->health.is_suspect)
         dial_stop_all(link, NULL);
     if (link->expects_reply && link->events->is_waiting(link))
         primary_conn_expect_reply(link); /* the node may have joined a shard, where responsiveness is checked */
@@ -651,9 +628,10 @@ static void on_socket_message(struct conn *conn, const struct message *message)
         on_hello_reply(sock, message);
         return;
     }
-    link->has_received = true;
-    if (link->tunnel && link->is_suspect)
-        clear_suspect(link); /* the second connection may lead to the same node, which was only slow */
+    link->health.has_received = true;
+    if (link->tunnel && link->health.is_suspect &&
+        responsiveness_clear_suspect(&link->health, link->server.lacks_lease))
+        dial_stop_all(link, NULL); /* the second connection may lead to the same node, which was only slow */
     if (link->pings && message->type == MESSAGE_RESPONSE && message->id == PING_ID)
         link->pings--;
     else if (link->is_polling && message->type == MESSAGE_RESPONSE && message->id == HELLO_ID)
@@ -710,6 +688,7 @@ int primary_conn_start(struct primary_conn *link, uv_loop_t *loop, const struct 
         return rc;
     }
     link->in_shard = link->nodes.count > 1 || address->by_sentinels;
+    link->health.interval_ms = address->by_sentinels ? PING_AFTER_SENTINEL_MS : PING_AFTER_MS;
     link->fast_retry_until_ms = primary_conn_now_ms(link) + FAST_RETRY_PERIOD_MS;
     uv_timer_init(loop, &link->timer);
     link->timer.data = link;
@@ -774,7 +753,7 @@ void primary_conn_add_members(struct primary_conn *link, struct bytes members)
     struct client_node *node;
     if (link->closing)
         return;
-    if (!link->up || link->is_suspect) /* otherwise the current node's list is authoritative */
+    if (!link->up || link->health.is_suspect) /* otherwise the current node's list is authoritative */
         nodes_add_members(&link->nodes, members);
     TAILQ_FOREACH(node, &link->nodes.list, list)
         node->is_whole_shard = nodes_is_listed(node, members) && !memchr(members.data, ' ', members.len);

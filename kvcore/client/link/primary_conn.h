@@ -36,14 +36,9 @@
  * primary. A TLS connection is therefore kept after MOVED and reused by the next attempts, but only for TLS_REUSE_MS,
  * because a load balancer may direct a new connection to another node.
  *
- * Unresponsive primaries: a primary that is stopped, or whose host is down, closes no connection. If a shard member
- * leaves requests without a reply, the client pings it, and if the ping gets no reply either, polls the other members.
- * The connection stays open until one of them is the primary. The same applies to a selected node that does not reply
- * to the second `hello`. With sentinels these timeouts are shorter, so that they expire before a failover completes.
- *
- * Writes at a new primary wait for clients that hold leases. In a shard, such a client therefore pings every
- * PING_AFTER_MS even when idle, and limits its backoff to LEASE_RETRY_MS. Rejected: a long-polling request at each
- * replica, which saves the pings but needs a connection to every member.
+ * Unresponsive primaries: see responsiveness.h. The other members are also polled if a selected node does not reply to
+ * the second `hello`. In a shard, a client that holds leases limits its backoff to LEASE_RETRY_MS, because writes at a
+ * new primary wait for that client.
  *
  * Deposed primaries: a primary that is partitioned from its shard still reaches its clients, and cannot detect that it
  * has been replaced. Without its lease it withholds the replies to heartbeats, so it appears unresponsive. Other
@@ -63,7 +58,7 @@
 
 #include "kvcore/client/link/identity_check.h"
 #include "kvcore/client/link/nodes.h"
-#include "kvcore/client/link/stall.h"
+#include "kvcore/client/link/responsiveness.h"
 #include "kvcore/net/conn.h"
 
 struct primary_conn;
@@ -141,17 +136,14 @@ struct primary_conn {
     int64_t select_due_ms;             /* when to settle for a candidate that is not preferred; 0 if none */
     int64_t fast_retry_until_ms;       /* end of the fast retry period */
     int64_t up_ms;                     /* when the last connection was established */
-    int64_t check_due_ms;              /* next check for an unresponsive peer; 0 if no reply is expected */
     /* when to try other nodes if the selected one has not replied; 0 if they are being tried */
     int64_t selected_due_ms;
-    bool has_received;       /* a message has arrived since the last check */
-    bool pinged, is_suspect; /* the peer was unresponsive and was pinged; it has stayed unresponsive */
-    unsigned pings;          /* number of outstanding pings */
-    int64_t poll_due_ms;     /* next poll of the member list */
-    bool is_polling;         /* a poll of the member list is outstanding */
-    bool repeats_poll;       /* poll again as soon as that reply arrives */
-    bool expects_reply;      /* a request may still be outstanding at poll_due_ms, so the timer must fire then */
-    struct stall stall;
+    struct responsiveness health;
+    unsigned pings;      /* number of outstanding pings */
+    int64_t poll_due_ms; /* next poll of the member list */
+    bool is_polling;     /* a poll of the member list is outstanding */
+    bool repeats_poll;   /* poll again as soon as that reply arrives */
+    bool expects_reply;  /* a request may still be outstanding at poll_due_ms, so the timer must fire then */
     bool in_shard;
     bool was_up;
     bool closing;
@@ -179,14 +171,14 @@ static inline bool primary_conn_is_up(const struct primary_conn *link) { return 
 /* Returns whether replicas reply while their primary is unreachable or unresponsive. */
 static inline bool primary_conn_lacks_primary(const struct primary_conn *link)
 {
-    return (!link->up || link->is_suspect) && nodes_lack_primary(&link->nodes);
+    return (!link->up || link->health.is_suspect) && nodes_lack_primary(&link->nodes);
 }
 
 /* Records that the peer has replied to a request, which resets the backoff for the next reconnect. */
 static inline void primary_conn_reset_backoff(struct primary_conn *link)
 {
     link->has_reply = true;
-    link->stall.replacements = 0;
+    link->health.stall.replacements = 0;
 }
 
 /* Returns whether a large message is being transferred, in either direction. */
