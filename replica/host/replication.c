@@ -245,7 +245,7 @@ void replication_push(struct replication *replication, bool with_heartbeat)
                           .end = shard->tail.index,
                           .to_sync = aof_writer_sync_wanted(replication_aof_writer(replication))};
     if (!member_is_primary(&replication->member)) { /* sub-replicas receive only committed records */
-        uint64_t committed = replication->primary_committed;
+        uint64_t committed = replication->primary.committed;
         head.committed = head.end = committed < shard->tail.index ? committed : shard->tail.index;
         head.to_sync = 0;
     }
@@ -345,6 +345,8 @@ int replication_open(struct replication *replication, uv_loop_t *loop, struct en
     snprintf(replication->min_in_sync_error, sizeof replication->min_in_sync_error,
              "fewer members are in sync than min-in-sync requires (%u); `kv replicas` shows which are missing",
              options->min_in_sync);
+    replication->suspension =
+        (struct suspension){.engine = engine, .member = &replication->member, .senders = &replication->senders};
     replication->info.add = replication_add_info;
     store_add_info_source(&engine->store, &replication->info);
     senders_open(&replication->senders, loop, engine->disk, &replication->member.file.membership, on_snapshot_needed,
@@ -379,7 +381,7 @@ int replication_start(struct replication *replication, struct errmsg *errmsg)
     liveness_observe((struct liveness_observer){replication_on_progress, replication});
     uv_timer_start(&replication->tick, on_tick, SHARD_TICK_MS, SHARD_TICK_MS);
     bool is_copy = rc == 0 && file->node != replication_id(replication);
-    replication_start_suspension(replication, rc == 0);
+    suspension_start(&replication->suspension, rc == 0, replication->is_joining);
     if (is_copy && !replication->options.is_restored && !shard_config_find(&file->membership.config, file->node)) {
         /* the original's id is not in the membership, as with a sub-replica */
         file->node = replication_id(replication);

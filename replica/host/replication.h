@@ -21,6 +21,7 @@
 #include "kvcore/engine/engine_role.h"
 #include "kvcore/net/service.h"
 #include "replica/host/listen_address.h"
+#include "replica/host/suspension.h"
 #include "replica/member/member.h"
 #include "replica/member/peer_search.h"
 #include "replica/sync/primary_link.h"
@@ -64,6 +65,14 @@ struct register_call {
     bool is_swap;
 };
 
+/* A replica's view of its primary's progress. Only replication_replica.c writes it. */
+struct primary_progress {
+    uint64_t committed;   /* the commit index that the primary last reported */
+    uint64_t end;         /* the last index of the primary's log */
+    int64_t last_recv_ms; /* when the last message from the primary arrived */
+    int64_t caught_up_ms; /* when this replica was last caught up */
+};
+
 struct replication {
     struct service service; /* registered with the server */
     struct store_info_source info;
@@ -77,10 +86,7 @@ struct replication {
     struct senders senders;
     struct primary_link *primary_link; /* NULL unless this node replicates from another */
     struct peers peers;
-    uint64_t primary_committed; /* on a replica: the commit index that the primary last reported */
-    uint64_t primary_end;       /* on a replica: the last index of the primary's log */
-    int64_t last_recv_ms;       /* when the last message from the primary arrived */
-    int64_t caught_up_ms;       /* when this replica was last caught up */
+    struct primary_progress primary;
     /* The fields below are private to replica/host. */
     uv_timer_t tick;
     unsigned ticks;
@@ -94,10 +100,7 @@ struct replication {
     uint64_t link_primary;              /* id of the primary that primary_link is connected to or looking for */
     char join_status[ERROR_TEXT_BYTES]; /* the error that clients get while this node is joining */
     uint64_t link_incarnation;          /* the incarnation that primary_link sent in its sync request */
-    int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
-    int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
-    char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
-    char suspended[ERROR_TEXT_BYTES];           /* the message that store->suspended points to */
+    struct suspension suspension;
     struct register_call register_calls[SENTINELS_MAX][2];
     uint64_t rejected_writes;   /* the engine's count of rejected writes at the last tick */
     int64_t reconnect_until_ms; /* after a switchover, on_switched waits until then for a link to the new primary */

@@ -45,9 +45,9 @@ static void describe_promotion(const struct replication *replication, char ret_t
 {
     char since[] = "some time before this node was started";
     struct tm parts;
-    time_t last_recv_s =
-        (time_t)(clock_real_ns(clock_system()) / 1000000000 - (clock_now_ms() - replication->last_recv_ms) / 1000);
-    if (replication->last_recv_ms)
+    time_t last_recv_s = (time_t)(clock_real_ns(clock_system()) / 1000000000 -
+                                  (clock_now_ms() - replication->primary.last_recv_ms) / 1000);
+    if (replication->primary.last_recv_ms)
         strftime(since, sizeof since, "%Y-%m-%d %H:%M:%S", localtime_r(&last_recv_s, &parts));
     if (replication->member.promotion.result.may_lose_writes)
         snprintf(ret_text, ERROR_TEXT_BYTES,
@@ -92,12 +92,12 @@ static void add_progress(struct replication *replication, struct kv_fields *fiel
     const struct shard *shard = &replication->member.shard;
     const struct replica_link *link = senders_find_node(&replication->senders, node);
     bool is_streaming = replication->primary_link && replication->primary_link->state == PRIMARY_LINK_STREAMING &&
-                        replication->last_recv_ms;
-    uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary_end, index = end;
+                        replication->primary.last_recv_ms;
+    uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary.end, index = end;
     int64_t caught_up_ms = clock_now_ms();
     if (node == replication->member.file.node) {
         index = shard->tail.index;
-        caught_up_ms = replication->caught_up_ms;
+        caught_up_ms = replication->primary.caught_up_ms;
     } else if (link) {
         index = link->ack.matched;
         caught_up_ms = link->caught_up_ms;
@@ -198,12 +198,12 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
 {
     const struct shard_config *config = &replication->member.file.membership.config;
     if (replication->engine->store.suspended_reason && !replication->is_joining) {
-        replication_end_suspension(replication);
+        suspension_end(&replication->suspension);
         reply_text(conn, id, "this node serves as a separate store now");
         return;
     }
     if (!replication->member.in_shard && !replication->is_joining) {
-        replication_end_suspension(replication);
+        suspension_end(&replication->suspension);
         reply_text(conn, id, "this node is not a replica");
         return;
     }
@@ -239,7 +239,7 @@ static void leave(struct replication *replication, struct conn *conn, uint32_t i
         replication_reject(conn, id, rc, "replicaof: the node cannot leave its shard: %s", error_text(rc));
         return;
     }
-    replication_end_suspension(replication);
+    suspension_end(&replication->suspension);
     member_broadcast(&replication->member, replication_id(replication), &notice);
     reply_text(conn, id, "this node is standalone now, and keeps its data");
 }

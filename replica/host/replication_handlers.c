@@ -70,8 +70,8 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
             "the replica has data of its own; `kv replicaof --force ADDRESS` discards the data and joins");
         return;
     }
-    if (replication_is_polled_by_primary(replication)) {
-        replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspended);
+    if (suspension_is_polled_by_primary(&replication->suspension)) {
+        replication_reject(conn, message->id, -EBUSY, "its primary reports: %s", replication->suspension.reason);
         return;
     }
     replication_local_address(replication, conn, own);
@@ -82,8 +82,8 @@ static void on_follow(struct replication *replication, struct conn *conn, const 
                  : member_bootstrap(&replication->member, replication_id(replication), own, &log, clock_now_ms());
     replication_finish_step(replication);
     if (rc == 0 && !was_in_shard)
-        replication_lift_suspension(replication);
-    bool can_send = member_is_primary(&replication->member) || (replica.is_sub && replication->primary_committed);
+        suspension_lift(&replication->suspension);
+    bool can_send = member_is_primary(&replication->member) || (replica.is_sub && replication->primary.committed);
     if (rc == 0 && !can_send) {
         replication_reject(conn, message->id, KV_MOVED, "this node is a replica, or is waiting for the other members");
         return;
@@ -136,7 +136,7 @@ static void on_status_request(struct replication *replication, struct conn *conn
                            "cannot decode the status request: the sender runs another version of kvfs");
         return;
     }
-    replication_suspend_if_polled(replication, &status_request);
+    suspension_handle_poll(&replication->suspension, &status_request, replication->is_joining);
     member_handle_status_request(&replication->member, &status_request, clock_now_ms(), &status);
     replication_finish_step(replication);
     replication_search_request(replication, conn, &status_request);

@@ -17,7 +17,7 @@ uint64_t replication_lag_ms(const struct replication *replication)
 {
     return member_is_primary(&replication->member) || !replication->member.in_shard
                ? 0
-               : (uint64_t)(clock_now_ms() - replication->caught_up_ms);
+               : (uint64_t)(clock_now_ms() - replication->primary.caught_up_ms);
 }
 
 void replication_add_info(struct store_info_source *source, struct kv_fields *fields)
@@ -28,7 +28,7 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     fields_text(fields, "replication.role", "%s", role_of(replication));
     if (!replication->member.in_shard)
         return;
-    uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary_end;
+    uint64_t end = member_is_primary(&replication->member) ? shard->tail.index : replication->primary.end;
     fields_text(fields, "replication.shard", "%016llx", (unsigned long long)membership->shard);
     fields_text(fields, "replication.primary", "%s", membership_address(membership, membership->config.primary));
     fields_number(fields, "replication.epoch", shard->epoch);
@@ -37,7 +37,7 @@ void replication_add_info(struct store_info_source *source, struct kv_fields *fi
     fields_number(fields, "replication.min_in_sync", replication->options.min_in_sync);
     fields_number(fields, "replication.index", shard->tail.index);
     fields_number(fields, "replication.committed",
-                  member_is_primary(&replication->member) ? shard->committed : replication->primary_committed);
+                  member_is_primary(&replication->member) ? shard->committed : replication->primary.committed);
     fields_number(fields, "replication.behind_records", end > shard->tail.index ? end - shard->tail.index : 0);
     fields_number(fields, "replication.behind_ms", replication_lag_ms(replication));
     fields_number(fields, "replication.priority", replication->options.priority);

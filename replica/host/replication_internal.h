@@ -70,19 +70,6 @@ bool replication_query(struct member_host *host, const char *address, const stru
 bool replication_call_register(struct member_host *host, uint32_t sentinel, uint64_t expected,
                                const struct membership *value);
 
-/* --- replication_suspension.c --- */
-
-/* Restores a suspension from disk, and records whether the node started empty. Call this once the engine has loaded. */
-void replication_start_suspension(struct replication *replication, bool has_shard);
-void replication_suspend_if_polled(struct replication *replication, const struct status_request *status_request);
-/* Returns whether this is an empty node that a serving primary polled recently. If so, it must not bootstrap a
- * shard. */
-bool replication_is_polled_by_primary(const struct replication *replication);
-/* Lifts the suspension because the node has bootstrapped a shard. Another poll may suspend the node again. */
-void replication_lift_suspension(struct replication *replication);
-/* Ends the suspension permanently, because the node has joined a shard or the operator has decided. */
-void replication_end_suspension(struct replication *replication);
-
 /* --- replication_handlers.c --- */
 
 /* The callbacks of struct service, which the server calls. */

@@ -74,7 +74,7 @@ static const char *on_sync_reply(struct primary_link *link, const struct sync_re
         engine_demote(replication->engine, replication_primary_address(replication));
         replication->server.close_clients(replication->server.server);
         replication->is_joining = false;
-        replication_end_suspension(replication);
+        suspension_end(&replication->suspension);
     } else if (sync_reply->membership.shard != replication->member.file.membership.shard) {
         return "the primary belongs to another shard now";
     }
@@ -97,13 +97,13 @@ static void append_records(struct replication *replication, const struct append 
     end = engine_log_end(replication->engine);
     shard_set_tail(&replication->member.shard, (struct log_position){end.epoch, end.index},
                    engine_log_synced(replication->engine));
-    replication->primary_committed = append->committed ? append->committed : replication->primary_committed;
-    replication->primary_end = append->end;
-    replication->last_recv_ms = clock_now_ms();
+    replication->primary.committed = append->committed ? append->committed : replication->primary.committed;
+    replication->primary.end = append->end;
+    replication->primary.last_recv_ms = clock_now_ms();
     if (append->to_sync > engine_log_synced(replication->engine))
         engine_sync(replication->engine);
     if (end.index >= append->end)
-        replication->caught_up_ms = replication->last_recv_ms;
+        replication->primary.caught_up_ms = replication->primary.last_recv_ms;
     rc = engine_apply(replication->engine, append->committed < end.index ? append->committed : end.index);
     if (replication->senders.first)
         replication_push(replication, false);

@@ -118,9 +118,9 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
     struct errmsg errmsg = {0};
     const char *seed;
     enum join_action action = peer_search_join(&replication->search, now_ms, &seed);
-    if (action != JOIN_FOLLOW && replication_is_polled_by_primary(replication)) {
+    if (action != JOIN_FOLLOW && suspension_is_polled_by_primary(&replication->suspension)) {
         action = JOIN_FOLLOW;
-        seed = replication->polling_primary;
+        seed = replication->suspension.polling_primary;
     }
     if (action == JOIN_FOLLOW) {
         if (!replication->primary_link || strcmp(seed, replication->member.file.source) != 0)

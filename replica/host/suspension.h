@@ -1,0 +1,38 @@
+/* Suspends an empty node that a shard polls as one of its members, because that member's disk was probably lost.
+ *
+ * The node must not become a second store, so it serves no keys until an operator decides. It does not join
+ * automatically, because it may be a new store at a reused address. Writes just after the start do not prevent the
+ * suspension, since they may arrive before the first poll.
+ */
+#ifndef KV_REPLICA_HOST_SUSPENSION_H
+#define KV_REPLICA_HOST_SUSPENSION_H
+
+#include "kvcore/engine/engine.h"
+#include "replica/member/member.h"
+#include "replica/sync/senders.h"
+
+struct suspension {
+    /* The owner sets these three borrowed pointers, and zeroes the other fields. */
+    struct engine *engine;
+    const struct member *member;
+    const struct senders *senders;
+    int64_t empty_since_ms; /* when the node started without data or shard; 0 if it did not, or has joined a shard */
+    int64_t polled_ms;      /* when a serving primary last polled this empty node; 0 if never */
+    char polling_primary[MEMBER_ADDRESS_BYTES]; /* primary of the shard that lists this empty node as a member */
+    char reason[ERROR_TEXT_BYTES];              /* the message that store->suspended_reason points to */
+};
+
+/* Restores a suspension from disk, and records whether the node started empty. Call this once the engine has loaded.
+ * Here and below, `is_joining` suppresses the warning in the log. */
+void suspension_start(struct suspension *suspension, bool has_shard, bool is_joining);
+/* Suspends the node if it started empty and the poll comes from a shard that lists it as a member. */
+void suspension_handle_poll(struct suspension *suspension, const struct status_request *poll, bool is_joining);
+/* Returns whether this is an empty node that a serving primary polled recently. If so, it must not bootstrap a
+ * shard. */
+bool suspension_is_polled_by_primary(const struct suspension *suspension);
+/* Lifts the suspension because the node has bootstrapped a shard. Another poll may suspend the node again. */
+void suspension_lift(struct suspension *suspension);
+/* Ends the suspension permanently, because the node has joined a shard or the operator has decided. */
+void suspension_end(struct suspension *suspension);
+
+#endif
