@@ -55,7 +55,7 @@ static void on_init(void *user, struct fuse_conn_info *conn)
     conn->max_read = DEVICE_IO_BYTES;
     conn->max_background = DEVICE_BACKGROUND_MAX;
     conn->congestion_threshold = DEVICE_CONGESTED;
-    fs->direct_waiting_max = kernel_background_max(DEVICE_BACKGROUND_MAX) / 2;
+    fs->direct_io.waiting_max = kernel_background_max(DEVICE_BACKGROUND_MAX) / 2;
     conn->want |=
         conn->capable & (FUSE_CAP_ASYNC_READ | FUSE_CAP_ASYNC_DIO | FUSE_CAP_PARALLEL_DIROPS | FUSE_CAP_CACHE_SYMLINKS |
                          FUSE_CAP_EXPORT_SUPPORT | FUSE_CAP_DONT_MASK | FUSE_CAP_POSIX_ACL);
@@ -124,12 +124,12 @@ static void translate(struct fs *fs, struct fuse_in_header *header)
 {
     if (header->opcode == FUSE_INIT)
         fs->kernel = kernel_parse_init((const void *)(header + 1));
-    fs->drops_setid = kernel_drops_setid(&fs->kernel, header);
-    fs->wants_btime = header->opcode == STATX_OPCODE;
-    fs->is_tmpfile = header->opcode == FUSE_TMPFILE;
-    if (fs->wants_btime)
+    fs->current.drops_setid = kernel_drops_setid(&fs->kernel, header);
+    fs->current.wants_btime = header->opcode == STATX_OPCODE;
+    fs->current.is_tmpfile = header->opcode == FUSE_TMPFILE;
+    if (fs->current.wants_btime)
         header->opcode = FUSE_GETATTR;
-    else if (fs->is_tmpfile)
+    else if (fs->current.is_tmpfile)
         header->opcode = FUSE_CREATE;
 }
 

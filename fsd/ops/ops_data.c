@@ -98,7 +98,7 @@ static const struct kv_request *finish_write(struct fs_call *call, const struct 
 
 static const struct kv_request *finish_notified_write(struct fs_call *call, const struct kv_reply *reply)
 {
-    direct_io_on_notified(call->fs);
+    direct_io_on_notified(&call->fs->direct_io);
     return finish_write(call, reply);
 }
 
@@ -164,7 +164,7 @@ void op_write(fuse_req_t req, fuse_ino_t ino, const char *data, size_t size, off
         request.offset = call->offset;
     if (call->fs->setid_pending_id == call->id)
         drop_setid(req, &request, call->id);
-    else if (call->fs->drops_setid)
+    else if (call->fs->current.drops_setid)
         request.options |= KV_OPT_DROP_SETID;
     if (file->flags & (O_SYNC | O_DSYNC)) { /* also set for a single pwritev2(2) with RWF_SYNC or RWF_DSYNC */
         request.options |= KV_OPT_DURABILITY;

@@ -25,11 +25,11 @@ void op_getattr(fuse_req_t req, fuse_ino_t ino, struct fuse_file_info *file)
 {
     struct fs *fs = fs_of(req);
     struct attr_worker *worker = attr_barrier_find_worker(&fs->barrier, req);
-    const struct fs_getattr_args getattr = {.wants_btime = fs->wants_btime, .is_open_file = file};
+    const struct fs_getattr_args getattr = {.wants_btime = fs->current.wants_btime, .is_open_file = file};
     if (control_files_getattr(req, ino))
         return;
     if (ino == FUSE_ROOT_ID && !backend_connected(fs->backend)) {
-        fs_reply_last_known_root(req, fs->wants_btime);
+        fs_reply_last_known_root(req, fs->current.wants_btime);
         return;
     }
     const struct kv_attr *cached = fs_has_leases(fs) ? meta_cache_attr(&fs->meta_cache, id_of_ino(ino)) : NULL;
@@ -127,7 +127,7 @@ void op_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int valid, st
     if (!call)
         return;
     call->id = id_of_ino(ino);
-    call->second = setattr_request(call->id, attr, valid, call->fs->drops_setid);
+    call->second = setattr_request(call->id, attr, valid, call->fs->current.drops_setid);
     if (!valid) {
         first = drop_setid(call);
     } else if (fuse_req_ctx(req)->uid && setattr_needs_groups(attr, valid)) {

@@ -154,7 +154,7 @@ static const struct kv_request *finish_tmpfile(struct fs_call *call, const struc
 
 static bool create_tmpfile(fuse_req_t req, fuse_ino_t parent, mode_t mode, int flags)
 {
-    if (!fs_of(req)->is_tmpfile)
+    if (!fs_of(req)->current.is_tmpfile)
         return false;
     struct fs_call *call = fs_call(req, finish_tmpfile);
     if (!call)

@@ -343,7 +343,7 @@ bool control_files_getattr(fuse_req_t req, fuse_ino_t ino)
         return false;
     struct kv_attr attr;
     if (attr_of(fs_of(req), ino, &attr))
-        fs_reply_stat(req, fs_of(req)->wants_btime, &attr, 0);
+        fs_reply_stat(req, fs_of(req)->current.wants_btime, &attr, 0);
     else
         fuse_reply_err(req, ESTALE);
     return true;

@@ -1,7 +1,9 @@
 #include "fsd/request/direct_io.h"
 
+#include "fsd/request/fs.h"
+
 /* Counts from 1, because 0 means never in struct lookup_entry. */
-static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->timer.loop) / 60000); }
+static uint32_t minute_now(const struct fs *fs) { return 1 + (uint32_t)(uv_now(fs->deadlines.timer.loop) / 60000); }
 
 void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_file_info *file)
 {
@@ -25,9 +27,9 @@ static bool invalidate_range(struct fs *fs, uint64_t id, uint64_t offset, uint64
 
 bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size)
 {
-    bool waits = invalidate_range(fs, id, offset, size) && fs->direct_waiting < fs->direct_waiting_max;
-    fs->direct_waiting += waits;
+    bool waits = invalidate_range(fs, id, offset, size) && fs->direct_io.waiting < fs->direct_io.waiting_max;
+    fs->direct_io.waiting += waits;
     return waits;
 }
 
-void direct_io_on_notified(struct fs *fs) { fs->direct_waiting--; }
+void direct_io_on_notified(struct direct_io *direct_io) { direct_io->waiting--; }

@@ -20,9 +20,19 @@
 #ifndef KV_FSD_REQUEST_DIRECT_IO_H
 #define KV_FSD_REQUEST_DIRECT_IO_H
 
-#include "fsd/request/fs.h"
+#ifndef FUSE_USE_VERSION
+#define FUSE_USE_VERSION 312
+#endif
+#include <fuse_lowlevel.h>
+#include <stdbool.h>
+
+struct fs;
 
 enum { DIRECT_IO_COLD_MINUTES = 2 };
+
+struct direct_io {
+    unsigned waiting, waiting_max; /* the number of direct writes that wait for the notifier, and its limit */
+};
 
 /* Returns whether a read or write is direct. The kernel sets lock_owner only for direct I/O. */
 static inline bool direct_io_is_direct(const struct fuse_file_info *file) { return file->lock_owner; }
@@ -33,6 +43,6 @@ void direct_io_record_buffered(struct fs *fs, uint64_t id, const struct fuse_fil
 /* Call this after each direct write. If it returns true, wait for the notifier (fs_await_kernel), call
  * direct_io_on_notified, and only then reply to the write. */
 bool direct_io_on_written(struct fs *fs, uint64_t id, uint64_t offset, uint64_t size);
-void direct_io_on_notified(struct fs *fs);
+void direct_io_on_notified(struct direct_io *direct_io);
 
 #endif

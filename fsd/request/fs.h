@@ -36,6 +36,7 @@
 #include "fsd/request/attr_barrier.h"
 #include "fsd/request/busy_poll.h"
 #include "fsd/request/control_files.h"
+#include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/os/clock.h"
@@ -64,7 +65,7 @@ typedef const struct kv_request *fs_finish(struct fs_call *call, const struct kv
 
 /* The parameters of a FUSE getattr. */
 struct fs_getattr_args {
-    bool wants_btime;  /* see fs.wants_btime */
+    bool wants_btime;  /* see struct fs_request_flags */
     bool is_open_file; /* the getattr refers to an open file */
     bool is_retry;     /* the request is being sent to the server a second time (attr_barrier.h) */
 };
@@ -116,6 +117,19 @@ struct fs_lister {
     bool in_flight;
 };
 
+/* Properties of the current FUSE request that libfuse does not pass on. device.c sets them from the raw message. */
+struct fs_request_flags {
+    bool wants_btime; /* a getattr that also wants the creation time (statx.h) */
+    bool drops_setid; /* the request clears the file's set-id bits, if any (kernel.h) */
+    bool is_tmpfile;  /* the request creates an unlinked file (O_TMPFILE) */
+};
+
+/* The calls with a deadline, earliest first. */
+struct fs_deadlines {
+    struct fs_call *first, *last;
+    uv_timer_t timer; /* fires at the earliest deadline */
+};
+
 struct fs {
     struct backend *backend;      /* borrowed */
     struct fuse_session *session; /* set by the device that serves this file system */
@@ -148,10 +162,8 @@ struct fs {
     bool syncs_writes; /* the mount options sync and dirsync: a write completes only when it is on disk */
     struct control_files control;
     struct busy_poll busy;
-    bool wants_btime;          /* the current request is a getattr that also wants the creation time (statx.h) */
-    bool drops_setid;          /* the current request clears the file's set-id bits, if any (kernel.h) */
+    struct fs_request_flags current;
     uint64_t setid_pending_id; /* an inode whose set-id bits the next write must clear (ops_inode.c) */
-    bool is_tmpfile;           /* the current request creates an unlinked file (O_TMPFILE) */
     struct lookup_counts inodes;
     struct dentries dentries;
     int64_t negatives_expire_ms; /* when the last FS_NEGATIVE_CACHE_MS timeout ends, on clock_mono_ms */
@@ -162,12 +174,10 @@ struct fs {
     struct buf scratch;  /* a buffer for listings and xattr names */
     struct buf groups;   /* the groups of the last identified caller (caller.h) */
     struct fs_call *free_calls;
-    size_t call_count;            /* calls allocated so far, either in progress or in the free list */
-    struct fs_call *first, *last; /* the calls with a deadline, earliest first */
-    struct fs_call *awaiting;     /* calls that wait for the notifier */
-    /* the number of direct writes among them, and its limit (direct_io.h) */
-    unsigned direct_waiting, direct_waiting_max;
-    uv_timer_t timer; /* fires at the earliest deadline */
+    size_t call_count; /* calls allocated so far, either in progress or in the free list */
+    struct fs_deadlines deadlines;
+    struct fs_call *awaiting; /* calls that wait for the notifier */
+    struct direct_io direct_io;
 };
 
 /* Borrows the backend. Returns a libuv error on failure. */

@@ -11,11 +11,11 @@
 
 static void clear_deadline(struct fs_call *call)
 {
-    struct fs *fs = call->fs;
+    struct fs_deadlines *deadlines = &call->fs->deadlines;
     if (!call->deadline_ms)
         return;
-    *(call->previous ? &call->previous->next : &fs->first) = call->next;
-    *(call->next ? &call->next->previous : &fs->last) = call->previous;
+    *(call->previous ? &call->previous->next : &deadlines->first) = call->next;
+    *(call->next ? &call->next->previous : &deadlines->last) = call->previous;
     call->deadline_ms = 0;
 }
 
@@ -213,18 +213,18 @@ static void on_interrupt(fuse_req_t req, void *user)
 
 static void on_deadline(uv_timer_t *timer)
 {
-    struct fs *fs = timer->data;
+    struct fs_deadlines *deadlines = timer->data;
     int64_t now_ms = (int64_t)uv_now(timer->loop);
-    while (fs->first && fs->first->deadline_ms <= now_ms) {
-        struct fs_call *call = fs->first;
+    while (deadlines->first && deadlines->first->deadline_ms <= now_ms) {
+        struct fs_call *call = deadlines->first;
         clear_deadline(call);
         if (call->end_code == -EINTR && !should_abort(call))
             fs_set_deadline(call, -EINTR); /* check again later, because the kernel does not report further signals */
         else
             abort_call(call, call->end_code);
     }
-    if (fs->first)
-        uv_timer_start(timer, on_deadline, (uint64_t)(fs->first->deadline_ms - now_ms), 0);
+    if (deadlines->first)
+        uv_timer_start(timer, on_deadline, (uint64_t)(deadlines->first->deadline_ms - now_ms), 0);
 }
 
 struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
@@ -248,7 +248,7 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
     call->id = 0;
     call->flags = 0;
     call->waits = call->awaits_kernel = call->is_aborted = false;
-    call->getattr = (struct fs_getattr_args){.wants_btime = fs->wants_btime};
+    call->getattr = (struct fs_getattr_args){.wants_btime = fs->current.wants_btime};
     return call;
 }
 
@@ -284,17 +284,17 @@ bool fs_submit(struct fs_call *call, const struct kv_request *request)
 
 void fs_set_deadline(struct fs_call *call, int code)
 {
-    struct fs *fs = call->fs;
+    struct fs_deadlines *deadlines = &call->fs->deadlines;
     if (call->deadline_ms)
         return;
     call->end_code = code;
-    call->deadline_ms = (int64_t)uv_now(fs->timer.loop) + FS_GRACE_MS;
+    call->deadline_ms = (int64_t)uv_now(deadlines->timer.loop) + FS_GRACE_MS;
     call->next = NULL;
-    call->previous = fs->last;
-    *(fs->last ? &fs->last->next : &fs->first) = call;
-    fs->last = call;
-    if (!uv_is_active((uv_handle_t *)&fs->timer))
-        uv_timer_start(&fs->timer, on_deadline, FS_GRACE_MS, 0);
+    call->previous = deadlines->last;
+    *(deadlines->last ? &deadlines->last->next : &deadlines->first) = call;
+    deadlines->last = call;
+    if (!uv_is_active((uv_handle_t *)&deadlines->timer))
+        uv_timer_start(&deadlines->timer, on_deadline, FS_GRACE_MS, 0);
 }
 
 void fs_run(fuse_req_t req, fs_finish *finish, uint64_t id, const struct kv_request *request)
@@ -315,11 +315,11 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
     fs->lister = (struct fs_lister){.call.on_reply = on_page, .fs = fs};
     fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
     inuse_replies_init(&fs->inuse, &fs->inodes);
-    fs->timer.data = fs;
+    fs->deadlines.timer.data = &fs->deadlines;
     busy_poll_init(&fs->busy, loop);
     attr_barrier_init(&fs->barrier, loop, fs);
     int rc = releases_init(&fs->releases, loop, backend);
-    return rc < 0 ? rc : uv_timer_init(loop, &fs->timer);
+    return rc < 0 ? rc : uv_timer_init(loop, &fs->deadlines.timer);
 }
 
 void fs_close(struct fs *fs)
@@ -341,7 +341,7 @@ void fs_close(struct fs *fs)
     dentries_close(&fs->dentries);
     buf_close(&fs->scratch);
     buf_close(&fs->groups);
-    uv_close((uv_handle_t *)&fs->timer, NULL);
+    uv_close((uv_handle_t *)&fs->deadlines.timer, NULL);
     busy_poll_close(&fs->busy);
 }
 
