@@ -34,16 +34,16 @@ static void update_limit(struct memory *memory)
 static void log_rejections(struct memory *memory, int64_t now_ms)
 {
     const struct store *store = memory->store;
-    if (store->rejected == memory->logged_rejections ||
-        (store->rejected_advice == memory->logged_advice && now_ms - memory->logged_ms < MEMORY_LOG_INTERVAL_MS))
+    if (store->stats.rejected == memory->logged_rejections ||
+        (store->stats.rejected_advice == memory->logged_advice && now_ms - memory->logged_ms < MEMORY_LOG_INTERVAL_MS))
         return;
     log_warning("the store is full and rejects writes (%llu): it uses %llu of %llu bytes; %s",
-                (unsigned long long)(store->rejected - memory->logged_rejections),
+                (unsigned long long)(store->stats.rejected - memory->logged_rejections),
                 (unsigned long long)store_used(store), (unsigned long long)store->options.memory_bytes_max,
-                store->rejected_advice);
-    memory->logged_rejections = store->rejected;
+                store->stats.rejected_advice);
+    memory->logged_rejections = store->stats.rejected;
     memory->logged_ms = now_ms;
-    memory->logged_advice = store->rejected_advice;
+    memory->logged_advice = store->stats.rejected_advice;
 }
 
 static void on_timer(uv_timer_t *timer)

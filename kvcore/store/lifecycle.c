@@ -18,7 +18,7 @@ int store_init(struct store *store, const struct store_options *options)
     store->state.last_time_ns = clock_real_ns(options->clock);
     store->expiry_clock = expiry_clock_start(store->started_ms, store->state.last_time_ns);
     locks_init(&store->locks);
-    locks_init(&store->expired_locks);
+    locks_init(&store->fencing.expired_locks);
     TAILQ_INIT(&store->grace_lock_requests);
     store->state.tree = tree_new(options->hash_seed, options->root_uid, options->root_gid, options->root_mode,
                                  store->state.last_time_ns);
@@ -29,14 +29,14 @@ void store_close(struct store *store)
 {
     store_drop_sessions(store);
     locks_purge(&store->locks, SIZE_MAX);
-    locks_purge(&store->expired_locks, SIZE_MAX);
+    locks_purge(&store->fencing.expired_locks, SIZE_MAX);
     locks_close(&store->locks);
-    locks_close(&store->expired_locks);
+    locks_close(&store->fencing.expired_locks);
     eviction_close(&store->eviction);
     buf_close(&store->runtime.rename_results);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->queried_inodes, &store->state.tree->mem);
-    radix_close(&store->detached, &store->state.tree->mem);
+    radix_close(&store->reaper.detached, &store->state.tree->mem);
     radix_close(&store->open_inodes.counts, &store->open_inodes.mem);
     state_close(&store->state);
     for (size_t i = 0; i < sizeof store->scratch / sizeof store->scratch[0]; i++)

@@ -60,14 +60,14 @@ static const char *advice(const struct store *store, int cause)
 int exec_reject_full(struct exec *exec, int cause)
 {
     struct store *store = exec->store;
-    store->rejected++;
-    store->rejected_advice = advice(store, cause);
+    store->stats.rejected++;
+    store->stats.rejected_advice = advice(store, cause);
     return kv_reply_fail(
         exec->reply, -ENOSPC,
         "%s: the store is full: it uses %llu of %llu bytes (maxmemory), and this needs up to %llu more; %s",
         kv_op_info(exec->request->op)->name, (unsigned long long)store_used(store),
         (unsigned long long)store->options.memory_bytes_max, (unsigned long long)exec->need.bytes,
-        store->rejected_advice);
+        store->stats.rejected_advice);
 }
 
 int exec_evict(struct exec *exec)

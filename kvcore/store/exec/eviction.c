@@ -170,7 +170,7 @@ static int remove_subtree(struct exec *exec, const struct inode *top)
         name = has_entry ? name : inode_dir_dentry(dir);
         dir = name->dir;
         rc = exec_remove_name(exec, name, has_entry ? EFFECT_UNLINK : EFFECT_RMDIR, EFFECT_EVICTED);
-        *(has_entry ? &exec->store->evicted : &exec->store->evicted_dirs) += rc == 0;
+        *(has_entry ? &exec->store->stats.evicted : &exec->store->stats.evicted_dirs) += rc == 0;
     }
     return rc;
 }
@@ -191,7 +191,7 @@ static int remove_victim(struct store *store, struct inode *victim)
         exec_flag_if_emptied(&exec, parent);
     } else {
         rc = exec_drop(&exec, victim, EFFECT_EVICTED);
-        *(is_dir ? &store->evicted_dirs : &store->evicted) += rc == 0;
+        *(is_dir ? &store->stats.evicted_dirs : &store->stats.evicted) += rc == 0;
     }
     exec_end(&exec);
     if (dir_count(inode_dir(parent)) == 0)

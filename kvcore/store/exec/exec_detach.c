@@ -23,7 +23,7 @@ static int add_detached(struct exec *exec, uint64_t id)
     int rc = exec_hold(exec, NULL, id);
     if (rc < 0)
         return rc;
-    rc = radix_set(&exec->store->detached, &exec->tree->mem, id, exec->store);
+    rc = radix_set(&exec->store->reaper.detached, &exec->tree->mem, id, exec->store);
     if (rc < 0)
         exec_drop_hold(exec, id);
     return rc;
@@ -31,7 +31,7 @@ static int add_detached(struct exec *exec, uint64_t id)
 
 static void remove_detached(struct exec *exec, uint64_t id)
 {
-    radix_remove(&exec->store->detached, &exec->tree->mem, id);
+    radix_remove(&exec->store->reaper.detached, &exec->tree->mem, id);
     exec_drop_hold(exec, id);
 }
 
@@ -50,7 +50,7 @@ int exec_detach(struct exec *exec, struct inode *dir, uint32_t flags)
 static bool is_removed(const struct exec *exec, const struct inode *dir)
 {
     const struct dentry *dentry;
-    if (!exec->store->detached.count && !exec->tree->expiry.dirs.count)
+    if (!exec->store->reaper.detached.count && !exec->tree->expiry.dirs.count)
         return false;
     for (; (dentry = inode_dir_dentry(dir)); dir = dentry->dir)
         if (inode_has_expired(dir, exec->expiry_now_ns))
@@ -85,23 +85,23 @@ static int reap_one(struct exec *exec)
     struct store *store = exec->store;
     uint64_t id;
     struct dentry *first;
-    struct inode *dir = store->reaped_dir ? tree_find(exec->tree, store->reaped_dir) : NULL;
-    if (!dir && radix_next(&store->detached, 0, &id))
+    struct inode *dir = store->reaper.dir ? tree_find(exec->tree, store->reaper.dir) : NULL;
+    if (!dir && radix_next(&store->reaper.detached, 0, &id))
         dir = tree_find(exec->tree, id);
     while (dir_list(inode_dir(dir), (struct bytes){0}, &first, 1)) {
         struct inode *inode = dentry_inode(first);
-        store->reaped_dir = dir->id;
+        store->reaper.dir = dir->id;
         if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0) {
             bool expired =
                 inode_has_expired(inode, exec->expiry_now_ns) && (inode_is_dir(inode) || inode_nlink(inode) == 1);
             int rc = exec_remove_name(exec, first, inode_is_dir(inode) ? EFFECT_RMDIR : EFFECT_UNLINK, 0);
-            store->expired += rc == 0 && expired;
+            store->stats.expired += rc == 0 && expired;
             return rc < 0 ? rc : 1;
         }
         dir = inode;
     }
     const struct dentry *up = inode_dir_dentry(dir);
-    store->reaped_dir = up ? up->dir->id : 0;
+    store->reaper.dir = up ? up->dir->id : 0;
     if (!up)
         remove_detached(exec, dir->id);
     return !up;
@@ -127,12 +127,12 @@ static bool blocks_rename(const struct store *store)
 
 size_t store_reap(struct store *store, size_t max)
 {
-    if (!store->detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
+    if (!store->reaper.detached.count || blocks_rename(store) || !store_has_log_space(store, max * REAP_RECORD_BYTES))
         return 0;
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
     size_t removed = 0;
-    while (removed < max && store->detached.count && !has_query_backlog(store)) {
+    while (removed < max && store->reaper.detached.count && !has_query_backlog(store)) {
         int rc = reap_one(&exec);
         if (rc < 0)
             break;
@@ -149,17 +149,18 @@ size_t store_reap(struct store *store, size_t max)
 static bool resume_detached(struct exec *exec, const struct inode *inode)
 {
     return inode_is_dir(inode) && inode->id != ROOT_ID && !inode_dir_dentry(inode) && dir_count(inode_dir(inode)) &&
-           !radix_find(&exec->store->detached, inode->id) && add_detached(exec, inode->id) == 0;
+           !radix_find(&exec->store->reaper.detached, inode->id) && add_detached(exec, inode->id) == 0;
 }
 
 bool store_release_orphans(struct store *store, size_t max, size_t *released)
 {
     struct exec exec = exec_begin(store, NULL, NULL, NULL);
     exec_set_time(&exec);
-    for (; max > 0 && store->searched_slot < SLOTS; store->searched_slot++, store->searched_sequence = 0) {
-        uint64_t *at = &store->searched_sequence;
+    struct store_reaper *reaper = &store->reaper;
+    for (; max > 0 && reaper->orphan_slot < SLOTS; reaper->orphan_slot++, reaper->orphan_sequence = 0) {
+        uint64_t *at = &reaper->orphan_sequence;
         struct inode *inode;
-        for (; max > 0 && (inode = tree_next(store->state.tree, store->searched_slot, *at, at)); (*at)++, max--) {
+        for (; max > 0 && (inode = tree_next(store->state.tree, reaper->orphan_slot, *at, at)); (*at)++, max--) {
             if (resume_detached(&exec, inode) || !exec_is_orphan(&exec, inode))
                 continue;
             exec_release(&exec, inode->id);
@@ -169,8 +170,8 @@ bool store_release_orphans(struct store *store, size_t max, size_t *released)
             break;
     }
     exec_end(&exec);
-    bool has_more = store->searched_slot < SLOTS;
+    bool has_more = reaper->orphan_slot < SLOTS;
     if (!has_more)
-        store->searched_slot = 0;
+        reaper->orphan_slot = 0;
     return has_more;
 }

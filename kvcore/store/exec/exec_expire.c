@@ -51,7 +51,7 @@ int exec_expire(struct exec *exec, struct inode *inode)
 {
     uint32_t names = names_of(inode);
     int rc = drop_names(exec, inode, EFFECT_EXPIRED, names < EXPIRED_NAMES_MAX ? names : EXPIRED_NAMES_MAX);
-    exec->store->expired += rc == 0 && names <= EXPIRED_NAMES_MAX;
+    exec->store->stats.expired += rc == 0 && names <= EXPIRED_NAMES_MAX;
     return rc;
 }
 

@@ -118,6 +118,31 @@ struct store_hooks {
     bool (*purge_slots)(struct store *store, size_t max);                    /* store_purge_slots */
 };
 
+/* The background removal of detached directories and orphans (exec_detach.c). */
+struct store_reaper {
+    struct radix detached; /* ids of detached directories that await store_reap */
+    uint64_t dir;          /* the directory where store_reap continues */
+    unsigned orphan_slot;  /* with orphan_sequence: where store_release_orphans continues */
+    uint64_t orphan_sequence;
+};
+
+/* The locks that sessions have lost (fencing.h). */
+struct store_fencing {
+    struct locks expired_locks;             /* locks of expired sessions, until a conflicting lock is granted */
+    LIST_HEAD(, session) expiring_sessions; /* sessions whose locks are still being moved to expired_locks */
+    uint64_t revoked_index;                 /* the last record in which a session lost locks; grants wait for it */
+    bool has_unlogged_revocations;
+};
+
+/* Counters for `info` and for the log. */
+struct store_stats {
+    uint64_t requests, op_counts[KV_OP_COUNT];
+    uint64_t expired;               /* inodes removed by expiry */
+    uint64_t evicted, evicted_dirs; /* evicted files and directories */
+    uint64_t rejected;              /* writes rejected because the store was full */
+    const char *rejected_advice;    /* static text: the cause of the last such rejection, and what to do */
+};
+
 struct store {
     struct store_options options;
     struct store_hooks hooks;
@@ -128,10 +153,7 @@ struct store {
     struct radix holder_counts;  /* id of each held inode -> number of holders (exec_hold.c) */
     const struct users *users;   /* borrowed; NULL if there are no users */
     struct radix queried_inodes; /* with users: id of each inode in an in-use query -> the query's number */
-    struct radix detached;       /* ids of detached directories that await store_reap (exec_detach.c) */
-    uint64_t reaped_dir;         /* the directory where store_reap continues */
-    unsigned searched_slot;      /* where store_release_orphans continues */
-    uint64_t searched_sequence;
+    struct store_reaper reaper;
     struct store_storage *storage; /* borrowed; NULL if the store is only in memory */
     /* the log is replicated, so replies wait until the replicas have the writes that they report (aof_writer.h) */
     bool is_replicated;
@@ -157,18 +179,14 @@ struct store {
     uint64_t node_id;                  /* id of the data directory; 0 if there is none or it is not known yet */
     bool (*may_log)(void *user);       /* see store_may_log; NULL if the node needs no lease */
     void *may_log_user;
-    bool has_postponed_ends;     /* resumable sessions have sent `bye` and disconnected while store_may_log was false */
-    struct buf ended_holds;      /* `held` (struct radix) of ended sessions whose release is postponed (cleanup.h) */
+    bool has_postponed_ends; /* resumable sessions have sent `bye` and disconnected while store_may_log was false */
+    struct buf ended_holds;  /* `held` (struct radix) of ended sessions whose release is postponed (cleanup.h) */
+    void (*on_cleanup)(void *user); /* see cleanup.h */
+    void *cleanup_user;
     struct coherence *coherence; /* borrowed; NULL if no leases are granted */
     struct deferred_queue deferred;
     struct locks locks;
-    /* locks of expired sessions, until a conflicting lock is granted (fencing.h) */
-    struct locks expired_locks;
-    LIST_HEAD(, session) expiring_sessions; /* sessions whose locks are still being moved to expired_locks */
-    void (*on_cleanup)(void *user);         /* see cleanup.h */
-    void *cleanup_user;
-    uint64_t revoked_index; /* the last record in which a session lost locks; grants wait for it */
-    bool has_unlogged_revocations;
+    struct store_fencing fencing;
     struct lock_requests grace_lock_requests; /* lock requests that wait for the grace period to end */
     struct post_op_attrs post_op_attrs;       /* inodes that the current request has changed */
     struct watches *watches;                  /* borrowed; if NULL, `watch` is rejected */
@@ -184,13 +202,7 @@ struct store {
     struct bytes request_value;         /* the current request's value; valid until the sinks' on_end has returned */
     size_t nlink_steps;                 /* the current request's remaining budget for expiry_due_subdirs */
     struct session_entry session_entry; /* for the current request's record; cleared when the request ends */
-    uint64_t requests;                  /* number of requests so far */
-    uint64_t expired;                   /* number of inodes removed by expiry */
-    uint64_t evicted;                   /* number of evicted files */
-    uint64_t evicted_dirs;              /* number of evicted directories */
-    uint64_t rejected;                  /* number of writes rejected because the store was full */
-    const char *rejected_advice;        /* static text: the cause of the last such rejection, and what to do */
-    uint64_t op_counts[KV_OP_COUNT];
+    struct store_stats stats;
     struct walk_cache walk_cache;
     struct buf scratch[2]; /* memory that replies point to: rows (pieces, entries, fields), and text */
 };
@@ -263,7 +275,7 @@ uint64_t store_expires_in_ms(const struct store *store);
 
 /* Frees up to `max` inodes of detached directories, and returns their number. Call this periodically. */
 size_t store_reap(struct store *store, size_t max);
-static inline bool store_is_reaping(const struct store *store) { return store->detached.count; }
+static inline bool store_is_reaping(const struct store *store) { return store->reaper.detached.count; }
 
 /* Returns whether the store may expire or evict the inode now. It may not while the inode is frozen or being
  * imported. */

@@ -116,7 +116,7 @@ int lock_handoff_encode(struct buf *out, const struct store *store, const struct
 
 void lock_handoff_drop_locks(struct store *store, uint64_t id)
 {
-    locks_clear_inode(&store->expired_locks, id);
+    locks_clear_inode(&store->fencing.expired_locks, id);
     if (!locks_has(&store->locks, id))
         return;
     store_cancel_migrating_locks(store, &(struct migrating_set){.id = id});

@@ -77,12 +77,12 @@ int exec_INFO(struct exec *exec)
     fields_number(&fields, "keyspace.held", store->holder_counts.count);
     fields_number(&fields, "keyspace.in_use", store->open_inodes.local);
     fields_number(&fields, "keyspace.expiring", expiry_count(&store->state.tree->expiry));
-    fields_number(&fields, "keyspace.expired", store->expired);
-    fields_number(&fields, "keyspace.evicted", store->evicted);
-    fields_number(&fields, "keyspace.evicted_dirs", store->evicted_dirs);
-    fields_number(&fields, "keyspace.refused", store->rejected);
+    fields_number(&fields, "keyspace.expired", store->stats.expired);
+    fields_number(&fields, "keyspace.evicted", store->stats.evicted);
+    fields_number(&fields, "keyspace.evicted_dirs", store->stats.evicted_dirs);
+    fields_number(&fields, "keyspace.refused", store->stats.rejected);
     fields_number(&fields, "stats.sessions", store->session_count);
-    fields_number(&fields, "stats.requests", store->requests);
+    fields_number(&fields, "stats.requests", store->stats.requests);
     sessions_info(store, &fields);
     cluster_info(store, &fields);
     fields_number(&fields, "locks.held", store->locks.held);
@@ -97,8 +97,8 @@ int exec_INFO(struct exec *exec)
 #undef X
     };
     for (int op = 0; op < KV_OP_COUNT; op++)
-        if (store->op_counts[op])
-            fields_number(&fields, calls[op], store->op_counts[op]);
+        if (store->stats.op_counts[op])
+            fields_number(&fields, calls[op], store->stats.op_counts[op]);
     if (exec->request->name.len && fields.rows->len == 0 && fields.error == 0)
         return kv_reply_fail(exec->reply, -EINVAL, "info: there is no section '%.*s'", (int)exec->request->name.len,
                              exec->request->name.data);

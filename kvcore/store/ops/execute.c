@@ -253,8 +253,8 @@ static void run_handler(struct exec *exec, enum durability level)
     exec_end(exec);
     if (rc == -EINPROGRESS) {
         exec->outcome->yields = true;
-        store->requests--; /* only the final run of the request counts */
-        store->op_counts[request->op]--;
+        store->stats.requests--; /* only the final run of the request counts */
+        store->stats.op_counts[request->op]--;
     }
     if (rc < 0 && reply->error == 0)
         kv_reply_fail(reply, rc, "%s: %s", info->name, error_text(rc));
@@ -272,8 +272,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     struct store_outcome outcome = {0};
     trim_scratch(store);
     clear_reply(reply);
-    store->requests++;
-    store->op_counts[request->op]++;
+    store->stats.requests++;
+    store->stats.op_counts[request->op]++;
     enum durability level = DURABILITY_MEMORY;
     eviction_end_reservation(&store->eviction, session->id); /* a request that yields again renews the reservation */
     if (check_request(store, session, request, reply) < 0 || level_of(store, request, &level, reply) < 0)
@@ -317,7 +317,7 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     session->has_pending_recalls = outcome.yields && (session->has_pending_recalls || outcome.recalls);
     if (store->coherence && store->coherence->grants.any)
         store_scope_add_leases(store, session->resumable, request, reply, &outcome.commit_wait);
-    if (store->has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
+    if (store->fencing.has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
 }

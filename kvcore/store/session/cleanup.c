@@ -13,8 +13,8 @@ void cleanup_set_callback(struct store *store, void (*on_cleanup)(void *user), v
 
 static bool has_work(const struct store *store)
 {
-    return locks_has_abandoned(&store->locks) || locks_has_abandoned(&store->expired_locks) ||
-           !LIST_EMPTY(&store->expiring_sessions) || (store->coherence && store->coherence->leases.abandoned) ||
+    return locks_has_abandoned(&store->locks) || locks_has_abandoned(&store->fencing.expired_locks) ||
+           !LIST_EMPTY(&store->fencing.expiring_sessions) || (store->coherence && store->coherence->leases.abandoned) ||
            (store->ended_holds.len && !store->is_replica && store_may_log(store));
 }
 
@@ -27,9 +27,9 @@ void cleanup_schedule(struct store *store)
 bool cleanup_step(struct store *store)
 {
     locks_purge(&store->locks, CLEANUP_SLICE);
-    locks_purge(&store->expired_locks, CLEANUP_SLICE);
-    if (!LIST_EMPTY(&store->expiring_sessions))
-        fencing_expire_locks(store, LIST_FIRST(&store->expiring_sessions), CLEANUP_SLICE);
+    locks_purge(&store->fencing.expired_locks, CLEANUP_SLICE);
+    if (!LIST_EMPTY(&store->fencing.expiring_sessions))
+        fencing_expire_locks(store, LIST_FIRST(&store->fencing.expiring_sessions), CLEANUP_SLICE);
     if (store->coherence)
         leases_purge(&store->coherence->leases, CLEANUP_SLICE);
     store_end_postponed(store);

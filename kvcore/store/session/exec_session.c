@@ -99,7 +99,7 @@ static void release_all(struct store *store, struct session *session, enum sessi
     exec_release_session(&exec, session);
     exec_end(&exec);
     if (had_locks && exec.changed)
-        store->revoked_index = exec.index;
+        store->fencing.revoked_index = exec.index;
     cleanup_schedule(store);
 }
 

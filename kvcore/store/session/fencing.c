@@ -44,8 +44,8 @@ void fencing_explain_denial(struct exec *exec)
 void fencing_record_grant(struct store *store, uint64_t id, const struct lock_spec *spec)
 {
     const struct lock_spec *expired;
-    while ((expired = locks_test(&store->expired_locks, id, spec)))
-        locks_drop_on_inode(&store->expired_locks, id, expired->locker);
+    while ((expired = locks_test(&store->fencing.expired_locks, id, spec)))
+        locks_drop_on_inode(&store->fencing.expired_locks, id, expired->locker);
 }
 
 int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *spec, struct lock_wait *wait)
@@ -59,8 +59,8 @@ int fencing_acquire(struct store *store, uint64_t id, const struct lock_spec *sp
 void fencing_delay_grant(const struct store *store, struct durability_wait *wait)
 {
     enum durability level = store->options.durability;
-    if (store_reads_wait(store, level) && wait->index < store->revoked_index)
-        *wait = store_wait_least(store, (struct durability_wait){store->revoked_index, level, true});
+    if (store_reads_wait(store, level) && wait->index < store->fencing.revoked_index)
+        *wait = store_wait_least(store, (struct durability_wait){store->fencing.revoked_index, level, true});
 }
 
 /* --- reclaims --- */
@@ -86,8 +86,9 @@ int fencing_reclaim(struct exec *exec, uint64_t id, const struct lock_spec *spec
     struct session *session = exec->session;
     if (session->resumable && session->resumable->awaiting_reclaim && !session->resumable->locks_unchecked)
         return reclaim_in_grace_period(exec, id, spec);
-    if (locks_is_held_by(&store->expired_locks, id, &session->expired_locker)) {
-        locks_move(&store->expired_locks, id, &session->expired_locker, &store->locks, &session->locker, SIZE_MAX);
+    if (locks_is_held_by(&store->fencing.expired_locks, id, &session->expired_locker)) {
+        locks_move(&store->fencing.expired_locks, id, &session->expired_locker, &store->locks, &session->locker,
+                   SIZE_MAX);
         if (session->non_admin)
             store_revoke_unauthorized_locks(store, id);
     }
@@ -113,7 +114,7 @@ int fencing_clear_unchecked(struct exec *exec)
 static void set_expiring(struct store *store, struct session *session, bool is_expiring)
 {
     if (is_expiring && !session->is_expiring)
-        LIST_INSERT_HEAD(&store->expiring_sessions, session, expiring);
+        LIST_INSERT_HEAD(&store->fencing.expiring_sessions, session, expiring);
     else if (!is_expiring && session->is_expiring)
         LIST_REMOVE(session, expiring);
     session->is_expiring = is_expiring;
@@ -127,13 +128,13 @@ void fencing_expire_locks(struct store *store, struct session *session, size_t m
 {
     struct locker *held = &session->locker, *expired = &session->expired_locker;
     if (session->expiring_inode && !locks_is_held_by(&store->locks, session->expiring_inode, held))
-        locks_drop_on_inode(&store->expired_locks, session->expiring_inode, expired);
+        locks_drop_on_inode(&store->fencing.expired_locks, session->expiring_inode, expired);
     while (held->count && max > 0) {
         uint64_t id = locker_any_inode(held);
-        if (id == session->expiring_inode && !locks_is_held_by(&store->expired_locks, id, expired))
+        if (id == session->expiring_inode && !locks_is_held_by(&store->fencing.expired_locks, id, expired))
             max -= locks_drop_some_on_inode(&store->locks, id, held, max);
         else
-            max -= locks_move(&store->locks, id, held, &store->expired_locks, expired, max);
+            max -= locks_move(&store->locks, id, held, &store->fencing.expired_locks, expired, max);
         session->expiring_inode = locks_is_held_by(&store->locks, id, held) ? id : 0;
     }
     set_expiring(store, session, held->count);
@@ -148,7 +149,7 @@ void fencing_end_locks(struct store *store, struct session *session)
 
 void fencing_end_expired_locks(struct store *store, struct session *session)
 {
-    locks_abandon(&store->expired_locks, &session->expired_locker, cleanup_limit(store));
+    locks_abandon(&store->fencing.expired_locks, &session->expired_locker, cleanup_limit(store));
     cleanup_schedule(store);
 }
 
@@ -161,21 +162,21 @@ void fencing_record_revocation(struct store *store, struct session *session)
     if (resumable->locks_unchecked)
         return;
     sessions_before_change(&store->state.sessions, resumable);
-    resumable->locks_unchecked = resumable->revocation_unlogged = store->has_unlogged_revocations = true;
+    resumable->locks_unchecked = resumable->revocation_unlogged = store->fencing.has_unlogged_revocations = true;
 }
 
 void fencing_log_revocations(struct store *store)
 {
     struct session *session;
-    if (!store->has_unlogged_revocations)
+    if (!store->fencing.has_unlogged_revocations)
         return;
-    store->has_unlogged_revocations = false;
+    store->fencing.has_unlogged_revocations = false;
     TAILQ_FOREACH(session, &store->all_sessions, all) {
         if (!session->resumable || !session->resumable->revocation_unlogged)
             continue;
         session->resumable->revocation_unlogged = false;
         store_log_session(store, session->resumable);
-        store->revoked_index = store->state.index;
+        store->fencing.revoked_index = store->state.index;
     }
 }
 

@@ -7,7 +7,7 @@
  * file. The check needs no history, so it also works for a request that is resent to a new primary or to another shard.
  * A mount loses all its locks on a file or none, so the request need not name a lock.
  *
- * Expiry: the locks of an expired session move to store->expired_locks, where they block no request. When a conflicting
+ * Expiry: the locks of an expired session move to `expired_locks`, where they block no request. When a conflicting
  * lock is granted, the session's expired locks on that file are dropped. The client can reclaim the others when it
  * reconnects. The table is only in memory, so a restart, a failover or a slot migration makes the loss permanent.
  *

@@ -112,7 +112,7 @@ void store_become_replica(struct store *store, const char *primary)
     if (store->is_replica)
         return;
     store->is_replica = true;
-    store->revoked_index = 0;
+    store->fencing.revoked_index = 0;
     TAILQ_FOREACH(session, &store->all_sessions, all)
         /* before any lock is released, or it would be granted to a waiting request */
         deferred_list_drop(&session->deferred);
@@ -129,6 +129,6 @@ void store_become_replica(struct store *store, const char *primary)
     cleanup_schedule(store);
     radix_close(&store->holder_counts, &store->state.tree->mem);
     radix_close(&store->queried_inodes, &store->state.tree->mem);
-    radix_close(&store->detached, &store->state.tree->mem);
-    store->reaped_dir = store->searched_sequence = store->searched_slot = 0;
+    radix_close(&store->reaper.detached, &store->state.tree->mem);
+    store->reaper = (struct store_reaper){0};
 }

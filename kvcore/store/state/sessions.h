@@ -71,8 +71,8 @@ struct session {
     struct radix reserved; /* ids of the unlinked inodes in its cached replies after a restart (exec_hold.c) */
     struct lease_client lease_client; /* the session's leases */
     struct locker locker;             /* the session's locks */
-    struct locker expired_locker;     /* its locks in store->expired_locks */
-    LIST_ENTRY(session) expiring;     /* link in store->expiring_sessions, if is_expiring */
+    struct locker expired_locker;     /* its locks in store->fencing.expired_locks */
+    LIST_ENTRY(session) expiring;     /* link in store->fencing.expiring_sessions, if is_expiring */
     uint64_t expiring_inode;          /* the file whose locks have only partly expired so far, or 0 */
     bool is_expiring;
     struct deferred_list deferred;       /* the session's requests with a deferred reply */

@@ -38,9 +38,9 @@ void node_sim_step(struct node_sim *node) { uv_run(&node->loop, UV_RUN_NOWAIT); 
 void node_sim_run_until_idle(struct node_sim *node)
 {
     for (int quiet = 0; quiet < IDLE_ITERATIONS; quiet++) {
-        uint64_t requests = node->engine.store.requests;
+        uint64_t requests = node->engine.store.stats.requests;
         node_sim_step(node);
-        if (loop_sim_work(0) || node->engine.store.requests != requests) /* requests run in time slices */
+        if (loop_sim_work(0) || node->engine.store.stats.requests != requests) /* requests run in time slices */
             quiet = 0;
     }
 }

@@ -448,7 +448,7 @@ static void replies_that_wait_for_a_commit_are_bounded(void **state)
     aof_writer_set_replicated(&f.node.engine.writer, true);
     client_sim_send_times(&f.client, &get, MANY);
     assert_int_equal(count_replies(&f.client), 0);
-    assert_in_range(f.node.engine.store.op_counts[KV_OP_GET], 50, 60);
+    assert_in_range(f.node.engine.store.stats.op_counts[KV_OP_GET], 50, 60);
     commit(1, 1);
     assert_int_equal(count_replies(&f.client), MANY);
 }
@@ -485,7 +485,7 @@ static void without_the_primary_lease_store_requests_are_queued(void **state)
     assert_int_equal(count_replies(&f.client), 0);
     assert_int_equal(call(&f.member, (struct kv_request){.op = KV_OP_INFO}), 0);
     assert_int_equal(f.node.engine.store.state.index, 1);
-    assert_int_equal(f.node.engine.store.op_counts[KV_OP_GET], 100);
+    assert_int_equal(f.node.engine.store.stats.op_counts[KV_OP_GET], 100);
     lease = true;
     server_lease_restored(f.node.server);
     f.client.op = KV_OP_GET;
@@ -499,7 +499,7 @@ static void queued_requests_are_replayed_in_slices_and_in_order(void **state)
 {
     (void)state;
     const struct kv_request get = request_get("a"), ttl = {.op = KV_OP_TTL, .inode = get.inode};
-    const uint64_t *counts = f.node.engine.store.op_counts;
+    const uint64_t *counts = f.node.engine.store.stats.op_counts;
     aof_writer_set_replicated(&f.node.engine.writer, true);
     server_use_lease(f.node.server, has_lease, &f);
     lease = false;

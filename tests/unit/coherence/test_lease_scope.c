@@ -409,7 +409,7 @@ static void unreclaimed_locks_are_dropped_when_reclaim_completes(void **state)
     (void)state;
     struct session *mount = mount_that_lost_a();
     claim(mount, 0);
-    assert_int_equal(f.primary->store.expired_locks.held, 0);
+    assert_int_equal(f.primary->store.fencing.expired_locks.held, 0);
     assert_int_equal(reclaim(mount, "b/sub/x"), KV_LOCKLOST);
 }
 

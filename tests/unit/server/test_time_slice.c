@@ -107,9 +107,9 @@ static uint64_t run_until(uint64_t (*counter)(void), uint64_t goal)
     return largest;
 }
 
-static uint64_t count_requests(void) { return f.engine.store.requests; }
+static uint64_t count_requests(void) { return f.engine.store.stats.requests; }
 static uint64_t count_locks(void) { return f.engine.store.locks.held; }
-static uint64_t count_unlocks(void) { return f.engine.store.op_counts[KV_OP_UNLOCK]; }
+static uint64_t count_unlocks(void) { return f.engine.store.stats.op_counts[KV_OP_UNLOCK]; }
 
 static uint64_t count_deferred(void)
 {

@@ -139,7 +139,7 @@ static void name_evicted_during_a_request_grants_no_permission(void **state)
     evict_init(&env.store.evict, EVICT_LRU);
     env.store.options.memory_bytes_max = store_used(&env.store);
     EXPECT(-EACCES, al, SET, KEY("hid/g"));
-    assert_int_equal(env.store.evicted, 0);
+    assert_int_equal(env.store.stats.evicted, 0);
     EXPECT(-EACCES, al, SET, KEY("ro/units/one/link"), .value = bytes_make(value.data, 2000));
     assert_int_equal(env_id(&env, "ro/units/one"), 0);
 }
@@ -413,7 +413,7 @@ static void a_request_that_must_fail_evicts_nothing(void **state)
     EXPECT(-EINVAL, nobody, SET, KEY("no//key"), .value = value);
     EXPECT(-EINVAL, nobody, SET, .inode = kv_ref_name(ROOT_ID, bytes_of("no/name")), .value = value);
     EXPECT(-ENOTDIR, al, SET, .inode = kv_ref_name(env_id(&env, "ro/f"), bytes_of("x")), .value = value);
-    assert_int_equal(env.store.evicted, 0);
+    assert_int_equal(env.store.stats.evicted, 0);
 }
 
 /* Returns a key of nearly maximum length under `top`, with about 500 components. */

@@ -349,7 +349,7 @@ TEST(names_of_an_expired_file_are_removed_in_slices_but_reusable_immediately)
     store_expire(&cache.store, 100);
     assert_int_equal(dir_count(dir), KEYS - 2 * EXPIRED_NAMES_MAX);
     advance_ms(1);
-    assert_true(dir_count(dir) == 1 && cache.store.expired == 1);
+    assert_true(dir_count(dir) == 1 && cache.store.stats.expired == 1);
 }
 
 /* --- watchers --- */
@@ -552,11 +552,11 @@ TEST(a_large_write_evicts_in_slices_and_reserves_the_freed_memory)
     f.sessions[0].may_yield = true;
     unsigned slices = 1;
     for (uint64_t evicted = 0; run_as(&f.sessions[0], large).yields; slices++) {
-        assert_in_range(cache.store.evicted - evicted, 0, KEYS * 2 / 3);
+        assert_in_range(cache.store.stats.evicted - evicted, 0, KEYS * 2 / 3);
         uint64_t used = store_used(&cache.store);
         fill(50);
         assert_true(store_used(&cache.store) <= used + limit / 64);
-        evicted = cache.store.evicted;
+        evicted = cache.store.stats.evicted;
         assert_true(slices < 1000);
     }
     assert_true(slices > 1 && exists(large.inode) && cache.store.eviction.reserved_bytes == 0);

@@ -17,7 +17,7 @@ static void open_full(enum evict_policy policy)
 {
     cache_open(policy);
     fill(CAPACITY * 3 / 2);
-    assert_true(cache.store.evicted > 0);
+    assert_true(cache.store.stats.evicted > 0);
 }
 
 /* Asserts that the store evicted enough for the last write, and at most a few files more. */
@@ -68,11 +68,11 @@ static void every_kind_of_write_evicts_what_it_needs_and_no_more(void **state)
         expect_just_full();
         DO(CREATE, key("new"));
         DO(FALLOCATE, key("new"), .length = LIMIT / 4);
-        uint64_t evicted = cache.store.evicted;
+        uint64_t evicted = cache.store.stats.evicted;
         DO(WRITE, key("new"), .value = ZEROS(LIMIT / 4));
-        assert_in_range(cache.store.evicted, evicted, evicted + CAPACITY / 40);
+        assert_in_range(cache.store.stats.evicted, evicted, evicted + CAPACITY / 40);
         expect_just_full();
-        assert_int_equal(cache.store.rejected, 0);
+        assert_int_equal(cache.store.stats.rejected, 0);
         cache_close(state);
     }
 }
@@ -91,14 +91,14 @@ static void a_write_that_fails_or_needs_nothing_evicts_nothing(void **state)
 {
     open_full(EVICT_LRU);
     DO(SET, key("big"), .value = ZEROS(LIMIT / 4));
-    uint64_t evicted = cache.store.evicted;
+    uint64_t evicted = cache.store.stats.evicted;
     DO(SET, key("big"), .value = ZEROS(LIMIT / 4));
     DO(WRITE, key("big"), .value = ZEROS(LIMIT / 4));
     assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT / 2), .options = KV_OPT_NX), -EEXIST);
     assert_int_equal(RUN(SET, key("big/below"), .value = ZEROS(LIMIT / 2)), -ENOTDIR);
     assert_int_equal(RUN(SET, key("big"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
     assert_int_equal(RUN(SET, key("huge"), .value = ZEROS(LIMIT + 1)), -ENOSPC);
-    assert_int_equal(cache.store.evicted, evicted);
+    assert_int_equal(cache.store.stats.evicted, evicted);
     cache_close(state);
 }
 
@@ -209,10 +209,10 @@ static void a_store_above_its_limit_shrinks_in_steps_and_accepts_every_write(voi
         DO(SET, key("small/%d", i), .value = ZEROS(10));
     cache.store.options.memory_bytes_max = LIMIT / 8;
     for (int writes = 0; store_used(&cache.store) > LIMIT / 8; writes++) {
-        uint64_t evicted = cache.store.evicted;
+        uint64_t evicted = cache.store.stats.evicted;
         assert_true(writes < 100);
         fill(1);
-        assert_true(cache.store.evicted - evicted < 5000);
+        assert_true(cache.store.stats.evicted - evicted < 5000);
     }
     cache_close(state);
 }
@@ -262,7 +262,7 @@ static void an_mset_never_evicts_its_own_keys(void **state)
         fill(1);
     assert_int_equal(
         cache_run(&(struct kv_request){.op = KV_OP_MSET, .inodes = refs, .values = values, .inode_count = KEYS}), 0);
-    assert_int_equal(cache.store.evicted, cache.filled - count_filled());
+    assert_int_equal(cache.store.stats.evicted, cache.filled - count_filled());
     cache_close(state);
 }
 
@@ -299,8 +299,8 @@ static void without_a_policy_only_implicit_directories_are_reclaimed_and_only_wh
         if (store_used(&cache.store) < LIMIT - LIMIT / 100)
             assert_true(exists(key("users/0/deep")));
     }
-    assert_true(cache.store.evicted_dirs > 30000);
-    assert_int_equal(cache.store.evicted, 0);
+    assert_true(cache.store.stats.evicted_dirs > 30000);
+    assert_int_equal(cache.store.stats.evicted, 0);
     assert_true(exists(key("users/made")) && exists(key("users/deleted")));
     cache_close(state);
 }

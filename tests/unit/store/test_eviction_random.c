@@ -147,7 +147,7 @@ static void eviction_keeps_its_rules_and_a_replica_stays_equal(void **state)
                 advance_ms(0);
         }
         print_message("%s: %u evictions, %llu writes rejected\n", evict_policy_names[policy], evictions,
-                      (unsigned long long)cache.store.rejected);
+                      (unsigned long long)cache.store.stats.rejected);
         assert_true(evictions > 0);
         char *expected = tree_dump(cache.store.state.tree), *found = tree_dump(replica);
         assert_int_equal(tree_dump_compare(expected, found), 0);

@@ -223,7 +223,7 @@ static void directory_of_expired_entries_is_removed_in_one_effect(void **state)
         assert_int_equal(op(fixture, KV_OP_GET, "d/1"), -ENOENT);
         assert_int_equal(op(fixture, KV_OP_RMDIR, replaces ? "d" : "other"), 0);
         expect_left(fixture, 1);
-        assert_int_equal(fixture->store.expired, 1000 * (replaces + 1));
+        assert_int_equal(fixture->store.stats.expired, 1000 * (replaces + 1));
     }
 }
 

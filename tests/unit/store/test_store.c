@@ -204,7 +204,7 @@ static void key_expires_exactly_at_its_deadline(void **state)
     assert_int_equal(op(fixture, KV_OP_GET, "k"), -ENOENT);
     assert_int_equal(store_expire(&fixture->store, 10), 1);
     assert_int_equal(fixture->store.state.tree->inode_count, 1);
-    assert_int_equal(fixture->store.expired, 1);
+    assert_int_equal(fixture->store.stats.expired, 1);
 }
 
 static void set_without_ttl_clears_the_old_ttl(void **state)
@@ -348,7 +348,7 @@ static void full_store_with_lru_evicts_idle_keys(void **state)
         assert_int_equal(op(fixture, KV_OP_GET, "used"), 0);
         assert_true(fixture->store.state.tree->mem.used <= fixture->store.options.memory_bytes_max);
     }
-    assert_true(fixture->store.evicted > 1000);
+    assert_true(fixture->store.stats.evicted > 1000);
     assert_int_equal(op(fixture, KV_OP_GET, "k0"), -ENOENT);
     assert_int_equal(op(fixture, KV_OP_GET, "k1999"), 0);
     fixture->store.options.memory_bytes_max = 1; /* no amount of eviction is enough */
