@@ -221,8 +221,8 @@ static void close_cancels_pending_calls_and_rejects_new_calls(void **state)
     use_host("slow.test");
     call(&unsent, 22, LONG_MS);
     peers_close(&f.peers, on_closed, NULL);
-    expect_outcome(&sent, -ECANCELED, "ending");
-    expect_outcome(&unsent, -ECANCELED, "ending");
+    expect_outcome(&sent, -ECANCELED, "shutting down");
+    expect_outcome(&unsent, -ECANCELED, "shutting down");
     assert_int_equal(sent.next_rc, -ECANCELED);
     loop_until(&f.loop, f.closed && !f.server.conn_count);
     assert_int_equal(never.ended, 0);
@@ -236,7 +236,7 @@ static void close_does_not_wait_for_name_resolution(void **state)
     call(&outcome, 11, LONG_MS);
     loop_until(&f.loop, lookup_started);
     peers_close(&f.peers, on_closed, NULL);
-    expect_outcome(&outcome, -ECANCELED, "ending");
+    expect_outcome(&outcome, -ECANCELED, "shutting down");
     loop_until(&f.loop, f.closed);
     lookup_may_end = true;
     assert_int_equal(f.server.accepted, 0);
