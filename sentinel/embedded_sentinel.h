@@ -1,5 +1,5 @@
-/* Runs a sentinel with the built-in registers inside another program. The sentinel has its own thread and event loop,
- * so that neither side waits for the other's disk I/O or slow requests.
+/* Runs a sentinel inside another program, with its shared state replicated by the built-in Paxos rather than etcd. The
+ * sentinel has its own thread and event loop, so that neither side waits for the other's disk I/O or slow requests.
  */
 #ifndef KV_SENTINEL_EMBEDDED_SENTINEL_H
 #define KV_SENTINEL_EMBEDDED_SENTINEL_H

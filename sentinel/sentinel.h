@@ -1,5 +1,5 @@
-/* A running sentinel. It accepts connections, shares the registers with the other sentinels, and runs a monitor for
- * each shard, which fails the shard over if its primary goes down.
+/* A running sentinel. It accepts connections, shares the shard memberships and the slot map with the other sentinels,
+ * and runs a monitor for each shard, which fails the shard over if its primary goes down.
  *
  *    clients, nodes, other sentinels ──> requests.c ──> registers.h <──────────┐
  *                                            │ status.c, health_check.h        │ get, swap

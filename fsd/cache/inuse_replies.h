@@ -1,6 +1,6 @@
-/* Replies to the server's in-use queries (kvcore/coherence/inuse_queries.h). A query lists inodes that have lost their
- * last link. The reply, a `keep` request, lists those that this host's kernel still references and may therefore have
- * open. The server then holds these inodes for the mount.
+/* Replies to the server's queries whether unlinked files are still in use (kvcore/coherence/inuse_queries.h). A query
+ * lists inodes that have lost their last link. The reply, a `keep` request, lists those that this host's kernel still
+ * references and may therefore have open. The server then keeps these inodes alive for the mount.
  *
  * The kernel may be about to receive an inode that it does not reference yet, because the reply that returns the inode
  * was delayed at the server while the query arrived. So the reply to a query waits for all earlier requests that may

@@ -1,4 +1,5 @@
-/* Releases unlinked inodes that the store holds for this mount, once the kernel has forgotten them.
+/* Lets the store free unlinked inodes once the kernel has forgotten them. Until this release, the store keeps (holds)
+ * them for the mount, because a program may have them open.
  *
  * Releases are sent in batches, with one batch in flight at a time. A batch that times out, or fails for lack of memory
  * or because of the disk, is retried after a short delay, because the session and its holds may last as long as the

@@ -1,5 +1,6 @@
-/* Verifies after a reconnect that the store still has the mount's locks, with one `stat` with the option `locked` for
- * each locked file. A lost lock is thus logged without waiting for its owner's next call, and is never reclaimed.
+/* Verifies after a reconnect that the store still has the mount's locks, by sending a `stat` for each locked file that
+ * fails unless the mount has a lock on it (option `locked`). A lost lock is thus logged without waiting for its owner's
+ * next call, and is never reclaimed.
  */
 #ifndef KV_FSD_LOCKS_LOCK_CHECK_H
 #define KV_FSD_LOCKS_LOCK_CHECK_H

@@ -1,4 +1,6 @@
-/* The mount's handlers for the operations of fuse_lowlevel.h. Each serves one FUSE request by means of fs.h. */
+/* The mount's handlers for the operations of fuse_lowlevel.h. Each serves one FUSE request by sending requests to the
+ * store through fs.h.
+ */
 #ifndef KV_FSD_OPS_OPS_H
 #define KV_FSD_OPS_OPS_H
 

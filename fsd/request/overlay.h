@@ -1,4 +1,5 @@
-/* Detects that an overlayfs is being mounted with a layer in this mount, and stops using FUSE epochs (recalls.h).
+/* Detects that an overlayfs is being mounted with a layer in this mount, and stops using FUSE epochs, the kernel
+ * feature that invalidates all cached dentries in one step (recalls.h).
  *
  * An overlay keeps references to the dentries of its layers. A dentry from an older epoch never becomes valid again, so
  * the overlay fails there with ESTALE until it is unmounted. A dentry that has only timed out is revalidated. So once

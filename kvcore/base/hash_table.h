@@ -1,4 +1,4 @@
-/* Open addressing with linear probing, over an array that the caller owns.
+/* A hash table with 64-bit keys that uses open addressing and linear probing, in an array that the caller owns.
  *
  * Each entry begins with a uint64_t key; key 0 marks a free entry. The caller allocates and counts the entries, and
  * grows the array before it is full: a probe ends only at its key or at a free entry. A removal shifts later entries

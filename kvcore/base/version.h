@@ -1,3 +1,4 @@
+/* The release number of kvfs, shared by all of its programs. */
 #ifndef KV_BASE_VERSION_H
 #define KV_BASE_VERSION_H
 

@@ -1,4 +1,6 @@
-/* Determines which store `kv` connects to, and with which credentials. */
+/* Determines which store `kv` connects to: the one given with -s, else $KV_STORE, else DEFAULT_STORE. Also finds the
+ * credentials (kvcore/client/connect_options.h).
+ */
 #ifndef KV_CLI_CONNECT_H
 #define KV_CLI_CONNECT_H
 

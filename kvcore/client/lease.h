@@ -1,4 +1,4 @@
-/* Tracks until when a client's leases, and so its cached data, are valid. Pure: the caller supplies all times.
+/* Tracks until when a client's leases, and so its cached data, are valid. No I/O: the caller supplies all times.
  *
  * The server renews a session's leases whenever it receives a message from the session. The client knows only that this
  * happened after it sent the message, so a reply proves that the leases last for one lease duration T from the time of

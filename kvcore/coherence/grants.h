@@ -1,4 +1,6 @@
-/* Decides which leases a reply grants, as listed in coherence.h. Internal to coherence/. */
+/* Decides which leases a reply grants, that is, which of its data the client may cache. coherence.h lists the rules.
+ * Internal to coherence/.
+ */
 #ifndef KV_COHERENCE_GRANTS_H
 #define KV_COHERENCE_GRANTS_H
 

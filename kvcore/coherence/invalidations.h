@@ -1,4 +1,4 @@
-/* Translates an effect into the invalidations that client caches need. A pure function. */
+/* Translates a tree mutation (struct effect) into the invalidations that client caches need. A pure function. */
 #ifndef KV_COHERENCE_INVALIDATIONS_H
 #define KV_COHERENCE_INVALIDATIONS_H
 

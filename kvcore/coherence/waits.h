@@ -1,5 +1,6 @@
-/* Tracks replies that are delayed until recalls are acknowledged. Each lease holder has a wait queue, and a reply may
- * be in several queues. No I/O: the caller passes in events and the time, and sends the replies.
+/* Tracks replies that are delayed until other clients have acknowledged the recall of their leases. Each lease holder
+ * has a wait queue, and a reply may be in several queues. No I/O: the caller passes in events and the time, and sends
+ * the replies.
  *
  *   waits_prepare       before a request executes; preallocates, so that the calls below cannot fail
  *   waits_add           makes its reply wait until a queue's holder acknowledges a recall; may be repeated

@@ -1,4 +1,5 @@
-/* An ordered map from 64-bit integers to pointers. It maps inode ids to inodes, and chunk numbers to chunks.
+/* An ordered map from 64-bit integers to pointers. It maps inode ids to inodes, and a file's chunk numbers to its data.
+ * An inode id consists of a hash slot and a sequence number (kvcore/base/id.h).
  *
  * The map is a trie with 6 bits per level. Each branch has a 64-bit bitmap of the children present and a dense array of
  * those children, indexed by popcount, which grows by allocator size class. A full branch at the lowest level omits the

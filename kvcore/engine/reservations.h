@@ -1,5 +1,6 @@
-/* Keeps the id and index reservations in node.conf (kvcore/persist/aof/epoch.h) ahead of a running store. An id or
- * index is issued only if it is below a limit that is on disk.
+/* Reserves inode ids and log indexes in advance, by saving an upper limit for each in node.conf
+ * (kvcore/persist/aof/epoch.h). An id or index is issued only if it is below the limit on disk, so none is reused after
+ * a crash.
  *
  *    issued ........ due ........ limit        from `due` on, a higher limit is saved in the thread pool
  *

@@ -1,4 +1,6 @@
-/* Helpers for a server's socket endpoints: Unix socket paths, and peer addresses as text. */
+/* Prepares the path of a server's Unix socket, and formats peer addresses as text. Only a stale socket is ever removed,
+ * never another file or a socket on which a process listens.
+ */
 #ifndef KV_NET_ENDPOINT_H
 #define KV_NET_ENDPOINT_H
 

@@ -1,12 +1,12 @@
-/* The interface between the server (kvcore/server) and replication (replica/), which handles the operations with flag
- * M. The two have no other dependency on each other.
+/* The interface between the server (kvcore/server) and replication (replica/), which handles the membership operations
+ * (flag M in op_list.h). The two have no other dependency on each other.
  *
  * The server authenticates the client before it forwards a request.
  *
  * The service marks a connection between nodes as internal (conn->internal) when it handles the first message from it.
- * Its output is then never held back, and it survives server_close_clients. An operator's connection may be marked too,
- * so that the reply that reports a step-down is delivered. If the store later sends on such a connection, it reverts to
- * a client connection.
+ * Its output is then never delayed until a write commits, and it survives server_close_clients. An operator's
+ * connection may be marked too, so that the reply that reports a step-down is delivered. If the store later sends on
+ * such a connection, it reverts to a client connection.
  */
 #ifndef KV_NET_SERVICE_H
 #define KV_NET_SERVICE_H

@@ -1,4 +1,4 @@
-/* Signals that were ignored when the program started. */
+/* Detects signals that the parent process has set to be ignored, so that the program leaves them ignored. */
 #ifndef KV_OS_SIGNAL_STATE_H
 #define KV_OS_SIGNAL_STATE_H
 

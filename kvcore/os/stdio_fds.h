@@ -1,4 +1,6 @@
-/* Ensures that file descriptors 0, 1 and 2 are open. */
+/* Ensures that file descriptors 0, 1 and 2 are open, so that no socket or data file gets one of these numbers and
+ * receives the program's output.
+ */
 #ifndef KV_OS_STDIO_FDS_H
 #define KV_OS_STDIO_FDS_H
 

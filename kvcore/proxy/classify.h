@@ -1,4 +1,4 @@
-/* Classifies a request, which determines how the proxy handles it. Pure. */
+/* Classifies a request, which determines how the proxy handles it. No I/O. */
 #ifndef KV_PROXY_CLASSIFY_H
 #define KV_PROXY_CLASSIFY_H
 

@@ -1,6 +1,6 @@
-/* A downstream is one client's connection to the proxy, until it closes or becomes a tunnel. downstream.c dispatches
- * its messages, forward.c forwards them, local_ops.c executes those that the proxy handles itself, and pending_tunnel.c
- * sets up tunnels.
+/* A downstream is one client's connection to the proxy, until it closes or becomes a tunnel, which relays its bytes to
+ * one node unparsed. downstream.c dispatches its messages, forward.c forwards them, local_ops.c executes those that the
+ * proxy handles itself, and pending_tunnel.c sets up tunnels.
  *
  * Sessions: requests normally go through a pool, a store client whose session many downstreams share. On its first
  * request that needs a session of its own (classify.h), a downstream gets a dedicated client, which carries all its

@@ -1,4 +1,4 @@
-/* Tracks the primary of each shard, as the target for tunnels.
+/* Tracks the primary of each shard, so that the proxy knows where to relay a tunneled client connection (tunnel.h).
  *
  * A tracker is a primary_conn (kvcore/client/link/primary_conn.h) that carries no requests. It finds the primary as any
  * client does, and always behaves as if a reply were outstanding, so it pings the primary and polls the other members

@@ -1,4 +1,5 @@
-/* Queues requests while the primary has no lease.
+/* Queues requests while the primary's leader lease has expired, so that a primary that may have been replaced does not
+ * execute them.
  *
  * A primary whose lease has expired may have been replaced. It would have to truncate anything that it logged in that
  * state, and because the tree cannot undo a record, it would have to reload the whole store. Requests are therefore not

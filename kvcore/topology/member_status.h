@@ -1,5 +1,6 @@
 /* The request and reply of the operation `member`, with which members and sentinels query a member's role, epoch and
- * log position, and their encoding (peer_codec.h). The request can also deliver a membership or ask for a promise.
+ * log position, and their encoding (peer_codec.h). The request can also deliver a membership or ask the member to
+ * reject primaries of older epochs.
  */
 #ifndef KV_TOPOLOGY_MEMBER_STATUS_H
 #define KV_TOPOLOGY_MEMBER_STATUS_H

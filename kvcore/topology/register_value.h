@@ -1,5 +1,5 @@
-/* The request and reply of the operation `register`, with which a node reads or updates one of the sentinels' registers
- * (sentinel/core/registers.h), and their encoding (peer_codec.h).
+/* The request and reply of the operation `register`, with which a node reads or updates a compare-and-swap record that
+ * the sentinels keep, such as a shard's membership (sentinel/core/registers.h), and their encoding (peer_codec.h).
  */
 #ifndef KV_TOPOLOGY_REGISTER_VALUE_H
 #define KV_TOPOLOGY_REGISTER_VALUE_H

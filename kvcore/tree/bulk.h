@@ -1,4 +1,6 @@
-/* Tracks the directories whose name index is dropped during a bulk load. See tree_bulk_begin. */
+/* Tracks the directories whose sorted name index is dropped during a bulk load, so that it can be rebuilt afterwards.
+ * See tree_bulk_begin.
+ */
 #ifndef KV_TREE_BULK_H
 #define KV_TREE_BULK_H
 

@@ -1,6 +1,6 @@
 /* Replication in kvcored: runs the state machine of replica/member/member.h with real I/O. This module passes events
- * and the time to the member, and performs its effects on the engine, the server and the network. The member makes the
- * decisions.
+ * and the time to the member, and performs the resulting actions on the engine, the server and the network. The member
+ * makes the decisions.
  *
  *               on_append: the primary's records          on_ack: the replicas' progress
  *    primary_link ───────────────┐                          ┌─────────────────── senders

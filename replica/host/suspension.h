@@ -1,4 +1,5 @@
-/* Suspends an empty node that a shard polls as one of its members, because that member's disk was probably lost.
+/* Stops an empty node from serving clients if a shard contacts it as an existing member, which usually means that the
+ * member has lost its disk.
  *
  * The node must not become a second store, so it serves no keys until an operator decides. It does not join
  * automatically, because it may be a new store at a reused address. Writes just after the start do not prevent the

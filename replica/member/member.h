@@ -1,6 +1,6 @@
-/* The state machine of a shard member, which makes all of a node's replication decisions. Pure: each step takes an
- * event and the time, and there is no socket, file or clock here. replica/host/replication.h runs it in kvcored, and
- * tests/sim runs the same code under virtual time.
+/* The state machine of a shard member, which makes all of a node's replication decisions. It is given each event and
+ * the time, and uses no socket, file or clock. replica/host/replication.h runs it in kvcored, and tests/sim runs the
+ * same code under virtual time.
  *
  *    member.c              the membership, and the actions of shard.h
  *    member_poll.c         polls of the other members: at a start, before a removal, for a promotion
@@ -8,9 +8,9 @@
  *    member_addresses.c    corrects the addresses of members that have moved
  *    member_identity.c     clones, restored disks, and committed records that must not be discarded
  *    member_progress.c     heartbeats during a long operation
- *    register_client.h     the sentinels' register
+ *    register_client.h     the sentinels' record of the membership
  *
- * Effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next
+ * Side effects go through struct member_host, as in sentinel/paxos/paxos.h, and not into a list of actions: the next
  * decision often depends on whether shard.conf or the first record of an epoch could be written.
  *
  * Without sentinels, the primary owns the configuration. It saves each change in its shard.conf and sends it to the

@@ -1,5 +1,5 @@
-/* Internal functions shared by the files that implement member.h. They run within a step, and use its time,
- * member->now_ms.
+/* Internal functions shared by the files that implement member.h. They run while the member handles one event, and use
+ * that event's time, member->now_ms.
  */
 #ifndef KV_REPLICA_MEMBER_MEMBER_INTERNAL_H
 #define KV_REPLICA_MEMBER_MEMBER_INTERNAL_H

@@ -1,5 +1,6 @@
-/* A member's client for the sentinels' register, which holds the shard's membership. No I/O: each function takes an
- * event and the time, and returns which sentinels to call. Every call gets exactly one register_client_reply.
+/* The client with which a shard member reads and updates its shard's register: the compare-and-swap record in which the
+ * sentinels keep the shard's membership. No I/O: each function takes an event and the time, and returns which sentinels
+ * to call. Every call gets exactly one register_client_reply.
  *
  * A read goes to all sentinels in parallel: reads do not conflict, and they show which sentinels respond. A
  * compare-and-swap goes to the sentinel that replied first, and only after HEDGE_MS to the next one as well, because

@@ -1,7 +1,7 @@
-/* The cluster duties of a shard's primary: it migrates slots to other shards, sends files for cross-shard renames,
- * purges slots that it no longer owns, and keeps its slot map up to date. The migrator modifies its store directly, and
- * does all I/O through struct migrator_host. The receiving side needs no such module, because the store handles the
- * operation `carry`.
+/* The migrator, a state machine that runs on each primary of a cluster. It migrates slots to other shards, sends files
+ * for cross-shard renames, purges slots that it no longer owns, and keeps its slot map up to date. The migrator
+ * modifies its store directly, and does all I/O through struct migrator_host. The receiving side needs no such module,
+ * because the store handles the migrator's requests (the operation `carry`).
  *
  * A slot migration begins when it is added to the slot map, and is driven by its source:
  *

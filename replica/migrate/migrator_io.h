@@ -1,5 +1,5 @@
-/* Runs the migrator (migrator.h) in kvcored: performs its calls to other shards, to the sentinels and to the log. On a
- * node outside any cluster, the only overhead is one comparison per effect.
+/* Runs the slot-migration state machine (migrator.h) in kvcored: performs its calls to other shards, to the sentinels
+ * and to the log. On a node outside any cluster, the only overhead is one comparison per tree mutation.
  *
  * Connections to other nodes are opened on demand (kvcore/client/link/peers.h). A shard's primary is tried at its last
  * known address, then at the address that a replica redirects to, then at the shard's other addresses in turn.

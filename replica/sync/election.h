@@ -1,6 +1,6 @@
 /* Elects a primary from the status replies of a shard's members: after the primary has restarted, and when an operator
- * promotes a replica. No I/O. Without sentinels there is no register: the primary owns the configuration, and each
- * member has only the last version that it received.
+ * promotes a replica. No I/O. Without sentinels, the primary owns the configuration, and each member has only the last
+ * version that it received.
  *
  * A member's log is intact if the member still has the incarnation that the configuration lists. An in-sync member with
  * an intact log has every acknowledged write. Each such write is on at least `min_in_sync` members. So if fewer than

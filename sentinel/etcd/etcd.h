@@ -1,4 +1,6 @@
-/* Implements the registers (registers.h) on etcd 3.4 or later. The sentinel then keeps no state of its own. */
+/* Stores the sentinels' shared compare-and-swap records, called registers (registers.h), in etcd 3.4 or later. The
+ * sentinel then keeps no state of its own.
+ */
 #ifndef KV_SENTINEL_ETCD_ETCD_H
 #define KV_SENTINEL_ETCD_ETCD_H
 

@@ -1,4 +1,5 @@
-/* The keys and values that store the registers in etcd. PREFIX is the setting etcd-prefix with a trailing '/'.
+/* The etcd keys and values that store the sentinels' registers: the compare-and-swap records that hold the shard
+ * memberships and the slot map. PREFIX is the setting etcd-prefix with a trailing '/'.
  *
  *    PREFIXid                   the registers' id, as 16 hexadecimal digits
  *    PREFIXsentinels            comma-separated HOST:PORT of each sentinel

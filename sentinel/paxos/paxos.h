@@ -1,5 +1,5 @@
-/* The built-in registers: replicated compare-and-swap values (registers.h) that use CASPaxos (Rystsov 2018). Every
- * sentinel is both an acceptor and a proposer.
+/* Replicates the sentinels' shared compare-and-swap records, called registers (registers.h), with CASPaxos (Rystsov
+ * 2018). Every sentinel is both an acceptor and a proposer.
  *
  * This core has no sockets and no clock. A host (struct paxos_host) transports its messages and supplies the time:
  * paxos_uv.c with libuv, or a test with virtual time.

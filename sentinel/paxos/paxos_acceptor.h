@@ -1,4 +1,5 @@
-/* The Paxos acceptor of the built-in registers (paxos.h). It syncs every vote to disk before it replies.
+/* The Paxos acceptor for the compare-and-swap records that the sentinels share (paxos.h). It syncs every vote to disk
+ * before it replies.
  *
  * An acceptor gets a random id when its directory is new, and requests are addressed to that id. A sentinel that has
  * lost its disk, and with it its promises, therefore never votes as its former identity.

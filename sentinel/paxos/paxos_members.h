@@ -1,5 +1,5 @@
-/* The member list: the sentinels that vote on the built-in registers (paxos.h). Consecutive versions differ in one
- * member, so every majority of one version intersects every majority of the next. Does no I/O.
+/* The member list: the sentinels that vote on changes to their shared state (paxos.h). Consecutive versions differ in
+ * one member, so every majority of one version intersects every majority of the next. Does no I/O.
  */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H
 #define KV_SENTINEL_PAXOS_PAXOS_MEMBERS_H

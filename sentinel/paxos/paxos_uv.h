@@ -1,4 +1,4 @@
-/* Runs the built-in registers (paxos.h) on a libuv loop and stores their state in settings->dir. */
+/* Runs the sentinels' Paxos implementation (paxos.h) on a libuv loop, and stores its state in settings->dir. */
 #ifndef KV_SENTINEL_PAXOS_PAXOS_UV_H
 #define KV_SENTINEL_PAXOS_PAXOS_UV_H
 

@@ -1,5 +1,5 @@
-/* Encodes `hello`, the first request on a connection, and decodes its reply (docs/reference/protocol.md). Pure: no I/O
- * and no clock.
+/* Encodes `hello`, the first request on a connection, and decodes its reply (docs/reference/protocol.md). No I/O and no
+ * clock.
  */
 #ifndef KV_CLIENT_LINK_HELLO_H
 #define KV_CLIENT_LINK_HELLO_H

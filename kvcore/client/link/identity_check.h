@@ -1,4 +1,4 @@
-/* Decides whether a node that accepts a client belongs to the client's store. Pure: no I/O.
+/* Decides whether a node that accepts a client belongs to the client's store. No I/O.
  *
  * A shard member that restarts with an empty disk listens at its old address as a standalone store. A client that used
  * it would see an empty tree and write to it. A client therefore stays with the shard that it has used, and rejects a

@@ -1,5 +1,5 @@
-/* The list of nodes at which a client looks for its store, with the result of the last connection attempt to each.
- * Pure: dial.c makes the attempts.
+/* The list of nodes at which a client looks for its store, with the result of the last connection attempt to each. No
+ * I/O: dial.c makes the attempts.
  *
  * A node's origin determines how long it stays in the list:
  *

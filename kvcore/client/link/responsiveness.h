@@ -1,4 +1,4 @@
-/* Detects an unresponsive primary. Pure: primary_conn.c sends the pings and polls the other members.
+/* Detects an unresponsive primary. No I/O: primary_conn.c sends the pings and polls the other members.
  *
  *    responsive ── no message for interval_ms ──> pinged ── no message for interval_ms ──> suspect
  *        ^                                          │                                        │

@@ -1,4 +1,4 @@
-/* Decides which store a client's address refers to, before the client has used any node. Pure.
+/* Decides which store a client's address refers to, before the client has used any node. No I/O.
  *
  * Another store may have reused the address of a dead member while a replica, a sentinel or the user's address list
  * still refers to it. So each given node (one that the user listed) votes for the store that it belongs to or monitors,

@@ -1,4 +1,4 @@
-/* A hash table from inode ids to shard numbers, optionally bounded for use as a cache. Open addressing; pure. */
+/* A hash table from inode ids to shard numbers, optionally bounded for use as a cache. It uses open addressing. */
 #ifndef KV_CLIENT_ROUTE_ID_SHARD_MAP_H
 #define KV_CLIENT_ROUTE_ID_SHARD_MAP_H
 

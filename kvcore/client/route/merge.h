@@ -1,4 +1,7 @@
-/* Merges the replies of several shards: directory pages, the root's attributes, and metrics. Pure. */
+/* Merges the replies of several shards: directory pages, the root's attributes, and metrics. A merged page is sorted by
+ * name or by readdir cookie, and ends before any entry that a shard has yet to return, so a listing skips nothing. No
+ * I/O.
+ */
 #ifndef KV_CLIENT_ROUTE_MERGE_H
 #define KV_CLIENT_ROUTE_MERGE_H
 

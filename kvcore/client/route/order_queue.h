@@ -1,8 +1,8 @@
-/* Keeps requests for the same data in order across redirects. Pure.
+/* Keeps a client's requests for the same data in order when shards redirect them. No I/O.
  *
- * An ordering queue counts the routed requests (routes) for one slot, or for the ids of one hash bucket. A route is
- * sent only if no earlier route in its queues is blocked, and all those in flight are at its own destination. In all
- * functions, `table` is an array of ORDER_QUEUES queues.
+ * An ordering queue counts the requests (struct route) for one hash slot, or for the inode ids that hash to the same
+ * queue. A request is sent only if no earlier request in its queues is blocked, and all those in flight are at its own
+ * destination. In all functions, `table` is an array of ORDER_QUEUES queues.
  */
 #ifndef KV_CLIENT_ROUTE_ORDER_QUEUE_H
 #define KV_CLIENT_ROUTE_ORDER_QUEUE_H

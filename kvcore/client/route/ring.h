@@ -1,4 +1,5 @@
-/* Builds the slot map of a kv+hash:// address by consistent hashing (ketama) of the slots over independent nodes. Pure.
+/* Builds the slot map of a kv+hash:// address by consistent hashing (ketama) of the slots over independent nodes. No
+ * I/O.
  *
  * Each node has RING_POINTS points on a 64-bit ring: the XXH3 hashes of "host:port-0", "host:port-1" and so on, with
  * the host in lower case. A slot's position is the XXH3 hash of its number in decimal, and the slot belongs to the node

@@ -1,4 +1,5 @@
-/* The properties of a request that determine its route. Pure. */
+/* Extracts the properties by which a client routes a request to a shard: its inodes, and whether it may block. No I/O.
+ */
 #ifndef KV_CLIENT_ROUTE_ROUTE_REQUEST_H
 #define KV_CLIENT_ROUTE_ROUTE_REQUEST_H
 

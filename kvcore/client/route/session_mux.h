@@ -1,4 +1,6 @@
-/* Presents the sessions at all shards as one session. Internal to the router; only session_mux.c uses the fields. */
+/* Presents a client's separate sessions at all shards as one session to its caller. Internal to the router; only
+ * session_mux.c uses the fields.
+ */
 #ifndef KV_CLIENT_ROUTE_SESSION_MUX_H
 #define KV_CLIENT_ROUTE_SESSION_MUX_H
 

@@ -1,5 +1,5 @@
-/* A bounded cache of recently issued multi-shard watch cursors, for callers that resume with only `since` and
- * `history`. Pure.
+/* A bounded cache of recently issued watch cursors, each a position in the event histories of several shards. It lets a
+ * caller resume a `watch` with only the two numbers `since` and `history`. No I/O.
  *
  * Such a `history` is a hash of the cursor. Once a cursor has been used, it is needed only if the caller repeats its
  * request. Used cursors have their own list and limit, so that a busy watcher does not evict the cursor of a slow one.

@@ -1,5 +1,5 @@
 /* The position of a watcher in the event histories of several shards, and the rules for which events it may receive
- * next. Pure.
+ * next. No I/O.
  *
  * Each shard has its own history, so a cursor has one part per shard. A slot migration leaves a marker with the
  * migration's number in the histories of both its source and its target:

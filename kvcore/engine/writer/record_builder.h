@@ -1,5 +1,5 @@
-/* Collects the effects of each request into one log record, and passes it to the AOF writer (aof_writer.h). This module
- * does no I/O.
+/* Collects the tree mutations (effects) of each request into one log record, and passes it to the AOF writer
+ * (aof_writer.h). This module does no I/O.
  *
  *   store ──on_effect*, on_end──> record_begin, record_add*, record_end ──> on_record
  *

@@ -1,5 +1,6 @@
-/* Encodes resumable sessions for the log and for snapshots, and restores them, so that clients see a restart of the
- * store only as a pause. This module does no I/O. docs/reference/formats.md specifies the encoding.
+/* Encodes resumable sessions, which outlive their connections, for the log and for snapshots, and restores them, so
+ * that clients see a restart of the store only as a pause. This module does no I/O. docs/reference/formats.md specifies
+ * the encoding.
  *
  *    a write                  its record has the session, the message id, and the reply as its result
  *    a session starts,        an event, as the result of a separate record or of the record that releases the

@@ -1,5 +1,5 @@
-/* Encodes a point-in-time view of all resumable sessions incrementally, while they are being modified, as
- * snapshot_walk.h does for inodes. This module does no I/O.
+/* Encodes a point-in-time view of all resumable sessions (those that outlive their connections) incrementally, while
+ * they are being modified, as snapshot_walk.h does for inodes. This module does no I/O.
  *
  * Sessions are encoded in id order. If a session that the walk has not reached is about to be modified, its old state
  * is encoded first. Each session stores the number of the last walk that encoded it, and a session that starts during

@@ -1,5 +1,6 @@
-/* Filters a traverse-only directory (traverse_dirs.h) for a non-admin user. The user sees only the entries that are in
- * or lead to the user's prefixes, and attributes that reveal nothing about the other entries. Internal to the store.
+/* Filters a directory that a non-admin user may only traverse, because it is an ancestor of the user's permitted key
+ * prefixes (traverse_dirs.h). The user sees only the entries that are in or lead to the user's prefixes, and attributes
+ * that reveal nothing about the other entries. Internal to the store.
  */
 #ifndef KV_STORE_EXEC_DIR_FILTER_H
 #define KV_STORE_EXEC_DIR_FILTER_H

@@ -1,4 +1,6 @@
-/* Updates a shard's slot map and migration stage, and reports them to clients. */
+/* Updates a shard's slot map (the owner of each hash slot) and the stage of its slot migration, and reports them to
+ * clients.
+ */
 #ifndef KV_STORE_MIGRATE_EXEC_CLUSTER_H
 #define KV_STORE_MIGRATE_EXEC_CLUSTER_H
 

@@ -1,9 +1,10 @@
 /* Hands sessions and locks over to another shard when their inodes migrate there. Does no I/O.
  *
- * A client has a separate session on each shard, all with the same key. The source lists its resumable sessions by key,
- * with their locks on the migrating inodes. The target assigns the locks to its session with that key, creating the
- * session if necessary. A new session starts disconnected: it has one lease duration to connect, and receives in-use
- * queries like any other.
+ * A client has a separate session on each shard, all with the same session key, which identifies the client. The source
+ * lists the sessions that can outlive a connection by session key, with their locks on the migrating inodes. The target
+ * assigns the locks to its session with that key, creating the session if necessary. A new session starts disconnected:
+ * it has one lease duration to connect, and like any other session it is queried whether an unlinked file is still
+ * open.
  *
  * Cached replies and unlinked inodes stay at the source. A client resends a write to the shard where it first sent it,
  * and searches the other shards for a file that has moved.

@@ -1,6 +1,6 @@
-/* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol gives a
- * file from `tmpfile` its first name. Does no I/O: replica/migrate/migrator.h sends the messages, and rename_target.c
- * receives them.
+/* The source side of a cross-shard rename, which moves one file to another shard atomically. The same protocol links a
+ * file created with O_TMPFILE. Does no I/O: replica/migrate/migrator.h sends the messages, and rename_target.c receives
+ * them.
  *
  *   source                                               target
  *   logs an intent; requests for the file now wait

@@ -1,4 +1,6 @@
-/* The lock operations, and the grace period in which sessions reclaim their locks. */
+/* Handles the file lock operations. As in NFS, a restart or failover starts a grace period in which client sessions
+ * reclaim their locks.
+ */
 #ifndef KV_STORE_SESSION_EXEC_LOCK_H
 #define KV_STORE_SESSION_EXEC_LOCK_H
 

@@ -1,6 +1,6 @@
-/* Replicates the scope of each resumable session: a summary of the inodes on which it may have leases and locks. After
- * a failover, the new primary delays only the requests that fall in the scope of a session that has not yet
- * reconnected.
+/* Replicates the scope of each client session that can outlive its connection. A scope is a summary of the inodes on
+ * which it may have leases and locks. After a failover, the new primary delays only the requests that fall in the scope
+ * of a session that has not yet reconnected.
  */
 #ifndef KV_STORE_SESSION_EXEC_SCOPE_H
 #define KV_STORE_SESSION_EXEC_SCOPE_H

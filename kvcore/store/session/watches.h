@@ -1,4 +1,5 @@
-/* The operation `watch`: reads events from the history (history.h), and blocks if there are none yet.
+/* Handles the operation `watch`, which returns changes to keys. It reads them from the log of recent events
+ * (history.h), and blocks if there are none yet.
  *
  *   watch ["jobs", {"since": 41}] ─> the history has events after 41: an immediate reply with one page
  *                                 └> no events yet: a deferred reply (deferred.h) at the first event

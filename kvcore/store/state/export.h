@@ -1,5 +1,5 @@
-/* The source side of a slot migration: copies slots while clients keep writing to them. The output is a stream of
- * effects, which the target applies in order. Does no I/O.
+/* The source side of a slot migration: copies slots while clients keep writing to them. The output is a stream of tree
+ * mutations (effects), which the target applies in order. Does no I/O.
  *
  * A tree walk sends each inode in the state in which it finds it. Later writes to a sent inode are forwarded as
  * effects. Before an effect on names is forwarded, the inodes that it involves are sent, so that it applies at the

@@ -1,5 +1,5 @@
-/* Encodes an inode as effects that recreate it in another tree, with the same id, times and version. Used by slot
- * migrations and cross-shard renames. Does no I/O.
+/* Encodes an inode as a sequence of tree mutations (effects) that recreate it in another tree, with the same id, times
+ * and version. Used by slot migrations and cross-shard renames. Does no I/O.
  *
  * For a value of more than one piece only the size is encoded at first. The caller sends the data with
  * inode_stream_put_bytes, at any later time. None of these effects changes the times of another inode.

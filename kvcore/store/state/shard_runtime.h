@@ -1,5 +1,5 @@
-/* The in-memory cluster state of a shard's primary. The store shares it with the migrator (replica/migrate/migrator.h),
- * which does the I/O. Nothing here is logged. Related modules:
+/* The in-memory cluster state of a shard's primary. The store shares it with the slot-migration state machine
+ * (replica/migrate/migrator.h), which does the I/O. Nothing here is logged. Related modules:
  *
  *   slot_ownership.h   the logged state: slot map, migration stage, cross-shard renames
  *   slot_check.h       decides whether a request is served, parked or redirected

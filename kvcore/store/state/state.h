@@ -1,5 +1,5 @@
-/* The persistent, replicated state of a store: the tree, the resumable sessions with their cached replies, the watch
- * history, and slot ownership. Does no I/O.
+/* The persistent, replicated state of a store: the tree, the client sessions that outlive their connections, their
+ * cached replies, the recent events for `watch`, and the ownership of hash slots. Does no I/O.
  *
  * The state is changed by requests (exec_apply) and by log records that recovery or a replica applies
  * (kvcore/engine/apply.h). Both use the functions below, so equal records produce equal states. Connections, leases,

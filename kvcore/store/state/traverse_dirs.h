@@ -1,4 +1,4 @@
-/* Per-user times and versions for traverse-only directories. Does no I/O.
+/* Keeps per-user times and versions for directories in which a user may see only some entries. Does no I/O.
  *
  * A traverse-only directory is an ancestor of a user's permitted prefixes. The user sees only some of its entries, so
  * its real times and version would leak activity in the hidden ones. This table instead keeps a time and a version for

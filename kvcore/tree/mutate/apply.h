@@ -1,4 +1,6 @@
-/* Applies effects (kvcore/tree/effect.h), the only way to modify a loaded tree. No I/O. */
+/* Applies effects, the primitive mutations of kvcore/tree/effect.h. They are the only way to modify a loaded tree. No
+ * I/O.
+ */
 #ifndef KV_TREE_MUTATE_APPLY_H
 #define KV_TREE_MUTATE_APPLY_H
 

@@ -1,4 +1,6 @@
-/* Encodes and decodes one effect within an AOF record. docs/reference/formats.md specifies the format. */
+/* Encodes and decodes one tree mutation (struct effect) within an AOF record. docs/reference/formats.md specifies the
+ * format.
+ */
 #ifndef KV_TREE_MUTATE_EFFECT_CODEC_H
 #define KV_TREE_MUTATE_EFFECT_CODEC_H
 

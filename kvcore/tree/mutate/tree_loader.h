@@ -1,4 +1,4 @@
-/* Builds a tree from inode records in any order, without going through effects. Used to load snapshots.
+/* Builds a tree directly from the inode records of a snapshot, which may arrive in any order.
  *
  *   begin ─> [ add_inode ─> add_name..., add_xattr... | add_chunk ]... ─> end
  *
