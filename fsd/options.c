@@ -219,12 +219,11 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
     case SET_F:
         *(parse->from_mount ? &options->fake : &options->foreground) = true;
         return 0;
-    case SET_TIMEO: {
-        int rc = parse_number(parse, option, 10, TIMEO_MAX_S, &parse->timeo_s);
-        return rc == 0 && !parse->timeo_s
-                   ? errmsg_set(parse->errmsg, -EINVAL, "option %s: must be at least 1 second", option)
-                   : rc;
-    }
+    case SET_TIMEO:
+        if (parse_number(parse, option, 10, TIMEO_MAX_S, &parse->timeo_s) < 0 || !parse->timeo_s)
+            return errmsg_set(parse->errmsg, -EINVAL, "option %s: not a number of seconds from 1 to %d", option,
+                              TIMEO_MAX_S);
+        return 0;
     case SET_UID:
         options->view.has_uid = true;
         return parse_number(parse, option, 10, UINT32_MAX - 1, &options->view.uid);

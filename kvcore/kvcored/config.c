@@ -91,6 +91,7 @@ static const struct config_hint hints[] = {
     {"tls-port", "TLS has no separate port: with tls-cert-file, every listen address accepts TLS"},
     {"tls-cluster", "a node with tls-cert-file connects to all other nodes with TLS"},
     {"aclfile", "write users-file = FILE; kv passwd generates its lines"},
+    {"replica-of", "write replica-of = \"HOST:PORT,HOST:PORT\" for several nodes"},
     {"requirepass", "write password-file = FILE"},
     {"masterauth", "all members of a shard have the same password: write password-file = FILE"},
     {0},

@@ -129,7 +129,7 @@ static void join_through_seeds(struct replication *replication, int64_t now_ms)
     } else if (action == JOIN_WAIT) {
         replication_close_link(replication);
         replication->engine->store.blocked_reason =
-            "replica-of names this node first; it is checking for an existing shard";
+            "the first node in replica-of is checking for an existing shard before it becomes the primary";
     } else if (replication_leave(replication) == 0) {
         log_info("replica-of leads to this node itself (%s), and no shard was found: it is the first primary",
                  replication->search.seeds[0].address);

@@ -91,7 +91,7 @@ static void log_changes(struct migrator_io *io)
         log_warning("slot migration %llu is cancelled: %s", (unsigned long long)runtime->failed_migration,
                     runtime->failure);
     if (ownership->map && ownership->since != io->logged_since)
-        log_info("shard %u of a cluster, with %u slots by map %llu", ownership->number,
+        log_info("shard %u now owns %u slots (slot map version %llu)", ownership->number,
                  slot_set_count(&ownership->owned), (unsigned long long)ownership->since);
     if (runtime->rename_error[0] && !io->logged_error)
         log_warning("%s; retrying. Requests for the source key wait until the rename completes", runtime->rename_error);

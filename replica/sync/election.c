@@ -202,8 +202,8 @@ void election_promote(const struct member_status *members, size_t count, uint32_
     ret_result->may_lose_writes = missing >= (min_in_sync ? min_in_sync : 1);
     if (ret_result->may_lose_writes && !forced) {
         errmsg_append(&ret_result->errmsg,
-                      "%u of %u members are missing, and a write is committed once it is on %u: so acknowledged writes "
-                      "may be lost. `kv promote --force` accepts that",
+                      "%u of %u members are missing and may have acknowledged writes that this node lacks "
+                      "(min-in-sync = %u). `kv promote --force` accepts losing them",
                       missing, latest->config.count, min_in_sync ? min_in_sync : 1);
         return;
     }

@@ -42,7 +42,9 @@ __attribute__((format(printf, 2, 3))) static void set_error(struct primary_link 
         return;
     memcpy(link->last_error, reason, sizeof reason);
     if (reason[0])
-        log_warning("this replica does not follow: %s", reason);
+        log_warning("this replica does not follow: %s%s", reason,
+                    strstr(reason, ERROR_NO_PRIMARY_TEXT) ? "; retrying (normal while a shard starts or fails over)"
+                                                          : "");
 }
 
 void primary_link_abort(struct primary_link *link, int code, const char *reason)

@@ -81,7 +81,7 @@ void monitor_emit_changes(const struct monitor *monitor, const struct membership
         if (now->in_sync && !(then && then->in_sync))
             monitor_emit(monitor, "in-sync", "%s has every acknowledged write", membership->addresses[i]);
         else if (!now->in_sync && then && then->in_sync)
-            monitor_emit(monitor, "out-of-sync", "%s has not kept up with the primary", membership->addresses[i]);
+            monitor_emit(monitor, "out-of-sync", "%s has left the in-sync set", membership->addresses[i]);
     }
 }
 
@@ -93,7 +93,8 @@ static const char *describe_node(const struct monitor *monitor, const struct mon
     if (!node->last_recv_ms)
         return "no reply";
     if (node->last.is_foreign)
-        return "monitored by other sentinels or another `monitor`; if gone, `kv sentinel release`";
+        return "monitored by other sentinels or under another name; if that monitor no longer exists, run "
+               "`kv sentinel release`";
     if (!node->last.shard)
         return monitor_has_membership(monitor) ? "it is loading its data, has lost it, or has left the shard"
                                                : "it is a standalone node, or is loading its data";

@@ -110,7 +110,8 @@ static void report_detached(struct cluster_admin *admin, const char *address)
     bool is_dissolved = cluster_is_dissolved(admin);
     store_of(admin->map->shards[0].addresses, store);
     cluster_report(admin,
-                   "%s had been removed, and is now an empty standalone store: remove it from the clients' addresses",
+                   "%s had been removed, and is now an empty store outside the cluster: remove it from the clients' "
+                   "addresses. Any replicas still replicate from it, until you run `kv replicaof none` on each",
                    address);
     cluster_report(admin, "the data is %s at %s://%s", is_dissolved ? "in the store" : "in the remaining cluster",
                    admin->cli->address.is_secure ? "kvs" : "kv", store);

@@ -212,6 +212,7 @@ static void syntax_error_is_reported_with_a_reason(void **state)
         {"\nlisten = {a,\n b\n", ":2: the '{' here has no matching '}'"},
         {"\nlisten = {a b}\n", ":2: expected ',' or '}'"},
         {"\ndir = {a}\n", ":2: expected a single value"},
+        {"\nreplica-of = {a, b}\n", "write replica-of = \"HOST:PORT,HOST:PORT\""},
         {"\ndir += a\n", ":2: '+=' is only for lists"},
         {"\ndir a\n", ":2: expected '=' after 'dir'"},
     };
