@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # Compares the mount with a local file system. Each conform_*.py makes the same system calls on both and prints the
-# results, which must be identical. Known differences are skipped; LIMITS in kvfs(8) lists them. kind.bash selects the
-# type of mount.
+# results, which must be identical. Known differences are skipped; LIMITS in kvfs(8) lists them. shared_mount.bash
+# selects the type of mount.
 
 load ../../lib/common
 load ../../lib/shared_mount

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
-# File contents: holes, fallocate(2), copy_file_range(2), O_DIRECT and the maximum file size. kind.bash selects the type
-# of mount.
+# File contents: holes, fallocate(2), copy_file_range(2), O_DIRECT and the maximum file size. shared_mount.bash selects
+# the type of mount.
 
 load ../../lib/common
 load ../../lib/expect

@@ -1,6 +1,6 @@
 #!/usr/bin/env bats
 # The mapping between keys and files: a key is a path, and its value is the file's contents. Programs read through the
-# mount what kv writes, and vice versa. kind.bash selects the type of mount.
+# mount what kv writes, and vice versa. shared_mount.bash selects the type of mount.
 
 load ../../lib/common
 load ../../lib/expect

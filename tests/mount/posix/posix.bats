@@ -1,5 +1,6 @@
 #!/usr/bin/env bats
-# Basic POSIX behaviour: links, attributes, and renaming or unlinking open files. kind.bash selects the type of mount.
+# Basic POSIX behaviour: links, attributes, and renaming or unlinking open files. shared_mount.bash selects the type of
+# mount.
 
 load ../../lib/common
 load ../../lib/expect

@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# Real programs on the mount. kind.bash selects the type of mount.
+# Real programs on the mount. shared_mount.bash selects the type of mount.
 
 load ../../lib/common
 load ../../lib/expect

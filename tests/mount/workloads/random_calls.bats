@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # Compares the mount with a tmpfs under random calls by three users (random_calls.py), and under random reads, writes
-# and mappings of one file (random_file.py). `make differ SECONDS=n SEED=n` runs each for longer. kind.bash selects the
-# type of mount.
+# and mappings of one file (random_file.py). `make differ SECONDS=n SEED=n` runs each for longer. shared_mount.bash
+# selects the type of mount.
 
 load ../../lib/common
 load ../../lib/shared_mount

@@ -1,7 +1,7 @@
 #!/usr/bin/env bats
 # Compares two mounts of a server with a tmpfs under random calls by three users. Each call goes through either mount,
 # so every write must be visible on the other mount immediately. See random_calls.py. The suffix of this file's name
-# makes kind.bash mount a server.
+# makes shared_mount.bash mount a server.
 
 load ../../lib/common
 load ../../lib/shared_mount
