@@ -141,8 +141,8 @@ static int decode_literal(struct config_lexer *lexer, size_t len)
     return buf_append(&lexer->token, lexer->next - len, len);
 }
 
-/* Expands ${NAME} or ${NAME:-DEFAULT}. An expression that runs into the next line is an error, because the settings there
- * would be lost silently. At the very end of the file, an unclosed "${" is literal text. */
+/* Expands ${NAME} or ${NAME:-DEFAULT}. An expression that runs into the next line is an error, because the settings
+ * there would be lost silently. At the very end of the file, an unclosed "${" is literal text. */
 static int decode_variable(struct config_lexer *lexer, struct errmsg *errmsg)
 {
     const char *end = strchr(lexer->next, '}');
