@@ -8,6 +8,7 @@
 #include "kvcore/rpc/decoder.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/zero.h"
 
 #include <inttypes.h>
 #include <stdarg.h>
@@ -374,7 +375,7 @@ static size_t required_count(const char *args) { return args[0] == 'P' ? 2 : (si
 static void read_request(struct decoder *decoder, struct bytes name, const msgpack_object *params,
                          struct message *message)
 {
-    memset(&message->request, 0, sizeof message->request);
+    zero_struct(&message->request, sizeof message->request);
     enum kv_op op = kv_op_from_name(name);
     if (op == KV_OP_COUNT) {
         reject(message, -ENOSYS, "unknown method '%s'; see docs/reference/operations.md", excerpt(name).text);
@@ -399,7 +400,6 @@ static void read_request(struct decoder *decoder, struct bytes name, const msgpa
 static int unpack(struct decoder *decoder, struct bytes frame, msgpack_object *ret_object)
 {
     size_t at = 0;
-    msgpack_zone_clear(&decoder->zone);
     switch (msgpack_unpack(frame.data, frame.len, &at, &decoder->zone, ret_object)) {
     case MSGPACK_UNPACK_SUCCESS:
         return 0;
@@ -466,6 +466,12 @@ static int read_inuse_query(struct decoder *decoder, const msgpack_object *param
 }
 
 int message_decode(struct decoder *decoder, struct bytes frame, struct message *ret_message)
+{
+    msgpack_zone_clear(&decoder->zone);
+    return message_decode_more(decoder, frame, ret_message);
+}
+
+int message_decode_more(struct decoder *decoder, struct bytes frame, struct message *ret_message)
 {
     msgpack_object envelope;
     int rc = unpack(decoder, frame, &envelope);

@@ -78,6 +78,13 @@ static inline bool message_has_request(const struct message *message)
  */
 int message_decode(struct decoder *decoder, struct bytes frame, struct message *ret_message);
 
+/* Like message_decode, but the messages that the decoder has decoded since it was last trimmed stay valid. */
+int message_decode_more(struct decoder *decoder, struct bytes frame, struct message *ret_message);
+
+/* A shortcut for common requests. If `data` starts with a complete one, returns its length and gives the same result as
+ * frame_scan and message_decode. Otherwise returns 0, and *ret_message is undefined. */
+size_t message_decode_direct(struct bytes data, struct message *ret_message);
+
 /* Decodes the result of the response that message_decode has just decoded, as the reply to a request with `op` and
  * `options`. Returns 0, -EPROTO if the result has an unexpected shape, or -ENOMEM. After an error *ret_reply is
  * undefined. */

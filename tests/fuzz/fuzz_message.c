@@ -1,4 +1,5 @@
-/* Fuzzes the message decoder. It must not read outside the input, and a valid message must survive a round trip. */
+/* Fuzzes the message decoders. They must not read outside the input, they must agree, and a valid message must survive
+ * a round trip. */
 #include "kvcore/base/check.h"
 #include "kvcore/rpc/message.h"
 
@@ -91,6 +92,22 @@ static void round_trip_reply(const struct message *message, const struct kv_repl
     buf_close(&second);
 }
 
+static void compare_decoders(struct bytes input)
+{
+    struct message direct, general;
+    size_t len = message_decode_direct(input, &direct);
+    if (len == 0)
+        return;
+    struct buf first = {0}, second = {0};
+    decode_whole(&(struct buf){.data = (char *)input.data, .len = len}, &general);
+    CHECK(general.type == direct.type && general.error == 0 && message_has_request(&general));
+    CHECK(encode_request(&first, direct.id, &direct.request) == 0);
+    CHECK(encode_request(&second, general.id, &general.request) == 0);
+    CHECK(bytes_equal(buf_bytes(&first), buf_bytes(&second)));
+    buf_close(&first);
+    buf_close(&second);
+}
+
 /* The first byte selects the operation that a response belongs to. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
@@ -104,6 +121,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct frame_scan scan = {0};
     struct message message;
     struct kv_reply reply;
+    compare_decoders(bytes_make(bytes, size - 1));
     if (frame_scan(&scan, bytes, size - 1) != 1 || message_decode(decoder, bytes_make(bytes, scan.at), &message) != 0)
         return 0;
     CHECK(message.error <= 0 && strlen(message.text) < ERROR_TEXT_BYTES);

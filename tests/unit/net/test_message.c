@@ -663,11 +663,69 @@ static void inuse_query_round_trips_and_malformed_query_is_rejected(void **state
     buf_close(&out);
 }
 
+/* Returns whether the direct decoder accepts the bytes. If so, checks that the general decoder agrees. */
+static bool decoders_agree(const char *data, size_t len)
+{
+    struct message direct, general;
+    memset(&direct, 0x55, sizeof direct);
+    size_t frame_bytes = message_decode_direct(exact_copy(data, len), &direct);
+    if (frame_bytes == 0)
+        return false;
+    struct frame_scan scan = {0};
+    assert_int_equal(frame_scan(&scan, data, len), 1);
+    assert_int_equal(scan.at, frame_bytes);
+    assert_int_equal(message_decode(decoder, bytes_make(data, frame_bytes), &general), 0);
+    assert_true(message_has_request(&direct) && direct.type == general.type && direct.id == general.id);
+    assert_true(direct.error == 0 && general.error == 0 && direct.text[0] == '\0');
+    assert_true(same_request(&direct.request, &general.request));
+    return true;
+}
+
+static void direct_decoder_agrees_with_the_general_one(void **state)
+{
+    (void)state;
+    random_message_start(&random_state, __func__);
+    struct buf out = {0};
+    for (int round = 0; round < 30; round++)
+        for (enum kv_op op = 0; op < KV_OP_COUNT; op++) {
+            struct kv_request request;
+            random_request(&random_state, op, &request);
+            out.len = 0;
+            assert_int_equal(encode_request(&out, (uint32_t)random_uint(&random_state), &request), 0);
+            bool is_direct = decoders_agree(out.data, out.len);
+            if (op == KV_OP_GET || op == KV_OP_SET || op == KV_OP_READ || op == KV_OP_WRITE)
+                assert_int_equal(is_direct, !request.options && request.inode.kind != KV_REF_NAME);
+            for (size_t at = 0; is_direct && out.len < 200 && at < out.len; at++) {
+                assert_false(decoders_agree(out.data, at));
+                char original = out.data[at];
+                for (int byte = round % 8; byte < 256; byte += 8) {
+                    out.data[at] = (char)byte;
+                    decoders_agree(out.data, out.len);
+                }
+                out.data[at] = original;
+            }
+        }
+    buf_close(&out);
+}
+
+static void earlier_messages_stay_valid_while_more_are_decoded(void **state)
+{
+    (void)state;
+    static const char a[] = "\x94\x00\x01\xa4mget\x91\xa1x", b[] = "\x94\x00\x02\xa4mget\x91\xa1y";
+    struct message first, second;
+    assert_int_equal(message_decode(decoder, bytes_make(a, sizeof a - 1), &first), 0);
+    assert_int_equal(message_decode_more(decoder, bytes_make(b, sizeof b - 1), &second), 0);
+    assert_true(bytes_equal(first.request.inodes[0].name, bytes_of("x")));
+    assert_true(bytes_equal(second.request.inodes[0].name, bytes_of("y")));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_operation_is_found_by_its_name),
         cmocka_unit_test(requests_of_every_operation_round_trip),
+        cmocka_unit_test(direct_decoder_agrees_with_the_general_one),
+        cmocka_unit_test(earlier_messages_stay_valid_while_more_are_decoded),
         cmocka_unit_test(replies_of_every_operation_round_trip),
         cmocka_unit_test(recall_round_trips_and_malformed_recall_is_rejected),
         cmocka_unit_test(inuse_query_round_trips_and_malformed_query_is_rejected),
