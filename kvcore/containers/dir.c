@@ -71,9 +71,14 @@ size_t dir_count(const struct dir *dir) { return dir->hash.count; }
 
 struct dentry *dir_find(const struct dir *dir, struct bytes name) { return dir_hash_find(&dir->hash, name); }
 
-void dir_prefetch(const struct dir *dir, struct bytes name, unsigned steps_left)
+void dir_find_many(struct dir_lookup *lookups, size_t count)
 {
-    dir_hash_prefetch(&dir->hash, name, steps_left);
+    const struct dir_hash *hashes[DIR_FIND_MANY_MAX];
+    CHECK(count <= DIR_FIND_MANY_MAX);
+    for (size_t i = 0; i < count; i++)
+        hashes[i] = &lookups[i].dir->hash;
+    if (count)
+        dir_hash_find_many(hashes, lookups, count);
 }
 
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry)

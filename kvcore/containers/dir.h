@@ -35,10 +35,17 @@ size_t dir_count(const struct dir *dir);
 /* Returns the dentry with this name, or NULL if absent. */
 struct dentry *dir_find(const struct dir *dir, struct bytes name);
 
-/* Prefetches into the CPU cache the memory that dir_find will read for this name. Call it three times, with
- * `steps_left` 3, 2 and 1 and other work in between, to load the tags, the pointer and the dentry in turn. Does not
- * modify the directory. */
-void dir_prefetch(const struct dir *dir, struct bytes name, unsigned steps_left);
+enum { DIR_FIND_MANY_MAX = 16 };
+
+struct dir_lookup {
+    const struct dir *dir;
+    struct bytes name;
+    struct dentry *dentry; /* the result */
+};
+
+/* Like dir_find for up to DIR_FIND_MANY_MAX names, each in its own directory. The lookups advance together, one load at
+ * a time, so that their cache misses overlap. */
+void dir_find_many(struct dir_lookup *lookups, size_t count);
 
 /* Adds a dentry, which is borrowed until dir_remove. Asserts that the name is new. Returns -ENOMEM, with the directory
  * unchanged, if out of memory. */

@@ -263,26 +263,60 @@ struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name)
     return NULL;
 }
 
-void dir_hash_prefetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left)
+/* The state of one lookup of dir_hash_find_many. */
+struct probe {
+    struct dir_lookup *lookup;
+    struct dir_bucket **cell;
+    size_t at; /* index of the entry to compare; the entries before it do not match */
+    uint8_t tag;
+};
+
+/* Compares each name with the next entry that has its tag. Keeps the probes that have found another name there, and
+ * returns their number. Each loop reads what the previous one has prefetched. */
+static size_t compare_next(struct probe *probes, size_t count)
 {
-    if (hash->count == 0)
-        return;
-    uint64_t cookie = dir_hash_cookie(hash, name);
-    const struct dir_bucket *bucket = bucket_of(hash, cookie);
-    if (steps_left >= 3) {
-        __builtin_prefetch(bucket);
-        return;
+    size_t candidates = 0, mismatches = 0;
+    for (size_t i = 0; i < count; i++) {
+        const struct dir_bucket *bucket = *probes[i].cell;
+        size_t at = dir_bucket_find_tag(bucket, probes[i].tag, probes[i].at);
+        prefetch_line(&dir_bucket_entries(bucket)[at]); /* if the name is absent, it would be inserted here */
+        if (at < bucket->count)
+            probes[candidates++] = (struct probe){probes[i].lookup, probes[i].cell, at, probes[i].tag};
     }
-    size_t at = dir_bucket_find_tag(bucket, tag_of(cookie), 0);
-    if (at == bucket->count) { /* not found; a new name would go here */
-        __builtin_prefetch(&dir_bucket_entries(bucket)[at], 1);
-        return;
+    for (size_t i = 0; i < candidates; i++) {
+        const struct dentry *dentry = dir_bucket_entries(*probes[i].cell)[probes[i].at];
+        prefetch_line(dentry);
+        prefetch_line(dentry->name + probes[i].lookup->name.len);
     }
-    struct dentry **entry = &dir_bucket_entries(bucket)[at];
-    if (steps_left == 2)
-        __builtin_prefetch(entry);
-    else
-        __builtin_prefetch(*entry);
+    for (size_t i = 0; i < candidates; i++) {
+        struct dentry *dentry = dir_bucket_entries(*probes[i].cell)[probes[i].at];
+        if (bytes_equal(dentry_name(dentry), probes[i].lookup->name))
+            probes[i].lookup->dentry = dentry;
+        else
+            probes[mismatches++] = (struct probe){probes[i].lookup, probes[i].cell, probes[i].at + 1, probes[i].tag};
+    }
+    return mismatches;
+}
+
+void dir_hash_find_many(const struct dir_hash *const *hashes, struct dir_lookup *lookups, size_t count)
+{
+    struct probe probes[DIR_FIND_MANY_MAX];
+    size_t pending = 0;
+    for (size_t i = 0; i < count; i++) {
+        lookups[i].dentry = NULL;
+        if (hashes[i]->count == 0)
+            continue;
+        uint64_t cookie = dir_hash_cookie(hashes[i], lookups[i].name);
+        struct dir_bucket **cell = &cells_of(hashes[i])[cell_of(hashes[i], cookie)];
+        prefetch_line(cell);
+        probes[pending++] = (struct probe){&lookups[i], cell, 0, tag_of(cookie)};
+    }
+    for (size_t i = 0; i < pending; i++) {
+        prefetch_line(*probes[i].cell);
+        prefetch_line((*probes[i].cell)->tags + DIR_BUCKET_MAX - 1); /* a bucket need not start a cache line */
+    }
+    while (pending)
+        pending = compare_next(probes, pending);
 }
 
 int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentry)

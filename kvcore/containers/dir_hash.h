@@ -7,6 +7,7 @@
 
 struct dentry;
 struct dir;
+struct dir_lookup;
 struct dir_scan_entry;
 struct dir_bucket;
 
@@ -28,7 +29,7 @@ void dir_hash_close(struct dir_hash *hash, struct mem *mem);
 
 /* See the corresponding functions in dir.h. */
 struct dentry *dir_hash_find(const struct dir_hash *hash, struct bytes name);
-void dir_hash_prefetch(const struct dir_hash *hash, struct bytes name, unsigned steps_left);
+void dir_hash_find_many(const struct dir_hash *const *hashes, struct dir_lookup *lookups, size_t count);
 int dir_hash_insert(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
 void dir_hash_remove(struct dir_hash *hash, struct mem *mem, struct dentry *dentry);
 void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct dentry *replacement);

@@ -21,20 +21,17 @@ static void on_flusher_closed(uv_handle_t *handle) { free(handle); }
 /* Accepts NULL. */
 static void lookahead_free(struct conn_lookahead *ahead)
 {
-    for (int i = 0; ahead && i < CONN_LOOKAHEAD; i++)
-        decoder_free(ahead[i].decoder);
+    if (ahead)
+        decoder_free(ahead->decoder);
     free(ahead);
 }
 
 static struct conn_lookahead *lookahead_new(void)
 {
-    struct conn_lookahead *ahead = calloc(CONN_LOOKAHEAD, sizeof *ahead);
-    for (int i = 0; ahead && i < CONN_LOOKAHEAD; i++) {
-        ahead[i].decoder = decoder_new();
-        if (!ahead[i].decoder) {
-            lookahead_free(ahead);
-            return NULL;
-        }
+    struct conn_lookahead *ahead = calloc(1, sizeof *ahead);
+    if (ahead && !(ahead->decoder = decoder_new())) {
+        free(ahead);
+        return NULL;
     }
     return ahead;
 }

@@ -7,9 +7,8 @@
  * received.
  *
  * Lookahead: if the handler has on_lookahead, up to CONN_LOOKAHEAD messages are decoded before the first is handled.
- * on_lookahead sees each message up to three times in advance, so that it can prefetch the memory that the message will
- * access. Messages are still handled in order. Those decoded in advance are decoded again after a pause, and dropped if
- * the connection closes.
+ * on_lookahead sees them together, so that it can prefetch the memory that they will access. Messages are still handled
+ * in order. Those decoded in advance are decoded again after a pause, and dropped if the connection closes.
  *
  * Output: replies are appended to `out` and sent together, at the end of each batch of input or in the next loop
  * iteration (conn_flush_soon). A pipeline of N requests therefore costs one read and one write. A sent buffer is reused
@@ -49,6 +48,8 @@ struct conn;
 
 #define CONN_OUTPUT_BYTES_MAX (1u << 30)
 
+enum { CONN_LOOKAHEAD = 16 };
+
 /* The buffers and limits shared by the connections of one event loop. */
 struct conn_group {
     uv_loop_t *loop;
@@ -71,7 +72,7 @@ struct conn_group {
     char *wire_buffer;                /* CONN_READ_BYTES, for encrypted input */
     struct buf spare;                 /* an empty output buffer for the next connection that replies */
     struct buf spare_wire;            /* an empty buffer for encrypted output */
-    struct conn_lookahead *lookahead; /* an array of CONN_LOOKAHEAD */
+    struct conn_lookahead *lookahead; /* shared by the connections that have on_lookahead */
     struct conn *dirty;               /* connections to flush before the loop blocks */
     struct conn *dirty_internal;      /* internal connections to flush */
     struct conn *flushing;            /* the list that is currently being processed */
@@ -105,9 +106,9 @@ struct conn_handler {
     void (*on_bytes)(struct conn *conn, struct bytes bytes);
     /* Called when output that was waiting for the socket or the handshake has been sent completely. May be NULL. */
     void (*on_drained)(struct conn *conn);
-    /* Previews a message that will be handled after `steps_left` others (3, 2, 1). Must have no side effects. May be
-     * NULL. */
-    void (*on_lookahead)(struct conn *conn, const struct message *message, unsigned steps_left);
+    /* Previews the next 2 to CONN_LOOKAHEAD messages. The bytes of their keys stay valid until on_batch_end. Must have
+     * no visible effects. May be NULL. */
+    void (*on_lookahead)(struct conn *conn, const struct message *messages, size_t count);
     /* Called after each batch of messages and before its replies are flushed, even if a message closed the connection
      * or was invalid. May be NULL. */
     void (*on_batch_end)(struct conn *conn);

@@ -4,13 +4,11 @@
 
 #include "kvcore/net/conn.h"
 
-enum { CONN_LOOKAHEAD = 4 };
-
-/* A message that has been decoded but not yet handled. */
+/* Messages that have been decoded but not yet handled. */
 struct conn_lookahead {
     struct decoder *decoder;
-    struct message message;
-    size_t frame_bytes;
+    size_t frame_bytes[CONN_LOOKAHEAD];
+    struct message messages[CONN_LOOKAHEAD];
 };
 
 /* Returns the number of unsent bytes. */

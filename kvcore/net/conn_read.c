@@ -134,16 +134,19 @@ static int save_remainder(struct conn *conn, const char *data, size_t len, size_
 }
 
 /* Decodes the message at the start of data. Returns its length, 0 if it is incomplete, or an error that ends the
- * connection. */
+ * connection. The decoder's earlier messages stay valid until it is trimmed. */
 static int64_t decode_one(struct conn *conn, struct decoder *decoder, const char *data, size_t len,
                           struct message *ret_message)
 {
+    size_t frame_bytes = conn->scan.at ? 0 : message_decode_direct(bytes_make(data, len), ret_message);
+    if (frame_bytes)
+        return (int64_t)frame_bytes;
     int rc = frame_scan(&conn->scan, data, len);
     if (rc <= 0)
         return rc;
-    size_t frame_bytes = conn->scan.at;
+    frame_bytes = conn->scan.at;
     conn->scan = (struct frame_scan){0};
-    rc = message_decode(decoder, bytes_make(data, frame_bytes), ret_message);
+    rc = message_decode_more(decoder, bytes_make(data, frame_bytes), ret_message);
     return rc < 0 ? rc : (int64_t)frame_bytes;
 }
 
@@ -164,56 +167,47 @@ static size_t handle_singly(struct conn *conn, const char *data, size_t len, int
     size_t consumed = 0;
     while (consumed < len && is_active(conn)) {
         int64_t rc = decode_one(conn, conn->group->decoder, data + consumed, len - consumed, &message);
+        if (rc > 0) {
+            consumed += (size_t)rc;
+            handle(conn, &message);
+        }
+        decoder_trim(conn->group->decoder);
         if (rc <= 0) {
             *ret_error = (int)rc;
             break;
         }
-        consumed += (size_t)rc;
-        handle(conn, &message);
     }
     return consumed;
 }
 
-/* Like handle_singly, for a handler with on_lookahead. The ring holds the messages that are decoded but not yet
- * handled. */
+/* Like handle_singly, for a handler with on_lookahead. */
 static size_t handle_with_lookahead(struct conn *conn, const char *data, size_t len, int *ret_error)
 {
-    struct conn_lookahead *ring = conn->group->lookahead;
-    size_t consumed = 0, seen = 0;
-    unsigned first = 0, count = 0;
+    struct conn_lookahead *ahead = conn->group->lookahead;
+    size_t consumed = 0;
     int64_t rc = 1;
-    while (is_active(conn)) {
-        while (count < CONN_LOOKAHEAD && rc > 0 && seen < len) {
-            struct conn_lookahead *next = &ring[(first + count) % CONN_LOOKAHEAD];
-            rc = decode_one(conn, next->decoder, data + seen, len - seen, &next->message);
+    while (rc > 0 && consumed < len && is_active(conn)) {
+        size_t count = 0, handled = 0;
+        for (size_t seen = consumed; count < CONN_LOOKAHEAD && seen < len; seen += (size_t)rc) {
+            rc = decode_one(conn, ahead->decoder, data + seen, len - seen, &ahead->messages[count]);
             if (rc <= 0)
                 break;
-            next->frame_bytes = (size_t)rc;
-            seen += (size_t)rc;
-            count++;
+            ahead->frame_bytes[count++] = (size_t)rc;
         }
-        if (count == 0)
-            break;
-        for (unsigned i = count - 1; i > 0; i--)
-            conn->handler->on_lookahead(conn, &ring[(first + i) % CONN_LOOKAHEAD].message, i);
-        consumed += ring[first].frame_bytes;
-        handle(conn, &ring[first].message);
-        first = (first + 1) % CONN_LOOKAHEAD;
-        count--;
+        if (count > 1)
+            conn->handler->on_lookahead(conn, ahead->messages, count);
+        for (; handled < count && is_active(conn); handled++) {
+            consumed += ahead->frame_bytes[handled];
+            handle(conn, &ahead->messages[handled]);
+        }
+        decoder_trim(ahead->decoder);
+        if (handled < count) { /* the rest is decoded again when the connection resumes */
+            conn->scan = (struct frame_scan){0};
+            return consumed;
+        }
     }
-    if (count > 0) /* the messages in the ring are decoded again when the connection resumes */
-        conn->scan = (struct frame_scan){0};
-    else
-        *ret_error = rc < 0 ? (int)rc : 0;
+    *ret_error = rc < 0 ? (int)rc : 0;
     return consumed;
-}
-
-/* Frees the extra memory that a large message used in the decoders. */
-static void trim_decoders(struct conn *conn)
-{
-    decoder_trim(conn->group->decoder);
-    for (int i = 0; conn->handler->on_lookahead && i < CONN_LOOKAHEAD; i++)
-        decoder_trim(conn->group->lookahead[i].decoder);
 }
 
 /* Handles the complete messages in `data`, then flushes the replies. Returns the number of bytes consumed. */
@@ -228,7 +222,6 @@ static size_t handle_batch(struct conn *conn, const char *data, size_t len)
     if (consumed > 0 && conn->handler->on_batch_end)
         conn->handler->on_batch_end(conn);
     conn_flush(conn);
-    trim_decoders(conn);
     if (error < 0)
         conn_close(conn, error);
     return consumed;

@@ -20,6 +20,8 @@ enum {
     SESSION_CHECK_MS = 1000, /* interval of the check for expired sessions if no leases are granted */
 };
 
+static_assert((int)CONN_LOOKAHEAD <= WALK_BATCH_MAX, "the keys of one lookahead are resolved together");
+
 static void add_info(struct store_info_source *source, struct kv_fields *fields)
 {
     const struct server *server = container_of(source, struct server, info);
@@ -541,10 +543,14 @@ static void on_message(struct conn *conn, const struct message *message)
         forward_to_service(client, message);
         return;
     }
+    struct batch_time *time = &server->store->batch_time;
+    bool is_time_current = !can_replay(server);
     resume_requests(server);
+    *time = (struct batch_time){is_time_current, now_ms, time->mono_ms == now_ms ? time->real_ns : 0};
     bool is_behind = client->waiter.count || (client->parked_count && has_parked_to_run(server));
     if (!conn->closing)
         execute_or_queue(client, message, is_behind, !is_behind && !conn->paused_by_owner);
+    time->is_current = false;
     if (time_slice_check(&server->slices, &client->slice, now_ms))
         schedule_late_work(server);
 }
@@ -554,6 +560,8 @@ static void on_message(struct conn *conn, const struct message *message)
 static void on_batch_end(struct conn *conn)
 {
     struct server *server = ((struct client_conn *)conn->owner)->server;
+    walk_batch_clear(&server->store->state.tree->batch); /* the keys are in the input buffer, which is reused */
+    server->store->batch_time.real_ns = 0;
     replies_send_recalls(server);
     server->outboxes.checked_reads = UINT64_MAX; /* a paused connection starts its next batch without a read */
 }
@@ -583,11 +591,17 @@ static void session_timer_start(struct server *server)
         uv_timer_start(&server->session_timer, on_session_timer, period_ms, period_ms);
 }
 
-static void on_prefetch(struct conn *conn, const struct message *message, unsigned steps_left)
+static void on_lookahead(struct conn *conn, const struct message *messages, size_t count)
 {
     const struct client_conn *client = conn->owner;
-    if (message_has_request(message) && message->error == 0 && client->auth.is_authenticated)
-        store_prefetch(client->server->store, &message->request, steps_left);
+    struct bytes keys[CONN_LOOKAHEAD];
+    size_t key_count = 0;
+    if (!client->auth.is_authenticated)
+        return;
+    for (const struct message *message = messages; message < messages + count; message++)
+        if (message_has_request(message) && message->error == 0 && message->request.inode.kind == KV_REF_KEY)
+            keys[key_count++] = message->request.inode.name;
+    walk_batch_run(client->server->store->state.tree, keys, key_count);
 }
 
 static void log_closed(const struct session *session, int error)
@@ -686,7 +700,7 @@ static void on_client_closed(struct conn *conn, int error)
 }
 
 static const struct conn_handler client_handler = {
-    .on_message = on_message, .on_lookahead = on_prefetch, .on_batch_end = on_batch_end, .on_close = on_client_closed};
+    .on_message = on_message, .on_lookahead = on_lookahead, .on_batch_end = on_batch_end, .on_close = on_client_closed};
 
 static struct client_conn *new_client(struct server *server, bool unix_socket)
 {

@@ -300,24 +300,6 @@ int tree_walk_cached(const struct tree *tree, struct walk_cache *cache, struct b
     return walk(tree, cache->slots, NULL, cache, key, follow, cache->now_ns, ret_result);
 }
 
-void tree_prefetch(const struct tree *tree, struct bytes key, unsigned steps_left)
-{
-    const struct inode *dir = tree->root;
-    for (;;) {
-        const char *slash = key.len ? memchr(key.data, '/', key.len) : NULL;
-        if (!slash) {
-            dir_prefetch(inode_dir(dir), key, steps_left);
-            return;
-        }
-        struct bytes name = bytes_make(key.data, (size_t)(slash - key.data));
-        const struct inode *inode = tree_lookup(dir, name);
-        if (!inode || !inode_is_dir(inode))
-            return;
-        dir = inode;
-        key = bytes_make(slash + 1, key.len - name.len - 1);
-    }
-}
-
 /* Returns the hash slot of `name` in path->dir, which must be reachable from the root. */
 static unsigned slot_of_path(const struct dir_path *path, struct bytes name)
 {

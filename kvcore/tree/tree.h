@@ -28,6 +28,7 @@
 #include "kvcore/tree/effect.h"
 #include "kvcore/tree/expiry.h"
 #include "kvcore/tree/inode.h"
+#include "kvcore/tree/walk_batch.h"
 
 struct tree_slot {
     uint64_t next_sequence; /* the next sequence number to allocate */
@@ -47,6 +48,7 @@ struct tree {
     struct bulk *bulk;         /* NULL unless a bulk load is in progress */
     struct cow_hook *cow_hook; /* NULL unless a snapshot is in progress (cow_hook.h) */
     struct dir_path *path;     /* a cache, which read-only functions also update */
+    struct walk_batch batch;   /* the resolved keys of pipelined requests */
     struct tree_slot slots[SLOTS];
 };
 
@@ -134,9 +136,6 @@ struct tree_walk_hook {
 /* Like tree_walk_within, but calls `hook` before each step. */
 int tree_walk_hooked(const struct tree *tree, const struct slot_set *slots, struct tree_walk_hook *hook,
                      struct bytes key, bool follow, int64_t now_ns, struct lookup_result *ret_result);
-
-/* Calls dir_prefetch for the last component of a key. Does nothing if the path contains a symlink. */
-void tree_prefetch(const struct tree *tree, struct bytes key, unsigned steps_left);
 
 /* Bulk loading: between begin and end, directories do not maintain their name index, so listing by name and tree_verify
  * are unavailable. Bulk loads do not nest. If begin returns -ENOMEM, no load has started. If end returns -ENOMEM, the

@@ -1,6 +1,7 @@
 #include "kvcore/store/exec/exec.h"
 
 #include "kvcore/base/error.h"
+#include "kvcore/base/zero.h"
 #include "kvcore/store/state/export.h"
 
 /* If more directories than this have expired but are not yet removed, a link count may still include some of them. */
@@ -8,20 +9,35 @@ enum { NLINK_STEPS = 16384 };
 
 enum { EFFECT_BASE_BYTES = 64 }; /* approximate size of an effect in a record, excluding its name and value */
 
+void exec_init(struct exec *exec, struct store *store, struct session *session, const struct kv_request *request,
+               struct kv_reply *reply)
+{
+    zero_struct(exec, sizeof *exec);
+    exec->store = store;
+    exec->tree = store->state.tree;
+    exec->session = session;
+    exec->request = request;
+    exec->reply = reply;
+    exec->user = session ? session->non_admin : NULL;
+    exec->index = store->state.index + 1;
+}
+
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply)
 {
-    struct exec exec = {
-        .store = store, .tree = store->state.tree, .session = session, .request = request, .reply = reply};
-    exec.user = session ? session->non_admin : NULL;
-    exec.index = store->state.index + 1;
+    struct exec exec;
+    exec_init(&exec, store, session, request, reply);
     return exec;
 }
 
 void exec_set_time(struct exec *exec)
 {
     struct store *store = exec->store;
-    int64_t real_ns = clock_real_ns(store->options.clock), mono_ms = clock_mono_ms(store->options.clock);
+    struct batch_time *batch = &store->batch_time;
+    if (batch->is_current && !batch->real_ns)
+        batch->real_ns = clock_real_ns(store->options.clock);
+    int64_t real_ns = batch->is_current ? batch->real_ns : clock_real_ns(store->options.clock);
+    int64_t mono_ms = batch->is_current ? batch->mono_ms : clock_mono_ms(store->options.clock);
     expiry_clock_update(&store->expiry_clock, mono_ms, real_ns);
     store->nlink_steps = NLINK_STEPS;
     exec->now_ns = expiry_clock_write_time(store->state.last_time_ns, real_ns);
@@ -33,6 +49,7 @@ void exec_refresh(struct exec *exec)
     exec->index = exec->store->state.index + 1;
     exec->last_parent = (struct last_parent){0};
     exec->walk_generation = 0;
+    exec->store->batch_time.is_current = false;
     exec_set_time(exec);
 }
 
@@ -71,10 +88,19 @@ bool store_has_log_space(struct store *store, uint64_t record_bytes)
     return !storage || storage->admit(storage, &need, NULL) == 0;
 }
 
+void exec_effect_init(struct effect *effect, const struct exec *exec, enum effect_kind kind)
+{
+    zero_struct(effect, sizeof *effect);
+    effect->kind = kind;
+    effect->version = state_version(&exec->store->state, exec->index);
+    effect->time_ns = exec->now_ns;
+}
+
 struct effect exec_effect(const struct exec *exec, enum effect_kind kind)
 {
-    return (struct effect){
-        .kind = kind, .version = state_version(&exec->store->state, exec->index), .time_ns = exec->now_ns};
+    struct effect effect;
+    exec_effect_init(&effect, exec, kind);
+    return effect;
 }
 
 int exec_apply(struct exec *exec, struct effect *effect)

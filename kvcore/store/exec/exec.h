@@ -112,6 +112,9 @@ int exec_check_key(struct exec *exec, const struct lookup_result *lookup);
  * exec_end at the end. */
 struct exec exec_begin(struct store *store, struct session *session, const struct kv_request *request,
                        struct kv_reply *reply);
+/* Like exec_begin, without copying the struct, for the path that every request takes. */
+void exec_init(struct exec *exec, struct store *store, struct session *session, const struct kv_request *request,
+               struct kv_reply *reply);
 void exec_set_time(struct exec *exec);
 /* Like exec_set_time, but also takes the next log index. Call this if the store has written other records since
  * exec_begin. */
@@ -157,6 +160,8 @@ static inline bool exec_can_replay(const struct session *session) { return sessi
 
 /* Returns a new effect with this request's time and version. */
 struct effect exec_effect(const struct exec *exec, enum effect_kind kind);
+/* Like exec_effect, without copying the struct. */
+void exec_effect_init(struct effect *effect, const struct exec *exec, enum effect_kind kind);
 
 /* Removes all names of an inode, and the contents of a directory, on behalf of the store rather than a session. `cause`
  * is EFFECT_EXPIRED or EFFECT_EVICTED. */

@@ -143,6 +143,14 @@ struct store_stats {
     const char *rejected_advice;    /* static text: the cause of the last such rejection, and what to do */
 };
 
+/* Saves clock reads for requests that were received together. Any moment after their arrival is a correct timestamp for
+ * them, so those that start in the same millisecond share one reading of the wall clock. */
+struct batch_time {
+    bool is_current; /* mono_ms is the start of the request that is being executed; otherwise the clocks are read */
+    int64_t mono_ms;
+    int64_t real_ns; /* 0 until a request needs it; the server resets it for each batch and each millisecond */
+};
+
 struct store {
     struct store_options options;
     struct store_hooks hooks;
@@ -196,6 +204,7 @@ struct store {
     struct open_inodes open_inodes;
     int64_t started_ms;
     struct expiry_clock expiry_clock;
+    struct batch_time batch_time;
     uint64_t next_session;
     uint64_t session_count; /* number of sessions of all kinds */
     struct session_list all_sessions;

@@ -36,7 +36,8 @@ static int file_to_write(struct exec *exec, uint64_t offset, struct inode **ret_
 static int write_value(struct exec *exec, enum effect_kind kind, struct inode *inode, uint64_t offset,
                        struct bytes value, struct inode **ret_inode)
 {
-    struct effect effect = exec_effect(exec, kind);
+    struct effect effect;
+    exec_effect_init(&effect, exec, kind);
     effect.id = inode->id;
     effect.cached_inode = inode;
     effect.offset = offset;

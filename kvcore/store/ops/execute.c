@@ -301,7 +301,8 @@ struct store_outcome store_execute(struct store *store, struct session *session,
             outcome.commit_wait =
                 store_wait_least(store, (struct durability_wait){store->state.index, level, reply->error != 0});
     } else if (!(info->flags & KV_OP_W) || store_admit(store, session, request, reply) == 0) {
-        struct exec exec = exec_begin(store, session, request, reply);
+        struct exec exec;
+        exec_init(&exec, store, session, request, reply);
         exec.outcome = &outcome;
         exec.authz = authz;
         store->request_value = request->value;
@@ -320,10 +321,4 @@ struct store_outcome store_execute(struct store *store, struct session *session,
     if (store->fencing.has_unlogged_revocations && (!(info->flags & KV_OP_L) || store_may_log(store)))
         fencing_log_revocations(store);
     return outcome;
-}
-
-void store_prefetch(const struct store *store, const struct kv_request *request, unsigned steps_left)
-{
-    if (request->inode.kind == KV_REF_KEY && request->inode.name.len)
-        tree_prefetch(store->state.tree, request->inode.name, steps_left);
 }

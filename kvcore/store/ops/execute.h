@@ -8,8 +8,4 @@
 struct store_outcome store_execute(struct store *store, struct session *session, const struct kv_request *request,
                                    struct kv_reply *reply);
 
-/* Prefetches the inodes that a request names into the CPU cache, because a small request spends most of its time
- * waiting for memory. Call this when 3, 2 and 1 other requests (`steps_left`) remain before it. Changes nothing. */
-void store_prefetch(const struct store *store, const struct kv_request *request, unsigned steps_left);
-
 #endif

@@ -480,6 +480,8 @@ static int apply_expire(struct tree *tree, struct effect *effect)
     if (effect->expires_ns != INT64_MAX && inode_nlink(inode) == 0)
         return -ENOENT;
     cow_hook_notify(tree, inode);
+    if (inode_is_dir(inode))
+        walk_batch_clear(&tree->batch);
     int rc = effect->expires_ns == INT64_MAX ? 0 : value_extend(tree, &inode);
     if (rc == 0)
         rc = expiry_set(tree, inode, effect->expires_ns);
@@ -555,8 +557,10 @@ int tree_apply(struct tree *tree, struct effect *effect)
     case EFFECT_UNLINK:
     case EFFECT_RMDIR:
     case EFFECT_DETACH:
+        walk_batch_clear(&tree->batch);
         return apply_unlink(tree, effect);
     case EFFECT_RENAME:
+        walk_batch_clear(&tree->batch);
         return apply_rename(tree, effect);
     case EFFECT_SET:
     case EFFECT_WRITE:

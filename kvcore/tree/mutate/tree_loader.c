@@ -1,7 +1,7 @@
 /* Each inode is allocated in its final form: a small file takes one allocation and one entry in the id map. Only the
  * insertion of its name is deferred. Inserting into a large directory takes three cache misses, so the dentry waits in
- * a queue of TREE_LOADER_QUEUE_MAX names while that memory is prefetched (dir_prefetch). The name indexes are built at
- * the end (tree_bulk_end).
+ * a queue of TREE_LOADER_QUEUE_MAX names, whose misses then overlap (dir_find_many). The name indexes are built at the
+ * end (tree_bulk_end).
  *
  * Directories are also recorded in a list for the final checks. Their LRU/LFU counter is unused during the load, so it
  * stores the state of these checks.
@@ -46,22 +46,8 @@ static int insert_id(struct tree_loader *loader, struct inode *inode)
 
 /* --- the queue of names to insert --- */
 
-static struct dentry *queued_dentry(const struct tree_loader *loader, uint64_t number)
+static int insert_dentry(struct tree_loader *loader, struct dentry *dentry)
 {
-    return loader->queue[number % TREE_LOADER_QUEUE_MAX];
-}
-
-static void prefetch_queued(const struct tree_loader *loader, unsigned back, unsigned steps_left)
-{
-    if (loader->queued - loader->inserted < back)
-        return;
-    const struct dentry *dentry = queued_dentry(loader, loader->queued - back);
-    dir_prefetch(inode_dir(dentry->dir), dentry_name(dentry), steps_left);
-}
-
-static int insert_oldest(struct tree_loader *loader)
-{
-    struct dentry *dentry = queued_dentry(loader, loader->inserted++);
     struct dir *dir = inode_dir(dentry->dir);
     if (dir_find(dir, dentry_name(dentry)))
         return fail_corrupt(loader, "duplicate name in a directory");
@@ -69,18 +55,27 @@ static int insert_oldest(struct tree_loader *loader)
     return dir_insert(dir, mem_of(loader), dentry);
 }
 
+static int insert_queued(struct tree_loader *loader)
+{
+    struct dir_lookup lookups[TREE_LOADER_QUEUE_MAX];
+    size_t count = loader->queued;
+    for (size_t i = 0; i < count; i++)
+        lookups[i] =
+            (struct dir_lookup){.dir = inode_dir(loader->queue[i]->dir), .name = dentry_name(loader->queue[i])};
+    dir_find_many(lookups, count); /* only a prefetch: the queue itself may contain a name twice */
+    loader->queued = 0;
+    int rc = 0;
+    for (size_t i = 0; rc == 0 && i < count; i++)
+        rc = insert_dentry(loader, loader->queue[i]);
+    return rc;
+}
+
 static int enqueue_dentry(struct tree_loader *loader, struct dentry *dentry)
 {
-    if (loader->queued - loader->inserted == TREE_LOADER_QUEUE_MAX) {
-        int rc = insert_oldest(loader);
-        if (rc < 0)
-            return rc;
-    }
-    loader->queue[loader->queued++ % TREE_LOADER_QUEUE_MAX] = dentry;
-    prefetch_queued(loader, 1, 3);
-    prefetch_queued(loader, TREE_LOADER_QUEUE_MAX / 3, 2);
-    prefetch_queued(loader, TREE_LOADER_QUEUE_MAX / 3 * 2, 1);
-    return 0;
+    int rc = loader->queued == TREE_LOADER_QUEUE_MAX ? insert_queued(loader) : 0;
+    if (rc == 0)
+        loader->queue[loader->queued++] = dentry;
+    return rc;
 }
 
 /* --- directories --- */
@@ -374,9 +369,7 @@ static void finalize_dirs(struct tree_loader *loader)
 
 int tree_loader_end(struct tree_loader *loader)
 {
-    int rc = 0;
-    while (rc == 0 && loader->inserted < loader->queued)
-        rc = insert_oldest(loader);
+    int rc = insert_queued(loader);
     if (rc == 0 && loader->names_left)
         rc = fail_corrupt(loader, "an inode has fewer names than declared");
     if (rc == 0 && loader->placeholder_count)

@@ -26,8 +26,8 @@ struct tree_loader {
     uint64_t placeholder_count; /* directories that have entries but no record yet */
     struct inode **dirs;
     size_t dir_count, dir_capacity;
-    struct dentry *queue[TREE_LOADER_QUEUE_MAX]; /* ring buffer of dentries waiting to be inserted */
-    uint64_t inserted, queued;
+    struct dentry *queue[TREE_LOADER_QUEUE_MAX]; /* dentries waiting to be inserted */
+    size_t queued;
 };
 
 /* Starts loading into `tree`, which must be new (tree_new). The root takes its attributes from its record. The caller

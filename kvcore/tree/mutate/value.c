@@ -10,6 +10,7 @@ static void update_pointers(struct tree *tree, const struct inode *old, struct i
 {
     if (old == moved)
         return;
+    walk_batch_clear(&tree->batch);
     CHECK(id_map_set(tree, moved) == 0);
     if (!(moved->flags & INODE_LINKED)) {
         dir_replace(inode_dir(moved->dentry.dir), &old->dentry, &moved->dentry);

@@ -21,8 +21,8 @@ struct fixture {
     uv_loop_t loop;
     int peer; /* the raw socket at the other end */
     unsigned messages, batches, closes;
-    unsigned lookaheads;       /* calls of on_lookahead */
-    uint32_t lookahead_ids[4]; /* ids passed to on_lookahead, indexed by message number modulo 4 */
+    uint32_t lookahead_ids[CONN_LOOKAHEAD]; /* ids of the messages last passed to on_lookahead */
+    size_t lookahead_count, lookahead_handled;
     int error;
     size_t reply_bytes;   /* the size of the value in a reply to get */
     unsigned close_at;    /* the message number at which to call conn_close */
@@ -60,9 +60,8 @@ static void on_message(struct conn *conn, const struct message *message)
     struct fixture *f = conn->owner;
     assert_int_equal(f->closes, 0);
     assert_int_equal(message->error, 0);
-    if (f->lookaheads && f->lookahead_ids[f->messages % 4])
-        assert_int_equal(message->id, f->lookahead_ids[f->messages % 4]);
-    f->lookahead_ids[f->messages % 4] = 0;
+    if (f->lookahead_handled < f->lookahead_count)
+        assert_int_equal(message->id, f->lookahead_ids[f->lookahead_handled++]);
     f->messages++;
     if (message->request.op == KV_OP_SET) {
         f->value_bytes += message->request.value.len;
@@ -84,14 +83,16 @@ static void on_close(struct conn *conn, int error)
     f->error = error;
 }
 
-/* Records a message that will be handled after `steps_left` others. on_message checks that the id then matches. */
-static void on_lookahead(struct conn *conn, const struct message *message, unsigned steps_left)
+/* Records the messages that will be handled next. on_message checks that their ids then match. */
+static void on_lookahead(struct conn *conn, const struct message *messages, size_t count)
 {
     struct fixture *f = conn->owner;
     assert_int_equal(f->closes, 0);
-    assert_in_range(steps_left, 1, 3);
-    f->lookahead_ids[(f->messages + steps_left) % 4] = message->id;
-    f->lookaheads++;
+    assert_in_range(count, 2, CONN_LOOKAHEAD);
+    for (size_t i = 0; i < count; i++)
+        f->lookahead_ids[i] = messages[i].id;
+    f->lookahead_count = count;
+    f->lookahead_handled = 0;
 }
 
 /* All tests run twice: without and with on_lookahead. */

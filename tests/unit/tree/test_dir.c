@@ -218,6 +218,14 @@ static void expect_same(struct model *model)
     for (size_t i = 0; i < model->count; i++)
         assert_ptr_equal(dir_find(model->dir, dentry_name(model->dentries[i])),
                          model->is_present[i] ? model->dentries[i] : NULL);
+    for (size_t first = 0; first + DIR_FIND_MANY_MAX <= model->count; first += DIR_FIND_MANY_MAX) {
+        struct dir_lookup lookups[DIR_FIND_MANY_MAX];
+        for (size_t i = 0; i < DIR_FIND_MANY_MAX; i++)
+            lookups[i] = (struct dir_lookup){model->dir, dentry_name(model->dentries[first + i]), model->dentries[0]};
+        dir_find_many(lookups, DIR_FIND_MANY_MAX);
+        for (size_t i = 0; i < DIR_FIND_MANY_MAX; i++)
+            assert_ptr_equal(lookups[i].dentry, model->is_present[first + i] ? model->dentries[first + i] : NULL);
+    }
     expect_listing(model, PAGE_MAX);
     expect_listing(model, 7);
     expect_scan(model, PAGE_MAX);

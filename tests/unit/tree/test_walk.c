@@ -352,6 +352,47 @@ static void ids_are_never_reused(void **state)
     }
 }
 
+static void set_expiry(struct tree *tree, const char *key, int64_t expires_ns)
+{
+    struct lookup_result found;
+    assert_int_equal(tree_walk(tree, bytes_of(key), false, INT64_MIN, &found), 0);
+    struct effect effect = {.kind = EFFECT_EXPIRE, .id = found.inode->id, .expires_ns = expires_ns};
+    assert_int_equal(tree_apply(tree, &effect), 0);
+}
+
+static void batch_resolves_only_plain_keys(void **state)
+{
+    struct tree *tree = *state;
+    struct lookup_result found, walked;
+    make_symlink(tree, "link", "d");
+    const struct bytes keys[] = {bytes_of("d/e/f"),  bytes_of("top"), bytes_of("d/e"), bytes_of("link"),
+                                 bytes_of("link/e"), bytes_of("d/x"), bytes_of("d/"),  bytes_of("top/x")};
+    walk_batch_run(tree, keys, 8);
+    for (size_t i = 0; i < 8; i++) {
+        assert_int_equal(walk_batch_find(&tree->batch, keys[i], 0, &found), i < 3);
+        if (i >= 3)
+            continue;
+        assert_int_equal(tree_walk(tree, keys[i], true, 0, &walked), 0);
+        assert_true(found.inode == walked.inode && found.dir == walked.dir && !found.expired && !found.rest.len);
+        assert_true(found.name.data == walked.name.data && found.name.len == walked.name.len);
+    }
+}
+
+static void batch_does_not_resolve_expired_keys(void **state)
+{
+    struct tree *tree = *state;
+    struct lookup_result found;
+    const struct bytes key = bytes_of("d/e/f");
+    set_expiry(tree, "d/e/f", 20);
+    walk_batch_run(tree, &key, 1);
+    assert_true(walk_batch_find(&tree->batch, key, 19, &found));
+    assert_false(walk_batch_find(&tree->batch, key, 20, &found));
+    set_expiry(tree, "d", 10);
+    assert_false(walk_batch_find(&tree->batch, key, 10, &found));
+    walk_batch_run(tree, &key, 1);
+    assert_false(walk_batch_find(&tree->batch, key, 10, &found));
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, make_tree, free_tree)
@@ -375,6 +416,8 @@ int main(void)
         TEST(unlinked_inode_keeps_its_origin_slot_and_has_no_key),
         TEST(rename_keeps_the_id_and_changes_the_slot),
         TEST(ids_are_never_reused),
+        TEST(batch_resolves_only_plain_keys),
+        TEST(batch_does_not_resolve_expired_keys),
     };
     return cmocka_run_group_tests_name("walk", tests, NULL, NULL);
 }
