@@ -105,7 +105,7 @@ help:
 	@echo '                     TESTS="tests/cli/kv.bats build/tests/unit/tree/test_dir" selects some'
 	@echo '                     SAN=address,undefined or SAN=thread runs them under sanitizers'
 	@echo 'make lint            check the style and the layering; make fmt formats the sources'
-	@echo 'make bench           run the benchmarks, also against other servers'
+	@echo 'make bench           run the benchmarks, also against other servers (ON="store large", VALKEY=)'
 	@echo
 	@echo 'make differ          compare random system calls on a mount and on tmpfs (SECONDS=, SEED=)'
 	@echo 'make coherence       check the cache coherence of several mounts and clients (SECONDS=, SEED=)'
@@ -192,8 +192,9 @@ simulate: $(call test_programs,simulate$(if $(filter cluster,$(KIND)),_cluster))
 check-packages: | packages
 	@tests/packages/run $(RELEASES)
 
+# ON="store large" selects parts. VALKEY=PATH names the peer, and KV_BIN=DIRECTORY measures other programs.
 bench: all $(BENCH_TOOLS)
-	@KV_BIN='$(CURDIR)/$(BIN)' scripts/bench
+	@KV_BIN='$(abspath $(or $(KV_BIN),$(BIN)))' KV_BUILD='$(BUILD)' scripts/bench $(ON)
 
 lint: all
 	@KV_BIN='$(BIN)' scripts/lint

@@ -4,7 +4,7 @@ Every store has allkeys-lru and MAXMEMORY_BYTES, and default settings otherwise.
 trace has a fixed seed. Its first third fills the store and is not counted.
 
 The reference for files is an exact LRU that is fed the same trace and holds as many entries as the store does when full.
-That measures the choice of victims alone. The reference for keys is Redis with the same maxmemory, so memory per entry
+That measures the choice of victims alone. The reference for keys is the peer with the same maxmemory, so memory per entry
 counts too; each row says how many entries each side held, and how it compares with an exact LRU of that size.
 """
 import collections
@@ -12,7 +12,6 @@ import contextlib
 import itertools
 import os
 import random
-import shutil
 import socket
 import statistics
 import sys
@@ -141,9 +140,9 @@ class Kvfs(Cache):
 
 
 class Redis(Cache):
-    def __init__(self, runner: harness.Runner, program: str) -> None:
+    def __init__(self, runner: harness.Runner) -> None:
         super().__init__()
-        port = runner.redis("--maxmemory", str(MAXMEMORY_BYTES), "--maxmemory-policy", "allkeys-lru", program=program)
+        port = runner.peer("--maxmemory", str(MAXMEMORY_BYTES), "--maxmemory-policy", "allkeys-lru")[0]
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.replies = self.socket.makefile("rb")
 
@@ -210,14 +209,12 @@ def run(runner: harness.Runner, options: Any, report: Report) -> None:
     add_lru_row(report, "half files, half keys: the keys", trace, mixed, (1,))
 
     keys = Kvfs(runner, "cache-keys", ())
-    peers = {program: Redis(runner, program) for program in ("redis-server", "valkey-server")
-             if program == "redis-server" or shutil.which(program)}
-    trace.replay("keys", [keys, *peers.values()], REDIS_READS_PER_S)
+    peer = Redis(runner)
+    trace.replay("keys", [keys, peer], REDIS_READS_PER_S)
     add_lru_row(report, "keys", trace, keys)
-    for program, peer in peers.items():
-        ours, theirs = trace.hit_ratio(keys.hits), trace.hit_ratio(peer.hits)
-        report.append(f"keys / {program}", ours, theirs, ours / theirs, REDIS_BAR, 3,
-                      f"theirs: {peer.capacity():,} entries, {theirs / trace.lru_hit_ratio(peer):.2f} of exact LRU")
+    ours, theirs = trace.hit_ratio(keys.hits), trace.hit_ratio(peer.hits)
+    report.append("keys / peer", ours, theirs, ours / theirs, REDIS_BAR, 3,
+                  f"theirs: {peer.capacity():,} entries, {theirs / trace.lru_hit_ratio(peer):.2f} of exact LRU")
 
     errors = files.errors + mixed.errors + keys.errors
     report.at_most("failed reads and writes", len(errors), 0, digits=0, note=errors[0] if errors else "")

@@ -1,11 +1,10 @@
 """Cluster benchmarks: kvproxy against nutcracker, a shard against a single node, and slot migration against Redis
 Cluster.
 
-The kvcored nodes write a log to the file system of KV_BENCH_DISK. The redis-servers write none.
+The kvcored nodes write a log to the file system of KV_BENCH_DISK. The peers write none.
 """
 import binascii
 import itertools
-import json
 import os
 import shutil
 import socket
@@ -19,45 +18,19 @@ from collections.abc import Callable, Iterable
 
 import durable
 import harness
+import keyload
 from durable import Disk, kv, kvcored, redis, stop
 from replicas import wait_until, stop_all
 from report import Report, ratio_of
 from harness import Runner, progress
+from keyload import Case
 from stores import PER_DIRECTORY, VALUE, fill, key_of
 
-CASES = [(test, pipeline) for pipeline in (1, 16) for test in ("set", "get")]
-KEYSPACE = 100000
 SHARDS = 3
-# The two sides alternate within a round, since the speed of a shared machine drifts by more than their difference.
-TURNS = (0, 1, 1, 0) * 2
 MOVED_KEYS, MOVE_ROUNDS_MAX, LOAD_SECONDS = 100000, 3, 3
 USERS_RATE = 1000  # writes per second to the migrating slot
 PROXY_BAR, TRIPS_BAR, TIME_BAR, MOVE_BAR, IDLE_BAR, PAUSE_BAR_MS = 0.8, 1.001, 1.05, 3, 0.5, 100
-
-
-def count_of(pipeline: int, options: Namespace) -> int:
-    return int((20000 if pipeline == 1 else 200000) * options.scale)
-
-
-def load_args(test: str, pipeline: int, count: int) -> list[str]:
-    return ["-t", test, "-c", "50", "-P", str(pipeline), "-d", "64", "-n", str(count), "-r", str(KEYSPACE)]
-
-
-def kv_rate(runner: Runner, address: str, args: list[str]) -> float:
-    return float(json.loads(kv(runner, address, "bench", "--json", *args))[0]["ops_per_s"])
-
-
-def redis_rate(runner: Runner, port: int, args: list[str]) -> float:
-    return float(runner.run("redis-benchmark", "-p", str(port), "--csv", *args).splitlines()[-1].split(",")[1].strip('"'))
-
-
-def cpu_ns(process: subprocess.Popen) -> int:
-    """Returns the CPU time of all the process's threads."""
-    total = 0
-    for thread in os.listdir(f"/proc/{process.pid}/task"):
-        with open(f"/proc/{process.pid}/task/{thread}/schedstat", encoding="ascii") as file:
-            total += int(file.read().split()[0])
-    return total
+CASES = [Case(test, pipeline, None) for pipeline in (1, 16) for test in ("set", "get")]
 
 
 # --- through a proxy ---
@@ -74,7 +47,7 @@ def nutcracker(runner: Runner, redis_port: int) -> tuple[int, subprocess.Popen]:
                    f"  servers:\n   - 127.0.0.1:{redis_port}:1\n")
     process = runner.start(shutil.which("nutcracker") or "/usr/sbin/nutcracker", "-c", config,
                            "-a", "127.0.0.1", "-s", str(harness.free_port()))
-    harness.wait_for_process(lambda: harness.is_listening(port), process, "nutcracker does not listen")
+    harness.wait_for_process(lambda: harness.is_listening(process, port), process, "nutcracker does not listen")
     return port, process
 
 
@@ -84,23 +57,17 @@ def proxies(runner: Runner, disk: Disk, options: Namespace, report: Report) -> N
     through, proxy = kvproxy(runner, direct)
     their_direct, their_node = redis(runner, disk.workdir("redis"))
     their_through, their_proxy = nutcracker(runner, their_direct)
-    kv_rate(runner, direct, load_args("set", 64, 4 * KEYSPACE))
-    redis_rate(runner, their_direct, load_args("set", 64, 4 * KEYSPACE))
-    seen: dict[tuple[str, int], list[list[float]]] = {case: [] for case in CASES}
-    for _, (test, pipeline) in itertools.product(range(options.rounds), CASES):
-        progress(f"cluster: {test} through a proxy, pipeline {pipeline}")
-        args = load_args(test, pipeline, count_of(pipeline, options) // 2 + 1)
-        rates: list[list[float]] = [[], [], [], []]
-        for side in TURNS:
-            rates[side].append(kv_rate(runner, (through, direct)[side], args))
-        for side in TURNS:
-            rates[2 + side].append(redis_rate(runner, (their_through, their_direct)[side], args))
-        seen[test, pipeline].append([statistics.harmonic_mean(turns) for turns in rates])
-    for (test, pipeline), rounds in seen.items():
-        ours, ours_direct, theirs, theirs_direct = zip(*rounds)
-        report.add(f"kvproxy / direct: {test} 64 B, pipeline {pipeline}", ours, ours_direct, PROXY_BAR, better="more",
-                   digits=0, note=f"nutcracker / redis: {statistics.median(theirs):,.0f} / "
-                                  f"{statistics.median(theirs_direct):,.0f} = {ratio_of(theirs_direct, theirs):.2f}")
+    servers = [keyload.kvcored(through, [proxy, node]), keyload.kvcored(direct, [node]),
+               keyload.peer(their_through, [their_proxy, their_node]), keyload.peer(their_direct, [their_node])]
+    for server in servers[1::2]:
+        keyload.fill(runner, server)
+    for case in CASES:
+        progress(f"cluster: {case.test} through a proxy, pipeline {case.pipeline}")
+        ours, ours_direct, *others = keyload.measure(runner, options, servers, case)
+        theirs, theirs_direct = ([result.rate for result in rounds] for rounds in others)
+        keyload.add_row(report, f"kvproxy / direct: {case.test} 64 B, pipeline {case.pipeline}", ours, ours_direct,
+                        PROXY_BAR, f"nutcracker / direct: {statistics.median(theirs):,.0f} / "
+                                   f"{statistics.median(theirs_direct):,.0f} = {ratio_of(theirs_direct, theirs):.2f}")
     progress("")
     report.table("Through a proxy: requests per second, 50 connections", first)
     stop_all(runner, [proxy, node, their_proxy, their_node])
@@ -149,43 +116,30 @@ def round_trips(runner: Runner, cluster: Cluster) -> float:
     slots."""
     address, proxy = kvproxy(runner, cluster.address)
     before = cluster.requests()
-    kv_rate(runner, address, [*load_args("set", 16, KEYSPACE), "-k", "spread"])
-    trips = (cluster.requests() - before) / KEYSPACE
+    sent = keyload.run(runner, keyload.kvcored(address, [proxy]), "set", "-P16", "-kspread").requests
+    trips = (cluster.requests() - before) / sent
     stop(runner, proxy)
     return trips
-
-
-def server_ns(runner: Runner, address: str, process: subprocess.Popen, args: list[str]) -> int:
-    before = cpu_ns(process)
-    kv_rate(runner, address, args)
-    return cpu_ns(process) - before
 
 
 def requests(runner: Runner, disk: Disk, cluster: Cluster, options: Namespace, report: Report) -> None:
     """Compares server CPU time. All keys are in one slot, so both nodes get the same requests in the same batches."""
     first = len(report.rows)
-    subjects = (cluster.address, cluster.processes[0]), kvcored(runner, disk.workdir("single"), "--save", "")
-    prefix = ["-k", cluster.name_at(1, "timed") + "/"]
-    for address, _ in subjects:
-        kv_rate(runner, address, load_args("set", 64, 4 * KEYSPACE) + prefix)
-    seen: dict[tuple[str, int], tuple[list[float], list[float]]] = {case: ([], []) for case in CASES}
-    for _, (test, pipeline) in itertools.product(range(options.rounds), CASES):
-        progress(f"cluster: {test} at a shard, pipeline {pipeline}")
-        count = count_of(pipeline, options) // 2 + 1
-        spent: tuple[list[float], list[float]] = [], []
-        for side in TURNS:
-            # Subtracting the short run removes the cost of connecting and reading the slot map.
-            address, process = subjects[side]
-            short, long = (server_ns(runner, address, process, load_args(test, pipeline, n) + prefix) for n in (50, 50 + count))
-            spent[side].append((long - short) / count / 1000)
-        for times, turns in zip(seen[test, pipeline], spent):
-            times.append(statistics.mean(turns))
-    for (test, pipeline), both in seen.items():
-        report.add(f"server time, us: shard / single node: {test}, pipeline {pipeline}", *both, 1 / TIME_BAR)
+    address, single = kvcored(runner, disk.workdir("single"), "--save", "")
+    prefix = f"-k{cluster.name_at(1, 'timed')}/"
+    servers = keyload.kvcored(cluster.address, cluster.processes[:1], prefix), keyload.kvcored(address, [single], prefix)
+    for server in servers:
+        keyload.fill(runner, server)
+    for case in CASES:
+        progress(f"cluster: {case.test} at a shard, pipeline {case.pipeline}")
+        shard_us, single_us = ([result.server_us for result in rounds]
+                               for rounds in keyload.measure(runner, options, servers, case))
+        report.add(f"server time, us: shard / single node: {case.test}, pipeline {case.pipeline}", shard_us, single_us,
+                   1 / TIME_BAR)
     report.at_most("round trips for a request", round_trips(runner, cluster), TRIPS_BAR, digits=3)
     progress("")
     report.table(f"A request in a cluster of {SHARDS} shards", first)
-    stop(runner, subjects[1][1])
+    stop(runner, single)
 
 
 # --- slot migration ---
@@ -226,7 +180,7 @@ class RedisCluster:
         self.runner = runner
         buses = [str(harness.free_port()) for _ in range(2)]
         self.ports, self.processes = zip(*(
-            redis(runner, disk.workdir(f"redis.{bus}"), "--bind", "127.0.0.1", "--cluster-enabled", "yes", "--cluster-port", bus,
+            redis(runner, disk.workdir(f"redis.{bus}"), "--cluster-enabled", "yes", "--cluster-port", bus,
                   "--cluster-allow-replica-migration", "no") for bus in buses))
         self.cli(0, "cluster", "addslotsrange", "0", "16383")
         self.cli(0, "cluster", "meet", "127.0.0.1", str(self.ports[1]), buses[1])

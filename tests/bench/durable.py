@@ -1,4 +1,4 @@
-"""Durability benchmarks: the log against Redis's AOF, snapshots under load, and restarts.
+"""Durability benchmarks: the log against the AOF of Valkey or Redis, snapshots under load, and restarts.
 
 Unlike in the other parts, the data is on the file system of KV_BENCH_DISK (default: /var/tmp), not in memory.
 """
@@ -13,15 +13,16 @@ import threading
 import time
 
 import harness
-from harness import progress
-from stores import PER_DIRECTORY, fill, key_of, kvcored_mset, receive
+import keyload
+from harness import progress, resident_bytes
+from keyload import Case
+from stores import PER_DIRECTORY, fill, key_of, kvcored_mset
 
 PIPELINES = (1, 16)
-LEVELS = [("written", "everysec", 1.0), ("synced", "always", 1.0)]
+LEVELS = [("written", "everysec", 1.3), ("synced", "always", 1.0)]
 KEYS = 1000000
 RATE, LOAD_SECONDS = 20000, 5
 START_SECONDS = 120
-VALUE = b"v" * 64
 
 
 class Disk:
@@ -47,10 +48,7 @@ def kvcored(runner, workdir, *options):
 
 
 def redis(runner, workdir, *options):
-    port = harness.free_port()
-    process = runner.start("redis-server", "--port", str(port), "--dir", workdir, "--save", "", *options)
-    harness.wait_for_process(lambda: harness.is_listening(port), process, "redis-server does not listen")
-    return port, process
+    return runner.peer("--dir", workdir, *options)
 
 
 def stop(runner, process):
@@ -65,34 +63,15 @@ def host_port(address):
 
 # --- writing ---
 
-def redis_rate(runner, port, args):
-    lines = runner.run("redis-benchmark", "-p", str(port), "--csv", *args).splitlines()
-    return next(float(line.split(",")[1].strip('"')) for line in lines if line.startswith('"SET"'))
-
-
-def kv_rate(runner, address, args):
-    return json.loads(runner.run(os.path.join(harness.BIN, "kv"), "-s", address, "bench", "--json", *args))[0]["ops_per_s"]
-
-
 def rates(runner, disk, options, report):
     first = len(report.rows)
     for level, fsync, bar in LEVELS:
         port, theirs = redis(runner, disk.workdir("redis"), "--appendonly", "yes", "--appendfsync", fsync)
         address, ours = kvcored(runner, disk.workdir("kvcored"), f"--durability={level}")
-        seen = {pipeline: ([], []) for pipeline in PIPELINES}
-        for _ in range(options.rounds):
-            for pipeline in PIPELINES:
-                progress(f"durable: {level}, pipeline {pipeline}")
-                count = (100000 if pipeline == 1 else 400000) * options.scale / (5 if level == "synced" else 1)
-                args = ["-t", "set", "-c", "50", "-P", str(pipeline), "-d", "64", "-n", str(int(count)), "-r", "100000"]
-                seen[pipeline][1].append(redis_rate(runner, port, args))
-                seen[pipeline][0].append(kv_rate(runner, address, args))
-        for pipeline in PIPELINES:
-            report.add(f"kvcored / redis: set 64 B, {level} / {fsync}, pipeline {pipeline}", *seen[pipeline], bar,
-                       better="more", digits=0)
-        stop(runner, theirs)
-        stop(runner, ours)
-    progress("")
+        keyload.compare(runner, options, report, f", {level} / appendfsync {fsync}",
+                        (keyload.kvcored(address, [ours]), keyload.peer(port, [theirs])),
+                        [Case("set", pipeline, bar) for pipeline in PIPELINES])
+        runner.kill([ours, theirs])
     report.table("Writing to a log: requests per second, 50 connections", first)
 
 
@@ -129,11 +108,6 @@ def load_with_snapshots(runner, address, keys):
         ended.set()
         taker.join()
     return *results, snapshots_taken(runner, address) - before
-
-
-def resident_bytes(pid, field):
-    with open(f"/proc/{pid}/status", encoding="ascii") as file:
-        return next(int(line.split()[1]) * 1024 for line in file if line.startswith(field + ":"))
 
 
 def extra_memory(runner, address, process, keys):
@@ -181,29 +155,6 @@ def serving(runner, disk, options, report):
 
 # --- restarts ---
 
-def redis_fill(port, keys):
-    """Sends one SET per key, as a client would."""
-    def word(text):
-        return b"$%d\r\n%s\r\n" % (len(text), text)
-    with socket.create_connection(("127.0.0.1", port)) as sock:
-        for start in range(0, keys, PER_DIRECTORY):
-            sock.sendall(b"".join(b"*3\r\n" + word(b"SET") + word(key_of(number)) + word(VALUE)
-                                  for number in range(start, start + PER_DIRECTORY)))
-            receive(sock, 5 * PER_DIRECTORY)
-
-
-def kvcored_fill(address, keys):
-    with socket.create_connection(host_port(address)) as sock:
-        for start in range(0, keys, PER_DIRECTORY):
-            last = b"".join(b"\x94\x00\x01\xa3set\x92" + bytes([0xa0 + len(key_of(number))]) + key_of(number) +
-                            b"\xc4" + bytes([len(VALUE)]) + VALUE for number in range(start, start + PER_DIRECTORY))
-            sock.sendall(last + b"\x94\x00\x02\xa4ping\x90")
-            tail = b"\x94\x01\x02\xc0\xa4pong"
-            data = b""
-            while not data.endswith(tail):
-                data = (data + sock.recv(1 << 20))[-1 << 12:]
-
-
 def wait_loaded(is_loaded, process):
     deadline = time.monotonic() + START_SECONDS
     while not is_loaded():
@@ -250,15 +201,15 @@ def prepare_starts(runner, disk, keys):
     aof = ["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]
     workdirs = {name: disk.workdir(name) for name in ("redis.log", "redis.rdb", "kvcored.log", "kvcored.rdb")}
     port, process = redis(runner, workdirs["redis.log"], *aof)
-    redis_fill(port, keys)
+    keyload.fill(runner, keyload.peer(port, [process]), keys)
     stop(runner, process)
     port, process = redis(runner, workdirs["redis.rdb"])
-    redis_fill(port, keys)
+    keyload.fill(runner, keyload.peer(port, [process]), keys)
     runner.run("redis-cli", "-p", str(port), "save")
     stop(runner, process)
     for name in ("kvcored.log", "kvcored.rdb"):
         address, process = kvcored(runner, workdirs[name], "--save", "")
-        kvcored_fill(address, keys)
+        keyload.fill(runner, keyload.kvcored(address, [process]), keys)
         if name.endswith("rdb"):
             kv(runner, address, "snapshot", "--wait")
         stop(runner, process)
@@ -277,8 +228,8 @@ def starts(runner, disk, options, report):
             seen[kind][0].append(kvcored_start_s(runner, workdirs["kvcored." + kind], keys))
             seen[kind][1].append(redis_start_s(runner, workdirs["redis." + kind], keys, *extra))
     progress("")
-    report.add(f"kvcored / redis: start from a snapshot of {keys:,} keys, s", *seen["rdb"], 1.0)
-    report.add(f"kvcored / redis: start from a log of {keys:,} sets, s", *seen["log"], 1.5)
+    report.add(f"kvcored / peer: start from a snapshot of {keys:,} keys, s", *seen["rdb"], 1.0)
+    report.add(f"kvcored / peer: start from a log of {keys:,} sets, s", *seen["log"], 1.5)
     report.table("Starting again", first)
 
 
@@ -309,7 +260,6 @@ def mounts(runner, disk, options, report):
 def run(runner, options, report):
     disk = Disk()
     try:
-        rates(runner, disk, options, report)
         serving(runner, disk, options, report)
         starts(runner, disk, options, report)
         if os.geteuid() == 0:

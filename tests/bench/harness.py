@@ -1,5 +1,7 @@
 """Runs a benchmark's processes, optionally pinned to one CPU, and cleans up the processes, mounts and directories."""
+import contextlib
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -10,12 +12,26 @@ import time
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
 PASSTHROUGH = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c"
+PEER = os.environ.get("VALKEY") or shutil.which("valkey-server") or "redis-server"
+CPUS = sorted(os.sched_getaffinity(0))
 START_SECONDS = 10
+IDLE_SHARE, IDLE_SAMPLE_S, IDLE_TIMEOUT_S = 0.1, 0.02, 5
 
 
 def tool(name):
     """Returns the path of a program in tests/bench, which `make bench` has built."""
-    return os.path.join(os.path.dirname(BIN), "tests/bench", name)
+    return os.path.join(TOP, os.environ.get("KV_BUILD", "build"), "tests/bench", name)
+
+
+def peer_version() -> str:
+    """Returns the name and version of the server that kvcored is compared with, such as "Valkey 9.1.0"."""
+    try:
+        output = subprocess.run([PEER, "--version"], check=True, text=True, stdout=subprocess.PIPE).stdout
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise SystemExit(f"bench: cannot run {PEER}: {error}; set VALKEY to the path of a valkey-server") from error
+    if not (match := re.match(r"(\w+) server v=(\S+)", output)):
+        raise SystemExit(f"bench: {PEER} is neither Valkey nor Redis; set VALKEY to the path of a valkey-server")
+    return " ".join(match.groups())
 
 
 class Subject:
@@ -42,13 +58,15 @@ class Subject:
 
 
 class Runner:
-    def __init__(self, pinned):
+    def __init__(self, pinned, separate_client=False):
+        """`pinned` runs everything on one CPU; `separate_client` then moves the load client to another."""
         self.pinned = pinned
+        self.on_client_cpu = ["taskset", "-c", str(CPUS[-1])] if separate_client else []
         self.temp = tempfile.mkdtemp(prefix="kvfs-bench.", dir="/dev/shm")
         self.processes, self.mounts, self.created_dirs = [], [], []
 
     def command(self, args):
-        return (["taskset", "-c", "0"] if self.pinned else []) + list(args)
+        return (["taskset", "-c", str(CPUS[0])] if self.pinned else []) + list(args)
 
     def start(self, *command, log=os.devnull):
         with open(log, "ab") as errors:
@@ -75,10 +93,22 @@ class Runner:
 
     def build(self, source, *flags):
         output = os.path.join(self.temp, os.path.basename(source)[:-2])
-        libraries = subprocess.run(["pkg-config", "--cflags", "--libs", "fuse3"], check=True, text=True,
-                                   stdout=subprocess.PIPE).stdout.split()
-        subprocess.run(["cc", "-O2", "-std=gnu11", *flags, source, "-o", output] + libraries, check=True)
+        if not os.path.exists(output):
+            libraries = subprocess.run(["pkg-config", "--cflags", "--libs", "fuse3", "openssl"], check=True, text=True,
+                                       stdout=subprocess.PIPE).stdout.split()
+            subprocess.run(["cc", "-O2", "-std=gnu11", *flags, source, "-o", output, "-Wl,--as-needed", *libraries],
+                           check=True)
         return output
+
+    def wait_until_idle(self) -> None:
+        """Waits for snapshots, log rewrites and lagging replicas, which would slow down the next measurement."""
+        deadline = time.monotonic() + IDLE_TIMEOUT_S
+        while time.monotonic() < deadline:
+            before_ns = sum(cpu_ns(process.pid) for process in self.processes)
+            time.sleep(IDLE_SAMPLE_S)
+            used_ns = sum(cpu_ns(process.pid) for process in self.processes) - before_ns
+            if abs(used_ns) < IDLE_SHARE * IDLE_SAMPLE_S * 1e9:
+                return
 
     def workdir(self, name):
         path = os.path.join(self.temp, name)
@@ -106,13 +136,19 @@ class Runner:
         process = self.start(os.path.join(BIN, "kvcored"), "--listen", "127.0.0.1:0", *options)
         return process.stdout.readline().split()[-1], process
 
-    def redis(self, *options, program="redis-server"):
+    def peer(self, *options):
+        """Starts Valkey or Redis without persistence, unless the options enable it. Returns the port and process."""
         port = free_port()
-        process = self.start(program, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", *options)
-        wait_for_process(lambda: is_listening(port), process, f"{program} does not listen")
-        return port
+        process = self.start(PEER, "--bind", "127.0.0.1", "--port", str(port), "--dir", self.temp, "--save", "",
+                             "--logfile", os.devnull, *options)
+        wait_for_process(lambda: is_listening(process, port), process, f"{PEER} does not listen")
+        return port, process
 
-    def sshd(self):
+    def passthrough(self):
+        daemon = self.build(PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
+        return self.mount("passthrough", daemon, "-f", "-o", f"source={self.workdir('passthrough.src')}")
+
+    def sshd(self, address="127.0.0.1", prefix=()):
         """Starts a private sshd with temporary keys, configuration and port. Returns the arguments for sshfs."""
         where, port = self.workdir("sshd"), free_port()
         for name in ("host", "user"):
@@ -121,11 +157,11 @@ class Runner:
             os.mkdir("/run/sshd", 0o755)
             self.created_dirs.append("/run/sshd")
         with open(f"{where}/config", "w", encoding="ascii") as file:
-            file.write(f"Port {port}\nListenAddress 127.0.0.1\nHostKey {where}/host\nPidFile none\nUsePAM no\n"
+            file.write(f"Port {port}\nListenAddress {address}\nHostKey {where}/host\nPidFile none\nUsePAM no\n"
                        f"AuthorizedKeysFile {where}/user.pub\nStrictModes no\nPasswordAuthentication no\n"
                        "PermitRootLogin prohibit-password\nSubsystem sftp /usr/lib/openssh/sftp-server\n")
-        process = self.start("/usr/sbin/sshd", "-D", "-f", f"{where}/config")
-        wait_for_process(lambda: is_listening(port), process, "sshd does not listen")
+        process = self.start(*prefix, "/usr/sbin/sshd", "-D", "-f", f"{where}/config")
+        wait_for_process(lambda: is_listening(process, port), process, "sshd does not listen")
         return ["-p", str(port), "-o", f"IdentityFile={where}/user", "-o", "StrictHostKeyChecking=no",
                 "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR"]
 
@@ -154,9 +190,35 @@ def free_port():
         return probe.getsockname()[1]
 
 
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+def is_listening(process: subprocess.Popen, port: int) -> bool:
+    """Returns whether a socket listens on this TCP port in the network namespace of the process."""
+    with contextlib.suppress(OSError), open(f"/proc/{process.pid}/net/tcp", encoding="ascii") as file:
+        return any(fields[1].endswith(f":{port:04X}") and fields[3] == "0A" for fields in map(str.split, file))
+    return False
+
+
+def cpu_ns(pid: int) -> int:
+    """Returns the CPU time of a process and of its running children."""
+    total = 0
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with open(f"/proc/{pid}/task/{thread}/schedstat", encoding="ascii") as file:
+                total += int(file.read().split()[0])
+            with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
+                total += sum(cpu_ns(int(child)) for child in file.read().split())
+    return total
+
+
+def resident_bytes(pid: int, field: str = "VmRSS") -> int:
+    with open(f"/proc/{pid}/status", encoding="ascii") as file:
+        return next(int(line.split()[1]) * 1024 for line in file if line.startswith(field + ":"))
+
+
+def write_lines(path: str, *lines: str) -> str:
+    """Writes a file that only its owner may read, and returns its path."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="ascii") as file:
+        file.writelines(f"{line}\n" for line in lines)
+    return path
 
 
 def wait_for_process(condition, process, failure):

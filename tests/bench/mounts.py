@@ -49,17 +49,13 @@ class Mounts:
         self.fsload = runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c"))
         self.subjects = {
             "limit": runner.mount("limit", runner.build(os.path.join(harness.TOP, "tests/bench/limit.c"))),
-            "passthrough_ll": self.passthrough(),
+            "passthrough_ll": runner.passthrough(),
             "embedded": runner.mount("embedded", os.path.join(harness.BIN, "kvfs"), "-f", runner.workdir("embedded.data")),
             "server": runner.mount("server", os.path.join(harness.BIN, "kvfs"), "-f", runner.kvcored()[0], scale=SERVER_SCALE),
             "sshfs": self.sshfs(),
         }
         self.tmpfs = Subject(runner.workdir("tmpfs"))
         self.took, self.costs = {}, {}  # (load, subject) -> one result per round
-
-    def passthrough(self):
-        daemon = self.runner.build(harness.PASSTHROUGH, "-D_FILE_OFFSET_BITS=64", "-w")
-        return self.runner.mount("passthrough", daemon, "-f", "-o", f"source={self.runner.workdir('passthrough.src')}")
 
     def sshfs(self):
         """Mounts sshfs without its directory cache, so that a first access goes to the server, as it does with kvfs."""

@@ -1,60 +1,110 @@
-"""A private network of three server hosts and one client host. Each host is a network namespace that ends with its
-processes.
-
-The bridge is on the client host. Nothing else listens on this network, so ports are assigned sequentially.
-"""
+"""Private networks for benchmarks. Each host is a network namespace that ends with its processes."""
 import ctypes
 import fcntl
 import itertools
 import os
+import signal
 import socket
+import statistics
 import struct
-import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Runner, wait_for_process
+from harness import TOP, Runner, wait_for_process
 
 HOSTS = ("a", "b", "c")
 CLIENTS = "clients"
 ADDRESS = {"a": "10.77.0.1", "b": "10.77.0.2", "c": "10.77.0.3", CLIENTS: "10.77.0.100"}
 FIRST_PORT, LAST_PORT = 2000, 32000  # below the ephemeral port range
 SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP, IFREQ = 0x8913, 0x8914, 1, struct.Struct("16sH22x")  # netdevice(7)
+ECHOES = 200
+
+
+class Host:
+    """A network namespace without routes to the outside. Its address is on its loopback device."""
+
+    def __init__(self, runner: Runner, address: str) -> None:
+        self.runner, self.address = runner, address
+        self.holder = runner.start("unshare", "--net", "sleep", "infinity")
+        self.namespace = f"/proc/{self.holder.pid}/ns/net"
+        wait_for_process(lambda: os.readlink(self.namespace) != os.readlink("/proc/self/ns/net"), self.holder,
+                         "unshare did not create a network namespace")
+        self.enter = "nsenter", f"--net={self.namespace}"  # a command prefix; it does not fork
+        self.ip("link set lo up", f"addr add {address}/32 dev lo")
+
+    def ip(self, *commands: str) -> None:
+        for command in commands:
+            self.runner.run(*self.enter, "ip", *command.split())
+
+    def new_socket(self) -> socket.socket:
+        def enter_and_create() -> socket.socket:
+            with open(self.namespace, "rb") as namespace:
+                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+                    raise SystemExit(f"bench: cannot enter the host {self.address}: {os.strerror(ctypes.get_errno())}")
+            return socket.socket()
+
+        with ThreadPoolExecutor(1) as thread:  # setns moves only the calling thread
+            return thread.submit(enter_and_create).result()
+
+
+class DelayedLink:
+    """A client host and a server host, connected by relay.c."""
+
+    def __init__(self, runner: Runner, round_trip_us: int) -> None:
+        self.client, self.server = Host(runner, "10.77.1.2"), Host(runner, "10.77.1.1")
+        program = runner.build(os.path.join(TOP, "tests/bench/relay.c"), "-D_GNU_SOURCE")
+        self.relay = runner.start(*self.client.enter, program, str(round_trip_us))
+        if self.relay.stdout.readline() != "ready\n":
+            raise SystemExit("bench: the relay did not start; it needs /dev/net/tun")
+        self.client.ip(f"link set dev server netns {self.server.holder.pid}")
+        # Large packets take the place of a network card's segmentation offload.
+        for device, host, other in ("client", self.client, self.server), ("server", self.server, self.client):
+            host.ip(f"link set dev {device} mtu 65000 up", f"route add {other.address} dev {device} src {host.address}")
+
+    def round_trips(self) -> int:
+        """Returns the number of sequential round trips so far."""
+        self.relay.send_signal(signal.SIGUSR1)
+        return int(self.relay.stdout.readline())
+
+    def measure_ms(self) -> float:
+        """Returns the median time in which one byte crosses the link and returns, over TCP."""
+        with self.server.new_socket() as listener, self.client.new_socket() as near:
+            listener.bind((self.server.address, 0))
+            listener.listen()
+            near.settimeout(10)
+            near.connect(listener.getsockname())
+            with listener.accept()[0] as far:
+                times_ms = []
+                for _ in range(ECHOES):
+                    start_s = time.monotonic()
+                    near.sendall(b"x")
+                    far.sendall(far.recv(1))
+                    near.recv(1)
+                    times_ms.append((time.monotonic() - start_s) * 1000)
+        return statistics.median(times_ms)
 
 
 class Network:
+    """Three server hosts and one client host, which has the bridge. Nothing else listens on this network, so ports are
+    assigned sequentially."""
+
     def __init__(self, runner: Runner) -> None:
         self.runner = runner
         self.ports = itertools.cycle(range(FIRST_PORT, LAST_PORT))
-        self.holders = {host: self.start_host() for host in ADDRESS}
-        self.ip(CLIENTS, "link set lo up", "link add name lan type bridge", f"addr add {ADDRESS[CLIENTS]}/24 dev lan",
-                "link set lan address 02:00:00:00:00:64 up")
-        for host in HOSTS:
-            self.ip(CLIENTS, f"link add name {host} type veth peer name cable netns {self.holders[host].pid}",
-                    f"link set dev {host} master lan up")
-            self.ip(host, "link set lo up", f"addr add {ADDRESS[host]}/24 dev cable", "link set cable up")
-        with ThreadPoolExecutor(1) as thread:
-            self.switch = thread.submit(self.socket_at, CLIENTS).result()
-
-    def socket_at(self, host: str) -> socket.socket:
-        """Permanently moves the calling thread to the host, and returns a socket there."""
-        with open(f"/proc/{self.holders[host].pid}/ns/net", "rb") as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
-                raise SystemExit(f"bench: cannot enter the host {host}: {os.strerror(ctypes.get_errno())}")
-        return socket.socket()
-
-    def start_host(self) -> subprocess.Popen[str]:
-        holder = self.runner.start("unshare", "--net", "sleep", "infinity")
-        wait_for_process(lambda: os.readlink(f"/proc/{holder.pid}/ns/net") != os.readlink("/proc/self/ns/net"), holder,
-                         "unshare makes no network namespace")
-        return holder
+        self.hosts = {name: Host(runner, address) for name, address in ADDRESS.items()}
+        clients = self.hosts[CLIENTS]
+        clients.ip("link add name lan type bridge", f"addr add {clients.address}/24 dev lan",
+                   "link set lan address 02:00:00:00:00:64 up")
+        for name in HOSTS:
+            host = self.hosts[name]
+            clients.ip(f"link add name {name} type veth peer name cable netns {host.holder.pid}",
+                       f"link set dev {name} master lan up")
+            host.ip(f"addr add {host.address}/24 dev cable", "link set cable up")
+        self.switch = clients.new_socket()
 
     def at(self, host: str) -> tuple[str, str]:
         """Returns the command prefix that runs a command on the host, without forking."""
-        return "nsenter", f"--net=/proc/{self.holders[host].pid}/ns/net"
-
-    def ip(self, host: str, *commands: str) -> None:
-        for command in commands:
-            self.runner.run(*self.at(host), "ip", *command.split())
+        return self.hosts[host].enter
 
     def unplug(self, host: str) -> None:
         """Takes the host's link down. Avoids ip(8), whose startup time would count as part of the failover."""
@@ -62,8 +112,8 @@ class Network:
         fcntl.ioctl(self.switch, SIOCSIFFLAGS, IFREQ.pack(name, flags & ~IFF_UP))
 
     def plug(self, host: str) -> None:
-        self.ip(CLIENTS, f"link set dev {host} up")
+        self.hosts[CLIENTS].ip(f"link set dev {host} up")
 
     def close(self) -> None:
         self.switch.close()
-        self.runner.kill(list(self.holders.values()))
+        self.runner.kill([host.holder for host in self.hosts.values()])

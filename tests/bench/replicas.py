@@ -1,6 +1,6 @@
-"""Replication benchmarks: a kvcored with two replicas against a redis-server with two replicas.
+"""Replication benchmarks: a kvcored with two replicas against Valkey or Redis with two replicas.
 
-Every kvcored writes a log to the file system of KV_BENCH_DISK. The redis-servers write none.
+Every kvcored writes a log to the file system of KV_BENCH_DISK. The peers write none.
 """
 import json
 import os
@@ -11,15 +11,17 @@ import time
 
 import durable
 import harness
-from durable import KEYS, kv, kv_rate, kvcored, redis, redis_rate, resident_bytes, stop
-from harness import progress
+import keyload
+from durable import KEYS, kv, kvcored, redis, stop
+from harness import progress, resident_bytes
+from keyload import Case
 from stores import PER_DIRECTORY, fill, kvcored_mset, redis_mset
 
 PIPELINES = (1, 16)
 REPLICAS = 2
 AWAIT_SECONDS = 120
 NO_SYNC_DELAY = ("--repl-diskless-sync-delay", "0")  # otherwise Redis waits five seconds for more replicas
-NONE_BAR, WAIT_BAR, COPY_BAR, MEMORY_BAR, APPLY_BAR, MOUNT_BAR, IDLE_BAR = 0.7, 1.5, 1.5, 5, 1.2, 0.6, 0.5
+NONE_BAR, WAIT_BAR, COPY_BAR, MEMORY_BAR, APPLY_BAR, MOUNT_BAR, IDLE_BAR = 1.1, 1.5, 1.5, 5, 1.2, 0.6, 0.5
 PAUSE_BAR_MS = 100
 LARGE_VALUE = b"v" * 1000  # a million values are 1 GB
 FOLLOW_SECONDS = 3
@@ -73,25 +75,17 @@ def rates(runner, disk, options, report):
     first = len(report.rows)
     port, theirs = redis_shard(runner, disk)
     address, ours = kvcored_shard(runner, disk)
-    seen = {pipeline: ([], [], []) for pipeline in PIPELINES}
-    for _ in range(options.rounds):
-        for pipeline in PIPELINES:
-            progress(f"replicas: sets, pipeline {pipeline}")
-            count = str(int((100000 if pipeline == 1 else 400000) * options.scale))
-            args = ["-t", "set", "-c", "50", "-P", str(pipeline), "-d", "64", "-n", count, "-r", "100000"]
-            seen[pipeline][0].append(kv_rate(runner, address, args))
-            seen[pipeline][1].append(redis_rate(runner, port, args))
-            seen[pipeline][2].append(float(runner.run(harness.tool("waitload"), str(port), "50", str(pipeline),
-                                                      str(int(count) // 4), "100000", str(REPLICAS))))
+    servers = [keyload.kvcored(address, ours), keyload.peer(port, theirs), keyload.peer(port, theirs, f"-w{REPLICAS}")]
+    for server in servers[:2]:
+        keyload.fill(runner, server)
     for pipeline in PIPELINES:
-        rate, none, wait = seen[pipeline]
-        report.add(f"kvcored / redis that waits for none: set 64 B, pipeline {pipeline}", rate, none, NONE_BAR,
-                   better="more", digits=0)
-        report.add(f"kvcored / redis with WAIT {REPLICAS} behind each set, pipeline {pipeline}", rate, wait, WAIT_BAR,
-                   better="more", digits=0)
+        progress(f"replicas: sets, pipeline {pipeline}")
+        rate, none, wait = keyload.measure(runner, options, servers, Case("set", pipeline, None))
+        keyload.add_row(report, f"set 64 B, pipeline {pipeline}, asynchronous peer", rate, none, NONE_BAR)
+        keyload.add_row(report, f"set 64 B, pipeline {pipeline}, peer with WAIT {REPLICAS}", rate, wait, WAIT_BAR)
     progress("")
     report.table(f"{REPLICAS} replicas: sets per second, 50 connections", first)
-    stop_all(runner, theirs + ours)
+    runner.kill(theirs + ours)
 
 
 # --- full sync ---
@@ -147,7 +141,7 @@ def full_syncs(runner, disk, options, report):
         grown.append(growth * 100)
         theirs.append(redis_full_sync(runner, disk, keys))
     progress("")
-    report.add(f"kvcored / redis: {keys:,} keys to an empty replica, s", ours, theirs, COPY_BAR)
+    report.add(f"kvcored / peer: {keys:,} keys to an empty replica, s", ours, theirs, COPY_BAR)
     report.at_most("the primary's memory meanwhile, % more", statistics.median(grown), MEMORY_BAR)
     report.table("A whole copy", first)
 
@@ -161,13 +155,13 @@ def applying(runner, disk, options, report):
     replica = processes[0]
     applied, made = [], []
     count = int(KEYS * min(1, options.scale))
-    args = ["-t", "set", "-c", "50", "-P", "64", "-d", "64", "-n", str(count), "-r", "100000"]
+    primary = keyload.kvcored(address, processes[-1:])
     for _ in range(options.rounds):
         progress("replicas: a replica catches up")
         replica.send_signal(signal.SIGSTOP)
         wait_until(lambda: "primary" in in_sync_roles(runner, address) and len(in_sync_roles(runner, address)) == 1,
                    "a replica that is stopped stays in the set")
-        made.append(kv_rate(runner, address, args))
+        made.append(keyload.run(runner, primary, "set", "-P64", f"-n{count}").rate)
         replica.send_signal(signal.SIGCONT)
         start = time.monotonic()
         wait_until(lambda: in_sync(runner, address) == 1, "the replica does not catch up")
@@ -299,7 +293,6 @@ def switchovers(runner, disk, options, report):
 def run(runner, options, report):
     disk = durable.Disk()
     try:
-        rates(runner, disk, options, report)
         full_syncs(runner, disk, options, report)
         applying(runner, disk, options, report)
         if os.geteuid() == 0:

@@ -1,7 +1,7 @@
 """A shard with sentinels, of kvfs or of Redis. Each of three hosts runs a node and a sentinel, and `a` starts as
 primary.
 
-Every kvcored and kvsentinel keeps its files on the file system of KV_BENCH_DISK. The redis-servers write no log.
+Every kvcored and kvsentinel keeps its files on the file system of KV_BENCH_DISK. The peers write no log.
 """
 import abc
 import json
@@ -181,8 +181,8 @@ class RedisShard(Shard):
             role = [] if host == "a" else [f"replicaof {ADDRESS['a']} {self.node_port}"]
             settings = self.write(f"node.{host}.conf", *self.base_settings(host, "node", self.node_port), 'save ""',
                                   "repl-diskless-sync no", *role)  # a diskless sync adds a second's pause
-            self.nodes[host] = self.start(host, f"node.{host}", "redis-server", settings)
-            wait_until(lambda: self.node_is_ready(host), f"redis-server does not start on the host {host}")
+            self.nodes[host] = self.start(host, f"node.{host}", harness.PEER, settings)
+            wait_until(lambda: self.node_is_ready(host), f"{harness.PEER} does not start on the host {host}")
         for host in HOSTS:
             settings = self.write(
                 f"sentinel.{host}.conf", *self.base_settings(host, "sentinel", self.sentinel_port), f"sentinel myid {host * 40}",
@@ -192,7 +192,7 @@ class RedisShard(Shard):
                 *(f"sentinel known-replica {NAME} {ADDRESS[other]} {self.node_port}" for other in HOSTS[1:]),
                 *(f"sentinel known-sentinel {NAME} {ADDRESS[other]} {self.sentinel_port} {other * 40}"
                   for other in HOSTS if other != host))
-            self.sentinels[host] = self.start(host, f"sentinel.{host}", "redis-sentinel", settings)
+            self.sentinels[host] = self.start(host, f"sentinel.{host}", harness.PEER, settings, "--sentinel")
 
     def base_settings(self, host: str, kind: str, port: int) -> list[str]:
         return [f"bind {ADDRESS[host]}", f"port {port}", "protected-mode no", f'dir "{self.workdir}/{host}"',
@@ -212,7 +212,7 @@ class RedisShard(Shard):
         second."""
         for host in HOSTS:
             wait_until(lambda: self.cli(host, self.sentinel_port, "sentinel", "sentinels", NAME).count("flags\nsentinel\n") == 2,
-                       f"the redis-sentinel of {host} does not reach the others")
+                       f"the peer's sentinel on {host} does not reach the others")
 
     def primary(self) -> str:
         return ":".join(self.cli("b", self.sentinel_port, "sentinel", "get-master-addr-by-name", NAME).split())

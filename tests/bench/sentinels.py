@@ -28,7 +28,7 @@ FAULTS = ("kill -9", "SIGSTOP", "a cut link")
 DOWN_AFTER_S, BAR_S, DEFAULT_BAR_S = 1, 1.5, 1.0
 LEASE_S, LEASE_ROUNDS = 10, 3  # kvcored's default; each of these rounds lasts one lease
 LOAD_SECONDS = 60  # upper limit: a load ends when its writes resume
-PHASE_S = 1.0  # redis-sentinel's ping interval; the fault comes at a random point in it
+PHASE_S = 1.0  # the peer's ping interval; the fault comes at a random point in it
 OUR_PHASE_S = 0.1  # kvsentinel's default ping interval
 ATTEMPTS = 5
 TOO_BUSY = "bench: primaries are replaced before any fault, again and again: the machine is too busy"
@@ -172,7 +172,7 @@ def failovers(network: Network, disk: Disk, rounds: int, report: Report) -> None
             if repeated > ATTEMPTS + rounds:
                 raise SystemExit(TOO_BUSY)
         progress("")
-        add_times(report, f"{fault}, down-after {DOWN_AFTER_S} s: kvfs / redis, s", seen.ours, seen.theirs, BAR_S)
+        add_times(report, f"{fault}, down-after {DOWN_AFTER_S} s: kvfs / peer, s", seen.ours, seen.theirs, BAR_S)
         add_times(report, f"{fault}, our defaults, s", seen.defaults, [], DEFAULT_BAR_S)
         add_times(report, f"{fault}, our defaults: write(2) on a mount, s", seen.mount, [], DEFAULT_BAR_S)
         report.beside(f"{fault}: acknowledged writes lost, of all rounds", seen.lost, seen.their_lost, 0, digits=0)
@@ -258,7 +258,7 @@ def idle(network: Network, disk: Disk, seconds: float, report: Report) -> None:
     progress("")
     for at, (what, among) in enumerate((("wakes", 1), ("messages to and from each node", len(HOSTS)),
                                         ("messages to and from each other sentinel", len(HOSTS) - 1))):
-        report.beside(f"kvsentinel / redis-sentinel: {what}", ours[at] / among, theirs[at] / among, None, digits=1,
+        report.beside(f"kvsentinel / peer: {what}", ours[at] / among, theirs[at] / among, None, digits=1,
                       note=f"with our defaults: {defaults[at] / among:.1f}")
     report.table(f"An idle sentinel, down-after {DOWN_AFTER_S} s: in a second", first)
 

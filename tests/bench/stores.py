@@ -1,4 +1,5 @@
-"""Store benchmarks: kvcored against redis-server, in throughput, memory per key and listing latency."""
+"""Store benchmarks: kvcored against Valkey or Redis without persistence, in throughput, memory per key and listing
+latency."""
 import json
 import os
 import socket
@@ -8,47 +9,34 @@ import threading
 import time
 
 import harness
-from harness import progress
+import keyload
+from harness import progress, resident_bytes
+from keyload import Case
 
-CASES = [(size, pipeline) for size in (64, 4096) for pipeline in (1, 16)]
 KEYS, PER_DIRECTORY = 1000000, 1000
 LS_TIMES, LS_WHOLE_S, LS_BAR_MS = 200, 0.5, 2
-REDIS_BAR = 1.0
+RESIDENT_BAR_BYTES = 140
+SINGLE_BAR, PIPELINED_BAR = 1.1, 1.2
+
+
+def cases(pipeline, bar):
+    return [Case(test, pipeline, bar) for test in ("set", "get")]
+
+
+def start_both(runner):
+    address, ours = runner.kvcored()
+    port, theirs = runner.peer()
+    return keyload.kvcored(address, [ours]), keyload.peer(port, [theirs])
 
 
 def rates(runner, options, report):
-    compare(runner, options, report, ["-p", str(runner.redis())], ["-s", runner.kvcored()[0]])
-
-
-def compare(runner, options, report, to_redis, to_kvcored, how="", share=1.0, setup_s=0.0):
-    """Compares throughput.
-
-    `to_redis` and `to_kvcored` are the load generators' connection arguments. `share` scales the number of requests and
-    keys. `setup_s` is redis-benchmark's time to connect, which is subtracted because `kv bench` does not count it.
-    """
-    seen = {}
-    for _ in range(options.rounds):
-        for size, pipeline in CASES:
-            progress(f"store{how}: {size} bytes, pipeline {pipeline}")
-            requests = str(int((100000 if pipeline == 1 else 400000) * options.scale * share))
-            common = ["-t", "set,get", "-c", "50", "-P", str(pipeline), "-d", str(size), "-n", requests,
-                      "-r", str(int(100000 * share))]
-            theirs = runner.run("redis-benchmark", *to_redis, "--csv", *common)
-            for line in theirs.splitlines():
-                cells = [cell.strip('"') for cell in line.split(",")]
-                if cells[0] in ("SET", "GET"):
-                    took_s = int(requests) / float(cells[1])
-                    rate = int(requests) / (took_s - min(setup_s, took_s / 2))
-                    seen.setdefault((cells[0].lower(), size, pipeline, "redis"), []).append(rate)
-            for row in json.loads(runner.run(os.path.join(harness.BIN, "kv"), *to_kvcored, "bench", "--json", *common)):
-                seen.setdefault((row["test"], size, pipeline, "kvfs"), []).append(row["ops_per_s"])
-    progress("")
     first = len(report.rows)
-    for size, pipeline in CASES:
-        for test in ("set", "get"):
-            report.add(f"kvcored / redis{how}: {test} {size} B, pipeline {pipeline}", seen[test, size, pipeline, "kvfs"],
-                       seen[test, size, pipeline, "redis"], REDIS_BAR, better="more", digits=0)
-    report.table(f"Store beside redis{how}: requests per second, 50 connections", first)
+    for value_bytes, pipelined_bar in (64, PIPELINED_BAR), (4096, SINGLE_BAR):
+        servers = start_both(runner)
+        keyload.compare(runner, options, report, "", servers, cases(1, SINGLE_BAR) + cases(16, pipelined_bar),
+                        value_bytes=value_bytes)
+        runner.kill([server.processes[0] for server in servers])
+    report.table(f"No persistence, {keyload.KEYS:,} keys: requests per second, 50 connections", first)
 
 
 def key_of(number):
@@ -95,7 +83,7 @@ def fill(host, port, make_mset, keys):
         raise SystemExit(f"bench: an mset was refused: {replies[:200]!r}")
 
 
-def redis_memory(runner, port):
+def peer_memory(runner, port):
     lines = runner.run("redis-cli", "-p", str(port), "info", "memory").split()
     return int(next(line for line in lines if line.startswith("used_memory:")).split(":")[1])
 
@@ -133,22 +121,25 @@ def ls_ms(host, port, directories):
     return statistics.median(times)
 
 
-def memory(runner, options, report):
-    keys = int(KEYS * min(1, options.scale)) // PER_DIRECTORY * PER_DIRECTORY
-    progress(f"{keys} keys: redis")
-    redis_port = runner.redis()
-    empty = redis_memory(runner, redis_port)
-    fill("127.0.0.1", redis_port, redis_mset, keys)
-    theirs = (redis_memory(runner, redis_port) - empty) / keys
-    progress(f"{keys} keys: kvcored")
-    address = runner.kvcored()[0]
-    empty = kvcored_memory(runner, address)
-    host, port = address.rsplit("/", 1)[-1].rsplit(":", 1)
-    fill(host, int(port), kvcored_mset, keys)
-    ours = (kvcored_memory(runner, address) - empty) / keys
-    progress("")
+def many_keys(runner, options, report):
+    keys = max(1, int(KEYS * min(1, options.scale)) // PER_DIRECTORY) * PER_DIRECTORY
+    ours, theirs = servers = start_both(runner)
+
+    def memory():
+        return [*(resident_bytes(server.processes[0].pid) for server in servers),
+                kvcored_memory(runner, f"kv://127.0.0.1:{ours.port}"), peer_memory(runner, theirs.port)]
+
+    progress(f"{keys} keys")
+    empty = memory()
+    for server in servers:
+        keyload.fill(runner, server, keys)
+    our_resident, their_resident, our_used, their_used = ((full - base) / keys for full, base in zip(memory(), empty))
     first = len(report.rows)
-    report.append(f"kvcored / redis: bytes per key, {keys:,} keys", ours, theirs, theirs / ours, 1.0, digits=1)
-    report.at_most(f"ls of one directory of {PER_DIRECTORY:,} among them over RPC, ms",
-                   ls_ms(host, int(port), keys // PER_DIRECTORY), LS_BAR_MS, digits=3)
-    report.table("Many keys, dirNNN/fileNNNNNN with 64-byte values", first)
+    keyload.compare(runner, options, report, f", {keys:,} keys", servers, cases(16, PIPELINED_BAR), keys,
+                    is_filled=True)
+    report.beside("resident bytes per key", our_resident, their_resident, RESIDENT_BAR_BYTES, digits=1)
+    report.beside("bytes per key that the server reports", our_used, their_used, None, digits=1)
+    report.at_most(f"ls of one directory of {PER_DIRECTORY:,} keys, ms",
+                   ls_ms("127.0.0.1", ours.port, keys // PER_DIRECTORY), LS_BAR_MS, digits=3)
+    report.table("Many keys of 17 bytes, with values of 64 bytes: requests per second; memory", first)
+    runner.kill([server.processes[0] for server in servers])

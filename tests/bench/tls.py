@@ -1,20 +1,18 @@
-"""TLS benchmarks: kvcored against redis-server, and a mount with TLS against one without.
+"""TLS benchmarks: kvcored against Valkey or Redis, and a mount with TLS against one without.
 
 All use TLS 1.3 with the same cipher suite and certificate. Both mounts reach their kvcored over loopback TCP.
 """
 import os
-import statistics
 from argparse import Namespace
 
 import harness
+import keyload
 import stores
 from mounts import TITLES, drop_caches
 from report import Report
 from harness import Runner, Subject, wait_for_process, progress
 
-SUITE = "TLS_AES_128_GCM_SHA256"  # kvcored's first choice
-STORE_SHARE = 0.15  # fraction of the requests and keys of the part `store`
-STORE_ROUNDS_MAX = 3
+KEYS = 15000
 FILES, MIBS = 2000, 64
 LARGE_BAR, SMALL_BAR = 0.6, 0.85
 # Load, size (files or MiB), whether it starts with empty kernel caches, and bar.
@@ -27,10 +25,7 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
     runner.run(os.path.join(harness.TOP, "tests/failover/certify"), workdir, "127.0.0.1")
     certificate, authority = f"{workdir}/127.0.0.1.pem", f"{workdir}/ca.crt"
     serves, trusts = f"--tls-cert-file={certificate}", f"tls-ca-cert-file={authority}"
-    to_redis = ["-p", str(redis(runner, certificate)), "--tls", "--cacert", authority, "--tls-ciphersuites", SUITE]
-    fewer = Namespace(scale=options.scale, rounds=min(options.rounds, STORE_ROUNDS_MAX))
-    stores.compare(runner, fewer, report, to_redis, ["-s", runner.kvcored(serves)[0], f"--{trusts}"], ", TLS", STORE_SHARE,
-                   handshakes_s(runner, to_redis))
+    compare_servers(runner, options, report, certificate, authority)
     if os.geteuid() != 0:
         print("Skipping the TLS mount benchmarks: dropping the kernel's caches needs root")
         return
@@ -42,19 +37,19 @@ def run(runner: Runner, options: Namespace, report: Report) -> None:
     runner.unmount(plain)
 
 
-def redis(runner: Runner, certificate: str) -> int:
+def compare_servers(runner: Runner, options: Namespace, report: Report, certificate: str, authority: str) -> None:
+    address, ours = runner.kvcored(f"--tls-cert-file={certificate}")
     port = harness.free_port()
-    process = runner.start("redis-server", "--port", "0", "--bind", "127.0.0.1", "--tls-port", str(port), "--save", "",
-                           "--appendonly", "no", "--tls-cert-file", certificate, "--tls-key-file", certificate,
-                           "--tls-auth-clients", "no", "--tls-protocols", "TLSv1.3", "--tls-ciphersuites", SUITE)
-    wait_for_process(lambda: harness.is_listening(port), process, "redis-server does not listen with TLS")
-    return port
-
-
-def handshakes_s(runner: Runner, to_redis: list[str]) -> float:
-    """Returns the time that redis-benchmark needs for 50 connections with one request each."""
-    rows = runner.run("redis-benchmark", *to_redis, "--csv", "-t", "set,get,incr", "-c", "50", "-n", "50").splitlines()[1:]
-    return statistics.median(50 / float(row.split(",")[1].strip('"')) for row in rows)
+    theirs = runner.peer("--tls-port", str(port), "--tls-cert-file", certificate, "--tls-key-file", certificate,
+                         "--tls-auth-clients", "no")[1]
+    wait_for_process(lambda: harness.is_listening(theirs, port), theirs, f"{harness.PEER} does not listen with TLS")
+    servers = keyload.kvcored(address, [ours], "-a", authority), keyload.peer(port, [theirs], "-a", authority)
+    first = len(report.rows)
+    for value_bytes in 64, 4096:
+        keyload.compare(runner, options, report, ", TLS", servers, stores.cases(1, 1.0) + stores.cases(16, 1.0), KEYS,
+                        value_bytes)
+    report.table("With TLS: requests per second, 50 connections", first)
+    runner.kill([ours, theirs])
 
 
 def compare_mounts(runner: Runner, options: Namespace, report: Report, secure: Subject, plain: Subject) -> None:
