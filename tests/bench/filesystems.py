@@ -74,11 +74,13 @@ class MooseFs:
                                      f"NICE_LEVEL = {self.nice}", "DISABLE_OOM_KILLER = 0", f"DATA_PATH = {workdir}",
                                      *settings)
         process = self.runner.start(*self.host.enter, f"/usr/sbin/{program}", "-f", "-n", "-c", config, "start")
+        self.runner.slow_to_exit.add(process.pid)
         wait_for_process(lambda: is_listening(process, port), process, f"{program} does not listen")
 
     def mount(self, name: str, client: Host) -> Subject:
         subject = self.runner.mount(name, *client.enter, "mfsmount", "-f", "-H", self.host.address,
                                     "-o", f"mfsnice={self.nice},mfsallowoomkiller")
+        self.runner.slow_to_exit.add(subject.pid)
         # The first write waits until the chunkserver has registered.
         os.unlink(harness.write_lines(f"{subject.path}/ready", "ready"))
         return subject

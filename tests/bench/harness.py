@@ -10,7 +10,8 @@ import tempfile
 import time
 
 TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-BIN = os.environ.get("KV_BIN", os.path.join(TOP, "build/bin"))
+BUILD = os.path.join(TOP, os.environ.get("KV_BUILD", "build"))
+BIN = os.environ.get("KV_BIN", os.path.join(BUILD, "bin"))
 PASSTHROUGH = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c"
 PEER = os.environ.get("VALKEY") or shutil.which("valkey-server") or "redis-server"
 CPUS = sorted(os.sched_getaffinity(0))
@@ -20,7 +21,7 @@ IDLE_SHARE, IDLE_SAMPLE_S, IDLE_TIMEOUT_S = 0.1, 0.02, 5
 
 def tool(name):
     """Returns the path of a program in tests/bench, which `make bench` has built."""
-    return os.path.join(TOP, os.environ.get("KV_BUILD", "build"), "tests/bench", name)
+    return os.path.join(BUILD, "tests/bench", name)
 
 
 def peer_version() -> str:
@@ -64,6 +65,7 @@ class Runner:
         self.on_client_cpu = ["taskset", "-c", str(CPUS[-1])] if separate_client else []
         self.temp = tempfile.mkdtemp(prefix="kvfs-bench.", dir="/dev/shm")
         self.processes, self.mounts, self.created_dirs = [], [], []
+        self.slow_to_exit = set()  # pids that close() kills instead of waiting for them
 
     def command(self, args):
         return (["taskset", "-c", str(CPUS[0])] if self.pinned else []) + list(args)
@@ -169,6 +171,8 @@ class Runner:
         for path in self.mounts:
             subprocess.run(["umount", "-l", path], check=False)
         for process in reversed(self.processes):
+            if process.pid in self.slow_to_exit:
+                process.kill()
             end(process)
         for path in self.created_dirs:
             os.rmdir(path)

@@ -34,7 +34,7 @@ ATTEMPTS = 5
 TOO_BUSY = "bench: primaries are replaced before any fault, again and again: the machine is too busy"
 IDLE_SECONDS = 10
 ALARM_SECONDS, ALARM_RATE, RELAXED_DOWN_AFTER_S = 1800, 200, 2
-LOGS = os.path.join(os.path.dirname(harness.BIN), "bench-logs")
+LOGS = os.path.join(harness.BUILD, "bench-logs")
 
 
 @contextlib.contextmanager
