@@ -1,4 +1,4 @@
-#include "fsd/request/busy_poll.h"
+#include "kvcore/net/busy_poll.h"
 
 #include <sched.h>
 

@@ -10,8 +10,8 @@
  *
  * kvcored does not poll: its requests come from many clients, and on two CPUs polling gained nothing.
  */
-#ifndef KV_FSD_REQUEST_BUSY_POLL_H
-#define KV_FSD_REQUEST_BUSY_POLL_H
+#ifndef KV_NET_BUSY_POLL_H
+#define KV_NET_BUSY_POLL_H
 
 #include <stdbool.h>
 #include <stdint.h>

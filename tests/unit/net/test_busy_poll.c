@@ -1,5 +1,5 @@
 /* Tests when the mount's event loop busy-polls and when it sleeps. */
-#include "fsd/request/busy_poll.h"
+#include "kvcore/net/busy_poll.h"
 
 #include <setjmp.h>
 #include <stdarg.h>
