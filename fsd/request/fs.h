@@ -34,11 +34,11 @@
 #include "fsd/host/kernel.h"
 #include "fsd/locks/lock_calls.h"
 #include "fsd/request/attr_barrier.h"
-#include "kvcore/net/busy_poll.h"
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
 #include "kvcore/base/buf.h"
+#include "kvcore/net/busy_poll.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/backend.h"
 

@@ -53,6 +53,8 @@ static const struct setting rows[] = {
     {DAEMON_SETTING_UNIX(struct config)},
     {"auth", SETTING_INCLUDE, FIELD(auth), .table = &auth_member_table},
     {"store", SETTING_INCLUDE, FIELD(store), .table = &store_config_table},
+    {"io-uring", SETTING_TRISTATE, FIELD(io_uring),
+     .help = "send the replies to many clients with one system call, if the kernel allows it (default yes)"},
     {"replica-of", SETTING_CUSTOM, FIELD(replica_of), .parse = parse_replica_of, .placeholder = "HOST:PORT,...",
      .help = "join the shard of these nodes, unless this node already belongs to a shard"},
     {"sub-replica", SETTING_BOOL, FIELD(sub_replica),

@@ -10,6 +10,7 @@
 #include "kvcore/engine/datadir.h"
 #include "kvcore/engine/engine.h"
 #include "kvcore/kvcored/config.h"
+#include "kvcore/net/busy_poll.h"
 #include "kvcore/os/daemon.h"
 #include "kvcore/os/stdio_fds.h"
 #include "kvcore/server/server.h"
@@ -27,6 +28,7 @@ const char *argp_program_version = "kvcored " KVFS_VERSION;
 
 struct kvcored {
     uv_loop_t loop;
+    struct busy_poll busy_poll;
     struct engine engine;
     struct server *server;
     struct replication replication;
@@ -220,7 +222,10 @@ static int start(struct kvcored *daemon, const struct config *config, struct err
                                     .is_member = config->dir[0] &&
                                                  (config->replica_of[0] || replication_has_shard_file(config->dir)),
                                     .history_bytes = config->history_bytes};
-    struct server_options server = {config->connections_max, INPUT_TOTAL_BYTES_DEFAULT};
+    struct server_options server = {.connections_max = config->connections_max,
+                                    .input_bytes_max = INPUT_TOTAL_BYTES_DEFAULT,
+                                    .uses_io_uring = config->io_uring != TRISTATE_NO,
+                                    .busy_poll = &daemon->busy_poll};
     int rc = auth_config_login(&config->auth, &daemon->login, errmsg);
     if (rc < 0)
         return rc;
@@ -263,9 +268,12 @@ int main(int argc, char **argv)
     auth_warn_file_limit(config.connections_max);
     signal(SIGPIPE, SIG_IGN);
     uv_loop_init(&daemon.loop);
+    busy_poll_init(&daemon.busy_poll, &daemon.loop);
     int started = start(&daemon, &config, &errmsg);
     if (started < 0)
         fprintf(stderr, "kvcored: %s\n", errmsg.text[0] ? errmsg.text : error_text(started));
+    uv_run(&daemon.loop, UV_RUN_DEFAULT);
+    busy_poll_close(&daemon.busy_poll);
     uv_run(&daemon.loop, UV_RUN_DEFAULT);
     hosted_sentinel_free(daemon.sentinel); /* last, because a switchover may have needed the sentinel */
     tls_free(daemon.login.tls);

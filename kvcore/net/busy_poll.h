@@ -1,14 +1,13 @@
 /* Busy-polls briefly for the next request, to reduce latency.
  *
- * A program that uses a mount waits for each reply before it sends the next request. A daemon that sleeps between
- * requests wakes late if its CPU has gone idle, by 20 to 60 microseconds on a virtual machine. So after each request or
- * reply the event loop polls for some microseconds instead of sleeping, and yields the CPU between polls.
+ * A program that uses a mount, and a client without a pipeline, waits for each reply before it sends the next request.
+ * A daemon that sleeps between requests wakes late if its CPU has gone idle, by 20 to 60 microseconds on a virtual
+ * machine. So after each request or reply the event loop polls for some microseconds instead of sleeping, and yields
+ * the CPU between polls.
  *
  * Polling gains nothing if no request arrives or other processes occupy the CPU. Both cases show as a wait longer than
  * BUSY_POLL_WAIT_NS. After such a wait, polling is disabled for BUSY_POLL_BACKOFF times as long, so it wastes at most
  * 1/BUSY_POLL_BACKOFF of the time.
- *
- * kvcored does not poll: its requests come from many clients, and on two CPUs polling gained nothing.
  */
 #ifndef KV_NET_BUSY_POLL_H
 #define KV_NET_BUSY_POLL_H

@@ -3,6 +3,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/net/busy_poll.h"
 #include "kvcore/rpc/fields.h"
 
 #include <fcntl.h>
@@ -194,6 +195,18 @@ void conn_flush_soon(struct conn *conn)
 
 static bool is_corked(const struct conn *conn) { return conn->group->corked && !conn->internal; }
 
+static bool is_held_back(const struct conn *conn)
+{
+    return is_corked(conn) || (conn->group->batching && !conn->internal);
+}
+
+bool conn_can_send_together(const struct conn *conn)
+{
+    enum { TOGETHER_BYTES_MAX = 16384 }; /* longer output is sent while it is still in the CPU cache */
+    return conn->group->send_together && conn->out.len > 0 && conn->out.len <= TOGETHER_BYTES_MAX && conn->started &&
+           !conn->closing && !conn->writing && !conn->link && !conn->internal && !is_held_back(conn);
+}
+
 static bool must_pause(const struct conn *conn)
 {
     return conn->paused_by_owner || (conn->group->paused && !conn->internal && !conn->never_pauses);
@@ -230,6 +243,8 @@ static void end_batching(struct conn_group *group)
  */
 static void flush_all(struct conn_group *group, struct conn **dirty)
 {
+    if (group->send_together)
+        group->send_together(group, *dirty);
     for (dirty_take(group, dirty); group->flushing;)
         /* removes the connection from the list, and marks it dirty again if it may resume */
         conn_flush(group->flushing);
@@ -301,6 +316,13 @@ void conn_flush_waiting(struct conn *conn)
         conn->handler->on_drained(conn);
 }
 
+void conn_count_sent(struct conn *conn, size_t bytes)
+{
+    conn->group->bytes_out += bytes;
+    if (conn->group->busy_poll && !conn->internal)
+        busy_poll_served(conn->group->busy_poll);
+}
+
 int conn_send(struct conn *conn, struct buf *bytes)
 {
     uv_buf_t rest = uv_buf_init(bytes->data, (unsigned)bytes->len);
@@ -308,7 +330,7 @@ int conn_send(struct conn *conn, struct buf *bytes)
     if (sent < 0 && sent != UV_EAGAIN)
         return sent;
     conn->group->writes++;
-    conn->group->bytes_out += bytes->len;
+    conn_count_sent(conn, bytes->len);
     if (sent >= 0 && (size_t)sent == bytes->len)
         return 0;
     if (sent > 0)
@@ -358,14 +380,14 @@ void conn_notify_if_idle(struct conn *conn, const struct kv_request *request)
 }
 
 /* Sends the output that is not held back. */
-static int send_ready(struct conn *conn, bool is_held_back)
+static int send_ready(struct conn *conn, bool may_wait)
 {
     int rc = conn->link && !conn->writing ? conn_tls_send(conn) : 0;
     if (rc < 0)
         return rc;
     if (conn->writing || (conn->link && !conn->link->established))
         return conn->out.len > CONN_OUTPUT_BYTES_MAX ? KV_BUSY : 0;
-    if (conn->out.len > 0 && !is_held_back)
+    if (conn->out.len > 0 && !is_held_back(conn) && !(may_wait && conn_can_send_together(conn)))
         return send_out(conn);
     if (conn->out.len > 0)
         dirty_add(conn);
@@ -382,19 +404,17 @@ static void account_output(struct conn *conn)
     conn->accounted_bytes = pending;
 }
 
-void conn_flush(struct conn *conn)
+static void flush(struct conn *conn, bool may_wait)
 {
     dirty_remove(conn);
     if (conn->closing || !conn->started)
         return;
-    bool batching = conn->group->batching && !conn->internal;
-    if (batching && conn->out.len > CONN_OUTPUT_PAUSE_BYTES) {
+    if (conn->group->batching && !conn->internal && conn->out.len > CONN_OUTPUT_PAUSE_BYTES) {
         end_batching(conn->group); /* this connection's buffer is full, so end the batch early */
-        batching = false;
         if (conn->closing)
             return;
     }
-    int rc = send_ready(conn, is_corked(conn) || batching);
+    int rc = send_ready(conn, may_wait);
     account_output(conn);
     if (rc == 0 && conn->group->output_bytes > conn->group->output_bytes_max)
         rc = KV_BUSY;
@@ -410,6 +430,10 @@ void conn_flush(struct conn *conn)
     if ((can_resume(conn) || (conn->paused && is_corked(conn))) && !conn->dirty_link)
         dirty_add(conn);
 }
+
+void conn_flush(struct conn *conn) { flush(conn, false); }
+
+void conn_flush_batch(struct conn *conn) { flush(conn, true); }
 
 void conn_pause(struct conn *conn, bool paused)
 {

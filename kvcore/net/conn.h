@@ -12,7 +12,8 @@
  *
  * Output: replies are appended to `out` and sent together, at the end of each batch of input or in the next loop
  * iteration (conn_flush_soon). A pipeline of N requests therefore costs one read and one write. A sent buffer is reused
- * by the next connection that replies.
+ * by the next connection that replies. With a ring (conn_ring.h), short output always waits for the next iteration, and
+ * all connections then share one system call.
  *
  * Group commit: the writes that replies acknowledge may have to reach the disk first. While `group->batching` is set,
  * all connections hold their replies until the next loop iteration, and before_flush is called once before the first
@@ -44,7 +45,9 @@
 
 #include <uv.h>
 
+struct busy_poll;
 struct conn;
+struct io_uring;
 
 #define CONN_OUTPUT_BYTES_MAX (1u << 30)
 
@@ -67,6 +70,7 @@ struct conn_group {
     /* Set by the owner to pause input. A connection with new messages handles one more batch and then pauses, but still
      * sends its replies. After clearing the flag, call conn_flush_soon to resume each connection. */
     bool paused;
+    struct busy_poll *busy_poll; /* borrowed; if not NULL, the loop polls briefly after it has sent to a client */
     /* The fields below are private. */
     char *read_buffer;                /* CONN_READ_BYTES */
     char *wire_buffer;                /* CONN_READ_BYTES, for encrypted input */
@@ -78,6 +82,9 @@ struct conn_group {
     struct conn *flushing;            /* the list that is currently being processed */
     uv_idle_t *flusher; /* active while a connection is dirty; heap-allocated because it outlives the group */
     bool corked;
+    struct io_uring *ring; /* NULL without conn_ring_open */
+    /* Set with `ring`. Sends what it can of the output of a list of dirty connections, and removes that from `out`. */
+    void (*send_together)(struct conn_group *group, struct conn *first);
 };
 
 /* Initializes a group. Makes the process ignore SIGPIPE, which libuv's writes to a closed socket would raise. Returns

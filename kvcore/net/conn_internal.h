@@ -24,6 +24,15 @@ static inline uint64_t conn_output_bytes(const struct conn *conn)
  * rest. Returns 0 or a libuv error. */
 int conn_send(struct conn *conn, struct buf *bytes);
 
+/* Records that `bytes` have just been passed to the socket. */
+void conn_count_sent(struct conn *conn, size_t bytes);
+
+/* Returns whether `out` may be sent now, and is suitable for group->send_together. */
+bool conn_can_send_together(const struct conn *conn);
+
+/* Like conn_flush, but leaves output that is suitable for group->send_together to the next loop iteration. */
+void conn_flush_batch(struct conn *conn);
+
 /* Flushes output that was blocked, and calls on_drained if none remains. */
 void conn_flush_waiting(struct conn *conn);
 

@@ -210,6 +210,13 @@ static size_t handle_with_lookahead(struct conn *conn, const char *data, size_t 
     return consumed;
 }
 
+/* Closes the connection after sending the replies to the messages that preceded the error. */
+static void fail_input(struct conn *conn, int error)
+{
+    conn_flush(conn);
+    conn_close(conn, error);
+}
+
 /* Handles the complete messages in `data`, then flushes the replies. Returns the number of bytes consumed. */
 static size_t handle_batch(struct conn *conn, const char *data, size_t len)
 {
@@ -221,9 +228,9 @@ static size_t handle_batch(struct conn *conn, const char *data, size_t len)
     conn->in_batch = false;
     if (consumed > 0 && conn->handler->on_batch_end)
         conn->handler->on_batch_end(conn);
-    conn_flush(conn);
+    conn_flush_batch(conn);
     if (error < 0)
-        conn_close(conn, error);
+        fail_input(conn, error);
     return consumed;
 }
 
@@ -257,7 +264,7 @@ static void process_input(struct conn *conn, const char *data, size_t len)
     bool is_too_long = conn->message_bytes_max && !conn->paused && conn->scan.need > conn->message_bytes_max;
     int rc = is_too_long ? -E2BIG : save_remainder(conn, data, len, consumed);
     if (rc < 0)
-        conn_close(conn, rc);
+        fail_input(conn, rc);
     else if (conn->pings_while_receiving && reads_in_place(conn) && !conn->paused)
         send_progress_ping(conn);
 }

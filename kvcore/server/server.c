@@ -4,6 +4,7 @@
 #include "kvcore/base/container_of.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/log.h"
+#include "kvcore/net/conn_ring.h"
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/fields.h"
 #include "kvcore/server/server_internal.h"
@@ -133,6 +134,9 @@ int server_new(uv_loop_t *loop, struct store *store, const struct server_options
     server->group.before_flush = before_flush;
     server->group.owner = server;
     server->group.input_bytes_max = options->input_bytes_max;
+    server->group.busy_poll = options->busy_poll;
+    if (options->uses_io_uring && (rc = conn_ring_open(&server->group)) < 0)
+        log_info("io_uring is unavailable (%s); sending replies separately", error_text(rc));
     server->info.add = add_info;
     uv_timer_init(loop, &server->session_timer);
     uv_timer_init(loop, &server->inuse_timer);
@@ -174,6 +178,7 @@ static void finish_if_closed(struct server *server)
     store_set_users(server->store, NULL);
     server->store->may_log = NULL;
     auth_free(server->auth);
+    conn_ring_close(&server->group);
     conn_group_close(&server->group);
     free(server);
     if (on_closed)

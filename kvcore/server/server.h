@@ -18,7 +18,9 @@ struct server;
 
 struct server_options {
     uint32_t connections_max;
-    uint64_t input_bytes_max; /* limit for the incomplete requests of all connections together */
+    uint64_t input_bytes_max;    /* limit for the incomplete requests of all connections together */
+    bool uses_io_uring;          /* see conn_ring.h */
+    struct busy_poll *busy_poll; /* borrowed; may be NULL */
 };
 
 /* Borrows the store, which must outlive the server. Returns -ENOMEM on failure. */

@@ -1,4 +1,4 @@
-/* Tests when the mount's event loop busy-polls and when it sleeps. */
+/* Tests when an event loop busy-polls and when it sleeps. */
 #include "kvcore/net/busy_poll.h"
 
 #include <setjmp.h>
