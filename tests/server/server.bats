@@ -125,7 +125,7 @@ s.recv(1)' "$T/s.sock" >"$T/out" 3>&- &
     mkdir -p "$T/data/kvfs.sock"
     start_server --dir "$T/data"
     is PONG kv ping
-    grep -q "warning: .kv -s $T/data. does not work.*kvfs.sock" "$T/server.log"
+    grep -q "warning: .kv -s $T/data. will not work.*kvfs.sock" "$T/server.log"
     exits 3 "a process has locked $T/data but has no socket there" kv -s "$T/data" ping
 }
 
