@@ -5,10 +5,12 @@
  *                dentry. The top bits of the hash select the bucket, so buckets are in hash order and a readdir
  *                cookie is a hash, as in ext4's htree: it stays valid across insertions and removals, and needs no
  *                state on the server. A full bucket splits on its own, which bounds the longest pause.
- *   name order   A B+tree of dentry pointers, for sorted listings that start at any name.
+ *   name order   A B+tree of dentry pointers, for sorted listings that start at any name. A mount never needs it, so a
+ *                directory gets one only on request, or when it exceeds DIR_UNORDERED_MAX entries and sorting it later
+ *                would take too long. The directory then keeps it until it is empty.
  *
- * A small directory has one bucket and one leaf. Both grow one size class at a time, to minimize the memory per key:
- * the two indexes together take about 20 bytes per entry.
+ * Buckets and leaves grow one size class at a time, to minimize the memory per key: each index takes about 10 bytes per
+ * entry.
  *
  * The hash is XXH3 (xxhash.h) with a per-tree seed. The seed is replicated with the data, so a cookie is valid on every
  * node. Two names may have the same cookie; dir_scan returns them in the same page.
@@ -25,6 +27,8 @@ struct dir;
 /* Cookies 0, 1 and 2 are reserved for the start of a listing and for the mount's "." and "..". */
 #define DIR_COOKIE_FIRST 3u
 
+enum { DIR_FIND_MANY_MAX = 16, DIR_UNORDERED_MAX = 1024 };
+
 /* Allocates an empty directory index. Returns NULL if out of memory. */
 struct dir *dir_new(struct mem *mem, uint64_t hash_seed);
 /* Frees the index, not the dentries. Accepts NULL. */
@@ -34,8 +38,6 @@ size_t dir_count(const struct dir *dir);
 
 /* Returns the dentry with this name, or NULL if absent. */
 struct dentry *dir_find(const struct dir *dir, struct bytes name);
-
-enum { DIR_FIND_MANY_MAX = 16 };
 
 struct dir_lookup {
     const struct dir *dir;
@@ -51,13 +53,17 @@ void dir_find_many(struct dir_lookup *lookups, size_t count);
  * unchanged, if out of memory. */
 int dir_insert(struct dir *dir, struct mem *mem, struct dentry *dentry);
 
-/* Bulk loading: dir_drop_order discards the name order, and dir_insert, dir_remove and dir_replace stop maintaining it.
- * dir_build_order rebuilds it with one sort, which is much cheaper than inserting the names one by one. Calling
- * dir_list in between fails an assertion. */
-void dir_drop_order(struct dir *dir, struct mem *mem);
 bool dir_has_order(const struct dir *dir);
-/* Returns -ENOMEM if out of memory; the directory then still has no name order. */
+/* Builds the name order, if there is none, to speed up dir_list. Returns -ENOMEM, with the directory unchanged, if out
+ * of memory. */
 int dir_build_order(struct dir *dir, struct mem *mem);
+
+/* Bulk loading: between begin and end, the directory has no name order whatever its size, and dir_list fails an
+ * assertion. One sort at the end is much cheaper than inserting the names one by one. If dir_load_end returns -ENOMEM,
+ * the load is still in progress. */
+void dir_load_begin(struct dir *dir, struct mem *mem);
+bool dir_is_loading(const struct dir *dir);
+int dir_load_end(struct dir *dir, struct mem *mem);
 
 /* Removes a dentry. Asserts that it is in the directory. Never fails. */
 void dir_remove(struct dir *dir, struct mem *mem, struct dentry *dentry);
@@ -81,7 +87,12 @@ struct dir_scan_entry {
 size_t dir_scan(const struct dir *dir, uint64_t after, struct dir_scan_entry *found, size_t max);
 
 /* Stores up to `max` dentries with a name greater than `after` in `found`, in name order. Returns their number, or 0 at
- * the end of the directory. Starts at the first name if after.data is NULL. */
+ * the end of the directory. Starts at the first name if after.data is NULL. Without a name order, each call reads all
+ * names. */
 size_t dir_list(const struct dir *dir, struct bytes after, struct dentry **found, size_t max);
+
+/* Returns the dentry after `previous`, the first one if that is NULL, or NULL at the end. The order is unspecified, and
+ * changes when the directory does. */
+struct dentry *dir_next(const struct dir *dir, const struct dentry *previous);
 
 #endif

@@ -421,6 +421,23 @@ size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_sca
     return count;
 }
 
+struct dentry *dir_hash_next(const struct dir_hash *hash, const struct dentry *previous)
+{
+    size_t cell = 0, at = 0;
+    if (previous) {
+        uint64_t cookie = cookie_of(hash, previous);
+        cell = cell_of(hash, cookie);
+        at = dir_bucket_index_of(cells_of(hash)[cell], tag_of(cookie), previous) + 1;
+    }
+    for (; hash->count && cell < cell_count(hash); at = 0) {
+        const struct dir_bucket *bucket = cells_of(hash)[cell];
+        if (at < bucket->count)
+            return dir_bucket_entries(bucket)[at];
+        cell = (cell | (cells_per_bucket(hash, bucket->depth) - 1)) + 1;
+    }
+    return NULL;
+}
+
 void dir_hash_collect(const struct dir_hash *hash, struct dentry **ret_list)
 {
     size_t run = 1;

@@ -35,6 +35,7 @@ void dir_hash_remove(struct dir_hash *hash, struct mem *mem, struct dentry *dent
 void dir_hash_replace(struct dir_hash *hash, const struct dentry *old, struct dentry *replacement);
 uint64_t dir_hash_cookie(const struct dir_hash *hash, struct bytes name);
 size_t dir_hash_scan(const struct dir_hash *hash, uint64_t after, struct dir_scan_entry *found, size_t max);
+struct dentry *dir_hash_next(const struct dir_hash *hash, const struct dentry *previous);
 /* Stores all hash->count dentries in ret_list, in no particular order. */
 void dir_hash_collect(const struct dir_hash *hash, struct dentry **ret_list);
 

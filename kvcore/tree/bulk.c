@@ -25,7 +25,7 @@ int tree_bulk_begin(struct tree *tree)
 void bulk_before_insert(struct tree *tree, struct inode *dir)
 {
     struct bulk *bulk = tree->bulk;
-    if (!bulk || !dir_has_order(inode_dir(dir)))
+    if (!bulk || dir_is_loading(inode_dir(dir)))
         return;
     size_t count = dir_count(inode_dir(dir));
     if (count & (count - 1))
@@ -39,7 +39,7 @@ void bulk_before_insert(struct tree *tree, struct inode *dir)
         bulk->capacity = capacity;
     }
     bulk->ids[bulk->count++] = dir->id;
-    dir_drop_order(inode_dir(dir), &tree->mem);
+    dir_load_begin(inode_dir(dir), &tree->mem);
 }
 
 int tree_bulk_end(struct tree *tree)
@@ -48,7 +48,7 @@ int tree_bulk_end(struct tree *tree)
     CHECK(bulk);
     while (bulk->count) {
         struct inode *dir = tree_find(tree, bulk->ids[bulk->count - 1]);
-        int rc = dir && inode_is_dir(dir) ? dir_build_order(inode_dir(dir), &tree->mem) : 0;
+        int rc = dir && inode_is_dir(dir) ? dir_load_end(inode_dir(dir), &tree->mem) : 0;
         if (rc < 0)
             return rc;
         bulk->count--;

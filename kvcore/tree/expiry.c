@@ -166,13 +166,12 @@ static uint32_t due_subdirs(const struct tree *tree, const struct inode *dir, in
 uint32_t expiry_due_subdirs(const struct tree *tree, const struct inode *dir, int64_t now_ns, size_t *steps)
 {
     enum { SMALL_DIR_ENTRIES = 16 };
-    struct dentry *entries[SMALL_DIR_ENTRIES];
     if (next_ns(&tree->expiry.dirs) > now_ns || inode_nlink(dir) == 2)
         return 0;
     if (dir_count(inode_dir(dir)) > SMALL_DIR_ENTRIES)
         return due_subdirs(tree, dir, now_ns, 0, steps);
     uint32_t due = 0;
-    for (size_t i = dir_list(inode_dir(dir), (struct bytes){0}, entries, SMALL_DIR_ENTRIES); i-- > 0;)
-        due += inode_is_dir(dentry_inode(entries[i])) && inode_has_expired(dentry_inode(entries[i]), now_ns);
+    for (const struct dentry *name = NULL; (name = dir_next(inode_dir(dir), name));)
+        due += inode_is_dir(dentry_inode(name)) && inode_has_expired(dentry_inode(name), now_ns);
     return due;
 }

@@ -121,13 +121,10 @@ struct inode *tree_cursor_next(const struct tree *tree, struct tree_cursor *curs
 
 const struct dentry *tree_next_in_subtree(const struct inode *top, const struct dentry *name)
 {
-    struct dentry *next;
-    if (inode_is_dir(dentry_inode(name)) && dir_list(inode_dir(dentry_inode(name)), (struct bytes){0}, &next, 1))
-        return next;
-    for (; dentry_inode(name) != top; name = inode_dir_dentry(name->dir))
-        if (dir_list(inode_dir(name->dir), dentry_name(name), &next, 1))
-            return next;
-    return NULL;
+    const struct dentry *next = inode_is_dir(dentry_inode(name)) ? dir_next(inode_dir(dentry_inode(name)), NULL) : NULL;
+    for (; !next && dentry_inode(name) != top; name = inode_dir_dentry(name->dir))
+        next = dir_next(inode_dir(name->dir), name);
+    return next;
 }
 
 uint64_t tree_next_sequence(const struct tree *tree)

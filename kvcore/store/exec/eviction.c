@@ -161,8 +161,8 @@ static int remove_subtree(struct exec *exec, const struct inode *top)
     const struct inode *dir = top, *end = inode_dir_dentry(top)->dir;
     int rc = 0;
     while (rc == 0 && dir != end) {
-        struct dentry *name;
-        bool has_entry = dir_list(inode_dir(dir), (struct bytes){0}, &name, 1);
+        struct dentry *name = dir_next(inode_dir(dir), NULL);
+        bool has_entry = name;
         if (has_entry && inode_is_dir(dentry_inode(name))) {
             dir = dentry_inode(name);
             continue;

@@ -88,7 +88,7 @@ static int reap_one(struct exec *exec)
     struct inode *dir = store->reaper.dir ? tree_find(exec->tree, store->reaper.dir) : NULL;
     if (!dir && radix_next(&store->reaper.detached, 0, &id))
         dir = tree_find(exec->tree, id);
-    while (dir_list(inode_dir(dir), (struct bytes){0}, &first, 1)) {
+    while ((first = dir_next(inode_dir(dir), NULL))) {
         struct inode *inode = dentry_inode(first);
         store->reaper.dir = dir->id;
         if (!inode_is_dir(inode) || dir_count(inode_dir(inode)) == 0) {

@@ -1,5 +1,6 @@
 /* Tests the store's operations through store_execute, with a mock clock. */
 #include "kvcore/base/error.h"
+#include "kvcore/containers/dir.h"
 #include "kvcore/store/exec/store.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
@@ -662,6 +663,28 @@ static void copy_on_write_is_checked_against_maxmemory(void **state)
     free(bytes);
 }
 
+static void ls_builds_the_name_order_unless_the_store_is_full(void **state)
+{
+    struct fixture *fixture = *state;
+    const struct tree *tree = fixture->store.state.tree;
+    const struct kv_request ls = on_key(KV_OP_LS, "");
+    char key[16];
+    for (int i = 0; i < 100; i++) {
+        snprintf(key, sizeof key, "%02d", i * 37 % 100);
+        assert_int_equal(set(fixture, key, "value", 0), 0);
+    }
+    for (int has_space = 0; has_space <= 1; has_space++) {
+        fixture->store.options.memory_bytes_max = has_space ? UINT64_MAX : tree->mem.used + 100;
+        assert_int_equal(run(fixture, &ls), 0);
+        assert_int_equal(dir_has_order(inode_dir(tree->root)), has_space);
+        assert_int_equal(fixture->reply.count, 100);
+        for (int i = 0; i < 100; i++) {
+            snprintf(key, sizeof key, "%02d", i);
+            assert_true(bytes_equal(fixture->reply.entries[i].name, bytes_of(key)));
+        }
+    }
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -692,6 +715,7 @@ int main(void)
         TEST(copy_fails_like_copy_file_range),
         TEST(partial_copy_stops_at_a_chunk_boundary),
         TEST(copy_on_write_is_checked_against_maxmemory),
+        TEST(ls_builds_the_name_order_unless_the_store_is_full),
     };
     return cmocka_run_group_tests_name("store", tests, NULL, NULL);
 }

@@ -218,6 +218,13 @@ static void expect_same(struct model *model)
     for (size_t i = 0; i < model->count; i++)
         assert_ptr_equal(dir_find(model->dir, dentry_name(model->dentries[i])),
                          model->is_present[i] ? model->dentries[i] : NULL);
+    expect_listing(model, PAGE_MAX);
+    expect_listing(model, dir_has_order(model->dir) ? 7 : 7 + model->present / 4);
+    expect_scan(model, PAGE_MAX);
+}
+
+static void expect_find_many_and_next(struct model *model)
+{
     for (size_t first = 0; first + DIR_FIND_MANY_MAX <= model->count; first += DIR_FIND_MANY_MAX) {
         struct dir_lookup lookups[DIR_FIND_MANY_MAX];
         for (size_t i = 0; i < DIR_FIND_MANY_MAX; i++)
@@ -226,9 +233,11 @@ static void expect_same(struct model *model)
         for (size_t i = 0; i < DIR_FIND_MANY_MAX; i++)
             assert_ptr_equal(lookups[i].dentry, model->is_present[first + i] ? model->dentries[first + i] : NULL);
     }
-    expect_listing(model, PAGE_MAX);
-    expect_listing(model, 7);
-    expect_scan(model, PAGE_MAX);
+    memset(model->seen, 0, sizeof model->seen);
+    for (struct dentry *dentry = NULL; (dentry = dir_next(model->dir, dentry));)
+        assert_int_equal(model->seen[index_of(model, dentry)]++, 0);
+    for (size_t i = 0; i < model->count; i++)
+        assert_int_equal(model->seen[i], model->is_present[i]);
 }
 
 static void empty_directory_has_no_entries(void **state)
@@ -269,6 +278,8 @@ static void behaves_as_a_sorted_list_under_random_operations(void **state)
                              model.is_present[i] ? model.dentries[i] : NULL);
             if (step % 500 == 0)
                 expect_same(&model);
+            if (step % 500 == 0)
+                expect_find_many_and_next(&model);
         }
         for (size_t i = 0; i < model.count; i++) {
             if (model.is_present[i])
@@ -291,8 +302,8 @@ static void bulk_inserted_names_are_sorted_afterwards(void **state)
             if (!model.is_present[i])
                 add_name(&model, i);
         }
-        dir_drop_order(model.dir, &model.mem);
-        assert_false(dir_has_order(model.dir));
+        dir_load_begin(model.dir, &model.mem);
+        assert_true(dir_is_loading(model.dir));
         uint64_t steps = round < 10 ? round * 3 : rng_below(&rng, 8000);
         for (unsigned removes = (unsigned)rng_below(&rng, 120); steps; steps--) {
             size_t i = rng_below(&rng, model.count);
@@ -306,11 +317,11 @@ static void bulk_inserted_names_are_sorted_afterwards(void **state)
         expect_scan(&model, PAGE_MAX);
         for (int64_t nth = 1; nth < 4; nth++) {
             model.mem.fail_after = nth;
-            int rc = dir_build_order(model.dir, &model.mem);
+            int rc = dir_load_end(model.dir, &model.mem);
             model.mem.fail_after = 0;
-            assert_true(rc == 0 || !dir_has_order(model.dir));
+            assert_true(rc == 0 || dir_is_loading(model.dir));
         }
-        assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
+        assert_int_equal(dir_load_end(model.dir, &model.mem), 0);
         expect_same(&model);
         for (uint64_t left = 300; left; left--) { /* the directory then works normally */
             size_t i = rng_below(&rng, model.count);
@@ -321,7 +332,7 @@ static void bulk_inserted_names_are_sorted_afterwards(void **state)
         }
         expect_same(&model);
         if (rng_below(&rng, 2))
-            dir_drop_order(model.dir, &model.mem);
+            dir_load_begin(model.dir, &model.mem);
         model_close(&model);
     }
 }
@@ -333,18 +344,45 @@ static void building_the_order_can_be_retried_after_enomem(void **state)
     static struct model model;
     int64_t nth = 1;
     model_init(&model, &rng, NULL);
-    dir_drop_order(model.dir, &model.mem);
+    dir_load_begin(model.dir, &model.mem);
     for (size_t i = 0; i < model.count; i++)
         add_name(&model, i);
     for (int rc = -1; rc < 0; nth++) {
         size_t used = model.mem.used;
         model.mem.fail_after = nth;
-        rc = dir_build_order(model.dir, &model.mem);
+        rc = dir_load_end(model.dir, &model.mem);
         model.mem.fail_after = 0;
-        assert_true(rc == 0 || (rc == -ENOMEM && model.mem.used == used && !dir_has_order(model.dir)));
+        assert_true(rc == 0 || (rc == -ENOMEM && model.mem.used == used && dir_is_loading(model.dir)));
     }
     assert_true(nth > 20);
     expect_same(&model);
+    model_close(&model);
+}
+
+static void only_a_large_directory_gets_a_name_order_by_itself(void **state)
+{
+    (void)state;
+    struct rng rng = rng_start(__func__);
+    static struct model model;
+    model_init(&model, &rng, NULL);
+    for (size_t i = 0; i < DIR_UNORDERED_MAX; i++)
+        add_name(&model, i);
+    assert_false(dir_has_order(model.dir));
+    assert_true(model.mem.used < DIR_UNORDERED_MAX * 13);
+    expect_same(&model);
+    for (model.mem.fail_after = 3; dir_insert(model.dir, &model.mem, model.dentries[DIR_UNORDERED_MAX]) < 0;) {
+        assert_false(dir_has_order(model.dir));
+        expect_same(&model);
+        model.mem.fail_after = 0;
+    }
+    assert_int_equal(model.mem.fail_after, 0);
+    assert_true(dir_has_order(model.dir));
+    model.is_present[model.present++] = true;
+    expect_same(&model);
+    for (size_t i = 0; i <= DIR_UNORDERED_MAX; i++)
+        remove_name(&model, i);
+    add_name(&model, 0);
+    assert_false(dir_has_order(model.dir));
     model_close(&model);
 }
 
@@ -359,6 +397,8 @@ static void listing_begins_after_any_name(void **state)
             add_name(&model, i);
     }
     for (int step = 0; step < 20000; step++) {
+        if (step == 1000)
+            assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
         char buffer[NAME_BYTES_MAX + 1];
         struct bytes after = random_name(&rng, buffer);
         if (step % 2)
@@ -491,6 +531,9 @@ static void failed_allocation_leaves_the_directory_unchanged(void **state)
     for (size_t h = 0; h < HASHES; h++) {
         model_init(&model, &rng, hashes[h]);
         size_t failures = 0;
+        add_name(&model, 0);
+        if (h % 2)
+            assert_int_equal(dir_build_order(model.dir, &model.mem), 0);
         for (size_t step = 0; step < model.count; step++) {
             size_t i = rng_below(&rng, model.count);
             if (model.is_present[i])
@@ -508,7 +551,7 @@ static void failed_allocation_leaves_the_directory_unchanged(void **state)
             model.is_present[i] = true;
             model.present++;
         }
-        assert_true(failures > 100);
+        assert_true(failures > (h % 2 ? 100 : 20));
         expect_same(&model);
         model_close(&model);
     }
@@ -633,6 +676,7 @@ int main(void)
         cmocka_unit_test(behaves_as_a_sorted_list_under_random_operations),
         cmocka_unit_test(bulk_inserted_names_are_sorted_afterwards),
         cmocka_unit_test(building_the_order_can_be_retried_after_enomem),
+        cmocka_unit_test(only_a_large_directory_gets_a_name_order_by_itself),
         cmocka_unit_test(listing_begins_after_any_name),
         cmocka_unit_test(scan_returns_stable_entries_exactly_once_under_churn),
         cmocka_unit_test(equal_cookies_are_not_split_across_pages),
