@@ -11,7 +11,7 @@
  *   -s PID          measure the CPU time of this server process; may be repeated
  *
  * Each connection to 127.0.0.1 sends a batch and waits for all of its replies. The keys are PREFIXdirNNN/fileNNNNNN.
- * `fill` sets every key once, in a scattered order; `set` and `get` choose keys at random. A value starts with the
+ * `fill` sets every key once, in random order; `set` and `get` choose keys at random. A value starts with the
  * number of its key, and every byte of every reply is checked, so `get` needs a `fill` with the same -d first.
  *
  * Prints the number of requests, the elapsed seconds, and the CPU seconds of the client and of the servers. Connecting
@@ -74,6 +74,7 @@ struct load {
     size_t header_bytes;
     long sent, replied;
     uint64_t rng;
+    uint32_t *fill_order;
 };
 
 static void *allocate(size_t count, size_t bytes)
@@ -160,14 +161,27 @@ static void encode_batch(struct load *load)
     }
 }
 
+static uint32_t random_below(struct load *load, long limit)
+{
+    load->rng = load->rng * 6364136223846793005u + 1442695040888963407u;
+    return (uint32_t)((load->rng >> 32) * (uint64_t)limit >> 32);
+}
+
+/* A regular order would make all of a server's index pages split at the same time, and so distort its memory use. */
+static uint32_t *shuffle_keys(struct load *load)
+{
+    uint32_t *order = allocate((size_t)load->options.keys, sizeof *order);
+    for (uint32_t i = 0; i < load->options.keys; i++) {
+        uint32_t other = random_below(load, i + 1);
+        order[i] = order[other];
+        order[other] = i;
+    }
+    return order;
+}
+
 static uint32_t next_key(struct load *load)
 {
-    uint64_t keys = (uint64_t)load->options.keys;
-    /* The factor is a prime above KEYS_MAX, so this is a permutation. */
-    if (load->options.is_fill)
-        return (uint32_t)((uint64_t)load->sent * 2654435761u % keys);
-    load->rng = load->rng * 6364136223846793005u + 1442695040888963407u;
-    return (uint32_t)((load->rng >> 32) * keys >> 32);
+    return load->fill_order ? load->fill_order[load->sent] : random_below(load, load->options.keys);
 }
 
 static void send_batch(struct load *load, struct conn *conn)
@@ -446,6 +460,7 @@ int main(int argc, char **argv)
     /* Each run has its own sequence of keys, or it would find those of the previous run in the CPU's cache. */
     load.rng = (uint64_t)getpid();
     load.input = allocate(1, READ_BYTES + VALUE_BYTES_MAX + FRAMING_BYTES_MAX);
+    load.fill_order = load.options.is_fill ? shuffle_keys(&load) : NULL;
     encode_batch(&load);
     signal(SIGPIPE, SIG_IGN);
     SSL_CTX *context = load.options.authority ? new_tls_context(load.options.authority) : NULL;
