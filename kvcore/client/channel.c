@@ -130,13 +130,13 @@ static int request_of(const struct pending_request *pending, struct decoder *dec
     return message.error;
 }
 
-/* Options that the peer would reject: `split` is for a proxy, and an older node lacks `traverse` and fencing. */
+/* Options that the peer would reject: `split` is for a proxy, and an older node lacks the others. */
 static uint64_t unsupported_options(const struct channel *channel)
 {
     const struct primary_conn *link = &channel->link;
     bool lacks_fencing = link->session && !link->has_fencing;
     return (link->server.is_proxy ? 0 : KV_OPT_SPLIT) | (link->supports_traverse ? 0 : KV_OPT_TRAVERSE) |
-           (lacks_fencing ? KV_FENCING_OPTIONS : 0);
+           (link->supports_value ? 0 : KV_OPT_VALUE) | (lacks_fencing ? KV_FENCING_OPTIONS : 0);
 }
 
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending_request *pending)

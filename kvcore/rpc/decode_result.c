@@ -259,6 +259,12 @@ static int read_write_result(struct decoder *decoder, const msgpack_object *resu
     return read_post_op_attrs(decoder, &result->via.array.ptr[1], reply);
 }
 
+/* Reads the two elements of [attributes, value]. */
+static int read_attr_and_value(struct decoder *decoder, const msgpack_object *parts, struct kv_reply *reply)
+{
+    return read_attr(&parts[0], &reply->attr) && read_piece(decoder, &parts[1], reply) ? 0 : -EPROTO;
+}
+
 static enum kv_entry_shape entry_shape(enum kv_op op, uint64_t options)
 {
     if (op == KV_OP_READDIR)
@@ -304,6 +310,8 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
         reply->has_post_op = kv_op_has_post_op(op, options);
         if (reply->has_post_op)
             return read_write_result(decoder, result, reply);
+        if (options & KV_OPT_VALUE && result->type == MSGPACK_OBJECT_ARRAY && result->via.array.size == 2)
+            return read_attr_and_value(decoder, result->via.array.ptr, reply);
         return read_scalar(result, reply) ? 0 : -EPROTO;
     }
 }

@@ -86,14 +86,19 @@ static void write_attr(struct writer *writer, const struct kv_attr *attr)
         writer_true(writer);
 }
 
+/* Writes a text, a value, or [attributes, value]. */
 static int encode_pieces(struct buf *out, uint32_t id, const struct kv_reply *reply)
 {
     struct writer writer;
-    int rc = writer_begin(&writer, out, ENVELOPE_BYTES + WRITER_HEADER_BYTES + reply->bytes);
+    int rc = writer_begin(&writer, out, ENVELOPE_BYTES + ATTR_BYTES + 2 * WRITER_HEADER_BYTES + reply->bytes);
     if (rc < 0)
         return rc;
     write_envelope(&writer, id);
     writer_nil(&writer);
+    if (reply->kind == KV_REPLY_ATTR) {
+        writer_array(&writer, 2);
+        write_attr(&writer, &reply->attr);
+    }
     if (reply->kind == KV_REPLY_TEXT)
         writer_str(&writer, reply->bytes);
     else
@@ -301,6 +306,8 @@ int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply)
         return encode_map(out, id, reply);
     case KV_REPLY_ROWS:
         return encode_rows(out, id, reply);
+    case KV_REPLY_ATTR:
+        return reply->count ? encode_pieces(out, id, reply) : encode_scalar(out, id, reply);
     default:
         return encode_scalar(out, id, reply);
     }

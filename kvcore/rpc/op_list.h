@@ -84,14 +84,15 @@
     X(INCR, "incr", "n?d", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_F, INT)                                                   \
     X(GETRANGE, "getrange", "nbe", 0, KV_OP_I | KV_OP_F, BYTES)                                                        \
     X(SETRANGE, "setrange", "nov", KV_OWNER_OPTIONS, KV_OP_W | KV_OP_I | KV_OP_F, UINT)                                \
-    X(MGET, "mget", "N", 0, KV_OP_I | KV_OP_F, VALUES)                                                                 \
+    X(MGET, "mget", "N", KV_OPT_PEEK, KV_OP_I | KV_OP_F, VALUES)                                                       \
     X(MSET, "mset", "P", KV_OWNER_OPTIONS | KV_OPT_SPLIT, KV_OP_W | KV_OP_I | KV_OP_F, NIL)                            \
     X(LS, "ls", "?n", KV_OPT_AFTER | KV_OPT_LIMIT | KV_OPT_LONG | KV_OPT_MAP, KV_OP_I | KV_OP_F, ENTRIES)              \
     X(EXPIRE, "expire", "nm", 0, KV_OP_W | KV_OP_F, BOOL)                                                              \
     X(TTL, "ttl", "n", 0, KV_OP_I | KV_OP_F, INT)                                                                      \
     X(PERSIST, "persist", "n", 0, KV_OP_W | KV_OP_F, BOOL)                                                             \
     /* names */                                                                                                        \
-    X(STAT, "stat", "n", KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED,  \
+    X(STAT, "stat", "n",                                                                                               \
+      KV_OPT_FOLLOW | KV_OPT_PARENT | KV_OPT_LEASE | KV_OPT_MAP | KV_OPT_TRAVERSE | KV_OPT_LOCKED | KV_OPT_VALUE,      \
       KV_OP_I, ATTR)                                                                                                   \
     X(CREATE, "create", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_NX | KV_OPT_LEASE, KV_OP_W, ATTR)                \
     X(TMPFILE, "tmpfile", "n", KV_OWNER_OPTIONS | KV_OPT_UMASK | KV_OPT_LEASE, KV_OP_W, ATTR)                          \
@@ -202,6 +203,8 @@
     X(SHARD, "shard", UINT32, shard)                                                                                   \
     X(CURSOR, "cursor", BYTES, after)                                                                                  \
     X(TRAVERSE, "traverse", BOOL, op)                                                                                  \
+    X(PEEK, "peek", BOOL, op)                                                                                          \
+    X(VALUE, "value", UINT32, limit)                                                                                   \
     X(SPLIT, "split", BOOL, op)                                                                                        \
     X(USER, "user", BYTES, user)
 

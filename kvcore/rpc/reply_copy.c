@@ -115,6 +115,7 @@ int reply_copy_set(struct reply_copy *copy, const struct kv_reply *reply)
         copy_fields(copy, reply);
         break;
     default:
+        copy->reply.count = 0; /* omits the value of a stat, which is optional */
         break;
     }
     return 0;

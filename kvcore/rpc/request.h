@@ -144,7 +144,7 @@ enum kv_reply_kind {
     KV_REPLY_INT,     /* integer */
     KV_REPLY_TEXT,    /* pieces, as str */
     KV_REPLY_BYTES,   /* pieces, in order, as one bin */
-    KV_REPLY_ATTR,    /* attr */
+    KV_REPLY_ATTR,    /* attr; for a stat with the option `value`, also the file's value in pieces, if any */
     KV_REPLY_ENTRIES, /* entries: names (ls, listxattr), [name, attr] (ls long), [name, cookie, attr] (readdir) */
     KV_REPLY_VALUES,  /* entries: a value, or nil if !present */
     KV_REPLY_MAP,     /* fields */

@@ -100,6 +100,7 @@ void hello_decode(struct decoder *decoder, const struct message *message, bool w
         reply.restarted = number_of(&raw, "restarted", 1);
         reply.supports_round = number_of(&raw, "rounds", 1);
         reply.supports_traverse = number_of(&raw, "traverse", 1);
+        reply.supports_value = number_of(&raw, "value", 1);
         reply.has_fencing = number_of(&raw, "fencing", 1);
     }
     *ret_reply = reply;

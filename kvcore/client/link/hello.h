@@ -43,6 +43,7 @@ struct hello_reply {
     bool restarted;   /* with `resumed`: the node has restarted since the last connection */
     bool supports_round;
     bool supports_traverse;
+    bool supports_value;
     bool has_fencing;
 };
 

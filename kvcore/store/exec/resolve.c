@@ -36,7 +36,7 @@ static void record_use(struct exec *exec, struct inode *inode, bool by_id)
     bool writes = kv_op_info(exec->request->op)->flags & KV_OP_W;
     if (writes) /* if memory runs out here, the inode may be evicted just before the write */
         (void)buf_append(&exec->store->eviction.request_ids, &inode->id, sizeof inode->id);
-    if (!(evict->policy == EVICT_LFU && by_id && writes))
+    if (!(evict->policy == EVICT_LFU && by_id && writes) && !(exec->request->options & KV_OPT_PEEK))
         evict_record_access(evict, exec->tree, inode);
 }
 

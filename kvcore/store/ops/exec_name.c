@@ -35,12 +35,21 @@ static int find_parent(const struct exec *exec, const struct inode *inode, struc
     return 0;
 }
 
+/* Returns whether the reply to a stat includes the inode's value. */
+static bool wants_value(const struct exec *exec, const struct inode *inode)
+{
+    return exec->request->options & KV_OPT_VALUE && inode_is_file(inode) && !exec->authz.is_traverse_only &&
+           inode_size(inode) && inode_size(inode) <= exec->request->limit;
+}
+
 int exec_STAT(struct exec *exec)
 {
     struct inode *inode;
     int rc = exec_find_inode(exec, &exec->request->inode, &inode);
     if (rc == 0 && exec->request->options & KV_OPT_PARENT)
         rc = find_parent(exec, inode, &inode);
+    if (rc == 0 && wants_value(exec, inode))
+        rc = exec_reply_value(exec, inode, 0, inode_size(inode));
     if (rc < 0)
         return rc;
     exec_reply_attr(exec, inode);
