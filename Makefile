@@ -143,12 +143,13 @@ differ: all
 # Faults to inject (tests/coherence/faults.py): FAULTS="stop cut link server mount" on one node,
 # REPLICAS=2 FAULTS="handover primary pause replica" on a shard, SHARDS=3 REPLICAS=1 FAULTS="move primary" on a cluster.
 # SENTINELS=yes adds sentinels, PROXY=yes kvproxy, and USERS=yes users with different permissions. LEASE is in seconds.
+# OPTIONS are mount options; with OPTIONS=submounts the mounts behave as on a kernel before Linux 6.16.
 coherence: SECONDS ?= 60
 coherence: all
 	@KV_BIN='$(CURDIR)/$(BIN)' PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 tests/coherence/run.py --seconds '$(SECONDS)' \
 		$(if $(SEED),--seed '$(SEED)') $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(SENTINELS),--sentinels) \
 		$(if $(LEASE),--lease $(LEASE)) $(if $(SHARDS),--shards $(SHARDS)) $(if $(PROXY),--proxy) \
-		$(if $(USERS),--users) $(if $(FAULTS),--faults $(FAULTS))
+		$(if $(USERS),--users) $(if $(OPTIONS),--mount-options '$(OPTIONS)') $(if $(FAULTS),--faults $(FAULTS))
 
 # ON="embedded fio" selects mounts and tools.
 stress: all

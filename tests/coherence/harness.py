@@ -44,6 +44,7 @@ class Mount:
     def start(self):
         device = os.stat(self.harness.workdir).st_dev
         command = [f"{BIN}/kvfs", "-f", self.harness.address_as(self.user, self.namespace), self.path]
+        command += ["-o", self.harness.mount_options] if self.harness.mount_options else []
         if self.namespace:  # not `ip netns exec`, which creates a mount namespace
             command = ["nsenter", f"--net=/run/netns/{self.namespace.name}"] + command
         self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=self.harness.log)
@@ -141,6 +142,7 @@ class Node:
 class Harness:
     shards = ()  # see shards.py
     has_users = False  # see users.py
+    mount_options = ""
 
     def __init__(self, mounts, lease_s, link=False, replicas=0, has_sentinels=False):
         self.workdir = tempfile.mkdtemp(prefix="kvfs-coherence.")

@@ -132,6 +132,7 @@ def parse_options():
     parser.add_argument("--shards", type=int, default=0, help="use a cluster of this many shards, each with --replicas")
     parser.add_argument("--proxy", action="store_true", help="mounts and key clients reach the cluster through kvproxy")
     parser.add_argument("--users", action="store_true", help="mounts and key clients are users with different permissions")
+    parser.add_argument("--mount-options", default="", help="as for kvfs -o; submounts acts like Linux before 6.16")
     parser.add_argument("--faults", nargs="*", choices=[[], *faults.KINDS], default=[], metavar="FAULT",
                         help=f"inject one of these per round: {' '.join(faults.KINDS)}")
     options = parser.parse_args()
@@ -178,7 +179,7 @@ def main():
     print(f"seed {options.seed}", flush=True)
     count, longest, undecided, done = 0, {}, 0, 0
     across = collections.Counter()
-    Harness.has_users = options.users
+    Harness.has_users, Harness.mount_options = options.users, options.mount_options
     with ClusterHarness(options) if options.shards else Harness(
             options.mounts, options.lease, "link" in options.faults, options.replicas, options.sentinels) as harness:
         for name, fault, calls in rounds(harness, options):
