@@ -71,6 +71,8 @@ static const char usage[] =
     "  -o hard            wait for an unreachable server; a signal interrupts the wait (default)\n"
     "  -o soft            fail with \"Connection timed out\" after timeo seconds instead\n"
     "  -o timeo=SECONDS   the timeout for soft (default 15)\n"
+    "  -o cache-size=SIZE memory for small files of a server that were just written or are read ahead\n"
+    "                     (default 64M; 0 disables both)\n"
     "  -o replica         read from a replica, which may lag slightly; the mount is read-only\n"
     "  -o password-file=FILE\n"
     "                     read the password from the first line of FILE\n"
@@ -83,7 +85,7 @@ static const char usage[] =
     "  -o noallow_other   allow access only by the user who mounts\n"
     "  -o nonempty        allow a mount point that is not empty\n"
     "  -o submounts       allow mounting other file systems inside this mount; a server's directory entries\n"
-    "                     are then not cached; conflicts with soft\n"
+    "                     are then cached by kvfs, not by the kernel; conflicts with soft\n"
     "  -o auto_unmount    unmount automatically if kvfs is killed\n"
     "  -o ro, dev, suid, noexec, sync, dirsync and their opposites, as in mount(8)\n"
     "  -o remount,...     replace these flags of an existing mount\n";
@@ -366,6 +368,7 @@ static int mount_store(struct kvfs *kvfs)
     if (rc < 0)
         goto err_store;
     kvfs->fs.submounts = options->submounts;
+    kvfs->fs.meta_cache.values.bytes_max = options->cache_bytes;
     kvfs->fs.from_replica = options->from_replica;
     if (options->store.kind == ADDRESS_TCP)
         kvfs->fs.subdir = bytes_of(options->store.path);

@@ -2,6 +2,7 @@
 
 #include "kvcore/base/error.h"
 #include "kvcore/client/connect_options.h"
+#include "kvcore/text/size.h"
 
 #include <limits.h>
 #include <pwd.h>
@@ -14,6 +15,7 @@
 /* The timeout for `soft`. The default exceeds the lease duration, because a write may wait that long for an
  * unresponsive mount. */
 enum { TIMEO_DEFAULT_S = 15, TIMEO_MAX_S = 86400 };
+enum { CACHE_DEFAULT_BYTES = 64 << 20 };
 
 struct parse {
     struct options *options;
@@ -40,6 +42,7 @@ enum action {
     SET_SLOPPY,
     SET_F,
     SET_TIMEO,
+    SET_CACHE_SIZE,
     SET_UID,
     SET_GID,
     SET_UMASK,
@@ -79,6 +82,7 @@ static const struct option_rule mount_rules[] = {
     {"gid=", SET_GID, 0},
     {"umask=", SET_UMASK, 0},
     {"timeo=", SET_TIMEO, 0},
+    {"cache-size=", SET_CACHE_SIZE, 0},
     {"password-file=", SET_PASSWORD_FILE, 0},
     {"user=", SET_USER, 0},
     {"tls", SET_TLS, 0},
@@ -224,6 +228,10 @@ static int parse_option(struct parse *parse, const struct option_rule *rules, co
             return errmsg_set(parse->errmsg, -EINVAL, "option %s: not a number of seconds from 1 to %d", option,
                               TIMEO_MAX_S);
         return 0;
+    case SET_CACHE_SIZE:
+        return size_parse(strchr(option, '=') + 1, &options->cache_bytes)
+                   ? 0
+                   : errmsg_set(parse->errmsg, -EINVAL, "option %s: not a size, such as 64M or 0", option);
     case SET_UID:
         options->view.has_uid = true;
         return parse_number(parse, option, 10, UINT32_MAX - 1, &options->view.uid);
@@ -415,7 +423,11 @@ static int resolve_operands(struct parse *parse)
 int options_parse(int argc, char **argv, bool is_root, const struct setting_table *store_table,
                   struct options *ret_options, struct errmsg *errmsg)
 {
-    struct options options = {.allow_other = is_root, .mount_flags = MS_NOSUID | MS_NODEV}; /* FUSE's default */
+    struct options options = {
+        .cache_bytes = CACHE_DEFAULT_BYTES,
+        .allow_other = is_root,
+        .mount_flags = MS_NOSUID | MS_NODEV, /* FUSE's default */
+    };
     const char *slash = argc ? strrchr(argv[0], '/') : NULL;
     const char *program = slash ? slash + 1 : argc ? argv[0] : "";
     struct parse parse = {
@@ -469,6 +481,8 @@ char *options_text(const struct options *options)
         rc = buf_printf(&text, "user: %s\n", options->store.login.user);
     if (rc == 0 && options->from_replica)
         rc = buf_printf(&text, "replica: yes\n");
+    if (rc == 0 && options->cache_bytes != CACHE_DEFAULT_BYTES)
+        rc = buf_printf(&text, "cache-size: %llu\n", (unsigned long long)options->cache_bytes);
     if (rc == 0 && view->has_uid)
         rc = buf_printf(&text, "uid: %u\n", view->uid);
     if (rc == 0 && view->has_gid)

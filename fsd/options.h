@@ -20,8 +20,9 @@ struct options {
     struct tls_settings tls;
     char mountpoint[4096]; /* an absolute path */
     struct attr_view view;
-    uint32_t timeout_ms; /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
-    uint32_t timeo_ms;   /* the option timeo, which also applies to hard mounts (router_options.root_wait_ms) */
+    uint32_t timeout_ms;  /* the request timeout; 0 for a hard mount, whose requests wait indefinitely */
+    uint32_t timeo_ms;    /* the option timeo, which also applies to hard mounts (router_options.root_wait_ms) */
+    uint64_t cache_bytes; /* the option cache-size */
     bool foreground;
     bool debug;
     bool nonempty;

@@ -300,6 +300,7 @@ void store_events_stop(struct store_events *events, void (*on_stopped)(void *use
 {
     events->on_stopped = on_stopped;
     events->stopped_user = user;
+    prefetcher_stop(&events->fs->prefetcher);
     if (events->client)
         client_abort(events->client);
     if (!notifier_stop(&events->notifier, on_notifier_stopped))

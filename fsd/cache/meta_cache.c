@@ -1,196 +1,248 @@
-#include "fsd/cache/meta_cache.h"
+#include "fsd/cache/meta_cache_internal.h"
 
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
+#include "kvcore/os/clock.h"
+#include "kvcore/rpc/notifications.h"
 
-#include <assert.h>
 #include <stdlib.h>
 #include <xxhash.h>
 
-enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restarts the listing (ops_dir.c) */
+struct cached_entry {
+    struct lru_entry lru; /* the key is from hash_of */
+    uint64_t id;          /* 0 if the name is absent */
+};
 
-static_assert((META_CACHE_ATTRS & (META_CACHE_ATTRS - 1)) == 0 &&
-                  (META_CACHE_NEGATIVES & (META_CACHE_NEGATIVES - 1)) == 0,
-              "masks");
-
-static uint64_t mix(uint64_t id)
+/* Returns the key of an entry, which is never 0. */
+static uint64_t hash_of(const struct meta_cache *cache, uint64_t dir, struct bytes name)
 {
-    id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
-    return id ^ id >> 32;
-}
-
-static uint64_t hash_of(const struct meta_cache *cache, struct bytes name)
-{
-    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, cache->seed);
+    uint64_t hash = XXH3_64bits_withSeed(name.data, name.len, meta_cache_mix(meta_cache_mix(cache->seed + dir)));
     return hash ? hash : 1;
 }
 
-static uint64_t *negative_at(struct meta_cache *cache, uint64_t dir, uint64_t hash)
+static uint64_t *negative_at(struct meta_cache *cache, uint64_t hash)
 {
-    return &cache->negatives[mix(dir + hash) & (META_CACHE_NEGATIVES - 1)];
-}
-
-/* --- directories --- */
-
-static struct meta_cache_dir *dir_find(struct meta_cache *cache, uint64_t id)
-{
-    for (size_t i = 0; i < META_CACHE_DIRS; i++)
-        if (cache->dir_ids[i] == id) {
-            cache->dirs[i].last_used = ++cache->clock;
-            return &cache->dirs[i];
-        }
-    return NULL;
-}
-
-static void dir_drop(struct meta_cache *cache, struct meta_cache_dir *dir)
-{
-    if (!dir)
-        return;
-    cache->name_count -= dir->names ? dir->names->count : 0;
-    hash_set_free(&dir->names);
-    *dir = (struct meta_cache_dir){0};
-    cache->dir_ids[dir - cache->dirs] = 0;
-}
-
-static struct meta_cache_dir *dir_least_recent(struct meta_cache *cache)
-{
-    struct meta_cache_dir *dir = cache->dirs;
-    for (size_t i = 1; i < META_CACHE_DIRS; i++)
-        if (cache->dirs[i].last_used < dir->last_used)
-            dir = &cache->dirs[i];
-    return dir;
-}
-
-static struct meta_cache_dir *dir_begin(struct meta_cache *cache, uint64_t id, bool is_complete)
-{
-    dir_drop(cache, dir_find(cache, id));
-    struct meta_cache_dir *dir = dir_least_recent(cache);
-    dir_drop(cache, dir);
-    cache->dir_ids[dir - cache->dirs] = id;
-    *dir = (struct meta_cache_dir){.last_used = ++cache->clock, .is_complete = is_complete};
-    return dir;
-}
-
-static void drop_dirs(struct meta_cache *cache)
-{
-    for (size_t i = 0; i < META_CACHE_DIRS; i++)
-        dir_drop(cache, &cache->dirs[i]);
-}
-
-/* Adds a name to the directory. If the cache is full, which is rare, drops all directories and returns false. */
-static bool dir_add(struct meta_cache *cache, struct meta_cache_dir *dir, uint64_t hash)
-{
-    size_t count = dir->names ? dir->names->count : 0;
-    if (cache->name_count >= META_CACHE_NAMES_MAX || !hash_set_add(&dir->names, hash)) {
-        drop_dirs(cache);
-        return false;
-    }
-    cache->name_count += dir->names->count - count;
-    return true;
-}
-
-static void add_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
-{
-    uint64_t *negative = negative_at(cache, id, hash);
-    struct meta_cache_dir *dir = dir_find(cache, id);
-    if (*negative == hash)
-        *negative = 0;
-    if (dir)
-        dir_add(cache, dir, hash);
-}
-
-static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
-{
-    struct meta_cache_dir *dir = dir_find(cache, id);
-    size_t count = dir && dir->names ? dir->names->count : 0;
-    if (!count)
-        return;
-    hash_set_remove(&dir->names, hash);
-    cache->name_count -= count - (dir->names ? dir->names->count : 0);
+    return &cache->negatives[hash % META_CACHE_NEGATIVES];
 }
 
 /* --- attributes --- */
 
-/* Returns the entry that holds this inode, or else the entry that the inode would replace: an empty one of its set if
- * possible, otherwise one that varies from request to request. */
-static struct kv_attr *attr_at(struct meta_cache *cache, uint64_t id)
+/* Expiry is not a write, and its recall arrives slightly late. So the clock is checked, as the kernel does. */
+struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id)
 {
-    struct kv_attr *set = &cache->attrs[mix(id) * META_CACHE_WAYS & (META_CACHE_ATTRS - 1)];
-    struct kv_attr *victim = &set[mix(cache->last_sent) % META_CACHE_WAYS];
-    for (struct kv_attr *entry = set; entry < set + META_CACHE_WAYS; entry++) {
-        if (entry->id == id)
-            return entry;
-        if (entry->id == 0)
-            victim = entry;
-    }
-    return victim;
+    struct cached_inode *inode = lru_table_find(&cache->inodes, id);
+    return inode && inode->attr.expires_ns && inode->attr.expires_ns <= clock_real_ns(cache->clock) ? NULL : inode;
+}
+
+static void drop_inode(struct meta_cache *cache, struct cached_inode *inode)
+{
+    meta_cache_drop_value(cache, inode);
+    lru_table_remove(&cache->inodes, inode);
+}
+
+static struct cached_inode *add_inode(struct meta_cache *cache, uint64_t id)
+{
+    if (cache->inodes.count == META_CACHE_INODES)
+        drop_inode(cache, lru_table_oldest(&cache->inodes));
+    struct cached_inode *inode = lru_table_add(&cache->inodes, id, sizeof *inode);
+    if (inode)
+        inode->added_at = cache->last_sent;
+    return inode;
 }
 
 /* Applies the attributes from a reply; mode 0 means that the inode was deleted. `is_newest` is true if no recall or
- * later reply has overtaken this reply. An inode with an expiry time is not cached, because expiry is not a write, and
- * the server recalls the inode only when it next encounters it. A reply without a lease does not end an earlier lease.
- */
-static void update_attr(struct meta_cache *cache, const struct kv_attr *attr, bool is_newest)
+ * later reply has overtaken this reply. A reply without a lease does not end an earlier lease. Returns the inode's
+ * record if the attributes were cached, and otherwise NULL. */
+static struct cached_inode *update_attr(struct meta_cache *cache, const struct kv_attr *attr, bool is_newest)
 {
-    struct kv_attr *at = attr_at(cache, attr->id);
-    if (is_newest && attr->leased && !attr->expires_ns)
-        *at = *attr;
-    else if (at->id == attr->id && (at->version < attr->version || attr->expires_ns || !attr->mode))
-        at->id = 0;
+    struct cached_inode *inode = lru_table_find(&cache->inodes, attr->id);
+    if (is_newest && attr->leased) {
+        inode = inode ? inode : add_inode(cache, attr->id);
+        if (inode)
+            inode->attr = *attr;
+        return inode;
+    }
+    if (inode && (inode->attr.version < attr->version || inode->attr.expires_ns != attr->expires_ns || !attr->mode))
+        drop_inode(cache, inode);
+    return NULL;
+}
+
+/* --- entries --- */
+
+static void drop_entry(struct meta_cache *cache, uint64_t hash)
+{
+    lru_table_remove(&cache->entries, lru_table_find(&cache->entries, hash));
+}
+
+/* Caches a leased entry from the newest reply. `inode` is NULL for an absent name. */
+static void set_entry(struct meta_cache *cache, const struct meta_cache_request *sent, uint64_t dir, uint64_t hash,
+                      struct cached_inode *inode)
+{
+    if (inode)
+        inode->parent = dir;
+    if (sent->is_write ? meta_cache_writes_of(cache, hash)->in_flight : meta_cache_overlaps_write(cache, hash, sent))
+        return;
+    struct cached_entry *entry = lru_table_find(&cache->entries, hash);
+    if (!entry && cache->entries.count == META_CACHE_ENTRIES)
+        lru_table_remove(&cache->entries, lru_table_oldest(&cache->entries));
+    entry = entry ? entry : lru_table_add(&cache->entries, hash, sizeof *entry);
+    if (entry)
+        entry->id = inode ? inode->attr.id : 0;
+}
+
+/* --- directories --- */
+
+static void drop_dir(struct meta_cache *cache, struct cached_dir *dir)
+{
+    if (!dir)
+        return;
+    cache->name_count -= dir->name_count;
+    hash_set_free(&dir->names);
+    meta_cache_reset_read_ahead(&dir->ahead);
+    lru_table_remove(&cache->dirs, dir);
+}
+
+/* Returns whether the directory is leased and its listing shows all names. A link count of 1 marks a directory that is
+ * filtered for this user, in which other names fail with EACCES (docs/operating/users.md). */
+static bool is_listable(struct meta_cache *cache, uint64_t id)
+{
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    return inode && inode->attr.nlink != 1;
+}
+
+struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id)
+{
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    if (dir || !is_listable(cache, id))
+        return dir;
+    if (cache->dirs.count == META_CACHE_DIRS)
+        drop_dir(cache, lru_table_oldest(&cache->dirs));
+    return lru_table_add(&cache->dirs, id, sizeof *dir);
+}
+
+static size_t count_of(const struct hash_set *set) { return set ? set->count : 0; }
+
+void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir)
+{
+    cache->name_count -= dir->name_count;
+    dir->name_count = count_of(dir->names) + count_of(dir->ahead.read) + dir->ahead.files.len / sizeof(uint64_t);
+    cache->name_count += dir->name_count;
+    while (cache->name_count > META_CACHE_NAMES_MAX)
+        drop_dir(cache, lru_table_oldest(&cache->dirs));
+}
+
+static void add_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
+{
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    if (*negative_at(cache, hash) == hash)
+        *negative_at(cache, hash) = 0;
+    if (!dir)
+        return;
+    dir->last_cookie = 0;
+    if (hash_set_add(&dir->names, hash))
+        meta_cache_account_dir(cache, dir);
+    else
+        drop_dir(cache, dir);
+}
+
+static void remove_name(struct meta_cache *cache, uint64_t id, uint64_t hash)
+{
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    if (!dir)
+        return;
+    hash_set_remove(&dir->names, hash);
+    meta_cache_account_dir(cache, dir);
 }
 
 /* --- lifecycle --- */
 
-void meta_cache_init(struct meta_cache *cache, uint64_t seed) { *cache = (struct meta_cache){.seed = seed}; }
+void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *clock)
+{
+    *cache = (struct meta_cache){.seed = seed, .clock = clock};
+    TAILQ_INIT(&cache->values.inodes);
+}
 
 void meta_cache_close(struct meta_cache *cache)
 {
     meta_cache_set_enabled(cache, false);
-    free(cache->attrs);
-    cache->attrs = NULL;
+    free(cache->values.consumed);
+    cache->values.consumed = NULL;
 }
 
 static void drop_all(struct meta_cache *cache)
 {
     cache->invalidations++;
-    drop_dirs(cache);
-    for (size_t i = 0; cache->attrs && i < META_CACHE_ATTRS; i++)
-        cache->attrs[i].id = 0;
+    while (cache->dirs.count)
+        drop_dir(cache, lru_table_oldest(&cache->dirs));
+    while (!TAILQ_EMPTY(&cache->values.inodes))
+        meta_cache_drop_value(cache, TAILQ_FIRST(&cache->values.inodes));
+    lru_table_clear(&cache->dirs);
+    lru_table_clear(&cache->entries);
+    lru_table_clear(&cache->inodes);
 }
 
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled)
 {
     drop_all(cache);
-    if (enabled && !cache->attrs)
-        cache->attrs = calloc(META_CACHE_ATTRS, sizeof *cache->attrs);
-    cache->enabled = enabled && cache->attrs;
+    cache->enabled = enabled;
+    cache->prefetch.penalty = 0;
+    cache->prefetch.lacks_peek = false; /* the server may have been upgraded */
 }
 
-void meta_cache_recall(struct meta_cache *cache, uint64_t id)
+void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change)
 {
     cache->invalidations++;
-    if (!cache->enabled)
+    if (kv_invalidation_has_name(change))
+        drop_entry(cache, hash_of(cache, change->id, change->name));
+    if (change->kind == KV_INVAL_PERMS) /* a permission change does not modify the directory */
         return;
-    if (attr_at(cache, id)->id == id)
-        attr_at(cache, id)->id = 0;
-    dir_drop(cache, dir_find(cache, id));
+    if (change->kind == KV_INVAL_ALL) /* may stand for a whole subtree, like the FUSE epoch that it causes */
+        lru_table_clear(&cache->entries);
+    drop_inode(cache, lru_table_find(&cache->inodes, change->id));
+    drop_dir(cache, lru_table_find(&cache->dirs, change->id));
+    if (change->kind == KV_INVAL_DATA && change->id == ROOT_ID) { /* the kernel drops its listing */
+        cache->is_root_listed = cache->root_readdirs > 0;
+        meta_cache_reset_misses(cache, ROOT_ID);
+    }
 }
 
-void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id)
-{
-    struct meta_cache_misses *misses = &cache->misses[mix(id) & (META_CACHE_MISS_COUNTERS - 1)];
-    if (id != ROOT_ID)
-        return;
-    cache->is_root_listed = cache->root_readdirs > 0;
-    if (misses->dir == id)
-        misses->count = 0;
-}
-
-/* --- requests and replies --- */
+/* --- requests --- */
 
 static bool lists_root(const struct meta_cache_request *sent)
 {
     return sent->op == KV_OP_READDIR && sent->dir == ROOT_ID;
+}
+
+/* Records the start or end of a write, for each entry and value that it changes. */
+static void count_write(struct meta_cache *cache, const struct meta_cache_request *sent, bool starts)
+{
+    const uint64_t keys[] = {sent->name, sent->created, sent->written};
+    for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++) {
+        struct meta_cache_writes *writes = meta_cache_writes_of(cache, keys[i]);
+        if (keys[i] && starts)
+            writes->in_flight++;
+        else if (keys[i])
+            *writes = (struct meta_cache_writes){writes->in_flight - 1, cache->last_sent};
+    }
+}
+
+static void begin_write(struct meta_cache *cache, const struct kv_request *request, struct meta_cache_request *sent)
+{
+    bool removes = request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR || request->op == KV_OP_RENAME;
+    const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->inode;
+    if (removes && request->inode.kind == KV_REF_NAME) {
+        sent->dir = request->inode.id;
+        sent->name = hash_of(cache, sent->dir, request->inode.name);
+        sent->removes = !(request->options & KV_OPT_EXCHANGE);
+        drop_entry(cache, sent->name);
+    }
+    if (created->kind == KV_REF_NAME) {
+        sent->to_dir = created->id;
+        sent->created = hash_of(cache, created->id, created->name);
+        drop_entry(cache, sent->created);
+    }
+    sent->written = meta_cache_write_value(cache, request);
+    count_write(cache, sent, true);
 }
 
 struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request)
@@ -205,27 +257,22 @@ struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const 
     if (request->op == KV_OP_READDIR) {
         sent.dir = request->inode.id;
         sent.cookie = request->cookie;
+        sent.leased_limit = request->options & KV_OPT_LEASE ? request->limit : 0;
     }
     if (lists_root(&sent)) {
         cache->is_root_listed = true;
         cache->root_readdirs++;
     }
-    if (request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME)
+    if (request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME) {
         sent.dir = request->inode.id;
-    if (!sent.is_write || !cache->enabled)
-        return sent;
-    bool removes = request->op == KV_OP_UNLINK || request->op == KV_OP_RMDIR || request->op == KV_OP_RENAME;
-    const struct kv_ref *created = removes || request->op == KV_OP_LINK ? &request->target : &request->inode;
-    if (removes && request->inode.kind == KV_REF_NAME && !(request->options & KV_OPT_EXCHANGE)) {
-        sent.dir = request->inode.id;
-        sent.removed = hash_of(cache, request->inode.name);
+        sent.name = hash_of(cache, sent.dir, request->inode.name);
     }
-    if (created->kind == KV_REF_NAME) {
-        sent.to_dir = created->id;
-        sent.created = hash_of(cache, created->name);
-    }
+    if (sent.is_write)
+        begin_write(cache, request, &sent);
     return sent;
 }
+
+/* --- replies --- */
 
 /* Returns whether the error guarantees that the server rejected the write and changed nothing. */
 static bool is_rejection(int error)
@@ -234,48 +281,71 @@ static bool is_rejection(int error)
            error == -ENODATA || error == -EINVAL || error == -ESTALE || error == -EACCES;
 }
 
-/* Returns whether the directory is leased and its listing shows all names. A link count of 1 marks a directory that is
- * filtered for this user, in which other names fail with EACCES (docs/operating/users.md). */
-static bool is_listable(struct meta_cache *cache, uint64_t dir)
+static void apply_error(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
+                        bool is_newest)
 {
-    return attr_at(cache, dir)->id == dir && attr_at(cache, dir)->nlink != 1;
+    if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT) {
+        meta_cache_count_miss(cache, sent->dir);
+        if (is_newest && reply->leased)
+            set_entry(cache, sent, sent->dir, sent->name, NULL);
+    }
+    meta_cache_drop_value(cache, lru_table_find(&cache->inodes, sent->written));
+    if (sent->is_write && !is_rejection(reply->error))
+        drop_all(cache); /* the write may have been applied, or may still be */
 }
 
-/* Returns whether absent names were looked up repeatedly in this directory. The mount point has a higher threshold,
- * because once it is listed, every new top-level key has to wait for a recall of this mount. */
-static bool has_many_misses(struct meta_cache *cache, uint64_t dir)
+/* Adds the names of a page to the directory. A page may overlap the previous one if that did not fit in the kernel's
+ * buffer. Returns false if out of memory. */
+static bool add_page(struct meta_cache *cache, struct cached_dir *dir, const struct meta_cache_request *sent,
+                     const struct kv_reply *reply)
 {
-    const struct meta_cache_misses *misses = &cache->misses[mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
-    return misses->dir == dir && misses->count >= (dir == ROOT_ID ? META_CACHE_ROOT_MISSES : 2);
-}
-
-static void count_miss(struct meta_cache *cache, uint64_t dir)
-{
-    struct meta_cache_misses *misses = &cache->misses[mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
-    if (misses->dir != dir)
-        *misses = (struct meta_cache_misses){.dir = dir};
-    misses->count++;
-    if (has_many_misses(cache, dir))
-        cache->prefetch_dir = dir;
-}
-
-/* Caches one page of a listing. Names are cached only while the directory is leased. A page may overlap the previous
- * one if that did not fit in the kernel's buffer. */
-static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
-{
-    struct meta_cache_dir *dir = dir_find(cache, sent->dir);
-    if (!dir && sent->cookie < COOKIE_FIRST && is_listable(cache, sent->dir))
-        dir = dir_begin(cache, sent->dir, false);
-    if (!dir || dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
-        return;
+    uint64_t last_cookie = reply->count ? reply->entries[reply->count - 1].cookie : 0;
+    if (dir->is_complete && sent->cookie < COOKIE_FIRST && reply->count == count_of(dir->names))
+        dir->last_cookie = last_cookie;
+    if (dir->is_complete || (sent->cookie >= COOKIE_FIRST && sent->cookie > dir->cookie))
+        return true;
     for (size_t i = 0; i < reply->count; i++)
-        if (!dir_add(cache, dir, hash_of(cache, reply->entries[i].name)))
-            return;
-    if (reply->count)
-        dir->cookie = reply->entries[reply->count - 1].cookie;
+        if (!hash_set_add(&dir->names, hash_of(cache, sent->dir, reply->entries[i].name)))
+            return false;
+    dir->cookie = last_cookie > dir->cookie ? last_cookie : dir->cookie;
     dir->is_complete = !reply->count;
-    if (reply->count && reply->count < META_CACHE_PAGE && has_many_misses(cache, sent->dir))
-        cache->prefetch_dir = sent->dir; /* only an empty page marks the end of the listing */
+    return true;
+}
+
+/* Caches one page of a listing. A directory's names are cached only while the directory is leased. */
+static void apply_page(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
+                       bool is_newest)
+{
+    for (const struct kv_entry *entry = reply->entries; entry < reply->entries + reply->count; entry++) {
+        bool is_new = !lru_table_find(&cache->inodes, entry->attr.id);
+        struct cached_inode *inode = update_attr(cache, &entry->attr, is_newest);
+        if (!inode)
+            continue;
+        inode->is_unreported |= is_new && S_ISREG(entry->attr.mode);
+        set_entry(cache, sent, sent->dir, hash_of(cache, sent->dir, entry->name), inode);
+    }
+    struct cached_dir *dir = is_newest ? meta_cache_open_dir(cache, sent->dir) : NULL;
+    if (!dir)
+        return;
+    if (!add_page(cache, dir, sent, reply)) {
+        drop_dir(cache, dir);
+        return;
+    }
+    meta_cache_prefetch_on_page(cache, dir, sent, reply);
+    meta_cache_account_dir(cache, dir);
+}
+
+static void apply_attr(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
+                       bool is_newest)
+{
+    struct cached_inode *inode = update_attr(cache, &reply->attr, is_newest);
+    if (!inode)
+        return;
+    if (sent->created)
+        set_entry(cache, sent, sent->to_dir, sent->created, inode);
+    else if (sent->name)
+        set_entry(cache, sent, sent->dir, sent->name, inode);
+    meta_cache_fill_value(cache, inode, sent, kv_reply_bytes(reply));
 }
 
 static void apply_write(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply,
@@ -287,69 +357,59 @@ static void apply_write(struct meta_cache *cache, const struct meta_cache_reques
     }
     for (size_t i = 0; i < reply->post_op_count; i++)
         update_attr(cache, &reply->post_op_attrs[i], is_newest);
-    if (sent->removed && is_newest && reply->post_op_count) /* rename(2) between two links to one inode does nothing */
-        remove_name(cache, sent->dir, sent->removed);
+    if (sent->removes && is_newest && reply->post_op_count) /* rename(2) between two links to one inode does nothing */
+        remove_name(cache, sent->dir, sent->name);
     if (sent->created)
         add_name(cache, sent->to_dir, sent->created);
-    if (sent->op == KV_OP_MKDIR && is_newest && reply->attr.leased && reply->attr.nlink != 1)
-        dir_begin(cache, reply->attr.id, true);
+    bool is_empty_dir = sent->op == KV_OP_MKDIR && is_newest && reply->attr.leased;
+    struct cached_dir *dir = is_empty_dir ? meta_cache_open_dir(cache, reply->attr.id) : NULL;
+    if (dir)
+        dir->is_complete = true;
 }
 
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply)
 {
     bool is_newest = sent->invalidations == cache->invalidations && sent->number > cache->last_replied;
+    if (sent->op == KV_OP_MGET) { /* has no attributes, so it makes no other reply outdated */
+        meta_cache_prefetch_on_values(cache, sent, reply);
+        return;
+    }
     cache->last_replied = sent->number > cache->last_replied ? sent->number : cache->last_replied;
     if (lists_root(sent))
         cache->root_readdirs--;
+    if (sent->is_write)
+        count_write(cache, sent, false);
     if (!cache->enabled)
         return;
     if (reply->error) {
-        if (sent->op == KV_OP_STAT && sent->dir && reply->error == -ENOENT)
-            count_miss(cache, sent->dir);
-        if (sent->is_write && !is_rejection(reply->error))
-            drop_all(cache); /* the write may have been applied, or may still be */
+        apply_error(cache, sent, reply, is_newest);
         return;
     }
-    if (sent->op == KV_OP_READDIR && is_newest)
-        apply_page(cache, sent, reply);
+    if (sent->op == KV_OP_READDIR)
+        apply_page(cache, sent, reply, is_newest);
     if (reply->kind == KV_REPLY_ATTR)
-        update_attr(cache, &reply->attr, is_newest);
-    for (size_t i = 0; reply->kind == KV_REPLY_ENTRIES && reply->shape == KV_ENTRY_COOKIE_ATTR && i < reply->count; i++)
-        update_attr(cache, &reply->entries[i].attr, is_newest);
+        apply_attr(cache, sent, reply, is_newest);
     if (sent->is_write)
         apply_write(cache, sent, reply, is_newest);
-}
-
-bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request)
-{
-    uint64_t id = cache->prefetch_dir;
-    cache->prefetch_dir = 0;
-    if (!cache->enabled || !id || !is_listable(cache, id))
-        return false;
-    const struct meta_cache_dir *dir = dir_find(cache, id);
-    if (dir && (dir->is_complete || (dir->names && dir->names->count >= META_CACHE_LISTED_MAX)))
-        return false;
-    *ret_request = (struct kv_request){.op = KV_OP_READDIR,
-                                       .options = KV_OPT_LIMIT,
-                                       .inode = kv_ref_id(id),
-                                       .cookie = dir ? dir->cookie : 0,
-                                       .limit = META_CACHE_PAGE};
-    return true;
 }
 
 /* --- queries --- */
 
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id)
 {
-    if (!cache->enabled || attr_at(cache, id)->id != id)
+    struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (!inode)
         return NULL;
+    if (inode->is_unreported)
+        meta_cache_record_use(cache, inode);
     cache->hits++;
-    return attr_at(cache, id);
+    return &inode->attr;
 }
 
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 {
-    if (!cache->enabled || attr_at(cache, id)->id != id || !attr_at(cache, id)->no_xattrs)
+    const struct cached_inode *inode = meta_cache_find_inode(cache, id);
+    if (!inode || !inode->attr.no_xattrs)
         return false;
     cache->hits++;
     return true;
@@ -357,13 +417,51 @@ bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id)
 
 bool meta_cache_is_absent(struct meta_cache *cache, uint64_t id, struct bytes name)
 {
-    const struct meta_cache_dir *dir = cache->enabled ? dir_find(cache, id) : NULL;
+    const struct cached_dir *dir = lru_table_find(&cache->dirs, id);
     if (!dir || !dir->is_complete)
         return false;
-    uint64_t hash = hash_of(cache, name), *negative = negative_at(cache, id, hash);
+    uint64_t hash = hash_of(cache, id, name), *negative = negative_at(cache, hash);
     if (hash_set_has(dir->names, hash) || *negative == hash)
         return false;
     *negative = hash;
     cache->hits++;
     return true;
+}
+
+static bool serve_lookup(struct meta_cache *cache, const struct kv_ref *ref, struct kv_reply *ret_reply)
+{
+    const struct cached_entry *entry = lru_table_find(&cache->entries, hash_of(cache, ref->id, ref->name));
+    const struct kv_attr *attr = entry ? meta_cache_attr(cache, entry->id) : NULL;
+    if (attr) {
+        *ret_reply = (struct kv_reply){.kind = KV_REPLY_ATTR, .attr = *attr};
+        return true;
+    }
+    if (!entry || entry->id)
+        return false;
+    *ret_reply = (struct kv_reply){.error = -ENOENT, .leased = true};
+    cache->hits++;
+    return true;
+}
+
+static bool serve_last_page(struct meta_cache *cache, const struct kv_request *request, struct kv_reply *ret_reply)
+{
+    const struct cached_dir *dir = lru_table_find(&cache->dirs, request->inode.id);
+    if (!dir || !dir->last_cookie || dir->last_cookie != request->cookie)
+        return false;
+    *ret_reply = (struct kv_reply){.kind = KV_REPLY_ENTRIES, .shape = KV_ENTRY_COOKIE_ATTR};
+    cache->hits++;
+    return true;
+}
+
+bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
+                      struct kv_reply *ret_reply)
+{
+    if (request->options & KV_OPT_LOCKED) /* only the server knows whether the lock is still held */
+        return false;
+    if (request->op == KV_OP_READ)
+        return meta_cache_serve_read(cache, request, thread, ret_reply);
+    if (request->op == KV_OP_READDIR)
+        return serve_last_page(cache, request, ret_reply);
+    return request->op == KV_OP_STAT && request->inode.kind == KV_REF_NAME &&
+           serve_lookup(cache, &request->inode, ret_reply);
 }

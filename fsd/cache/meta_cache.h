@@ -1,52 +1,59 @@
-/* The metadata cache. While the session has leases, it lets the mount serve getattr, getxattr and negative lookups
- * without a round trip to the server. The kernel sends several messages for one system call, and all but one ask for
- * information that earlier replies already contained:
+/* The mount's own cache. While the session has leases, it serves lookups, getattr, getxattr and reads of small files
+ * without a round trip to the server. A kernel without FUSE epochs sends a LOOKUP for every path component, and every
+ * kernel sends several messages for one system call, of which all but one ask for what earlier replies contained:
  *
  *   unlink(2)           GETATTR of the directory, UNLINK
  *   rename(2)           GETATTR of the directories, LOOKUP of the new name, RENAME
  *   open(2), write(2)   GETATTR of the directory, LOOKUP of the new name, CREATE, GETXATTR, WRITE
  *
- * The module does no I/O: the caller passes it every request, reply and recall. It caches two things:
+ * The module does no I/O: the caller passes it every request, reply and recall. It caches four things:
  *
  *   attributes   The attributes of recently seen inodes, and whether they have any xattr. They come from every
  *                leased reply. The reply to a write also has the new attributes of the other inodes that the write
  *                changed (docs/reference/protocol.md, "Leases").
- *   names        All names of directories that this mount created or listed completely, so that any other name is
- *                known to be absent. Names are stored as hashes: an extra hash costs a request, but a missing one
- *                would be an error. If programs repeatedly look up absent names in a directory, the mount
- *                prefetches its listing, one page for each such lookup.
+ *   entries      The inode that a name refers to, or the fact that the name is absent, under the entry's lease. As in
+ *                the server's lease table, a name is stored only as its seeded 64-bit hash.
+ *   directories  All names of directories that this mount created or listed completely, so that any other name is
+ *                known to be absent. An extra hash costs a request, but a missing one would be an error.
+ *   values       The contents of small files that this mount has written, or has fetched before the kernel asks for
+ *                them (meta_cache_values.c, meta_cache_prefetch.c). A value is dropped with its attributes.
  *
  * Correctness: a write by another client causes a recall before that client gets its reply, and a change to a
  * directory's names recalls the directory. The mount's own writes cause no recall, so all of them must pass through
  * this module. Replies arrive in execution order, except for a reply that was delayed at the server. So a reply adds
  * nothing to the cache if a recall arrived after its request was sent, or if a later request has already had its reply.
- * Such a reply only evicts older entries. A program may see the old state while a write is in flight. The kernel locks
- * a directory while it changes an entry, so two writes to the same name are never in flight together.
+ * Such a reply only evicts older entries. A program may see the old attributes while a write is in flight. An entry or
+ * a value that the write changes is neither served nor fetched in that time (struct meta_cache_writes). The kernel
+ * locks a directory while it changes an entry, so two writes to the same name are never in flight together.
+ *
+ * Eviction at the server: a hit on something that no program had requested by itself would be invisible there. Such
+ * hits are collected, and reported in batches (meta_cache_next_report).
  */
 #ifndef KV_FSD_CACHE_META_CACHE_H
 #define KV_FSD_CACHE_META_CACHE_H
 
-#include "kvcore/base/hash_set.h"
+#include "fsd/cache/lru_table.h"
 #include "kvcore/rpc/request.h"
 
+struct clock;
+
 enum {
-    META_CACHE_ATTRS = 8192,        /* a power of two */
-    META_CACHE_WAYS = 4,            /* entries per set, so that inodes with equal hashes do not evict each other */
-    META_CACHE_DIRS = 64,           /* directories whose names are cached */
-    META_CACHE_NAMES_MAX = 1 << 20, /* names in all of these directories together: 8 to 22 MiB */
+    META_CACHE_INODES = 1 << 17,    /* about 28 MiB */
+    META_CACHE_ENTRIES = 1 << 17,   /* about 8 MiB */
+    META_CACHE_DIRS = 1 << 13,      /* directories whose names are cached */
+    META_CACHE_NAMES_MAX = 1 << 20, /* names and ids in all of these directories together: 8 to 22 MiB */
     META_CACHE_NEGATIVES = 256,
     META_CACHE_MISS_COUNTERS = 64,
+    META_CACHE_WRITE_COUNTERS = 1024,
+    META_CACHE_READERS = 64,
     META_CACHE_PAGE = 64,          /* names per prefetch request; the store's minimum page size */
     META_CACHE_LISTED_MAX = 65536, /* prefetching stops at this number of names in a directory */
     META_CACHE_ROOT_MISSES = 16,   /* lookups of absent names in the mount point before its listing is prefetched */
-};
-
-/* A directory whose names are cached, or are being listed. */
-struct meta_cache_dir {
-    struct hash_set *names;
-    uint64_t last_used; /* `clock` at the last use, for LRU replacement */
-    uint64_t cookie;    /* the readdir cookie up to which names are cached */
-    bool is_complete;
+    META_CACHE_WRITTEN_BYTES_MAX = 256 << 10, /* the largest file that is kept after a write */
+    META_CACHE_FETCHED_BYTES_MAX = 64 << 10,  /* the largest file that is read ahead, or fetched with its lookup */
+    META_CACHE_BATCH_FILES = 256,             /* files per read-ahead request */
+    META_CACHE_BATCH_BYTES = 1 << 20,
+    META_CACHE_REPORT_FILES = 1024, /* files per report of use */
 };
 
 /* The number of recent lookups of absent names in one directory. */
@@ -54,22 +61,54 @@ struct meta_cache_misses {
     uint64_t dir, count;
 };
 
+/* The mount's own writes to the entries and values with one hash. A collision only costs a request. */
+struct meta_cache_writes {
+    uint64_t in_flight;
+    uint64_t completed_at; /* `last_sent` when the last one completed */
+};
+
+/* The cached values, and their counters for .kvfs/stats. */
+struct meta_cache_values {
+    uint64_t bytes, bytes_max;
+    uint64_t hits, misses; /* reads */
+    uint64_t fetched;      /* values that were read ahead, or came with a lookup */
+    uint64_t unused;       /* those of them that were dropped before any read */
+    /* The fields below are private. */
+    TAILQ_HEAD(, cached_inode) inodes; /* the inodes with a value, oldest value first */
+    struct bytes piece;                /* the data of the last hit */
+    char *consumed;                    /* the memory of `piece`, if the value has left the cache */
+    uint64_t used[META_CACHE_REPORT_FILES];
+    size_t used_count;
+    struct kv_ref report[META_CACHE_REPORT_FILES];
+};
+
+/* The state of prefetching. Private. */
+struct meta_cache_prefetch {
+    uint64_t names_dir; /* the directory whose next page of names should be prefetched, or 0 */
+    uint64_t files_dir; /* the directory whose next files may be read ahead, or 0 */
+    struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
+    uint32_t readers[META_CACHE_READERS];        /* threads that have read a file since they last looked one up */
+    struct kv_ref batch[META_CACHE_BATCH_FILES]; /* the files of the read-ahead request in flight */
+    size_t batch_count;
+    unsigned penalty; /* rises with each unused value, and falls with each read */
+    bool lacks_peek;  /* the server has rejected the option `peek` */
+};
+
 struct meta_cache {
     uint64_t hits; /* requests served without the server */
+    struct meta_cache_values values;
     /* The fields below are private. */
     bool enabled;
+    struct clock *clock;
     uint64_t seed;
     uint64_t last_sent, last_replied; /* request numbers */
     uint64_t invalidations;           /* counts recalls and other events that make earlier replies uncacheable */
-    uint64_t clock;
-    struct kv_attr *attrs; /* set-associative by id; an empty entry has id 0 */
-    uint64_t dir_ids[META_CACHE_DIRS];
-    struct meta_cache_dir dirs[META_CACHE_DIRS];
+    struct lru_table inodes, entries, dirs;
     size_t name_count;
     /* hashes of names for which meta_cache_is_absent recently returned true */
     uint64_t negatives[META_CACHE_NEGATIVES];
-    struct meta_cache_misses misses[META_CACHE_MISS_COUNTERS];
-    uint64_t prefetch_dir; /* the directory whose next page should be prefetched, or 0 */
+    struct meta_cache_writes writes[META_CACHE_WRITE_COUNTERS];
+    struct meta_cache_prefetch prefetch;
     /* A readdir of the mount point has been in flight since another session last changed its names. The kernel may
      * cache a reply that arrives after the recall. */
     bool is_root_listed;
@@ -82,32 +121,51 @@ struct meta_cache_request {
     bool is_write;
     uint64_t number, invalidations;
     uint64_t cookie;
-    uint64_t dir, removed; /* the directory, and the hash of the name that the request removes or 0 */
+    uint32_t leased_limit; /* readdir: the page size, if the entries are to be leased; else 0 */
+    uint64_t dir, name;    /* the directory and the hash of the name that is looked up, removed or exchanged, or 0 */
+    bool removes;          /* `name` is absent afterwards */
     uint64_t to_dir, created;
+    uint64_t written; /* the file whose value the request changes, or 0 */
 };
 
-/* Initializes a disabled cache. `seed` randomizes the hashes of names, because other hosts choose the names. */
-void meta_cache_init(struct meta_cache *cache, uint64_t seed);
+struct kv_invalidation;
+
+/* Initializes a disabled cache that keeps no values; set values.bytes_max for that. `seed` randomizes the hashes of
+ * names, because other hosts choose the names. The clock is borrowed, and decides whether an inode has expired. */
+void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *clock);
 void meta_cache_close(struct meta_cache *cache);
 
 /* Enables the cache when the session gets leases, or disables it when they end. Empties the cache in both cases. */
 void meta_cache_set_enabled(struct meta_cache *cache, bool enabled);
-/* Drops an inode's cached attributes and names after a recall of the inode or of an entry in it. */
-void meta_cache_recall(struct meta_cache *cache, uint64_t id);
-/* Handles a recall of a directory's listing, which makes the kernel drop its copy. */
-void meta_cache_recall_listing(struct meta_cache *cache, uint64_t id);
+/* Drops what one item of a recall covers. */
+void meta_cache_recall(struct meta_cache *cache, const struct kv_invalidation *change);
 /* Returns whether the daemon or the kernel may have cached a listing of the mount point. If not, a traversal lease is
  * sufficient (coherence.h). */
 static inline bool meta_cache_is_root_listed(const struct meta_cache *cache) { return cache->is_root_listed; }
+
+/* Serves a stat by name, a read, or the empty page that ends a listing. Returns false if the request must go to the
+ * server. The reply is valid until the next call of this function, or the next write, reply or recall. `thread` is the
+ * calling thread, or 0 if unknown. */
+bool meta_cache_serve(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
+                      struct kv_reply *ret_reply);
+/* Adds the option `value` to a stat by name, if the thread will probably read the file. */
+void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request);
+/* Call this when a thread gets a regular file from a lookup. */
+void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread);
 
 /* Call meta_cache_on_request before sending any request to the server, and meta_cache_on_reply for every reply,
  * including errors. */
 struct meta_cache_request meta_cache_on_request(struct meta_cache *cache, const struct kv_request *request);
 void meta_cache_on_reply(struct meta_cache *cache, const struct meta_cache_request *sent, const struct kv_reply *reply);
 
-/* Returns whether a directory page should be prefetched. If so, the caller sends *ret_request like any other
- * request. */
+/* Returns whether a directory page or a batch of values should be prefetched. If so, the caller sends *ret_request like
+ * any other request, and calls this function again only after its reply. */
 bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request);
+/* Returns the number of files whose use the server has yet to learn of. Hits beyond META_CACHE_REPORT_FILES are not
+ * reported. */
+static inline size_t meta_cache_unreported(const struct meta_cache *cache) { return cache->values.used_count; }
+/* Returns false if there are no such files. Otherwise the caller sends *ret_request, and ignores its reply. */
+bool meta_cache_next_report(struct meta_cache *cache, struct kv_request *ret_request);
 
 /* Returns the inode's attributes, valid until the next call into this module, or NULL on a cache miss. */
 const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
@@ -115,7 +173,7 @@ const struct kv_attr *meta_cache_attr(struct meta_cache *cache, uint64_t id);
 bool meta_cache_has_no_xattrs(struct meta_cache *cache, uint64_t id);
 /* Returns true if the directory is known not to contain the name, and false if the server must be queried. Also returns
  * false for a repeated lookup of the same name, because the kernel may cache the server's negative reply but not one
- * from this cache. */
+ * from this function. */
 bool meta_cache_is_absent(struct meta_cache *cache, uint64_t dir, struct bytes name);
 
 #endif

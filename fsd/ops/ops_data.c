@@ -67,7 +67,12 @@ void op_read(fuse_req_t req, fuse_ino_t ino, size_t size, off_t offset, struct f
     direct_io_record_buffered(fs_of(req), id_of_ino(ino), file);
     struct kv_request request = {
         .op = KV_OP_READ, .inode = kv_ref_id(id_of_ino(ino)), .offset = (uint64_t)offset, .length = size};
-    fs_run(req, finish_read, id_of_ino(ino), &request);
+    struct fs_call *call = fs_call(req, finish_read);
+    if (!call)
+        return;
+    call->id = id_of_ino(ino);
+    call->is_direct = direct_io_is_direct(file);
+    fs_submit(call, &request);
 }
 
 /* Invalidates the data of a failed write, which the kernel put into its page cache before sending it. The reply cannot

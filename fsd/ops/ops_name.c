@@ -45,6 +45,8 @@ static const struct kv_request *finish_lookup(struct fs_call *call, const struct
     static const struct kv_reply not_found = {.error = -ENOENT};
     if (call->id && !reply->error && !reply->attr.nlink)
         reply = &not_found;
+    if (!reply->error && S_ISREG(reply->attr.mode))
+        meta_cache_on_file_lookup(&call->fs->meta_cache, (uint32_t)fuse_req_ctx(call->req)->pid);
     if (reply->error == -ENOENT)
         fs_record_dentry(call->fs, &call->dentry, 0);
     if (reply->error != -ENOENT || call->id || !fs_may_cache(call, reply->leased) ||

@@ -97,6 +97,14 @@ static const char *timeout_text(const struct fs *fs)
     return !fs->leased ? "none" : fs->caches_entries ? "leased" : "leased, names not";
 }
 
+static int write_data_stats(const struct meta_cache_values *values, struct buf *text)
+{
+    return buf_printf(
+        text, "data.bytes: %llu\ndata.hits: %llu\ndata.misses: %llu\ndata.fetched: %llu\ndata.unused: %llu\n",
+        (unsigned long long)values->bytes, (unsigned long long)values->hits, (unsigned long long)values->misses,
+        (unsigned long long)values->fetched, (unsigned long long)values->unused);
+}
+
 static int write_stats(struct fs *fs, struct buf *text)
 {
     const struct control_files *control = &fs->control;
@@ -122,6 +130,8 @@ static int write_stats(struct fs *fs, struct buf *text)
         rc = buf_printf(text, "calls.known: %llu\nrecalls.received: %llu\nrecalls.stuck: %llu\nleases.lost: %llu\n",
                         (unsigned long long)fs->meta_cache.hits, (unsigned long long)fs->recalls->received,
                         (unsigned long long)fs->recalls->stuck, (unsigned long long)fs->recalls->lost);
+    if (rc == 0 && fs->recalls && !fs->from_replica)
+        rc = write_data_stats(&fs->meta_cache.values, text);
     if (rc == 0 && fs_records_dentries(fs))
         rc = buf_printf(text, "cache.dentries: %zu\n", fs->dentries.count);
     return rc;

@@ -37,6 +37,7 @@
 #include "fsd/request/control_files.h"
 #include "fsd/request/direct_io.h"
 #include "fsd/request/fence.h"
+#include "fsd/request/prefetcher.h"
 #include "kvcore/base/buf.h"
 #include "kvcore/net/busy_poll.h"
 #include "kvcore/os/clock.h"
@@ -93,6 +94,7 @@ struct fs_call {
     unsigned generation;
     struct fs_getattr_args getattr;
     int flags;                /* create: open(2) flags; rename: renameat2(2) flags; readdir: true for readdirplus */
+    bool is_direct;           /* an O_DIRECT read, which bypasses the mount's cache */
     bool waits;               /* a blocking lock request, which a signal withdraws immediately */
     bool awaits_kernel;       /* the call waits for the notifier, not the store (fs_await_kernel) */
     bool is_aborted;          /* the call ended without a reply, and the store may still execute it */
@@ -107,14 +109,6 @@ struct fs_call {
     struct fs_call *next, *previous; /* links in the deadline list; `next` also links the free list */
     struct fs_call *next_awaiting;
     struct fs_dentry dentry, target; /* the `inode` and `target` of the first request */
-};
-
-/* The request that prefetches a directory listing for the metadata cache. */
-struct fs_lister {
-    struct kv_call call; /* must be first */
-    struct fs *fs;
-    struct meta_cache_request sent;
-    bool in_flight;
 };
 
 /* Properties of the current FUSE request that libfuse does not pass on. device.c sets them from the raw message. */
@@ -156,8 +150,9 @@ struct fs {
     struct lock_release *lock_release; /* NULL if the kernel manages locks, for this host only */
     struct recalls *recalls;           /* NULL for an embedded store */
     struct meta_cache meta_cache;
-    struct fs_lister lister;
-    struct kv_request request; /* scratch space for adding options to a request */
+    struct prefetcher prefetcher;
+    struct kv_reply cached_reply; /* the last reply from meta_cache */
+    struct kv_request request;    /* scratch space for adding options to a request */
     struct attr_view view;
     bool syncs_writes; /* the mount options sync and dirsync: a write completes only when it is on disk */
     struct control_files control;
@@ -186,7 +181,7 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
 /* Close the backend first, so that no call is in progress. The loop must run once more afterwards. */
 void fs_close(struct fs *fs);
 
-/* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases. */
+/* Call this after each batch of FUSE requests. Sends or schedules the accumulated releases and reports. */
 void fs_end_batch(struct fs *fs);
 
 static inline struct fs *fs_of(fuse_req_t req) { return fuse_req_userdata(req); }
@@ -221,13 +216,13 @@ int fs_errno(const struct fs_call *call, int error);
 /* Replies with an entry and increments the inode's lookup count, or replies with an error if that fails. */
 void fs_reply_entry(struct fs_call *call, const struct kv_attr *attr);
 void fs_reply_attr(struct fs_call *call, const struct kv_attr *attr);
-/* Replies to a getattr with attributes from the metadata cache. */
+/* Replies to a getattr with attributes from the mount's cache. */
 void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, const struct kv_attr *attr);
 /* Replies to a getattr, including the creation time if `wants_btime` is true. */
 void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s);
 /* Replies to a getattr of the root with its last known attributes, which the kernel may not cache. */
 void fs_reply_last_known_root(fuse_req_t req, bool wants_btime);
-/* Returns whether the leases are valid, so that the metadata cache may be used. Checks the clock, because the leases
+/* Returns whether the leases are valid, so that the mount's cache may be used. Checks the clock, because the leases
  * may have expired while kvfs was stopped or the host was suspended, before the loop has noticed. */
 static inline bool fs_has_leases(const struct fs *fs) { return fs->leased && clock_now_ms() < fs->lease_end_ms; }
 /* Returns whether the kernel may cache this call's reply. */

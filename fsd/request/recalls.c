@@ -114,6 +114,7 @@ static void on_expire_timer(uv_timer_t *timer) { expire_all(timer->data); }
 
 void recalls_expire_soon(struct recalls *recalls)
 {
+    meta_cache_set_enabled(&recalls->fs->meta_cache, recalls->fs->leased);
     if (recalls->started)
         uv_timer_start(&recalls->expire_timer, on_expire_timer, 0, 0);
 }
@@ -170,12 +171,10 @@ void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall)
     recalls->fs->recall_count++;
     recalls->recall_seq = recall->ticket;
     recalls->received += recall->count;
+    prefetcher_report(&recalls->fs->prefetcher); /* the recall may be a probe before an eviction */
     for (size_t i = 0; i < recall->count; i++) {
         const struct kv_invalidation *change = &recall->invalidations[i];
-        if (change->kind != KV_INVAL_PERMS) /* a permission change does not modify the directory */
-            meta_cache_recall(&recalls->fs->meta_cache, change->id);
-        if (change->kind == KV_INVAL_DATA)
-            meta_cache_recall_listing(&recalls->fs->meta_cache, change->id);
+        meta_cache_recall(&recalls->fs->meta_cache, change);
         if (!kv_invalidation_has_name(change))
             attr_barrier_on_recall(&recalls->fs->barrier, change->id);
     }

@@ -79,7 +79,7 @@ void recalls_close(struct recalls *recalls);
 
 void recalls_set_leased(struct recalls *recalls, bool has_leases);
 void recalls_on_recall(struct recalls *recalls, const struct kv_recall *recall);
-/* Invalidates all of the kernel's caches in the next loop iteration. */
+/* Empties the mount's cache, and invalidates all of the kernel's caches in the next loop iteration. */
 void recalls_expire_soon(struct recalls *recalls);
 /* Call this when the notifier has drained its queue. Acknowledges the pending recall. */
 void recalls_on_notified(struct recalls *recalls);

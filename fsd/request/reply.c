@@ -43,7 +43,7 @@ static struct attr_state *attr_state_of(struct fs *fs, uint64_t id)
 /* Returns whether the kernel applies this reply unchecked. For a getattr or lookup, the kernel checks whether something
  * newer, such as a recall, has arrived since the request. It does not check the attributes in the reply to a write,
  * which may be older than attributes that it has already invalidated. They therefore get a timeout of 0. The kernel
- * sends a getattr at the next use, and the metadata cache serves it. */
+ * sends a getattr at the next use, and the mount's cache serves it. */
 static bool is_unchecked(const struct fs_call *call) { return call->fs->backend->shared && call->sent.is_write; }
 
 int fs_entry(struct fs_call *call, const struct kv_attr *attr, struct fuse_entry_param *ret_entry)
@@ -183,7 +183,8 @@ void fs_reply_cached(fuse_req_t req, const struct fs_getattr_args *getattr, cons
     struct fs *fs = fs_of(req);
     if (attr->id == FUSE_ROOT_ID)
         fs->root = *attr;
-    reply_getattr(req, attr, getattr, true, attr_timeout(attr, !fs->has_stale_pages, 0));
+    double timeout_s = attr_timeout(attr, !fs->has_stale_pages, attr->expires_ns ? clock_real_ns(clock_system()) : 0);
+    reply_getattr(req, attr, getattr, true, timeout_s);
 }
 
 void fs_reply_stat(fuse_req_t req, bool wants_btime, const struct kv_attr *attr, double timeout_s)

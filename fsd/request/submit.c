@@ -40,6 +40,25 @@ static bool is_synced(const struct fs *fs, const struct kv_request *request)
            request->op != KV_OP_APPEND;
 }
 
+/* Returns true if the mount's cache has put the reply into fs.cached_reply. Otherwise may add options to the request.
+ * Read-ahead is sent before the read that causes it, so that its values arrive before the program continues. */
+static bool serve_from_cache(struct fs_call *call, struct kv_request *request)
+{
+    struct fs *fs = call->fs;
+    if (kv_op_info(request->op)->flags & KV_OP_W || call->is_direct || !fs_has_leases(fs))
+        return false;
+    uint32_t thread = (uint32_t)fuse_req_ctx(call->req)->pid;
+    bool is_hit = meta_cache_serve(&fs->meta_cache, request, thread, &fs->cached_reply);
+    if (request->op == KV_OP_READ)
+        prefetcher_run(&fs->prefetcher);
+    if (!is_hit) {
+        meta_cache_add_value_option(&fs->meta_cache, thread, request);
+        return false;
+    }
+    call->sent = (struct meta_cache_request){.op = request->op};
+    return true;
+}
+
 /* Sends a request to the store. Returns the reply if it is available immediately, or NULL. While the session has
  * leases, adds KV_OPT_LEASE so that the reply can be cached. A readdir sets that option itself. */
 static const struct kv_reply *send_request(struct fs_call *call, const struct kv_request *request)
@@ -47,15 +66,16 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     struct fs *fs = call->fs;
     const struct kv_op_info *info = kv_op_info(request->op);
     call->recall_count = fs->recall_count;
-    fs->control.requests++;
     if (is_synced(fs, request)) {
         fs->request = *request;
         fs->request.options |= KV_OPT_DURABILITY;
         fs->request.durability = bytes_of("synced");
         request = &fs->request;
     }
-    if (!fs->backend->shared)
+    if (!fs->backend->shared) {
+        fs->control.requests++;
         return backend_submit(fs->backend, request, &call->call);
+    }
     if (info->flags & KV_OP_W && request->op != KV_OP_UNLINK && request->op != KV_OP_RMDIR)
         releases_send(&fs->releases); /* this write may need the memory of released inodes */
     fs->request = *request;
@@ -64,6 +84,9 @@ static const struct kv_reply *send_request(struct fs_call *call, const struct kv
     const struct kv_reply *reply = fence_prepare(call, request, &fs->request.options);
     if (reply)
         return reply;
+    if (serve_from_cache(call, &fs->request))
+        return &fs->cached_reply;
+    fs->control.requests++;
     call->sent = meta_cache_on_request(&fs->meta_cache, &fs->request);
     reply = backend_submit(fs->backend, &fs->request, &call->call);
     if (reply)
@@ -89,31 +112,6 @@ static bool advance(struct fs_call *call, const struct kv_reply *reply)
     return true;
 }
 
-static void prefetch_names(struct fs *fs);
-
-static void on_page(struct kv_call *call, const struct kv_reply *reply)
-{
-    struct fs_lister *lister = (struct fs_lister *)call;
-    lister->in_flight = false;
-    meta_cache_on_reply(&lister->fs->meta_cache, &lister->sent, reply);
-    if (!reply->error)
-        prefetch_names(lister->fs);
-}
-
-/* Prefetches one page of a directory listing, if the metadata cache suggests one. */
-static void prefetch_names(struct fs *fs)
-{
-    struct fs_lister *lister = &fs->lister;
-    struct kv_request request;
-    if (lister->in_flight || !meta_cache_next_prefetch(&fs->meta_cache, &request))
-        return;
-    lister->sent = meta_cache_on_request(&fs->meta_cache, &request);
-    const struct kv_reply *reply = backend_submit(fs->backend, &request, &lister->call);
-    lister->in_flight = !reply;
-    if (reply)
-        meta_cache_on_reply(&fs->meta_cache, &lister->sent, reply);
-}
-
 static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
 {
     struct fs_call *call = (struct fs_call *)kv_call;
@@ -124,7 +122,7 @@ static void on_reply(struct kv_call *kv_call, const struct kv_reply *reply)
     advance(call, reply);
     busy_poll_served(&fs->busy);
     if (missed)
-        prefetch_names(fs);
+        prefetcher_run(&fs->prefetcher);
 }
 
 void fs_await_kernel(struct fs_call *call, bool sends_second)
@@ -247,7 +245,7 @@ struct fs_call *fs_call(fuse_req_t req, fs_finish *finish)
     call->finish = finish;
     call->id = 0;
     call->flags = 0;
-    call->waits = call->awaits_kernel = call->is_aborted = false;
+    call->is_direct = call->waits = call->awaits_kernel = call->is_aborted = false;
     call->getattr = (struct fs_getattr_args){.wants_btime = fs->current.wants_btime};
     return call;
 }
@@ -310,9 +308,9 @@ int fs_init(struct fs *fs, uv_loop_t *loop, struct backend *backend, const struc
 {
     uint64_t seed = random_nonzero();
     *fs = (struct fs){.backend = backend, .view = *view};
-    meta_cache_init(&fs->meta_cache, seed);
+    meta_cache_init(&fs->meta_cache, seed, clock_system());
     dentries_init(&fs->dentries, seed);
-    fs->lister = (struct fs_lister){.call.on_reply = on_page, .fs = fs};
+    prefetcher_init(&fs->prefetcher, loop, &fs->meta_cache, backend);
     fs->root = attr_placeholder_root(clock_real_ns(clock_system()));
     inuse_replies_init(&fs->inuse, &fs->inodes);
     fs->deadlines.timer.data = &fs->deadlines;
@@ -334,6 +332,7 @@ void fs_close(struct fs *fs)
     releases_close(&fs->releases);
     inuse_replies_close(&fs->inuse);
     control_files_close(&fs->control);
+    prefetcher_close(&fs->prefetcher);
     meta_cache_close(&fs->meta_cache);
     attr_barrier_stop(&fs->barrier);
     attr_barrier_close(&fs->barrier);
@@ -345,4 +344,8 @@ void fs_close(struct fs *fs)
     busy_poll_close(&fs->busy);
 }
 
-void fs_end_batch(struct fs *fs) { releases_send_soon(&fs->releases); }
+void fs_end_batch(struct fs *fs)
+{
+    releases_send_soon(&fs->releases);
+    prefetcher_report_soon(&fs->prefetcher);
+}

@@ -1,11 +1,14 @@
-/* Tests the mount's metadata cache against a real store with leases. The mount's session and another session send
+/* Tests the mount's cache against a real store with leases. The mount's session and another session send
  * random requests, and replies and recalls are delayed. Every cache hit must be at least as new as the last write that
  * has completed, that is, whose client has received its reply.
  */
 #include "fsd/cache/meta_cache.h"
 #include "kvcore/base/error.h"
 #include "kvcore/base/id.h"
+#include "kvcore/containers/dir.h"
+#include "kvcore/os/clock.h"
 #include "kvcore/rpc/message.h"
+#include "kvcore/rpc/notifications.h"
 #include "kvcore/store/exec/exec.h"
 #include "kvcore/store/lifecycle.h"
 #include "kvcore/store/ops/execute.h"
@@ -26,12 +29,22 @@ enum {
     QUEUE = 256,
     STEPS = 100000,
     MODIFICATIONS_MAX = 8 * STEPS,
-    LEASE_MS = 1000000000
+    LEASE_MS = 1000000000,
+    VALUE_MAX = 32, /* the model tracks this many bytes of each value */
+    CACHE_BYTES = 4 * VALUE_MAX,
+    THREAD = 77,
 };
 
 /* Records that the write with this log index modified the inode. */
 struct modification {
     uint64_t id, index;
+    char value[VALUE_MAX]; /* after the write */
+    size_t value_len;
+};
+
+/* Records that the write with this log index made a name refer to an inode, or removed it if `id` is 0. */
+struct naming {
+    uint64_t dir, name, id, index;
 };
 
 /* A request of the mount. As in the kernel, it holds the locks of up to two directories until its reply arrives. */
@@ -41,6 +54,7 @@ struct pending_request {
     uint64_t index; /* the log index of the write; 0 if nothing was modified */
     uint64_t locked[2];
     uint64_t options;
+    bool is_prefetch;
 };
 
 static struct simulation {
@@ -61,8 +75,13 @@ static struct simulation {
     size_t modification_count;
     uint64_t named_by[DIRS][NAMES]; /* the index of the last write that created or removed the name */
     bool exists[DIRS][NAMES];
+    uint64_t ids[DIRS][NAMES];
+    struct naming *namings;
+    size_t naming_count;
     bool *completed; /* indexed by log index */
+    bool is_prefetching;
     size_t attr_hits, negative_hits, no_xattr_hits, prefetches;
+    size_t entry_hits, absent_hits, last_page_hits, batches, lookup_values;
 } sim;
 
 static int64_t real_ns(struct clock *clock) { return ((struct simulation *)clock)->now_ns; }
@@ -81,7 +100,22 @@ static void record_modification(const struct inode *inode, uint64_t index)
     if (!inode || inode->version != index)
         return;
     assert_in_range(sim.modification_count, 0, MODIFICATIONS_MAX - 1);
-    sim.modifications[sim.modification_count++] = (struct modification){inode->id, index};
+    struct modification *modification = &sim.modifications[sim.modification_count++];
+    struct bytes pieces[8];
+    uint64_t bytes;
+    *modification = (struct modification){.id = inode->id, .index = index};
+    size_t count = inode_is_file(inode) ? tree_value(inode, 0, VALUE_MAX, pieces, 8, &bytes) : 0;
+    for (size_t i = 0; i < count; i++) {
+        memcpy(modification->value + modification->value_len, pieces[i].data, pieces[i].len);
+        modification->value_len += pieces[i].len;
+    }
+}
+
+static void record_naming(size_t dir, size_t name, const struct inode *inode, uint64_t index)
+{
+    assert_in_range(sim.naming_count, 0, MODIFICATIONS_MAX - 1);
+    sim.ids[dir][name] = inode ? inode->id : 0;
+    sim.namings[sim.naming_count++] = (struct naming){sim.dirs[dir], name, sim.ids[dir][name], index};
 }
 
 static void record_write(uint64_t index)
@@ -97,6 +131,8 @@ static void record_write(uint64_t index)
             if (!child != !sim.exists[dir][name])
                 sim.named_by[dir][name] = index;
             sim.exists[dir][name] = child;
+            if ((child ? child->id : 0) != sim.ids[dir][name])
+                record_naming(dir, name, child, index);
             record_modification(child, index);
         }
     }
@@ -110,6 +146,7 @@ static void switch_dir(size_t dir, uint64_t id)
     for (size_t name = 0; name < NAMES; name++) {
         sim.exists[dir][name] = inode && tree_lookup(inode, name_of(name));
         sim.named_by[dir][name] = 0;
+        record_naming(dir, name, inode ? tree_lookup(inode, name_of(name)) : NULL, 0);
     }
 }
 
@@ -144,6 +181,63 @@ static void check_inode(const struct inode *inode)
     sim.no_xattr_hits += meta_cache_has_no_xattrs(&sim.cache, inode->id);
 }
 
+/* The name must have referred to the cached inode at some time since the last completed write to it. */
+static void check_entry(uint64_t dir, size_t name)
+{
+    const struct kv_request stat = {.op = KV_OP_STAT, .inode = kv_ref_name(dir, name_of(name))};
+    struct kv_reply reply;
+    if (!meta_cache_serve(&sim.cache, &stat, THREAD, &reply))
+        return;
+    ++*(reply.error ? &sim.absent_hits : &sim.entry_hits);
+    for (size_t i = sim.naming_count; i-- > 0;) {
+        const struct naming *naming = &sim.namings[i];
+        if (naming->dir != dir || naming->name != name)
+            continue;
+        if (naming->id == (reply.error ? 0 : reply.attr.id))
+            return;
+        assert_false(sim.completed[naming->index]);
+    }
+    fail_msg("the name has never referred to the cached inode");
+}
+
+/* The file must have had the cached data at some time since the last completed write to it. */
+static void check_value(struct rng *rng, uint64_t id)
+{
+    const struct kv_request read = {
+        .op = KV_OP_READ, .inode = kv_ref_id(id), .offset = rng_below(rng, 4) != 0, .length = VALUE_MAX};
+    struct kv_reply reply;
+    bool is_hit = meta_cache_serve(&sim.cache, &read, THREAD, &reply);
+    assert_in_range(sim.cache.values.bytes, 0, CACHE_BYTES);
+    if (!is_hit)
+        return;
+    for (size_t i = sim.modification_count; i-- > 0;) {
+        const struct modification *write = &sim.modifications[i];
+        if (write->id != id)
+            continue;
+        if (write->value_len >= read.offset &&
+            bytes_equal(kv_reply_bytes(&reply), bytes_make(write->value + read.offset, write->value_len - read.offset)))
+            return;
+        assert_false(sim.completed[write->index]);
+    }
+    fail_msg("the file has never had the cached value");
+}
+
+/* If the cache ends a listing after an entry, no completed write may have added a later one. */
+static void check_last_page(size_t dir, const struct inode *inode)
+{
+    struct dir_scan_entry found[META_CACHE_PAGE];
+    size_t count = dir_scan(inode_dir(inode), 0, found, META_CACHE_PAGE);
+    for (size_t i = 0; i < count; i++) {
+        const struct kv_request page = {.op = KV_OP_READDIR, .inode = kv_ref_id(inode->id), .cookie = found[i].cookie};
+        struct kv_reply reply;
+        if (!meta_cache_serve(&sim.cache, &page, THREAD, &reply))
+            continue;
+        sim.last_page_hits++;
+        for (size_t later = i + 1; later < count; later++)
+            assert_false(sim.completed[sim.named_by[dir][dentry_name(found[later].dentry).data[0] - 'a']]);
+    }
+}
+
 static void check_cache(struct rng *rng)
 {
     size_t dir = rng_below(rng, DIRS), name = rng_below(rng, NAMES);
@@ -155,9 +249,13 @@ static void check_cache(struct rng *rng)
         sim.negative_hits++;
         assert_false(sim.exists[dir][name] && sim.completed[sim.named_by[dir][name]]);
     }
+    check_entry(inode->id, name);
+    check_last_page(dir, inode);
     inode = tree_lookup(inode, name_of(name));
     if (inode)
         check_inode(inode);
+    if (inode && inode_is_file(inode))
+        check_value(rng, inode->id);
 }
 
 /* --- messages to the mount --- */
@@ -199,6 +297,8 @@ static void on_response(const struct message *message)
     meta_cache_on_reply(&sim.cache, &pending->cache_request, &reply);
     complete_write(pending->index);
     pending->open = false;
+    sim.is_prefetching &= !pending->is_prefetch;
+    sim.lookup_values += reply.kind == KV_REPLY_ATTR && reply.count;
     if (pending->cache_request.op == KV_OP_MKDIR && !reply.error && reply.attr.id % 2)
         switch_dir(reply.attr.id / 2 % DIRS, reply.attr.id);
 }
@@ -206,7 +306,7 @@ static void on_response(const struct message *message)
 static void on_recall(const struct kv_recall *recall)
 {
     for (size_t i = 0; i < recall->count; i++)
-        meta_cache_recall(&sim.cache, recall->invalidations[i].id);
+        meta_cache_recall(&sim.cache, &recall->invalidations[i]);
     assert_int_equal(coherence_acknowledge(&sim.coherence, &sim.mount.lease_client, recall->ticket), 0);
     send_coherence();
 }
@@ -251,16 +351,25 @@ static struct kv_request random_request(struct rng *rng)
 {
     static const enum kv_op named[] = {KV_OP_CREATE, KV_OP_CREATE, KV_OP_UNLINK, KV_OP_MKDIR,
                                        KV_OP_RMDIR,  KV_OP_RENAME, KV_OP_LINK,   KV_OP_STAT};
-    static const enum kv_op by_id[] = {KV_OP_STAT, KV_OP_SETATTR, KV_OP_WRITE, KV_OP_SETXATTR, KV_OP_REMOVEXATTR};
+    static const enum kv_op by_id[] = {KV_OP_STAT,   KV_OP_SETATTR, KV_OP_WRITE,     KV_OP_WRITE,    KV_OP_WRITE,
+                                       KV_OP_APPEND, KV_OP_COPY,    KV_OP_FALLOCATE, KV_OP_SETXATTR, KV_OP_REMOVEXATTR};
+    static const char letters[] = "abcdefghijklmnopqrstuvwxyz0123456789";
     struct kv_request request = {0};
     uint64_t id = random_inode(rng);
     size_t dir = rng_below(rng, DIRS), to_dir = rng_below(rng, DIRS);
-    if (rng_below(rng, 3) == 0 && id) {
+    if (rng_below(rng, 2) == 0 && id) {
         request.op = by_id[rng_below(rng, sizeof by_id / sizeof by_id[0])];
         request.inode = kv_ref_id(id);
         request.name = bytes_of("user.x");
-        request.value = bytes_of("value");
-        request.options = request.op == KV_OP_SETATTR ? KV_OPT_MODE : 0;
+        request.value = bytes_make(letters + rng_below(rng, 26), 1 + rng_below(rng, 8));
+        request.offset = rng_below(rng, 2) * rng_below(rng, 8);
+        request.length = request.size = rng_below(rng, 8);
+        if (request.op == KV_OP_SETATTR)
+            request.options = rng_below(rng, 2) ? KV_OPT_MODE : KV_OPT_SIZE;
+        if (request.op == KV_OP_FALLOCATE)
+            request.options = KV_OPT_ZERO;
+        if (request.op == KV_OP_COPY)
+            request.target = kv_ref_id(random_inode(rng));
         request.mode = 0600 | (uint32_t)rng_below(rng, 8);
         return request;
     }
@@ -313,10 +422,14 @@ static void list_dir(struct rng *rng, struct kv_request *request)
 {
     request->op = KV_OP_READDIR;
     request->inode = kv_ref_id(sim.dirs[rng_below(rng, DIRS)]);
-    request->cookie = sim.cache.dirs[0].cookie; /* a few listings continue; most start over */
-    request->options = KV_OPT_LEASE | KV_OPT_LONG;
-    if (rng_below(rng, 2))
-        request->cookie = 0;
+    request->options = KV_OPT_LEASE | KV_OPT_LONG | KV_OPT_LIMIT;
+    request->limit = META_CACHE_PAGE;
+    request->cookie = 0;
+    const struct inode *dir = tree_find(sim.store.state.tree, request->inode.id);
+    struct dir_scan_entry found[META_CACHE_PAGE];
+    size_t count = dir ? dir_scan(inode_dir(dir), 0, found, META_CACHE_PAGE) : 0;
+    if (count && rng_below(rng, 2)) /* continues a listing */
+        request->cookie = found[rng_below(rng, count)].cookie;
 }
 
 static void run_mount_request(struct rng *rng)
@@ -328,19 +441,26 @@ static void run_mount_request(struct rng *rng)
         pending++;
     if (pending == sim.pending + PENDING_MAX)
         return;
-    if (rng_below(rng, 16) == 0)
+    bool is_prefetch = !sim.is_prefetching && meta_cache_next_prefetch(&sim.cache, &request);
+    if (!is_prefetch && rng_below(rng, 16) == 0)
         list_dir(rng, &request);
-    else if (meta_cache_next_prefetch(&sim.cache, &request))
-        sim.prefetches++;
+    sim.is_prefetching |= is_prefetch;
+    sim.prefetches += is_prefetch;
+    sim.batches += request.op == KV_OP_MGET;
+    meta_cache_add_value_option(&sim.cache, THREAD, &request);
     uint64_t dir = request.inode.kind == KV_REF_NAME ? request.inode.id : 0;
     uint64_t to_dir = request.target.kind == KV_REF_NAME ? request.target.id : 0;
+    if (request.op == KV_OP_STAT) /* the kernel revalidates a name without the directory's lock */
+        dir = 0;
     if (is_locked(dir) || is_locked(to_dir))
         return;
-    request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
+    if (request.op != KV_OP_READDIR)
+        request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
     *pending = (struct pending_request){.open = true,
                                         .cache_request = meta_cache_on_request(&sim.cache, &request),
                                         .locked = {dir, to_dir},
-                                        .options = request.options};
+                                        .options = request.options,
+                                        .is_prefetch = is_prefetch};
     struct wait *wait;
     pending->index = execute(&sim.mount, &request, &reply, &wait);
     struct buf encoded = {0};
@@ -364,6 +484,7 @@ static void lose_session(void)
     wait_disown_all(&sim.mount_waits);
     send_coherence();
     sim.first = sim.last;
+    sim.is_prefetching = false;
     for (size_t i = 0; i < PENDING_MAX; i++)
         if (sim.pending[i].open) {
             meta_cache_on_reply(&sim.cache, &sim.pending[i].cache_request, &uncertain);
@@ -382,7 +503,8 @@ static void make_top(const char *name, size_t dir)
     execute(&sim.other, &request, &reply, &wait);
     assert_null(wait);
     assert_int_equal(reply.error, 0);
-    sim.top[dir] = sim.dirs[dir] = reply.attr.id;
+    sim.top[dir] = reply.attr.id;
+    switch_dir(dir, reply.attr.id);
 }
 
 /* --- tests --- */
@@ -403,7 +525,9 @@ static int setup(void **state)
     sim.decoder = decoder_new();
     sim.completed = calloc(STEPS + 100, sizeof *sim.completed);
     sim.modifications = calloc(MODIFICATIONS_MAX, sizeof *sim.modifications);
-    meta_cache_init(&sim.cache, 5);
+    sim.namings = calloc(MODIFICATIONS_MAX, sizeof *sim.namings);
+    meta_cache_init(&sim.cache, 5, &sim.clock);
+    sim.cache.values.bytes_max = CACHE_BYTES;
     meta_cache_set_enabled(&sim.cache, true);
     make_top("one", 0);
     make_top("two", 1);
@@ -425,6 +549,7 @@ static int teardown(void **state)
     decoder_free(sim.decoder);
     free(sim.completed);
     free(sim.modifications);
+    free(sim.namings);
     for (size_t i = 0; i < QUEUE; i++)
         buf_close(&sim.queue[i]);
     return 0;
@@ -456,6 +581,12 @@ static void cache_is_never_older_than_a_completed_write(void **state)
     assert_true(sim.no_xattr_hits > STEPS / 20);
     assert_true(sim.negative_hits > STEPS / 1000);
     assert_true(sim.prefetches > STEPS / 1000);
+    assert_true(sim.entry_hits > STEPS / 100);
+    assert_true(sim.absent_hits > STEPS / 1000);
+    assert_true(sim.last_page_hits > STEPS / 10000);
+    assert_true(sim.cache.values.hits > STEPS / 1000);
+    assert_true(sim.batches > STEPS / 10000);
+    assert_true(sim.lookup_values > STEPS / 10000);
 }
 
 static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
@@ -463,42 +594,198 @@ static void root_stays_listed_if_a_recall_overtakes_its_readdir(void **state)
     (void)state;
     const struct kv_request readdir = {.op = KV_OP_READDIR, .inode = kv_ref_id(ROOT_ID)};
     const struct kv_reply listing = {.kind = KV_REPLY_ENTRIES};
+    const struct kv_invalidation recall = {.id = ROOT_ID, .kind = KV_INVAL_DATA};
     struct meta_cache cache;
-    meta_cache_init(&cache, 5);
+    meta_cache_init(&cache, 5, clock_system());
     meta_cache_set_enabled(&cache, true);
     struct meta_cache_request first = meta_cache_on_request(&cache, &readdir),
                               second = meta_cache_on_request(&cache, &readdir);
 
-    meta_cache_recall_listing(&cache, ROOT_ID);
+    meta_cache_recall(&cache, &recall);
     assert_true(meta_cache_is_root_listed(&cache));
     meta_cache_on_reply(&cache, &second, &listing);
-    meta_cache_recall_listing(&cache, ROOT_ID);
+    meta_cache_recall(&cache, &recall);
     meta_cache_on_reply(&cache, &first, &listing);
     assert_true(meta_cache_is_root_listed(&cache));
 
-    meta_cache_recall_listing(&cache, ROOT_ID);
+    meta_cache_recall(&cache, &recall);
     assert_false(meta_cache_is_root_listed(&cache));
     meta_cache_close(&cache);
 }
 
-/* Two inodes that evict each other would cost a request on every access, for as long as the mount exists. */
-static void small_working_set_is_fully_cached(void **state)
+/* Sends a request of the mount, and passes the reply to the cache at once. */
+static struct kv_reply call(struct kv_request request)
+{
+    struct kv_reply reply;
+    coherence_leave(&sim.coherence, &sim.other.lease_client); /* so that no reply waits for a recall */
+    request.options |= kv_op_info(request.op)->options & KV_OPT_LEASE;
+    struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &request);
+    assert_null(store_execute(&sim.store, &sim.mount, &request, &reply).recalls);
+    meta_cache_on_reply(&sim.cache, &sent, &reply);
+    return reply;
+}
+
+static uint64_t write_file(uint64_t dir, struct bytes name)
+{
+    uint64_t id = call((struct kv_request){.op = KV_OP_CREATE, .inode = kv_ref_name(dir, name)}).attr.id;
+    call((struct kv_request){.op = KV_OP_WRITE, .inode = kv_ref_id(id), .value = bytes_of("value")});
+    return id;
+}
+
+static bool is_served(enum kv_op op, struct kv_ref inode, uint64_t options)
+{
+    const struct kv_request request = {.op = op, .options = options, .inode = inode, .length = 1};
+    struct kv_reply reply;
+    return meta_cache_serve(&sim.cache, &request, THREAD, &reply);
+}
+
+static void only_the_least_recently_used_inodes_are_dropped(void **state)
 {
     (void)state;
-    enum { INODES = 300 };
-    struct meta_cache cache;
-    meta_cache_init(&cache, 1);
-    meta_cache_set_enabled(&cache, true);
-    for (unsigned i = 1; i <= INODES; i++) {
+    for (uint64_t id = 1; id <= META_CACHE_INODES + 1; id++) {
         const struct kv_request stat = {.op = KV_OP_STAT};
-        const struct kv_reply reply = {.kind = KV_REPLY_ATTR,
-                                       .attr = {.id = id_make(i, i), .mode = 0644, .leased = true}};
-        struct meta_cache_request sent = meta_cache_on_request(&cache, &stat);
-        meta_cache_on_reply(&cache, &sent, &reply);
+        const struct kv_reply reply = {.kind = KV_REPLY_ATTR, .attr = {.id = id, .mode = 0644, .leased = true}};
+        struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &stat);
+        meta_cache_on_reply(&sim.cache, &sent, &reply);
+        assert_non_null(meta_cache_attr(&sim.cache, 1));
     }
-    for (unsigned i = 1; i <= INODES; i++)
-        assert_non_null(meta_cache_attr(&cache, id_make(i, i)));
-    meta_cache_close(&cache);
+    for (uint64_t id = 1; id <= META_CACHE_INODES + 1; id++)
+        assert_int_equal(meta_cache_attr(&sim.cache, id) != NULL, id != 2);
+}
+
+static void expired_file_is_not_served_before_its_recall(void **state)
+{
+    (void)state;
+    uint64_t id = write_file(sim.top[0], name_of(0));
+    struct kv_request ttl = {
+        .op = KV_OP_SETXATTR, .inode = kv_ref_id(id), .name = bytes_of("user.kv.ttl"), .value = bytes_of("10")};
+    assert_int_equal(call(ttl).error, 0);
+    assert_true(is_served(KV_OP_STAT, kv_ref_name(sim.top[0], name_of(0)), 0));
+    assert_true(is_served(KV_OP_READ, kv_ref_id(id), 0));
+
+    sim.now_ns += 10 * 1000000000ll;
+
+    assert_false(is_served(KV_OP_STAT, kv_ref_name(sim.top[0], name_of(0)), 0));
+    assert_false(is_served(KV_OP_READ, kv_ref_id(id), 0));
+    assert_null(meta_cache_attr(&sim.cache, id));
+}
+
+static void read_under_a_lock_is_not_served(void **state)
+{
+    (void)state;
+    uint64_t id = write_file(sim.top[0], name_of(0));
+    assert_false(is_served(KV_OP_READ, kv_ref_id(id), KV_OPT_LOCKED));
+    assert_true(is_served(KV_OP_READ, kv_ref_id(id), 0));
+}
+
+static void rejected_write_is_not_served(void **state)
+{
+    (void)state;
+    uint64_t id = write_file(sim.top[0], name_of(0));
+    const struct kv_request write = {.op = KV_OP_WRITE, .inode = kv_ref_id(id), .value = bytes_of("other")};
+    struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &write);
+    meta_cache_on_reply(&sim.cache, &sent, &(struct kv_reply){.error = -EACCES});
+    assert_false(is_served(KV_OP_READ, kv_ref_id(id), 0));
+}
+
+/* A write that is redirected or retried may be executed after a later one. */
+static void concurrent_writes_drop_the_value(void **state)
+{
+    (void)state;
+    uint64_t id = write_file(sim.top[0], name_of(0));
+    struct kv_request write = {
+        .op = KV_OP_WRITE, .options = KV_OPT_LEASE, .inode = kv_ref_id(id), .value = bytes_of("first")};
+    meta_cache_on_request(&sim.cache, &write);
+    write.value = bytes_of("later");
+    call(write);
+    assert_int_equal(sim.cache.values.bytes, 0);
+}
+
+static void recall_of_a_subtree_drops_all_entries(void **state)
+{
+    (void)state;
+    uint64_t dir = call((struct kv_request){.op = KV_OP_MKDIR, .inode = kv_ref_name(sim.top[0], name_of(0))}).attr.id;
+    write_file(dir, name_of(1));
+    assert_true(is_served(KV_OP_STAT, kv_ref_name(dir, name_of(1)), 0));
+    meta_cache_recall(&sim.cache, &(struct kv_invalidation){.id = sim.top[0], .kind = KV_INVAL_ALL});
+    assert_false(is_served(KV_OP_STAT, kv_ref_name(dir, name_of(1)), 0));
+}
+
+/* Creates a directory of files, and leaves their attributes but not their values in the cache. */
+static void make_files(unsigned number, uint64_t *ret_ids, size_t count)
+{
+    char name[32];
+    uint64_t bytes_max = sim.cache.values.bytes_max;
+    snprintf(name, sizeof name, "%u", number);
+    struct kv_request mkdir = {.op = KV_OP_MKDIR, .inode = kv_ref_name(sim.top[0], bytes_of(name))};
+    uint64_t dir = call(mkdir).attr.id;
+    sim.cache.values.bytes_max = 0;
+    for (size_t i = 0; i < count; i++) {
+        snprintf(name, sizeof name, "%zu", i);
+        ret_ids[i] = write_file(dir, bytes_of(name));
+    }
+    sim.cache.values.bytes_max = bytes_max;
+}
+
+static void read_ahead_stops_if_the_server_rejects_peek(void **state)
+{
+    (void)state;
+    uint64_t ids[100];
+    struct kv_request request;
+    size_t rejected = 0;
+    make_files(0, ids, 100);
+    for (size_t i = 0; i < 100; i++) {
+        assert_false(is_served(KV_OP_READ, kv_ref_id(ids[i]), 0));
+        while (meta_cache_next_prefetch(&sim.cache, &request)) {
+            if (request.op == KV_OP_READDIR) {
+                call(request);
+                continue;
+            }
+            struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &request);
+            meta_cache_on_reply(&sim.cache, &sent, &(struct kv_reply){.error = -EINVAL});
+            rejected++;
+        }
+    }
+    assert_int_equal(rejected, 1);
+}
+
+static void delayed_read_ahead_is_discarded_after_a_recall(void **state)
+{
+    (void)state;
+    const struct kv_entry old = {.name = bytes_of("stale"), .present = true};
+    uint64_t ids[3];
+    struct kv_request request;
+    make_files(0, ids, 3);
+    is_served(KV_OP_READ, kv_ref_id(ids[0]), 0);
+    is_served(KV_OP_READ, kv_ref_id(ids[1]), 0);
+    while (meta_cache_next_prefetch(&sim.cache, &request) && request.op == KV_OP_READDIR)
+        call(request);
+    assert_int_equal(request.op, KV_OP_MGET);
+    struct meta_cache_request sent = meta_cache_on_request(&sim.cache, &request);
+
+    meta_cache_recall(&sim.cache, &(struct kv_invalidation){.id = ids[2], .kind = KV_INVAL_DATA});
+    call((struct kv_request){.op = KV_OP_STAT, .inode = kv_ref_id(ids[2])});
+    meta_cache_on_reply(&sim.cache, &sent, &(struct kv_reply){.kind = KV_REPLY_VALUES, .entries = &old, .count = 1});
+
+    assert_false(is_served(KV_OP_READ, kv_ref_id(ids[2]), 0));
+}
+
+static void random_reads_in_a_large_store_fetch_little(void **state)
+{
+    (void)state;
+    enum { DIR_COUNT = 100, FILES = 100, READS = 2000 };
+    static uint64_t ids[DIR_COUNT][FILES];
+    struct rng rng = rng_start(__func__);
+    struct kv_request request;
+    sim.cache.values.bytes_max = 1000;
+    for (unsigned dir = 0; dir < DIR_COUNT; dir++)
+        make_files(dir, ids[dir], FILES);
+    for (size_t i = 0; i < READS; i++) {
+        is_served(KV_OP_READ, kv_ref_id(ids[rng_below(&rng, DIR_COUNT)][rng_below(&rng, FILES)]), 0);
+        while (meta_cache_next_prefetch(&sim.cache, &request))
+            call(request);
+    }
+    assert_in_range(sim.cache.values.fetched, FILES, READS / 2);
 }
 
 int main(void)
@@ -506,7 +793,15 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(cache_is_never_older_than_a_completed_write, setup, teardown),
         cmocka_unit_test(root_stays_listed_if_a_recall_overtakes_its_readdir),
-        cmocka_unit_test(small_working_set_is_fully_cached),
+        cmocka_unit_test_setup_teardown(only_the_least_recently_used_inodes_are_dropped, setup, teardown),
+        cmocka_unit_test_setup_teardown(expired_file_is_not_served_before_its_recall, setup, teardown),
+        cmocka_unit_test_setup_teardown(read_under_a_lock_is_not_served, setup, teardown),
+        cmocka_unit_test_setup_teardown(rejected_write_is_not_served, setup, teardown),
+        cmocka_unit_test_setup_teardown(concurrent_writes_drop_the_value, setup, teardown),
+        cmocka_unit_test_setup_teardown(delayed_read_ahead_is_discarded_after_a_recall, setup, teardown),
+        cmocka_unit_test_setup_teardown(recall_of_a_subtree_drops_all_entries, setup, teardown),
+        cmocka_unit_test_setup_teardown(read_ahead_stops_if_the_server_rejects_peek, setup, teardown),
+        cmocka_unit_test_setup_teardown(random_reads_in_a_large_store_fetch_little, setup, teardown),
     };
     return cmocka_run_group_tests_name("fsd_meta_cache", tests, NULL, NULL);
 }

@@ -148,6 +148,15 @@ static void submounts_with_soft_is_rejected_for_a_server(void **state)
     assert_int_equal(parse("kvfs /s /mnt -o submounts,soft"), 0);
 }
 
+static void cache_size_takes_a_size(void **state)
+{
+    (void)state;
+    assert_int_equal(parse("kvfs kv://h /mnt -o cache-size=much"), -EINVAL);
+    assert_non_null(strstr(errmsg.text, "cache-size=much: not a size"));
+    assert_int_equal(parse("kvfs kv://h /mnt -o cache-size=1G"), 0);
+    assert_int_equal(options.cache_bytes, 1 << 30);
+}
+
 static void unknown_option_is_rejected_by_name(void **state)
 {
     (void)state;
@@ -422,6 +431,7 @@ int main(void)
         cmocka_unit_test(mount_of_a_replica_is_read_only),
         cmocka_unit_test(soft_enables_the_timeout_and_hard_disables_it),
         cmocka_unit_test(submounts_with_soft_is_rejected_for_a_server),
+        cmocka_unit_test(cache_size_takes_a_size),
         cmocka_unit_test(unknown_option_is_rejected_by_name),
         cmocka_unit_test(invalid_numbers_are_rejected),
         cmocka_unit_test(wrong_number_of_operands_is_rejected),

@@ -104,8 +104,8 @@ static void post_op_attributes_save_requests(void **state)
     dir.post_op_attrs = file.post_op_attrs = &dir.attr;
     file.post_op_count = 1;
     store.replies[0] = dir;
-    store.replies[1] = store.replies[3] = file;
-    store.replies[4] = dir;
+    store.replies[1] = file;
+    store.replies[3] = dir;
     send_message(FUSE_MKDIR, 1, &(struct fuse_mkdir_in){.mode = 0755}, sizeof(struct fuse_mkdir_in), "dir");
     assert_true(store.requests[0].options & KV_OPT_LEASE);
     send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
@@ -115,14 +115,15 @@ static void post_op_attributes_save_requests(void **state)
     assert_int_equal(reply_error(), ENODATA);
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
     assert_true(((const struct fuse_attr_out *)reply_body())->attr_valid > 1000000);
+    send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
+    assert_int_equal(reply_error(), 0);
     assert_int_equal(store.count, 2);
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "user.kv.version");
-    send_message(FUSE_LOOKUP, 7, NULL, 0, "file");
-    meta_cache_recall(&fs.meta_cache, 7);
+    meta_cache_recall(&fs.meta_cache, &(struct kv_invalidation){.id = 7, .kind = KV_INVAL_ATTR});
     send_message(FUSE_GETATTR, 7, &stat, sizeof stat, NULL);
     fs.lease_end_ms = clock_now_ms();
     send_message(FUSE_GETXATTR, 8, &get, sizeof get, "security.capability");
-    assert_int_equal(store.count, 6);
+    assert_int_equal(store.count, 5);
 }
 
 /* The mount point does not exist, so the barrier cannot stat the inode. The reply must still be sent eventually. */

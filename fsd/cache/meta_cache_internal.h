@@ -1,0 +1,103 @@
+/* The records and functions that the files of the mount's cache share. See meta_cache.h. */
+#ifndef KV_FSD_CACHE_META_CACHE_INTERNAL_H
+#define KV_FSD_CACHE_META_CACHE_INTERNAL_H
+
+#include "fsd/cache/meta_cache.h"
+#include "kvcore/base/buf.h"
+#include "kvcore/base/hash_set.h"
+
+enum { COOKIE_FIRST = 3 }; /* the lowest cookie of an entry; a lower one restarts the listing (ops_dir.c) */
+
+/* An inode that has been leased without interruption since the record was added. */
+struct cached_inode {
+    struct lru_entry lru; /* the key is the id */
+    struct kv_attr attr;
+    uint64_t added_at; /* `last_sent` when the record was added */
+    uint64_t parent;   /* the directory in which the inode was last seen, or 0 */
+    char *value;       /* the whole value, or NULL */
+    uint32_t value_bytes;
+    bool is_fetched;    /* the value came from the server, and has not been read yet */
+    bool is_unreported; /* the record came from a listing, which the server does not count as a use */
+    TAILQ_ENTRY(cached_inode) value_list;
+};
+
+/* One pass of read-ahead over a directory. */
+struct read_ahead {
+    struct buf files;      /* uint64_t ids of the regular files, in the order of the listing */
+    uint64_t cookie;       /* the readdir cookie up to which `files` is filled */
+    bool is_listed;        /* `files` has reached the end of the listing */
+    size_t next;           /* the index of the first file that has not been considered */
+    struct hash_set *read; /* the ids of the files that programs have read */
+    uint64_t unread_bytes; /* the size of the values that were requested, less those that were read */
+    size_t late_misses;    /* misses since the pass has ended */
+};
+
+/* A directory whose names are cached, or are being listed. */
+struct cached_dir {
+    struct lru_entry lru; /* the key is the id */
+    struct hash_set *names;
+    uint64_t cookie; /* the readdir cookie up to which names are cached */
+    bool is_complete;
+    uint64_t last_cookie; /* the cookie of the last entry, or 0 if unknown */
+    struct read_ahead ahead;
+    size_t name_count; /* its share of meta_cache.name_count */
+};
+
+static inline uint64_t meta_cache_mix(uint64_t id)
+{
+    id = (id ^ id >> 32) * 0x9e3779b97f4a7c15ull;
+    return id ^ id >> 32;
+}
+
+/* `key` is a file's id, or the key of an entry. */
+static inline struct meta_cache_writes *meta_cache_writes_of(struct meta_cache *cache, uint64_t key)
+{
+    return &cache->writes[meta_cache_mix(key) & (META_CACHE_WRITE_COUNTERS - 1)];
+}
+
+/* Returns whether a write of this mount to `key` has been in flight at any time since the request was sent. */
+static inline bool meta_cache_overlaps_write(struct meta_cache *cache, uint64_t key,
+                                             const struct meta_cache_request *sent)
+{
+    const struct meta_cache_writes *writes = meta_cache_writes_of(cache, key);
+    return writes->in_flight || writes->completed_at >= sent->number;
+}
+
+/* meta_cache.c */
+
+/* Returns the inode's record, or NULL if there is none or the inode has expired. */
+struct cached_inode *meta_cache_find_inode(struct meta_cache *cache, uint64_t id);
+/* Returns the directory's record, and adds one if necessary. Returns NULL if its names cannot be cached. */
+struct cached_dir *meta_cache_open_dir(struct meta_cache *cache, uint64_t id);
+/* Call this after a directory's record has grown or shrunk. May drop any directory, including this one. */
+void meta_cache_account_dir(struct meta_cache *cache, struct cached_dir *dir);
+
+/* meta_cache_values.c */
+
+/* Returns the size of the largest value that may be kept, given the limit for its origin. */
+uint64_t meta_cache_value_bytes_max(const struct meta_cache *cache, uint64_t limit);
+void meta_cache_drop_value(struct meta_cache *cache, struct cached_inode *inode);
+/* Applies a write that is about to be sent to the cached value. Returns the id of the file whose value it changes, or
+ * 0. */
+uint64_t meta_cache_write_value(struct meta_cache *cache, const struct kv_request *request);
+/* Caches the value from the reply to `sent`, which must be no older than the inode's record. */
+void meta_cache_fill_value(struct meta_cache *cache, struct cached_inode *inode, const struct meta_cache_request *sent,
+                           struct bytes value);
+bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *request, uint32_t thread,
+                           struct kv_reply *ret_reply);
+void meta_cache_record_use(struct meta_cache *cache, struct cached_inode *inode);
+
+/* meta_cache_prefetch.c */
+
+void meta_cache_count_miss(struct meta_cache *cache, uint64_t dir);
+void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir);
+/* Records that a thread starts to read a file that this mount has not just written. */
+void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread);
+void meta_cache_count_unused(struct meta_cache *cache);
+void meta_cache_prefetch_on_page(struct meta_cache *cache, struct cached_dir *dir,
+                                 const struct meta_cache_request *sent, const struct kv_reply *reply);
+void meta_cache_prefetch_on_values(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                   const struct kv_reply *reply);
+void meta_cache_reset_read_ahead(struct read_ahead *ahead);
+
+#endif

@@ -1,0 +1,237 @@
+/* Decides what the mount's cache fetches before the kernel asks for it.
+ *
+ * Names: if programs repeatedly look up absent names in a directory, its listing is prefetched, one page for each such
+ * lookup.
+ *
+ * A value with its lookup: a LOOKUP does not say whether the program will open the file. So the value is requested only
+ * for a thread that has read a file since it last looked one up, which ls(1), find(1) and stat(1) never have. Rejected:
+ * reading the caller's system call from /proc, which needs ptrace access and may block the event loop.
+ *
+ * Read-ahead: once programs have read two files of a directory, its other small files are fetched in the order of the
+ * listing, with `mget` and the option `peek`. The ids come from the kernel's own listing as far as that was leased, and
+ * otherwise from prefetched pages, which also serve the lookups. A pass advances by at most FILES_PER_READ for each
+ * file that is read, so programs may read in any order. Random reads in a store that exceeds the cache would multiply
+ * the traffic, so read-ahead pauses while many values are dropped unread.
+ */
+#include "fsd/cache/meta_cache_internal.h"
+
+#include "kvcore/base/error.h"
+#include "kvcore/base/id.h"
+
+enum {
+    READS_MIN = 2, /* files that programs read in a directory before the first batch */
+    FILES_PER_READ = 16,
+    BATCH_FILES_MIN = READS_MIN * FILES_PER_READ,
+    RESTART_SHARE = 8, /* a new pass starts after misses on 1/RESTART_SHARE of the files */
+    /* A miss lowers the penalty by 1. An unused value raises it by PENALTY_STEP, and a used one lowers it as much. */
+    PENALTY_STEP = 8,
+    PENALTY_PAUSE = META_CACHE_BATCH_FILES * PENALTY_STEP,
+    PENALTY_MAX = 4 * PENALTY_PAUSE,
+};
+
+/* --- names --- */
+
+static struct meta_cache_misses *misses_of(struct meta_cache *cache, uint64_t dir)
+{
+    return &cache->prefetch.misses[meta_cache_mix(dir) & (META_CACHE_MISS_COUNTERS - 1)];
+}
+
+/* Returns whether absent names were looked up repeatedly in this directory. The mount point has a higher threshold,
+ * because once it is listed, every new top-level key has to wait for a recall of this mount. */
+static bool has_many_misses(struct meta_cache *cache, uint64_t dir)
+{
+    const struct meta_cache_misses *misses = misses_of(cache, dir);
+    return misses->dir == dir && misses->count >= (dir == ROOT_ID ? META_CACHE_ROOT_MISSES : 2);
+}
+
+void meta_cache_count_miss(struct meta_cache *cache, uint64_t dir)
+{
+    struct meta_cache_misses *misses = misses_of(cache, dir);
+    if (misses->dir != dir)
+        *misses = (struct meta_cache_misses){.dir = dir};
+    misses->count++;
+    if (has_many_misses(cache, dir))
+        cache->prefetch.names_dir = dir;
+}
+
+void meta_cache_reset_misses(struct meta_cache *cache, uint64_t dir)
+{
+    if (misses_of(cache, dir)->dir == dir)
+        misses_of(cache, dir)->count = 0;
+}
+
+static bool next_names(struct meta_cache *cache, struct kv_request *ret_request)
+{
+    uint64_t id = cache->prefetch.names_dir;
+    cache->prefetch.names_dir = 0;
+    const struct cached_dir *dir = meta_cache_open_dir(cache, id);
+    if (!dir || dir->is_complete || (dir->names && dir->names->count >= META_CACHE_LISTED_MAX))
+        return false;
+    *ret_request = (struct kv_request){.op = KV_OP_READDIR,
+                                       .options = KV_OPT_LIMIT,
+                                       .inode = kv_ref_id(id),
+                                       .cookie = dir->cookie,
+                                       .limit = META_CACHE_PAGE};
+    return true;
+}
+
+/* --- a value with its lookup --- */
+
+static uint32_t *reader_at(struct meta_cache *cache, uint32_t thread)
+{
+    return &cache->prefetch.readers[thread % META_CACHE_READERS];
+}
+
+void meta_cache_add_value_option(struct meta_cache *cache, uint32_t thread, struct kv_request *request)
+{
+    if (request->op != KV_OP_STAT || request->inode.kind != KV_REF_NAME || !thread ||
+        *reader_at(cache, thread) != thread)
+        return;
+    request->options |= KV_OPT_VALUE;
+    request->limit = (uint32_t)meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX);
+}
+
+void meta_cache_on_file_lookup(struct meta_cache *cache, uint32_t thread)
+{
+    if (*reader_at(cache, thread) == thread)
+        *reader_at(cache, thread) = 0;
+}
+
+/* --- read-ahead --- */
+
+static size_t file_count(const struct read_ahead *ahead) { return ahead->files.len / sizeof(uint64_t); }
+
+static bool is_small(const struct meta_cache *cache, const struct cached_inode *inode)
+{
+    return inode->attr.size && inode->attr.size <= meta_cache_value_bytes_max(cache, META_CACHE_FETCHED_BYTES_MAX);
+}
+
+void meta_cache_reset_read_ahead(struct read_ahead *ahead)
+{
+    buf_close(&ahead->files);
+    hash_set_free(&ahead->read);
+    *ahead = (struct read_ahead){0};
+}
+
+void meta_cache_count_unused(struct meta_cache *cache)
+{
+    cache->values.unused++;
+    if (cache->prefetch.penalty < PENALTY_MAX)
+        cache->prefetch.penalty += PENALTY_STEP;
+}
+
+void meta_cache_count_read(struct meta_cache *cache, const struct cached_inode *inode, uint32_t thread)
+{
+    struct meta_cache_prefetch *prefetch = &cache->prefetch;
+    unsigned relief = inode->is_fetched ? PENALTY_STEP : 1;
+    if (!is_small(cache, inode))
+        return;
+    *reader_at(cache, thread) = thread;
+    prefetch->penalty -= relief < prefetch->penalty ? relief : prefetch->penalty;
+    struct cached_dir *dir = meta_cache_open_dir(cache, inode->parent);
+    if (!dir)
+        return;
+    struct read_ahead *ahead = &dir->ahead;
+    if (inode->is_fetched)
+        ahead->unread_bytes -= inode->attr.size < ahead->unread_bytes ? inode->attr.size : ahead->unread_bytes;
+    else if (ahead->is_listed && ahead->next == file_count(ahead) &&
+             ++ahead->late_misses > RESTART_SHARE + file_count(ahead) / RESTART_SHARE)
+        meta_cache_reset_read_ahead(ahead);
+    (void)hash_set_add(&ahead->read, inode->attr.id);
+    prefetch->files_dir = inode->parent;
+    meta_cache_account_dir(cache, dir);
+}
+
+/* A page that is not full is taken as the last one. If it is not, the rest is merely not read ahead. */
+void meta_cache_prefetch_on_page(struct meta_cache *cache, struct cached_dir *dir,
+                                 const struct meta_cache_request *sent, const struct kv_reply *reply)
+{
+    struct read_ahead *ahead = &dir->ahead;
+    if (!dir->is_complete && reply->count < META_CACHE_PAGE && has_many_misses(cache, sent->dir))
+        cache->prefetch.names_dir = sent->dir; /* only an empty page proves that the names are complete */
+    if (!sent->leased_limit || !cache->values.bytes_max || ahead->is_listed ||
+        (sent->cookie >= COOKIE_FIRST && sent->cookie > ahead->cookie))
+        return;
+    for (const struct kv_entry *entry = reply->entries; entry < reply->entries + reply->count; entry++) {
+        if (entry->cookie > ahead->cookie && S_ISREG(entry->attr.mode))
+            (void)buf_append(&ahead->files, &entry->attr.id, sizeof entry->attr.id);
+        ahead->cookie = entry->cookie > ahead->cookie ? entry->cookie : ahead->cookie;
+    }
+    ahead->is_listed = reply->count < sent->leased_limit;
+    if (ahead->read)
+        cache->prefetch.files_dir = sent->dir;
+}
+
+void meta_cache_prefetch_on_values(struct meta_cache *cache, const struct meta_cache_request *sent,
+                                   const struct kv_reply *reply)
+{
+    struct meta_cache_prefetch *prefetch = &cache->prefetch;
+    prefetch->lacks_peek |= reply->error == -EINVAL;
+    for (size_t i = 0; !reply->error && i < reply->count && i < prefetch->batch_count; i++) {
+        struct cached_inode *inode = meta_cache_find_inode(cache, prefetch->batch[i].id);
+        if (inode && inode->added_at < sent->number && reply->entries[i].present)
+            meta_cache_fill_value(cache, inode, sent, reply->entries[i].name);
+    }
+}
+
+/* Returns the index in `files` up to which the pass may advance now. Batches double in size up to the maximum. */
+static size_t window_end(const struct read_ahead *ahead)
+{
+    size_t end = ahead->read ? (size_t)ahead->read->count * FILES_PER_READ : 0;
+    size_t batch = ahead->next < BATCH_FILES_MIN          ? BATCH_FILES_MIN
+                   : ahead->next < META_CACHE_BATCH_FILES ? ahead->next
+                                                          : META_CACHE_BATCH_FILES;
+    return end >= ahead->next + batch ? end : ahead->next;
+}
+
+/* Advances the pass up to `end`, and puts the files that are worth fetching into the batch. */
+static void fill_batch(struct meta_cache *cache, struct read_ahead *ahead, size_t end)
+{
+    struct meta_cache_prefetch *prefetch = &cache->prefetch;
+    const uint64_t *files = (const uint64_t *)(const void *)ahead->files.data;
+    uint64_t bytes = 0, bytes_max = meta_cache_value_bytes_max(cache, META_CACHE_BATCH_BYTES);
+    prefetch->batch_count = 0;
+    while (ahead->next < end && ahead->next < file_count(ahead) && prefetch->batch_count < META_CACHE_BATCH_FILES &&
+           bytes < bytes_max) {
+        const struct cached_inode *inode = meta_cache_find_inode(cache, files[ahead->next++]);
+        if (!inode || inode->value || !is_small(cache, inode) || hash_set_has(ahead->read, inode->attr.id))
+            continue;
+        prefetch->batch[prefetch->batch_count++] = kv_ref_id(inode->attr.id);
+        bytes += inode->attr.size;
+    }
+    ahead->unread_bytes += bytes;
+}
+
+static bool next_files(struct meta_cache *cache, struct kv_request *ret_request)
+{
+    struct meta_cache_prefetch *prefetch = &cache->prefetch;
+    uint64_t id = prefetch->files_dir;
+    struct cached_dir *dir = lru_table_find(&cache->dirs, id);
+    prefetch->files_dir = 0;
+    if (!dir || prefetch->lacks_peek || prefetch->penalty > PENALTY_PAUSE ||
+        dir->ahead.unread_bytes > meta_cache_value_bytes_max(cache, UINT64_MAX))
+        return false;
+    struct read_ahead *ahead = &dir->ahead;
+    size_t end = window_end(ahead);
+    fill_batch(cache, ahead, end);
+    if (prefetch->batch_count) {
+        prefetch->files_dir = id;
+        *ret_request = (struct kv_request){
+            .op = KV_OP_MGET, .options = KV_OPT_PEEK, .inodes = prefetch->batch, .inode_count = prefetch->batch_count};
+        return true;
+    }
+    /* A listing of the mount point would make every new top-level key wait for this mount. */
+    if (ahead->next == end || ahead->is_listed || (id == ROOT_ID && !cache->is_root_listed))
+        return false;
+    *ret_request = (struct kv_request){.op = KV_OP_READDIR,
+                                       .options = KV_OPT_LIMIT | KV_OPT_LEASE | KV_OPT_LONG,
+                                       .inode = kv_ref_id(id),
+                                       .cookie = ahead->cookie,
+                                       .limit = ahead->cookie ? META_CACHE_BATCH_FILES : META_CACHE_PAGE};
+    return true;
+}
+
+bool meta_cache_next_prefetch(struct meta_cache *cache, struct kv_request *ret_request)
+{
+    return next_names(cache, ret_request) || next_files(cache, ret_request);
+}

@@ -1,0 +1,101 @@
+#!/usr/bin/env bats
+# The mount's own cache saves requests for names and small files. With the option submounts, a mount behaves as on a
+# kernel before Linux 6.16.
+
+load ../../lib/common
+load ../../lib/expect
+
+# counter NAME: prints a counter of the mount at $M.
+counter() { sed -n "s/^$1: //p" "$M/.kvfs/stats"; }
+
+# requests OPERATION: prints how many such requests the server has received.
+requests() { kv info calls | sed -n "s/^$1://p" | grep . || echo 0; }
+
+# set_files DIRECTORY COUNT BYTES: sets the keys DIRECTORY/1 to DIRECTORY/COUNT.
+set_files() {
+    local i value pairs=()
+    printf -v value "%0$3d" 0
+    for ((i = 1; i <= $2; i++)); do pairs+=("$1/$i" "$value"); done
+    kv mset "${pairs[@]}" >/dev/null
+}
+
+@test "reading 500 small files takes few requests: just written, cold, and again on an old kernel" {
+    start_server
+    mount_kvfs "$KV_STORE" "$T/writer"
+    mount_kvfs "$KV_STORE" "$T/reader"
+    mount_kvfs "$KV_STORE" "$T/old" -o submounts
+    /usr/bin/python3 "$BATS_TEST_DIRNAME/cached_reads.py" "$T/writer" "$T/reader" "$T/old"
+}
+
+@test "ls -l, find and stat fetch no values, but a reader gets them with its lookups" {
+    start_server
+    M=$T/mnt
+    set_files dir 40 10
+    kv mset a/file 1 b/file 2 c/file 3
+    mount_kvfs "$KV_STORE" "$M" -o submounts
+    file_is "$M/a/file" 1
+    stat "$M"/dir/{1..10}
+    ls -l "$M/dir"
+    find "$M/dir" -size +0
+    [ "$(counter data.fetched)" -eq 0 ]
+    [ "$(cat "$M"/{a,b,c}/file "$M/dir/1")" = 1230000000000 ]
+    [ "$(counter data.fetched)" -eq 1 ]
+    [ "$(requests read)" -eq 3 ]
+}
+
+@test "cache-size bounds the cached values, and O_DIRECT and locked reads bypass them" {
+    start_server
+    M=$T/mnt
+    mount_kvfs "$KV_STORE" "$M" -o cache-size=4k
+    for i in {1..10}; do printf %01000d "$i" >"$M/$i"; done
+    [ "$(counter data.bytes)" -eq 4000 ]
+    cat "$M/10"
+    [ "$(requests read)" -eq 0 ]
+    dd if="$M/9" iflag=direct bs=4096 count=1
+    [ "$(requests read)" -eq 1 ]
+    flock "$M/8" cat "$M/8"
+    [ "$(requests read)" -eq 2 ]
+    M=$T/none
+    mount_kvfs "$KV_STORE" "$M" -o cache-size=0
+    echo value >"$M/new"
+    cat "$M"/*
+    [ "$(counter data.hits)" -eq 0 ]
+    [ "$(requests mget)" -eq 0 ]
+}
+
+has_reported() { [ "$(requests exists)" -ge 1 ]; }
+
+@test "a file that is read ahead counts as used only if a program reads it" {
+    is_long
+    start_server --maxmemory 8M --maxmemory-policy allkeys-lru
+    M=$T/mnt
+    set_files dir 30 20000
+    for i in {1..6}; do set_files "before$i" 25 20000; done
+    mount_kvfs "$KV_STORE" "$M"
+    ls "$M/dir"
+    cat "$M"/dir/{1..10} >/dev/null
+    [ "$(counter data.fetched)" -eq 28 ]
+    [ "$(requests read)" -eq 2 ]
+    wait_until has_reported
+    fusermount3 -u "$M"
+    for i in {1..30}; do
+        set_files "after$i" 25 20000
+        [ "$(kv info | sed -n 's/^evicted://p')" -lt 60 ] || break
+    done
+    [ "$(kv exists dir/{1..10})" -eq 10 ]
+    [ "$(kv exists dir/{11..30})" -eq 0 ]
+}
+
+@test "20,000 files are read in sorted order with few requests, and again with none" {
+    is_long
+    start_server
+    M=$T/mnt
+    seq -f 'dir/%g' 20000 | sed p | xargs -n 2000 kv mset
+    mount_kvfs "$KV_STORE" "$M" -o submounts
+    cmp <(seq -f "$M/dir/%g" 20000 | xargs cat) <(seq -f 'dir/%g' 20000 | tr -d '\n')
+    before=$(counter requests.total)
+    [ "$(requests mget)" -le 200 ]
+    [ "$before" -le 2000 ]
+    seq -f "$M/dir/%g" 20000 | xargs cat >/dev/null
+    [ "$(counter requests.total)" -le $((before + 25)) ]
+}
