@@ -231,6 +231,7 @@ static const struct snapshots_state *current_state(struct snapshots *snapshots)
     state->log_failed = snapshots->writer && aof_writer_can_repair(snapshots->writer, state->index);
     state->is_disk_short = snapshots->writer && (snapshots->writer->full || disk_budget_is_short(&snapshots->budget));
     state->log_bytes = snapshots->writer ? snapshots->writer->bytes - snapshots->log_bytes_at_last : 0;
+    state->data_bytes = snapshots->budget.data;
     return state;
 }
 

@@ -50,7 +50,7 @@ enum {
     SNAPSHOTS_TOTAL_STALL_MS = 1000,
     /* a snapshot is due when the log is this many times as large as the last snapshot */
     SNAPSHOTS_GROWTH_FACTOR = 2,
-    SNAPSHOTS_GROWTH_BYTES = 64 << 20, /* and also larger than this */
+    SNAPSHOTS_GROWTH_BYTES = 64 << 20, /* and also larger than this, and than the data */
 };
 
 #define SNAPSHOT_RULES_DEFAULT "3600 1 300 100 60 10000"
@@ -79,6 +79,7 @@ struct snapshots_state {
     int64_t failed_ms;        /* when the last attempt failed; 0 if it succeeded */
     uint64_t last_bytes;      /* size of the last snapshot; 0 if there is none */
     uint64_t log_bytes;       /* bytes logged since the last snapshot */
+    uint64_t data_bytes;      /* upper bound on the size of a snapshot of the current state */
     uint64_t requested_index; /* a requested snapshot must include this index */
     bool requested;
     bool log_failed;

@@ -7,9 +7,12 @@
 
 #define SEPARATORS " \t:" /* colons are for mount options, where a space is hard to write */
 
+/* A log that is smaller than the data consists mostly of new data. A snapshot would write all of it a second time, and
+ * save no disk space. */
 static bool has_log_grown(const struct snapshots_state *state)
 {
-    return state->log_bytes > SNAPSHOTS_GROWTH_BYTES && state->log_bytes / SNAPSHOTS_GROWTH_FACTOR > state->last_bytes;
+    return state->log_bytes > SNAPSHOTS_GROWTH_BYTES && state->log_bytes > state->data_bytes &&
+           state->log_bytes / SNAPSHOTS_GROWTH_FACTOR > state->last_bytes;
 }
 
 static bool matches_rule(const struct snapshot_policy *policy, const struct snapshots_state *state, int64_t now_ms)

@@ -142,6 +142,9 @@ static void log_growth_request_or_log_failure_triggers_a_snapshot(void **state)
     struct snapshots_state at = {.index = 9, .last_index = 5, .last_bytes = 50 << 20, .log_bytes = 90 << 20};
     assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_NOT_DUE);
     at.log_bytes = 101 << 20;
+    at.data_bytes = 102 << 20;
+    assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_NOT_DUE);
+    at.data_bytes = 100 << 20;
     assert_int_equal(snapshots_due(&policy, &at, 1), SNAPSHOT_GROWTH);
     at.requested = true;
     at.requested_index = 9;
