@@ -5,7 +5,10 @@
 #include "kvcore/base/liveness.h"
 #include "kvcore/engine/writer/session_log.h"
 
-enum { RECORD_KEPT_BYTES_MAX = 1 << 20, LARGE_BYTES = 2 << 20 };
+enum {
+    RECORD_KEPT_BYTES_MAX = 1 << 20,
+    LARGE_BYTES = 256 << 10, /* from this size, copying a value costs more than writing it with a separate call */
+};
 
 static struct record_builder *builder_of(struct store_sink *sink)
 {
