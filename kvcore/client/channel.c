@@ -142,7 +142,7 @@ static uint64_t unsupported_options(const struct channel *channel)
 static int append_request(const struct channel *channel, struct conn *conn, const struct pending_request *pending)
 {
     if (!(pending->options & unsupported_options(channel)))
-        return buf_append(&conn->out, pending->frame.data, pending->frame.len);
+        return conn_append(conn, buf_bytes(&pending->frame));
     struct decoder *decoder = decoder_new();
     struct kv_request request = {0};
     int rc = request_of(pending, decoder, &request);

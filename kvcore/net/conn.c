@@ -14,7 +14,11 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-enum { SPARE_BYTES_MAX = 2 << 20 }; /* fits a reply of 1 MiB, the largest read of a mount */
+enum {
+    SPARE_BYTES_MAX = 2 << 20,   /* fits a reply of 1 MiB, the largest read of a mount */
+    DIRECT_BYTES_MIN = 64 << 10, /* from this size, copying output costs more than a system call of its own */
+    DIRECT_BYTES_MAX = 2 << 20,  /* a socket would accept only a small part of anything longer */
+};
 
 static void on_flusher(uv_idle_t *flusher);
 static void on_flusher_closed(uv_handle_t *handle) { free(handle); }
@@ -341,6 +345,33 @@ int conn_send(struct conn *conn, struct buf *bytes)
     conn->writing = true;
     conn->sending = *bytes;
     *bytes = (struct buf){0};
+    return 0;
+}
+
+static bool can_send_directly(const struct conn *conn)
+{
+    return conn->started && !conn->closing && !conn->link && !conn->writing && conn->out.len < DIRECT_BYTES_MIN &&
+           !is_held_back(conn);
+}
+
+int conn_append(struct conn *conn, struct bytes bytes)
+{
+    struct buf *out = &conn->out;
+    if (bytes.len < DIRECT_BYTES_MIN || bytes.len > DIRECT_BYTES_MAX || !can_send_directly(conn))
+        return buf_append(out, bytes.data, bytes.len);
+    int rc = buf_reserve(out, bytes.len); /* nothing may fail once a part of the message is sent */
+    if (rc < 0)
+        return rc;
+    const uv_buf_t pieces[] = {{out->data, out->len}, {(char *)(uintptr_t)bytes.data, bytes.len}};
+    rc = uv_try_write(&conn->stream, pieces, 2);
+    size_t sent = rc > 0 ? (size_t)rc : 0; /* after an error, the flush fails too and closes the connection */
+    conn->group->writes += sent > 0;
+    conn_count_sent(conn, sent);
+    size_t skipped = sent > out->len ? sent - out->len : 0;
+    buf_consume(out, sent - skipped);
+    /* buf_append could run the liveness observer, which would send a heartbeat in the middle of the message */
+    memcpy(out->data + out->len, bytes.data + skipped, bytes.len - skipped);
+    out->len += bytes.len - skipped;
     return 0;
 }
 

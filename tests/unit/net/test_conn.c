@@ -733,6 +733,29 @@ static void output_queued_before_the_start_is_sent_on_start(void **state)
     fixture_close(&f);
 }
 
+/* The socket accepts all of the first block, a part of a later one, and nothing of the last. */
+static void large_blocks_bypass_the_buffer_and_stay_in_order(void **state)
+{
+    (void)state;
+    enum { HEADER_BYTES = 7, STEP_BYTES = 70000, ALL_BYTES = 20 * STEP_BYTES };
+    struct fixture f;
+    struct buf in = {0};
+    fixture_open(&f);
+    for (size_t i = 0; i < ALL_BYTES; i++)
+        f.reply_data[i] = (char)(i % 251);
+    for (const char *at = f.reply_data; at < f.reply_data + ALL_BYTES; at += STEP_BYTES) {
+        assert_int_equal(buf_append(&f.conn.out, at, HEADER_BYTES), 0);
+        assert_int_equal(conn_append(&f.conn, bytes_make(at + HEADER_BYTES, STEP_BYTES - HEADER_BYTES)), 0);
+        assert_true(at > f.reply_data || f.conn.out.len == 0);
+        conn_flush(&f.conn);
+    }
+    peer_receive(&f, &in);
+    assert_true(bytes_equal(buf_bytes(&in), bytes_make(f.reply_data, ALL_BYTES)));
+    assert_int_equal(f.group.bytes_out, ALL_BYTES);
+    fixture_close(&f);
+    buf_close(&in);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -761,6 +784,7 @@ int main(void)
         cmocka_unit_test(connection_paused_by_the_cork_resumes),
         cmocka_unit_test(output_beyond_the_group_limit_closes_the_connection),
         cmocka_unit_test(output_queued_before_the_start_is_sent_on_start),
+        cmocka_unit_test(large_blocks_bypass_the_buffer_and_stay_in_order),
     };
     int failed = cmocka_run_group_tests_name("conn", tests, NULL, NULL);
     handler.on_lookahead = on_lookahead;
