@@ -169,3 +169,21 @@ int encode_notification(struct buf *out, const struct kv_request *request)
 {
     return encode(out, MESSAGE_NOTIFICATION, 0, request);
 }
+
+int encode_notification_start(struct buf *out, enum kv_op op, struct bytes start, size_t rest_bytes)
+{
+    const struct kv_op_info *info = kv_op_info(op);
+    CHECK(strcmp(info->args, "v") == 0);
+    struct writer writer;
+    int rc = writer_begin(&writer, out, ENVELOPE_BYTES + start.len + rest_bytes);
+    if (rc < 0)
+        return rc;
+    writer_array(&writer, 3);
+    writer_uint32(&writer, MESSAGE_NOTIFICATION);
+    writer_text(&writer, bytes_of(info->name));
+    writer_array(&writer, 1);
+    writer_bin(&writer, start.len + rest_bytes);
+    writer_bytes(&writer, start);
+    writer_end(&writer, out);
+    return 0;
+}

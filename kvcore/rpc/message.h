@@ -95,5 +95,8 @@ int decode_result(struct decoder *decoder, enum kv_op op, uint64_t options, stru
 int encode_request(struct buf *out, uint32_t id, const struct kv_request *request);
 int encode_notification(struct buf *out, const struct kv_request *request);
 int encode_reply(struct buf *out, uint32_t id, const struct kv_reply *reply);
+/* Like encode_notification, for an operation whose only parameter is a value. The value consists of `start`, and of
+ * rest_bytes that the caller must append. */
+int encode_notification_start(struct buf *out, enum kv_op op, struct bytes start, size_t rest_bytes);
 
 #endif

@@ -17,12 +17,12 @@ enum {
 static void send_append(struct replica_link *link, const struct append *append)
 {
     struct senders *senders = link->senders;
-    struct kv_request request = {.op = KV_OP_FEED};
     senders->scratch.len = 0;
     int rc = append_encode(&senders->scratch, append);
-    request.value = buf_bytes(&senders->scratch);
     if (rc == 0)
-        rc = encode_notification(&link->conn->out, &request);
+        rc = encode_notification_start(&link->conn->out, KV_OP_FEED, buf_bytes(&senders->scratch), append->part.len);
+    if (rc == 0)
+        rc = conn_append(link->conn, append->part);
     if (rc < 0) {
         conn_close(link->conn, rc);
         return;

@@ -69,7 +69,7 @@ int sync_reply_decode(struct bytes bytes, struct sync_reply *ret_reply)
 int append_encode(struct buf *out, const struct append *append)
 {
     int rc = buf_reserve(out, FIELDS_MAX * VARINT_BYTES_MAX + append->records.len + append->snapshot.len +
-                                  append->membership.len + append->part.len);
+                                  append->membership.len);
     if (rc == 0)
         rc = PEER_CODEC_PUT(out, PEER_CODEC_VERSION, append->epoch, (uint64_t)append->heartbeat_ms,
                             (uint64_t)append->time_ns, append->committed, append->end, append->to_sync,
@@ -82,8 +82,7 @@ int append_encode(struct buf *out, const struct append *append)
         rc = peer_codec_put_bytes(out, append->records);
     if (rc < 0 || !append->part.len)
         return rc;
-    rc = PEER_CODEC_PUT(out, append->part_offset);
-    return rc < 0 ? rc : peer_codec_put_bytes(out, append->part);
+    return PEER_CODEC_PUT(out, append->part_offset, append->part.len);
 }
 
 int append_decode(struct bytes bytes, struct append *ret_append)

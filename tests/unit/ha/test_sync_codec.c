@@ -89,6 +89,7 @@ static void partial_record_round_trips(void **state)
     struct append append = {.part = bytes_of("part"), .part_offset = 100000}, to;
     struct buf buf = {0};
     assert_int_equal(append_encode(&buf, &append), 0);
+    assert_int_equal(buf_append(&buf, append.part.data, append.part.len), 0);
     assert_int_equal(append_decode(buf_bytes(&buf), &to), 0);
     assert_true(bytes_equal(to.part, append.part) && to.part_offset == append.part_offset);
     ASSERT_REJECTS_TRUNCATION(append_decode, buf, to, 1);

@@ -230,6 +230,20 @@ static void notification_is_a_request_without_a_reply(void **state)
     assert_int_equal(message.request.op, KV_OP_GET);
 }
 
+static void start_of_a_notification_and_its_rest_equal_the_whole(void **state)
+{
+    (void)state;
+    static const char value[70000] = "start";
+    const struct kv_request request = {.op = KV_OP_FEED, .value = {value, sizeof value}};
+    struct buf whole = {0}, parts = {0};
+    assert_int_equal(encode_notification(&whole, &request), 0);
+    assert_int_equal(encode_notification_start(&parts, KV_OP_FEED, bytes_make(value, 3), sizeof value - 3), 0);
+    assert_int_equal(buf_append(&parts, value + 3, sizeof value - 3), 0);
+    assert_true(bytes_equal(buf_bytes(&parts), buf_bytes(&whole)));
+    buf_close(&whole);
+    buf_close(&parts);
+}
+
 /* Each case has the bytes of a request after its type and id, and the expected error. */
 #define CASE(bytes, code, text)                                                                                        \
     {                                                                                                                  \
@@ -733,6 +747,7 @@ int main(void)
         cmocka_unit_test(reply_of_the_wrong_type_is_rejected_or_decoded_safely),
         cmocka_unit_test(invalid_envelopes_are_protocol_errors),
         cmocka_unit_test(notification_is_a_request_without_a_reply),
+        cmocka_unit_test(start_of_a_notification_and_its_rest_equal_the_whole),
         cmocka_unit_test(integer_can_be_sent_as_a_float),
         cmocka_unit_test(invalid_requests_get_descriptive_errors),
         cmocka_unit_test(optional_arguments_have_defaults),
