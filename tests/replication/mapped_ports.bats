@@ -30,6 +30,10 @@ teardown() {
 start_forwarder() {
     inside "$HAPROXY" -db -n 500 -f "$T/forwarder.cfg" >"$T/forwarder.log" 2>&1 </dev/null 3>&- &
     NODE_PID[forwarder]=$!
+    local port
+    for port in $(sed -n 's/^bind .*://p' "$T/forwarder.cfg"); do # 0A is the listening state, see proc(5)
+        wait_until grep -q "$(printf ':%04X 00000000:0000 0A' "$port")" "/proc/${NODE_PID[forwarder]}/net/tcp"
+    done
 }
 
 # start_container NUMBER [ARGUMENT...]: starts the node nNUMBER.
