@@ -2,6 +2,7 @@
 
 All files, logs and chunks are on tmpfs, so no disk limits the rate.
 """
+import mmap
 import os
 from argparse import Namespace
 
@@ -13,6 +14,7 @@ from replicas import in_sync, wait_until
 from report import Report
 
 FILE_MIB, MIB = 256, 1 << 20
+COPIES_MAX = 5  # the page cache, and the memory and the log of a primary and of its replica
 # Subject, peer and target.
 ROWS = [("embedded", "passthrough_ll", 0.7), ("server", "passthrough_ll", 0.55),
         ("server with the log", "passthrough_ll", None), ("server with a replica", "MooseFS", 1.0)]
@@ -30,8 +32,18 @@ def mount_all(runner: Runner) -> dict[str, Subject]:
     return subjects | {"passthrough_ll": runner.passthrough(), "MooseFS": MooseFs(runner, host).mount("moosefs", host)}
 
 
+def touch_free_memory(mib: int) -> None:
+    """Makes a hypervisor back the memory that the kernel allocates next.
+
+    A virtual machine may return free pages to its host within seconds, and their next use then costs more than the
+    whole write. Each subject's rate would depend on how much memory the previous subject has just freed.
+    """
+    mmap.mmap(-1, mib * MIB, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE).close()
+
+
 def write_mib_per_s(runner: Runner, name: str, subject: Subject, mib: int) -> float:
     fsload = runner.build(os.path.join(harness.TOP, "tests/bench/fsload.c"))
+    touch_free_memory(COPIES_MAX * mib)
     took_us = float(runner.run(fsload, subject.path, "seqwrite", str(mib)))
     path, block = os.path.join(subject.path, "big"), b"x" * MIB
     with open(path, "rb", buffering=0) as file:
