@@ -5,7 +5,6 @@
 #include "kvcore/os/clock.h"
 #include "kvcore/rpc/notifications.h"
 
-#include <stdlib.h>
 #include <xxhash.h>
 
 struct cached_entry {
@@ -162,12 +161,7 @@ void meta_cache_init(struct meta_cache *cache, uint64_t seed, struct clock *cloc
     TAILQ_INIT(&cache->values.inodes);
 }
 
-void meta_cache_close(struct meta_cache *cache)
-{
-    meta_cache_set_enabled(cache, false);
-    free(cache->values.consumed);
-    cache->values.consumed = NULL;
-}
+void meta_cache_close(struct meta_cache *cache) { meta_cache_set_enabled(cache, false); }
 
 static void drop_all(struct meta_cache *cache)
 {

@@ -74,9 +74,8 @@ struct meta_cache_values {
     uint64_t fetched;      /* values that were read ahead, or came with a lookup */
     uint64_t unused;       /* those of them that were dropped before any read */
     /* The fields below are private. */
-    TAILQ_HEAD(, cached_inode) inodes; /* the inodes with a value, oldest value first */
+    TAILQ_HEAD(, cached_inode) inodes; /* the inodes with a value, in the order in which they are dropped */
     struct bytes piece;                /* the data of the last hit */
-    char *consumed;                    /* the memory of `piece`, if the value has left the cache */
     uint64_t used[META_CACHE_REPORT_FILES];
     size_t used_count;
     struct kv_ref report[META_CACHE_REPORT_FILES];

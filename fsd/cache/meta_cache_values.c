@@ -4,8 +4,8 @@
  * always reaches the mount. A write is therefore applied to the cached value when it is sent. The value is served only
  * after the write has succeeded, and is dropped if the order of two writes is in doubt.
  *
- * A value leaves the cache when the kernel has read all of it, because the page cache then has it. Beyond the limit,
- * the oldest values are dropped.
+ * Beyond the limit, the values that the kernel has read are dropped first, because the page cache has them, and then
+ * the oldest. They are not dropped at once, because the kernel may reclaim its pages, and drops them at the next write.
  */
 #include "fsd/cache/meta_cache_internal.h"
 
@@ -125,9 +125,9 @@ bool meta_cache_serve_read(struct meta_cache *cache, const struct kv_request *re
     *ret_reply = (struct kv_reply){.kind = KV_REPLY_BYTES, .pieces = &values->piece, .count = 1, .bytes = length};
     inode->is_fetched = false;
     meta_cache_record_use(cache, inode);
-    if (length == size) {
-        free(values->consumed);
-        values->consumed = take_value(cache, inode);
+    if (offset + length == size) {
+        TAILQ_REMOVE(&values->inodes, inode, value_list);
+        TAILQ_INSERT_HEAD(&values->inodes, inode, value_list);
     }
     return true;
 }

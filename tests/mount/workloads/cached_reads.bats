@@ -90,7 +90,7 @@ has_reported() { [ "$(requests exists)" -ge 1 ]; }
     is_long
     start_server
     M=$T/mnt
-    seq -f 'dir/%g' 20000 | sed p | xargs -n 2000 kv mset
+    seq -f 'dir/%g' 20000 | sed p | xargs -n 2000 kv mset >/dev/null
     mount_kvfs "$KV_STORE" "$M" -o submounts
     cmp <(seq -f "$M/dir/%g" 20000 | xargs cat) <(seq -f 'dir/%g' 20000 | tr -d '\n')
     before=$(counter requests.total)
