@@ -57,6 +57,13 @@ static void drop_rope(struct tree *tree, struct inode *inode)
     inode->flags &= (uint8_t)~INODE_ROPE;
 }
 
+/* Returns whether the value is a single chunk of exactly this length, so that overwriting it equals replacing it. */
+static bool fits_exactly(const struct inode *inode, size_t len)
+{
+    const struct rope *rope = inode->flags & INODE_ROPE ? &inode_ext(inode)->rope : NULL;
+    return rope && !rope->chunked && rope->size == len && rope_stored_bytes(rope) == len;
+}
+
 int value_set(struct tree *tree, struct inode **inode, struct bytes value)
 {
     if (value.len <= INLINE_BYTES_MAX) {
@@ -68,6 +75,8 @@ int value_set(struct tree *tree, struct inode **inode, struct bytes value)
             memcpy(inode_inline(*inode), value.data, value.len);
         return 0;
     }
+    if (fits_exactly(*inode, value.len))
+        return rope_write(&inode_ext(*inode)->rope, &tree->mem, 0, value);
     struct rope rope = {0};
     int rc = value_extend(tree, inode);
     if (rc == 0)

@@ -300,6 +300,23 @@ static void a_small_key_takes_no_more_than_in_redis(void **state)
     tree_free(tree);
 }
 
+static void set_of_the_same_length_allocates_only_for_a_shared_chunk(void **state)
+{
+    (void)state;
+    static char other[CHUNK_BYTES];
+    struct pair pair;
+    pair_init(&pair);
+    struct effect set = {.kind = EFFECT_SET, .id = pair.sharing, .value = {other, sizeof other}};
+    memset(other, 'a', sizeof other);
+    assert_int_equal(apply_failing(&pair.model, pair.tree, &set, 1), -ENOMEM);
+    model_check_effect(&pair.model, pair.tree, &set, tree_apply(pair.tree, &set));
+    memset(other, 'b', sizeof other);
+    assert_int_equal(apply_failing(&pair.model, pair.tree, &set, 1), 0);
+    model_check_effect(&pair.model, pair.tree, &set, 0);
+    model_expect_equal(&pair.model, pair.tree);
+    pair_close(&pair);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -308,6 +325,7 @@ int main(void)
         cmocka_unit_test(namespace_changes_are_atomic_under_allocation_failure),
         cmocka_unit_test(inode_changes_are_atomic_under_allocation_failure),
         cmocka_unit_test(range_changes_are_atomic_under_allocation_failure),
+        cmocka_unit_test(set_of_the_same_length_allocates_only_for_a_shared_chunk),
         cmocka_unit_test(a_small_key_takes_no_more_than_in_redis),
     };
     return cmocka_run_group_tests_name("tree_memory", tests, NULL, NULL);
