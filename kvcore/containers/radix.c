@@ -21,6 +21,7 @@
 
 #include "kvcore/base/check.h"
 #include "kvcore/base/error.h"
+#include "kvcore/base/prefetch.h"
 #include "kvcore/containers/size_class.h"
 
 #include <string.h>
@@ -151,26 +152,53 @@ void radix_close(struct radix *radix, struct mem *mem)
     *radix = (struct radix){0};
 }
 
+/* Descends one level from *ref, which must not be NULL. Returns true if *ref is then the result of the lookup. */
+static inline bool descend(void **ref, uint64_t *key)
+{
+    unsigned level = level_of(*ref);
+    uint64_t digit = digits_from(*key, level);
+    const struct branch *branch = branch_at(*ref);
+    if (digit >= FANOUT)
+        *ref = NULL;
+    else if (is_full(*ref))
+        *ref = ((void **)branch)[digit];
+    else
+        *ref = has_child(branch, digit) ? branch->child[child_index(branch, digit)] : NULL;
+    *key = digits_below(*key, level);
+    return level == 0 || !*ref;
+}
+
 void *radix_find(const struct radix *radix, uint64_t key)
 {
     void *ref = radix->root;
-    while (ref) {
-        unsigned level = level_of(ref);
-        uint64_t digit = digits_from(key, level);
-        if (digit >= FANOUT)
-            return NULL;
-        const struct branch *branch = branch_at(ref);
-        if (is_full(ref))
-            return ((void **)branch)[digit];
-        if (!has_child(branch, digit))
-            return NULL;
-        void *child = branch->child[child_index(branch, digit)];
-        if (level == 0)
-            return child;
-        ref = child;
-        key = digits_below(key, level);
+    while (ref && !descend(&ref, &key))
+        continue;
+    return ref;
+}
+
+/* Prefetches the bitmap, and the child at the position that it has if all lower digits are present. */
+static void prefetch_branch(const void *ref, uint64_t key)
+{
+    prefetch_line(branch_at(ref));
+    prefetch_line((void *)((uintptr_t)branch_at(ref) + (digit_of(key, level_of(ref)) + !is_full(ref)) * sizeof ref));
+}
+
+void radix_find_many(struct radix_lookup *lookups, size_t count)
+{
+    uint64_t pending = 0; /* a bit for each unfinished lookup */
+    CHECK(count <= 64);
+    for (size_t i = 0; i < count; i++) {
+        lookups[i].value = lookups[i].radix->root;
+        pending |= (uint64_t)(lookups[i].value != NULL) << i;
     }
-    return NULL;
+    while (pending) {
+        for (size_t i = 0; i < count; i++)
+            if (pending >> i & 1)
+                prefetch_branch(lookups[i].value, lookups[i].key);
+        for (size_t i = 0; i < count; i++)
+            if (pending >> i & 1 && descend(&lookups[i].value, &lookups[i].key))
+                pending &= ~((uint64_t)1 << i);
+    }
 }
 
 /* Allocates the chain of branches from the key's lowest `levels` digits to `value`. Returns NULL if out of memory. */

@@ -28,6 +28,15 @@ void radix_close(struct radix *radix, struct mem *mem);
 /* Returns the key's value, or NULL if the key is absent. */
 void *radix_find(const struct radix *radix, uint64_t key);
 
+struct radix_lookup {
+    const struct radix *radix;
+    uint64_t key; /* overwritten by the lookup */
+    void *value;  /* the result */
+};
+
+/* Performs up to 64 lookups level by level, so that their cache misses overlap. */
+void radix_find_many(struct radix_lookup *lookups, size_t count);
+
 /* Inserts or replaces the key's value, which must not be NULL. Returns -ENOMEM, with the map unchanged, on failure.
  * Replacing never fails. */
 int radix_set(struct radix *radix, struct mem *mem, uint64_t key, void *value);

@@ -225,6 +225,27 @@ static int apply_first(struct engine *engine, const struct record *record)
     return 0;
 }
 
+/* Prefetches the inodes of the next records up to `index`, which are scattered in memory. Returns the number of records
+ * that it has covered, at least 1. */
+static size_t prefetch_records(const struct engine *engine, uint64_t index)
+{
+    const struct pending_records *first = engine->role.first;
+    uint64_t ids[WALK_BATCH_MAX];
+    size_t count = 0;
+    struct record record;
+    for (size_t at = first->at; at < first->len && count < WALK_BATCH_MAX; at += record.length) {
+        struct effect effect;
+        size_t effect_at = 0;
+        CHECK(record_read_checked(bytes_make(first->bytes + at, first->len - at), &record) == 0);
+        if (record.header.index > index)
+            break;
+        ids[count++] = record_next(&record, &effect_at, &effect) > 0 ? effect.id : ROOT_ID;
+    }
+    if (count > 1)
+        walk_batch_prefetch_ids(engine->store.state.tree, ids, count);
+    return count;
+}
+
 int engine_apply(struct engine *engine, uint64_t index)
 {
     struct engine_role *role = &engine->role;
@@ -232,8 +253,11 @@ int engine_apply(struct engine *engine, uint64_t index)
     int rc = 0;
     if (engine->store.loading)
         return role->error ? role->error : KV_LOADING;
-    while (rc == 0 && peek(role, &record) && record.header.index <= index)
+    for (size_t prefetched = 0; rc == 0 && peek(role, &record) && record.header.index <= index; prefetched--) {
+        if (prefetched == 0)
+            prefetched = prefetch_records(engine, index);
         rc = apply_first(engine, &record);
+    }
     if (index >= role->uncommitted_index)
         engine->store.has_uncommitted = false;
     reservations_advance(&engine->reservations);

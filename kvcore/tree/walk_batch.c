@@ -60,6 +60,16 @@ static size_t advance(struct walker *walkers, const struct dir_lookup *lookups, 
     return remaining;
 }
 
+/* Prefetches the start of each value that is stored in a single chunk. Prefetching the whole value is slower. */
+static void prefetch_values(const struct walk_batch *batch)
+{
+    for (size_t i = 0; i < batch->count; i++) {
+        const struct inode *inode = batch->entries[i].inode;
+        if (inode && inode->flags & INODE_ROPE && !inode_ext(inode)->rope.chunked)
+            prefetch_line(inode_ext(inode)->rope.block);
+    }
+}
+
 void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count)
 {
     struct walk_batch *batch = &tree->batch;
@@ -79,6 +89,7 @@ void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count)
         find_components(walkers, lookups, count);
         count = advance(walkers, lookups, count);
     }
+    prefetch_values(batch);
 }
 
 /* Each component of a key that was found is the name of a dentry, and therefore valid. */
@@ -99,4 +110,32 @@ bool walk_batch_find(struct walk_batch *batch, struct bytes key, int64_t now_ns,
     ret_result->name = entry->name;
     ret_result->rest = bytes_make(key.data + key.len, 0);
     return true;
+}
+
+void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_t count)
+{
+    enum { TAIL_OFFSET = sizeof(struct inode) + 32 }; /* just after a typical name, where the inline value starts */
+    struct radix_lookup lookups[WALK_BATCH_MAX];
+    const struct inode *dirs[WALK_BATCH_MAX];
+    size_t dir_count = 0;
+    CHECK(count <= WALK_BATCH_MAX);
+    for (size_t i = 0; i < count; i++)
+        lookups[i] = (struct radix_lookup){.radix = &tree->slots[id_slot(ids[i])].inodes,
+                                           .key = id_sequence(ids[i]) - tree->base_sequence};
+    radix_find_many(lookups, count);
+    for (size_t i = 0; i < count; i++) {
+        prefetch_line(lookups[i].value);
+        prefetch_line((void *)((uintptr_t)lookups[i].value + TAIL_OFFSET));
+    }
+    for (size_t i = 0; i < count; i++) {
+        const struct inode *inode = lookups[i].value;
+        if (inode && !(inode->flags & INODE_LINKED)) {
+            dirs[dir_count++] = inode->dentry.dir;
+            prefetch_line(&inode->dentry.dir->dentry);
+        }
+    }
+    for (size_t i = 0; i < dir_count; i++)
+        prefetch_line(&inode_ext(dirs[i])->links);
+    for (size_t i = 0; i < dir_count; i++)
+        prefetch_line(inode_dir_dentry(dirs[i]));
 }

@@ -32,6 +32,10 @@ struct walk_batch {
  * next call or walk_batch_clear. */
 void walk_batch_run(struct tree *tree, const struct bytes *keys, size_t count);
 
+/* Prefetches up to WALK_BATCH_MAX inodes, which need not exist, and the names of their directories. A replica calls
+ * this for the effects that it is about to apply. */
+void walk_batch_prefetch_ids(const struct tree *tree, const uint64_t *ids, size_t count);
+
 /* Forgets the results. Must be called when an inode is reallocated or loses a name, or a directory's expiry is set. */
 static inline void walk_batch_clear(struct walk_batch *batch) { batch->count = batch->next = 0; }
 

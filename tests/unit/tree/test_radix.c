@@ -57,11 +57,25 @@ static void model_init(struct model *model, struct rng *rng)
     }
 }
 
+static void expect_same_in_batches(const struct model *model)
+{
+    struct radix_lookup lookups[64];
+    for (size_t first = 0; first < model->count; first += 64) {
+        size_t count = model->count - first < 64 ? model->count - first : 64;
+        for (size_t i = 0; i < count; i++)
+            lookups[i] = (struct radix_lookup){.radix = &model->radix, .key = model->keys[first + i]};
+        radix_find_many(lookups, count);
+        for (size_t i = 0; i < count; i++)
+            assert_ptr_equal(lookups[i].value, model->values[first + i]);
+    }
+}
+
 /* Checks every lookup, and that iteration visits exactly the present keys in order. */
 static void expect_same(const struct model *model)
 {
     size_t present = 0;
     uint64_t from = 0;
+    expect_same_in_batches(model);
     for (size_t i = 0; i < model->count; i++) {
         assert_ptr_equal(radix_find(&model->radix, model->keys[i]), model->values[i]);
         if (!model->values[i])
