@@ -737,7 +737,7 @@ static void output_queued_before_the_start_is_sent_on_start(void **state)
 static void large_blocks_bypass_the_buffer_and_stay_in_order(void **state)
 {
     (void)state;
-    enum { HEADER_BYTES = 7, STEP_BYTES = 70000, ALL_BYTES = 20 * STEP_BYTES };
+    enum { HEADER_BYTES = 7, STEP_BYTES = 150000, ALL_BYTES = 10 * STEP_BYTES };
     struct fixture f;
     struct buf in = {0};
     fixture_open(&f);
