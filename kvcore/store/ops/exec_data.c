@@ -9,11 +9,37 @@ int exec_READ(struct exec *exec)
     return rc < 0 ? rc : exec_reply_value(exec, inode, exec->request->offset, exec->request->length);
 }
 
+/* Executes a write with the option `truncate`, as one effect. */
+static int rewrite(struct exec *exec, struct inode *inode)
+{
+    const struct kv_request *request = exec->request;
+    if (request->offset)
+        return kv_reply_fail(exec->reply, -EINVAL, "write: the option truncate requires the offset 0");
+    int rc = exec_admit_growth(exec, inode, tree_set_cost(inode, request->value.len));
+    if (rc == 0)
+        rc = exec_drop_setid(exec, &inode);
+    if (rc < 0)
+        return rc;
+    struct effect effect = exec_effect(exec, EFFECT_SET);
+    effect.id = inode->id;
+    effect.cached_inode = inode;
+    effect.value = request->value;
+    rc = exec_apply(exec, &effect);
+    if (rc == 0)
+        rc = exec_renew_ttl(exec, &effect.ret_inode);
+    if (rc < 0)
+        return rc;
+    exec_reply_uint(exec, request->value.len);
+    return 0;
+}
+
 int exec_WRITE(struct exec *exec)
 {
     const struct kv_request *request = exec->request;
     struct inode *inode;
     int rc = exec_find_file(exec, &request->inode, &inode);
+    if (rc == 0 && request->options & KV_OPT_TRUNCATE)
+        return rewrite(exec, inode);
     if (rc == 0)
         rc = exec_admit_growth(exec, inode, tree_write_cost(inode, request->offset, request->value.len));
     if (rc == 0)
