@@ -1,11 +1,9 @@
 #include "fsd/locks/held_locks.h"
 
-#include "fsd/cache/lookup_counts.h"
+#include "fsd/cache/logged_path.h"
 #include "kvcore/base/log.h"
 
 #include <inttypes.h>
-
-enum { LOGGED_PATH_BYTES = 400 };
 
 void held_locks_init(struct held_locks *held, const struct dentries *dentries)
 {
@@ -104,48 +102,12 @@ void held_locks_split(struct held_locks *held, const struct kv_request *lock,
 
 /* --- lost locks --- */
 
-/* A path that is built from its end. */
-struct logged_path {
-    char text[LOGGED_PATH_BYTES];
-    size_t start;
-    uint64_t dir; /* the parent directory of the first name, or 0 if this step added no name */
-};
-
-/* Uses only the first of an inode's names that fits. Other hosts choose names, so control characters are replaced. */
-static void prepend_name(void *user, uint64_t dir, struct bytes name)
-{
-    struct logged_path *path = user;
-    if (path->dir || name.len + strlen(".../") > path->start)
-        return;
-    for (size_t i = name.len; i-- > 0;) {
-        unsigned char byte = (unsigned char)name.data[i];
-        path->text[--path->start] = (char)(byte < ' ' || byte == 0x7f ? '?' : byte);
-    }
-    path->text[--path->start] = '/';
-    path->dir = dir;
-}
-
-/* Returns the last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
-static const char *find_path(const struct dentries *dentries, uint64_t id, struct logged_path *path)
-{
-    *path = (struct logged_path){.start = sizeof path->text - 1};
-    for (; id && id != ROOT_ID; id = path->dir) {
-        path->dir = 0;
-        dentries_visit_aliases(dentries, id, prepend_name, path);
-    }
-    if (id)
-        return path->text + path->start + (path->text[path->start] == '/');
-    if (!path->text[path->start])
-        return "path unknown";
-    return memcpy(path->text + path->start - strlen("..."), "...", strlen("..."));
-}
-
 static void log_loss(const struct held_locks *held, uint64_t id, const struct lock_spec *spec)
 {
     struct logged_path path;
     log_error("the %s lock of process %" PRIu32 " on inode %" PRIu64 " (%s) is lost; its holder's reads and writes of "
               "the file fail with EIO until it unlocks or closes the file (see kvfs(8), LOCKS)",
-              spec->kind == LOCK_FLOCK ? "flock" : "fcntl", spec->pid, id, find_path(held->dentries, id, &path));
+              spec->kind == LOCK_FLOCK ? "flock" : "fcntl", spec->pid, id, logged_path_find(held->dentries, id, &path));
 }
 
 static void add_lost(struct held_locks *held, uint64_t id, const struct lock_spec *spec)

@@ -1,0 +1,19 @@
+/* Finds the path of an inode for a log message, from the recorded dentries. */
+#ifndef KV_FSD_CACHE_LOGGED_PATH_H
+#define KV_FSD_CACHE_LOGGED_PATH_H
+
+#include "fsd/cache/dentries.h"
+
+enum { LOGGED_PATH_BYTES = 400 };
+
+/* A path that is built from its end. */
+struct logged_path {
+    char text[LOGGED_PATH_BYTES];
+    size_t start;
+    uint64_t dir; /* the parent directory of the first name, or 0 if this step added no name */
+};
+
+/* Returns the last known path below the mount point. It starts with "..." if a name is unknown or does not fit. */
+const char *logged_path_find(const struct dentries *dentries, uint64_t id, struct logged_path *path);
+
+#endif
