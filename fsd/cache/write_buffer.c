@@ -1,0 +1,486 @@
+#include "fsd/cache/write_buffer.h"
+
+#include "kvcore/base/error.h"
+
+#include <stdlib.h>
+
+static const uint64_t ATIME_OPTIONS = KV_OPT_ATIME | KV_OPT_ATIME_NOW, MTIME_OPTIONS = KV_OPT_MTIME | KV_OPT_MTIME_NOW;
+
+/* A file that has changes, handles or an unreported error. */
+struct write_buffer_file {
+    uint64_t id;
+    LIST_ENTRY(write_buffer_file) link;
+    TAILQ_ENTRY(write_buffer_file) pending_link, ready_link;
+    TAILQ_HEAD(change_list, write_buffer_change) changes; /* first those in flight, then the due, then the pending */
+    LIST_HEAD(, write_buffer_handle) handles;
+    struct write_buffer_change *unsent; /* the first change that is not in flight */
+    int64_t deadline_ms;                /* 0 if no change is pending */
+    bool is_ready;                      /* the file is in write_buffer.ready */
+    bool is_rewriting;                  /* a rewrite is in flight */
+    int error;
+    /* The effect of all changes since the file became dirty. `known` has the options of a setattr that would set the
+     * valid fields. Without KV_OPT_SIZE, the size is a minimum. */
+    struct kv_attr attr;
+    uint64_t known;
+};
+
+/* --- files --- */
+
+static size_t bucket_of(uint64_t id) { return (id * 0x9e3779b97f4a7c15ull >> 40) % WRITE_BUFFER_BUCKETS; }
+
+static struct write_buffer_file *file_find(const struct write_buffer *buffer, uint64_t id)
+{
+    struct write_buffer_file *file = LIST_FIRST(&buffer->buckets[bucket_of(id)]);
+    while (file && file->id != id)
+        file = LIST_NEXT(file, link);
+    return file;
+}
+
+static struct write_buffer_file *file_get(struct write_buffer *buffer, uint64_t id)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (file || !(file = calloc(1, sizeof *file)))
+        return file;
+    file->id = id;
+    TAILQ_INIT(&file->changes);
+    LIST_INSERT_HEAD(&buffer->buckets[bucket_of(id)], file, link);
+    return file;
+}
+
+static void file_free_if_unused(struct write_buffer_file *file)
+{
+    if (!TAILQ_EMPTY(&file->changes) || !LIST_EMPTY(&file->handles) || file->error)
+        return;
+    LIST_REMOVE(file, link);
+    free(file);
+}
+
+static struct write_buffer_change *last_pending(const struct write_buffer_file *file)
+{
+    struct write_buffer_change *last = TAILQ_LAST(&file->changes, change_list);
+    return last && !last->is_due ? last : NULL;
+}
+
+/* Adds the file to the buffer's queues or removes it, after its changes have been modified. */
+static void update_queues(struct write_buffer *buffer, struct write_buffer_file *file)
+{
+    bool is_ready = file->unsent && file->unsent->is_due && !file->is_rewriting;
+    if (is_ready && !file->is_ready)
+        TAILQ_INSERT_TAIL(&buffer->ready, file, ready_link);
+    else if (!is_ready && file->is_ready)
+        TAILQ_REMOVE(&buffer->ready, file, ready_link);
+    file->is_ready = is_ready;
+    if (file->deadline_ms && !last_pending(file)) {
+        TAILQ_REMOVE(&buffer->pending, file, pending_link);
+        file->deadline_ms = 0;
+    }
+}
+
+static void flush_file(struct write_buffer *buffer, struct write_buffer_file *file)
+{
+    struct write_buffer_change *change = last_pending(file);
+    for (; change && !change->is_due; change = TAILQ_PREV(change, change_list, link))
+        change->is_due = true;
+    update_queues(buffer, file);
+}
+
+static void change_free(struct write_buffer *buffer, struct write_buffer_change *change)
+{
+    TAILQ_REMOVE(&change->file->changes, change, link);
+    buffer->changes--;
+    buffer->bytes -= change->size;
+    buf_close(&change->data);
+    free(change);
+}
+
+void write_buffer_init(struct write_buffer *buffer)
+{
+    *buffer = (struct write_buffer){0};
+    TAILQ_INIT(&buffer->pending);
+    TAILQ_INIT(&buffer->ready);
+}
+
+static void file_free(struct write_buffer *buffer, struct write_buffer_file *file)
+{
+    for (struct write_buffer_change *change = TAILQ_FIRST(&file->changes), *next; change; change = next) {
+        next = TAILQ_NEXT(change, link);
+        change_free(buffer, change);
+    }
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles), *next; handle; handle = next) {
+        next = LIST_NEXT(handle, link);
+        free(handle);
+    }
+    free(file);
+}
+
+void write_buffer_close(struct write_buffer *buffer)
+{
+    for (size_t i = 0; i < WRITE_BUFFER_BUCKETS; i++)
+        for (struct write_buffer_file *file = LIST_FIRST(&buffer->buckets[i]), *next; file; file = next) {
+            next = LIST_NEXT(file, link);
+            file_free(buffer, file);
+        }
+    write_buffer_init(buffer);
+}
+
+struct write_buffer_handle *write_buffer_open(struct write_buffer *buffer, uint64_t id, uint32_t opener)
+{
+    struct write_buffer_handle *handle = calloc(1, sizeof *handle);
+    if (!handle || !(handle->file = file_get(buffer, id))) {
+        free(handle);
+        return NULL;
+    }
+    handle->opener = opener;
+    LIST_INSERT_HEAD(&handle->file->handles, handle, link);
+    return handle;
+}
+
+void write_buffer_release(struct write_buffer_handle *handle)
+{
+    LIST_REMOVE(handle, link);
+    file_free_if_unused(handle->file);
+    free(handle);
+}
+
+struct write_buffer_handle *write_buffer_find_handle(const struct write_buffer *buffer, uint64_t id, uint32_t opener)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    struct write_buffer_handle *handle = file ? LIST_FIRST(&file->handles) : NULL;
+    while (handle && handle->opener != opener)
+        handle = LIST_NEXT(handle, link);
+    return handle;
+}
+
+size_t write_buffer_count_siblings(const struct write_buffer_handle *handle, uint32_t opener)
+{
+    const struct write_buffer_handle *other = LIST_FIRST(&handle->file->handles);
+    size_t count = 0;
+    for (; other; other = LIST_NEXT(other, link))
+        count += other != handle && other->opener == opener;
+    return count;
+}
+
+/* --- merging --- */
+
+/* Returns whether the request empties the file and does nothing else. */
+static bool is_truncation(const struct kv_request *request)
+{
+    return request->op == KV_OP_SETATTR && request->size == 0 &&
+           (request->options & ~(uint64_t)(KV_OPT_MTIME_NOW | KV_OPT_DROP_SETID)) == KV_OPT_SIZE;
+}
+
+static bool is_rewrite(const struct write_buffer_change *change) { return change->request.options & KV_OPT_TRUNCATE; }
+
+/* Returns the position in last->data at which the write belongs, or -1 if it cannot be merged. */
+static int64_t merge_position(const struct write_buffer_change *last, const struct kv_request *write)
+{
+    const struct kv_request *first = &last->request;
+    if (is_truncation(first))
+        return write->op == KV_OP_APPEND || write->offset == 0 ? 0 : -1;
+    if (first->op == KV_OP_SETATTR || (first->options ^ write->options) & KV_OPT_DROP_SETID)
+        return -1;
+    if (write->op == KV_OP_APPEND)
+        return first->op == KV_OP_APPEND || is_rewrite(last) ? (int64_t)last->size : -1;
+    bool touches = write->offset >= first->offset && write->offset - first->offset <= last->size;
+    return first->op == KV_OP_WRITE && touches ? (int64_t)(write->offset - first->offset) : -1;
+}
+
+static bool put_data(struct write_buffer *buffer, struct write_buffer_change *change, size_t at, struct bytes value)
+{
+    size_t more = at + value.len > change->size ? at + value.len - change->size : 0;
+    if (buf_reserve(&change->data, more) < 0)
+        return false;
+    if (value.len)
+        memcpy(change->data.data + at, value.data, value.len);
+    change->data.len = change->size += more;
+    change->request.value = buf_bytes(&change->data);
+    buffer->bytes += more;
+    return true;
+}
+
+static bool merge_write(struct write_buffer *buffer, struct write_buffer_change *last, const struct kv_request *write)
+{
+    int64_t at = merge_position(last, write);
+    if (at < 0 || !put_data(buffer, last, (size_t)at, write->value))
+        return false;
+    if (is_truncation(&last->request)) {
+        last->request.op = KV_OP_WRITE;
+        last->request.options = KV_OPT_TRUNCATE | ((last->request.options | write->options) & KV_OPT_DROP_SETID);
+    }
+    return true;
+}
+
+/* The store applies the size before the other attributes, so a later size cannot be merged. A condition on the owner is
+ * checked only once, so it cannot be merged into a change of the owner. */
+static bool merge_setattr(struct kv_request *first, const struct kv_request *second)
+{
+    if (is_truncation(first) && is_truncation(second)) {
+        first->options |= second->options;
+        return true;
+    }
+    if (first->op != KV_OP_SETATTR || second->options & KV_OPT_SIZE ||
+        (first->options ^ second->options) & KV_OPT_IF_OWNER)
+        return false;
+    if (first->options & KV_OPT_IF_OWNER &&
+        (first->if_owner != second->if_owner || (first->options & KV_OPT_UID && first->uid != first->if_owner)))
+        return false;
+    if (second->options & KV_OPT_MODE)
+        first->mode = second->mode;
+    if (second->options & KV_OPT_UID)
+        first->uid = second->uid;
+    if (second->options & KV_OPT_GID)
+        first->gid = second->gid;
+    if (second->options & ATIME_OPTIONS) {
+        first->options &= ~ATIME_OPTIONS;
+        first->atime_ns = second->atime_ns;
+    }
+    if (second->options & MTIME_OPTIONS) {
+        first->options &= ~MTIME_OPTIONS;
+        first->mtime_ns = second->mtime_ns;
+    }
+    first->options |= second->options;
+    return true;
+}
+
+static bool append_change(struct write_buffer *buffer, struct write_buffer_file *file, const struct kv_request *request,
+                          int64_t now_ms)
+{
+    struct write_buffer_change *change = buffer->changes < WRITE_BUFFER_CHANGES_MAX ? calloc(1, sizeof *change) : NULL;
+    if (!change)
+        return false;
+    change->request = *request;
+    if (!put_data(buffer, change, 0, request->value)) {
+        free(change);
+        return false;
+    }
+    if (is_truncation(request))
+        flush_file(buffer, file); /* so that the earlier changes' deadline does not separate it from its write */
+    change->file = file;
+    change->number = ++buffer->last_number;
+    buffer->changes++;
+    TAILQ_INSERT_TAIL(&file->changes, change, link);
+    if (!file->unsent)
+        file->unsent = change;
+    if (!file->deadline_ms) {
+        file->deadline_ms = now_ms + WRITE_BUFFER_DELAY_MS;
+        TAILQ_INSERT_TAIL(&buffer->pending, file, pending_link);
+    }
+    return true;
+}
+
+static void record_attr(struct write_buffer_file *file, const struct kv_request *request, int64_t real_ns)
+{
+    struct kv_attr *attr = &file->attr;
+    uint64_t options = request->options, end = request->offset + request->value.len;
+    if (request->op != KV_OP_SETATTR && end > attr->size)
+        attr->size = end;
+    if (options & KV_OPT_SIZE)
+        attr->size = request->size;
+    if (request->op != KV_OP_SETATTR || (options & KV_OPT_SIZE && !(options & KV_OPT_MTIME)))
+        options |= KV_OPT_MTIME_NOW;
+    if (options & KV_OPT_MODE)
+        attr->mode = request->mode;
+    if (options & KV_OPT_UID)
+        attr->uid = request->uid;
+    if (options & KV_OPT_GID)
+        attr->gid = request->gid;
+    if (options & ATIME_OPTIONS)
+        attr->atime_ns = options & KV_OPT_ATIME_NOW ? real_ns : request->atime_ns;
+    if (options & MTIME_OPTIONS)
+        attr->mtime_ns = options & KV_OPT_MTIME_NOW ? real_ns : request->mtime_ns;
+    attr->ctime_ns = real_ns;
+    file->known |= options;
+}
+
+bool write_buffer_add(struct write_buffer *buffer, const struct kv_request *request, int64_t now_ms, int64_t real_ns)
+{
+    bool fits = request->value.len <= WRITE_BUFFER_BYTES_MAX - buffer->bytes;
+    struct write_buffer_file *file = fits ? file_get(buffer, request->inode.id) : NULL;
+    if (!file)
+        return false;
+    if (TAILQ_EMPTY(&file->changes))
+        file->known = file->attr.size = 0;
+    struct write_buffer_change *last = last_pending(file);
+    bool is_merged = last && (request->op == KV_OP_SETATTR ? merge_setattr(&last->request, request)
+                                                           : merge_write(buffer, last, request));
+    if (!is_merged && !append_change(buffer, file, request, now_ms)) {
+        file_free_if_unused(file);
+        return false;
+    }
+    record_attr(file, request, real_ns);
+    if (LIST_EMPTY(&file->handles) || last_pending(file)->size >= WRITE_BUFFER_BATCH_BYTES)
+        flush_file(buffer, file);
+    return true;
+}
+
+/* --- sending --- */
+
+static bool holds_truncation(const struct write_buffer_file *file)
+{
+    const struct write_buffer_change *last = last_pending(file);
+    return last && is_truncation(&last->request);
+}
+
+void write_buffer_flush(struct write_buffer *buffer, uint64_t id, bool with_truncation)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (file && (with_truncation || !holds_truncation(file)))
+        flush_file(buffer, file);
+}
+
+int64_t write_buffer_expire(struct write_buffer *buffer, int64_t now_ms)
+{
+    struct write_buffer_file *file;
+    while ((file = TAILQ_FIRST(&buffer->pending)) && file->deadline_ms <= now_ms)
+        flush_file(buffer, file);
+    return file ? file->deadline_ms : 0;
+}
+
+bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uint64_t number)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    const struct write_buffer_change *first = file ? TAILQ_FIRST(&file->changes) : NULL;
+    return !first || !first->is_due || first->number > number;
+}
+
+struct write_buffer_change *write_buffer_next(struct write_buffer *buffer)
+{
+    struct write_buffer_file *file = TAILQ_FIRST(&buffer->ready);
+    if (!file)
+        return NULL;
+    struct write_buffer_change *change = file->unsent;
+    file->unsent = TAILQ_NEXT(change, link);
+    file->is_rewriting = is_rewrite(change);
+    update_queues(buffer, file);
+    return change;
+}
+
+void write_buffer_sent(struct write_buffer_change *change)
+{
+    if (!is_rewrite(change)) /* a rewrite may have to be sent again */
+        buf_close(&change->data);
+}
+
+/* --- completion and errors --- */
+
+/* Turns a rewrite that was in flight into a truncation and a write, both due. Returns false if memory runs out. */
+static bool split_rewrite(struct write_buffer *buffer, struct write_buffer_change *write)
+{
+    struct write_buffer_change *truncation = calloc(1, sizeof *truncation);
+    if (!truncation)
+        return false;
+    write->request.options &= ~(uint64_t)KV_OPT_TRUNCATE;
+    *truncation = (struct write_buffer_change){
+        .request = {.op = KV_OP_SETATTR,
+                    .options = KV_OPT_SIZE | write->request.options,
+                    .inode = write->request.inode},
+        .file = write->file,
+        .number = write->number,
+        .is_due = true,
+    };
+    TAILQ_INSERT_BEFORE(write, truncation, link);
+    buffer->changes++;
+    write->file->unsent = truncation;
+    return true;
+}
+
+static void record_error(struct write_buffer_file *file, int error)
+{
+    if (!file->error)
+        file->error = error;
+    for (struct write_buffer_handle *handle = LIST_FIRST(&file->handles); handle; handle = LIST_NEXT(handle, link))
+        if (!handle->error)
+            handle->error = error;
+}
+
+static void discard_unsent(struct write_buffer *buffer, struct write_buffer_file *file, struct write_buffer_loss *loss)
+{
+    while (file->unsent) {
+        struct write_buffer_change *change = file->unsent;
+        file->unsent = TAILQ_NEXT(change, link);
+        loss->changes++;
+        loss->bytes += change->size;
+        change_free(buffer, change);
+    }
+}
+
+struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, struct write_buffer_change *change,
+                                               int error)
+{
+    struct write_buffer_file *file = change->file;
+    struct write_buffer_loss loss = {0};
+    if (is_rewrite(change))
+        file->is_rewriting = false;
+    if (is_rewrite(change) && error == -EINVAL && split_rewrite(buffer, change)) {
+        update_queues(buffer, file);
+        return loss;
+    }
+    if (error) {
+        loss = (struct write_buffer_loss){1, change->size};
+        record_error(file, error);
+    }
+    if (error && is_rewrite(change))
+        discard_unsent(buffer, file, &loss);
+    change_free(buffer, change);
+    update_queues(buffer, file);
+    file_free_if_unused(file);
+    return loss;
+}
+
+struct write_buffer_loss write_buffer_discard(struct write_buffer *buffer, uint64_t id, int error)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    struct write_buffer_loss loss = {0};
+    if (!file || !file->unsent)
+        return loss;
+    record_error(file, error);
+    discard_unsent(buffer, file, &loss);
+    update_queues(buffer, file);
+    return loss;
+}
+
+int write_buffer_take_error(struct write_buffer *buffer, uint64_t id)
+{
+    struct write_buffer_file *file = file_find(buffer, id);
+    if (!file)
+        return 0;
+    int error = file->error;
+    file->error = 0;
+    file_free_if_unused(file);
+    return error;
+}
+
+/* --- queries --- */
+
+bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    return file && !TAILQ_EMPTY(&file->changes);
+}
+
+bool write_buffer_holds_truncation(const struct write_buffer *buffer, uint64_t id)
+{
+    const struct write_buffer_file *file = file_find(buffer, id);
+    return file && holds_truncation(file);
+}
+
+bool write_buffer_apply(const struct write_buffer *buffer, struct kv_attr *attr)
+{
+    const struct write_buffer_file *file = file_find(buffer, attr->id);
+    if (!file || TAILQ_EMPTY(&file->changes))
+        return false;
+    if (file->known & KV_OPT_SIZE || file->attr.size > attr->size)
+        attr->size = attr->stored = file->attr.size;
+    if (file->known & KV_OPT_MODE)
+        attr->mode = (attr->mode & S_IFMT) | file->attr.mode;
+    if (file->known & KV_OPT_UID)
+        attr->uid = file->attr.uid;
+    if (file->known & KV_OPT_GID)
+        attr->gid = file->attr.gid;
+    if (file->known & ATIME_OPTIONS)
+        attr->atime_ns = file->attr.atime_ns;
+    if (file->known & MTIME_OPTIONS)
+        attr->mtime_ns = file->attr.mtime_ns;
+    attr->ctime_ns = file->attr.ctime_ns;
+    return true;
+}

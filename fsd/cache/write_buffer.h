@@ -1,0 +1,122 @@
+/* The buffer of the mount option `writeback`: writes and attribute changes that have returned to the program but have
+ * no reply from the store yet. Does no I/O.
+ *
+ *   add ──> pending ──> due ──> in flight ──> complete
+ *            │  ^        ^
+ *            └──┘        └── a flush, WRITE_BUFFER_DELAY_MS, or WRITE_BUFFER_BATCH_BYTES in one write
+ *           merged
+ *
+ * Each file has a list of changes, which are sent in order without waiting for replies. A new change is merged only
+ * into the last one, so merging never reorders anything.
+ *
+ * Rewrites: a pending truncation to size 0 is *held*. It is then the only pending change of its file, and a flush sends
+ * it only if asked to. A write at offset 0 turns it into one `write` with the option `truncate`. An older server
+ * rejects that option with EINVAL, and the change is then sent again as two requests. So the file's later changes wait
+ * for the reply.
+ *
+ * Errors: the error of a change is recorded in each handle of the file, and in the file itself until some call has
+ * reported it. Linux tracks write-back errors in the same way (errseq_t).
+ */
+#ifndef KV_FSD_CACHE_WRITE_BUFFER_H
+#define KV_FSD_CACHE_WRITE_BUFFER_H
+
+#include "kvcore/base/buf.h"
+#include "kvcore/rpc/request.h"
+
+#include <sys/queue.h>
+
+enum {
+    WRITE_BUFFER_BYTES_MAX = 32 << 20,    /* data that is pending, due or in flight */
+    WRITE_BUFFER_CHANGES_MAX = 2048,      /* changes that are pending, due or in flight */
+    WRITE_BUFFER_BATCH_BYTES = 512 << 10, /* a write of this size is due immediately */
+    WRITE_BUFFER_DELAY_MS = 800,          /* leaves a busy event loop time to send each change within a second */
+    WRITE_BUFFER_BUCKETS = 1024,
+};
+
+struct write_buffer_file;
+
+/* One request to the store. */
+struct write_buffer_change {
+    struct kv_request request; /* `write`, `append` or `setattr`; the value is valid until write_buffer_sent */
+    size_t size;               /* bytes of data */
+    /* The fields below are private. */
+    struct write_buffer_file *file;
+    TAILQ_ENTRY(write_buffer_change) link;
+    struct buf data;
+    uint64_t number;
+    bool is_due;
+};
+
+/* An open file description that may write. */
+struct write_buffer_handle {
+    int error;          /* the first error since the file was opened or last synced, or 0 */
+    uint32_t opener;    /* the thread that opened the file */
+    bool has_truncated; /* the last change through this handle was a truncation */
+    uint32_t truncator; /* if so, the calling thread */
+    /* The fields below are private. */
+    struct write_buffer_file *file;
+    LIST_ENTRY(write_buffer_handle) link;
+};
+
+/* A zeroed struct is not valid: call write_buffer_init. */
+struct write_buffer {
+    size_t bytes, changes;
+    uint64_t last_number; /* changes are numbered from 1 */
+    /* The fields below are private. */
+    LIST_HEAD(, write_buffer_file) buckets[WRITE_BUFFER_BUCKETS];
+    TAILQ_HEAD(, write_buffer_file) pending; /* files with pending changes, earliest deadline first */
+    TAILQ_HEAD(, write_buffer_file) ready;   /* files whose next change can be sent */
+};
+
+void write_buffer_init(struct write_buffer *buffer);
+/* Frees all changes and handles. No change may be in flight. */
+void write_buffer_close(struct write_buffer *buffer);
+
+/* Returns a new handle, or NULL if memory runs out. */
+struct write_buffer_handle *write_buffer_open(struct write_buffer *buffer, uint64_t id, uint32_t opener);
+void write_buffer_release(struct write_buffer_handle *handle);
+/* Returns the newest of the file's handles that this thread has opened, or NULL. */
+struct write_buffer_handle *write_buffer_find_handle(const struct write_buffer *buffer, uint64_t id, uint32_t opener);
+/* Returns the number of the file's other handles that this thread has opened. */
+size_t write_buffer_count_siblings(const struct write_buffer_handle *handle, uint32_t opener);
+
+/* Copies a `write`, `append` or `setattr` request that addresses its inode by id. For `append`, request->offset is the
+ * size that the file is assumed to have. If the file has no handle, no close will follow, so the change is due
+ * immediately. `now_ms` is on a monotonic clock, and `real_ns` is the provisional timestamp. Returns false, and changes
+ * nothing, if the buffer is full or memory runs out. */
+bool write_buffer_add(struct write_buffer *buffer, const struct kv_request *request, int64_t now_ms, int64_t real_ns);
+
+/* Makes the file's pending changes due. That includes a held truncation only if `with_truncation` is true. */
+void write_buffer_flush(struct write_buffer *buffer, uint64_t id, bool with_truncation);
+/* Flushes the files whose deadline is at or before now_ms. Returns the next deadline, or 0 if nothing is pending. */
+int64_t write_buffer_expire(struct write_buffer *buffer, int64_t now_ms);
+/* Returns whether none of the file's changes up to this number is due or in flight. */
+bool write_buffer_is_flushed(const struct write_buffer *buffer, uint64_t id, uint64_t number);
+
+/* Returns the next change to send, or NULL. The caller sends it, calls write_buffer_sent, and passes the outcome to
+ * write_buffer_complete. */
+struct write_buffer_change *write_buffer_next(struct write_buffer *buffer);
+void write_buffer_sent(struct write_buffer_change *change);
+
+/* The changes that a failure has discarded. */
+struct write_buffer_loss {
+    size_t changes, bytes;
+};
+
+/* Ends a change that is in flight, which must not be used afterwards. If a rewrite has failed, the file keeps its old
+ * contents, so its unsent changes are discarded too. */
+struct write_buffer_loss write_buffer_complete(struct write_buffer *buffer, struct write_buffer_change *change,
+                                               int error);
+/* Discards the file's unsent changes, and records `error` if there are any. */
+struct write_buffer_loss write_buffer_discard(struct write_buffer *buffer, uint64_t id, int error);
+/* Returns the file's error if no call has reported it yet, or 0, and marks it as reported. */
+int write_buffer_take_error(struct write_buffer *buffer, uint64_t id);
+
+/* Returns whether the file has a change that is not complete. */
+bool write_buffer_is_dirty(const struct write_buffer *buffer, uint64_t id);
+bool write_buffer_holds_truncation(const struct write_buffer *buffer, uint64_t id);
+/* Applies the file's changes to attributes from the store, which may already include some of them. Returns false if the
+ * file is not dirty. */
+bool write_buffer_apply(const struct write_buffer *buffer, struct kv_attr *attr);
+
+#endif
